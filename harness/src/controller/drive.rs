@@ -200,30 +200,31 @@ impl Run {
         let steady = self.plan.steady.clone();
         let deadline = self.clock.now().plus(Duration::from_millis(steady.within_ms));
         let mut since: Option<Nanos> = None;
-        let mut normal = Vec::new();
         let mut broke = String::new();
         loop {
             self.tick().await?;
             let now = self.clock.now();
-            let going = self.going();
-            let unmet = steady::unmet(&going, &steady.require);
+            let unmet = steady::unmet(&self.going(), &steady.require);
             match (unmet.is_empty(), since) {
                 (true, Some(began)) if now.since(began) >= Duration::from_millis(steady.for_ms) => {
-                    steady::widen(&mut normal, &going);
-                    return Ok(normal);
+                    let normal = |Stage { name, workload, .. }: &Stage| {
+                        (name.clone(), workload.pulse().end_baseline(workload.progress()))
+                    };
+                    return Ok(self.stages.iter().map(normal).collect());
                 }
-                (true, Some(_)) => steady::widen(&mut normal, &going),
                 (true, None) => {
                     self.enter(Phase::Steady);
                     since = Some(now);
-                    normal = going;
+                    for stage in &self.stages {
+                        stage.workload.pulse().begin_baseline();
+                    }
                 }
                 (false, Some(_)) => {
                     self.enter(Phase::WarmUp);
                     since = None;
                     broke = format!(", after {}", unmet.join("; "));
                 }
-                (false, None) => {}
+                (true, Some(_)) | (false, None) => {}
             }
             if now > deadline {
                 let held = since.map(|since| format!("it had held for {} ms{broke}", now.since(since).as_millis()));
@@ -371,7 +372,6 @@ impl Run {
         }
     }
 
-    /// How all loads go together.
     /// How the load of each system goes.
     pub(super) fn going(&self) -> Vec<steady::Going> {
         let stages = self.stages.iter();

@@ -23,14 +23,22 @@ use crate::{
 pub(crate) const RECENT: Duration = Duration::from_secs(1);
 /// Operations of one class remembered for them: beyond, the oldest go first.
 const RECENT_MAX: usize = 100_000;
-/// The longest lag that is told apart, in microseconds.
-const LAG_US_MAX: u64 = 600_000_000;
+/// The longest time that is told apart, in microseconds.
+const US_MAX: u64 = 600_000_000;
 
 /// Counts what one workload does.
 #[derive(Debug)]
 pub(crate) struct Meter {
     classes: BTreeMap<Class, ClassMeter>,
     lag_us: Histogram<u64>,
+    baseline: Option<Baseline>,
+}
+
+/// The response times of all that was meant since some instant and was ok.
+#[derive(Debug)]
+struct Baseline {
+    from: Nanos,
+    took_us: BTreeMap<Class, Histogram<u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +60,8 @@ impl Default for Meter {
     fn default() -> Self {
         Self {
             classes: BTreeMap::new(),
-            lag_us: Histogram::new_with_bounds(1, LAG_US_MAX, 3).expect("constant bounds are valid"),
+            lag_us: histogram(),
+            baseline: None,
         }
     }
 }
@@ -89,19 +98,34 @@ impl Meter {
         }
         let ok = (outcome == Outcome::Ok).then(|| at.since(intended));
         meter.recent.push_back(Ended { at, ok });
+        if let Some((baseline, took)) = self.baseline.as_mut().zip(ok)
+            && intended >= baseline.from
+        {
+            record(baseline.took_us.entry(class).or_insert_with(histogram), took);
+        }
+    }
+
+    /// What is meant `from` then on counts as normal, and nothing before it.
+    pub(crate) fn begin_baseline(&mut self, from: Nanos) {
+        let took_us = BTreeMap::new();
+        self.baseline = Some(Baseline { from, took_us });
+    }
+
+    /// The 99th percentile of each class since [`Meter::begin_baseline`], in milliseconds.
+    pub(crate) fn end_baseline(&mut self) -> BTreeMap<Class, f64> {
+        let classes = self.baseline.take().into_iter().flat_map(|it| it.took_us);
+        classes.map(|(class, took_us)| (class, p99_ms(&took_us))).collect()
     }
 
     /// A first attempt was sent this much later than meant.
     pub(crate) fn lagged(&mut self, lag: Duration) {
-        let us = u64::try_from(lag.as_micros()).unwrap_or(LAG_US_MAX).min(LAG_US_MAX);
-        self.lag_us.saturating_record(us);
+        record(&mut self.lag_us, lag);
     }
 
     /// 99th percentile of the lag, in milliseconds; 0 before the first operation.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "at most 6e8")]
     pub(crate) fn lag_p99_ms(&self) -> f64 {
-        self.lag_us.value_at_quantile(0.99) as f64 / 1e3
+        p99_ms(&self.lag_us)
     }
 
     /// The classes as of `now`.
@@ -142,6 +166,20 @@ impl ClassMeter {
     }
 }
 
+/// For times in microseconds.
+fn histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(1, US_MAX, 3).expect("constant bounds are valid")
+}
+
+fn record(times_us: &mut Histogram<u64>, time: Duration) {
+    times_us.saturating_record(u64::try_from(time.as_micros()).unwrap_or(US_MAX).min(US_MAX));
+}
+
+#[expect(clippy::cast_precision_loss, reason = "at most 6e8")]
+fn p99_ms(times_us: &Histogram<u64>) -> f64 {
+    times_us.value_at_quantile(0.99) as f64 / 1e3
+}
+
 /// The smallest value that `percent` of them do not exceed.
 fn quantile(sorted: &[Duration], percent: usize) -> Option<Duration> {
     let rank = (sorted.len() * percent).div_ceil(100);
@@ -170,6 +208,24 @@ mod tests {
             (later.ok, later.recent, later.success, later.p99_ms),
             (100, 0, None, None)
         );
+    }
+
+    #[test]
+    fn the_baseline_is_of_the_whole_stretch_and_not_of_its_worst_second_or_the_warm_up() {
+        let mut meter = Meter::default();
+        let ms = Nanos::from_millis;
+        meter.begin_baseline(ms(1000));
+        for number in 0..400 {
+            let took = if number < 100 || number == 250 || number == 251 {
+                90
+            } else {
+                2
+            };
+            meter.ended(Class::Put, Outcome::Ok, ms(number * 10), ms(number * 10 + took));
+            meter.ended(Class::Send, Outcome::Failed, ms(number * 10), ms(number * 10));
+        }
+        assert_eq!(meter.end_baseline(), BTreeMap::from([(Class::Put, 2.0)]));
+        assert_eq!(meter.end_baseline(), BTreeMap::new());
     }
 
     #[test]

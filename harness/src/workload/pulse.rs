@@ -31,6 +31,22 @@ impl Pulse {
             ..Progress::default()
         }
     }
+
+    /// What is meant from now on counts as normal, and nothing before it.
+    pub fn begin_baseline(&self) {
+        lock(&self.meter).begin_baseline(self.clock.now());
+    }
+
+    /// `now`, but with each class's 99th percentile over all the time since [`Pulse::begin_baseline`]. That is what a judgement
+    /// takes its band from: a run that settled by a wider one would end before it is back in it.
+    #[must_use]
+    pub fn end_baseline(&self, mut now: Progress) -> Progress {
+        let p99_ms = lock(&self.meter).end_baseline();
+        for (class, going) in &mut now.classes {
+            going.p99_ms = p99_ms.get(class).copied();
+        }
+        now
+    }
 }
 
 impl fmt::Debug for Pulse {

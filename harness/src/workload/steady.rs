@@ -95,19 +95,6 @@ pub fn unsettled(before: &[Going], now: &[Going], conditions: &[Expr], redundant
     unsettled
 }
 
-/// What is normal while it holds: `now`, but for classes that went slower earlier. A single second may be a quick one.
-pub fn widen(normal: &mut [Going], now: &[Going]) {
-    for ((_, normal), (_, now)) in normal.iter_mut().zip(now) {
-        normal.sessions_connected = now.sessions_connected;
-        for (class, now) in &now.classes {
-            let known = normal.classes.entry(*class).or_insert(*now);
-            if now.p99_ms > known.p99_ms {
-                known.p99_ms = now.p99_ms;
-            }
-        }
-    }
-}
-
 /// The figure in its unit: a share, or milliseconds.
 fn actual(class: &ClassProgress, figure: &str) -> Option<f64> {
     match figure {
@@ -211,9 +198,7 @@ mod tests {
             progress.classes.insert(Class::Deliver, deliver);
             alone(progress)
         };
-        let mut before = with_deliver(9.0);
-        widen(&mut before, &with_deliver(11.0));
-        widen(&mut before, &with_deliver(10.0));
+        let before = with_deliver(11.0);
         let said = |ms, condition| unsettled(&before, &with_deliver(ms), &conditions(&[condition]), true);
         assert!(said(33.0, "send.success >= 99%").is_empty());
         assert_eq!(said(34.0, "send.success >= 99%").len(), 1);
