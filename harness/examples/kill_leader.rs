@@ -7,7 +7,7 @@ use firedrill::drill::{Cluster, Result, Send, Target, secs};
 
 pub(crate) async fn a_killed_leader_is_replaced() -> Result {
     let cluster = Cluster::messaging().nodes(3).start().await?; // torn down on drop, panic and Ctrl-C
-    let load = cluster.load(Send::per_second(300)).start().await?; // open loop
+    let load = cluster.load(Send::per_second(60)).start().await?; // open loop
     load.steady(secs(3)).await?; // Err(Inconclusive) if it never is
     let fault = cluster.kill(Target::Leader).await?; // returns once it has bitten
     let recovery = fault.recovered(secs(30)).await?; // no sleeps

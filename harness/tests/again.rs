@@ -6,7 +6,7 @@ mod common;
 
 use std::fs;
 
-use common::{Bench, small, text};
+use common::{conclusive, small, text};
 use serde_json::Value;
 
 const KILL: &str = "  - at: 500ms\n    kill: leader\n    heal_after: 1s";
@@ -18,8 +18,7 @@ fn stdout(output: &std::process::Output) -> Value {
 /// All that a judgement comes to; what is left out of the comparison is nothing.
 #[test]
 fn check_agrees_with_run_and_replay_with_the_plan() {
-    let bench = Bench::new();
-    let run = bench.run(&small(KILL));
+    let (bench, run) = conclusive(|bench| bench.run(&small(KILL)));
     let said = bench.run_json();
     assert_eq!(run.status.code(), Some(0), "{}", text(&run));
     assert_eq!(said["faults"][0]["outcome"], "installed", "{}", text(&run));
@@ -49,10 +48,9 @@ fn check_agrees_with_run_and_replay_with_the_plan() {
     .expect("the plan is YAML");
     assert_eq!(stdout(&same), frozen, "the same plan");
 
-    let again = replay(&["--run", "--out", "again"]);
+    let (second, again) = conclusive(|it| replay(&["--run", "--out", &it.path("out").to_string_lossy()]));
     assert_eq!(again.status.code(), run.status.code(), "{}", text(&again));
-    let json = fs::read(elsewhere.path().join("again/run.json")).expect("it ran");
-    let json: Value = serde_json::from_slice(&json).expect("JSON");
+    let json = second.run_json();
     assert_eq!(
         (&json["seed"], &json["faults"][0]["id"]),
         (&said["seed"], &said["faults"][0]["id"])

@@ -17,7 +17,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use common::{processes_of, state_of, waited_for};
+use common::{conclusive_drill, processes_of, state_of, waited_for};
 use firedrill::{
     drill::{Builder, Client, Cluster, Error, Request, Result, Send, Target, millis, secs},
     fault::Kill,
@@ -104,7 +104,7 @@ fn gone(pids: &[u32]) -> bool {
 
 #[tokio::test]
 async fn the_example_is_a_drill() {
-    passes(kill_leader::a_killed_leader_is_replaced().await);
+    passes(conclusive_drill(kill_leader::a_killed_leader_is_replaced).await);
 }
 
 #[tokio::test]
@@ -127,22 +127,26 @@ async fn a_store_that_only_remembers_is_found_out_and_one_that_writes_down_is_no
     fs::remove_dir_all(report.and_then(Path::parent).expect("a folder")).unwrap();
 
     let written_down = ["--appendonly", "yes", "--appendfsync", "always"].map(str::to_owned);
-    passes(kept_writes::what_was_acknowledged_is_kept(&written_down).await);
+    passes(conclusive_drill(|| kept_writes::what_was_acknowledged_is_kept(&written_down)).await);
 }
 
 #[tokio::test]
 async fn a_killed_leader_is_replaced_and_a_pass_leaves_nothing() {
-    let cluster = service().start().await.unwrap();
-    let load = cluster.load(Send::per_second(60).users(20)).start().await.unwrap();
-    load.steady(secs(1)).await.unwrap();
-    let fault = cluster.kill(Target::Leader).await.unwrap();
+    passes(conclusive_drill(kill_a_leader).await);
+}
+
+async fn kill_a_leader() -> Result {
+    let cluster = service().start().await?;
+    let load = cluster.load(Send::per_second(60).users(20)).start().await?;
+    load.steady(secs(1)).await?;
+    let fault = cluster.kill(Target::Leader).await?;
     let id = fault.id().to_owned();
     assert_eq!(fault.targets().len(), 1, "{fault:?}");
-    let recovery = fault.recovered(secs(60)).await.unwrap();
+    let recovery = fault.recovered(secs(60)).await?;
     assert!(recovery.steady < secs(60), "{recovery}");
     assert!(recovery.to_string().contains("steady"), "{recovery}");
-    fault.heal().await.unwrap();
-    let run = load.finish().await.unwrap();
+    fault.heal().await?;
+    let run = load.finish().await?;
     let last = run.recovery(&id).expect("its figures");
     assert!(last.rows.iter().all(|row| row.heals), "{last:?}");
     assert_eq!(run.judgement().history.faults.len(), 1);
@@ -150,7 +154,7 @@ async fn a_killed_leader_is_replaced_and_a_pass_leaves_nothing() {
     let verdict = run.verdict();
     drop(cluster);
     assert_eq!(dir.exists(), verdict.is_err(), "{verdict:?}");
-    passes(verdict);
+    verdict
 }
 
 #[tokio::test]

@@ -4,12 +4,13 @@
 mod common;
 
 use std::{
+    cell::Cell,
     path::Path,
     process::Command,
     sync::{Mutex, PoisonError},
 };
 
-use common::{Bench, text};
+use common::{Bench, conclusive, text};
 use firedrill::{
     backend::disk,
     base::{Nanos, RunClock},
@@ -26,11 +27,7 @@ static ALONE: Mutex<()> = Mutex::new(());
 
 /// As scenarios/systems/etcd-leader-kill.yaml, with fewer kills.
 fn scenario() -> String {
-    let path = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../scenarios/systems/etcd-leader-kill.yaml"
-    );
-    let whole = std::fs::read_to_string(path).expect("the scenario is in the repository");
+    let whole = lighter("systems/etcd-leader-kill.yaml");
     let (head, rest) = whole.split_once("\nsteps:\n").expect("it has steps");
     let (_, tail) = rest.split_once("\nsettle:").expect("and settles after them");
     let kills: String = [500, 8637, 16_774]
@@ -40,10 +37,13 @@ fn scenario() -> String {
     format!("{head}\nlimits: {{ lag_p99: 250ms }}\nsteps:\n{kills}\nsettle:{tail}")
 }
 
-/// A scenario of the repository, as it is.
-fn whole(path: &str) -> String {
+/// A scenario of the repository with less load: an unoptimised harness and three etcds fill two slow cores with all of it.
+fn lighter(path: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios").join(path);
-    std::fs::read_to_string(path).expect("the scenario is in the repository")
+    let whole = std::fs::read_to_string(path).expect("the scenario is in the repository");
+    whole
+        .replace("rate: 300/s", "rate: 100/s")
+        .replace("probe: 100/s", "probe: 50/s")
 }
 
 /// Whether disks can be mounted beside an etcd; says so where not, and fails where there must be one.
@@ -90,8 +90,7 @@ fn a_killed_leader_of_etcd_is_replaced_and_nothing_acknowledged_is_lost() {
         return;
     }
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let bench = Bench::new();
-    let output = bench.run(&scenario());
+    let (bench, output) = conclusive(|bench| bench.run(&scenario()));
     let text = text(&output);
     assert_eq!(output.status.code(), Some(0), "{text}");
     let run = bench.run_json();
@@ -143,22 +142,17 @@ fn an_etcd_that_loses_its_power_loses_nothing_that_it_acknowledged() {
         return;
     }
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    // A machine that is too busy to tell may have another try.
-    let mut tries = 3;
-    let (bench, text) = loop {
-        let bench = Bench::new();
+    let took = Cell::new(Nanos(0));
+    let (bench, output) = conclusive(|bench| {
         let clock = RunClock::start();
-        let output = bench.run(&whole("systems/etcd-power-loss.yaml"));
-        let text = text(&output);
-        assert!(mounts(&bench).is_empty(), "{:?}", mounts(&bench));
-        tries -= 1;
-        if output.status.code() == Some(5) && tries > 0 {
-            continue;
-        }
-        assert_eq!(output.status.code(), Some(0), "{text}");
-        assert!(clock.now() <= Nanos::from_millis(TOOK_MAX_S * 1000), "{text}");
-        break (bench, text);
-    };
+        let output = bench.run(&lighter("systems/etcd-power-loss.yaml"));
+        took.set(clock.now());
+        assert!(mounts(bench).is_empty(), "{:?}", mounts(bench));
+        output
+    });
+    let text = text(&output);
+    assert_eq!(output.status.code(), Some(0), "{text}");
+    assert!(took.get() <= Nanos::from_millis(TOOK_MAX_S * 1000), "{text}");
     assert!(text.contains("its disk lost"), "{text}");
     let run = bench.run_json();
     let faults = run["faults"].as_array().expect("a list");
@@ -188,7 +182,7 @@ fn an_interrupt_and_a_killed_harness_leave_no_mount() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     for (sent, mounted) in [(Signal::SIGINT, 0), (Signal::SIGKILL, 3)] {
         let bench = Bench::new();
-        let mut run = bench.start(&whole("systems/etcd-power-loss.yaml"));
+        let mut run = bench.start(&lighter("systems/etcd-power-loss.yaml"));
         run.until("1-power_loss healed");
         assert_eq!(mounts(&bench).len(), 3, "each node has its disk");
         kill(

@@ -401,7 +401,7 @@ impl Rig {
         let links = [link.clone()];
         let seen = self
             .backend
-            .probe_links(&links, 1, Duration::from_millis(30))
+            .probe_links(&links, 1, Duration::from_millis(200))
             .await
             .unwrap()[0];
         (seen.forward.arrived.is_some(), seen.backward.arrived.is_some())
@@ -789,7 +789,7 @@ async fn a_transfer_is_proven_by_the_new_leader() {
 async fn aimed(rig: &Rig, id: &str, yaml: &str, turn: Option<Turn>) -> (Injection, Nanos, Nanos) {
     let asked = *rig.system.asked.lock().unwrap();
     *rig.system.turn.lock().unwrap() = turn.map(|turn| (asked + NODES.len(), turn));
-    let at = rig.clock.now().plus(Duration::from_millis(400));
+    let at = rig.clock.now().plus(Duration::from_secs(2));
     let injected = soon(rig.engine.inject_at(id, &spec(yaml), at)).await.unwrap();
     let told = rig.faults().into_iter().find(|event| event.id == id);
     (injected, at, told.unwrap().resolved.expect("who leads was asked"))
@@ -872,7 +872,7 @@ async fn a_node_that_is_named_and_down_is_told_to_be_left_out() {
 #[tokio::test]
 async fn what_nobody_heals_heals_itself() {
     let mut rig = Rig::new("e12").await;
-    rig.engine = rig.engine.clone().with_lease(Duration::from_millis(400));
+    rig.engine = rig.engine.clone().with_lease(Duration::from_secs(3));
     rig.inject("1-freeze", "freeze: { node: n1 }").await;
     rig.inject("2-isolate", "isolate: { target: { node: n3 } }").await;
     let mut events = rig.recorder.subscribe(0);

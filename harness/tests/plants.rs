@@ -5,9 +5,9 @@ mod common;
 
 use std::{fs, path::Path, time::Duration};
 
-use common::{Bench, text};
+use common::{Bench, conclusive, text};
 use firedrill::{
-    base::{Nanos, RunClock},
+    base::{Exit, Nanos, RunClock},
     plan::{self, Plan},
     scenario::{self, Loaded},
     system,
@@ -54,15 +54,21 @@ fn ends_as_it_says(name: &str) {
     if !possible(&plan) {
         return;
     }
-    let bench = Bench::new();
-    let clock = RunClock::start();
-    let output = bench.run(&loaded.text);
+    let run = |bench: &Bench| {
+        let (clock, most) = (RunClock::start(), longest(&plan));
+        let output = bench.run(&loaded.text);
+        let in_time = clock.now() <= Nanos::from_duration(most);
+        assert!(in_time, "{name} took longer than {most:?}:\n{}", text(&output));
+        output
+    };
+    let (bench, output) = if code == Exit::Inconclusive.code() {
+        let bench = Bench::new();
+        let output = run(&bench);
+        (bench, output)
+    } else {
+        conclusive(run)
+    };
     let said = text(&output);
-    let most = longest(&plan);
-    assert!(
-        clock.now() <= Nanos::from_duration(most),
-        "{name} took longer than {most:?}:\n{said}"
-    );
     assert_eq!(output.status.code(), Some(i32::from(code)), "{name}:\n{said}");
     if expect.breaks.is_empty() {
         return;

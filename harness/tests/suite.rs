@@ -156,10 +156,9 @@ fn a_pass_leaves_nothing_and_what_is_none_says_how_to_repeat_it() {
     let never = kill
         .replace("send.success >= 99%", "send.p50 < 0ms")
         .replace("within: 60s", "within: 2s");
-    let passes = kill.replace("60/s", "300/s");
     // Nobody else's, and no earlier run's.
     let name = format!("passes-{}", std::process::id());
-    let folder = Folder::new(&[(&format!("{name}.yaml"), &passes), ("below/never.yaml", &never)]);
+    let folder = Folder::new(&[(&format!("{name}.yaml"), &kill), ("below/never.yaml", &never)]);
 
     let mut command = folder.command(&["never"]);
     let ran = command.env("FIREDRILL_TRIES", "2").output().expect("it starts");

@@ -53,7 +53,8 @@ load:
     timeout: 2s
     retry: { attempts: 4, base: 20ms, cap: 500ms }
 
-steady_state: { for: 3s, within: 30s, require: ["put.success >= 99%"] }
+# A quarter of the shortest gap that an election leaves. Three seconds of a quiet disk would make a band that any hiccup leaves.
+steady_state: { for: 3s, within: 30s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
 
 steps:
   # Spaced so that no two kills meet the same phase of the heartbeat, and each gap has ended before the next.

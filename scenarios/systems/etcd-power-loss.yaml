@@ -50,7 +50,7 @@ load:
     timeout: 2s
     retry: { attempts: 4, base: 20ms, cap: 500ms }
 
-steady_state: { for: 3s, within: 20s, require: ["put.success >= 99%"] }
+steady_state: { for: 3s, within: 20s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
 
 steps:
   - at: 500ms

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use firedrill::backend::journal;
-use firedrill::drill::{Builder, Client, Cluster, Error, Request, Result, Send, Target, millis, secs};
+use firedrill::drill::{Builder, Client, Cluster, Request, Result, Send, Target, millis, secs};
 use firedrill::fault::Kill;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 
-use super::common::processes_of;
+use super::common::{conclusive_drill, processes_of};
 use super::{roles, runtime, soon};
 
 /// A test on the backend of this name.
@@ -46,20 +46,9 @@ pub(super) const OF_AN_IMAGE: (&str, fn()) = ("drills::what_an_image_runs_by_its
     runtime().block_on(passes(|| broken_for_as_long_as_a_closure(of_image(&image.0))));
 });
 
-/// How often a drill is tried that proves nothing: a busy machine can be all there is to it.
-const TRIES: u32 = 3;
-
 /// Whatever a drill does prove has to be a pass.
 async fn passes<F: Future<Output = Result>>(drill: impl Fn() -> F) {
-    for left in (0..TRIES).rev() {
-        match Box::pin(drill()).await {
-            Err(Error::Inconclusive(why)) if left > 0 => println!("it proved nothing, and another follows: {why}"),
-            ended => {
-                ended.unwrap();
-                return;
-            }
-        }
-    }
+    conclusive_drill(drill).await.unwrap();
 }
 
 fn service(backend: &str) -> Builder {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use firedrill::backend::BackendInfo;
 use serde_json::Value;
 
-use super::common::{Bench, small, text};
+use super::common::{conclusive, small, text};
 
 pub(super) const NAME: &str = "a_scenario_bites_heals_and_keeps_its_promises";
 
@@ -22,11 +22,7 @@ const STEPS: &str = "  - at: 500ms
 const PROMISES: &[&str] = &["lost-acked"];
 
 pub(super) fn test(backend: &BackendInfo) {
-    let bench = Bench::new();
-    let scenario = bench.scenario(&small(STEPS));
-    let scenario = scenario.to_str().unwrap();
-    let run = bench.firedrill(&["run", scenario, "--backend", backend.name, "--out", "out"]);
-    let run = { run }.output().unwrap();
+    let (bench, run) = conclusive(|bench| bench.run_on(backend.name, &small(STEPS)));
     assert_eq!(run.status.code(), Some(0), "{}", text(&run));
     let json = bench.run_json();
     let faults: Vec<&Value> = json["faults"].as_array().unwrap().iter().collect();

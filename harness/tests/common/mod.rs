@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use firedrill::{base::Exit, drill};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -19,7 +20,7 @@ use tempfile::TempDir;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A small messaging system under a small load, with room for steps and more.
-/// Its generator may be late, since tests run side by side and none of them is about figures.
+/// Its generator may be late and its band is wide, since tests run side by side and none of them is about figures.
 pub(crate) fn small(steps: &str) -> String {
     format!(
         "version: 1
@@ -30,7 +31,7 @@ system: {{ kind: messaging, nodes: 3, shards: 2 }}
 load:
   - send: {{ users: 20, devices: 1, size: 128B }}
     rate: 60/s
-steady_state: {{ for: 1s, within: 60s, require: [\"send.success >= 99%\"] }}
+steady_state: {{ for: 1s, within: 60s, require: [\"send.success >= 99%\", \"send.p99 < 1s\", \"deliver.p99 < 1s\"] }}
 steps:
 {steps}
 settle: {{ hold: 1s, within: 30s }}
@@ -38,6 +39,34 @@ expect: {{ promises: all }}
 limits: {{ lag_p99: 250ms }}
 "
     )
+}
+
+/// How often a run is tried that proves nothing: a busy machine can be all there is to it.
+const TRIES: u32 = 3;
+
+/// The first of a few runs, each on a new bench, that proves anything, or else the last. What failed is never tried again.
+pub(crate) fn conclusive(run: impl Fn(&Bench) -> Output) -> (Bench, Output) {
+    let mut tries = 0;
+    loop {
+        let bench = Bench::new();
+        let output = run(&bench);
+        tries += 1;
+        if output.status.code() != Some(Exit::Inconclusive.code().into()) || tries == TRIES {
+            return (bench, output);
+        }
+        println!("it proved nothing, and another follows:\n{}", text(&output));
+    }
+}
+
+/// The same of a drill.
+pub(crate) async fn conclusive_drill<F: Future<Output = drill::Result>>(drill: impl Fn() -> F) -> drill::Result {
+    for _ in 1..TRIES {
+        match Box::pin(drill()).await {
+            Err(drill::Error::Inconclusive(why)) => println!("it proved nothing, and another follows: {why}"),
+            ended => return ended,
+        }
+    }
+    Box::pin(drill()).await
 }
 
 /// A folder with a scenario in it, where the command keeps its state too.
@@ -77,9 +106,14 @@ impl Bench {
 
     /// Runs a scenario to its end, into `out`.
     pub(crate) fn run(&self, yaml: &str) -> Output {
+        self.run_on("process", yaml)
+    }
+
+    /// The same on a backend of this name.
+    pub(crate) fn run_on(&self, backend: &str, yaml: &str) -> Output {
         let scenario = self.scenario(yaml);
         let scenario = scenario.to_str().expect("a temporary path is text");
-        self.firedrill(&["run", scenario, "--out", "out"])
+        self.firedrill(&["run", scenario, "--backend", backend, "--out", "out"])
             .output()
             .expect("the command starts")
     }
@@ -93,26 +127,7 @@ impl Bench {
 
     /// Starts the command and hands it over with its lines as they come.
     pub(crate) fn start_with(&self, args: &[&str]) -> Running {
-        let mut child = self
-            .firedrill(args)
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the command starts");
-        let stderr = BufReader::new(child.stderr.take().expect("it is piped"));
-        let (tell, lines) = mpsc::channel();
-        std::thread::spawn(move || {
-            for line in stderr.lines().map_while(Result::ok) {
-                if tell.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        Running {
-            child,
-            lines,
-            seen: Vec::new(),
-        }
+        Running::of(&mut self.firedrill(args))
     }
 
     /// `run.json` of the run in `out`.
@@ -131,6 +146,29 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    /// Starts `command`.
+    pub(crate) fn of(command: &mut Command) -> Self {
+        let mut child = command
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("the command starts");
+        let stderr = BufReader::new(child.stderr.take().expect("it is piped"));
+        let (tell, lines) = mpsc::channel();
+        std::thread::spawn(move || {
+            for line in stderr.lines().map_while(Result::ok) {
+                if tell.send(line).is_err() {
+                    return;
+                }
+            }
+        });
+        Self {
+            child,
+            lines,
+            seen: Vec::new(),
+        }
+    }
+
     /// Waits for a line that contains `words`.
     pub(crate) fn until(&mut self, words: &str) -> String {
         loop {
@@ -180,6 +218,8 @@ pub(crate) fn waited_for(mut is_so: impl FnMut() -> bool) -> bool {
 
 /// The processes whose parent is, or was, the run that lives in `dir`: those that name the folder in their arguments.
 pub(crate) fn processes_of(dir: &Path) -> Vec<u32> {
+    // A run names its folder without the symbolic links on the way to it.
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let needle = dir.to_string_lossy().into_owned();
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
