@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, path::Path};
 use firedrill::{
     base::Nanos,
     history::{
-        Amounts, Announced, Answer, Class, Contact, Event, FORMAT, FaultChange, FaultEvent, GatewaySaid, GatewayWords,
-        GroupStatus, HandOver, Header, MigrationChange, MigrationEnd, MigrationEvent, Move, MovePhase, NodeStatus,
-        Observed, Operation, Outcome, Phase, PhaseEvent, Placement, ProcessChange, ProcessEvent, ReadBack, ReadItem,
-        SessionChange, SessionEvent, Shown, Statement, Subject, Told, Word, fuzz_read,
+        Amounts, Announced, Answer, Class, Contact, DirectorySaid, Event, FORMAT, FaultChange, FaultEvent, GatewaySaid,
+        GatewayWords, GroupStatus, HandOver, Header, MigrationChange, MigrationEnd, MigrationEvent, Move, MovePhase,
+        NodeStatus, Observed, Operation, Outcome, Phase, PhaseEvent, Placement, ProcessChange, ProcessEvent, ReadBack,
+        ReadItem, SessionChange, SessionEvent, Shown, Statement, Subject, Told, Word, fuzz_read,
     },
     scenario::fuzz_load,
 };
@@ -246,6 +246,11 @@ fn events() -> Vec<Event> {
                 backlog: None,
                 reasons: vec!["3 sessions are there, of 4 that were".to_owned()],
             }),
+        }),
+        Event::Directory(DirectorySaid {
+            at: at(2259),
+            system: system(),
+            answers: 12,
         }),
         Event::Gateway(GatewaySaid {
             asked: at(2260),

@@ -5,7 +5,7 @@ mod common;
 
 use std::collections::BTreeSet;
 
-use common::{Bench, text};
+use common::{Bench, conclusive, text};
 use firedrill::history::{self, Event, Subject};
 use serde_json::Value;
 
@@ -43,8 +43,7 @@ limits: { lag_p99: 250ms }
 
 #[test]
 fn a_fault_belongs_to_its_system_and_people_go_from_one_to_the_other() {
-    let bench = Bench::new();
-    let output = bench.run(SCENARIO);
+    let (bench, output) = conclusive(|bench| bench.run(SCENARIO));
     let run = bench.run_json();
     // Whatever a busy machine makes of the figures: no promise is broken, and nothing is left behind.
     let code = run["exit_code"].as_u64();
@@ -81,6 +80,30 @@ fn a_fault_belongs_to_its_system_and_people_go_from_one_to_the_other() {
         assert!(summary.contains(name), "{name} in {summary}");
     }
     refugees(&bench, &run);
+}
+
+#[test]
+fn a_bystander_in_the_same_directory_waits_behind_thirty_times_the_questions_and_loses_nothing() {
+    let scenario = include_str!("../../scenarios/overload/shared-directory.yaml");
+    let (bench, output) = conclusive(|bench| bench.run(&format!("{scenario}limits: {{ lag_p99: 250ms }}\n")));
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
+    let has_one = |system| bench.path("out/systems").join(system).join("directory").is_dir();
+    assert_eq!((has_one("gone"), has_one("bystander")), (true, false));
+    let run = bench.run_json();
+    let times = |system: &str| {
+        let of = run["directory"].as_array()?.iter().find(|it| it["system"] == system)?;
+        Some(of["peak_per_s"].as_f64()? / of["steady_per_s"].as_f64()?)
+    };
+    assert!(
+        times("gone").is_some_and(|times| times.is_finite() && times >= 30.0),
+        "{}",
+        run["directory"]
+    );
+    assert!(
+        times("bystander").is_some_and(|times| times < 2.0),
+        "{}",
+        run["directory"]
+    );
 }
 
 /// Those of `w` are at `t` with their own numbers, each once.

@@ -512,6 +512,47 @@ fn a_gateway_that_stops_says_so_first_and_its_clients_find_another() {
 }
 
 #[test]
+fn services_in_one_directory_share_its_queue_and_nothing_else() {
+    run(async {
+        let (listens, at) = listener().await;
+        let (_stops, stop) = watch::channel(false);
+        let text = format!("listen = \"{at}\"\nanswers_per_second = 5\n[guests.shop]\nttl_ms = 70\n");
+        let config = DirectoryConfig::parse(&text).unwrap();
+        let wrong = DirectoryConfig::parse(&text.replace("= 70", "= 0")).unwrap_err();
+        assert!(wrong.contains("guests.shop.ttl_ms is 0"), "{wrong}");
+        tokio::spawn(async move { serve_directory(listens, &config, Clock::system(), stop).await.unwrap() });
+        let [own, shop, stranger] =
+            ["", "shop", "bank"].map(|service| Directory::new(&at.to_string(), PATIENCE).for_service(service));
+
+        let door = Publication {
+            name: "gw-1".to_owned(),
+            zone: String::new(),
+            address: "127.0.0.1:1".to_owned(),
+            generation: 1,
+            lease: PATIENCE,
+            healthy: true,
+        };
+        own.publish(&door).await.unwrap();
+        shop.publish(&door).await.unwrap();
+        own.withdraw("gw-1", 1).await.unwrap();
+        let refused = stranger.publish(&door).await.unwrap_err().to_string();
+        assert!(refused.contains("no service `bank`"), "{refused}");
+
+        let clock = Clock::system();
+        let began = clock.now();
+        assert_eq!(own.resolve().await.unwrap().doors, []);
+        let answer = shop.resolve().await.unwrap();
+        assert_eq!((answer.doors.len(), answer.ttl.as_millis()), (1, 70));
+        assert!(
+            clock.now() >= began + Duration::from_millis(200),
+            "it waited for the other"
+        );
+        let counted = shop.status().await.unwrap();
+        assert_eq!((counted.asked, counted.withdrawn), (1, 0));
+    });
+}
+
+#[test]
 fn the_directory_can_be_made_to_lie_for_a_while_and_refuses_an_earlier_life() {
     run(async {
         let rig = Rig::start(HealthRule::FailStatic).await;

@@ -11,9 +11,11 @@ pub enum Capability {
     Processes,
     /// The backend freezes and resumes nodes.
     Freeze,
-    /// The backend's links between nodes can be cut, per direction.
+    /// The backend's links between nodes can be cut or lose what is sent, per direction.
     Links,
-    /// The backend's links between clients and nodes can be cut, per direction.
+    /// What the backend can do to the links of clients beyond that, it can do to those between nodes too.
+    ShapedLinks,
+    /// The backend's links between clients and nodes can be cut or lose what is sent, per direction.
     ClientLinks,
     /// The backend's links can delay.
     Delay,
@@ -57,6 +59,7 @@ impl Capability {
             Self::Processes => "processes",
             Self::Freeze => "freeze",
             Self::Links => "links",
+            Self::ShapedLinks => "shaped_links",
             Self::ClientLinks => "client_links",
             Self::Delay => "delay",
             Self::Bandwidth => "bandwidth",

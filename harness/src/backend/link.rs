@@ -188,6 +188,8 @@ pub struct ProbeResult {
     pub forward: HalfProbe,
     /// To who dialled.
     pub backward: HalfProbe,
+    /// False where nothing can be sent over a link while a node of it is down: then the halves tell what its rules say.
+    pub tried: bool,
 }
 
 impl ProbeResult {

@@ -24,6 +24,8 @@ pub struct BackendInfo {
     pub capabilities: &'static [Capability],
     /// What it needs and this machine lacks for nodes of these images, with the remedy. May block for a moment.
     pub missing: fn(&[&str]) -> Option<String>,
+    /// The same for faults between nodes, beyond that.
+    pub missing_for_links: fn() -> Option<String>,
     /// Starts one for the nodes of a system.
     pub(super) start: fn(BackendConfig) -> Starting,
     /// Whether nodes can have disks of their own.

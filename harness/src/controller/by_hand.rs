@@ -268,8 +268,8 @@ impl Move {
 
 /// The sequence. Every way out of it is followed by healing, tearing down and judging.
 pub(super) async fn by_hand(run: &mut Run, common: &Common, mut hand: Hand) -> Result<(), Halt> {
-    for (number, spec) in run.plan.systems.clone().iter().enumerate() {
-        let stage = Stage::lay(number, spec, &run.plan, common.clone(), hand.program.take()).await?;
+    for spec in &run.plan.systems.clone() {
+        let stage = Stage::lay(run.systems(), spec, &run.plan, common.clone(), hand.program.take()).await?;
         run.stages.push(stage);
     }
     run.enter(Phase::Prepare);

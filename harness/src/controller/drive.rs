@@ -1,6 +1,6 @@
 //! The sequence of a run. [`sequence`] reads like the list in the documentation; everything else serves it.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -21,6 +21,7 @@ use crate::{
     fault::FaultSpec,
     history::{Event, HarnessEvent, HarnessKind, Phase, PhaseEvent, Recorder},
     plan::Plan,
+    system::System,
     workload::{Progress, steady},
 };
 
@@ -370,6 +371,11 @@ impl Run {
         if self.clock.now().since(self.desk.told) >= TELL_EVERY {
             self.tell();
         }
+    }
+
+    /// The systems that are laid out so far.
+    pub(super) fn systems(&self) -> Vec<Arc<dyn System>> {
+        self.stages.iter().map(|stage| Arc::clone(&stage.system)).collect()
     }
 
     /// How the load of each system goes.

@@ -1,12 +1,13 @@
-//! Asks every gateway of a system what it says of itself, at a constant spacing, all through a run, and writes it down each time.
+//! Asks every gateway of a system what it says of itself, and the directory how often it was asked for them: at a constant
+//! spacing, all through a run, and written down each time.
 
 use std::{sync::Arc, time::Duration};
 
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
-    base::RunClock,
-    history::{Event, GatewaySaid, Recorder},
+    base::{Nanos, RunClock},
+    history::{DirectorySaid, Event, GatewaySaid, Recorder},
     system::System,
 };
 
@@ -36,12 +37,39 @@ pub(super) fn ask(
                     gateway: gateway.clone(),
                     words,
                 }));
-                tokio::select! {
-                    biased;
-                    _ = stop.wait_for(|stop| *stop) => return,
-                    () = clock.sleep_until(asked.plus(ASK_EVERY)) => {}
+                if !again(clock, asked, &mut stop).await {
+                    return;
                 }
             }
         });
+    }
+    if system.directory_address().is_some() {
+        tasks.spawn(ask_directory(Arc::clone(system), recorder.clone(), clock, stop.clone()));
+    }
+}
+
+async fn ask_directory(system: Arc<dyn System>, recorder: Recorder, clock: RunClock, mut stop: watch::Receiver<bool>) {
+    loop {
+        let asked = clock.now();
+        // Ends by itself within a bound.
+        if let Some(answers) = system.directory_answers().await {
+            recorder.record(Event::Directory(DirectorySaid {
+                at: clock.now(),
+                system: system.name().to_owned(),
+                answers,
+            }));
+        }
+        if !again(clock, asked, &mut stop).await {
+            return;
+        }
+    }
+}
+
+/// Waits until it is time for the question after the one `asked` then; false when there is to be none.
+async fn again(clock: RunClock, asked: Nanos, stop: &mut watch::Receiver<bool>) -> bool {
+    tokio::select! {
+        biased;
+        _ = stop.wait_for(|stop| *stop) => false,
+        () = clock.sleep_until(asked.plus(ASK_EVERY)) => true,
     }
 }

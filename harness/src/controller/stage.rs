@@ -61,22 +61,28 @@ pub(super) struct Stage {
 
 impl Stage {
     /// Lays a system out with its clients. Nothing of it runs yet.
-    pub(super) async fn build(number: usize, spec: &SystemSpec, plan: &Plan, common: Common) -> Result<Self, Halt> {
-        let mut stage = Self::lay(number, spec, plan, common, None).await?;
+    pub(super) async fn build(
+        earlier: Vec<Arc<dyn System>>,
+        spec: &SystemSpec,
+        plan: &Plan,
+        common: Common,
+    ) -> Result<Self, Halt> {
+        let mut stage = Self::lay(earlier, spec, plan, common, None).await?;
         stage.bring_clients(plan)?;
         Ok(stage)
     }
 
     /// Lays a system out: ports, links, configuration. It has no clients, and nothing of it runs yet. Nodes of the messaging
-    /// service are run by `program`, where that isn't this very one.
+    /// service are run by `program`, where that isn't this very one. `earlier` are the systems that the plan has before it.
     pub(super) async fn lay(
-        number: usize,
+        earlier: Vec<Arc<dyn System>>,
         spec: &SystemSpec,
         plan: &Plan,
         common: Common,
         program: Option<PathBuf>,
     ) -> Result<Self, Halt> {
-        let number = u16::try_from(number).map_err(|_| Halt::Failed("a run has at most 65536 systems".to_owned()))?;
+        let number =
+            u16::try_from(earlier.len()).map_err(|_| Halt::Failed("a run has at most 65536 systems".to_owned()))?;
         let dir = common.dir.join("systems").join(&spec.name);
         let logs = common.dir.join("logs").join(&spec.name);
         for folder in [&dir, &logs] {
@@ -86,6 +92,9 @@ impl Stage {
         let backend = backend(&plan.backend, &spec.name, logs, &common).await?;
         let processes = tokio::spawn(record_processes(Arc::clone(&backend), common.clone()));
         let mut system = system::build_by(spec, plan.seed, program)?;
+        for other in &earlier {
+            system.meet(other.as_ref());
+        }
         system.layout(backend.as_ref(), &dir).await?;
         let system: Arc<dyn System> = Arc::from(system);
         let engine = Engine::new(EngineParts {

@@ -206,9 +206,9 @@ impl Run {
         if let Some(hand) = self.hand.take() {
             return Box::pin(by_hand(self, common, hand)).await;
         }
-        for (number, spec) in self.plan.systems.clone().iter().enumerate() {
+        for spec in &self.plan.systems.clone() {
             // What a compose file describes may take minutes to start.
-            let build = Box::pin(Stage::build(number, spec, &self.plan, common.clone()));
+            let build = Box::pin(Stage::build(self.systems(), spec, &self.plan, common.clone()));
             let stage = self.desk.unless_stopped(build).await?;
             self.stages.push(stage);
         }

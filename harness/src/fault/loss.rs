@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::scene::{Resolved, Scene};
 use super::spec::{Group, SpecError, Verb, VerbInfo};
-use crate::backend::{Capability, Endpoint, LinkRule, Plane};
+use crate::backend::{Endpoint, LinkRule, Plane};
 use crate::target::{self, NodeName, Roster, Target};
 
 /// Beyond this nothing gets through for long, which is a partition.
@@ -34,7 +34,7 @@ impl Verb for Loss {
         summary: "some of what is sent gets lost, and comes late since it is sent again",
         evidence: "of bytes sent through the links one comes as late as one that is sent again; after the heal all come",
         example: "loss: { from: all, to: all, percent: 5 }",
-        needs: &[Capability::Delay],
+        needs: &[],
         heals: true,
     };
 

@@ -146,7 +146,10 @@ impl Network {
                 millis(slowest)
             ),
         };
-        Ok(Evidence { at: since, text })
+        Ok(Evidence {
+            at: since,
+            text: text + &untried(&seen),
+        })
     }
 
     /// Shows that some of what is sent through links gets lost: a byte is as late as one that is sent again.
@@ -291,6 +294,7 @@ impl Network {
         // A link of which the other half is still held never has both bytes through: it is asked in rounds.
         let mut missing = free;
         let mut at = lifted;
+        let mut probed = BTreeMap::new();
         loop {
             let within = if held == 0 {
                 deadline.since(self.clock.now())
@@ -306,10 +310,15 @@ impl Network {
                 at = at.max(through.unwrap_or(at));
                 through.is_none()
             });
+            probed.extend(seen);
             if missing.is_empty() {
                 return Ok(Evidence {
                     at,
-                    text: format!("bytes come through all {} links again{also}", links.len()),
+                    text: format!(
+                        "bytes come through all {} links again{also}{}",
+                        links.len(),
+                        untried(&probed)
+                    ),
                 });
             }
             if self.clock.now() >= deadline {
@@ -344,6 +353,14 @@ fn telling<'a>(rules: impl Iterator<Item = &'a LinkRule>) -> usize {
     widest.map_or(1, |rate| {
         usize::try_from(rate / 5).map_or(PROBE_BYTES_MAX, |bytes| bytes.clamp(1, PROBE_BYTES_MAX))
     })
+}
+
+/// What evidence has to add about links that no probe could go over.
+fn untried(seen: &BTreeMap<LinkId, ProbeResult>) -> String {
+    match seen.values().filter(|it| !it.tried).count() {
+        0 => String::new(),
+        count => format!("; but {count} of the links have a node that is down, and only their rules say so"),
+    }
 }
 
 fn links_of<'a>(halves: impl Iterator<Item = &'a Half>) -> Vec<LinkId> {

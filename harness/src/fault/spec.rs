@@ -130,6 +130,10 @@ pub trait Verb {
         if let Some(plane) = self.plane() {
             if plane.covers(Plane::BackEnd) {
                 needs.insert(Capability::Links);
+                let shaping = [Capability::Delay, Capability::Bandwidth, Capability::Connections];
+                if shaping.iter().any(|it| needs.contains(it)) {
+                    needs.insert(Capability::ShapedLinks);
+                }
             }
             if plane.covers(Plane::Client) {
                 needs.insert(Capability::ClientLinks);

@@ -67,6 +67,10 @@ fn needs_follow_targets_and_planes() {
             .needs()
             .contains(&Capability::ClientLinks)
     );
+    let shapes = |text| parse(text).needs().contains(&Capability::ShapedLinks);
+    assert!(shapes("delay: { from: all, to: all, delay: 5ms }"));
+    assert!(!shapes("delay: { from: all, to: all, delay: 5ms, plane: client }"));
+    assert!(!shapes("loss: { from: all, to: all, percent: 5 }"));
     assert!(parse("power_loss: all").needs().contains(&Capability::VolatileDisk));
 }
 

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Announced, ChangeKind, GatewaySaid, GroupChange, Marks, MigrationEvent, Noticed, Placement, Told};
+use super::{
+    Announced, ChangeKind, DirectorySaid, GatewaySaid, GroupChange, Marks, MigrationEvent, Noticed, Placement, Told,
+};
 use crate::base::Nanos;
 
 /// The version of the format that this build writes.
@@ -52,6 +54,8 @@ pub enum Event {
     Announced(Announced),
     /// What a gateway said of itself.
     Gateway(GatewaySaid),
+    /// How often the directory was asked for a system's gateways.
+    Directory(DirectorySaid),
     /// A log was read: in part while the load ran, and whole at the end.
     Read(ReadBack),
     /// A process of the system under test started or ended.
@@ -76,6 +80,7 @@ impl Event {
             Self::Observed(e) => e.at,
             Self::Announced(e) => e.at,
             Self::Gateway(e) => e.at,
+            Self::Directory(e) => e.at,
             Self::Read(e) => e.ended,
             Self::Process(e) => e.at,
             Self::Harness(e) => e.at,

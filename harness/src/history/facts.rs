@@ -3,7 +3,7 @@
 //! Judging stands below the plan, so it doesn't know the plan's types. What is missing or odd here falls back to a
 //! stated default: a history written by a later version must still be readable.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::Value;
 
@@ -31,6 +31,8 @@ pub struct RunFacts {
     pub backend: String,
     /// The systems: name and kind.
     pub systems: Vec<(String, String)>,
+    /// Of each system whose gateways are in the directory of another, that other.
+    pub directory_hosts: BTreeMap<String, String>,
     /// What is offered: one for each load.
     pub loads: Vec<LoadFacts>,
     /// The stretch that has to be inside the band, see [`HOLD`].
@@ -112,6 +114,13 @@ impl RunFacts {
             systems: list(&plan["systems"])
                 .iter()
                 .map(|system| (text(&system["name"], "main"), kind_of(system)))
+                .collect(),
+            directory_hosts: list(&plan["systems"])
+                .iter()
+                .filter_map(|system| {
+                    let host = system["kind"]["messaging"]["gateways"]["hosted_by"].as_str()?;
+                    Some((text(&system["name"], "main"), host.to_owned()))
+                })
                 .collect(),
             loads: list(&plan["loads"])
                 .iter()

@@ -19,6 +19,17 @@ pub struct GatewaySaid {
     pub words: Option<GatewayWords>,
 }
 
+/// What the directory said of a system whose gateways it holds. It is asked as often as they are.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectorySaid {
+    /// When the answer was in.
+    pub at: Nanos,
+    /// The system.
+    pub system: String,
+    /// Questions for that system's gateways that it has answered since its start.
+    pub answers: u64,
+}
+
 /// A gateway's own words.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayWords {

@@ -18,6 +18,7 @@ impl SystemView {
         self.sessions.sort_by_key(|e| e.at);
         self.observed.sort_by_key(|e| e.at);
         self.announced.sort_by_key(|e| (e.asked, e.at));
+        self.directory.sort_by_key(|e| e.at);
         self.gateways.sort_by_key(|e| (e.asked, e.at));
         self.processes.sort_by_key(|e| e.at);
         self.reads.sort_by_key(|e| (e.began, e.ended));

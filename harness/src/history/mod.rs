@@ -32,7 +32,7 @@ pub use announced::{Announced, Statement, Word};
 pub use back::{back_at, p99_max_ms};
 pub use event::*;
 pub use facts::{HOLD, LAG_P99_MS_MAX, LoadFacts, PHASE_OPERATIONS_MIN, RunFacts, SHED_RATIO_MAX};
-pub use gateway::{GatewaySaid, GatewayWords};
+pub use gateway::{DirectorySaid, GatewaySaid, GatewayWords};
 pub use home::{Marks, Online, Thread, UNREAD_MAX};
 pub use items::{Fate, Item, Logical};
 pub use membership::{Membership, Stay};

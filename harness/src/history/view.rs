@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Announced, Event, FaultWindow, GatewaySaid, HarnessEvent, HarnessKind, Header, Membership, Migration, Noticed,
-    Observed, Operation, Phase, Phases, ProcessEvent, ReadBack, RunFacts, SessionEvent, Shown, Told, Trace,
-    fault_windows,
+    Announced, DirectorySaid, Event, FaultWindow, GatewaySaid, HarnessEvent, HarnessKind, Header, Membership,
+    Migration, Noticed, Observed, Operation, Phase, Phases, ProcessEvent, ReadBack, RunFacts, SessionEvent, Shown,
+    Told, Trace, fault_windows,
     items::{Fate, Item, Logical},
     migrations,
 };
@@ -67,6 +67,8 @@ pub struct SystemView {
     pub announced: Vec<Announced>,
     /// What its gateways said of themselves, in order.
     pub gateways: Vec<GatewaySaid>,
+    /// What the directory said of it, in order.
+    pub directory: Vec<DirectorySaid>,
     /// Processes that started and ended, in the order of time.
     pub processes: Vec<ProcessEvent>,
     /// Session changes, in the order of time.
@@ -168,6 +170,7 @@ impl History {
                 Event::Observed(e) => view(&mut systems, &e.system.clone()).observed.push(e),
                 Event::Announced(e) => view(&mut systems, &e.system.clone()).announced.push(e),
                 Event::Gateway(e) => view(&mut systems, &e.system.clone()).gateways.push(e),
+                Event::Directory(e) => view(&mut systems, &e.system.clone()).directory.push(e),
                 Event::Read(e) => view(&mut systems, &e.system.clone()).reads.push(e),
                 Event::Process(e) => view(&mut systems, &e.system.clone()).processes.push(e),
             }

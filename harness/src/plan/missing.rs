@@ -2,7 +2,7 @@
 
 use super::Plan;
 use crate::{
-    backend,
+    backend::{self, Capability},
     system::{self, CommandSpec, SystemKind, SystemSpec},
 };
 
@@ -42,7 +42,13 @@ pub fn missing(plan: &Plan) -> Option<String> {
         .systems
         .iter()
         .filter(|spec| !backend.images || image(spec).is_none());
-    (backend.missing)(&images).or_else(|| rest.find_map(system::missing))
+    let between_nodes = plan
+        .steps
+        .iter()
+        .any(|step| step.fault.needs().contains(&Capability::Links));
+    (backend.missing)(&images)
+        .or_else(|| rest.find_map(system::missing))
+        .or_else(|| between_nodes.then(backend.missing_for_links).flatten())
 }
 
 const fn command(spec: &SystemSpec) -> Option<&CommandSpec> {

@@ -7,7 +7,7 @@ use super::model::{
     ClaimsPlan, DocumentedPlan, ExpectPlan, LimitsPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA,
     SettlePlan, Start, SteadyPlan, StepPlan,
 };
-use super::systems::one_system;
+use super::systems::systems;
 use crate::backend::{self, Capability};
 use crate::base::{Expr, did_you_mean};
 use crate::history::Class;
@@ -55,11 +55,7 @@ pub fn plan(loaded: &Loaded, seed: Option<u64>, backend: &str) -> Result<Plan, P
         about: scenario.about.trim().to_owned(),
         seed: seed.or(scenario.seed).unwrap_or(1),
         backend: backend.name.to_owned(),
-        systems: scenario
-            .systems()
-            .into_iter()
-            .map(|(name, system)| one_system(name, system, &loaded.path))
-            .collect(),
+        systems: systems(scenario, &loaded.path),
         loads: scenario
             .load
             .iter()

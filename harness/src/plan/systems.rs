@@ -5,10 +5,12 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::scenario::{ClientKind, DiskKind as DiskEntry, EffectEntry, Ready, SHARDS, SystemEntry, SystemKind as Kind};
+use crate::scenario::{
+    ClientKind, DiskKind as DiskEntry, EffectEntry, Ready, SHARDS, Scenario, SystemEntry, SystemKind as Kind,
+};
 use crate::system::{
-    CohortSpec, CommandSpec, DiskKind, GatewaysSpec, MessagingSpec, ScriptedEffect, ScriptedOutage, ScriptedSpec,
-    StatusPageSpec, SystemKind, SystemSpec, VerificationSpec,
+    CohortSpec, CommandSpec, DiskKind, GatewaysSpec, GuestSpec, MessagingSpec, ScriptedEffect, ScriptedOutage,
+    ScriptedSpec, StatusPageSpec, SystemKind, SystemSpec, VerificationSpec,
 };
 
 /// For how long clients remember where gateways are, and that there are none, unless a scenario says.
@@ -19,10 +21,18 @@ const BACKLOG_CALM: u64 = 500;
 /// The default of how long a healthy answer of a scripted system takes.
 const SERVICE_US: u64 = 1000;
 
-/// `path` is where the scenario is.
-pub(super) fn one_system(name: &str, system: &SystemEntry, path: &str) -> SystemSpec {
+/// All systems in the order in which they are started: whoever is in the directory of another comes after it. `path` is where
+/// the scenario is.
+pub(super) fn systems(scenario: &Scenario, path: &str) -> Vec<SystemSpec> {
+    let mut systems = scenario.systems();
+    systems.sort_by_key(|(_, system)| system.directory_host().is_some());
+    let one = |(name, system)| one_system(scenario, name, system, path);
+    systems.into_iter().map(one).collect()
+}
+
+fn one_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str) -> SystemSpec {
     let kind = match system.kind {
-        Kind::Messaging => SystemKind::Messaging(messaging(system)),
+        Kind::Messaging => SystemKind::Messaging(messaging(system, guests(scenario, name))),
         Kind::Command => SystemKind::Command(command(system, path)),
         Kind::Scripted => SystemKind::Scripted(scripted(system)),
     };
@@ -32,18 +42,44 @@ pub(super) fn one_system(name: &str, system: &SystemEntry, path: &str) -> System
     }
 }
 
-fn gateways(system: &SystemEntry, per_zone: u32) -> GatewaysSpec {
+/// The systems that are in the directory of `host`.
+fn guests(scenario: &Scenario, host: &str) -> Vec<GuestSpec> {
+    let guest = |(name, system): (&str, &SystemEntry)| {
+        let (ttl_ms, negative_ttl_ms) = ttls_ms(system);
+        (system.directory_host() == Some(host)).then(|| GuestSpec {
+            name: name.to_owned(),
+            ttl_ms,
+            negative_ttl_ms,
+        })
+    };
+    scenario.systems().into_iter().filter_map(guest).collect()
+}
+
+/// For how long clients remember an answer of the directory, and an empty one.
+fn ttls_ms(system: &SystemEntry) -> (u64, u64) {
+    let discovery = system.discovery.clone().unwrap_or_default();
+    (
+        discovery.ttl.map_or(DISCOVERY_TTL_MS, |ttl| ttl.as_millis()),
+        discovery.negative_ttl.map_or(NEGATIVE_TTL_MS, |ttl| ttl.as_millis()),
+    )
+}
+
+fn gateways(system: &SystemEntry, per_zone: u32, guests: Vec<GuestSpec>) -> GatewaysSpec {
     let discovery = system.discovery.clone().unwrap_or_default();
     let registry = system.registry.unwrap_or_default();
+    let (ttl_ms, negative_ttl_ms) = ttls_ms(system);
     GatewaysSpec {
         per_zone,
-        ttl_ms: discovery.ttl.map_or(DISCOVERY_TTL_MS, |ttl| ttl.as_millis()),
-        negative_ttl_ms: discovery.negative_ttl.map_or(NEGATIVE_TTL_MS, |ttl| ttl.as_millis()),
+        ttl_ms,
+        negative_ttl_ms,
         health_rule: discovery.health_rule.unwrap_or_default().as_str().to_owned(),
         registry: registry.mode.unwrap_or_default().as_str().to_owned(),
         registry_members: registry.members,
         registry_queue: registry.queue,
         admit_over_ms: discovery.admit_over.map_or(0, crate::base::HumanDuration::as_millis),
+        answers_per_s: discovery.capacity.map(|capacity| whole(capacity.per_s())),
+        hosted_by: discovery.hosted_by,
+        guests,
     }
 }
 
@@ -56,7 +92,7 @@ fn latencies(system: &SystemEntry) -> BTreeMap<String, BTreeMap<String, u64>> {
     .collect()
 }
 
-fn messaging(system: &SystemEntry) -> MessagingSpec {
+fn messaging(system: &SystemEntry, guests: Vec<GuestSpec>) -> MessagingSpec {
     let mut settings = BTreeMap::new();
     if let Some(timeout) = system.election_timeout {
         let min = timeout.as_millis();
@@ -89,7 +125,7 @@ fn messaging(system: &SystemEntry) -> MessagingSpec {
         shards: system.shards.unwrap_or(SHARDS),
         login_per_s: system.login_limit.map(|rate| rate.per_s()),
         plant: system.plant.as_ref().map(ToString::to_string),
-        gateways: system.gateways.map(|per_zone| gateways(system, per_zone)),
+        gateways: system.gateways.map(|per_zone| gateways(system, per_zone, guests)),
         latency_ms: latencies(system),
         capacity_by_zone: system
             .capacity_by_zone

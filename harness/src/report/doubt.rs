@@ -165,10 +165,13 @@ fn frozen(history: &History, system: &str, doubts: &mut Vec<String>) {
     }
 }
 
-/// Whether people of `from` go to `to` when nothing works where they are: then what they bring is explained as well.
-fn sends_people(history: &History, from: &str, to: &str) -> bool {
+/// Whether a fault of `from` can be felt at `to`: they are one, or are found in one directory, or people of `from` go to `to`
+/// when nothing works where they are.
+fn reaches(history: &History, from: &str, to: &str) -> bool {
+    let hosts = &history.facts.directory_hosts;
+    let [one, other] = [from, to].map(|system| hosts.get(system).map_or(system, String::as_str));
     let mut loads = history.facts.loads.iter().filter(|load| load.system == to);
-    loads.any(|load| load.refugees_of.as_deref() == Some(from))
+    one == other || loads.any(|load| load.refugees_of.as_deref() == Some(from))
 }
 
 /// Outages that no fault explains: one that began before any had bitten, or long after all of it was over. What a fault
@@ -178,7 +181,7 @@ fn unexplained(history: &History, system: &str, recovered: &SystemRecovery, doub
     let mut faults: Vec<(Nanos, Nanos)> = history
         .faults
         .iter()
-        .filter(|fault| fault.system == system || sends_people(history, &fault.system, system))
+        .filter(|fault| reaches(history, &fault.system, system))
         .filter(|f| f.bursts == 0 && f.outcome == FaultOutcome::Installed)
         .filter_map(|f| {
             Some((

@@ -10,6 +10,7 @@ mod budget;
 mod chart;
 mod compare;
 mod cut_over;
+mod directory;
 mod doubt;
 mod hlog;
 mod html;

@@ -7,6 +7,7 @@ use crate::{base::Nanos, recovery::Row};
 
 use super::{
     budget::BudgetResult,
+    directory::{DirectoryFigures, directories},
     judgement::Judgement,
     operations::{OperationFigures, operations},
     output::Output,
@@ -61,6 +62,9 @@ pub struct RunDocument<'a> {
     /// What gateways told of their session registry.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     registry: Vec<RegistryFigures>,
+    /// How often the directory answered for them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    directory: Vec<DirectoryFigures>,
     promises: Vec<PromiseDocument<'a>>,
     budgets: &'a [BudgetResult],
     load: LoadDocument,
@@ -167,6 +171,7 @@ pub fn document(judgement: &Judgement) -> RunDocument<'_> {
         repeated: &judgement.repeated,
         operations: operations(&judgement.history),
         registry: registries(&judgement.history),
+        directory: directories(&judgement.history),
         promises: judgement
             .findings
             .iter()

@@ -12,6 +12,7 @@ use crate::{
 use super::{
     bars::bar,
     budget::BudgetVerdict,
+    directory::directories,
     judgement::Judgement,
     operations::{MoveFigures, operations},
     registry::registries,
@@ -131,6 +132,7 @@ fn timeline(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::
         return Ok(());
     }
     writeln!(out)?;
+    let mut lines = Vec::new();
     for system in history.systems.values() {
         let series = series(history, system);
         for class in [Class::Send, Class::Deliver, Class::Open, Class::Put, Class::Request] {
@@ -140,7 +142,7 @@ fn timeline(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::
                 } else {
                     class.name().to_owned()
                 };
-                writeln!(out, "  {label:>9} {}", paint.with("36", &bar))?;
+                lines.push((label, paint.with("36", &bar)));
             }
         }
     }
@@ -156,14 +158,15 @@ fn timeline(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::
             if history.faults.iter().any(active) { '▔' } else { ' ' }
         })
         .collect();
-    writeln!(out, "  {:>9} {}", "faults", paint.with("31", marks.trim_end()))?;
+    lines.push(("faults".to_owned(), paint.with("31", marks.trim_end())));
     let span = to.since(from).as_secs_f64();
-    writeln!(
-        out,
-        "  {:>9} {}",
-        "",
-        paint.dim(&format!("0 s{:>width$.0} s", span, width = COLUMNS - 5))
-    )
+    let axis = format!("0 s{:>width$.0} s", span, width = COLUMNS - 5);
+    lines.push((String::new(), paint.dim(&axis)));
+    // What is under each other happened at one time, however long the systems' names are.
+    let width = lines.iter().map(|(label, _)| label.len()).fold(9, usize::max);
+    lines
+        .iter()
+        .try_for_each(|(label, line)| writeln!(out, "  {label:>width$} {line}"))
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a column's share of a run")]
@@ -519,6 +522,13 @@ fn footer(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::Re
             out,
             "  session registry of {} gateways: {} messages taken in, {} found no room, at most {} of {} waited",
             one.gateways, one.messages, one.dropped, one.queue_peak, one.queue_max
+        )?;
+    }
+    for one in directories(&judgement.history) {
+        writeln!(
+            out,
+            "  the directory answered for {}: {:.1} times a second while it was steady, {:.1} at the peak",
+            one.system, one.steady_per_s, one.peak_per_s
         )?;
     }
     writeln!(out, "  {} {}", paint.dim("again:"), judgement.reproduce())

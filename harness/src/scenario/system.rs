@@ -223,6 +223,13 @@ pub struct DiscoveryEntry {
     /// said.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admit_over: Option<HumanDuration>,
+    /// How many questions the directory answers, for all systems in it together. Whatever the machine gives unless said.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<Rate>,
+    /// Another system, whose directory holds this one's gateways too: then the clients of both wait in one queue. It has a
+    /// directory of its own unless said.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hosted_by: Option<String>,
 }
 
 /// What tells users how it is.

@@ -205,6 +205,20 @@ const WRONG: &[(&str, &str, u64, u64, &[&str])] = &[
     ),
     (
         "shards: 4 }",
+        "gateways: 1, discovery: { hosted_by: main } }",
+        5,
+        93,
+        &["`main` is no system with a directory of its own", "under `systems`"],
+    ),
+    (
+        "shards: 4 }",
+        "gateways: 1, discovery: { capacity: 0.5/s } }",
+        5,
+        92,
+        &["does not fit", "at least 1/s"],
+    ),
+    (
+        "shards: 4 }",
         "spares: 13 }",
         5,
         64,

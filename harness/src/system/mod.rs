@@ -16,7 +16,7 @@ pub mod scripted;
 mod spec;
 mod well;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 pub use backup::{
     BACKUP_PHASES, Backup, BackupProof, BackupStanding, Backups, Pace, Points, RESTORE_PHASES, Restored, Share,
@@ -33,8 +33,8 @@ pub use relocation::{
     MOVE_REPLICAS, Move, RELEASES, REPLICAS_PHASES, Relocation, SPLIT_PHASES, Standing, Taken, Throttle, Wiped,
 };
 pub use spec::{
-    CohortSpec, CommandSpec, DiskKind, GatewaysSpec, MessagingSpec, ScriptedEffect, ScriptedOutage, ScriptedReaction,
-    ScriptedSpec, StatusPageSpec, SystemKind, SystemSpec, VerificationSpec,
+    CohortSpec, CommandSpec, DiskKind, GatewaysSpec, GuestSpec, MessagingSpec, ScriptedEffect, ScriptedOutage,
+    ScriptedReaction, ScriptedSpec, StatusPageSpec, SystemKind, SystemSpec, VerificationSpec,
 };
 pub use well::until_well;
 
@@ -75,6 +75,20 @@ pub trait System: Send + Sync {
 
     /// Its nodes, their zones, and the replicated groups with those who may hold them.
     fn roster(&self) -> &Roster;
+
+    /// Shows it another system of the run, which is laid out already, before it is laid out itself: it takes note of what it
+    /// shares with that one.
+    fn meet(&mut self, _other: &dyn System) {}
+
+    /// Where the directory listens that its gateways are found in, once it is laid out; none for a system without.
+    fn directory_address(&self) -> Option<SocketAddr> {
+        None
+    }
+
+    /// How many questions for its gateways the directory has answered since its start; none when it does not say.
+    async fn directory_answers(&self) -> Option<u64> {
+        None
+    }
 
     /// Takes ports, opens links, and writes what its nodes need into `dir`, which is the system's own. Once, before the
     /// first node starts.

@@ -137,6 +137,27 @@ pub struct GatewaysSpec {
     /// Over which time gateways let users in again after an outage of the store; 0 is all at once.
     #[serde(default, skip_serializing_if = "is_none")]
     pub admit_over_ms: u64,
+    /// Questions that the directory answers in a second; none is whatever the machine gives.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub answers_per_s: Option<u32>,
+    /// The system whose directory they are found in; none when it is this one's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hosted_by: Option<String>,
+    /// Other systems whose gateways are found in this one's directory.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guests: Vec<GuestSpec>,
+}
+
+/// A system in the directory of another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GuestSpec {
+    /// Its name.
+    pub name: String,
+    /// For how long its clients may remember an answer.
+    pub ttl_ms: u64,
+    /// For how long an empty one.
+    pub negative_ttl_ms: u64,
 }
 
 /// Programs of somebody else.

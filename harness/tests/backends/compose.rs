@@ -12,7 +12,7 @@ use super::runtime;
 pub(super) const NAME: &str = "existing::what_a_compose_file_describes_is_disturbed_and_taken_down";
 
 const SCENARIO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios/containers/compose-file.yaml");
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker/redis/docker-compose.yml");
+pub(super) const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker/redis/docker-compose.yml");
 
 /// What this machine lacks for it.
 pub(super) fn missing(info: &BackendInfo) -> Option<String> {

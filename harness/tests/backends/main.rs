@@ -3,6 +3,8 @@
 //!
 //! Nodes are this very program in a role, so that whatever a backend does to a program can be seen from both sides.
 
+#[cfg(all(feature = "docker", feature = "messaging"))]
+mod between;
 #[cfg(feature = "messaging")]
 #[path = "../common/mod.rs"]
 mod common;
@@ -86,6 +88,8 @@ fn main() -> ExitCode {
                 compose::missing(info).as_ref(),
                 compose::test,
             ));
+            #[cfg(feature = "messaging")]
+            trials.extend(between::trials(info));
             #[cfg(feature = "messaging")]
             trials.push(trial(
                 format!("{}::{}", info.name, drills::OF_AN_IMAGE.0),

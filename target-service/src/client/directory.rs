@@ -25,6 +25,8 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 pub struct Directory {
     channel: Channel,
     timeout: Duration,
+    /// Whose gateways it speaks of; empty for those of the directory's own service.
+    service: String,
 }
 
 impl Directory {
@@ -37,7 +39,20 @@ impl Directory {
             .keep_alive_timeout(Duration::from_secs(2))
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(Connector::new(address, timeout));
-        Self { channel, timeout }
+        Self {
+            channel,
+            timeout,
+            service: String::new(),
+        }
+    }
+
+    /// The same, speaking of the gateways of a guest of the directory. An empty name stands for its own service.
+    #[must_use]
+    pub fn for_service(self, service: &str) -> Self {
+        Self {
+            service: service.to_owned(),
+            ..self
+        }
     }
 
     fn client(&self) -> DiscoveryClient<Channel> {
@@ -57,7 +72,8 @@ impl Directory {
     /// # Errors
     /// When the attempt fails.
     pub async fn resolve(&self) -> Result<Answer, CallError> {
-        let answer = self.within(self.client().resolve(ResolveRequest {})).await?;
+        let service = self.service.clone();
+        let answer = self.within(self.client().resolve(ResolveRequest { service })).await?;
         Ok(read(answer))
     }
 
@@ -75,6 +91,7 @@ impl Directory {
             generation: said.generation,
             lease_ms: u64::try_from(said.lease.as_millis()).unwrap_or(u64::MAX),
             healthy: said.healthy,
+            service: self.service.clone(),
         };
         self.within(self.client().publish(request)).await.map(drop)
     }
@@ -87,6 +104,7 @@ impl Directory {
         let request = WithdrawRequest {
             name: name.to_owned(),
             generation,
+            service: self.service.clone(),
         };
         self.within(self.client().withdraw(request)).await.map(drop)
     }
@@ -96,6 +114,8 @@ impl Directory {
     /// # Errors
     /// When the attempt fails or is refused.
     pub async fn distort(&self, request: DistortRequest) -> Result<(), CallError> {
+        let service = self.service.clone();
+        let request = DistortRequest { service, ..request };
         self.within(self.client().distort(request)).await.map(drop)
     }
 
@@ -104,7 +124,8 @@ impl Directory {
     /// # Errors
     /// When the attempt fails.
     pub async fn status(&self) -> Result<DirectoryStatusResponse, CallError> {
-        let request = Request::new(DirectoryStatusRequest {});
+        let service = self.service.clone();
+        let request = Request::new(DirectoryStatusRequest { service });
         self.within(self.client().directory_status(request)).await
     }
 }

@@ -1,8 +1,9 @@
 //! Where the gateways are: a directory with leases, what each gateway says there of itself, and the caches before it.
 //!
-//! Four pure state machines, with the time passed in:
+//! Five pure state machines, with the time passed in:
 //! - [`Directory`]: who is where, as far as leases and generations say. It stands apart from what it lists, and knows
 //!   nothing of the store.
+//! - [`QuestionQueue`]: how long a question waits, where a directory has a capacity: what all services in it share.
 //! - [`Publisher`]: what one gateway says of itself, by its [`HealthRule`]. "Withdraw me when I can not reach the store"
 //!   is what made servers unreachable in October 2021 that were in good health: so the rule can be on, off, or
 //!   fail-static.
@@ -14,6 +15,7 @@
 
 mod directory;
 mod health;
+mod queue;
 mod readmission;
 mod resolver;
 #[cfg(test)]
@@ -21,6 +23,7 @@ mod tests;
 
 pub use directory::{Directory, DirectoryCounts, DirectoryOptions, Distortion, PublishError};
 pub use health::{HealthRule, Publisher, PublisherOptions, Word};
+pub use queue::QuestionQueue;
 pub use readmission::Readmission;
 pub use resolver::{Lookup, Resolver, ResolverOptions};
 

@@ -1,6 +1,6 @@
 //! Configurations, as files say them. Every field but names and addresses has a default.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, num::NonZeroU32, time::Duration};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -91,6 +91,9 @@ pub struct GatewayConfig {
     /// The directory (`host:port`); a gateway without one is found by nobody who doesn't know it.
     #[serde(default)]
     pub directory: Option<String>,
+    /// The service's name in the directory, where it is a guest there.
+    #[serde(default)]
+    pub service: String,
     /// What it does about its door when it can't reach the store.
     #[serde(default)]
     pub health_rule: HealthRule,
@@ -234,8 +237,32 @@ pub struct DirectoryConfig {
     /// Where no lease is left, answer with the doors whose leases ran out last.
     #[serde(default)]
     pub keep_last: bool,
+    /// How many questions it answers in a second, for all services together; without it, whatever the machine gives.
+    #[serde(default)]
+    pub answers_per_second: Option<NonZeroU32>,
+    /// For how long a question may have to wait for its turn; one that would wait for longer is refused.
+    #[serde(default = "queue_ms")]
+    pub queue_ms: u64,
+    /// Other services whose gateways it holds beside those of its own, by name.
+    #[serde(default)]
+    pub guests: BTreeMap<String, GuestConfig>,
 }
 
+/// Another service in a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GuestConfig {
+    /// For how long an answer may be remembered.
+    #[serde(default = "ttl_ms")]
+    pub ttl_ms: u64,
+    /// For how long an empty one may be.
+    #[serde(default = "negative_ttl_ms")]
+    pub negative_ttl_ms: u64,
+}
+
+const fn queue_ms() -> u64 {
+    1_000
+}
 const fn ttl_ms() -> u64 {
     10_000
 }
@@ -245,7 +272,20 @@ const fn negative_ttl_ms() -> u64 {
 
 impl Configuration for DirectoryConfig {
     fn check(&self) -> Result<(), String> {
-        times(&[("ttl_ms", self.ttl_ms), ("negative_ttl_ms", self.negative_ttl_ms)])
+        for (name, guest) in &self.guests {
+            if name.is_empty() {
+                return Err(
+                    "a guest has an empty name, which stands for the directory's own service: name it".to_owned(),
+                );
+            }
+            times(&[("ttl_ms", guest.ttl_ms), ("negative_ttl_ms", guest.negative_ttl_ms)])
+                .map_err(|error| format!("guests.{name}.{error}"))?;
+        }
+        times(&[
+            ("ttl_ms", self.ttl_ms),
+            ("negative_ttl_ms", self.negative_ttl_ms),
+            ("queue_ms", self.queue_ms),
+        ])
     }
 }
 
@@ -258,13 +298,19 @@ impl DirectoryConfig {
         Configuration::parse(text)
     }
 
-    pub(super) fn options(&self) -> DirectoryOptions {
-        DirectoryOptions {
-            ttl: Duration::from_millis(self.ttl_ms),
-            negative_ttl: Duration::from_millis(self.negative_ttl_ms),
+    /// Every service in it by its name, which is empty for its own.
+    pub(super) fn services(&self) -> impl Iterator<Item = (&str, DirectoryOptions)> {
+        let options = |ttl_ms, negative_ttl_ms| DirectoryOptions {
+            ttl: Duration::from_millis(ttl_ms),
+            negative_ttl: Duration::from_millis(negative_ttl_ms),
             keep_last: self.keep_last,
             ..DirectoryOptions::default()
-        }
+        };
+        let own = ("", options(self.ttl_ms, self.negative_ttl_ms));
+        let guests = self.guests.iter();
+        guests
+            .map(move |(name, it)| (name.as_str(), options(it.ttl_ms, it.negative_ttl_ms)))
+            .chain([own])
     }
 }
 
@@ -282,6 +328,9 @@ pub struct PageConfig {
     /// The directory, to go in as users do; without one the page goes to the nodes itself.
     #[serde(default)]
     pub directory: Option<String>,
+    /// The service's name in the directory, where it is a guest there.
+    #[serde(default)]
+    pub service: String,
     /// How many shards the store has: each is tried.
     pub shards: u32,
     /// From one round of questions to the next; each question may take as long.

@@ -1,9 +1,6 @@
 //! The directory over gRPC.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use firedrill_proto::chat::v1::{
     DirectoryStatusRequest, DirectoryStatusResponse, DistortRequest, DistortResponse, DistortionKind, GatewayDoor,
@@ -19,7 +16,7 @@ use tonic_health::ServingStatus;
 
 use super::{DirectoryConfig, lock, wanted};
 use crate::{
-    discovery::{Directory, Distortion, Door, Publication, PublishError},
+    discovery::{Directory, Distortion, Door, Publication, PublishError, QuestionQueue},
     env::Clock,
     grpc::ServeError,
 };
@@ -43,8 +40,11 @@ pub async fn serve_directory(
 ) -> Result<(), ServeError> {
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter.set_service_status(SERVICE_NAME, ServingStatus::Serving).await;
+    let empty = |(name, options): (&str, _)| (name.to_owned(), Mutex::new(Directory::new(options)));
+    let wait_max = Duration::from_millis(config.queue_ms);
     let desk = Desk {
-        directory: Arc::new(Mutex::new(Directory::new(config.options()))),
+        services: config.services().map(empty).collect(),
+        queue: Mutex::new(QuestionQueue::new(config.answers_per_second, wait_max)),
         clock,
     };
     Server::builder()
@@ -59,8 +59,20 @@ pub async fn serve_directory(
 }
 
 struct Desk {
-    directory: Arc<Mutex<Directory>>,
+    services: BTreeMap<String, Mutex<Directory>>,
+    /// Only clients' questions wait here: what gateways and operators say is taken at once.
+    queue: Mutex<QuestionQueue>,
     clock: Clock,
+}
+
+impl Desk {
+    fn of(&self, service: &str) -> Result<&Mutex<Directory>, Status> {
+        self.services.get(service).ok_or_else(|| {
+            Status::not_found(format!(
+                "this directory holds no service `{service:.64}`: add it to `guests` in its configuration"
+            ))
+        })
+    }
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -78,8 +90,14 @@ fn refused(error: &PublishError) -> Status {
 
 #[tonic::async_trait]
 impl Discovery for Desk {
-    async fn resolve(&self, _: Request<ResolveRequest>) -> Result<Response<ResolveResponse>, Status> {
-        let answer = lock(&self.directory).resolve(self.clock.now());
+    async fn resolve(&self, request: Request<ResolveRequest>) -> Result<Response<ResolveResponse>, Status> {
+        let directory = self.of(&request.get_ref().service)?;
+        let wait = lock(&self.queue).join(self.clock.now());
+        let wait = wait.ok_or_else(|| Status::resource_exhausted("too many questions wait: ask again later"))?;
+        if !wait.is_zero() {
+            self.clock.sleep_until(self.clock.now() + wait).await;
+        }
+        let answer = lock(directory).resolve(self.clock.now());
         let door = |door: Door| GatewayDoor {
             name: door.name,
             zone: door.zone,
@@ -106,14 +124,18 @@ impl Discovery for Desk {
             healthy: request.healthy,
         };
         let now = self.clock.now();
-        let done = lock(&self.directory).publish(&said, now);
+        let done = lock(self.of(&request.service)?).publish(&said, now);
         done.map(|()| Response::new(PublishResponse {}))
             .map_err(|error| refused(&error))
     }
 
     async fn withdraw(&self, request: Request<WithdrawRequest>) -> Result<Response<WithdrawResponse>, Status> {
-        let WithdrawRequest { name, generation } = request.into_inner();
-        let done = lock(&self.directory).withdraw(&name, generation);
+        let WithdrawRequest {
+            name,
+            generation,
+            service,
+        } = request.into_inner();
+        let done = lock(self.of(&service)?).withdraw(&name, generation);
         done.map(|()| Response::new(WithdrawResponse {}))
             .map_err(|error| refused(&error))
     }
@@ -147,16 +169,16 @@ impl Discovery for Desk {
             )));
         }
         let now = self.clock.now();
-        lock(&self.directory).distort(distortion, now + lasts, now);
+        lock(self.of(&request.service)?).distort(distortion, now + lasts, now);
         Ok(Response::new(DistortResponse {}))
     }
 
     async fn directory_status(
         &self,
-        _: Request<DirectoryStatusRequest>,
+        request: Request<DirectoryStatusRequest>,
     ) -> Result<Response<DirectoryStatusResponse>, Status> {
         let now = self.clock.now();
-        let directory = lock(&self.directory);
+        let directory = lock(self.of(&request.get_ref().service)?);
         let counts = directory.counts();
         let distortion = match directory.distortion(now) {
             None => DistortionKind::None,

@@ -60,7 +60,10 @@ pub async fn serve_gateway(
     let store = Client::new(Channels::new(config.nodes.clone(), ChannelOptions::default()))
         .with_silence_max(Duration::from_millis(config.silence_ms_max));
     let registry = Registry::start(config, generation, &clock);
-    let directory = config.directory.as_ref().map(|at| Directory::new(at, DIRECTORY_WITHIN));
+    let directory = config
+        .directory
+        .as_ref()
+        .map(|at| Directory::new(at, DIRECTORY_WITHIN).for_service(&config.service));
     let sessions = Arc::new(AtomicUsize::new(0));
     let door = Arc::new(Mutex::new(DoorState::default()));
     let readmission = Readmission::over(Duration::from_millis(config.admit_over_ms));

@@ -108,7 +108,7 @@ impl Watch {
             (name.clone(), GatewayClient::new(channel))
         });
         let doors = config.directory.as_ref().map(|address| {
-            let directory = Directory::new(address, every / 2);
+            let directory = Directory::new(address, every / 2).for_service(&config.service);
             Doors::new(directory, "", ResolverOptions::default(), options, clock.clone())
         });
         Self {

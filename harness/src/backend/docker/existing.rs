@@ -2,12 +2,13 @@
 //!
 //! Where a scenario brings the compose file itself, that is started first and taken down in the end.
 //!
-//! Clients reach them over links, as everywhere. What they say to each other goes its own way, so nothing can be done to that.
+//! Clients reach them over links, as everywhere. What they say to each other goes its own way, and is dropped by the kernel
+//! where a fault says so ([`super::between`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,11 +16,12 @@ use async_trait::async_trait;
 use tokio::sync::{broadcast, oneshot};
 use tokio::task::JoinSet;
 
+use super::between::{self, Between, Presences};
 use super::compose::{self, Project};
-use super::their_limits::{self, Limited};
-use super::theirs::{Disturbance, Names, Theirs};
-use super::{engine, guard};
-use crate::backend::journal::{Act, Journal};
+use super::their_node::Node;
+use super::theirs::{Names, Theirs};
+use super::{engine, their_limits};
+use crate::backend::journal::Act;
 use crate::backend::link_net::LinkNet;
 use crate::backend::ready::until_ready;
 use crate::backend::sweep::Ended;
@@ -39,6 +41,7 @@ const EVENTS: usize = 1024;
 pub struct ExistingBackend {
     config: BackendConfig,
     net: LinkNet,
+    between: tokio::sync::Mutex<Between>,
     nodes: Mutex<BTreeMap<String, Arc<Node>>>,
     /// The port that each link leads to: its node may have another address after a start.
     ports: Mutex<BTreeMap<LinkId, u16>>,
@@ -47,123 +50,11 @@ pub struct ExistingBackend {
     project: tokio::sync::Mutex<Option<Project>>,
 }
 
-/// One of them.
-struct Node {
-    theirs: Theirs,
-    clock: RunClock,
-    journal: Journal,
-    /// Whether the run has begun with it.
-    begun: AtomicBool,
-    /// What was done to it and lasts, and its line in the undo journal.
-    done: tokio::sync::Mutex<Option<(u64, Disturbance)>>,
-    /// The same of what it has less of.
-    limited: tokio::sync::Mutex<Limits>,
-}
-
-/// What a node has less of.
-#[derive(Default)]
-struct Limits {
-    /// Since it was told to, with that line in the undo journal.
-    now: Option<(u64, Limited)>,
-    /// From its next start on, since it did not run when it was told to.
-    next: Option<NodeLimits>,
-}
-
 impl std::fmt::Debug for ExistingBackend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ExistingBackend")
             .field("system", &self.config.system)
             .finish_non_exhaustive()
-    }
-}
-
-impl Node {
-    async fn signal(&self, signal: NodeSignal) -> Result<SignalEvidence, BackendError> {
-        let mut done = self.done.lock().await;
-        let frozen = done.as_ref().filter(|(_, done)| done.undo() == NodeSignal::Cont);
-        if signal == NodeSignal::Stop
-            && let Some((_, frozen)) = frozen
-        {
-            // Freezing twice is freezing.
-            return Ok(frozen.evidence.clone());
-        }
-        if signal == NodeSignal::Cont {
-            if let Some(seen) = self.restore(done.take()).await? {
-                return Ok(seen);
-            }
-            let container = self.theirs.current().await?;
-            return container.signal(&[], signal, self.clock.now()).await;
-        }
-        let act = self.theirs.about_to(signal).await?;
-        let seq = guard::note(&self.journal, act).await?;
-        let new = self.theirs.disturb(signal).await?;
-        let seen = new.evidence.clone();
-        // One that was frozen before is so no more.
-        if let Some((before, _)) = done.replace((seq, new)) {
-            let _ = self.journal.done(before);
-        }
-        Ok(seen)
-    }
-
-    /// Undoes what was done to it, if anything; with what was seen of one that stood still.
-    async fn restore(&self, done: Option<(u64, Disturbance)>) -> Result<Option<SignalEvidence>, BackendError> {
-        let Some((seq, done)) = done else { return Ok(None) };
-        let seen = self.theirs.restore(done).await?;
-        // A line lost here is undone once more by a sweep, which does no harm.
-        let _ = self.journal.done(seq);
-        Ok(seen)
-    }
-
-    /// Has it make do with `limits` instead of those before; by default with what its owner gave it. One that does not run does
-    /// so once it has been started.
-    async fn limit(&self, limits: NodeLimits) -> Result<Option<SignalEvidence>, BackendError> {
-        let mut limited = self.limited.lock().await;
-        self.hold_to(limits, &mut limited).await
-    }
-
-    /// Has one that was just started make do with what it was told to while it did not run.
-    async fn limit_as_told(&self) -> Result<(), BackendError> {
-        let mut limited = self.limited.lock().await;
-        if let Some(limits) = limited.next {
-            self.hold_to(limits, &mut limited).await?;
-        }
-        Ok(())
-    }
-
-    async fn hold_to(&self, limits: NodeLimits, limited: &mut Limits) -> Result<Option<SignalEvidence>, BackendError> {
-        limited.next = None;
-        let free = self.give_back(limited.now.take()).await?;
-        if limits == NodeLimits::default() {
-            return Ok(free);
-        }
-        let sent = self.clock.now();
-        let seq = guard::note(&self.journal, self.theirs.about_to_limit(limits)).await?;
-        match self.theirs.limit(limits).await {
-            Ok(new) => {
-                let seen = new.evidence.clone();
-                limited.now = Some((seq, new));
-                Ok(Some(seen))
-            }
-            Err(BackendError::NotRunning { node, how }) => {
-                let _ = self.journal.done(seq);
-                limited.next = Some(limits);
-                Ok(Some(SignalEvidence {
-                    node,
-                    sent,
-                    effective: self.clock.now(),
-                    text: format!("it does not run ({how}), and will make do with {limits} once it does"),
-                }))
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Ends its limits, if it has any; with what was seen of that.
-    async fn give_back(&self, limited: Option<(u64, Limited)>) -> Result<Option<SignalEvidence>, BackendError> {
-        let Some((seq, limited)) = limited else { return Ok(None) };
-        let seen = self.theirs.give_back(limited).await?;
-        let _ = self.journal.done(seq);
-        Ok(Some(seen))
     }
 }
 
@@ -175,6 +66,7 @@ impl ExistingBackend {
     pub async fn start(config: BackendConfig) -> Result<Self, BackendError> {
         Ok(Self {
             net: LinkNet::start(config.clock, config.streams).await?,
+            between: tokio::sync::Mutex::default(),
             nodes: Mutex::default(),
             ports: Mutex::default(),
             events: broadcast::Sender::new(EVENTS),
@@ -212,14 +104,16 @@ impl ExistingBackend {
             events: self.events.clone(),
         };
         let id = id.unwrap_or_else(|| name.to_owned());
-        Ok(Arc::new(Node {
-            theirs: Theirs::find_as(&id, self.config.clock, names).await?,
-            clock: self.config.clock,
-            journal: self.config.journal.clone(),
-            begun: AtomicBool::new(false),
-            done: tokio::sync::Mutex::default(),
-            limited: tokio::sync::Mutex::default(),
-        }))
+        let theirs = Theirs::find_as(&id, self.config.clock, names).await?;
+        Ok(Arc::new(Node::new(theirs, &self.config)))
+    }
+
+    fn presences(&self) -> Presences {
+        let nodes = lock(&self.nodes);
+        nodes
+            .iter()
+            .map(|(name, node)| (name.clone(), node.theirs.presence()))
+            .collect()
     }
 
     /// What a node's container has said, or where that stands: with a project it is gone soon.
@@ -270,7 +164,7 @@ impl Backend for ExistingBackend {
     }
 
     fn links(&self) -> Vec<LinkId> {
-        self.net.names()
+        [self.net.names(), between::links(&self.presences())].concat()
     }
 
     /// The first start finds it running; later ones undo what was done to it.
@@ -281,9 +175,11 @@ impl Backend for ExistingBackend {
         if begun && !node.theirs.has_ended() {
             return Err(BackendError::AlreadyRunning(spec.name.clone()));
         }
-        let done = node.done.lock().await.take();
-        node.restore(done).await?;
+        node.run_again().await?;
         let container = node.theirs.current().await?;
+        let mut between = self.between.lock().await;
+        between.enforce(&self.presences(), self.config.clock).await?;
+        drop(between);
         node.limit_as_told().await?;
         self.lead(&spec.name, &node.theirs)?;
         // Its output is its owner's, so no line of it is waited for.
@@ -351,7 +247,18 @@ impl Backend for ExistingBackend {
     }
 
     async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
-        self.net.set_rules(rules).await
+        let (of_nodes, of_clients): (Vec<_>, Vec<_>) = rules.iter().cloned().partition(|(link, ..)| is_between(link));
+        if !of_nodes.is_empty() {
+            let nodes: Vec<Arc<Node>> = lock(&self.nodes).values().cloned().collect();
+            for node in nodes {
+                node.look_again().await;
+            }
+            let mut between = self.between.lock().await;
+            between
+                .set_rules(&self.presences(), &of_nodes, self.config.clock)
+                .await?;
+        }
+        self.net.set_rules(&of_clients).await
     }
 
     async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
@@ -368,7 +275,23 @@ impl Backend for ExistingBackend {
         bytes: usize,
         within: Duration,
     ) -> Result<Vec<ProbeResult>, BackendError> {
-        self.net.probe(links, bytes, within).await
+        let (of_nodes, of_clients): (Vec<_>, Vec<_>) = links.iter().cloned().partition(is_between);
+        if of_nodes.is_empty() {
+            return self.net.probe(links, bytes, within).await;
+        }
+        let between = async {
+            let mut between = self.between.lock().await;
+            between
+                .probe(&self.presences(), &of_nodes, within, self.config.clock)
+                .await
+        };
+        let (nodes, clients) = tokio::try_join!(between, self.net.probe(&of_clients, bytes, within))?;
+        let seen: BTreeMap<_, _> = of_nodes
+            .iter()
+            .zip(nodes)
+            .chain(of_clients.iter().zip(clients))
+            .collect();
+        Ok(links.iter().filter_map(|link| seen.get(link).copied()).collect())
     }
 
     fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
@@ -378,15 +301,12 @@ impl Backend for ExistingBackend {
     /// Undoes what was done to the containers, and ends none but those that were started for the run.
     async fn tear_down(&self) -> Result<TearDownReport, BackendError> {
         let nodes = std::mem::take(&mut *lock(&self.nodes));
+        *self.between.lock().await = Between::default();
         let project = self.project.lock().await.take();
         let mut left = Vec::new();
         for (name, node) in nodes {
-            let done = node.done.lock().await.take();
-            let limited = node.limited.lock().await.now.take();
-            let restored = node.restore(done).await;
-            let given_back = node.give_back(limited).await;
             // One that is taken down need not be as it was.
-            if let Err(error) = restored.and(given_back)
+            if let Err(error) = node.leave().await
                 && project.is_none()
             {
                 left.push(format!(
@@ -433,6 +353,10 @@ pub(super) async fn undo(acts: Vec<Act>, clock: RunClock) -> Ended {
         killed: Vec::new(),
         left,
     }
+}
+
+fn is_between(link: &LinkId) -> bool {
+    link.plane == Plane::BackEnd
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -12,17 +12,20 @@
 
 mod addresses;
 mod backend;
+mod between;
 mod compose;
 mod container;
 mod control_group;
 mod engine;
 mod existing;
+mod filter;
 mod guard;
 mod image;
 mod limits;
 mod output;
 mod signal;
 mod their_limits;
+mod their_node;
 mod theirs;
 
 use std::sync::Arc;
@@ -46,6 +49,7 @@ pub(super) const INFO: BackendInfo = BackendInfo {
         Capability::Processes,
         Capability::Freeze,
         Capability::Links,
+        Capability::ShapedLinks,
         Capability::ClientLinks,
         Capability::Delay,
         Capability::Bandwidth,
@@ -53,6 +57,7 @@ pub(super) const INFO: BackendInfo = BackendInfo {
         Capability::Limits,
     ],
     missing: engine::missing,
+    missing_for_links: || None,
     start: |config| {
         Box::pin(async {
             DockerBackend::start(config)
@@ -91,6 +96,7 @@ pub(super) const EXISTING: BackendInfo = BackendInfo {
     capabilities: &[
         Capability::Processes,
         Capability::Freeze,
+        Capability::Links,
         Capability::ClientLinks,
         Capability::Delay,
         Capability::Bandwidth,
@@ -98,6 +104,7 @@ pub(super) const EXISTING: BackendInfo = BackendInfo {
         Capability::Limits,
     ],
     missing: |_| engine::missing_for_existing(),
+    missing_for_links: filter::missing,
     start: |config| {
         Box::pin(async {
             ExistingBackend::start(config)

@@ -3,6 +3,7 @@
 //! It is known by its id and never by a label, neither made nor removed, and out of every sweep's sight. So whoever disturbs it
 //! has a shell stand by first, which undoes that should this process be gone.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -52,6 +53,34 @@ struct Now {
     /// When the engine started it, in its words.
     since: Option<String>,
     place: Place,
+    networks: BTreeMap<String, Vec<IpAddr>>,
+}
+
+/// Where other containers find it.
+#[derive(Clone, Debug)]
+pub(super) struct Presence {
+    /// Its first process; none while it is down, and then the rest is as it was last.
+    pub(super) pid: Option<u32>,
+    /// Its addresses on each of its networks.
+    pub(super) networks: BTreeMap<String, Vec<IpAddr>>,
+}
+
+impl Presence {
+    pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.networks.values().flatten().copied()
+    }
+
+    /// Its IPv4 address on a network that `other` is on too.
+    pub(super) fn seen_from(&self, other: &Self) -> Option<IpAddr> {
+        let shared = self
+            .networks
+            .iter()
+            .filter(|(name, _)| other.networks.contains_key(*name));
+        shared
+            .flat_map(|(_, addresses)| addresses)
+            .copied()
+            .find(IpAddr::is_ipv4)
+    }
 }
 
 /// Where it is on one of its networks.
@@ -209,6 +238,15 @@ impl Theirs {
         Ok(self.running().await?.container)
     }
 
+    /// As it was when it was looked at last.
+    pub(super) fn presence(&self) -> Presence {
+        let now = self.now();
+        Presence {
+            pid: (!now.container.has_ended()).then_some(now.container.pid),
+            networks: now.networks.clone(),
+        }
+    }
+
     /// Whether it has ended since it was looked at last.
     pub(super) fn has_ended(&self) -> bool {
         self.now().container.has_ended()
@@ -269,7 +307,18 @@ async fn look(
         container,
         since,
         place,
+        networks: networks_of(seen),
     })
+}
+
+fn networks_of(seen: &ContainerInspectResponse) -> BTreeMap<String, Vec<IpAddr>> {
+    let networks = seen.network_settings.iter().flat_map(|it| it.networks.iter().flatten());
+    networks
+        .map(|(network, on)| {
+            let both = on.ip_address.iter().chain(&on.global_ipv6_address);
+            (network.clone(), both.filter_map(|it| it.parse().ok()).collect())
+        })
+        .collect()
 }
 
 /// Where it is on the first of its networks that it has an address on.

@@ -174,6 +174,7 @@ impl Link {
         Ok(ProbeResult {
             forward: nothing,
             backward: nothing,
+            tried: true,
         })
     }
 

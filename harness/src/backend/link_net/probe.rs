@@ -158,6 +158,7 @@ impl Probe {
         Ok(ProbeResult {
             forward: half(Direction::Forward),
             backward: half(Direction::Backward),
+            tried: true,
         })
     }
 }

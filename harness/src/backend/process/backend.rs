@@ -352,6 +352,7 @@ pub(super) const CAPABILITIES: &[Capability] = &[
     Capability::Processes,
     Capability::Freeze,
     Capability::Links,
+    Capability::ShapedLinks,
     Capability::ClientLinks,
     Capability::Delay,
     Capability::Bandwidth,

@@ -32,6 +32,7 @@ pub(super) const INFO: BackendInfo = BackendInfo {
     about: "nodes are child processes on this machine, with userspace links between them; needs no root and no Docker",
     capabilities: backend::CAPABILITIES,
     missing: |_| None,
+    missing_for_links: || None,
     start: |config| {
         Box::pin(async {
             ProcessBackend::start(config)

@@ -83,6 +83,12 @@ impl SystemEntry {
         }
     }
 
+    /// The system whose directory holds this one's gateways, where that is another.
+    #[must_use]
+    pub fn directory_host(&self) -> Option<&str> {
+        self.discovery.as_ref()?.hosted_by.as_deref()
+    }
+
     /// The ports that each node listens on, by name: at least `client`.
     #[must_use]
     pub fn port_names(&self) -> Vec<String> {
@@ -119,6 +125,36 @@ pub(super) fn systems(scenario: &Scenario, found: &mut Findings<'_>) {
             "system".to_owned()
         };
         one_system(system, &path, found);
+        directory(scenario, system, &path, found);
+    }
+}
+
+fn directory(scenario: &Scenario, system: &SystemEntry, path: &str, found: &mut Findings<'_>) {
+    if let Some(capacity) = system.discovery.as_ref().and_then(|it| it.capacity) {
+        let path = format!("{path}.discovery.capacity");
+        found.check(capacity.per_s() >= 1.0, &path, || {
+            format!("`capacity: {capacity}` does not fit; write at least 1/s")
+        });
+        if let Some(host) = system.directory_host() {
+            found.add(
+                &path,
+                format!("the directory is that of `{host}`; write its `capacity` there"),
+            );
+        }
+    }
+    let Some(host) = system.directory_host() else { return };
+    let mut hosts = scenario.systems();
+    hosts.retain(|(_, it)| it.gateways.is_some() && it.directory_host().is_none());
+    if hosts.iter().all(|(name, _)| *name != host) {
+        let remedy = if hosts.is_empty() {
+            "add one with `gateways: 1` under `systems`".to_owned()
+        } else {
+            did_you_mean(host, hosts.iter().map(|(name, _)| *name))
+        };
+        found.add(
+            &format!("{path}.discovery.hosted_by"),
+            format!("`{host}` is no system with a directory of its own; {remedy}"),
+        );
     }
 }
 

@@ -40,6 +40,8 @@ pub(super) struct LaidEdge {
     pub(super) processes: BTreeMap<NodeName, NodeSpec>,
     /// Where the directory is asked.
     pub(super) directory: SocketAddr,
+    /// The system's name there: empty in a directory of its own.
+    pub(super) service: String,
     /// Where each gateway is asked how it is.
     pub(super) gateways: BTreeMap<NodeName, SocketAddr>,
     /// Where the status page is asked, where there is one.
@@ -60,7 +62,7 @@ impl LaidEdge {
     /// The doors of one group of clients.
     pub(super) fn doors(&self, group: &str) -> Option<Doors> {
         let (directory, addresses) = self.ways.get(group)?;
-        let directory = Directory::new(directory, DIRECTORY_WITHIN);
+        let directory = Directory::new(directory, DIRECTORY_WITHIN).for_service(&self.service);
         let (remember, options) = (ResolverOptions::default(), ChannelOptions::default());
         let doors = Doors::new(directory, group, remember, options, Clock::system());
         Some(doors.dialled_at(addresses.clone()))
@@ -90,7 +92,7 @@ pub(super) fn check(spec: &MessagingSpec) -> Result<(), SystemError> {
         peers: at,
     };
     let one = |name: &str| BTreeMap::from([(name.to_owned(), at.to_string())]);
-    gateway_text(gateways, 0, &placed, at, &one("1"), &one("gw"))?;
+    gateway_text(gateways, 0, &placed, (at, ""), &one("1"), &one("gw"))?;
     directory_text(gateways, at).map(drop)
 }
 
@@ -106,7 +108,17 @@ pub(super) async fn lay_out(
     let no =
         |what: &str, e: &dyn std::fmt::Display| SystemError(format!("system {}: failed to {what}: {e}", site.system));
     let names = gateway_names(&spec.zones, gateways.per_zone);
-    let (directory, _) = pair(site.system, DIRECTORY, backend).await?;
+    let mut processes = BTreeMap::new();
+    let (directory, service) = if let Some(host) = &gateways.hosted_by {
+        let missing = || no("find its directory", &format!("{host} was not laid out with one"));
+        (site.host_directory.ok_or_else(missing)?, site.system)
+    } else {
+        let (listens, _) = pair(site.system, DIRECTORY, backend).await?;
+        let text = directory_text(gateways, listens)?;
+        let started = process(site, DIRECTORY, "", "directory", &text, vec![listens])?;
+        processes.insert(DIRECTORY.to_owned(), started);
+        (listens, "")
+    };
     let (page_listens, _) = pair(site.system, PAGE, backend).await?;
     let mut placed = Vec::with_capacity(names.len());
     for (name, zone) in names {
@@ -120,10 +132,6 @@ pub(super) async fn lay_out(
     }
     let open = async |link, to| backend.open_link(link, to).await.map_err(|e| no("open a link", &e));
 
-    let mut processes = BTreeMap::new();
-    let text = directory_text(gateways, directory)?;
-    let started = process(site, DIRECTORY, "", "directory", &text, vec![directory])?;
-    processes.insert(DIRECTORY.to_owned(), started);
     let mut page = None;
     if let Some(of) = spec.status_page {
         let data_dir = std::path::absolute(site.dir)
@@ -132,6 +140,7 @@ pub(super) async fn lay_out(
             data_dir: data_dir.join(PAGE).join("data"),
             listen: page_listens,
             directory,
+            service: service.to_owned(),
             nodes: nodes
                 .iter()
                 .map(|(id, (_, at))| (id.to_string(), at.to_string()))
@@ -167,7 +176,7 @@ pub(super) async fn lay_out(
             plane: Plane::Client,
         };
         let dial = open(link, directory).await?;
-        let text = gateway_text(gateways, site.seed, gateway, dial, &to_nodes, &to_gateways)?;
+        let text = gateway_text(gateways, site.seed, gateway, (dial, service), &to_nodes, &to_gateways)?;
         let listens = vec![gateway.clients, gateway.peers];
         let started = process(site, &gateway.name, &gateway.zone, "gateway", &text, listens)?;
         processes.insert(gateway.name.clone(), started);
@@ -186,6 +195,7 @@ pub(super) async fn lay_out(
     Ok(LaidEdge {
         processes,
         directory,
+        service: service.to_owned(),
         gateways: placed
             .into_iter()
             .map(|gateway| (gateway.name, gateway.peers))
@@ -237,7 +247,14 @@ fn wrong(error: &str) -> SystemError {
 
 fn directory_text(gateways: &GatewaysSpec, listen: SocketAddr) -> Result<String, SystemError> {
     let (ttl, negative) = (gateways.ttl_ms, gateways.negative_ttl_ms);
-    let text = format!("listen = \"{listen}\"\nttl_ms = {ttl}\nnegative_ttl_ms = {negative}\n");
+    let mut text = format!("listen = \"{listen}\"\nttl_ms = {ttl}\nnegative_ttl_ms = {negative}\n");
+    if let Some(answers) = gateways.answers_per_s {
+        let _ = writeln!(text, "answers_per_second = {answers}");
+    }
+    for guest in &gateways.guests {
+        let (name, ttl, negative) = (&guest.name, guest.ttl_ms, guest.negative_ttl_ms);
+        let _ = writeln!(text, "[guests.{name}]\nttl_ms = {ttl}\nnegative_ttl_ms = {negative}");
+    }
     DirectoryConfig::parse(&text).map_err(|e| wrong(&e))?;
     Ok(text)
 }
@@ -246,7 +263,7 @@ fn gateway_text(
     gateways: &GatewaysSpec,
     seed: u64,
     placed: &Placed,
-    directory: SocketAddr,
+    (directory, service): (SocketAddr, &str),
     nodes: &BTreeMap<String, String>,
     all: &BTreeMap<String, String>,
 ) -> Result<String, SystemError> {
@@ -259,7 +276,8 @@ fn gateway_text(
     let (rule, mode, over) = (&gateways.health_rule, &gateways.registry, gateways.admit_over_ms);
     let mut text = format!(
         "name = \"{name}\"\nzone = \"{zone}\"\nclient_listen = \"{clients}\"\npeer_listen = \"{peers}\"\n\
-         directory = \"{directory}\"\nhealth_rule = \"{rule}\"\nadmit_over_ms = {over}\nseed = {seed}\n"
+         directory = \"{directory}\"\nservice = \"{service}\"\n\
+         health_rule = \"{rule}\"\nadmit_over_ms = {over}\nseed = {seed}\n"
     );
     let _ = write!(text, "registry = {{ mode = \"{mode}\"");
     for (key, value) in [
@@ -301,6 +319,9 @@ mod tests {
                 registry_members: Some(3),
                 registry_queue: None,
                 admit_over_ms: 0,
+                answers_per_s: None,
+                hosted_by: None,
+                guests: Vec::new(),
             }),
             latency_ms: BTreeMap::new(),
             capacity_by_zone: BTreeMap::new(),

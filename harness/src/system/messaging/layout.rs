@@ -126,6 +126,8 @@ pub(super) struct Site<'a> {
     pub(super) program: &'a Path,
     pub(super) dir: &'a Path,
     pub(super) seed: u64,
+    /// Where the directory of another system listens, in which this one is a guest.
+    pub(super) host_directory: Option<SocketAddr>,
 }
 
 pub(super) async fn lay_out(

@@ -43,6 +43,7 @@ mod zones;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsString,
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::{
@@ -126,6 +127,8 @@ pub struct Messaging {
     porter: Porter,
     /// To the directory's own address, where there is one.
     directory: Option<Directory>,
+    /// Where the directory of another system listens, in which this one is a guest.
+    host_directory: Option<SocketAddr>,
     /// What operators have that goes the way of users.
     tools: Option<OperatorsTools>,
     /// Where conversations are by the newest map that a node told of.
@@ -150,6 +153,7 @@ impl Messaging {
             page: None,
             porter: Porter::default(),
             directory: None,
+            host_directory: None,
             tools: None,
             homes: Arc::new(Homes::new(spec.shards)),
         })
@@ -289,6 +293,21 @@ impl System for Messaging {
         &self.roster
     }
 
+    fn meet(&mut self, other: &dyn System) {
+        let host = self.spec.gateways.as_ref().and_then(|it| it.hosted_by.as_deref());
+        if host == Some(other.name()) {
+            self.host_directory = other.directory_address();
+        }
+    }
+
+    fn directory_address(&self) -> Option<SocketAddr> {
+        Some(self.laid.as_ref()?.edge.as_ref()?.directory)
+    }
+
+    async fn directory_answers(&self) -> Option<u64> {
+        Some(self.directory.as_ref()?.status().await.ok()?.asked)
+    }
+
     async fn layout(&mut self, backend: &dyn Backend, dir: &Path) -> Result<(), SystemError> {
         let program = self.program.clone().map_or_else(std::env::current_exe, Ok);
         let program = program.map_err(|e| SystemError(format!("failed to find this binary: {e}")))?;
@@ -297,6 +316,7 @@ impl System for Messaging {
             program: &program,
             dir,
             seed: self.seed,
+            host_directory: self.host_directory,
         };
         let laid = layout::lay_out(&site, &self.spec, &self.roster, backend).await?;
         let options = ChannelOptions {
@@ -306,9 +326,9 @@ impl System for Messaging {
         };
         let direct = Client::new(Channels::new(laid.own_addresses(), options));
         self.direct = Some(direct.with_timeout(OBSERVE_WITHIN));
-        let directory = laid.edge.as_ref().map(|edge| edge.directory.to_string());
-        self.directory = directory.map(|address| Directory::new(&address, directory::ANSWER_WITHIN));
         if let Some(edge) = &laid.edge {
+            let directory = Directory::new(&edge.directory.to_string(), directory::ANSWER_WITHIN);
+            self.directory = Some(directory.for_service(&edge.service));
             self.porter = Porter::of(&edge.gateways)?;
         }
         let page = laid.edge.as_ref().and_then(|edge| edge.page);

@@ -30,6 +30,8 @@ pub(super) fn plant(spec: &MessagingSpec) -> Option<&str> {
 pub(super) struct Sights {
     pub(super) listen: SocketAddr,
     pub(super) directory: SocketAddr,
+    /// The system's name in the directory.
+    pub(super) service: String,
     pub(super) nodes: BTreeMap<String, String>,
     pub(super) gateways: BTreeMap<String, String>,
     /// Where it keeps what it has to know when it is started anew.
@@ -42,7 +44,8 @@ pub(super) fn text(spec: &MessagingSpec, page: StatusPageSpec, sights: &Sights) 
     let (shards, calm) = (spec.shards, page.backlog_calm);
     let mut text = format!(
         "listen = \"{listen}\"\ndirectory = \"{directory}\"\nshards = {shards}\nbacklog_calm = {calm}\nphone = \"{PHONE}\"\n\
-         data_dir = \"{}\"\n",
+         service = \"{}\"\ndata_dir = \"{}\"\n",
+        sights.service,
         sights.data_dir.display()
     );
     if let Some(plant) = plant(spec) {

@@ -1,0 +1,9 @@
+# A Redis that takes writes only while it hears from its replica, for scenarios/containers/compose-partition.yaml.
+
+services:
+  primary:
+    image: firedrill-redis:local
+    command: redis-server --protected-mode no --repl-diskless-sync-delay 0 --min-replicas-to-write 1 --min-replicas-max-lag 2
+  replica:
+    image: firedrill-redis:local
+    command: redis-server --protected-mode no --replicaof primary 6379

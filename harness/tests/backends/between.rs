@@ -1,0 +1,179 @@
+//! Faults between containers that dial each other by themselves: they bite as the containers see it, and no rule outlives its
+//! lease or the harness.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use firedrill::backend::{self, Backend, BackendInfo, Direction, LinkId, LinkRule, NodeSignal, NodeSpec, Ready};
+use firedrill::base::RunClock;
+use libtest_mimic::Trial;
+
+use super::common::{Bench, Running, waited_for};
+use super::{SOON, compose, runtime, trial};
+
+pub(super) fn trials(docker: &BackendInfo) -> [Trial; 2] {
+    let missing = compose::missing(docker).or_else(existing().missing_for_links);
+    [
+        trial(
+            "existing::a_way_between_two_is_cut_for_its_lease_and_over_a_restart".to_owned(),
+            missing.as_ref(),
+            || runtime().block_on(cut()),
+        ),
+        trial(
+            "existing::no_rule_outlives_a_killed_harness".to_owned(),
+            missing.as_ref(),
+            || runtime().block_on(killed()),
+        ),
+    ]
+}
+
+fn existing() -> &'static BackendInfo {
+    backend::find("existing").unwrap()
+}
+
+/// The two servers of a compose file, `one` and `other`.
+struct Pair {
+    backend: Arc<dyn Backend>,
+    /// No later than the backend's.
+    clock: RunClock,
+    project: String,
+    other: NodeSpec,
+    _dir: tempfile::TempDir,
+}
+
+impl Pair {
+    async fn up() -> Self {
+        let (dir, clock) = (tempfile::tempdir().unwrap(), RunClock::start());
+        let (backend, journal) = super::start(existing(), dir.path()).await;
+        backend.compose(Path::new(compose::FILE)).await.unwrap();
+        let started = async |name| {
+            let mut spec = super::node(backend.as_ref(), dir.path(), name, "").await;
+            spec.ready = Ready::Started;
+            backend.start(&spec).await.unwrap();
+            spec
+        };
+        started("one").await;
+        let other = started("other").await;
+        let project = format!("firedrill-{}-main", journal.run());
+        Self {
+            backend,
+            clock,
+            project,
+            other,
+            _dir: dir,
+        }
+    }
+
+    async fn one_to_other(&self, rule: LinkRule) -> Result<(), backend::BackendError> {
+        let rules = [(LinkId::between("one", "other"), Direction::Forward, rule)];
+        self.backend.set_rules(&rules).await.map(drop)
+    }
+
+    /// Whether a probe comes from `one` to `other`, and one the other way.
+    async fn through(&self, within: Duration) -> [bool; 2] {
+        let seen = self
+            .backend
+            .probe_links(&self.backend.links(), 1, within)
+            .await
+            .unwrap();
+        Direction::BOTH.map(|half| seen[0].half(half).arrived.is_some())
+    }
+
+    fn container(&self, service: &str) -> String {
+        let [project, service] = [("project", self.project.as_str()), ("service", service)]
+            .map(|(key, value)| format!("label=com.docker.compose.{key}={value}"));
+        said("docker", &["ps", "--quiet", "--filter", &project, "--filter", &service])
+    }
+
+    /// Whether a program in `one` is answered by `other`: nothing of the harness has a part in that.
+    fn talk(&self) -> bool {
+        let one = self.container("one");
+        said(
+            "docker",
+            &["exec", &one, "timeout", "2", "redis-cli", "-h", "other", "ping"],
+        ) == "PONG"
+    }
+
+    fn has_a_table(&self, service: &str) -> bool {
+        let pid = said(
+            "docker",
+            &["inspect", "--format", "{{.State.Pid}}", &self.container(service)],
+        );
+        said("nsenter", &["--net", "--target", &pid, "nft", "list", "tables"]).contains("firedrill")
+    }
+}
+
+fn said(program: &str, args: &[&str]) -> String {
+    let output = Command::new(program).args(args).output().unwrap();
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+async fn cut() {
+    let pair = Pair::up().await;
+    let (open, moment) = (LinkRule::default(), Duration::from_millis(100));
+    assert!(waited_for(|| pair.talk()) && !pair.has_a_table("other"));
+    assert_eq!(pair.through(SOON).await, [true, true]);
+    let slow = pair.one_to_other(LinkRule { delay: moment, ..open }).await.unwrap_err();
+    assert!(slow.to_string().contains("cut or lose packets"), "{slow}");
+
+    pair.one_to_other(LinkRule {
+        loss_percent: 50,
+        ..open
+    })
+    .await
+    .unwrap();
+    let mut came = 0;
+    for _ in 0..60 {
+        came += u32::from(pair.through(moment).await[0]);
+    }
+    assert!((8..=52).contains(&came), "{came} of 60");
+
+    pair.one_to_other(LinkRule { cut: true, ..open }).await.unwrap();
+    assert_eq!((pair.through(moment * 5).await, pair.talk()), ([false, true], false));
+    pair.backend
+        .signal(&["other".to_owned()], NodeSignal::Kill)
+        .await
+        .unwrap();
+    pair.backend.start(&pair.other).await.unwrap();
+    assert_eq!(
+        pair.through(moment * 5).await,
+        [false, true],
+        "it comes back as cut off as it was"
+    );
+
+    let lease = LinkRule::cut_until(pair.clock.now().plus(Duration::from_secs(5)));
+    pair.one_to_other(lease).await.unwrap();
+    assert!(!pair.through(moment).await[0]);
+    assert!(waited_for(|| pair.talk()), "nobody lifts it but the kernel");
+    assert_eq!(pair.backend.tear_down().await.unwrap().left, [""; 0]);
+}
+
+const SCENARIO: &str = r#"version: 1
+name: apart
+about: Two containers of somebody else's are cut off from each other for long.
+system: { kind: command, nodes: [one, other], attach: { one: 6379 }, ready: { tcp: client }, client: tcp }
+load:
+  - request: { send: "PING\r\n", expect: "+PONG" }
+    rate: 30/s
+steady_state: { for: 1s, within: 60s }
+steps:
+  - at: 0s
+    partition: { all_nodes: true }
+    heal_after: 10m
+"#;
+
+async fn killed() {
+    let (pair, bench) = (Pair::up().await, Bench::new());
+    bench.scenario(SCENARIO);
+    let mut command = bench.firedrill(&["run", "scenario.yaml", "--backend", "existing", "--out", "out"]);
+    let mut run = Running::of(command.env("COMPOSE_PROJECT_NAME", &pair.project));
+    run.until("1-partition installed");
+    assert!(!pair.talk() && pair.has_a_table("one") && pair.has_a_table("other"));
+    run.child.kill().unwrap();
+    assert!(waited_for(|| pair.talk()
+        && !pair.has_a_table("one")
+        && !pair.has_a_table("other")));
+    assert_eq!(pair.backend.tear_down().await.unwrap().left, [""; 0]);
+}

@@ -1,0 +1,55 @@
+# yaml-language-server: $schema=../scenario.schema.json
+version: 1
+name: shared-directory
+about: >-
+  A service vanishes from a directory, and its clients ask for it again and again. A bystander that is found in the same directory loses
+  nothing, and is slower for as long as that lasts.
+seed: 2021
+story: >-
+  On 4 October 2021 name servers were asked thirty times as often as usual, for names that were gone, and other platforms may have had
+  to wait for that (https://blog.cloudflare.com/october-2021-facebook-outage/). Nothing is done to the bystander here.
+  shared-directory-cached.yaml is the same with clients that remember an empty answer.
+systems:
+  gone:
+    kind: messaging
+    nodes: 3
+    zones: [a, b, c]
+    shards: 1
+    gateways: 1
+    # Its clients take no error for an answer.
+    discovery: { ttl: 12s, negative_ttl: 1ms, health_rule: "on", capacity: 30/s }
+  bystander:
+    kind: messaging
+    nodes: 1
+    shards: 1
+    gateways: 1
+    discovery: { hosted_by: gone, ttl: 500ms }
+load:
+  - send: { users: 30, devices: 1, size: 256B }
+    rate: 30/s
+    retry: { attempts: 5, base: 50ms, cap: 500ms, budget: false }
+    timeout: 2s
+    probe: 10/s
+    system: gone
+  - send: { users: 20, devices: 1, size: 256B }
+    rate: 40/s
+    timeout: 2s
+    system: bystander
+steady_state:
+  for: 12s
+  within: 30s
+  require: ["send.success >= 99%", "send.p99 < 1s", "deliver.success >= 99%", "deliver.p99 < 1s"]
+steps:
+  - at: 0s
+    partition: { all_nodes: true, plane: back_end }
+    heal_after: 30s
+    system: gone
+settle: { hold: 2s, within: 25s }
+expect:
+  slo:
+    - send[system:bystander].success >= 99%
+    - send[system:bystander].p90 > 25ms
+  recovery:
+    - send[system:gone].worst_gap > 25s
+    - send[system:gone].steady_after_heal < 15s
+  promises: all
