@@ -62,7 +62,7 @@ expect:
     # All are in when their time has come, and not before.
     - send[fault:1-until_repaired].steady > 38s
     # Everybody has been in for seconds when all log in once more. Without so low a limit that is a dip of more than 10 %.
-    - send.second_dip < 5%
+    - send.second_dip < 1%
     - deliver.drained < 15s
   promises: all
 provenance:

@@ -31,7 +31,7 @@ load:
     timeout: 2s
     probe: 15/s
   - contacts: { users: 30, devices: 1, book: 16, import_percent: 60 }
-    rate: 1/s
+    rate: 1.25/s
     retry: { attempts: 5, base: 50ms, cap: 1s, budget_percent: 50 }
     timeout: 2s
 steady_state:
@@ -44,6 +44,8 @@ steady_state:
     - deliver.p99 < 1s
     - sign_up.success >= 99%
     - sign_up.p99 < 1s
+    # Ten of them are too few to tell what is usual for those that go from zone to zone.
+    - contacts.p99 < 1s
 steps:
   - at: 0s
     load: { x: 17.24 }

@@ -36,11 +36,10 @@ claims:
     - nothing acknowledged is lost, and what was sent is there once and in order
   later:
     - the command and the audit that let it pass, of which only the effect is here
-    - the thirty-fold questions to others' name servers, and what other platforms had of them - clients of a zone share one cache here
+    - the thirty-fold questions to others' name servers, and what other platforms had of them, which overload/shared-directory.yaml rehearses
     - power and caches of data centres that come back from idle
     - that one of the three services came back last
     - part of the service that goes on within a zone
-    - a bystander on the same directory, since each service has one of its own here
 seed: 2021
 # One shard, so that one node does all of it, whichever it is: then its capacity is the service's. It has one queue for all, so
 # whoever is in waits with those who want in.
@@ -213,7 +212,7 @@ profiles:
       expect.recovery:
         - send.worst_gap > 25s
         - send[fault:1-until_repaired].steady > 38s
-        - send.second_dip < 5%
+        - send.second_dip < 1%
         - deliver.drained < 15s
   full:
     about: The size that the fact sheet's model has, with an hour in a minute (k = 60); for a machine with eight cores or more.

@@ -61,7 +61,7 @@ load:
     timeout: 2s
     probe: 15/s
   - contacts: { users: 30, devices: 1, book: 16, import_percent: 60 }
-    rate: 1/s
+    rate: 1.25/s
     retry: { attempts: 5, base: 50ms, cap: 1s, budget_percent: 50 }
     timeout: 2s
 steady_state:
@@ -74,6 +74,8 @@ steady_state:
     - deliver.p99 < 1s
     - sign_up.success >= 99%
     - sign_up.p99 < 1s
+    # Ten of them are too few to tell what is usual for those that go from zone to zone.
+    - contacts.p99 < 1s
 steps:
   - at: 0s
     load: { x: 17.24 }
@@ -111,8 +113,8 @@ expect:
 ratios:
   utilisation:
     waived:
-      value: 65.9 % to 161.9 %
-      why: None was published; Europe was said to be saturated, and the model has it at 70 to 90 % before (4.4), which is a little more than here. Here its server is asked for 33 sends a second, or as much other work, of the 50 that it can do, and for 81 in the surge.
+      value: 66.1 % to 164.7 %
+      why: None was published; Europe was said to be saturated, and the model has it at 70 to 90 % before (4.4), which is a little more than here. Here its server is asked for 33 sends a second, or as much other work, of the 50 that it can do, and for 82 in the surge.
   login_capacity:
     waived:
       why: Nothing was published of log-ins; nobody who was there had to log in again.
