@@ -66,8 +66,10 @@ drain_within: 10s
 limits: { lag_p99: 5ms }
 expect:
   recovery:
-    # Longer than the stop and the start take: the whole network alone brought nothing back.
-    - send.worst_gap > 20s
+    # The whole network alone brings nothing back: it is away from the first cut until the start at 30 s. A few messages may pass at
+    # the last reconnect, at 13 s, before the storm has filled the queues, and none after that.
+    - send.downtime > 28s
+    - send.worst_gap > 15s
     - send[fault:2-stop_all].first_ok_after_heal < 10s
     - send.steady_after_heal < 15s
     - send[fault:3-relaunch].sessions_back < 15s

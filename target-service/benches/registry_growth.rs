@@ -65,7 +65,7 @@ fn settles(seeds: u64) {
         "Three members in each process, with room for 400 messages and time for 4800 whole copies a second; watched for 15 s:"
     );
     for mode in Mode::ALL {
-        for n in [6, 9, 12, 18, 24] {
+        for n in [6, 9, 12, 18, 24, 48] {
             let heals = (1..=seeds).map(|seed| {
                 flap::run(Flap {
                     per_host: 3,
