@@ -76,7 +76,7 @@ expect:
   slo:
     - send[system:t].flawless >= 99%
     # For 20 of some 50 s it is slow there, without a way around.
-    - send[system:t,zone:americas].p90 < 500ms
+    - send[system:t,zone:americas].p90 < 150ms
   recovery:
     - send[system:t].worst_gap < 5s
     - deliver.drained < 10s

@@ -97,6 +97,8 @@ pub(super) fn repeated<'a>(history: &'a History, rows: impl Iterator<Item = &'a 
     let kinds: BTreeMap<&str, &str> = history
         .faults
         .iter()
+        // The whole of a flap is its bursts once more.
+        .filter(|fault| fault.bursts == 0)
         .map(|fault| (fault.id.as_str(), fault.kind.as_str()))
         .collect();
     let mut groups: BTreeMap<(&str, &str, &'static str), Vec<&Row>> = BTreeMap::new();

@@ -292,6 +292,26 @@ fn faults_of_one_kind_have_a_distribution_and_a_budget_for_every_one() {
 }
 
 #[test]
+fn a_distribution_has_the_bursts_of_a_fault_and_not_their_whole_as_one_more() {
+    let three = Script {
+        outages: [5000, 9000, 14_000]
+            .map(|from| Scripted::ms(from, from + 800, Effect::Refuse))
+            .into(),
+        load_end: Nanos::from_millis(20_000),
+        ..script()
+    };
+    let mut events = three.events();
+    for event in &mut events {
+        if let Event::Fault(fault) = event {
+            fault.id = format!("1-kill.{}", &fault.id[..1]);
+        }
+    }
+    let judgement = judge_events(three.header(), events, None);
+    assert_eq!(judgement.history.faults.len(), 4);
+    assert_eq!(judgement.repeated[0].values_ms.len(), 3);
+}
+
+#[test]
 fn a_node_that_somebody_else_froze_makes_the_run_inconclusive() {
     let frozen = |at, asked_for| {
         Event::Process(ProcessEvent {
