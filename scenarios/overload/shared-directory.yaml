@@ -48,7 +48,7 @@ settle: { hold: 2s, within: 25s }
 expect:
   slo:
     - send[system:bystander].success >= 99%
-    - send[system:bystander].p90 > 25ms
+    - send[system:bystander].p99 > 100ms
   recovery:
     - send[system:gone].worst_gap > 25s
     - send[system:gone].steady_after_heal < 15s
