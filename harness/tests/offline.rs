@@ -95,18 +95,8 @@ fn bad_files_end_with_3_and_their_place() {
 }
 
 #[test]
-fn what_this_build_can_not_do_ends_with_4_by_name() {
+fn unknown_backend_is_refused_by_name() {
     let dir = folder();
-    let path = dir.path().join("good.yaml");
-    let good = std::fs::read_to_string(&path).expect("it was written");
-    std::fs::write(&path, good.replace("shards: 4", "shards: 4, plant: reorder")).expect("a file");
-    let plan = firedrill(dir.path(), &["plan", "good.yaml"]);
-    assert_eq!(code(&plan), if cfg!(feature = "plants") { 0 } else { 4 });
-    assert!(
-        cfg!(feature = "plants") || err(&plan).contains("`reorder`"),
-        "{}",
-        err(&plan)
-    );
     let backend = firedrill(dir.path(), &["plan", "good.yaml", "--backend", "kubernetes"]);
     assert_ne!(code(&backend), 0);
     assert!(err(&backend).contains("`kubernetes`"), "{}", err(&backend));

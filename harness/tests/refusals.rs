@@ -65,15 +65,6 @@ fn a_migration_that_can_not_be_is_refused_with_what_there_is() {
     }
 }
 
-#[cfg(not(feature = "plants"))]
-#[test]
-fn a_plant_is_refused_by_a_build_without_plants() {
-    let yaml = small("  []")
-        .replace("shards: 2", "shards: 2, plant: redeliver")
-        .replace("steps:\n  []", "steps: []");
-    refused(&yaml, 4, &["redeliver", "plants"]);
-}
-
 #[test]
 fn a_missing_file_and_a_wrong_flag_are_mistakes_of_usage() {
     let bench = Bench::new();

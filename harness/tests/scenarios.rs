@@ -68,10 +68,7 @@ fn every_scenario_plans_at_each_of_its_sizes() {
         }
         match plan::plan(&loaded, None, backend) {
             Ok(plan) => assert!(!plan::table(&plan).is_empty()),
-            Err(PlanError::Capability(why)) => {
-                assert!(why.contains("plants") && !cfg!(feature = "plants"), "{path}: {why}")
-            }
-            Err(PlanError::Invalid(why)) => panic!("{path}: {why}"),
+            Err(PlanError::Capability(why) | PlanError::Invalid(why)) => panic!("{path}: {why}"),
         }
     }
 }
@@ -333,7 +330,6 @@ fn every_operation_has_a_scenario_among_the_migrations() {
     assert!(missing.is_empty(), "no scenario in migration/ has {missing:?}");
 }
 
-#[cfg(feature = "plants")]
 #[test]
 fn the_plants_are_those_of_the_service() {
     let of_the_page = target_service::edge::PAGE_PLANT;

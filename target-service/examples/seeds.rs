@@ -4,7 +4,7 @@
 //!
 //! The file has a line for each seed that was run, so that a later start goes on where this one ended. A seed that broke a
 //! promise is printed with the command that repeats it, and makes the exit code 7; the others go on. With a plant
-//! (`--features target-service/plants`, `--plant NAME`) seeds are expected to break promises: a positive control.
+//! (`--plant NAME`) seeds are expected to break promises: a positive control.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -140,11 +140,9 @@ const fn suite(outcome: &Outcome) -> &'static str {
 
 /// The command that runs one seed again.
 fn repeat(seed: u64, suite: &str, plant: Option<Plant>) -> String {
-    let (features, planted) = plant.map_or_else(Default::default, |plant| {
-        (" --features plants", format!("SIM_PLANT={} ", plant.as_str()))
-    });
+    let planted = plant.map_or_else(String::new, |plant| format!("SIM_PLANT={} ", plant.as_str()));
     let test = format!("--test {suite} chosen_seeds -- --nocapture");
-    format!("{planted}SIM_SEED={seed} cargo test -p target-service{features} {test}")
+    format!("{planted}SIM_SEED={seed} cargo test -p target-service {test}")
 }
 
 fn main() -> ExitCode {
@@ -155,8 +153,7 @@ fn main() -> ExitCode {
     };
     let plant = match args.plant.as_deref().map(|name| (name, Plant::named(name))) {
         None => None,
-        Some((_, Some(plant))) if cfg!(feature = "plants") => Some(plant),
-        Some((name, Some(_))) => return usage(format!("--plant {name}: build it with --features plants")),
+        Some((_, Some(plant))) => Some(plant),
         Some((name, None)) => return usage(format!("--plant {name}: there is no such plant")),
     };
     let (done, state) = match args.state.as_ref().map(resume).transpose() {

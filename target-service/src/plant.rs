@@ -1,7 +1,7 @@
 //! Deliberately wrong behaviours, each of which a promise must catch: the one list of them.
 //!
-//! They exist only in binaries built with the feature `plants`; asking another binary for one is an error, never a silent
-//! pass. Some are the node's (`node/plants.rs`), most the state machine's (`chat/plants.rs`): each looks for its own.
+//! All are off by default; the configuration key `plant` enables them.
+//! Some are the node's (`node/plants.rs`), most the state machine's (`chat/plants.rs`): each looks for its own.
 
 use std::{fmt, str::FromStr};
 

@@ -66,7 +66,6 @@ impl Total {
 }
 
 #[test]
-#[cfg_attr(feature = "plants", ignore = "a build without plants runs it")]
 fn every_cell_keeps_every_promise() {
     let cells = cells();
     let rounds = cells.len() as u64;
@@ -132,7 +131,6 @@ fn chosen_seeds() {
 }
 
 /// The first of the cells of an operation in which a plant breaks one of these promises, and what came of it.
-#[cfg(feature = "plants")]
 fn caught(plant: target_service::node::Plant, verb: Verb, promises: &[&str]) -> Outcome {
     let seeds = (0..).zip(cells()).filter(|(_, cell)| cell.verb == verb);
     for (seed, cell) in seeds {
@@ -151,7 +149,6 @@ fn caught(plant: target_service::node::Plant, verb: Verb, promises: &[&str]) -> 
 }
 
 /// Each of the plants of a hand-over of slots breaks its promise in some rehearsal of one.
-#[cfg(feature = "plants")]
 #[test]
 fn plants_of_a_hand_over_are_caught() {
     use target_service::node::Plant;
@@ -161,7 +158,6 @@ fn plants_of_a_hand_over_are_caught() {
 }
 
 /// A snapshot that leaves something out is found before whoever was given it may vote.
-#[cfg(feature = "plants")]
 #[test]
 fn plants_that_spoil_a_copy_are_caught() {
     use target_service::node::Plant;

@@ -187,7 +187,6 @@ fn disks_that_lie_are_caught() {
 }
 
 /// The order within a turn: only a power loss in its middle tells it.
-#[cfg(feature = "plants")]
 #[test]
 fn promises_before_the_sync_are_caught() {
     let found = caught(&["promises are kept"], |options| options.promises_early = true);
@@ -195,7 +194,6 @@ fn promises_before_the_sync_are_caught() {
     assert!(found.is_some(), "promises that a power loss forgot went unnoticed");
 }
 
-#[cfg(feature = "plants")]
 #[test]
 fn every_plant_is_caught() {
     use target_service::node::Plant;

@@ -104,7 +104,6 @@ fn checks(dir: &Path) -> Vec<Check> {
         ports(),
         descriptors(),
         fsync(dir),
-        plants(),
         etcd(),
         redis(),
         docker(),
@@ -216,15 +215,6 @@ fn fsync(dir: &Path) -> Check {
             format!("failed to write in {}: {error}", dir.display()),
         )
         .remedy("choose a folder that can be written with --dir"),
-    }
-}
-
-fn plants() -> Check {
-    if cfg!(feature = "plants") {
-        check("plants", Status::Ok, "this build carries deliberately wrong services")
-    } else {
-        check("plants", Status::Optional, "this build carries none")
-            .remedy("scenarios/negative needs `--features plants`")
     }
 }
 

@@ -214,7 +214,7 @@ fn class_text(name: &str) -> Option<String> {
 fn plant_text(name: &str) -> Option<String> {
     let (name, about) = PLANTS.iter().find(|(known, _)| *known == name)?;
     Some(format!(
-        "{name} is a plant: a deliberately wrong service, to show that its wrong is caught\n  {about}\n  written   system: {{ kind: messaging, plant: {name}, ... }}\n  needs     a build with `--features plants`\n"
+        "{name} is a plant: a deliberately wrong service, to show that its wrong is caught\n  {about}\n  written   system: {{ kind: messaging, plant: {name}, ... }}\n"
     ))
 }
 

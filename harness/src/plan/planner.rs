@@ -104,12 +104,7 @@ fn buildable(name: &str, system: &SystemEntry) -> Result<(), PlanError> {
             "system `{name}` is of kind messaging, and this build leaves it out; build with `--features messaging`"
         )));
     }
-    match &system.plant {
-        Some(plant) if !cfg!(feature = "plants") => Err(PlanError::Capability(format!(
-            "system `{name}` asks for the plant `{plant}`, and this build has no plants; build with `--features plants`"
-        ))),
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 /// What a kind of system can do for the faults, beside what the backend can do to its processes.

@@ -152,17 +152,6 @@ fn a_refusal_names_the_backend_that_can_do_it() {
 }
 
 #[test]
-fn a_plant_needs_a_build_with_plants() {
-    let planted = read(&SCENARIO.replace("shards: 2", "shards: 2, plant: reorder"));
-    let planned = plan(&planted, None, "process");
-    assert_eq!(planned.is_ok(), cfg!(feature = "plants"));
-    if let Err(error) = planned {
-        assert_eq!(error.exit(), Exit::Capability);
-        assert!(error.to_string().contains("`reorder`"), "{error}");
-    }
-}
-
-#[test]
 fn a_scripted_system_takes_no_faults() {
     let scripted = SCENARIO
         .replace(

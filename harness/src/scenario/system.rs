@@ -135,7 +135,7 @@ pub struct SystemEntry {
     /// messaging: the gateways' session registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub registry: Option<RegistryEntry>,
-    /// messaging: a deliberately wrong behaviour, or several, to show that they are caught. Needs a build with plants.
+    /// messaging: a deliberately wrong behaviour, or several, to show that they are caught. Defaults to none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plant: Option<Planted>,
     /// command: the program and its arguments. Filled in are `{name}`, `{index}` (from 1), `{zone}`, `{dir}` (the node's own

@@ -28,7 +28,6 @@ pub(super) enum Space {
     Fenced = 14,
     // 15 was what was kept for accounts without devices.
     DeadLetter = 16,
-    #[cfg(any(test, feature = "plants"))]
     Held = 17,
     Entry = 18,
     Code = 19,
@@ -333,13 +332,11 @@ impl Key {
     }
 
     /// A delivery that the plant `reorder` holds back.
-    #[cfg(any(test, feature = "plants"))]
     pub(super) fn held(user: u64) -> Self {
         Self::of(Space::Held).u64(user)
     }
 
     /// All deliveries held back.
-    #[cfg(any(test, feature = "plants"))]
     pub(super) fn all_held() -> RangeInclusive<Self> {
         Self::held(0)..=Self::held(u64::MAX)
     }

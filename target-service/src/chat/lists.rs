@@ -122,28 +122,14 @@ impl Machine {
         Ok(Ok(self.history(id, after, limit)?))
     }
 
-    #[cfg(any(test, feature = "plants"))]
     fn shows_all_history(&self) -> bool {
         self.plant.has(super::Plant::LeakHistory)
     }
 
-    #[cfg(not(any(test, feature = "plants")))]
-    #[expect(clippy::unused_self, reason = "a plant needs it")]
-    const fn shows_all_history(&self) -> bool {
-        false
-    }
-
     /// How many positions of each conversation a device doesn't see: none, or what a plant hides from a later session.
-    #[cfg(any(test, feature = "plants"))]
     fn hidden_from(&self, device: &Device) -> u64 {
         let shrinks = self.plant.has(super::Plant::ShrinkHistory) && !device.old_nonces.is_empty();
         if shrinks { 3 } else { 0 }
-    }
-
-    #[cfg(not(any(test, feature = "plants")))]
-    #[expect(clippy::unused_self, reason = "a plant needs it")]
-    const fn hidden_from(&self, _: &Device) -> u64 {
-        0
     }
 
     /// Whether a session may ask for what is at home here, though it was opened elsewhere.
@@ -175,7 +161,6 @@ impl Machine {
     /// # Errors
     /// When the database fails or is damaged; inside, when another shard owns it.
     pub fn owns(&self, conversation: u64) -> Asked<()> {
-        #[cfg(any(test, feature = "plants"))]
         if self.plant.has(super::Plant::ServeBothSides) && ids::owner(conversation, self.meta.shards) == self.meta.shard
         {
             return Ok(Ok(()));

@@ -60,7 +60,6 @@ pub struct Machine {
     pub(super) db: Database,
     pub(super) meta: Meta,
     settings: Settings,
-    #[cfg(any(test, feature = "plants"))]
     pub(super) plant: super::Plants,
 }
 
@@ -94,7 +93,6 @@ impl Machine {
             db,
             meta,
             settings,
-            #[cfg(any(test, feature = "plants"))]
             plant: super::Plants::default(),
         })
     }
@@ -177,7 +175,6 @@ impl Machine {
 
     /// Makes this machine misbehave, or behave again. All replicas of a shard must be given the same plant at the same
     /// index, or they differ.
-    #[cfg(any(test, feature = "plants"))]
     pub fn set_plant(&mut self, plant: impl Into<super::Plants>) {
         self.plant = plant.into();
     }
@@ -200,7 +197,6 @@ impl Machine {
                 meta: self.meta,
                 settings: self.settings,
                 applied: Applied::default(),
-                #[cfg(any(test, feature = "plants"))]
                 plant: self.plant,
             };
             for entry in entries {

@@ -18,7 +18,6 @@ mod fuzz;
 mod keys;
 mod lists;
 mod machine;
-#[cfg(any(test, feature = "plants"))]
 mod plants;
 mod query;
 mod records;
@@ -31,7 +30,6 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-#[cfg(any(test, feature = "plants"))]
 pub use crate::plant::{Plant, Plants};
 pub use error::ChatError;
 #[doc(hidden)]

@@ -358,7 +358,6 @@ pub(super) struct Mark {
 pub(super) struct Present {}
 
 /// A delivery that the plant `reorder` holds back.
-#[cfg(any(test, feature = "plants"))]
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Held {
     #[prost(uint64, tag = "1")]

@@ -34,7 +34,6 @@ pub struct SnapshotBuild {
     /// So much of `out` is in `checksum`.
     checked: usize,
     checksum: u32,
-    #[cfg(any(test, feature = "plants"))]
     plant: super::Plants,
 }
 
@@ -70,7 +69,6 @@ impl SnapshotBuild {
             // Damage must not spread to whoever is given this.
             store::unsealed(key.value(), value.value())?;
             last = Some(key.value().to_vec());
-            #[cfg(any(test, feature = "plants"))]
             if super::plants::left_out(self.plant, key.value()) {
                 continue;
             }
@@ -195,7 +193,6 @@ impl Machine {
             last: None,
             checked: 0,
             checksum: 0,
-            #[cfg(any(test, feature = "plants"))]
             plant: self.plant,
         })
     }

@@ -388,15 +388,10 @@ impl Configuration for PageConfig {
                 self.fresh_ms, self.ask_ms
             ));
         }
-        if let Some(plant) = &self.plant {
-            if plant != PAGE_PLANT {
-                return Err(format!("plant is {plant:?}: the status page has {PAGE_PLANT}"));
-            }
-            if !cfg!(feature = "plants") {
-                return Err(format!(
-                    "plant is {plant:?}: this build has no plants, build with --features plants"
-                ));
-            }
+        if let Some(plant) = &self.plant
+            && plant != PAGE_PLANT
+        {
+            return Err(format!("plant is {plant:?}: the status page has {PAGE_PLANT}"));
         }
         if self.nodes.is_empty() || self.shards == 0 {
             return Err(format!(
@@ -419,7 +414,6 @@ impl PageConfig {
     }
 
     fn rule(&self) -> Rule {
-        #[cfg(feature = "plants")]
         if self.plant.is_some() {
             return Rule::Processes;
         }

@@ -218,7 +218,6 @@ impl Node {
                 }
             }
             Request::History(request, to) => {
-                #[cfg(feature = "plants")]
                 let Some((request, to)) = self.answer_stale(request, to) else {
                     return;
                 };
@@ -465,11 +464,9 @@ impl Node {
                 session: request.session,
             }),
         };
-        #[cfg(feature = "plants")]
         if self.stays_down(ask.shard) {
             return self.turn_away(waiting, Refusal::new(Reason::Overloaded, "stays down, as planted"));
         }
-        #[cfg(feature = "plants")]
         let waiting = match self.admit(ask, true) {
             Ok(()) => self.answer_early(ask.shard, conversation, waiting),
             Err(_) => waiting,

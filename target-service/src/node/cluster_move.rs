@@ -88,7 +88,6 @@ fn frozen_for(it: &ClusterMove, wall_ms: u64) -> Duration {
 impl Node {
     /// The move after which another cluster serves instead of this one.
     pub(super) fn moved(&self) -> Option<&ClusterMove> {
-        #[cfg(feature = "plants")]
         if self.config.plant.has(crate::plant::Plant::ServeAfterMove) {
             return None;
         }
@@ -132,7 +131,6 @@ impl Node {
             return Ok(());
         };
         let stops = placement::stops(&it);
-        #[cfg(feature = "plants")]
         let stops = match it.phase() {
             OperationPhase::Done if self.config.plant.has(crate::plant::Plant::ServeAfterMove) => Some(false),
             _ => stops,

@@ -354,11 +354,6 @@ pub enum ConfigError {
         /// What to do.
         remedy: String,
     },
-    /// This binary can't misbehave.
-    #[error(
-        "plant is {0:?}: this binary was built without plants: build it with the feature `plants`, or remove the line"
-    )]
-    NoPlants(String),
 }
 
 impl NodeConfig {
@@ -509,9 +504,6 @@ impl NodeConfig {
         if !(64..=1 << 20).contains(&self.retention.chunk_bytes) {
             let value = self.retention.chunk_bytes.to_string();
             return bad("retention.chunk_bytes", value, "between 64 and 1048576");
-        }
-        if cfg!(not(feature = "plants")) && !self.plant.is_empty() {
-            return Err(ConfigError::NoPlants(self.plant.to_string()));
         }
         Ok(())
     }
@@ -685,16 +677,10 @@ shards = 4
     }
 
     #[test]
-    fn a_plant_is_refused_by_name_without_the_feature() {
+    fn injected_bugs_are_off_unless_configured() {
         let text = TEXT.replace("shards = 4", "shards = 4\nplant = \"ack-before-durable\"");
         let read = NodeConfig::parse(&text);
-        if cfg!(feature = "plants") {
-            assert_eq!(read.unwrap().plant, crate::plant::Plant::AckBeforeDurable.into());
-        } else {
-            assert_eq!(
-                read.unwrap_err(),
-                ConfigError::NoPlants("ack-before-durable".to_owned())
-            );
-        }
+        assert_eq!(read.unwrap().plant, crate::plant::Plant::AckBeforeDurable.into());
+        assert!(NodeConfig::parse(TEXT).unwrap().plant.is_empty());
     }
 }

@@ -99,7 +99,6 @@ impl Node {
         let mut must_sync = false;
         for (id, effects) in rounds {
             self.net.send_raft(*id, std::mem::take(&mut effects.messages));
-            #[cfg(feature = "plants")]
             if self.promises_early {
                 self.net.send_raft(*id, std::mem::take(&mut effects.promises));
             }
@@ -147,7 +146,6 @@ impl Node {
     }
 
     fn sync(&mut self) -> Result<(), NodeError> {
-        #[cfg(feature = "plants")]
         if super::plants::never_syncs(self.config.plant) {
             return Ok(());
         }

@@ -41,7 +41,6 @@ mod operators;
 mod outbox;
 mod peers;
 mod people;
-#[cfg(feature = "plants")]
 mod plants;
 mod quarantine;
 mod reception;

@@ -58,7 +58,6 @@ impl Node {
 
     /// The routes of a map, as this node follows them.
     pub(super) fn routes_of(config: &NodeConfig, map: &PlacementMap) -> Routes {
-        #[cfg(feature = "plants")]
         if config.plant.has(crate::plant::Plant::ServeBothSides) && config.node % 2 == 1 {
             return Routes::of(map).without_slots();
         }
@@ -76,7 +75,6 @@ impl Node {
 
     /// The shard's other replicas have agreed without this node's: whoever waits here is told to go there.
     fn leave_shard(&mut self, id: u32) -> Result<(), NodeError> {
-        #[cfg(feature = "plants")]
         if self.config.plant.has(crate::plant::Plant::ServeAfterRemoval) {
             return Ok(());
         }

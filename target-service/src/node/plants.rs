@@ -1,4 +1,4 @@
-//! Deliberately wrong behaviour of the node itself. Compiled only with the feature `plants`.
+//! Deliberately wrong behaviour of the node itself. Off unless the configuration sets `plant`.
 
 use std::time::Duration;
 

@@ -230,7 +230,6 @@ pub(super) fn open_machine(
     };
     // What was not looked through may be damaged where the counters are.
     let machine = guarded(&file, || Ok(Machine::open_with(database, id, config.shards, settings)))?.map_err(chat)?;
-    #[cfg(feature = "plants")]
     let machine = {
         let mut machine = machine;
         let plants = config.plant;

@@ -70,7 +70,6 @@ impl Routes {
     }
 
     /// As if no slot had been handed over.
-    #[cfg(feature = "plants")]
     #[must_use]
     pub(super) fn without_slots(mut self) -> Self {
         self.slots.clear();

@@ -128,7 +128,6 @@ pub enum NodeError {
         source: ReplicaError,
     },
     /// It ends for no reason.
-    #[cfg(feature = "plants")]
     #[error("ends by itself, as planted")]
     Planted,
 }
@@ -154,7 +153,6 @@ pub struct Parts {
     /// Who watches, if anybody.
     pub observer: Option<Arc<dyn Observer>>,
     /// A deliberate error: promises are sent before what they promise is synced.
-    #[cfg(feature = "plants")]
     pub promises_early: bool,
 }
 
@@ -206,13 +204,10 @@ pub(super) struct Node {
     /// Peers that said that they are about to stop, and until when that is believed.
     pub(super) peers_stopping: BTreeMap<u64, Duration>,
     stopping: Option<Stopping>,
-    #[cfg(feature = "plants")]
     pub(super) promises_early: bool,
     /// It was there before, and was started again.
-    #[cfg(feature = "plants")]
     pub(super) started_again: bool,
     /// Who led the first shard when it was in use, and whether that is over: for a plant.
-    #[cfg(feature = "plants")]
     pub(super) first_led_by: Option<(u64, bool)>,
 }
 
@@ -346,7 +341,6 @@ impl Node {
             let rates = (ramp.from_per_second, config.bounds.logins_per_second);
             logins.ramp(rates, Duration::from_millis(ramp.over_ms), now);
         }
-        #[cfg(feature = "plants")]
         let started_again = shards.values().any(|shard| shard.replica.last_index() > 0);
         let mut node = Self {
             started_ms: parts.clock.wall_ms(),
@@ -390,11 +384,8 @@ impl Node {
             ticks: 0,
             peers_stopping: BTreeMap::new(),
             stopping: None,
-            #[cfg(feature = "plants")]
             promises_early: parts.promises_early,
-            #[cfg(feature = "plants")]
             started_again,
-            #[cfg(feature = "plants")]
             first_led_by: None,
             config,
         };
@@ -478,7 +469,6 @@ impl Node {
 
     fn tick(&mut self, now: Duration) -> Result<(), NodeError> {
         self.ticks += 1;
-        #[cfg(feature = "plants")]
         self.tick_planted()?;
         let leaders = self.leaders();
         let stopping = self.stopping.is_some();

@@ -138,7 +138,6 @@ pub(super) struct Shard {
     /// The same while it is counted.
     pub(super) stopping: Option<(u64, Box<DigestBuild>)>,
     shards: u32,
-    #[cfg(feature = "plants")]
     pub(super) predicted: BTreeMap<u64, u64>,
 }
 
@@ -155,7 +154,6 @@ impl Shard {
         let resend = Duration::from_millis(config.timing.outbox_resend_ms);
         let presence = Duration::from_millis(config.timing.presence_ms);
         let streams = Streams::new(config.bounds.stream_queue, heartbeat, presence, rng);
-        #[cfg(feature = "plants")]
         let streams = streams.with(config.plant);
         Self {
             id,
@@ -190,7 +188,6 @@ impl Shard {
             stopped: None,
             stopping: None,
             shards: config.shards,
-            #[cfg(feature = "plants")]
             predicted: BTreeMap::new(),
         }
     }
@@ -425,7 +422,6 @@ impl Shard {
         }
         let replaced = self.refusal(Reason::SessionEnded, "a newer stream of this device took its place");
         let subscription = self.streams.open(device, request.session, request.after, replaced, now);
-        #[cfg(feature = "plants")]
         self.streams.begin_planted(device, state.incarnation);
         self.streams.push(device, &self.machine)?;
         Ok(Ok(subscription))
@@ -702,7 +698,6 @@ impl Shard {
         self.streams.end_all(&not_leader);
         self.outbox.stop();
         self.intake.clear();
-        #[cfg(feature = "plants")]
         self.predicted.clear();
     }
 

@@ -13,7 +13,6 @@ use tokio::sync::mpsc;
 
 use super::api::{Answer, Refusal, Subscription};
 use crate::chat::{ChatError, DeviceState, Machine};
-#[cfg(feature = "plants")]
 use crate::plant::{Plant, Plants};
 
 /// Deliveries read at once.
@@ -37,7 +36,6 @@ struct Stream {
     /// Its heartbeat waits for a confirmed read.
     beat_asked: bool,
     /// The sequence that it was opened behind.
-    #[cfg(feature = "plants")]
     opened_behind: u64,
 }
 
@@ -52,7 +50,6 @@ impl Stream {
     }
 
     /// `rewind` and `skip-entry`: what is left to be sent of an entry.
-    #[cfg(feature = "plants")]
     fn play(&self, plants: Plants, sequence: u64, entry: Event) -> Option<Event> {
         // A stream that is opened anew begins with what was left out: one that leaves that out too is `resume-late`.
         if plants.has(Plant::SkipEntry) && sequence.is_multiple_of(16) && sequence > self.opened_behind + 1 {
@@ -77,7 +74,6 @@ pub(super) struct Streams {
     beats: BTreeSet<(Duration, DeviceKey)>,
     /// Their queue is full, and there is more for them.
     stalled: BTreeSet<DeviceKey>,
-    #[cfg(feature = "plants")]
     plants: Plants,
 }
 
@@ -92,20 +88,17 @@ impl Streams {
             by_session: BTreeMap::new(),
             beats: BTreeSet::new(),
             stalled: BTreeSet::new(),
-            #[cfg(feature = "plants")]
             plants: Plants::default(),
         }
     }
 
     /// With `plants`, of which some are the streams'.
-    #[cfg(feature = "plants")]
     pub(super) const fn with(mut self, plants: Plants) -> Self {
         self.plants = plants;
         self
     }
 
     /// `call-current` and `resume-late`: how a stream that was just opened begins.
-    #[cfg(feature = "plants")]
     pub(super) fn begin_planted(&mut self, device: DeviceKey, incarnation: u64) {
         let Some(stream) = self.streams.get_mut(&device) else {
             return;
@@ -146,7 +139,6 @@ impl Streams {
             alive_at: now,
             beat_at,
             beat_asked: false,
-            #[cfg(feature = "plants")]
             opened_behind: after,
         };
         self.beats.insert((beat_at, device));
@@ -218,7 +210,6 @@ impl Streams {
         let silent = stream.map(|stream| now.saturating_sub(stream.alive_at));
         let takes = stream.is_some_and(|stream| stream.room() > 0);
         let online = takes && silent.is_some_and(|silent| silent <= self.presence);
-        #[cfg(feature = "plants")]
         let online = online || self.plants.has(Plant::GhostOnline);
         DevicePresence {
             device: device.1,
@@ -250,7 +241,6 @@ impl Streams {
             }
             for (sequence, entry) in owed {
                 stream.after = sequence;
-                #[cfg(feature = "plants")]
                 let Some(entry) = stream.play(self.plants, sequence, entry) else {
                     continue;
                 };

@@ -53,7 +53,6 @@ pub(super) enum Waiting {
     /// The node itself, having the shard stop for another cluster, or serve on.
     Retire,
     /// Nobody any more: it was answered before it was known.
-    #[cfg(feature = "plants")]
     Nobody,
 }
 
@@ -78,7 +77,6 @@ impl Waiting {
             Self::Slots => "slots",
             Self::Compare => "compare_copy",
             Self::Retire => "retire",
-            #[cfg(feature = "plants")]
             Self::Nobody => "nobody",
         }
     }
@@ -94,7 +92,6 @@ impl Waiting {
             | Self::Slots
             | Self::Compare
             | Self::Retire => false,
-            #[cfg(feature = "plants")]
             Self::Nobody => false,
             _ => true,
         }
@@ -121,7 +118,6 @@ impl Waiting {
             | Self::Compare
             | Self::Retire => false,
             // Who was answered early still wants it done.
-            #[cfg(feature = "plants")]
             Self::Nobody => false,
         }
     }
@@ -146,7 +142,6 @@ impl Waiting {
             | Self::Slots
             | Self::Compare
             | Self::Retire => {}
-            #[cfg(feature = "plants")]
             Self::Nobody => {}
         }
     }

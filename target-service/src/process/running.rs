@@ -203,7 +203,6 @@ impl RunningNode {
                         backups,
                         transport: Arc::new(transport),
                         observer: None,
-                        #[cfg(feature = "plants")]
                         promises_early: false,
                     };
                     let run = node::run(config, parts, inbox);

@@ -190,7 +190,6 @@ impl Cluster {
             backups: Ok(None),
             transport: self.world.net.transport(id),
             observer: Some(self.world.net.observer()),
-            #[cfg(feature = "plants")]
             promises_early: self.options.promises_early,
         };
         self.world.trace.event(format_args!("node {id} starts"));

@@ -58,7 +58,6 @@ pub enum Rule {
     #[default]
     Whole,
     /// A deliberately wrong page: all is well as soon as every process answers.
-    #[cfg(any(test, feature = "plants"))]
     Processes,
 }
 
@@ -268,7 +267,6 @@ impl Board {
     const fn judges_wholly(&self) -> bool {
         match self.options.rule {
             Rule::Whole => true,
-            #[cfg(any(test, feature = "plants"))]
             Rule::Processes => false,
         }
     }

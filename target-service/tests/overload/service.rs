@@ -61,7 +61,6 @@ impl Service {
                 backups: Ok(None),
                 transport: Arc::new(From(node, wire.clone())),
                 observer: None,
-                #[cfg(feature = "plants")]
                 promises_early: false,
             };
             wire.0.lock().unwrap().insert(node, handle);

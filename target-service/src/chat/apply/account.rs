@@ -28,7 +28,6 @@ impl Applier<'_> {
         }
         let by_phone = Key::account_by_phone(&phone);
         let known: Option<Mark> = store::get(&self.table, &by_phone)?;
-        #[cfg(any(test, feature = "plants"))]
         let known = known.filter(|_| !self.plant.has(crate::chat::Plant::DoubleAccount));
         if let Some(Mark { through: user }) = known {
             return Ok(Ok(Reply::SignedUp { user, created: false }));

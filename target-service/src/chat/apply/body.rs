@@ -44,14 +44,7 @@ impl Applier<'_> {
     }
 
     /// A plant may give each member another body.
-    #[cfg(any(test, feature = "plants"))]
     const fn spoils_bodies(&self) -> bool {
         !self.plant.is_empty()
-    }
-
-    #[cfg(not(any(test, feature = "plants")))]
-    #[expect(clippy::unused_self, reason = "a plant needs it")]
-    const fn spoils_bodies(&self) -> bool {
-        false
     }
 }

@@ -260,7 +260,6 @@ impl Applier<'_> {
                     store::put(&mut self.table, &account_key, &account)?;
                 }
             }
-            #[cfg(any(test, feature = "plants"))]
             self.plant_phantom(it, &record)?;
         }
         Ok(Taken::Yes)

@@ -128,7 +128,6 @@ impl Applier<'_> {
 
     /// Gives a message to a user, or to the plant that plays with it.
     fn deliver(&mut self, user: u64, account: &mut Account, delivery: Delivery) -> Result<(), ChatError> {
-        #[cfg(any(test, feature = "plants"))]
         if !self.plant.is_empty() {
             return self.deliver_planted(user, account, delivery);
         }

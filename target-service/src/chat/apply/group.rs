@@ -168,7 +168,6 @@ impl Applier<'_> {
     }
 
     const fn group_max(&self) -> u64 {
-        #[cfg(any(test, feature = "plants"))]
         if self.plant.has(crate::chat::Plant::NoLimit) {
             return u64::MAX;
         }

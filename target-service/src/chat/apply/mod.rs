@@ -38,7 +38,6 @@ pub(super) struct Applier<'txn> {
     pub(super) meta: Meta,
     pub(super) settings: Settings,
     pub(super) applied: Applied,
-    #[cfg(any(test, feature = "plants"))]
     pub(super) plant: super::Plants,
 }
 
@@ -91,7 +90,6 @@ impl Applier<'_> {
             return Ok(Reply::Refused(Refused::Retired));
         }
         self.advance_time(command.time_ms);
-        #[cfg(any(test, feature = "plants"))]
         self.release_overdue()?;
         let reply = match &command.command {
             Some(command::Command::SignUp(it)) => self.sign_up(it)?,

@@ -88,7 +88,6 @@ impl Applier<'_> {
     }
 
     fn furthest(&self, thread: &Thread) -> u64 {
-        #[cfg(any(test, feature = "plants"))]
         if self.plant.has(crate::chat::Plant::EarlyReceipt) {
             return u64::MAX;
         }
@@ -137,7 +136,6 @@ impl Applier<'_> {
                 return Ok(Taken::NoRoom);
             }
             let (delivered, read) = marks;
-            #[cfg(any(test, feature = "plants"))]
             let (delivered, read) = self.marks_told((delivered, read));
             let item = OutboxItem {
                 conversation: id,

@@ -82,7 +82,6 @@ impl Applier<'_> {
             ..OutboxItem::default()
         };
         self.post(to, &item)?;
-        #[cfg(any(test, feature = "plants"))]
         granted!(self.spoil_stored(id, record, command)?);
         Ok(Ok(Reply::Sent {
             conversation: id,
@@ -99,12 +98,7 @@ impl Applier<'_> {
             let Some(record) = stored.filter(|record| record.group) else {
                 return Ok(Err(Refused::NoSuchConversation { conversation: id }));
             };
-            #[cfg_attr(
-                not(any(test, feature = "plants")),
-                expect(unused_mut, reason = "a plant changes it")
-            )]
             let mut members = self.members(id)?;
-            #[cfg(any(test, feature = "plants"))]
             self.plant_members(id, sender, &mut members)?;
             if !members.contains(&sender) {
                 return Ok(Err(Refused::NotMember {
@@ -128,7 +122,6 @@ impl Applier<'_> {
 
     /// What the client id was used for, in `conversation` or elsewhere on this shard.
     pub(super) fn first_answer(&self, sending: &Sending, conversation: u64) -> Result<Option<Dedup>, ChatError> {
-        #[cfg(any(test, feature = "plants"))]
         if self.plant.has(crate::chat::Plant::DupStore) {
             return Ok(None);
         }

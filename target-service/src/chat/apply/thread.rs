@@ -39,19 +39,12 @@ impl Applier<'_> {
         store::put(&mut self.table, &key, &thread)
     }
 
-    #[cfg(any(test, feature = "plants"))]
     fn counts_as_unread(&mut self) -> bool {
         if !self.plant.has(crate::chat::Plant::MiscountUnread) {
             return true;
         }
         self.meta.plant_deliveries += 1;
         !self.meta.plant_deliveries.is_multiple_of(10)
-    }
-
-    #[cfg(not(any(test, feature = "plants")))]
-    #[expect(clippy::unused_self, reason = "a plant needs it")]
-    const fn counts_as_unread(&self) -> bool {
-        true
     }
 
     /// Adds to what is unread. Beyond the bound the oldest is forgotten, so that the count stands for that many or more.

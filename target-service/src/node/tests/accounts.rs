@@ -244,7 +244,6 @@ async fn who_is_online_is_told_to_sessions_of_today_only() {
     }
 }
 
-#[cfg(feature = "plants")]
 #[tokio::test(start_paused = true)]
 async fn a_ghost_stays_online_only_where_it_was_planted() {
     for (plant, online) in [(None, false), (Some(crate::node::Plant::GhostOnline), true)] {

@@ -188,7 +188,6 @@ impl Cluster {
             backups: self.backup_disk(node),
             transport: Arc::new(transport),
             observer: self.observer.clone(),
-            #[cfg(feature = "plants")]
             promises_early: false,
         };
         self.wire.nodes.lock().unwrap().insert(node, handle);

@@ -11,7 +11,6 @@ mod migrations;
 mod moves;
 mod overload;
 mod patience;
-#[cfg(feature = "plants")]
 mod plants;
 mod rebuild;
 mod roll_out;

@@ -77,7 +77,6 @@ impl Applier<'_> {
 
     /// Whether this shard owns a conversation, whether or not it may change.
     pub(super) fn owns(&self, conversation: u64) -> Step<()> {
-        #[cfg(any(test, feature = "plants"))]
         if self.plant.has(crate::chat::Plant::ServeBothSides)
             && ids::owner(conversation, self.meta.shards) == self.meta.shard
         {

@@ -114,7 +114,6 @@ impl Applier<'_> {
             Some(value) => matches!(travels(key, value, self.meta.shards)?, Travels::With(_)),
             None => false,
         };
-        #[cfg(any(test, feature = "plants"))]
         let Some(value) = crate::chat::plants::on_a_move(self.plant, key, value) else {
             return Ok(());
         };
