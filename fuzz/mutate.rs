@@ -62,7 +62,7 @@ pub(crate) fn hold_corpus(target: &str, made: &[(&str, Vec<u8>)]) {
         let kept = fs::read(dir.join(name)).unwrap_or_default();
         assert!(
             kept == *bytes,
-            "fuzz/corpus/{target}/{name} is not what is made now: FUZZ_CORPUS=write cargo test --test fuzz_smoke"
+            "fuzz/corpus/{target}/{name} is not what is made now: FUZZ_CORPUS=write cargo test fuzz_smoke"
         );
     }
 }
@@ -99,7 +99,7 @@ pub(crate) fn smoke(name: &str, corpus: &[Vec<u8>], target: impl Fn(&[u8])) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| target(&input))) {
             eprintln!(
                 "{name}: mutant {index} of seed {seed} ({} bytes) fails; again:\n  \
-                 FUZZ_SEED={seed} FUZZ_FIRST={index} FUZZ_COUNT=1 cargo test --test fuzz_smoke {name}\n{:?}",
+                 FUZZ_SEED={seed} FUZZ_FIRST={index} FUZZ_COUNT=1 cargo test fuzz_smoke::{name}\n{:?}",
                 input.len(),
                 String::from_utf8_lossy(&input[..input.len().min(400)])
             );

@@ -141,7 +141,7 @@ const fn suite(outcome: &Outcome) -> &'static str {
 /// The command that runs one seed again.
 fn repeat(seed: u64, suite: &str, plant: Option<Plant>) -> String {
     let planted = plant.map_or_else(String::new, |plant| format!("SIM_PLANT={} ", plant.as_str()));
-    let test = format!("--test {suite} chosen_seeds -- --nocapture");
+    let test = format!("--test service {suite}::chosen_seeds -- --nocapture");
     format!("{planted}SIM_SEED={seed} cargo test -p target-service {test}")
 }
 

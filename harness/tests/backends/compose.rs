@@ -6,7 +6,7 @@ use std::process::Command;
 use firedrill::backend::{self, BackendInfo, docker};
 use firedrill::base::RunClock;
 
-use super::common::{Bench, text};
+use super::common::{conclusive, text};
 use super::runtime;
 
 pub(super) const NAME: &str = "existing::what_a_compose_file_describes_is_disturbed_and_taken_down";
@@ -21,11 +21,9 @@ pub(super) fn missing(info: &BackendInfo) -> Option<String> {
 }
 
 pub(super) fn test() {
-    let bench = Bench::new();
-    let run = bench.firedrill(&["run", SCENARIO, "--backend", "existing", "--out", "out"]);
-    let run = { run }.output().unwrap();
-    // Inconclusive says that this machine was busy.
-    assert!(matches!(run.status.code(), Some(0 | 5)), "{}", text(&run));
+    let args = ["run", SCENARIO, "--backend", "existing", "--out", "out"];
+    let (bench, run) = conclusive(|bench| bench.firedrill(&args).output().unwrap());
+    assert_eq!(run.status.code(), Some(0), "{}", text(&run));
     let json = bench.run_json();
     for fault in json["faults"].as_array().unwrap() {
         assert!(

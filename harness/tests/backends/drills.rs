@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 
-use super::common::{conclusive_drill, processes_of};
+use super::common::{assert_drill_passes, processes_of};
 use super::{roles, runtime, soon};
 
 /// A test on the backend of this name.
@@ -48,7 +48,7 @@ pub(super) const OF_AN_IMAGE: (&str, fn()) = ("drills::what_an_image_runs_by_its
 
 /// Whatever a drill does prove has to be a pass.
 async fn passes<F: Future<Output = Result>>(drill: impl Fn() -> F) {
-    conclusive_drill(drill).await.unwrap();
+    assert_drill_passes(drill).await;
 }
 
 fn service(backend: &str) -> Builder {

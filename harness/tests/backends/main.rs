@@ -3,25 +3,26 @@
 //!
 //! Nodes are this very program in a role, so that whatever a backend does to a program can be seen from both sides.
 
-#[cfg(all(feature = "docker", feature = "messaging"))]
+#[cfg(feature = "docker")]
 mod between;
-#[cfg(feature = "messaging")]
 #[path = "../common/mod.rs"]
 mod common;
-#[cfg(all(feature = "docker", feature = "messaging"))]
+#[cfg(feature = "docker")]
 mod compose;
-#[cfg(feature = "messaging")]
+mod disk;
 mod drills;
+mod etcd;
+mod etcd_system;
 mod life;
 mod links;
 #[cfg(feature = "docker")]
 mod own_image;
+mod redis;
 #[cfg(feature = "docker")]
 mod residue;
 mod roles;
 #[cfg(feature = "docker")]
 mod theirs;
-#[cfg(feature = "messaging")]
 mod whole;
 
 use std::collections::BTreeMap;
@@ -68,7 +69,7 @@ fn main() -> ExitCode {
         roles::take(&role);
         return ExitCode::SUCCESS;
     }
-    let mut trials = Vec::new();
+    let mut trials = host_trials();
     // What runs already has a test of its own.
     for info in backend::ALL.iter().filter(|info| !info.existing) {
         let missing = (info.missing)(&[]);
@@ -82,27 +83,22 @@ fn main() -> ExitCode {
             for (name, test) in residue::ALL.iter().chain(theirs::ALL).chain(own_image::ALL) {
                 trials.push(trial(format!("{}::{name}", info.name), missing.as_ref(), *test));
             }
-            #[cfg(feature = "messaging")]
             trials.push(trial(
                 compose::NAME.to_owned(),
                 compose::missing(info).as_ref(),
                 compose::test,
             ));
-            #[cfg(feature = "messaging")]
             trials.extend(between::trials(info));
-            #[cfg(feature = "messaging")]
             trials.push(trial(
                 format!("{}::{}", info.name, drills::OF_AN_IMAGE.0),
                 missing.as_ref(),
                 drills::OF_AN_IMAGE.1,
             ));
         }
-        #[cfg(feature = "messaging")]
         for (name, test) in drills::ALL {
             let name = format!("{}::{name}", info.name);
             trials.push(trial(name, missing.as_ref(), move || test(info.name)));
         }
-        #[cfg(feature = "messaging")]
         trials.push(trial(
             format!("{}::{}", info.name, whole::NAME),
             missing.as_ref(),
@@ -112,6 +108,49 @@ fn main() -> ExitCode {
         ));
     }
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+}
+
+/// Returns the tests of the process backend that need etcd, Redis or FUSE.
+fn host_trials() -> Vec<Trial> {
+    let process = backend::find("process").unwrap();
+    let (no_etcd, no_redis) = (missing_program("etcd"), missing_program("redis-server"));
+    let no_fuse = backend::disk::available().err();
+    let no_etcd_or_fuse = no_etcd.as_ref().or(no_fuse.as_ref());
+    macro_rules! named {
+        ($missing:expr, $test:path) => {
+            trial(stringify!($test).to_owned(), $missing, $test)
+        };
+        ($missing:expr, $test:path, async) => {
+            trial(stringify!($test).to_owned(), $missing, || {
+                runtime().block_on($test())
+            })
+        };
+        ($missing:expr, $test:path, $backend:ident) => {
+            trial(stringify!($test).to_owned(), $missing, || {
+                run($backend, |bench| Box::pin($test(bench)))
+            })
+        };
+    }
+    vec![
+        named!(no_fuse.as_ref(), disk::power_loss_drops_only_unsynced_data, process),
+        named!(None, disk::failed_mount_leaves_no_node, process),
+        named!(None, etcd::missing_program_is_named),
+        named!(no_etcd.as_ref(), etcd::replaces_killed_leader),
+        named!(no_redis.as_ref(), redis::loses_acked_writes_only_without_aof, async),
+        named!(no_etcd_or_fuse, etcd::keeps_acked_writes_over_power_loss),
+        named!(no_etcd_or_fuse, etcd::interrupted_run_leaves_no_mount),
+        named!(
+            no_etcd.as_ref(),
+            etcd_system::keeps_acked_writes_over_kill_and_isolation,
+            async
+        ),
+    ]
+}
+
+/// Returns the reason to skip a test that needs `program`, or `None` if it is installed.
+fn missing_program(program: &str) -> Option<String> {
+    let version = std::process::Command::new(program).arg("--version").output();
+    version.is_err().then(|| format!("{program} is not installed"))
 }
 
 /// A test that is skipped for what is `missing`, or fails for it where it must not be.

@@ -23,13 +23,15 @@ pub(super) fn take(role: &str) {
             unsafe { signal(Signal::SIGTERM, SigHandler::SigIgn) }.unwrap();
             relay(clients, nodes);
         }
+        ["keeps", dir] => super::disk::keeps(dir.as_ref()),
+        ["finds_all", dir] => super::disk::finds_all(dir.as_ref()),
+        ["finds", dir] => super::disk::finds(dir.as_ref()),
         ["early", ..] => {
             eprintln!("no such luck");
             std::process::exit(3)
         }
         #[cfg(feature = "docker")]
         ["harness", dir] => super::residue::harness(std::path::Path::new(dir)),
-        #[cfg(feature = "messaging")]
         ["drill", backend] => super::drills::goes_on(backend),
         _ => panic!("no role {role}"),
     }

@@ -5,7 +5,7 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader},
+    io::{BufRead as _, BufReader, Write as _},
     path::{Path, PathBuf},
     process::{Child, Command, Output, Stdio},
     sync::mpsc,
@@ -54,19 +54,28 @@ pub(crate) fn conclusive(run: impl Fn(&Bench) -> Output) -> (Bench, Output) {
         if output.status.code() != Some(Exit::Inconclusive.code().into()) || tries == TRIES {
             return (bench, output);
         }
-        println!("it proved nothing, and another follows:\n{}", text(&output));
+        report_retry(tries, &text(&output));
     }
 }
 
-/// The same of a drill.
-pub(crate) async fn conclusive_drill<F: Future<Output = drill::Result>>(drill: impl Fn() -> F) -> drill::Result {
-    for _ in 1..TRIES {
+/// Panics unless the drill passes. Only an inconclusive attempt is retried, up to [`TRIES`] attempts in all.
+pub(crate) async fn assert_drill_passes<F: Future<Output = drill::Result>>(drill: impl Fn() -> F) {
+    for attempt in 1..=TRIES {
         match Box::pin(drill()).await {
-            Err(drill::Error::Inconclusive(why)) => println!("it proved nothing, and another follows: {why}"),
-            ended => return ended,
+            Ok(()) => return,
+            Err(drill::Error::Inconclusive(why)) if attempt < TRIES => report_retry(attempt, &why),
+            Err(error) => panic!("{error}"),
         }
     }
-    Box::pin(drill()).await
+}
+
+/// Bypasses the test runner's output capture, so that a retry is visible when the test passes.
+fn report_retry(attempt: u32, why: &str) {
+    let _ = writeln!(
+        std::io::stderr(),
+        "RETRY: attempt {attempt} of {TRIES} was inconclusive:
+{why}"
+    );
 }
 
 /// A folder with a scenario in it, where the command keeps its state too.

@@ -6,8 +6,6 @@
 mod backend;
 mod child;
 mod dialler;
-#[cfg(test)]
-mod disk_tests;
 mod disks;
 mod evidence;
 mod launch;

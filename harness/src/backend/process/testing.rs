@@ -59,17 +59,6 @@ pub(crate) fn disk_of(folder: &Path) -> DiskSpec {
     }
 }
 
-/// Whether disks can be mounted; says so where they can't. A continuous-integration machine can, or is set up wrongly.
-pub(crate) fn disks_here() -> bool {
-    let Err(why) = disk::available() else { return true };
-    assert!(
-        std::env::var_os("CI").is_none(),
-        "no disks can be mounted on this continuous-integration machine: {why}"
-    );
-    println!("skipped: {why}");
-    false
-}
-
 /// A process backend in `folder`, which also holds the state directory.
 pub(crate) async fn backend(folder: &Path, run: &str) -> ProcessBackend {
     std::fs::create_dir_all(folder).unwrap();
@@ -115,20 +104,17 @@ fn in_a_role() {
         }
         "silent" => wait_forever(),
         "harness" => harness(Path::new(folder)),
-        "keeps" => super::disk_tests::keeps(Path::new(folder)),
-        "finds_all" => super::disk_tests::finds_all(Path::new(folder)),
-        "finds" => super::disk_tests::finds(Path::new(folder)),
         other => panic!("no role {other}"),
     }
 }
 
-pub(super) fn say(line: &str) {
+fn say(line: &str) {
     // The test runner may have begun a line of its own.
     println!("\n{line}");
     std::io::stdout().flush().unwrap();
 }
 
-pub(super) fn wait_forever() -> ! {
+fn wait_forever() -> ! {
     loop {
         std::thread::park();
     }

@@ -1,5 +1,4 @@
 //! The messaging service end to end: three processes behind links, the real load, a killed leader.
-#![cfg(feature = "messaging")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,6 @@
 //! The sizes of the documented outages. A rehearsal on a small scale keeps ratios instead of raw sizes, or it rehearses
 //! something else. So each file of `scenarios/outages` is computed anew from its own numbers, and held against what was
 //! documented and against what it says of itself under `ratios` and in its story.
-#![cfg(feature = "messaging")]
 
 mod mitigations;
 

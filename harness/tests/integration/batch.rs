@@ -2,11 +2,9 @@
 
 #![cfg(target_os = "linux")]
 
-mod common;
-
 use std::fs;
 
-use common::{Bench, small, text};
+use crate::common::{Bench, small, text};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,

@@ -1,6 +1,6 @@
 //! Parsers under seeded mutants of a corpus, few enough for every test run. `fuzz/README.md` says how to read a failure.
 
-#[path = "../../fuzz/mutate.rs"]
+#[path = "../../../fuzz/mutate.rs"]
 mod mutate;
 
 use std::sync::Arc;

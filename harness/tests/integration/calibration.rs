@@ -4,7 +4,7 @@
 //! In every third rehearsal the harness itself stands still now and then, so that what it sent and noted came late: the
 //! bounds have to hold that too.
 //!
-//! `cargo test --test calibration -- --nocapture` prints how much of their bounds the readings used.
+//! `cargo test --test integration calibration:: -- --nocapture` prints how much of their bounds the readings used.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

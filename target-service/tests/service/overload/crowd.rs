@@ -15,7 +15,7 @@ use target_service::{
     node::{Call, ClientApi as _, NodeHandle, Reason},
 };
 
-use crate::service::{Service, patient};
+use super::service::{Service, patient};
 
 /// How long a client waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(1);

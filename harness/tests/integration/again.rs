@@ -2,11 +2,9 @@
 
 #![cfg(target_os = "linux")]
 
-mod common;
-
 use std::fs;
 
-use common::{conclusive, small, text};
+use crate::common::{conclusive, small, text};
 use serde_json::Value;
 
 const KILL: &str = "  - at: 500ms\n    kill: leader\n    heal_after: 1s";

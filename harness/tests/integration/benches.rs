@@ -2,9 +2,9 @@
 
 use std::{fs, path::Path, time::Duration};
 
-#[path = "../benches/common/distribution.rs"]
+#[path = "../../benches/common/distribution.rs"]
 mod distribution;
-#[path = "../benches/common/table.rs"]
+#[path = "../../benches/common/table.rs"]
 mod table;
 
 use distribution::{Distribution, show};

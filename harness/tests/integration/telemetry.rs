@@ -1,8 +1,6 @@
 //! A run's trace, as a collector receives it.
 
 #[cfg(feature = "messaging")]
-mod common;
-
 use std::{
     collections::BTreeMap,
     time::{Duration, SystemTime},
@@ -106,7 +104,7 @@ fn events() -> Vec<Event> {
 #[cfg(feature = "messaging")]
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_tell_of_some_calls_in_the_runs_trace_and_export_every_metric() {
-    use common::{Bench, PATIENCE, small};
+    use crate::common::{Bench, PATIENCE, small};
 
     let mut collector = FakeCollectorServer::start().await.expect("a port on loopback is free");
     let bench = Bench::new();

@@ -50,7 +50,9 @@ fn node(name: &str, port: u16, folder: &Path) -> NodeSpec {
         zone: String::new(),
         image: None,
         program: std::env::current_exe().unwrap(),
-        args: ["--exact", "in_a_role", "--nocapture"].map(str::to_owned).to_vec(),
+        args: ["--exact", "fault_engine::in_a_role", "--nocapture"]
+            .map(str::to_owned)
+            .to_vec(),
         env: BTreeMap::from([(ROLE.to_owned(), port.to_string())]),
         dir: folder.join(name),
         disk: None,

@@ -1,20 +1,14 @@
 //! A real etcd under the command: three nodes, the leader killed three times, the power of all lost three times. Skipped by
 //! name where there is no etcd, or no disk can be mounted.
 
-mod common;
-
 use std::{
     cell::Cell,
     path::Path,
-    process::Command,
     sync::{Mutex, PoisonError},
 };
 
-use common::{Bench, conclusive, text};
-use firedrill::{
-    backend::disk,
-    base::{Nanos, RunClock},
-};
+use crate::common::{Bench, conclusive, text};
+use firedrill::base::{Nanos, RunClock};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -46,20 +40,6 @@ fn lighter(path: &str) -> String {
         .replace("probe: 100/s", "probe: 50/s")
 }
 
-/// Whether disks can be mounted beside an etcd; says so where not, and fails where there must be one.
-fn with_disks() -> bool {
-    if !installed() {
-        return false;
-    }
-    let Err(why) = disk::available() else { return true };
-    assert!(
-        std::env::var_os("CI").is_none(),
-        "no disks can be mounted on this continuous-integration machine: {why}"
-    );
-    println!("skipped: {why}");
-    false
-}
-
 /// What is mounted below a bench's folder.
 fn mounts(bench: &Bench) -> Vec<String> {
     let below = bench.path("out").display().to_string();
@@ -71,24 +51,7 @@ fn mounts(bench: &Bench) -> Vec<String> {
         .collect()
 }
 
-/// Whether there is an etcd; says so where there is none. A continuous-integration machine has one, or is set up wrongly.
-fn installed() -> bool {
-    if Command::new("etcd").arg("--version").output().is_ok() {
-        return true;
-    }
-    assert!(
-        std::env::var_os("CI").is_none(),
-        "etcd is not installed on this continuous-integration machine: apt-get install etcd-server"
-    );
-    println!("skipped: etcd is not installed");
-    false
-}
-
-#[test]
-fn a_killed_leader_of_etcd_is_replaced_and_nothing_acknowledged_is_lost() {
-    if !installed() {
-        return;
-    }
+pub(crate) fn replaces_killed_leader() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let (bench, output) = conclusive(|bench| bench.run(&scenario()));
     let text = text(&output);
@@ -123,8 +86,7 @@ fn a_killed_leader_of_etcd_is_replaced_and_nothing_acknowledged_is_lost() {
     assert!(lost["obligations"].as_u64().is_some_and(|count| count > 1000), "{lost}");
 }
 
-#[test]
-fn a_program_that_is_not_there_is_named_before_anything_starts() {
+pub(crate) fn missing_program_is_named() {
     let bench = Bench::new();
     let absent = scenario().replace("- etcd\n", "- etcd-that-is-not-there\n");
     let output = bench.run(&absent);
@@ -136,11 +98,7 @@ fn a_program_that_is_not_there_is_named_before_anything_starts() {
     );
 }
 
-#[test]
-fn an_etcd_that_loses_its_power_loses_nothing_that_it_acknowledged() {
-    if !with_disks() {
-        return;
-    }
+pub(crate) fn keeps_acked_writes_over_power_loss() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let took = Cell::new(Nanos(0));
     let (bench, output) = conclusive(|bench| {
@@ -174,11 +132,7 @@ fn an_etcd_that_loses_its_power_loses_nothing_that_it_acknowledged() {
     assert!(lost["obligations"].as_u64().is_some_and(|count| count > 1000), "{lost}");
 }
 
-#[test]
-fn an_interrupt_and_a_killed_harness_leave_no_mount() {
-    if !with_disks() {
-        return;
-    }
+pub(crate) fn interrupted_run_leaves_no_mount() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     for (sent, mounted) in [(Signal::SIGINT, 0), (Signal::SIGKILL, 3)] {
         let bench = Bench::new();

@@ -4,7 +4,7 @@
 //! Here every cell is run, each with seeds of its own, on all cores. With many more seeds, and resumable:
 //! `cargo run --release -p target-service --example seeds -- --rehearsals --seeds 5000`.
 //! One seed alone, with its trace in a file:
-//! `SIM_SEED=17 SIM_TRACE=trace.txt cargo test -p target-service --test migrations chosen_seeds -- --nocapture`
+//! `SIM_SEED=17 SIM_TRACE=trace.txt cargo test --test service migrations::chosen_seeds -- --nocapture`
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,10 +1,6 @@
 //! Drills as somebody else writes them in tests of their own.
 
-mod common;
-#[path = "../examples/kept_writes.rs"]
-#[expect(dead_code, reason = "the example is a program too, and here a test")]
-mod kept_writes;
-#[path = "../examples/kill_leader.rs"]
+#[path = "../../examples/kill_leader.rs"]
 #[expect(dead_code, reason = "the example is a program too, and here a test")]
 mod kill_leader;
 
@@ -17,7 +13,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use common::{conclusive_drill, processes_of, state_of, waited_for};
+use crate::common::{assert_drill_passes, processes_of, state_of, waited_for};
 use firedrill::{
     drill::{Builder, Client, Cluster, Error, Request, Result, Send, Target, millis, secs},
     fault::Kill,
@@ -28,18 +24,6 @@ const ECHO: &str = "FIREDRILL_TEST_ECHO";
 /// Has a helper begin a drill and wait for a signal.
 const WAITS: &str = "FIREDRILL_TEST_WAITS";
 
-/// Tests run side by side on machines that do other things too: what is late for that alone proves nothing, and is no bug.
-fn passes(verdict: Result) {
-    match verdict {
-        Ok(()) => {}
-        Err(Error::Inconclusive(why))
-            if ["stood still", "lagged", "shed", "no fault explains it"]
-                .iter()
-                .any(|word| why.contains(word)) => {}
-        Err(error) => panic!("{error}"),
-    }
-}
-
 fn service() -> Builder {
     Cluster::messaging().shards(2).lag_p99(secs(1)).hold(secs(1))
 }
@@ -47,7 +31,7 @@ fn service() -> Builder {
 /// A server program of somebody's own: this test, as two nodes that echo.
 fn echoes() -> Builder {
     let program = std::env::current_exe().expect("this test").display().to_string();
-    Cluster::command([program.as_str(), "--exact", "in_a_role", "--nocapture"])
+    Cluster::command([program.as_str(), "--exact", "api::in_a_role", "--nocapture"])
         .nodes(2)
         .env(ECHO, "{port:client}")
         .ready_tcp("client")
@@ -104,35 +88,12 @@ fn gone(pids: &[u32]) -> bool {
 
 #[tokio::test]
 async fn the_example_is_a_drill() {
-    passes(conclusive_drill(kill_leader::a_killed_leader_is_replaced).await);
-}
-
-#[tokio::test]
-async fn a_store_that_only_remembers_is_found_out_and_one_that_writes_down_is_not() {
-    if Command::new("redis-server").arg("--version").output().is_err() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "redis-server is not installed on this continuous-integration machine: apt-get install redis-server"
-        );
-        println!("skipped: redis-server is not installed");
-        return;
-    }
-    let lost = kept_writes::what_was_acknowledged_is_kept(&[]).await.unwrap_err();
-    let told = lost.to_string();
-    assert!(
-        matches!(lost, Error::Failed(_)) && told.contains("lost-acked"),
-        "{told}"
-    );
-    let report = told.lines().map(Path::new).find(|line| line.ends_with("report.html"));
-    fs::remove_dir_all(report.and_then(Path::parent).expect("a folder")).unwrap();
-
-    let written_down = ["--appendonly", "yes", "--appendfsync", "always"].map(str::to_owned);
-    passes(conclusive_drill(|| kept_writes::what_was_acknowledged_is_kept(&written_down)).await);
+    assert_drill_passes(kill_leader::a_killed_leader_is_replaced).await;
 }
 
 #[tokio::test]
 async fn a_killed_leader_is_replaced_and_a_pass_leaves_nothing() {
-    passes(conclusive_drill(kill_a_leader).await);
+    assert_drill_passes(kill_a_leader).await;
 }
 
 async fn kill_a_leader() -> Result {
@@ -229,6 +190,10 @@ fn a_panic_in_the_middle_leaves_no_process_behind() {
 
 #[tokio::test]
 async fn two_clusters_run_side_by_side() {
+    assert_drill_passes(run_two_clusters).await;
+}
+
+async fn run_two_clusters() -> Result {
     let one = async || -> Result<Vec<u16>> {
         let cluster = echoes().start().await?;
         let ports = cluster
@@ -240,19 +205,24 @@ async fn two_clusters_run_side_by_side() {
         load.steady(secs(1)).await?;
         let fault = cluster.kill(Target::Node("n1".to_owned())).await?;
         fault.recovered(secs(60)).await?;
-        passes(load.finish().await?.verdict());
+        load.finish().await?.verdict()?;
         Ok(ports)
     };
     let (a, b) = tokio::join!(one(), one());
-    let (a, b) = (a.unwrap(), b.unwrap());
+    let (a, b) = (a?, b?);
     assert!(
         a.len() == 2 && b.len() == 2 && a.iter().all(|port| !b.contains(port)),
         "{a:?} {b:?}"
     );
+    Ok(())
 }
 
 #[tokio::test]
 async fn a_program_of_ones_own_is_broken_for_as_long_as_a_closure() {
+    assert_drill_passes(kill_during_closures).await;
+}
+
+async fn kill_during_closures() -> Result {
     let cluster = echoes().start().await.unwrap();
     let address = cluster.addresses("n1")[0];
     let load = cluster.load(pings().probe(50)).start().await.unwrap();
@@ -276,7 +246,7 @@ async fn a_program_of_ones_own_is_broken_for_as_long_as_a_closure() {
     TcpStream::connect(address).expect("healed when the closure fails");
     let run = load.finish().await.unwrap();
     assert_eq!(run.judgement().history.faults.len(), 2);
-    passes(run.verdict());
+    run.verdict()
 }
 
 #[tokio::test]
@@ -317,7 +287,7 @@ async fn what_comes_at_the_wrong_moment_or_makes_no_sense_is_refused() {
 #[test]
 fn ctrl_c_tears_down_and_ends_the_program() {
     let mut child = Command::new(std::env::current_exe().expect("this test"))
-        .args(["--exact", "in_a_role", "--nocapture"])
+        .args(["--exact", "api::in_a_role", "--nocapture"])
         .env(WAITS, "yes")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

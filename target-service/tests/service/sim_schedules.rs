@@ -3,13 +3,13 @@
 //! Thousands of them, on all cores and resumable: `cargo run --release -p target-service --example seeds -- --seeds 5000`.
 //! With a plant, in a build that has them: `SIM_PLANT=serve-after-removal`.
 //! One seed alone, with its trace in a file:
-//! `SIM_SEED=17 SIM_TRACE=trace.txt cargo test -p target-service --test sim_schedules chosen_seeds -- --nocapture`
+//! `SIM_SEED=17 SIM_TRACE=trace.txt cargo test --test service sim_schedules::chosen_seeds -- --nocapture`
 
 use std::{collections::BTreeMap, env, fs, path::Path, process::Command};
 
 use target_service::sim::{Outcome, SimOptions, simulate};
 
-const REPRODUCE: &str = "cargo test -p target-service --test sim_schedules chosen_seeds -- --nocapture";
+const REPRODUCE: &str = "cargo test --test service sim_schedules::chosen_seeds -- --nocapture";
 
 fn complain(seed: u64, outcome: &Outcome) -> String {
     let violations: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
@@ -130,7 +130,7 @@ fn chosen_seeds() {
 fn trace_of(seed: u64, plant: Option<&str>, file: &Path) -> Vec<String> {
     let mut command = Command::new(env::current_exe().unwrap());
     command
-        .args(["--exact", "chosen_seeds"])
+        .args(["--exact", "sim_schedules::chosen_seeds"])
         .env("SIM_SEED", seed.to_string())
         .env("SIM_TRACE", file)
         .env_remove("SIM_PLANT");
@@ -227,7 +227,7 @@ fn every_plant_is_caught() {
             Plant::ShrinkHistory => ["histories don't shrink"],
             Plant::GhostOnline => ["presence is honest"],
             Plant::CallCurrent => ["honest positions"],
-            // Of operations, which `tests/migrations.rs` has.
+            // Of operations, which `migrations.rs` has.
             Plant::ServeBothSides | Plant::MoveWithoutDedup | Plant::MoveWithoutMarks => continue,
             // Of two clusters, and there is one here: a scenario of the harness has both.
             Plant::ServeAfterMove => continue,

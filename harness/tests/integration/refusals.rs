@@ -1,8 +1,6 @@
 //! What is refused before anything starts, with which exit code and which words.
 
-mod common;
-
-use common::{Bench, small, text};
+use crate::common::{Bench, small, text};
 
 fn refused(yaml: &str, code: i32, words: &[&str]) {
     let bench = Bench::new();

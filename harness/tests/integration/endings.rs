@@ -2,9 +2,9 @@
 
 #![cfg(target_os = "linux")]
 
-mod common;
-
-use common::{Bench, PATIENCE, Running, all_listening, listening, processes_of, small, state_of, text, waited_for};
+use crate::common::{
+    Bench, PATIENCE, Running, all_listening, listening, processes_of, small, state_of, text, waited_for,
+};
 use firedrill::base::{Nanos, RunClock};
 use nix::{
     sys::{

@@ -2,11 +2,9 @@
 
 #![cfg(target_os = "linux")]
 
-mod common;
-
 use std::{fs::File, io::Read as _, sync::mpsc};
 
-use common::{Bench, PATIENCE, small};
+use crate::common::{Bench, PATIENCE, small};
 use nix::pty::{Winsize, openpty};
 
 /// Reads the terminal until `wanted` was shown; all that was shown so far on failure.

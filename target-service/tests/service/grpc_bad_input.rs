@@ -1,6 +1,5 @@
 //! What a node answers to requests that no honest client sends: a status that says what is wrong, and never its end.
 
-#[path = "grpc_bad_input/operators.rs"]
 mod operators;
 
 use std::{

@@ -1,7 +1,7 @@
 //! A real etcd as a system of somebody else: its leader is killed, then cut off, and what it acknowledged is read back.
 //! Skipped by name where there is no etcd.
 
-use std::{collections::BTreeMap, path::Path, process::Command, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use firedrill::{
     backend::{
@@ -20,19 +20,6 @@ use firedrill::{
 
 /// For what must come: long enough for a busy machine.
 const SOON: Duration = Duration::from_secs(60);
-
-/// Whether there is an etcd; says so where there is none. A continuous-integration machine has one, or is set up wrongly.
-fn installed() -> bool {
-    if Command::new("etcd").arg("--version").output().is_ok() {
-        return true;
-    }
-    assert!(
-        std::env::var_os("CI").is_none(),
-        "etcd is not installed on this continuous-integration machine: apt-get install etcd-server"
-    );
-    println!("skipped: etcd is not installed");
-    false
-}
 
 struct Bench {
     clock: RunClock,
@@ -168,11 +155,7 @@ impl Bench {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_loses_its_leader_twice_and_nothing_that_it_acknowledged() {
-    if !installed() {
-        return;
-    }
+pub(crate) async fn keeps_acked_writes_over_kill_and_isolation() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut bench = Bench::new(dir.path()).await;
     let first = bench.until("a leader", async || bench.leader().await).await;

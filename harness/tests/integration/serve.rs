@@ -2,15 +2,13 @@
 
 #![cfg(target_os = "linux")]
 
-mod common;
-
 use std::{
     io::{BufRead as _, BufReader},
     path::Path,
     process::{Child, Stdio},
 };
 
-use common::{Bench, PATIENCE, small, text, waited_for};
+use crate::common::{Bench, PATIENCE, small, text, waited_for};
 use firedrill::base::RunClock;
 use firedrill_proto::firedrill::v1::{
     AbortRunRequest, GetRunRequest, HealRequest, InjectRequest, InjectResponse, ListFaultsRequest, ListRunsRequest,
@@ -384,7 +382,7 @@ async fn faults_health_and_reflection_are_served_and_an_end_ends_the_runs() {
     drop(stage);
     assert_eq!(served.end(), Some(0));
     assert_eq!(bench.run_json()["exit_code"], 130);
-    assert_eq!(common::processes_of(&bench.path("out")), Vec::<u32>::new());
+    assert_eq!(crate::common::processes_of(&bench.path("out")), Vec::<u32>::new());
 }
 
 /// The services that reflection names.

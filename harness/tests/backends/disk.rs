@@ -11,9 +11,11 @@ use std::path::Path;
 use nix::fcntl::{FallocateFlags, Flock, FlockArg, OFlag, fallocate};
 use nix::sys::mman::{MapFlags, MsFlags, ProtFlags, mmap, mmap_anonymous, msync};
 
-use super::testing::{ROLE, backend, disk_of, disks_here, node, say, soon, wait_forever};
-use crate::backend::journal;
-use crate::backend::{Backend as _, NodeSignal, NodeSpec, disk};
+use firedrill::backend::disk::{self, DiskSpec};
+use firedrill::backend::{NodeSignal, NodeSpec, journal};
+
+use super::roles::{ROLE, say};
+use super::{Bench, soon};
 
 const PAGE: usize = 4096;
 
@@ -101,8 +103,7 @@ pub(super) fn keeps(disk: &Path) {
     assert_eq!(fs::read(disk.join("replaced")).unwrap(), b"new");
     fs::write(disk.join("lost"), "lost").unwrap();
     fs::remove_file(disk.join("fsync")).unwrap();
-    say("ready");
-    wait_forever()
+    ready_until_killed()
 }
 
 /// Looks whether what was not synced is there, as after a kill.
@@ -112,8 +113,7 @@ pub(super) fn finds_all(disk: &Path) {
     assert_eq!(fs::read(disk.join("replaced")).unwrap(), b"new");
     assert_eq!(fs::read(disk.join("mmap")).unwrap()[PAGE..PAGE + 4], *b"lost");
     assert!(!disk.join("fsync").exists());
-    say("ready");
-    wait_forever()
+    ready_until_killed()
 }
 
 /// Looks whether what was synced, and nothing else, is there.
@@ -154,8 +154,7 @@ pub(super) fn finds(disk: &Path) {
     assert_eq!(fs::read(disk.join("replaced")).unwrap(), b"old");
     assert_eq!(fs::read(disk.join("replacement")).unwrap(), b"new");
     assert_eq!(fs::read(disk.join("synced/name")).unwrap(), b"");
-    say("ready");
-    wait_forever()
+    ready_until_killed()
 }
 
 /// Two pages of memory.
@@ -198,33 +197,37 @@ impl Pages {
     }
 }
 
-fn on_disk(name: &str, role: &str, folder: &Path) -> NodeSpec {
-    let mut spec = node(name, role, 0, folder);
-    let disk = disk_of(folder);
-    spec.env
-        .insert(ROLE.to_owned(), format!("{role} 0 {}", disk.mount.display()));
-    spec.disk = Some(disk);
+fn ready_until_killed() -> ! {
+    say("ready");
+    loop {
+        std::thread::park();
+    }
+}
+
+async fn on_disk(bench: &Bench, role: &str) -> NodeSpec {
+    let mut spec = bench.node("n1", role).await;
+    let mount = bench.dir.path().join("disk");
+    spec.listens.clear();
+    spec.env.insert(ROLE.to_owned(), format!("{role} {}", mount.display()));
+    spec.disk = Some(DiskSpec {
+        mount,
+        below: bench.dir.path().join("durable"),
+        honest: true,
+    });
     spec
 }
 
-#[tokio::test]
-async fn a_power_loss_takes_what_was_not_synced_and_a_kill_takes_nothing() {
-    if !disks_here() {
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
-    let backend = backend(dir.path(), "disk").await;
-    let mounted = || disk::mounted_by(backend.run()).unwrap();
+pub(super) async fn power_loss_drops_only_unsynced_data(bench: &Bench) {
+    let Bench { backend, dir, .. } = bench;
+    let mounted = || disk::mounted_by(bench.journal.run()).unwrap();
     let n1 = ["n1".to_owned()];
-    soon(backend.start(&on_disk("n1", "keeps", dir.path()))).await.unwrap();
+    soon(backend.start(&on_disk(bench, "keeps").await)).await.unwrap();
     assert_eq!(mounted(), [dir.path().join("disk")]);
 
     let killed = backend.signal(&n1, NodeSignal::Kill).await.unwrap().remove(0);
     assert!(!killed.text.contains("lost"), "{killed:?}");
     assert_eq!(mounted().len(), 1, "the disk outlives its node");
-    soon(backend.start(&on_disk("n1", "finds_all", dir.path())))
-        .await
-        .unwrap();
+    soon(backend.start(&on_disk(bench, "finds_all").await)).await.unwrap();
 
     let dark = backend.signal(&n1, NodeSignal::PowerLoss).await.unwrap().remove(0);
     // Both pages of o_direct, one of the mapping, and some words.
@@ -233,7 +236,7 @@ async fn a_power_loss_takes_what_was_not_synced_and_a_kill_takes_nothing() {
         "{dark:?}"
     );
     assert_eq!(mounted().len(), 0, "nobody finds what is not synced");
-    soon(backend.start(&on_disk("n1", "finds", dir.path()))).await.unwrap();
+    soon(backend.start(&on_disk(bench, "finds").await)).await.unwrap();
     assert_eq!(mounted().len(), 1);
 
     let report = backend.tear_down().await.unwrap();
@@ -242,14 +245,12 @@ async fn a_power_loss_takes_what_was_not_synced_and_a_kill_takes_nothing() {
     assert_eq!(journal::read(&dir.path().join("undo.journal")).unwrap().undone, []);
 }
 
-#[tokio::test]
-async fn a_disk_that_can_not_be_mounted_is_named_and_leaves_no_node() {
-    let dir = tempfile::tempdir().unwrap();
-    let backend = backend(dir.path(), "no-disk").await;
+pub(super) async fn failed_mount_leaves_no_node(bench: &Bench) {
+    let Bench { backend, dir, .. } = bench;
     fs::write(dir.path().join("durable"), "in the way").unwrap();
-    let error = backend.start(&on_disk("n1", "keeps", dir.path())).await.unwrap_err();
+    let error = backend.start(&on_disk(bench, "keeps").await).await.unwrap_err();
     assert!(error.to_string().contains("mount the disk of node `n1`"), "{error}");
     assert!(backend.running().is_empty());
-    assert_eq!(disk::mounted_by(backend.run()).unwrap().len(), 0);
+    assert_eq!(disk::mounted_by(bench.journal.run()).unwrap().len(), 0);
     assert_eq!(journal::read(&dir.path().join("undo.journal")).unwrap().undone, []);
 }

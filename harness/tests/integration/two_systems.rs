@@ -1,11 +1,8 @@
 //! Two services in one run, end to end: one is cut to pieces, the other goes on, and people go from the one to the other.
-#![cfg(feature = "messaging")]
-
-mod common;
 
 use std::collections::BTreeSet;
 
-use common::{Bench, conclusive, text};
+use crate::common::{Bench, conclusive, text};
 use firedrill::history::{self, Event, Subject};
 use serde_json::Value;
 
@@ -45,9 +42,7 @@ limits: { lag_p99: 250ms }
 fn a_fault_belongs_to_its_system_and_people_go_from_one_to_the_other() {
     let (bench, output) = conclusive(|bench| bench.run(SCENARIO));
     let run = bench.run_json();
-    // Whatever a busy machine makes of the figures: no promise is broken, and nothing is left behind.
-    let code = run["exit_code"].as_u64();
-    assert!(matches!(code, Some(0 | 5 | 6)), "{}", text(&output));
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
 
     let fault = &run["faults"][0];
     assert_eq!(
@@ -84,7 +79,7 @@ fn a_fault_belongs_to_its_system_and_people_go_from_one_to_the_other() {
 
 #[test]
 fn a_bystander_in_the_same_directory_waits_behind_thirty_times_the_questions_and_loses_nothing() {
-    let scenario = include_str!("../../scenarios/overload/shared-directory.yaml");
+    let scenario = include_str!("../../../scenarios/overload/shared-directory.yaml");
     let (bench, output) = conclusive(|bench| bench.run(&format!("{scenario}limits: {{ lag_p99: 250ms }}\n")));
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     let has_one = |system| bench.path("out/systems").join(system).join("directory").is_dir();

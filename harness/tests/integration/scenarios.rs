@@ -1,6 +1,6 @@
 //! The scenarios that come with the project, and what is generated from the scenario format.
 //!
-//! To write generated files anew: `UPDATE_GENERATED=1 cargo test -p firedrill --test scenarios`.
+//! To write generated files anew: `UPDATE_GENERATED=1 cargo test --test integration scenarios::`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -141,7 +141,7 @@ fn generated_files_are_up_to_date() {
         let committed = std::fs::read_to_string(&file).unwrap_or_default();
         assert!(
             committed == text,
-            "{path} is not what the definitions say; run UPDATE_GENERATED=1 cargo test -p firedrill --test scenarios"
+            "{path} is not what the definitions say; run UPDATE_GENERATED=1 cargo test --test integration scenarios::"
         );
     }
 }
