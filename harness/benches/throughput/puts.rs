@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use firedrill::{
     system::clients::{self, ClientNode},
     workload::{
-        RequestSpec,
+        RequestSpec, Route,
         client::{OpClient, Put},
         payload,
     },
@@ -39,6 +39,7 @@ impl Puts {
             name: leader.to_owned(),
             address: *spec.listens.first().ok_or("a node listens nowhere")?,
             known_as: None,
+            tls: None,
         };
         let open = || (client.open)(vec![node.clone()], &RequestSpec::default());
         Ok(Self {
@@ -57,7 +58,8 @@ impl Attempts for Puts {
             log: format!("k:{client}"),
             body: payload::encode(item, SIZE),
         };
-        let put = self.clients[client % CONNECTIONS].put(&put, WITHIN);
+        let route = Route::default();
+        let put = self.clients[client % CONNECTIONS].put(&put, &route);
         matches!(tokio::time::timeout(WITHIN, put).await, Ok(answered) if answered.result.is_ok())
     }
 }

@@ -1,14 +1,20 @@
 //! Nodes as a backend sees them: how to start one, and what was seen of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::BackendError;
 use super::disk::DiskSpec;
-use crate::base::Nanos;
+use crate::base::{Nanos, StopSignal};
+
+/// Default time from a node's start until it must be ready.
+pub const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Default time from the stop signal until a node must have exited.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How to start a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +41,36 @@ pub struct NodeSpec {
     pub ready: Ready,
     /// How long it may take to be ready.
     pub ready_within: Duration,
+    /// How it is shut down gracefully.
+    pub stop: StopPolicy,
+}
+
+/// How a node is shut down gracefully.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StopPolicy {
+    /// The signal. `None` selects the container's own stop signal, or SIGTERM.
+    pub signal: Option<StopSignal>,
+    /// How long to wait for the node to exit. It is left running after that.
+    pub timeout: Duration,
+}
+
+impl Default for StopPolicy {
+    fn default() -> Self {
+        Self {
+            signal: None,
+            timeout: STOP_TIMEOUT,
+        }
+    }
+}
+
+impl StopPolicy {
+    /// Returns the error for a `node` that outlived the timeout after `signal`.
+    pub(super) fn timed_out(self, node: &str, signal: &str) -> BackendError {
+        BackendError::TimedOut(format!(
+            "node `{node}` was still running {:?} after {signal}; raise `stop_timeout` or set `stop_signal`",
+            self.timeout
+        ))
+    }
 }
 
 /// What a node is a container of.
@@ -44,6 +80,8 @@ pub struct Image {
     pub name: String,
     /// Files and folders of this machine that are seen in it, by their paths there. They are there when the node starts.
     pub volumes: BTreeMap<PathBuf, PathBuf>,
+    /// The keys of `volumes` that the node may write to. All others are mounted read-only.
+    pub writable: BTreeSet<PathBuf>,
 }
 
 /// When a node counts as ready.
@@ -66,13 +104,13 @@ pub struct ReadyCheck {
     ask: Ask,
 }
 
-type Ask = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>;
+type Ask = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
 
 impl ReadyCheck {
     /// `what` says in a few words what is asked of whom; `ask` is one question, and bounded in time.
     pub fn new<F, A>(what: impl Into<String>, ask: A) -> Self
     where
-        F: Future<Output = bool> + Send + 'static,
+        F: Future<Output = Result<(), String>> + Send + 'static,
         A: Fn() -> F + Send + Sync + 'static,
     {
         Self {
@@ -82,7 +120,10 @@ impl ReadyCheck {
     }
 
     /// Asks once.
-    pub async fn ask(&self) -> bool {
+    ///
+    /// # Errors
+    /// Why the node is not ready, such as `status 503`.
+    pub async fn ask(&self) -> Result<(), String> {
         (self.ask)().await
     }
 }
@@ -121,7 +162,7 @@ pub enum NodeSignal {
     Kill,
     /// Ends at once, and so does its disk, between the same two writes as those of all others. One without a disk is killed.
     PowerLoss,
-    /// Asked to end: SIGTERM. The evidence is that it ended.
+    /// Graceful shutdown according to the node's [`StopPolicy`]. The evidence is that it exited.
     Term,
     /// Stands still: SIGSTOP.
     Stop,

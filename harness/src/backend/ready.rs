@@ -5,11 +5,39 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::connect::{Connect, connect};
-use super::{NodeSpec, Ready};
+use super::{BackendError, NodeSpec, Ready};
 use crate::base::{Nanos, RunClock};
 
 /// Between two looks at a port that is to be ready.
 const READY_EVERY: Duration = Duration::from_millis(5);
+
+/// Why a node did not become ready.
+pub(super) enum StartFailure {
+    /// It exited, or the backend was torn down.
+    Ended(String),
+    /// The start timeout expired while it was still running. Holds a note on the last failed readiness check, if any.
+    TimedOut(String),
+}
+
+impl StartFailure {
+    /// Returns the error for the node of `spec`. `log` is the end of its output.
+    pub(super) fn into_error(self, spec: &NodeSpec, log: String) -> BackendError {
+        let node = spec.name.clone();
+        match self {
+            Self::Ended(why) => BackendError::NotReady { node, why, log },
+            Self::TimedOut(last_error) => {
+                let mut text = format!(
+                    "node `{node}` was not ready within {:?}{last_error}; raise `start_timeout` or check `ready`",
+                    spec.ready_within
+                );
+                if !log.trim().is_empty() {
+                    text = format!("{text}\nthe end of its log:\n{log}");
+                }
+                BackendError::TimedOut(text)
+            }
+        }
+    }
+}
 
 /// Waits until the node is ready, and says when and by which line; or says why it is not. `line` gets the first line that
 /// it is ready by, and `ended` is how it ended, once it has.
@@ -18,7 +46,8 @@ pub(super) async fn until_ready(
     clock: RunClock,
     line: &mut oneshot::Receiver<String>,
     ended: impl Future<Output = String>,
-) -> Result<(Nanos, Option<String>), String> {
+) -> Result<(Nanos, Option<String>), StartFailure> {
+    let mut last_error = String::new();
     let ready = async {
         match &spec.ready {
             Ready::Started => None,
@@ -28,7 +57,8 @@ pub(super) async fn until_ready(
                 Err(_) => std::future::pending().await,
             },
             Ready::Check(check) => {
-                while !check.ask().await {
+                while let Err(error) = check.ask().await {
+                    last_error = format!(" (last readiness check: {error})");
                     clock.sleep(READY_EVERY).await;
                 }
                 None
@@ -44,7 +74,7 @@ pub(super) async fn until_ready(
     tokio::select! {
         biased;
         line = ready => Ok((clock.now(), line)),
-        how = ended => Err(format!("it ended: {how}")),
-        () = clock.sleep(spec.ready_within) => Err(format!("nothing within {:?}", spec.ready_within)),
+        how = ended => Err(StartFailure::Ended(format!("it ended: {how}"))),
+        () = clock.sleep(spec.ready_within) => Err(StartFailure::TimedOut(last_error)),
     }
 }

@@ -23,6 +23,7 @@
 //! | ownership | a node answers for what has moved away from it, or nobody does |
 //! | consensus | two leaders in a term, something committed gone, replicas that differ |
 //! | stuck | healed, and no progress |
+//! | node-recovery | a node that served before the faults fails after the last heal |
 //! | bystander | whom no fault touched lost more than the budget |
 //! | false-all-clear | the status page says that all is well too soon, or nothing while it isn't |
 //! | assumptions, coverage, node-exit | the run was not what it claims to be |
@@ -56,6 +57,7 @@ mod membership_leak;
 mod misattributed;
 mod missed_after_join;
 mod node_exit;
+mod node_recovery;
 mod order;
 mod outsider_accepted;
 mod owing;
@@ -118,6 +120,7 @@ pub const ALL: &[&dyn Promise] = &[
     &ownership::Ownership,
     &consensus::Consensus,
     &stuck::Stuck,
+    &node_recovery::NodeRecovery,
     &bystander::Bystander,
     &false_all_clear::FalseAllClear,
     &assumptions::Assumptions,

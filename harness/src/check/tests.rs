@@ -5,6 +5,7 @@ mod bystander;
 mod contacts;
 mod groups;
 mod home;
+mod node_recovery;
 mod ownership;
 mod restore;
 mod town;
@@ -181,6 +182,7 @@ fn a_good_history_breaks_nothing_and_exercises_nearly_all() {
             "history-leak",
             "membership-leak",
             "missed-after-join",
+            "node-recovery",
             "outsider-accepted",
             "own-device-staleness",
             "ownership",
@@ -834,6 +836,7 @@ fn every_promise_has_a_history_that_makes_it_fail_or_doubt() {
     covered.extend(announced::COVERED);
     covered.extend(ownership::COVERED);
     covered.extend(bystander::COVERED);
+    covered.extend(node_recovery::COVERED);
     covered.extend(home::SPOILS.iter().map(|(name, _)| *name));
     for promise in ALL {
         assert!(covered.contains(promise.name()), "nothing spoils {}", promise.name());

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     backend,
-    base::HumanDuration,
+    base::{HumanDuration, StopSignal},
     plan::{self, Plan, PlanError},
     scenario::{self, ClientKind},
 };
@@ -130,6 +130,13 @@ impl Builder {
         self.field("ready", json!({ "grpc": service }))
     }
 
+    /// command: uses TLS for HTTP load and readiness. Certificates must be valid for `server_name` and be issued by a
+    /// certificate in the PEM file `ca`, or in the system's trust store if `ca` is `None`.
+    pub fn tls(self, server_name: &str, ca: Option<&std::path::Path>) -> Self {
+        let ca = ca.map(std::path::Path::to_string_lossy);
+        self.field("tls", json!({ "server_name": server_name, "ca": ca }))
+    }
+
     /// command: what the load's clients speak.
     pub fn client(mut self, client: ClientKind) -> Self {
         if matches!(client, ClientKind::Etcd | ClientKind::Redis) {
@@ -137,6 +144,21 @@ impl Builder {
         }
         let client = serde_json::to_value(client).unwrap_or_default();
         self.field("client", client)
+    }
+
+    /// Sets how long a node may take to become ready after each start. Defaults to two minutes.
+    pub fn start_timeout(self, timeout: Duration) -> Self {
+        self.field("start_timeout", text(timeout))
+    }
+
+    /// Sets how long a node may take to exit after the stop signal. Defaults to 30 s.
+    pub fn stop_timeout(self, timeout: Duration) -> Self {
+        self.field("stop_timeout", text(timeout))
+    }
+
+    /// command: sets the signal for graceful shutdown. Defaults to the image's stop signal, or SIGTERM.
+    pub fn stop_signal(self, signal: StopSignal) -> Self {
+        self.field("stop_signal", json!(signal))
     }
 
     /// Any other field of a scenario's `system`, by its name there: docs/scenarios.md has them all.

@@ -111,6 +111,27 @@ impl Request {
         self.with("path", path)
     }
 
+    /// http: sets the method, in upper case. Defaults to GET.
+    pub fn method(self, method: &str) -> Self {
+        self.with("method", method)
+    }
+
+    /// http: adds a header. Its value is stored with the run, so use test credentials.
+    pub fn header(mut self, name: &str, value: &str) -> Self {
+        self.what.entry("headers").or_insert_with(|| json!({}))[name] = value.into();
+        self
+    }
+
+    /// http: sets the body. `Content-Type` defaults to `application/json`.
+    pub fn body(self, body: &str) -> Self {
+        self.with("body", body)
+    }
+
+    /// http: sets the status codes that count as success. Defaults to any 2xx.
+    pub fn status(self, codes: &[u16]) -> Self {
+        self.with("status", codes)
+    }
+
     /// tcp: what is sent once connected.
     pub fn send(self, text: &str) -> Self {
         self.with("send", text)

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Announced, ChangeKind, DirectorySaid, GatewaySaid, GroupChange, Marks, MigrationEvent, Noticed, Placement, Told,
+    Announced, ChangeKind, DirectorySaid, GatewaySaid, GroupChange, HealthCheck, Marks, MigrationEvent, Noticed,
+    Placement, Told,
 };
 use crate::base::Nanos;
 
@@ -36,6 +37,8 @@ pub enum Event {
     Phase(PhaseEvent),
     /// An attempt of an operation ended.
     Op(Operation),
+    /// A health check of a node ended.
+    HealthCheck(HealthCheck),
     /// A message was shown on a device.
     Shown(Shown),
     /// A device was given an entry of its stream that is no message.
@@ -71,6 +74,7 @@ impl Event {
         match self {
             Self::Phase(e) => e.at,
             Self::Op(e) => e.done,
+            Self::HealthCheck(e) => e.done,
             Self::Shown(e) => e.at,
             Self::Noticed(e) => e.at,
             Self::Told(e) => e.ended,
@@ -217,6 +221,9 @@ pub struct Operation {
     pub done: Nanos,
     /// What became of it.
     pub outcome: Outcome,
+    /// The node of an external system that the attempt was sent to, whether or not it answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
     /// The node that answered, if one did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered_by: Option<String>,
@@ -624,6 +631,8 @@ pub enum HarnessKind {
     NotFenced,
     /// What a step waits for did not come.
     NotTriggered,
+    /// The harness stopped waiting for a node to start or stop, so later unavailability may be its own doing.
+    TimedOut,
     /// Something could not be healed or ended: the host is dirty.
     Dirty,
     /// The run was interrupted.

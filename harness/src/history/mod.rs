@@ -14,6 +14,7 @@ mod index;
 mod items;
 mod membership;
 mod migration;
+mod nodes;
 mod placement;
 mod reader;
 mod recorder;
@@ -39,6 +40,7 @@ pub use membership::{Membership, Stay};
 pub use migration::{
     Amounts, Migration, MigrationChange, MigrationEnd, MigrationEvent, MigrationMove, MigrationPhase, migrations,
 };
+pub use nodes::{HealthCheck, NodeResult, NodeState, RequestCounts, node_results};
 pub use placement::{Compared, HandOver, Move, MovePhase, Placement};
 pub use reader::{HistoryError, ReadLimits, Recorded, fuzz_read, read, read_from, read_header};
 pub use recorder::{Recorder, RecorderLimits, Subscription};

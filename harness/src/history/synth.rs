@@ -529,6 +529,7 @@ fn operation(id: u64, class: Class, session: u64, at: Nanos, subject: Subject) -
         sent: at,
         done: at.plus(Duration::from_millis(1)),
         outcome: Outcome::Ok,
+        node: None,
         answered_by: Some("n1".to_owned()),
         error: None,
         subject,

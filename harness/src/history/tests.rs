@@ -273,6 +273,7 @@ fn operation() -> impl Strategy<Value = Event> {
                 sent: times.1,
                 done: times.2,
                 outcome: named.3,
+                node: None,
                 answered_by: text.clone(),
                 error: text,
                 subject: named.4,

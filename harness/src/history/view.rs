@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Announced, DirectorySaid, Event, FaultWindow, GatewaySaid, HarnessEvent, HarnessKind, Header, Membership,
-    Migration, Noticed, Observed, Operation, Phase, Phases, ProcessEvent, ReadBack, RunFacts, SessionEvent, Shown,
-    Told, Trace, fault_windows,
+    Announced, DirectorySaid, Event, FaultWindow, GatewaySaid, HarnessEvent, HarnessKind, Header, HealthCheck,
+    Membership, Migration, Noticed, Observed, Operation, Phase, Phases, ProcessEvent, ReadBack, RunFacts, SessionEvent,
+    Shown, Told, Trace, fault_windows,
     items::{Fate, Item, Logical},
     migrations,
 };
@@ -43,6 +43,8 @@ pub struct SystemView {
     pub kind: String,
     /// Every attempt, in the order of `done`.
     pub attempts: Vec<Operation>,
+    /// Health checks of its nodes, as recorded.
+    pub health_checks: Vec<HealthCheck>,
     /// Every operation with its attempts put together, in the order of `intended`.
     pub operations: Vec<Logical>,
     /// What was put into logs, by identity.
@@ -163,6 +165,7 @@ impl History {
                 Event::Migration(e) => moved.push(e),
                 Event::Harness(e) => harness.push(e),
                 Event::Op(e) => view(&mut systems, &e.system.clone()).attempts.push(e),
+                Event::HealthCheck(e) => view(&mut systems, &e.system.clone()).health_checks.push(e),
                 Event::Shown(e) => view(&mut systems, &e.system.clone()).shown.push(e),
                 Event::Noticed(e) => view(&mut systems, &e.system.clone()).noticed.push(e),
                 Event::Told(e) => view(&mut systems, &e.system.clone()).told.push(e),

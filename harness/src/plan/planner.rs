@@ -77,6 +77,7 @@ pub fn plan(loaded: &Loaded, seed: Option<u64>, backend: &str) -> Result<Plan, P
             slo: scenario.expect.slo.clone(),
             operations: scenario.expect.operations.clone(),
             promises: scenario.expect.promises.clone(),
+            bystander_loss_percent: scenario.expect.bystander_loss_percent,
             exit: scenario.expect.exit,
             breaks: scenario.expect.breaks.clone(),
         },
@@ -242,6 +243,14 @@ fn one_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanError
         probe: load.probe.map(|rate| ProbeSpec { per_s: rate.per_s() }),
         request: load.request.as_ref().map(|request| RequestSpec {
             path: request.path.clone().unwrap_or_default(),
+            method: request.method.clone().unwrap_or_default(),
+            headers: request.headers.clone().unwrap_or_default(),
+            body: request.body.clone().unwrap_or_default(),
+            status: request
+                .status
+                .as_ref()
+                .map(|it| it.codes().to_vec())
+                .unwrap_or_default(),
             send: request.send.clone().unwrap_or_default(),
             expect: request.expect.clone().unwrap_or_default(),
         }),

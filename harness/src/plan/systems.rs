@@ -9,8 +9,8 @@ use crate::scenario::{
     ClientKind, DiskKind as DiskEntry, EffectEntry, Ready, SHARDS, Scenario, SystemEntry, SystemKind as Kind,
 };
 use crate::system::{
-    CohortSpec, CommandSpec, DiskKind, GatewaysSpec, GuestSpec, MessagingSpec, ScriptedEffect, ScriptedOutage,
-    ScriptedSpec, StatusPageSpec, SystemKind, SystemSpec, VerificationSpec,
+    CohortSpec, CommandSpec, DiskKind, GatewaysSpec, GuestSpec, Lifecycle, MessagingSpec, ScriptedEffect,
+    ScriptedOutage, ScriptedSpec, StatusPageSpec, SystemKind, SystemSpec, TlsSpec, VerificationSpec,
 };
 
 /// For how long clients remember where gateways are, and that there are none, unless a scenario says.
@@ -39,6 +39,11 @@ fn one_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str)
     SystemSpec {
         name: name.to_owned(),
         kind,
+        lifecycle: Lifecycle {
+            start_timeout_ms: system.start_timeout.map(|it| it.as_millis()),
+            stop_timeout_ms: system.stop_timeout.map(|it| it.as_millis()),
+            stop_signal: system.stop_signal,
+        },
     }
 }
 
@@ -194,6 +199,7 @@ fn command(system: &SystemEntry, path: &str) -> CommandSpec {
         listens: system.listens.clone().unwrap_or_default(),
         attach: system.attach.clone().unwrap_or_default(),
         compose: system.compose.as_ref().map(|file| Path::new(path).with_file_name(file)),
+        use_existing: system.use_existing.clone().unwrap_or_default(),
         env: system.env.clone().unwrap_or_default(),
         ports: system.port_names(),
         peers: system.peers.clone().unwrap_or_default(),
@@ -201,6 +207,10 @@ fn command(system: &SystemEntry, path: &str) -> CommandSpec {
         disk: system.disk.map(|disk| match disk {
             DiskEntry::Volatile => DiskKind::Volatile,
             DiskEntry::Lying => DiskKind::Lying,
+        }),
+        tls: system.tls.as_ref().map(|tls| TlsSpec {
+            ca: tls.ca.as_ref().map(|file| Path::new(path).with_file_name(file)),
+            server_name: tls.server_name.as_deref().unwrap_or("localhost").to_owned(),
         }),
         client: client.to_owned(),
     }

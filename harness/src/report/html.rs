@@ -45,6 +45,8 @@ impl Output for Html {
                     exit => judgement.exit().code(),
                     exit_about => judgement.exit().about(),
                     reasons => Value::from(Serde(&judgement.reasons)),
+                    errors => Value::from(Serde(super::errors::lines(judgement))),
+                    nodes => Value::from(Serde(super::nodes::rows(&judgement.history))),
                     seed => facts.seed,
                     backend => facts.backend.as_str(),
                     started => judgement.history.header.started.as_str(),

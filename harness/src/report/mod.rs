@@ -12,11 +12,13 @@ mod compare;
 mod cut_over;
 mod directory;
 mod doubt;
+mod errors;
 mod hlog;
 mod html;
 mod judgement;
 mod junit;
 mod milestones;
+mod nodes;
 #[cfg(test)]
 mod operation_tests;
 mod operations;

@@ -3,12 +3,14 @@
 
 use serde::Serialize;
 
-use crate::{base::Nanos, recovery::Row};
+use crate::{base::Nanos, history::NodeResult, recovery::Row};
 
 use super::{
     budget::BudgetResult,
     directory::{DirectoryFigures, directories},
+    errors::{self, CommonError},
     judgement::Judgement,
+    nodes,
     operations::{OperationFigures, operations},
     output::Output,
     registry::{RegistryFigures, registries},
@@ -68,6 +70,10 @@ pub struct RunDocument<'a> {
     promises: Vec<PromiseDocument<'a>>,
     budgets: &'a [BudgetResult],
     load: LoadDocument,
+    /// Results for each node of an external system.
+    nodes: Vec<NodeResult<'a>>,
+    /// The most common errors, the most frequent first.
+    errors: Vec<CommonError<'a>>,
     reproduce: String,
     versions: &'a std::collections::BTreeMap<String, String>,
 }
@@ -194,6 +200,8 @@ pub fn document(judgement: &Judgement) -> RunDocument<'_> {
             lag_p99_ms: judgement.load.lag_p99_ms,
             processors: judgement.load.processors,
         },
+        nodes: nodes::results(&judgement.history),
+        errors: errors::most_common(&judgement.history),
         reproduce: judgement.reproduce(),
         versions: &judgement.history.header.versions,
     }

@@ -70,12 +70,14 @@ pub fn summary(judgement: &Judgement, colour: bool) -> String {
     let mut out = String::new();
     // Writing into a string can't fail.
     let _ = headline(&mut out, judgement, paint)
+        .and_then(|()| super::errors::write(&mut out, judgement))
         .and_then(|()| timeline(&mut out, judgement, paint))
         .and_then(|()| faults(&mut out, judgement, paint))
         .and_then(|()| phases(&mut out, judgement, paint))
         .and_then(|()| table(&mut out, judgement, paint))
         .and_then(|()| whole(&mut out, judgement))
         .and_then(|()| distributions(&mut out, judgement, paint))
+        .and_then(|()| super::nodes::write(&mut out, &judgement.history))
         .and_then(|()| budgets(&mut out, judgement, paint))
         .and_then(|()| promises(&mut out, judgement, paint))
         .and_then(|()| footer(&mut out, judgement, paint));

@@ -1,6 +1,7 @@
 //! The load: what clients do while things break.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -203,12 +204,49 @@ pub struct RequestEntry {
     /// unless said.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
+    /// http: the method, in upper case. Defaults to GET. A method that is not idempotent, such as POST, is not retried
+    /// after an unknown outcome.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub method: Option<String>,
+    /// http: header values by name. They are stored with the run, so use test credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub headers: Option<BTreeMap<String, String>>,
+    /// http: the body, as text. `Content-Type` defaults to `application/json`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
+    /// http: the status code, or list of codes, that counts as success. Defaults to any 2xx.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<ExpectedStatus>,
     /// tcp: what is sent once connected. Nothing unless said.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send: Option<String>,
     /// tcp: what the answer has to begin with. Anything, or the end of the connection, unless said.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<String>,
+}
+
+/// The HTTP status codes that count as success.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(
+    untagged,
+    expecting = "expected a status code such as 201, or a list such as [200, 404]"
+)]
+pub enum ExpectedStatus {
+    /// One code.
+    One(u16),
+    /// Any of these codes.
+    AnyOf(Vec<u16>),
+}
+
+impl ExpectedStatus {
+    /// Returns the codes.
+    #[must_use]
+    pub fn codes(&self) -> &[u16] {
+        match self {
+            Self::One(code) => std::slice::from_ref(code),
+            Self::AnyOf(codes) => codes,
+        }
+    }
 }
 
 const fn one() -> u32 {

@@ -25,8 +25,8 @@ pub use documented::{Documented, Milestone};
 pub use error::{Problem, ScenarioError};
 pub use folder::files;
 pub use load::{
-    ContactsEntry, GroupEntry, LoadEntry, PutEntry, RampEntry, RateStep, RefugeesEntry, RequestEntry, RetryEntry,
-    Schedule, SendEntry, SignUpEntry,
+    ContactsEntry, ExpectedStatus, GroupEntry, LoadEntry, PutEntry, RampEntry, RateStep, RefugeesEntry, RequestEntry,
+    RetryEntry, Schedule, SendEntry, SignUpEntry,
 };
 pub use model::{
     Claims, ExpectEntry, LimitsEntry, Promises, Provenance, ProvenanceEntry, Ratio, Ratios, Scenario, SettleEntry,
@@ -41,7 +41,7 @@ pub use schema::{SCHEMA_ID, schema, schema_text};
 pub use step::{Step, When, WhenEvent};
 pub use system::{
     ClientKind, CohortEntry, DiskKind, EffectEntry, FIELDS, FieldOfKind, Nodes, OutageEntry, Protection, Ready,
-    StatusPageEntry, SystemEntry, SystemKind, VerificationEntry,
+    StatusPageEntry, SystemEntry, SystemKind, TlsEntry, VerificationEntry,
 };
 pub use units::{Name, Size};
 

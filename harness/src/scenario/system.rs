@@ -11,7 +11,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::{plants::Planted, rules::NODES_MAX, units::Name};
-use crate::base::{HumanDuration, Rate};
+use crate::base::{HumanDuration, Rate, StopSignal};
 
 /// What stands under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -149,6 +149,7 @@ pub struct SystemEntry {
     pub image: Option<String>,
     /// command: with `image`, files and folders of this machine that are seen in it, by their paths there, such as
     /// `{ /data: "{dir}/data" }`. Filled in are `{name}`, `{index}`, `{zone}` and `{dir}`. What isn't there is made as a folder.
+    /// Paths outside the run's directory are read-only unless `use_existing` lists them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes: Option<BTreeMap<String, String>>,
     /// command: with `image` and without `command`, the ports inside it at which it listens whatever it is told, by their names,
@@ -167,6 +168,10 @@ pub struct SystemEntry {
     /// command: with `compose`, and instead of `nodes`: which of its services are the nodes, with a dash for an underscore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub services: Option<Vec<Name>>,
+    /// command: resources outside the run that nodes may use and change: volumes, networks and containers by their Docker
+    /// names, and host paths as written in the compose file or in `volumes`. The run never removes them. Defaults to none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub use_existing: Option<Vec<String>>,
     /// command: environment variables, filled in like the arguments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env: Option<std::collections::BTreeMap<String, String>>,
@@ -183,6 +188,18 @@ pub struct SystemEntry {
     /// command: when a node counts as started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<Ready>,
+    /// How long a node may take to become ready after each start. Beyond it the run is inconclusive. Defaults to 2m.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_timeout: Option<HumanDuration>,
+    /// How long a node may take to exit after the stop signal. Beyond it the run is inconclusive. Defaults to 30s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_timeout: Option<HumanDuration>,
+    /// command: the signal for graceful shutdown. Defaults to the container's own stop signal, or SIGTERM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_signal: Option<StopSignal>,
+    /// command: the client port uses TLS, for the load and for `ready.http`. Needs `client: http`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsEntry>,
     /// command: what sends the load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<ClientKind>,
@@ -415,6 +432,7 @@ pub const FIELDS: &[FieldOfKind] = &[
     field("attach", SystemKind::Command, false, |s| s.attach.is_some()),
     field("compose", SystemKind::Command, false, |s| s.compose.is_some()),
     field("services", SystemKind::Command, false, |s| s.services.is_some()),
+    field("use_existing", SystemKind::Command, false, |s| s.use_existing.is_some()),
     field("image", SystemKind::Command, false, |s| s.image.is_some()),
     field("volumes", SystemKind::Command, false, |s| s.volumes.is_some()),
     field("listens", SystemKind::Command, false, |s| s.listens.is_some()),
@@ -422,7 +440,9 @@ pub const FIELDS: &[FieldOfKind] = &[
     field("ports", SystemKind::Command, false, |s| s.ports.is_some()),
     field("peers", SystemKind::Command, false, |s| s.peers.is_some()),
     field("disk", SystemKind::Command, false, |s| s.disk.is_some()),
+    field("stop_signal", SystemKind::Command, false, |s| s.stop_signal.is_some()),
     field("ready", SystemKind::Command, true, |s| s.ready.is_some()),
+    field("tls", SystemKind::Command, false, |s| s.tls.is_some()),
     field("client", SystemKind::Command, true, |s| s.client.is_some()),
     field("service_time", SystemKind::Scripted, false, |s| {
         s.service_time.is_some()
@@ -536,6 +556,18 @@ pub enum Ready {
     Http(String),
     /// The gRPC health service on the client port says that this service is serving.
     Grpc(String),
+}
+
+/// How the certificate of a client port is verified.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TlsEntry {
+    /// A PEM file of trusted certificates, relative to the scenario file. Defaults to the system's trust store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<String>,
+    /// The name that the certificate must be valid for, also sent as SNI and `Host`. Defaults to `localhost`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server_name: Option<String>,
 }
 
 /// What a disk of a node's own keeps.

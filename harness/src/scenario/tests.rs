@@ -620,3 +620,29 @@ fn what_is_filled_into_a_command_is_checked_where_it_stands() {
         );
     }
 }
+
+#[test]
+fn invalid_http_settings_are_rejected() {
+    let good = "\
+version: 1
+name: https
+about: Orders are posted over TLS.
+system: { kind: command, nodes: 1, command: [shop], ready: { http: /up }, client: http, tls: { ca: ca.pem } }
+load:
+  - request: { method: POST, path: /orders, headers: { X-Token: t }, body: '{}', status: 201 }
+    rate: 10/s
+steady_state: { for: 1s, within: 5s }
+expect: { promises: all }
+";
+    read("s.yaml", good).unwrap_or_else(|error| panic!("{}", error.render(false)));
+    for (piece, wrong, message) in [
+        ("POST", "post", "not an HTTP method"),
+        ("/orders", "/new orders", "not a valid path"),
+        ("X-Token", "X Token", "`X Token` is invalid"),
+        ("201", "[201, 20]", "[201, 20]` is invalid"),
+        ("client: http", "client: tcp", "`tls` needs"),
+    ] {
+        let error = read("s.yaml", &good.replace(piece, wrong)).unwrap_err().render(false);
+        assert!(error.contains(message), "{error}");
+    }
+}

@@ -33,8 +33,8 @@ pub use relocation::{
     MOVE_REPLICAS, Move, RELEASES, REPLICAS_PHASES, Relocation, SPLIT_PHASES, Standing, Taken, Throttle, Wiped,
 };
 pub use spec::{
-    CohortSpec, CommandSpec, DiskKind, GatewaysSpec, GuestSpec, MessagingSpec, ScriptedEffect, ScriptedOutage,
-    ScriptedReaction, ScriptedSpec, StatusPageSpec, SystemKind, SystemSpec, VerificationSpec,
+    CohortSpec, CommandSpec, DiskKind, GatewaysSpec, GuestSpec, Lifecycle, MessagingSpec, ScriptedEffect,
+    ScriptedOutage, ScriptedReaction, ScriptedSpec, StatusPageSpec, SystemKind, SystemSpec, TlsSpec, VerificationSpec,
 };
 pub use well::until_well;
 

@@ -2,8 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+use crate::backend::NodeSpec;
+use crate::base::StopSignal;
 
 /// One system of a plan.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -13,6 +17,35 @@ pub struct SystemSpec {
     pub name: String,
     /// What it is.
     pub kind: SystemKind,
+    /// How its nodes are started and stopped.
+    #[serde(default, skip_serializing_if = "Lifecycle::is_default")]
+    pub lifecycle: Lifecycle,
+}
+
+/// Start and stop settings for all nodes of a system. `None` keeps the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Lifecycle {
+    /// Time from a start until the node must be ready.
+    pub start_timeout_ms: Option<u64>,
+    /// Time from the stop signal until the node must have exited.
+    pub stop_timeout_ms: Option<u64>,
+    /// The signal for graceful shutdown.
+    pub stop_signal: Option<StopSignal>,
+}
+
+impl Lifecycle {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns `node` with these settings.
+    pub(super) fn apply(self, mut node: NodeSpec) -> NodeSpec {
+        node.ready_within = self.start_timeout_ms.map_or(node.ready_within, Duration::from_millis);
+        node.stop.timeout = self.stop_timeout_ms.map_or(node.stop.timeout, Duration::from_millis);
+        node.stop.signal = self.stop_signal;
+        node
+    }
 }
 
 /// The kinds of systems.
@@ -183,6 +216,9 @@ pub struct CommandSpec {
     /// The compose file of which those are services, from where firedrill is started; it is started for the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compose: Option<PathBuf>,
+    /// Resources outside the run that nodes may use and change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub use_existing: Vec<String>,
     /// Environment variables, with `{placeholders}` as well.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
@@ -195,8 +231,22 @@ pub struct CommandSpec {
     /// The nodes' disks, where they have some of their own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskKind>,
+    /// Set if the client port uses TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsSpec>,
     /// How to send it load: `tcp`, `http`, `grpc_health`, `etcd`, `redis`.
     pub client: String,
+}
+
+/// How the certificate of a client port is verified.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TlsSpec {
+    /// A PEM file of trusted certificates; `None` for the system's trust store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
+    /// The DNS name or IP address that the certificate must be valid for.
+    pub server_name: String,
 }
 
 /// The kinds of disks that nodes can have of their own.

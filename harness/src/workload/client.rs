@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::{
+    balancer::{Balancer, Route},
     contacts::ContactsClient,
     home::HomeClient,
     people::{Caller, PeopleClient},
@@ -113,11 +114,22 @@ pub trait OpClient: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the balancer, if the client spreads load over nodes. The workload then checks the health of nodes that
+    /// are out of service by calling [`OpClient::request`].
+    fn balancer(&self) -> Option<&Balancer> {
+        None
+    }
+
+    /// Returns whether an attempt with an unknown outcome is safe to repeat.
+    fn idempotent(&self) -> bool {
+        true
+    }
+
     /// Puts an item; the answer is its position in the log, where the system tells.
-    async fn put(&self, put: &Put, within: Duration) -> Answered<Option<u64>>;
+    async fn put(&self, put: &Put, route: &Route) -> Answered<Option<u64>>;
 
     /// Asks for anything at all.
-    async fn request(&self, within: Duration) -> Answered<()>;
+    async fn request(&self, route: &Route) -> Answered<()>;
 
     /// Makes sure that nothing put before it can still take effect.
     async fn fence(&self, within: Duration) -> Answered<()>;

@@ -13,6 +13,7 @@ use std::{
 use tokio::sync::watch;
 
 use super::{
+    balancer::Route,
     client::{Account, Answered, CallFailure, Opened, Page, Placed},
     contacts::Imported,
     exodus::Exodus,
@@ -236,6 +237,10 @@ impl Engine {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Relaxed)
+    }
+
     /// Returns when nothing is under way.
     pub(crate) async fn idle(&self) {
         let mut under_way = self.under_way.subscribe();
@@ -261,6 +266,24 @@ impl Engine {
         C: Fn() -> F,
         F: Future<Output = Answered<A>>,
     {
+        self.perform_routed(intent, policy, &Route::default(), true, call).await
+    }
+
+    /// Like [`Engine::perform`], and records the node that `call` sets in `route`. Unless the operation is `idempotent`, it
+    /// is retried only after an attempt that certainly had no effect.
+    pub(crate) async fn perform_routed<A, C, F>(
+        &self,
+        intent: &Intent,
+        policy: &Policy,
+        route: &Route,
+        idempotent: bool,
+        call: C,
+    ) -> Result<A, CallFailure>
+    where
+        A: Answer,
+        C: Fn() -> F,
+        F: Future<Output = Answered<A>>,
+    {
         if let Some(budget) = &policy.budget {
             lock(budget).earn();
         }
@@ -271,10 +294,13 @@ impl Engine {
         }
         let mut attempt = 1;
         loop {
-            let (answered, operation) = self.attempt(intent, attempt, policy.within, &call).await;
+            let (answered, mut operation) = self.attempt(intent, attempt, policy.within, &call).await;
+            operation.node = route.take_node();
             let wait = match &answered.result {
-                Ok(_) => None,
-                Err(failure) => self.wait_before(intent, policy, attempt + 1, failure),
+                Err(failure) if idempotent || failure.surely_not => {
+                    self.wait_before(intent, policy, attempt + 1, failure)
+                }
+                _ => None,
             };
             self.ended(operation, &answered, wait.is_none());
             match (answered.result, wait) {
@@ -332,11 +358,7 @@ impl Engine {
 
     /// How long to wait before `attempt`; none when there shall be none.
     fn wait_before(&self, intent: &Intent, policy: &Policy, attempt: u32, failure: &CallFailure) -> Option<Duration> {
-        if intent.probe
-            || !failure.retryable
-            || attempt > policy.retry.attempts
-            || self.stopping.load(Ordering::Relaxed)
-        {
+        if intent.probe || !failure.retryable || attempt > policy.retry.attempts || self.is_stopping() {
             return None;
         }
         if let Some(budget) = &policy.budget
@@ -407,6 +429,7 @@ impl Engine {
             sent: now,
             done: now,
             outcome: Outcome::Unknown,
+            node: None,
             answered_by: None,
             error: None,
             subject: intent.subject.clone(),

@@ -4,6 +4,7 @@
 //! meant to be, whatever became of those before it, and is measured from when it was meant.
 
 mod away;
+mod balancer;
 pub mod chat;
 pub mod client;
 pub mod contacts;
@@ -28,9 +29,14 @@ mod spec;
 mod stall;
 pub mod steady;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 pub use away::Away;
+pub use balancer::{Balancer, Route};
 pub use doze::Doze;
 pub use exodus::Ways;
 pub use lever::Lever;
@@ -117,6 +123,8 @@ pub struct ReadBackSummary {
 /// How a workload goes right now.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Progress {
+    /// The nodes that serve requests; empty if the client does not balance load over nodes.
+    pub nodes_serving: BTreeSet<String>,
     /// By class, those that have had traffic.
     pub classes: BTreeMap<Class, ClassProgress>,
     /// As [`Workload::owed`].

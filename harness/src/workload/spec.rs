@@ -1,5 +1,7 @@
 //! What a plan says of a load: everything resolved, in plain numbers.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::history::Class;
@@ -103,6 +105,18 @@ pub struct RequestSpec {
     /// http: the path; `/` when empty. grpc_health: the service that is asked after; the whole server when empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub path: String,
+    /// http: the method; GET when empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub method: String,
+    /// http: header values by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
+    /// http: the body.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub body: String,
+    /// http: the status codes that count as success; any 2xx when empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub status: Vec<u16>,
     /// tcp: what is sent; nothing when empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub send: String,

@@ -68,6 +68,13 @@ pub fn unsettled(before: &[Going], now: &[Going], conditions: &[Expr], redundant
     if !redundant {
         unsettled.push("a replica has not caught up".to_owned());
     }
+    for ((name, before), (_, now)) in before.iter().zip(now) {
+        // A single serving node is a primary, which another node may replace.
+        if before.nodes_serving.len() > 1 {
+            let missing = before.nodes_serving.difference(&now.nodes_serving);
+            unsettled.extend(missing.map(|node| format!("node {node} of {name} is not serving again")));
+        }
+    }
     let connected = |going: &Progress| usize::try_from(going.sessions_connected).unwrap_or(usize::MAX);
     for ((name, before), (_, now)) in before.iter().zip(now) {
         let (before, now) = (connected(before), connected(now));
@@ -206,6 +213,19 @@ mod tests {
             said(34.0, "deliver.p99 < 1s").is_empty(),
             "the scenario says what is enough"
         );
+    }
+
+    #[test]
+    fn settling_waits_for_every_serving_node_except_a_replaced_primary() {
+        let serving = |nodes: &[&str]| {
+            alone(Progress {
+                nodes_serving: nodes.iter().map(ToString::to_string).collect(),
+                ..Progress::default()
+            })
+        };
+        let waits = |before: &[&str]| unsettled(&serving(before), &serving(&["n2"]), &[], true);
+        assert_eq!(waits(&["n1", "n2"]), ["node n1 of main is not serving again"]);
+        assert!(waits(&["n1"]).is_empty());
     }
 
     #[test]

@@ -13,7 +13,9 @@ mod disk;
 mod drills;
 mod etcd;
 mod etcd_system;
+mod http;
 mod life;
+mod lifecycle;
 mod links;
 #[cfg(feature = "docker")]
 mod own_image;
@@ -23,6 +25,8 @@ mod residue;
 mod roles;
 #[cfg(feature = "docker")]
 mod theirs;
+#[cfg(feature = "docker")]
+mod user_data;
 mod whole;
 
 use std::collections::BTreeMap;
@@ -83,11 +87,11 @@ fn main() -> ExitCode {
             for (name, test) in residue::ALL.iter().chain(theirs::ALL).chain(own_image::ALL) {
                 trials.push(trial(format!("{}::{name}", info.name), missing.as_ref(), *test));
             }
-            trials.push(trial(
-                compose::NAME.to_owned(),
-                compose::missing(info).as_ref(),
-                compose::test,
-            ));
+            let no_compose = compose::missing(info);
+            trials.push(trial(compose::NAME.to_owned(), no_compose.as_ref(), compose::test));
+            for (name, test) in user_data::ALL {
+                trials.push(trial(format!("{}::{name}", info.name), no_compose.as_ref(), *test));
+            }
             trials.extend(between::trials(info));
             trials.push(trial(
                 format!("{}::{}", info.name, drills::OF_AN_IMAGE.0),
@@ -95,7 +99,7 @@ fn main() -> ExitCode {
                 drills::OF_AN_IMAGE.1,
             ));
         }
-        for (name, test) in drills::ALL {
+        for (name, test) in drills::ALL.iter().chain(lifecycle::ALL) {
             let name = format!("{}::{name}", info.name);
             trials.push(trial(name, missing.as_ref(), move || test(info.name)));
         }
@@ -134,6 +138,9 @@ fn host_trials() -> Vec<Trial> {
     vec![
         named!(no_fuse.as_ref(), disk::power_loss_drops_only_unsynced_data, process),
         named!(None, disk::failed_mount_leaves_no_node, process),
+        named!(None, http::node_that_restarts_broken_fails_the_run),
+        named!(None, http::load_returns_to_a_restarted_node),
+        named!(None, http::missing_header_is_named_in_every_report),
         named!(None, etcd::missing_program_is_named),
         named!(no_etcd.as_ref(), etcd::replaces_killed_leader),
         named!(no_redis.as_ref(), redis::loses_acked_writes_only_without_aof, async),
@@ -249,5 +256,6 @@ async fn node(backend: &dyn Backend, dir: &Path, name: &str, role: &str) -> Node
         listens,
         ready: Ready::Line("ready".to_owned()),
         ready_within: SOON,
+        stop: Default::default(),
     }
 }

@@ -26,6 +26,8 @@ pub(super) fn take(role: &str) {
         ["keeps", dir] => super::disk::keeps(dir.as_ref()),
         ["finds_all", dir] => super::disk::finds_all(dir.as_ref()),
         ["finds", dir] => super::disk::finds(dir.as_ref()),
+        ["drains", address] => super::lifecycle::serve(address),
+        ["http-token", address, after_restart] => super::http::serve(address, after_restart),
         ["early", ..] => {
             eprintln!("no such luck");
             std::process::exit(3)

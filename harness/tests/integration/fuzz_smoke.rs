@@ -94,6 +94,7 @@ fn events() -> Vec<Event> {
         sent: at(1501),
         done: at(1510),
         outcome: Outcome::Ok,
+        node: None,
         answered_by: Some("n1".to_owned()),
         error: None,
         subject: Subject::Item {

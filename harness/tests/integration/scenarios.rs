@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use firedrill::plan::{self, PlanError};
-use firedrill::scenario::{self, DiskKind, Loaded};
+use firedrill::scenario::{self, Loaded};
 use firedrill::{backend, check, fault};
 
 fn root() -> PathBuf {
@@ -259,11 +259,11 @@ fn a_scenario_that_must_fail_says_how() {
             .scenario
             .system
             .as_ref()
-            .is_some_and(|system| system.plant.is_some() || system.disk == Some(DiskKind::Lying));
+            .is_some_and(|system| system.plant.is_some() || system.command.is_some());
         assert_eq!(
             code == 7,
             planted,
-            "{path}: only a plant or a disk that lies breaks a promise"
+            "{path}: only an injected bug or a faulty external system violates a check"
         );
     }
 }

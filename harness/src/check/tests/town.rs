@@ -108,6 +108,7 @@ impl Town {
             sent,
             done: sent.plus(Duration::from_millis(2)),
             outcome: Outcome::Ok,
+            node: None,
             answered_by: Some("n1".to_owned()),
             error: None,
             subject,

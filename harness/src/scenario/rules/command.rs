@@ -2,7 +2,7 @@
 
 use super::findings::Findings;
 use crate::base::{Template, did_you_mean};
-use crate::scenario::system::{Ready, SystemEntry, SystemKind};
+use crate::scenario::system::{ClientKind, Ready, SystemEntry, SystemKind};
 
 /// What can be filled into a command and its environment.
 const COMMAND_FIELDS: &[&str] = &[
@@ -24,6 +24,10 @@ pub(super) fn command(system: &SystemEntry, path: &str, found: &mut Findings<'_>
         return;
     }
     attach(system, path, found);
+    let http = system.client == Some(ClientKind::Http) && !matches!(system.ready, Some(Ready::Grpc(_)));
+    found.check(system.tls.is_none() || http, &format!("{path}.tls"), || {
+        "`tls` needs `client: http`, and `ready` by `tcp` or `http`; change those or remove `tls`".to_owned()
+    });
     let ports = system.port_names();
     found.check(
         ports.iter().any(|port| port == "client"),
@@ -38,6 +42,18 @@ pub(super) fn command(system: &SystemEntry, path: &str, found: &mut Findings<'_>
         template(value, COMMAND_FIELDS, &ports, &format!("{path}.env.{name}"), found);
     }
     volumes(system, &format!("{path}.volumes"), found);
+    // Entries for a compose file are checked once Compose has resolved it.
+    for entry in system
+        .use_existing
+        .iter()
+        .flatten()
+        .filter(|_| system.compose.is_none())
+    {
+        let mounted = system.volumes.iter().flatten().any(|(_, source)| source == entry);
+        found.check(mounted, &format!("{path}.use_existing"), || {
+            format!("`{entry}` is not a host path in `volumes`; write it exactly as it is written there")
+        });
+    }
     let listens = format!("{path}.listens");
     found.check(system.listens.is_none() || system.command.is_none(), &listens, || {
         "a `command` is told where to listen, by `{listen:client}`; leave it or `listens` out".to_owned()

@@ -2,10 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use hyper::{
+    Method, Uri,
+    header::{HeaderName, HeaderValue},
+};
+
 use super::findings::Findings;
 use super::systems::named_system;
 use crate::base::did_you_mean;
-use crate::scenario::load::{BOOK_MAX, GroupEntry, LoadEntry, MEMBERS_MAX, Schedule};
+use crate::scenario::load::{BOOK_MAX, GroupEntry, LoadEntry, MEMBERS_MAX, RequestEntry, Schedule};
 use crate::scenario::model::Scenario;
 use crate::scenario::system::{ClientKind, SystemEntry, SystemKind};
 
@@ -158,6 +163,33 @@ fn takes(system: &SystemEntry) -> &'static [&'static str] {
     }
 }
 
+fn http_request(request: &RequestEntry, path: &str, found: &mut Findings<'_>) {
+    if let Some(target) = request.path.as_ref().filter(|it| !it.is_empty()) {
+        found.check(target.parse::<Uri>().is_ok(), &format!("{path}.path"), || {
+            format!("`{target}` is not a valid path; start with `/` and percent-encode spaces")
+        });
+    }
+    if let Some(method) = &request.method {
+        let valid = method.parse::<Method>().is_ok() && !method.contains(char::is_lowercase);
+        found.check(valid, &format!("{path}.method"), || {
+            format!("`{method}` is not an HTTP method; write one in upper case, such as POST")
+        });
+    }
+    for (name, value) in request.headers.iter().flatten() {
+        let valid = name.parse::<HeaderName>().is_ok() && value.parse::<HeaderValue>().is_ok();
+        found.check(valid, &format!("{path}.headers"), || {
+            format!("header `{name}` is invalid; write a name without spaces or colons and a value on one line")
+        });
+    }
+    if let Some(status) = &request.status {
+        let codes = status.codes();
+        let valid = !codes.is_empty() && codes.iter().all(|code| (200..600).contains(code));
+        found.check(valid, &format!("{path}.status"), || {
+            format!("`status: {codes:?}` is invalid; write at least one code, each from 200 to 599")
+        });
+    }
+}
+
 fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, found: &mut Findings<'_>) {
     match operations(load).as_slice() {
         [] => found.add(
@@ -221,12 +253,19 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, found: &
         }
     }
     if let (Some(request), Some(client)) = (&load.request, system.and_then(|system| system.client)) {
+        if client == ClientKind::Http {
+            http_request(request, &format!("{path}.request"), found);
+        }
         for (field, given, of) in [
             (
                 "path",
                 request.path.is_some(),
                 [ClientKind::Http, ClientKind::GrpcHealth].as_slice(),
             ),
+            ("method", request.method.is_some(), &[ClientKind::Http]),
+            ("headers", request.headers.is_some(), &[ClientKind::Http]),
+            ("body", request.body.is_some(), &[ClientKind::Http]),
+            ("status", request.status.is_some(), &[ClientKind::Http]),
             ("send", request.send.is_some(), &[ClientKind::Tcp]),
             ("expect", request.expect.is_some(), &[ClientKind::Tcp]),
         ] {

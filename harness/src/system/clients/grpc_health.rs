@@ -7,17 +7,20 @@ use tonic::{Code, Status};
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 
 use super::{
-    ClientNode, ClientOptions,
+    ClientNode, ClientOptions, balancer,
     channels::{Channels, broken},
-    rotation::Rotation,
 };
 use crate::{
     history::ReadItem,
-    workload::client::{Answered, CallFailure, OpClient, Put},
+    workload::{
+        Balancer, Route,
+        client::{Answered, CallFailure, OpClient, Put},
+    },
 };
 
 pub(super) struct GrpcHealth {
-    nodes: Rotation,
+    nodes: Vec<ClientNode>,
+    balancer: Balancer,
     channels: Channels,
     service: String,
 }
@@ -26,7 +29,8 @@ impl GrpcHealth {
     pub(super) fn new(nodes: Vec<ClientNode>, options: &ClientOptions) -> Self {
         Self {
             channels: Channels::new(&nodes),
-            nodes: Rotation::new(nodes),
+            balancer: balancer(&nodes),
+            nodes,
             service: options.path.clone(),
         }
     }
@@ -42,25 +46,30 @@ impl OpClient for GrpcHealth {
         String::new()
     }
 
-    async fn put(&self, _put: &Put, _within: Duration) -> Answered<Option<u64>> {
+    fn balancer(&self) -> Option<&Balancer> {
+        Some(&self.balancer)
+    }
+
+    async fn put(&self, _put: &Put, _route: &Route) -> Answered<Option<u64>> {
         Answered::failed(super::not_taken("grpc_health"))
     }
 
-    async fn request(&self, _within: Duration) -> Answered<()> {
-        let Some(attempt) = self.nodes.try_current() else {
+    async fn request(&self, route: &Route) -> Answered<()> {
+        let Some(attempt) = self.balancer.pick(route) else {
             return Answered::failed(CallFailure::refused("no nodes"));
         };
-        let channel = match self.channels.to(attempt.index(), attempt.node()) {
+        let node = &self.nodes[attempt.index];
+        let channel = match self.channels.to(attempt.index, node) {
             Ok(channel) => channel,
             Err(failure) => return Answered::failed(failure),
         };
-        let by = Some(attempt.node().name.clone());
+        let by = Some(node.name.clone());
         let request = HealthCheckRequest {
             service: self.service.clone(),
         };
         match HealthClient::new(channel).check(request).await {
             Ok(answer) if answer.get_ref().status() == ServingStatus::Serving => {
-                attempt.went_well();
+                attempt.succeeded();
                 Answered::ok((), by)
             }
             Ok(answer) => Answered {

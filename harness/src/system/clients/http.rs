@@ -1,33 +1,47 @@
-//! Asks for a path by HTTP/1.1. A 2xx status is a success.
+//! The HTTP/1.1 client. A response with an expected status is a success.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::{
-    ClientNode, ClientOptions,
-    http1::{Answer, Http1},
-    rotation::Rotation,
-};
+use super::{ClientNode, ClientOptions, balancer, http1::Http1};
 use crate::{
     history::ReadItem,
-    workload::client::{Answered, CallFailure, OpClient, Put},
+    workload::{
+        Balancer, Route,
+        client::{Answered, CallFailure, OpClient, Put},
+    },
 };
 
 pub(super) struct Http {
-    nodes: Rotation,
+    nodes: Vec<ClientNode>,
+    balancer: Balancer,
     http: Http1,
-    path: String,
+    options: ClientOptions,
 }
 
 impl Http {
     pub(super) fn new(nodes: Vec<ClientNode>, options: &ClientOptions) -> Self {
-        let path = if options.path.is_empty() { "/" } else { &options.path };
         Self {
-            nodes: Rotation::new(nodes),
+            balancer: balancer(&nodes),
+            nodes,
             http: Http1::default(),
-            path: path.to_owned(),
+            options: options.clone(),
         }
+    }
+
+    /// Returns the failure that `status` stands for, or `None` if it is expected.
+    fn classify(&self, status: u16) -> Option<CallFailure> {
+        let expected = &self.options.status;
+        if expected.contains(&status) || (expected.is_empty() && (200..300).contains(&status)) {
+            return None;
+        }
+        Some(CallFailure {
+            // A proxy also answers 503 when its upstream dies in the middle of a request.
+            surely_not: (400..500).contains(&status) || (status == 503 && self.idempotent()),
+            retryable: matches!(status, 300..400 | 429 | 500..),
+            ..CallFailure::unknown(format!("status {status}"))
+        })
     }
 }
 
@@ -41,22 +55,32 @@ impl OpClient for Http {
         String::new()
     }
 
-    async fn put(&self, _put: &Put, _within: Duration) -> Answered<Option<u64>> {
+    fn balancer(&self) -> Option<&Balancer> {
+        Some(&self.balancer)
+    }
+
+    fn idempotent(&self) -> bool {
+        let method = &self.options.method;
+        method.is_empty() || method.parse().is_ok_and(|method: hyper::Method| method.is_idempotent())
+    }
+
+    async fn put(&self, _put: &Put, _route: &Route) -> Answered<Option<u64>> {
         Answered::failed(super::not_taken("http"))
     }
 
-    async fn request(&self, _within: Duration) -> Answered<()> {
-        let Some(attempt) = self.nodes.try_current() else {
+    async fn request(&self, route: &Route) -> Answered<()> {
+        let Some(attempt) = self.balancer.pick(route) else {
             return Answered::failed(CallFailure::refused("no nodes"));
         };
-        let by = Some(attempt.node().name.clone());
-        let answer = match self.http.get(attempt.node().address, &self.path).await {
+        let node = &self.nodes[attempt.index];
+        let by = Some(node.name.clone());
+        let answer = match self.http.call(node.address, node.tls.as_ref(), &self.options).await {
             Ok(answer) => answer,
             Err(failure) => return Answered::failed(failure),
         };
-        match judge(&answer) {
+        match self.classify(answer.status.as_u16()) {
             None => {
-                attempt.went_well();
+                attempt.succeeded();
                 Answered::ok((), by)
             }
             Some(failure) => Answered {
@@ -73,19 +97,5 @@ impl OpClient for Http {
 
     async fn read(&self, _log: &str, _within: Duration) -> Answered<Vec<ReadItem>> {
         Answered::failed(super::not_taken("http"))
-    }
-}
-
-/// What is wrong with an answer, if anything. A 4xx and a 503 say that nothing was done; of another 5xx nobody knows.
-fn judge(answer: &Answer) -> Option<CallFailure> {
-    let reason = format!("status {}", answer.status.as_u16());
-    match answer.status.as_u16() {
-        200..300 => None,
-        429 | 503 => Some(CallFailure::refused(reason)),
-        400..500 => Some(CallFailure {
-            retryable: false,
-            ..CallFailure::refused(reason)
-        }),
-        _ => Some(CallFailure::unknown(reason)),
     }
 }

@@ -12,13 +12,17 @@ use std::{
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{
-    Method, Request, StatusCode,
+    Request, StatusCode,
     client::conn::http1::{self, SendRequest},
     header,
 };
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
 
+use super::{ClientOptions, Tls};
 use crate::workload::client::CallFailure;
 
 /// The largest answer that is read; of a larger one the outcome is unknown.
@@ -42,24 +46,41 @@ pub(in crate::system) struct Http1 {
 }
 
 impl Http1 {
+    /// Gets `path` without TLS.
     pub(super) async fn get(&self, address: SocketAddr, path: &str) -> Result<Answer, CallFailure> {
-        self.call(address, Method::GET, path, Bytes::new()).await
+        let options = ClientOptions {
+            path: path.to_owned(),
+            ..ClientOptions::default()
+        };
+        self.call(address, None, &options).await
     }
 
-    pub(super) async fn post(&self, address: SocketAddr, path: &str, json: Bytes) -> Result<Answer, CallFailure> {
-        self.call(address, Method::POST, path, json).await
+    /// Posts `json` without TLS.
+    pub(super) async fn post(&self, address: SocketAddr, path: &str, json: &str) -> Result<Answer, CallFailure> {
+        let options = ClientOptions {
+            method: "POST".to_owned(),
+            path: path.to_owned(),
+            body: json.to_owned(),
+            ..ClientOptions::default()
+        };
+        self.call(address, None, &options).await
     }
 
     /// One request and its answer. A kept connection that turns out to be closed before the request left is replaced
     /// by another: that is the same attempt.
-    async fn call(&self, address: SocketAddr, method: Method, path: &str, body: Bytes) -> Result<Answer, CallFailure> {
-        let mut request = request(address, method, path, body)?;
+    pub(super) async fn call(
+        &self,
+        address: SocketAddr,
+        tls: Option<&Tls>,
+        options: &ClientOptions,
+    ) -> Result<Answer, CallFailure> {
+        let mut request = request(address, tls, options)?;
         loop {
             let kept = self.kept().get_mut(&address).and_then(Vec::pop);
             let fresh = kept.is_none();
             let mut sender = match kept {
                 Some(sender) => sender,
-                None => dial(address).await?,
+                None => dial(address, tls).await?,
             };
             if sender.ready().await.is_err() {
                 if fresh {
@@ -100,12 +121,22 @@ impl Http1 {
     }
 }
 
-async fn dial(address: SocketAddr) -> Result<Sender, CallFailure> {
+async fn dial(address: SocketAddr, tls: Option<&Tls>) -> Result<Sender, CallFailure> {
     let stream = TcpStream::connect(address)
         .await
         .map_err(|error| not_connected(&error))?;
     // A refusal here shows at the first write.
     let _ = stream.set_nodelay(true);
+    match tls {
+        Some(tls) => handshake(address, tls.connect(stream).await?).await,
+        None => handshake(address, stream).await,
+    }
+}
+
+async fn handshake(
+    address: SocketAddr,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> Result<Sender, CallFailure> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|_| CallFailure::refused("connection closed"))?;
@@ -129,17 +160,39 @@ pub(super) fn not_connected(error: &std::io::Error) -> CallFailure {
     })
 }
 
-fn request(address: SocketAddr, method: Method, path: &str, body: Bytes) -> Result<Request<Full<Bytes>>, CallFailure> {
+fn request(
+    address: SocketAddr,
+    tls: Option<&Tls>,
+    options: &ClientOptions,
+) -> Result<Request<Full<Bytes>>, CallFailure> {
+    let ClientOptions {
+        method,
+        path,
+        headers,
+        body,
+        ..
+    } = options;
     let mut request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header(header::HOST, address.to_string())
-        .header(header::USER_AGENT, "firedrill");
-    if !body.is_empty() {
-        request = request.header(header::CONTENT_TYPE, "application/json");
+        .method(if method.is_empty() { "GET" } else { method.as_str() })
+        .uri(if path.is_empty() { "/" } else { path.as_str() });
+    for (name, value) in headers {
+        request = request.header(name, value);
     }
-    request.body(Full::new(body)).map_err(|_| CallFailure {
+    let host = tls.map_or_else(|| address.to_string(), |tls| tls.server_name.to_str().into_owned());
+    let mut defaults = vec![(header::HOST, host.as_str()), (header::USER_AGENT, "firedrill")];
+    if !body.is_empty() {
+        defaults.push((header::CONTENT_TYPE, "application/json"));
+    } else if matches!(method.as_str(), "POST" | "PUT" | "PATCH") {
+        // Some servers answer 411 without it.
+        defaults.push((header::CONTENT_LENGTH, "0"));
+    }
+    for (name, value) in defaults {
+        if request.headers_ref().is_some_and(|set| !set.contains_key(&name)) {
+            request = request.header(name, value);
+        }
+    }
+    request.body(Full::from(body.clone())).map_err(|_| CallFailure {
         retryable: false,
-        ..CallFailure::refused("path is not one")
+        ..CallFailure::refused("invalid method, path or header")
     })
 }

@@ -1,7 +1,7 @@
 //! Small clients for systems that are not ours: just enough to send load and to tell honestly how each attempt ended.
 //!
-//! Each makes one attempt for each call, on the node that it has settled on, and moves on to the next node when an
-//! attempt there did not end well. To add one is a file with an implementation of [`OpClient`], and one line in [`ALL`].
+//! Each makes one attempt for each call, on the node that its [`Balancer`] picks, or for Redis on the primary.
+//! A new client is a file with an implementation of [`OpClient`], and one line in [`ALL`].
 
 mod channels;
 mod etcd;
@@ -9,25 +9,29 @@ mod grpc_health;
 mod http;
 mod http1;
 mod redis;
-mod rotation;
 mod tcp;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 use std::{net::SocketAddr, sync::Arc};
 
 pub(crate) use crate::workload::RequestSpec as ClientOptions;
 use crate::{
     history::NodeStatus,
-    workload::client::{CallFailure, OpClient},
+    workload::{
+        Balancer,
+        client::{CallFailure, OpClient},
+    },
 };
 
 /// The group whose leader etcd names.
 pub use etcd::GROUP as ETCD_GROUP;
 pub(in crate::system) use http1::Http1;
+pub use tls::Tls;
 
 /// A node as its clients know it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct ClientNode {
     /// Its name.
     pub name: String,
@@ -35,6 +39,8 @@ pub struct ClientNode {
     pub address: SocketAddr,
     /// Where the other nodes dial it, and by which they name it; none when that is not known.
     pub known_as: Option<SocketAddr>,
+    /// Set if its client port uses TLS. Only the HTTP client supports that.
+    pub tls: Option<Tls>,
 }
 
 /// A client, as the help and the loader of systems know it.
@@ -57,7 +63,7 @@ pub const ALL: &[ClientInfo] = &[
     },
     ClientInfo {
         name: "http",
-        about: "asks for a path by HTTP/1.1; an answer with a 2xx status is a success",
+        about: "sends an HTTP/1.1 request, optionally over TLS; the expected status, by default any 2xx, is a success",
         open: |nodes, options| Arc::new(http::Http::new(nodes, options)),
     },
     ClientInfo {
@@ -86,6 +92,10 @@ pub fn find(name: &str) -> Option<&'static ClientInfo> {
 /// What the etcd node at `address` says of itself; none when it doesn't answer.
 pub(in crate::system) async fn etcd_status(http: &Http1, address: SocketAddr) -> Option<NodeStatus> {
     etcd::status(http, address).await
+}
+
+fn balancer(nodes: &[ClientNode]) -> Balancer {
+    Balancer::new(nodes.iter().map(|node| node.name.clone()))
 }
 
 /// A load asked for what a client doesn't do. Plans refuse it; this is what is left to say.

@@ -11,15 +11,19 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{ClientNode, ClientOptions, http1::not_connected, rotation::Rotation};
+use super::{ClientNode, ClientOptions, balancer, http1::not_connected};
 use crate::{
     history::ReadItem,
-    workload::client::{Answered, CallFailure, OpClient, Put},
+    workload::{
+        Balancer, Route,
+        client::{Answered, CallFailure, OpClient, Put},
+    },
 };
 
 /// Each request is a connection of its own.
 pub(super) struct Tcp {
-    nodes: Rotation,
+    nodes: Vec<ClientNode>,
+    balancer: Balancer,
     send: Vec<u8>,
     expect: Vec<u8>,
 }
@@ -27,7 +31,8 @@ pub(super) struct Tcp {
 impl Tcp {
     pub(super) fn new(nodes: Vec<ClientNode>, options: &ClientOptions) -> Self {
         Self {
-            nodes: Rotation::new(nodes),
+            balancer: balancer(&nodes),
+            nodes,
             send: options.send.clone().into_bytes(),
             expect: options.expect.clone().into_bytes(),
         }
@@ -71,18 +76,23 @@ impl OpClient for Tcp {
         String::new()
     }
 
-    async fn put(&self, _put: &Put, _within: Duration) -> Answered<Option<u64>> {
+    fn balancer(&self) -> Option<&Balancer> {
+        Some(&self.balancer)
+    }
+
+    async fn put(&self, _put: &Put, _route: &Route) -> Answered<Option<u64>> {
         Answered::failed(super::not_taken("tcp"))
     }
 
-    async fn request(&self, _within: Duration) -> Answered<()> {
-        let Some(attempt) = self.nodes.try_current() else {
+    async fn request(&self, route: &Route) -> Answered<()> {
+        let Some(attempt) = self.balancer.pick(route) else {
             return Answered::failed(CallFailure::refused("no nodes"));
         };
-        let by = Some(attempt.node().name.clone());
-        match self.ask(attempt.node()).await {
+        let node = &self.nodes[attempt.index];
+        let by = Some(node.name.clone());
+        match self.ask(node).await {
             Ok(()) => {
-                attempt.went_well();
+                attempt.succeeded();
                 Answered::ok((), by)
             }
             Err(failure) => Answered::failed(failure),

@@ -10,7 +10,7 @@ use std::{
 };
 
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
     task::AbortHandle,
 };
@@ -19,7 +19,9 @@ use tonic::transport;
 use super::{etcd::fake::FakeEtcd, *};
 use crate::{
     history::Outcome,
+    system::TlsSpec,
     workload::{
+        Route,
         client::{Answered, Put},
         payload,
     },
@@ -70,7 +72,7 @@ async fn nobody() -> SocketAddr {
 }
 
 /// Reads one request of HTTP/1.1 to its end; false when the connection ended instead.
-async fn read_request(stream: &mut TcpStream) -> bool {
+async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> bool {
     let mut text = Vec::new();
     loop {
         let mut piece = [0; 4096];
@@ -91,7 +93,7 @@ async fn read_request(stream: &mut TcpStream) -> bool {
     }
 }
 
-async fn answer(stream: &mut TcpStream, status: &str, body: &str) {
+async fn answer(stream: &mut (impl AsyncWrite + Unpin), status: &str, body: &str) {
     let length = body.len();
     let text = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}");
     // The client may have gone.
@@ -99,7 +101,7 @@ async fn answer(stream: &mut TcpStream, status: &str, body: &str) {
 }
 
 /// Answers every request on a connection.
-async fn answer_all(mut stream: TcpStream, status: &'static str, body: &'static str) {
+async fn answer_all(mut stream: impl AsyncRead + AsyncWrite + Unpin, status: &'static str, body: &'static str) {
     while read_request(&mut stream).await {
         answer(&mut stream, status, body).await;
     }
@@ -116,12 +118,13 @@ fn client(name: &str, addresses: &[SocketAddr], options: &ClientOptions) -> Arc<
         name: format!("n{number}"),
         address: *address,
         known_as: None,
+        tls: None,
     });
     (find(name).expect("a client of that name").open)(nodes.collect(), options)
 }
 
 async fn request(client: &Arc<dyn OpClient>) -> Answered<()> {
-    tokio::time::timeout(SOON, client.request(SOON))
+    tokio::time::timeout(SOON, client.request(&Route::default()))
         .await
         .expect("an answer")
 }
@@ -217,7 +220,7 @@ async fn an_attempt_that_is_given_up_moves_on_to_the_next_node() {
     let silent = server(|mut stream, _| async move { while read_request(&mut stream).await {} }).await;
     let well = server(|stream, _| answer_all(stream, "200 OK", "")).await;
     let client = client("http", &[silent.address, well.address], &ClientOptions::default());
-    let given_up = tokio::time::timeout(Duration::from_millis(20), client.request(SOON)).await;
+    let given_up = tokio::time::timeout(Duration::from_millis(20), client.request(&Route::default())).await;
     assert!(given_up.is_err());
     assert_eq!(outcome(&request(&client).await), (None, "n2".to_owned()));
 }
@@ -315,9 +318,9 @@ fn put_of(item: u64) -> Put {
 #[tokio::test]
 async fn an_etcd_put_takes_effect_once_and_not_behind_the_fence() {
     let (_fake, etcd) = fake_etcd().await;
-    assert_eq!(etcd.put(&put_of(5), SOON).await.result, Ok(Some(1)));
-    assert_eq!(etcd.put(&put_of(9), SOON).await.result, Ok(Some(2)));
-    let again = etcd.put(&put_of(5), SOON).await;
+    assert_eq!(etcd.put(&put_of(5), &Route::default()).await.result, Ok(Some(1)));
+    assert_eq!(etcd.put(&put_of(9), &Route::default()).await.result, Ok(Some(2)));
+    let again = etcd.put(&put_of(5), &Route::default()).await;
     assert_eq!(
         (again.result, again.by.as_deref()),
         (Ok(Some(1)), Some("n1")),
@@ -325,11 +328,11 @@ async fn an_etcd_put_takes_effect_once_and_not_behind_the_fence() {
     );
     assert_eq!(etcd.fence(SOON).await.result, Ok(()));
     assert_eq!(
-        outcome(&etcd.put(&put_of(6), SOON).await),
+        outcome(&etcd.put(&put_of(6), &Route::default()).await),
         (Some(Outcome::Failed), "fenced".to_owned())
     );
     assert_eq!(
-        etcd.put(&put_of(9), SOON).await.result,
+        etcd.put(&put_of(9), &Route::default()).await.result,
         Ok(Some(2)),
         "what was there before is still there"
     );
@@ -344,7 +347,7 @@ async fn an_etcd_log_is_read_page_by_page_as_of_one_moment() {
     let (fake, etcd) = fake_etcd().await;
     // Put in another order than that of their keys: positions order a log.
     for item in [7, 3, 9, 1, 5] {
-        etcd.put(&put_of(item), SOON).await.result.expect("put");
+        etcd.put(&put_of(item), &Route::default()).await.result.expect("put");
     }
     let read = etcd.read("k:0-0", SOON).await.result.expect("read");
     let seen: Vec<_> = read.iter().filter_map(|item| item.item).collect();
@@ -353,7 +356,7 @@ async fn an_etcd_log_is_read_page_by_page_as_of_one_moment() {
     assert_eq!(etcd.read("k:0-1", SOON).await.result, Ok(Vec::new()));
     let dead = client("etcd", &[nobody().await], &ClientOptions::default());
     assert_eq!(
-        outcome(&dead.put(&put_of(1), SOON).await),
+        outcome(&dead.put(&put_of(1), &Route::default()).await),
         (Some(Outcome::Failed), "connection refused".to_owned())
     );
 }
@@ -367,4 +370,108 @@ fn every_client_has_its_own_name() {
             .all(|info| !info.about.is_empty() && find(info.name).is_some())
     );
     assert!(find("carrier-pigeon").is_none());
+}
+
+#[tokio::test]
+async fn http_sends_method_headers_and_body() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let options = ClientOptions {
+        method: "POST".to_owned(),
+        path: "/orders?n=1".to_owned(),
+        headers: [("Authorization", "Bearer t"), ("Host", "shop.test")]
+            .map(|(k, v)| (k.to_owned(), v.to_owned()))
+            .into(),
+        body: "{}".to_owned(),
+        ..ClientOptions::default()
+    };
+    let client = client("http", &[listener.local_addr().unwrap()], &options);
+    let serve = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut text = String::new();
+        while !text.ends_with("{}") {
+            text.push(stream.read_u8().await.unwrap().into());
+        }
+        answer(&mut stream, "201 Created", "").await;
+        text
+    };
+    let (answered, text) = tokio::join!(request(&client), tokio::time::timeout(SOON, serve));
+    assert_eq!(answered.result, Ok(()));
+    assert_eq!(
+        text.unwrap(),
+        "POST /orders?n=1 HTTP/1.1\r\nauthorization: Bearer t\r\nhost: shop.test\r\nuser-agent: firedrill\r\n\
+         content-type: application/json\r\ncontent-length: 2\r\n\r\n{}"
+    );
+    assert!(!client.idempotent());
+}
+
+#[tokio::test]
+async fn post_succeeds_only_with_the_expected_status() {
+    let options = ClientOptions {
+        method: "POST".to_owned(),
+        status: vec![409],
+        ..ClientOptions::default()
+    };
+    for (status, expected) in [
+        ("409 Conflict", None),
+        ("200 OK", Some(Outcome::Unknown)),
+        ("401 Unauthorized", Some(Outcome::Failed)),
+        ("503 Service Unavailable", Some(Outcome::Unknown)),
+    ] {
+        let server = server(move |stream, _| answer_all(stream, status, "")).await;
+        let answered = request(&client("http", &[server.address], &options)).await;
+        assert_eq!(outcome(&answered).0, expected, "{status}");
+    }
+}
+
+#[tokio::test]
+async fn https_verifies_the_issuer_and_the_server_name() {
+    use tokio_rustls::{
+        TlsAcceptor,
+        rustls::{ServerConfig, pki_types::PrivateKeyDer},
+    };
+
+    let generate = || rcgen::generate_simple_self_signed(["shop.test".to_owned()]).unwrap();
+    let (own, other) = (generate(), generate());
+    let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+    let config = ServerConfig::builder_with_provider(tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
+    let acceptor = TlsAcceptor::from(Arc::new(
+        config.with_single_cert(vec![own.cert.der().clone()], key).unwrap(),
+    ));
+    let server = server(move |stream, _| {
+        let accepted = acceptor.accept(stream);
+        async move {
+            if let Ok(stream) = accepted.await {
+                answer_all(stream, "200 OK", "").await;
+            }
+        }
+    })
+    .await;
+    let ca = tempfile::NamedTempFile::new().unwrap();
+    let load = |name: &str| {
+        Tls::load(&TlsSpec {
+            ca: Some(ca.path().to_owned()),
+            server_name: name.to_owned(),
+        })
+    };
+    assert!(load("shop.test").unwrap_err().contains("has no certificates"));
+    for (trusted, name, ok) in [
+        (&own, "shop.test", true),
+        (&own, "other.test", false),
+        (&other, "shop.test", false),
+    ] {
+        std::fs::write(ca.path(), trusted.cert.pem()).unwrap();
+        let node = ClientNode {
+            name: "n1".to_owned(),
+            address: server.address,
+            known_as: None,
+            tls: Some(load(name).unwrap()),
+        };
+        let client = (find("http").unwrap().open)(vec![node], &ClientOptions::default());
+        let (failure, text) = outcome(&request(&client).await);
+        assert_eq!(failure, (!ok).then_some(Outcome::Failed), "{name}: {text}");
+        assert!(ok || text.starts_with("TLS: invalid peer certificate"), "{text}");
+    }
 }

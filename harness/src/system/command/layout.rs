@@ -4,7 +4,7 @@
 //! that address every connection is put under the link of the node that made it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
@@ -13,19 +13,19 @@ use std::{
 use super::{
     super::{
         CommandSpec, DiskKind, SystemError,
-        clients::{self, ClientNode},
+        clients::{self, ClientNode, Tls},
     },
     program,
 };
 use crate::{
-    backend::{self, Backend, Image, LinkId, NodeSpec, Plane, Ready, ReadyCheck, disk::DiskSpec},
+    backend::{
+        self, Backend, Image, LinkId, NodeSpec, Plane, Ready, ReadyCheck, START_TIMEOUT, StopPolicy, disk::DiskSpec,
+    },
     base::{Field, Template},
     target::{NodeName, Roster, RosterNode},
-    workload::RequestSpec,
+    workload::{RequestSpec, Route},
 };
 
-/// How long a node may take until it is ready.
-const READY_WITHIN: Duration = Duration::from_secs(30);
 /// How long one question whether it is ready may take.
 const ASK_WITHIN: Duration = Duration::from_secs(1);
 /// The port that takes the load.
@@ -116,12 +116,13 @@ pub(super) fn check(name: &str, spec: &CommandSpec) -> Result<(), SystemError> {
         listens: spec.ports.iter().map(|port| (port.as_str(), nowhere)).collect(),
         addresses: spec.ports.iter().map(|port| (port.as_str(), nowhere)).collect(),
     };
+    tls(spec).map_err(|e| wrong(e.0))?;
     fill(&spec.peers, &facts, None).map_err(|e| wrong(e.0))?;
     let volumes = spec.volumes.values();
     for text in spec.command.iter().chain(spec.env.values()).chain(volumes) {
         fill(text, &facts, Some("")).map_err(|e| wrong(e.0))?;
     }
-    ready(&spec.ready, &facts, nowhere).map(|_| ()).map_err(|e| wrong(e.0))
+    ready(spec, &facts, nowhere).map(|_| ()).map_err(|e| wrong(e.0))
 }
 
 pub(super) async fn lay_out(
@@ -214,7 +215,10 @@ async fn attach(spec: &CommandSpec, roster: &Roster, backend: &dyn Backend, dir:
         client_links: BTreeMap::new(),
     };
     if let Some(file) = &spec.compose {
-        backend.compose(file).await.map_err(|e| failed(&e))?;
+        backend
+            .compose(file, &spec.use_existing)
+            .await
+            .map_err(|e| failed(&e))?;
     }
     for (place, node) in roster.nodes.iter().enumerate() {
         let own = backend.reserve(&node.name, &[Plane::Client]).await;
@@ -234,9 +238,9 @@ async fn attach(spec: &CommandSpec, roster: &Roster, backend: &dyn Backend, dir:
                 listens: BTreeMap::from([(CLIENT, dial)]),
                 addresses: BTreeMap::new(),
             };
-            how = match ready(&spec.ready, &facts, dial)? {
+            how = match ready(spec, &facts, dial)? {
                 // A link takes everybody in: only an answer shows that somebody is behind it.
-                Ready::Tcp(_) => asked("tcp", &spec.ready, &facts, dial)?,
+                Ready::Tcp(_) => asked("tcp", spec, &facts, dial)?,
                 how => how,
             };
         }
@@ -252,7 +256,8 @@ async fn attach(spec: &CommandSpec, roster: &Roster, backend: &dyn Backend, dir:
             // Its ports are gone with it, and do not refuse.
             listens: Vec::new(),
             ready: how,
-            ready_within: READY_WITHIN,
+            ready_within: START_TIMEOUT,
+            stop: StopPolicy::default(),
         };
         let node_laid = LaidNode {
             spec,
@@ -272,10 +277,7 @@ fn node_spec(spec: &CommandSpec, facts: &Facts<'_>, peers: &str, images: bool) -
         .map(|word| fill(word, facts, Some(peers)))
         .collect::<Result<_, _>>()?;
     let image = match &spec.image {
-        Some(name) if images => Some(Image {
-            name: name.clone(),
-            volumes: volumes(spec, facts, peers)?,
-        }),
+        Some(name) if images => Some(image(name, spec, facts, peers)?),
         _ => None,
     };
     let found = match (words.first(), &image) {
@@ -307,28 +309,39 @@ fn node_spec(spec: &CommandSpec, facts: &Facts<'_>, peers: &str, images: bool) -
             honest: kind == DiskKind::Volatile,
         }),
         listens: facts.listens.values().copied().collect(),
-        ready: ready(&spec.ready, facts, facts.listens[CLIENT])?,
-        ready_within: READY_WITHIN,
+        ready: ready(spec, facts, facts.listens[CLIENT])?,
+        ready_within: START_TIMEOUT,
+        stop: StopPolicy::default(),
     })
 }
 
-/// What of this machine a node's image has. What isn't there is made as a folder, since containers start with what there is.
-fn volumes(spec: &CommandSpec, facts: &Facts<'_>, peers: &str) -> Result<BTreeMap<PathBuf, PathBuf>, SystemError> {
-    let mut all = BTreeMap::new();
+/// Returns the image `name` with a node's bind mounts. A missing source is created as a directory.
+fn image(name: &str, spec: &CommandSpec, facts: &Facts<'_>, peers: &str) -> Result<Image, SystemError> {
+    let (mut volumes, mut writable) = (BTreeMap::new(), BTreeSet::new());
     for (there, here) in &spec.volumes {
+        let opted_in = spec.use_existing.contains(here);
         let here = fill(here, facts, Some(peers))?;
         let failed = |e: std::io::Error| SystemError(format!("failed to make {here} for {there}: {e}"));
         let path = std::path::absolute(&here).map_err(failed)?;
         if !path.exists() {
             std::fs::create_dir_all(&path).map_err(failed)?;
         }
-        all.insert(PathBuf::from(there), path);
+        let system_dir = facts.dir.join("..").canonicalize().map_err(failed)?;
+        if opted_in || path.canonicalize().map_err(failed)?.starts_with(system_dir) {
+            writable.insert(PathBuf::from(there));
+        }
+        volumes.insert(PathBuf::from(there), path);
     }
-    Ok(all)
+    Ok(Image {
+        name: name.to_owned(),
+        volumes,
+        writable,
+    })
 }
 
 /// `tcp:PORT`, `http:PATH` or `grpc:SERVICE`; the latter two ask the client port, past the links.
-fn ready(how: &str, facts: &Facts<'_>, client_listen: SocketAddr) -> Result<Ready, SystemError> {
+fn ready(spec: &CommandSpec, facts: &Facts<'_>, client_listen: SocketAddr) -> Result<Ready, SystemError> {
+    let how = &spec.ready;
     let unknown = || {
         SystemError(format!(
             "`{how}` doesn't say when a node is ready; write tcp:PORT, http:PATH or grpc:SERVICE"
@@ -337,18 +350,20 @@ fn ready(how: &str, facts: &Facts<'_>, client_listen: SocketAddr) -> Result<Read
     let (kind, of) = how.split_once(':').ok_or_else(unknown)?;
     match kind {
         "tcp" => facts.listens.get(of).map(|own| Ready::Tcp(*own)).ok_or_else(unknown),
-        "http" => asked("http", how, facts, client_listen),
-        "grpc" => asked("grpc_health", how, facts, client_listen),
+        "http" => asked("http", spec, facts, client_listen),
+        "grpc" => asked("grpc_health", spec, facts, client_listen),
         _ => Err(unknown()),
     }
 }
 
-/// Ready once it answers the client of this name, which is told what stands behind the colon of `how`.
-fn asked(client: &str, how: &str, facts: &Facts<'_>, client_listen: SocketAddr) -> Result<Ready, SystemError> {
+/// Ready once it answers the client of this name, which is told what stands behind the colon of `spec.ready`.
+fn asked(client: &str, spec: &CommandSpec, facts: &Facts<'_>, client_listen: SocketAddr) -> Result<Ready, SystemError> {
+    let how = &spec.ready;
     let node = ClientNode {
         name: facts.node.name.clone(),
         address: client_listen,
         known_as: None,
+        tls: tls(spec)?,
     };
     let options = RequestSpec {
         path: how.split_once(':').map_or("", |(_, of)| of).to_owned(),
@@ -362,9 +377,15 @@ fn asked(client: &str, how: &str, facts: &Facts<'_>, client_listen: SocketAddr) 
         move || {
             let client = std::sync::Arc::clone(&client);
             async move {
-                let asked = tokio::time::timeout(ASK_WITHIN, client.request(ASK_WITHIN)).await;
-                asked.is_ok_and(|answered| answered.result.is_ok())
+                let asked = tokio::time::timeout(ASK_WITHIN, client.request(&Route::default())).await;
+                let answered = asked.map_err(|_| format!("no answer within {ASK_WITHIN:?}"))?;
+                answered.result.map_err(|failure| failure.reason)
             }
         },
     )))
+}
+
+/// Loads the TLS settings of the client port, if it has any.
+pub(super) fn tls(spec: &CommandSpec) -> Result<Option<Tls>, SystemError> {
+    spec.tls.as_ref().map(Tls::load).transpose().map_err(SystemError)
 }

@@ -18,7 +18,7 @@ use async_trait::async_trait;
 
 use self::layout::Laid;
 use super::{
-    CommandSpec, Stage, System, SystemError,
+    CommandSpec, Lifecycle, Stage, System, SystemError,
     clients::{self, ClientInfo, ClientNode, ETCD_GROUP, Http1},
 };
 use crate::{
@@ -44,6 +44,7 @@ pub struct Command {
     spec: CommandSpec,
     client: &'static ClientInfo,
     roster: Roster,
+    lifecycle: Lifecycle,
     laid: Option<Laid>,
     /// For asking nodes of themselves, past the links.
     direct: Http1,
@@ -68,9 +69,17 @@ impl Command {
             roster: roster(spec),
             spec: spec.clone(),
             client,
+            lifecycle: Lifecycle::default(),
             laid: None,
             direct: Http1::default(),
         })
+    }
+
+    /// Sets how nodes are started and stopped.
+    #[must_use]
+    pub const fn with_lifecycle(mut self, lifecycle: Lifecycle) -> Self {
+        self.lifecycle = lifecycle;
+        self
     }
 
     fn laid(&self) -> Result<&Laid, SystemError> {
@@ -128,7 +137,8 @@ impl System for Command {
 
     fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
         let spec = self.laid()?.nodes.get(node).map(|laid| laid.spec.clone());
-        spec.ok_or_else(|| SystemError(format!("there is no node {node} in system {}", self.name)))
+        spec.map(|spec| self.lifecycle.apply(spec))
+            .ok_or_else(|| SystemError(format!("there is no node {node} in system {}", self.name)))
     }
 
     async fn observe(&self, node: &str) -> Option<NodeStatus> {
@@ -149,6 +159,7 @@ impl System for Command {
 
     fn workload(&self, loads: &[LoadSpec], stage: Stage) -> Result<Box<dyn Workload>, SystemError> {
         let laid = self.laid()?;
+        let tls = layout::tls(&self.spec)?;
         let nodes: Vec<ClientNode> = self
             .roster
             .nodes
@@ -158,6 +169,7 @@ impl System for Command {
                 Some(ClientNode {
                     address: *laid.client_links.get(&name)?,
                     known_as: Some(laid.nodes.get(&name)?.client_address),
+                    tls: tls.clone(),
                     name,
                 })
             })

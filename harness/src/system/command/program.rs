@@ -30,7 +30,7 @@ pub fn missing(spec: &SystemSpec) -> Option<String> {
     #[cfg(feature = "docker")]
     if let Some(file) = &command.compose {
         let nodes: Vec<&str> = command.nodes.keys().map(String::as_str).collect();
-        let why = crate::backend::docker::compose_lacks(file, &nodes)?;
+        let why = crate::backend::docker::compose_lacks(file, &nodes, &command.use_existing)?;
         return Some(format!("system `{}` needs {why}", spec.name));
     }
     missing_program(&spec.name, command).or_else(|| {
@@ -153,11 +153,13 @@ mod tests {
             listens: BTreeMap::new(),
             attach: BTreeMap::new(),
             compose: None,
+            use_existing: Vec::new(),
             env: BTreeMap::new(),
             ports: vec!["client".to_owned()],
             peers: String::new(),
             ready: "tcp:client".to_owned(),
             disk: None,
+            tls: None,
             client: "tcp".to_owned(),
         }
     }
@@ -168,6 +170,7 @@ mod tests {
             missing(&SystemSpec {
                 name: "main".to_owned(),
                 kind: SystemKind::Command(command),
+                lifecycle: Default::default(),
             })
         };
         let mut absent = spec(&["no-such-program-anywhere"]);

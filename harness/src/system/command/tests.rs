@@ -30,6 +30,7 @@ fn spec(client: &str) -> CommandSpec {
         listens: BTreeMap::new(),
         attach: BTreeMap::new(),
         compose: None,
+        use_existing: Vec::new(),
         env: BTreeMap::from([
             (ROLE.to_owned(), "relay {port:client} {dir}".to_owned()),
             ("PEERS".to_owned(), "{index}:{peers}".to_owned()),
@@ -38,6 +39,7 @@ fn spec(client: &str) -> CommandSpec {
         peers: "{name}=http://{address:client}".to_owned(),
         ready: "tcp:client".to_owned(),
         disk: None,
+        tls: None,
         client: client.to_owned(),
     }
 }
@@ -245,7 +247,7 @@ async fn readiness_is_asked_in_the_words_of_the_system() {
     let Ready::Check(check) = ready else {
         panic!("{ready:?}")
     };
-    assert!(!soon(check.ask()).await, "nobody is there");
+    assert!(soon(check.ask()).await.is_err(), "nobody is there");
     assert!(
         format!("{check:?}").starts_with("http:/health at 127.0.0.1:"),
         "{check:?}"

@@ -20,6 +20,7 @@ use crate::{
     history::ReadItem,
     system::{ScriptedEffect, ScriptedSpec},
     workload::{
+        Route,
         client::{Answered, CallFailure, OpClient, Put},
         payload,
     },
@@ -146,7 +147,7 @@ impl OpClient for ScriptedClient {
         if self.reacts() { vec![LISTENER] } else { Vec::new() }
     }
 
-    async fn put(&self, put: &Put, _within: Duration) -> Answered<Option<u64>> {
+    async fn put(&self, put: &Put, _route: &Route) -> Answered<Option<u64>> {
         if let Err(failure) = self.meet(&put.log).await {
             return Answered::failed(failure);
         }
@@ -170,7 +171,7 @@ impl OpClient for ScriptedClient {
         Answered::ok(Some(position), Some(PART.to_owned()))
     }
 
-    async fn request(&self, _within: Duration) -> Answered<()> {
+    async fn request(&self, _route: &Route) -> Answered<()> {
         match self.meet("").await {
             Ok(()) => Answered::ok((), Some(PART.to_owned())),
             Err(failure) => Answered::failed(failure),

@@ -1,5 +1,8 @@
 //! The load on a system that takes items under keys, or just answers requests, and tells nobody of them by itself.
 
+#[cfg(test)]
+mod balance_tests;
+mod health;
 mod sender;
 #[cfg(test)]
 mod tests;
@@ -9,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
 use super::{
-    Lever, LoadSpec, Progress, Pulse, ReadBackSummary, Ways, Workload, WorkloadError,
+    Balancer, Lever, LoadSpec, Progress, Pulse, ReadBackSummary, Ways, Workload, WorkloadError,
     client::OpClient,
     engine::Engine,
     release::{Executor, Release},
@@ -53,6 +56,7 @@ pub struct ItemWorkload {
     number: u16,
     shared: Arc<Shared>,
     release: Option<Release>,
+    health_checks: JoinSet<()>,
 }
 
 struct Shared {
@@ -96,6 +100,7 @@ impl ItemWorkload {
             number: setting.number,
             shared: Arc::new(shared),
             release: None,
+            health_checks: JoinSet::new(),
         })
     }
 }
@@ -131,6 +136,7 @@ impl Workload for ItemWorkload {
     }
 
     async fn start(&mut self) -> Result<(), WorkloadError> {
+        self.health_checks = health::start(&self.shared, self.executor.handle());
         self.release = Some(sender::start(&self.shared, &self.executor)?);
         Ok(())
     }
@@ -141,6 +147,7 @@ impl Workload for ItemWorkload {
         Progress {
             lag_p99_ms: meter.lag_p99_ms(),
             classes: meter.progress(now),
+            nodes_serving: self.shared.client.balancer().map(Balancer::serving).unwrap_or_default(),
             ..Progress::default()
         }
     }
@@ -159,6 +166,7 @@ impl Workload for ItemWorkload {
         }
         self.shared.engine.stop();
         self.shared.engine.idle().await;
+        while self.health_checks.join_next().await.is_some() {}
     }
 
     fn owed(&self) -> u64 {
@@ -186,10 +194,16 @@ impl Workload for ItemWorkload {
         }
         self.shared.engine.stop();
         self.shared.engine.give_up();
+        self.health_checks.abort_all();
     }
 }
 
 impl Shared {
+    /// Returns the number of nodes that load is spread over; 0 if the client has no balancer.
+    fn node_count(&self) -> usize {
+        self.client.balancer().map_or(0, |balancer| balancer.names().len())
+    }
+
     async fn fence(&self) -> Result<(), WorkloadError> {
         let clock = self.engine.clock;
         let deadline = clock.now().plus(END_WITHIN);

@@ -11,7 +11,7 @@ use crate::{
     base::Nanos,
     history::{Class, Subject},
     workload::{
-        Agenda, Budget, LoadSpec, Schedule, ScheduleSpec, WorkloadError,
+        Agenda, Budget, LoadSpec, Route, Schedule, ScheduleSpec, WorkloadError,
         client::{OpClient, Put},
         engine::{Intent, Policy},
         payload,
@@ -118,6 +118,7 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Release
     let (shared, handle) = (Arc::clone(shared), executor.handle().clone());
     let submit = move |at, number: usize| {
         let sender: &mut Sender = &mut senders[number];
+        let route = sender.route(&shared);
         let (intent, put) = sender.next(&shared, at);
         if shared.engine.is_away(&intent) {
             return;
@@ -132,7 +133,7 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Release
         };
         let (shared, policy) = (Arc::clone(&shared), sender.policy.clone());
         handle.spawn(async move {
-            perform(&shared, &intent, put.as_ref(), &policy).await;
+            perform(&shared, &intent, put.as_ref(), &policy, &route).await;
             drop(entered);
         });
     };
@@ -184,6 +185,18 @@ struct Sender {
 }
 
 impl Sender {
+    /// Returns the route of the next operation. A session keeps to one node if there are enough sessions to cover all
+    /// nodes; other operations go to the nodes in turn.
+    fn route(&self, shared: &Shared) -> Route {
+        let sessions = sessions_of(&shared.loads[self.load]);
+        let sticky = self.probe.is_none() && sessions >= shared.node_count().max(1) as u64;
+        Route::preferring(if sticky {
+            self.before + self.turn % sessions
+        } else {
+            self.turn
+        })
+    }
+
     fn next(&mut self, shared: &Shared, intended: Nanos) -> (Intent, Option<Put>) {
         let load = &shared.loads[self.load];
         let turn = self.turn;
@@ -232,11 +245,19 @@ impl Sender {
     }
 }
 
-async fn perform(shared: &Shared, intent: &Intent, put: Option<&Put>, policy: &Policy) {
-    let (engine, client, within) = (&shared.engine, &shared.client, policy.within);
+async fn perform(shared: &Shared, intent: &Intent, put: Option<&Put>, policy: &Policy, route: &Route) {
+    let (engine, client, idempotent) = (&shared.engine, &shared.client, shared.client.idempotent());
     // What became of it has been recorded.
     match put {
-        Some(put) => drop(engine.perform(intent, policy, || client.put(put, within)).await),
-        None => drop(engine.perform(intent, policy, || client.request(within)).await),
+        Some(put) => drop(
+            engine
+                .perform_routed(intent, policy, route, idempotent, || client.put(put, route))
+                .await,
+        ),
+        None => drop(
+            engine
+                .perform_routed(intent, policy, route, idempotent, || client.request(route))
+                .await,
+        ),
     }
 }

@@ -8,7 +8,7 @@ use super::*;
 use crate::{
     history::{FORMAT, Header, Operation, ReadItem},
     workload::{
-        ProbeSpec, RetrySpec, ScheduleSpec,
+        ProbeSpec, RetrySpec, Route, ScheduleSpec,
         client::{Answered, Put},
     },
 };
@@ -24,10 +24,10 @@ impl OpClient for Willing {
     fn needs(&self, log: &str) -> String {
         if log.len().is_multiple_of(2) { "a" } else { "b" }.to_owned()
     }
-    async fn put(&self, _put: &Put, _within: Duration) -> Answered<Option<u64>> {
+    async fn put(&self, _put: &Put, _route: &Route) -> Answered<Option<u64>> {
         Answered::ok(None, None)
     }
-    async fn request(&self, _within: Duration) -> Answered<()> {
+    async fn request(&self, _route: &Route) -> Answered<()> {
         Answered::ok((), None)
     }
     async fn fence(&self, _within: Duration) -> Answered<()> {
@@ -38,7 +38,7 @@ impl OpClient for Willing {
     }
 }
 
-fn load(class: Class, users: u32, probe: bool) -> LoadSpec {
+pub(super) fn load(class: Class, users: u32, probe: bool) -> LoadSpec {
     LoadSpec {
         system: "main".to_owned(),
         class,
@@ -58,6 +58,11 @@ fn load(class: Class, users: u32, probe: bool) -> LoadSpec {
 
 /// A second of these loads, as recorded.
 async fn second_of(loads: Vec<LoadSpec>) -> Vec<Operation> {
+    run(loads, Arc::new(Willing), Duration::from_secs(1)).await
+}
+
+/// Runs the loads in virtual time and returns their attempts.
+pub(super) async fn run(loads: Vec<LoadSpec>, client: Arc<dyn OpClient>, duration: Duration) -> Vec<Operation> {
     let clock = RunClock::start_virtual();
     let recorder = Recorder::in_memory(Header {
         format: FORMAT.to_owned(),
@@ -69,7 +74,7 @@ async fn second_of(loads: Vec<LoadSpec>) -> Vec<Operation> {
         system: "main".to_owned(),
         number: 0,
         loads,
-        client: Arc::new(Willing),
+        client,
         labels: BTreeMap::new(),
         recorder: recorder.clone(),
         clock,
@@ -77,7 +82,7 @@ async fn second_of(loads: Vec<LoadSpec>) -> Vec<Operation> {
     })
     .expect("valid loads");
     workload.start().await.expect("started");
-    clock.sleep(Duration::from_secs(1)).await;
+    clock.sleep(duration).await;
     workload.stop_sending().await;
     workload.shut_down().await;
     let events = recorder.recorded().events.into_iter();

@@ -24,13 +24,13 @@ use self::api::{
     TxnResponse,
 };
 use super::{
-    ClientNode,
+    ClientNode, balancer,
     channels::{Channels, broken},
-    rotation::Rotation,
 };
 use crate::{
     history::ReadItem,
     workload::{
+        Balancer, Route,
         client::{Answered, CallFailure, OpClient, Put},
         payload,
     },
@@ -53,7 +53,8 @@ const REASON_MAX: usize = 80;
 
 /// A client of one cluster.
 pub(super) struct Etcd {
-    nodes: Rotation,
+    nodes: Vec<ClientNode>,
+    balancer: Balancer,
     channels: Channels,
 }
 
@@ -61,20 +62,22 @@ impl Etcd {
     pub(super) fn new(nodes: Vec<ClientNode>) -> Self {
         Self {
             channels: Channels::new(&nodes),
-            nodes: Rotation::new(nodes),
+            balancer: balancer(&nodes),
+            nodes,
         }
     }
 
-    /// One attempt on the node that is asked now.
-    async fn ask<Q, A>(&self, method: &'static str, question: Q) -> Answered<A>
+    /// Makes one attempt on the node that the balancer picks.
+    async fn ask<Q, A>(&self, route: &Route, method: &'static str, question: Q) -> Answered<A>
     where
         Q: prost::Message + 'static,
         A: prost::Message + Default + 'static,
     {
-        let Some(attempt) = self.nodes.try_current() else {
+        let Some(attempt) = self.balancer.pick(route) else {
             return Answered::failed(CallFailure::refused("no nodes"));
         };
-        let channel = match self.channels.to(attempt.index(), attempt.node()) {
+        let node = &self.nodes[attempt.index];
+        let channel = match self.channels.to(attempt.index, node) {
             Ok(channel) => channel,
             Err(failure) => return Answered::failed(failure),
         };
@@ -91,10 +94,10 @@ impl Etcd {
             .await
             .map(tonic::Response::into_inner)
             .map_err(|status| judge(&status));
-        let by = result.is_ok().then(|| attempt.node().name.clone());
+        let by = result.is_ok().then(|| node.name.clone());
         // A request that is refused for what it is would be refused by every node.
         if result.as_ref().map_or_else(|failure| !failure.retryable, |_| true) {
-            attempt.went_well();
+            attempt.succeeded();
         }
         Answered { result, by }
     }
@@ -112,7 +115,7 @@ impl Etcd {
                 limit: PAGE,
                 revision,
             };
-            let page: Answered<RangeResponse> = self.ask("/etcdserverpb.KV/Range", question).await;
+            let page: Answered<RangeResponse> = self.ask(&Route::default(), "/etcdserverpb.KV/Range", question).await;
             let (page, by) = match page.result {
                 Ok(answer) => (answer, page.by),
                 Err(failure) => return Answered::failed(failure),
@@ -146,7 +149,11 @@ impl OpClient for Etcd {
         GROUP.to_owned()
     }
 
-    async fn put(&self, put: &Put, _within: Duration) -> Answered<Option<u64>> {
+    fn balancer(&self) -> Option<&Balancer> {
+        Some(&self.balancer)
+    }
+
+    async fn put(&self, put: &Put, route: &Route) -> Answered<Option<u64>> {
         let key = Bytes::from(format!("{}{:016x}", prefix(&put.log), put.item));
         let absent = |key: &Bytes| Compare {
             target: TARGET_CREATE,
@@ -170,7 +177,7 @@ impl OpClient for Etcd {
                 put: None,
             }],
         };
-        let answered: Answered<TxnResponse> = self.ask("/etcdserverpb.KV/Txn", question).await;
+        let answered: Answered<TxnResponse> = self.ask(route, "/etcdserverpb.KV/Txn", question).await;
         let by = answered.by;
         match answered.result.map(|answer| placed(&answer)) {
             Ok(Some(position)) => Answered::ok(Some(position), by),
@@ -182,8 +189,17 @@ impl OpClient for Etcd {
         }
     }
 
-    async fn request(&self, _within: Duration) -> Answered<()> {
-        Answered::failed(super::not_taken("etcd"))
+    /// The health check: a linearizable read, which only a member in contact with a quorum can answer.
+    async fn request(&self, route: &Route) -> Answered<()> {
+        let question = RangeRequest {
+            key: Bytes::from_static(FENCE.as_bytes()),
+            ..RangeRequest::default()
+        };
+        let answered: Answered<RangeResponse> = self.ask(route, "/etcdserverpb.KV/Range", question).await;
+        Answered {
+            result: answered.result.map(drop),
+            by: answered.by,
+        }
     }
 
     async fn fence(&self, _within: Duration) -> Answered<()> {
@@ -191,7 +207,7 @@ impl OpClient for Etcd {
             key: Bytes::from_static(FENCE.as_bytes()),
             value: Bytes::from_static(b"1"),
         };
-        let answered: Answered<PutResponse> = self.ask("/etcdserverpb.KV/Put", question).await;
+        let answered: Answered<PutResponse> = self.ask(&Route::default(), "/etcdserverpb.KV/Put", question).await;
         Answered {
             result: answered.result.map(|_| ()),
             by: answered.by,

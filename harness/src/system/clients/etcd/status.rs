@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use bytes::Bytes;
 use serde::{Deserialize, Deserializer, de};
 
 use super::{super::http1::Http1, GROUP};
@@ -65,9 +64,7 @@ struct RaftStatus {
 /// The term in its status is that of the last entry applied: a new leader names the term before its own until it has
 /// applied its first entry. So whoever says that it leads is asked for its raft's own status too, which is of one moment.
 pub(in crate::system::clients) async fn status(http: &Http1, address: SocketAddr) -> Option<NodeStatus> {
-    let asked = http
-        .post(address, "/v3/maintenance/status", Bytes::from_static(b"{}"))
-        .await;
+    let asked = http.post(address, "/v3/maintenance/status", "{}").await;
     let asked = asked.ok().filter(|answer| answer.status.is_success())?;
     let mut status = translate(&serde_json::from_slice(&asked.body).ok()?);
     if status.groups.iter().any(|group| group.leader) {

@@ -31,6 +31,7 @@ use crate::{
     base::{Nanos, RunClock},
     history::ReadItem,
     workload::{
+        Route,
         client::{Answered, CallFailure, OpClient, Put},
         payload,
     },
@@ -106,9 +107,9 @@ impl Redis {
     }
 
     /// One request to the primary, and its answer.
-    async fn ask(&self, words: &[&[u8]]) -> Answered<Reply> {
+    async fn ask(&self, route: &Route, words: &[&[u8]]) -> Answered<Reply> {
         let Some(place) = self.primary().await else {
-            return Answered::failed(CallFailure::refused("nobody names a primary"));
+            return Answered::failed(CallFailure::refused("no primary found"));
         };
         let mut attempt = Attempt {
             redis: self,
@@ -116,6 +117,7 @@ impl Redis {
             well: false,
         };
         let node = &self.nodes[place];
+        route.set_node(&node.name);
         let result = match self.call(node.address, words).await {
             Ok(Reply::Error(why)) => Err(judge(&why)),
             answered => answered,
@@ -247,7 +249,7 @@ impl OpClient for Redis {
         String::new()
     }
 
-    async fn put(&self, put: &Put, _within: Duration) -> Answered<Option<u64>> {
+    async fn put(&self, put: &Put, route: &Route) -> Answered<Option<u64>> {
         let places = format!("{}/places", put.log);
         let item = put.item.to_string();
         let keys: [&[u8]; 3] = [put.log.as_bytes(), places.as_bytes(), FENCE.as_bytes()];
@@ -257,7 +259,7 @@ impl OpClient for Redis {
             &[item.as_bytes(), &put.body],
         ]
         .concat();
-        let Answered { result, by } = self.ask(&words).await;
+        let Answered { result, by } = self.ask(route, &words).await;
         let place = result.map(|reply| match reply {
             Reply::Number(place) => u64::try_from(place).ok(),
             _ => None,
@@ -265,12 +267,12 @@ impl OpClient for Redis {
         Answered { result: place, by }
     }
 
-    async fn request(&self, _within: Duration) -> Answered<()> {
+    async fn request(&self, _route: &Route) -> Answered<()> {
         Answered::failed(super::not_taken("redis"))
     }
 
     async fn fence(&self, _within: Duration) -> Answered<()> {
-        let Answered { result, by } = self.ask(&[b"SET", FENCE.as_bytes(), b"1"]).await;
+        let Answered { result, by } = self.ask(&Route::default(), &[b"SET", FENCE.as_bytes(), b"1"]).await;
         let result = result.map(drop);
         Answered { result, by }
     }
@@ -280,7 +282,7 @@ impl OpClient for Redis {
         loop {
             let (from, to) = (items.len().to_string(), (items.len() + PAGE - 1).to_string());
             let words: [&[u8]; 4] = [b"LRANGE", log.as_bytes(), from.as_bytes(), to.as_bytes()];
-            let Answered { result, by } = self.ask(&words).await;
+            let Answered { result, by } = self.ask(&Route::default(), &words).await;
             let page = match result {
                 Ok(Reply::List(page)) => page,
                 Ok(_) => return Answered::failed(CallFailure::refused("not a log")),

@@ -1,0 +1,84 @@
+//! Three nodes, a fault from 6 s to 8 s, and load until 13 s.
+
+use super::*;
+use crate::history::{HealthCheck, NodeState, node_results};
+
+pub(super) const COVERED: [&str; 1] = ["node-recovery"];
+
+/// `ok(node, ms)` gives the result of a request, or `None` if none is sent.
+fn check(healed: bool, ok: impl Fn(u8, u64) -> Option<bool>) -> (Verdict, Vec<NodeState>) {
+    let script = Script {
+        outages: vec![Scripted::ms(6000, 8000, Effect::Slow(1.0))],
+        ..script()
+    };
+    let mut events = script.events();
+    events.retain(|event| match event {
+        Event::Fault(fault) => healed || matches!(fault.change, FaultChange::Requested | FaultChange::Installed { .. }),
+        other => matches!(other, Event::Phase(_)),
+    });
+    for ms in (0..13_000).step_by(50) {
+        events.extend((1..=3).filter_map(|node| {
+            Some(Event::HealthCheck(HealthCheck {
+                system: "main".to_owned(),
+                node: format!("n{node}"),
+                sent: Nanos::from_millis(ms),
+                done: Nanos::from_millis(ms + 1),
+                error: (!ok(node, ms)?).then(|| "status 500".to_owned()),
+            }))
+        }));
+    }
+    let history = History::new(script.header(), events.clone());
+    let results = node_results(&history, &history.systems["main"]);
+    let states = results.iter().map(|it| it.state).collect();
+    (findings(&script, events)["node-recovery"].verdict, states)
+}
+
+/// n1 and n3 always serve. Returns the verdict and the state of n2.
+fn check_n2(ok: impl Fn(u64) -> Option<bool>) -> (Verdict, NodeState) {
+    let (verdict, states) = check(true, |node, ms| if node == 2 { ok(ms) } else { Some(true) });
+    (verdict, states[1])
+}
+
+#[test]
+fn node_that_stays_broken_is_flaky_or_relapses_fails() {
+    let broken = (Verdict::Fail, NodeState::Broken);
+    assert_eq!(check_n2(|ms| Some(ms < 6000)), broken);
+    assert_eq!(check_n2(|ms| Some(ms < 6000 || ms % 200 != 0)), broken);
+    assert_eq!(check_n2(|ms| Some(ms < 6000 || (8000..12_500).contains(&ms))), broken);
+}
+
+#[test]
+fn slow_return_and_baseline_errors_pass() {
+    let serving = (Verdict::Pass, NodeState::Serving);
+    assert_eq!(check_n2(|ms| Some(!(6000..9500).contains(&ms))), serving);
+    assert_eq!(check_n2(|ms| Some(ms % 200 != 0)), serving);
+}
+
+#[test]
+fn node_without_requests_after_the_heal_is_inconclusive() {
+    assert_eq!(
+        check_n2(|ms| (ms < 6000).then_some(true)),
+        (Verdict::Unknown, NodeState::Unverified)
+    );
+}
+
+#[test]
+fn demoted_primary_and_standby_pass() {
+    let found = check(true, |node, ms| Some(node == if ms < 6500 { 1 } else { 2 }));
+    let states = vec![NodeState::Replaced, NodeState::Serving, NodeState::NotServing];
+    assert_eq!(found, (Verdict::Pass, states));
+}
+
+#[test]
+fn late_starter_does_not_excuse_a_broken_peer() {
+    let found = check(true, |node, ms| {
+        Some(node == 3 || node == if ms < 6500 { 1 } else { 2 })
+    });
+    assert_eq!((found.0, found.1[0]), (Verdict::Fail, NodeState::Broken));
+}
+
+#[test]
+fn node_that_was_never_healed_is_not_blamed() {
+    let found = check(false, |node, ms| Some(node != 2 || ms < 6000));
+    assert_eq!(found, (Verdict::NotJudged, vec![NodeState::NotChecked; 3]));
+}

@@ -1,0 +1,206 @@
+//! Results for each node of an external system, from the load's attempts and from health checks.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{FaultWindow, History, Phase, SystemView};
+use crate::base::Nanos;
+
+/// Fewer failures than this do not show that a node is broken.
+const FAILURES_MIN: usize = 3;
+/// The share of requests that a recovered node may fail beyond its baseline.
+const TOLERANCE: f64 = 0.05;
+
+/// One request to a node that was out of service. It is not part of the load.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthCheck {
+    /// The system.
+    pub system: String,
+    /// The node.
+    pub node: String,
+    /// When the request was sent.
+    pub sent: Nanos,
+    /// When its outcome was known.
+    pub done: Nanos,
+    /// Why it failed; `None` if it succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// A node's state when the load ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeState {
+    /// It served after the last heal.
+    Serving,
+    /// It served before the first fault and failed after the last heal.
+    Broken,
+    /// It was the only serving node and another took over, as when a primary is demoted.
+    Replaced,
+    /// It served neither before the first fault nor at the end.
+    NotServing,
+    /// It served before the first fault and got too few requests after the last heal.
+    Unverified,
+    /// The run ended early, or with a fault still active.
+    NotChecked,
+}
+
+/// A number of requests, and how many of them did not succeed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct RequestCounts {
+    /// Requests sent.
+    pub sent: usize,
+    /// Requests that failed or have an unknown outcome.
+    pub errors: usize,
+}
+
+/// What one node did during a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct NodeResult<'a> {
+    /// The system.
+    pub system: &'a str,
+    /// The node.
+    pub node: &'a str,
+    /// Its state when the load ended.
+    pub state: NodeState,
+    /// Attempts of the load, including retries and probes.
+    pub attempts: RequestCounts,
+    /// Health checks.
+    pub health_checks: RequestCounts,
+    /// Requests of both kinds that decide `state`: those after the last heal, in the last `settle.hold` of the load.
+    pub at_end: RequestCounts,
+    /// The error of the last request that did not succeed.
+    pub last_error: Option<&'a str>,
+}
+
+struct Request<'a> {
+    sent: Nanos,
+    error: Option<&'a str>,
+    health_check: bool,
+}
+
+impl RequestCounts {
+    fn of<'a>(requests: impl IntoIterator<Item = &'a Request<'a>>) -> Self {
+        requests.into_iter().fold(Self::default(), |counts, request| Self {
+            sent: counts.sent + 1,
+            errors: counts.errors + usize::from(request.error.is_some()),
+        })
+    }
+
+    const fn any_ok(self) -> bool {
+        self.errors < self.sent
+    }
+
+    /// Returns whether the errors exceed the baseline's rate by three standard deviations plus the tolerance.
+    #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+    fn worse_than(self, baseline: Self) -> bool {
+        let rate = baseline.errors as f64 / baseline.sent.max(1) as f64;
+        let sent = self.sent as f64;
+        let allowed = sent * (rate + TOLERANCE) + 3.0 * (sent * rate * (1.0 - rate)).sqrt();
+        self.errors >= FAILURES_MIN && (!self.any_ok() || self.errors as f64 > allowed)
+    }
+}
+
+/// The instants that bound the baseline and the final window.
+struct Windows {
+    steady: Nanos,
+    first_fault: Nanos,
+    last_heal: Nanos,
+    load_end: Nanos,
+}
+
+impl Windows {
+    /// Returns `None` if the run ended early or a fault outlasted the load.
+    fn of(history: &History, system: &SystemView) -> Option<Self> {
+        let start = |phase| history.phases.start(phase);
+        let (steady, disturb, load_end) = (start(Phase::Steady)?, start(Phase::Disturb)?, start(Phase::Drain)?);
+        let faults = || {
+            history
+                .faults_of(&system.name)
+                .filter(|fault| fault.effective.is_some())
+        };
+        let heals: Vec<Nanos> = faults().map(FaultWindow::ended).collect::<Option<_>>()?;
+        let last_heal = heals.into_iter().max().unwrap_or(disturb);
+        (last_heal < load_end).then(|| Self {
+            steady,
+            first_fault: faults().filter_map(|fault| fault.requested).min().unwrap_or(disturb),
+            last_heal,
+            load_end,
+        })
+    }
+
+    /// Returns the counts of the baseline and of the final window. `requests` is sorted by send time.
+    fn count(&self, history: &History, requests: &[Request<'_>]) -> (RequestCounts, RequestCounts) {
+        let baseline = requests
+            .iter()
+            .filter(|it| (self.steady..self.first_fault).contains(&it.sent));
+        // Failures before a node's first success are its start-up, not its normal error rate.
+        let baseline = baseline.skip_while(|it| it.error.is_some());
+        let healed = &requests[requests.partition_point(|it| it.sent < self.last_heal)..];
+        let from = healed.partition_point(|it| it.sent.plus(history.facts.hold) < self.load_end);
+        // At a low rate the window reaches further back.
+        let from = from.min(healed.len().saturating_sub(FAILURES_MIN));
+        (RequestCounts::of(baseline), RequestCounts::of(&healed[from..]))
+    }
+}
+
+/// Returns one result for each node, sorted by name; empty if the system's client does not record nodes.
+#[must_use]
+pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeResult<'a>> {
+    let windows = Windows::of(history, system);
+    let mut results = Vec::new();
+    let mut served_before = Vec::new();
+    for (node, mut requests) in requests_by_node(system) {
+        requests.sort_by_key(|it| it.sent);
+        let counts = windows.as_ref().map(|windows| windows.count(history, &requests));
+        let (baseline, at_end) = counts.unwrap_or_default();
+        let state = match (baseline.any_ok(), at_end.worse_than(baseline)) {
+            _ if counts.is_none() => NodeState::NotChecked,
+            (_, false) if at_end.any_ok() => NodeState::Serving,
+            (false, _) => NodeState::NotServing,
+            (true, true) => NodeState::Broken,
+            (true, false) => NodeState::Unverified,
+        };
+        if baseline.any_ok() {
+            served_before.push(results.len());
+        }
+        results.push(NodeResult {
+            system: &system.name,
+            node,
+            state,
+            attempts: RequestCounts::of(requests.iter().filter(|it| !it.health_check)),
+            health_checks: RequestCounts::of(requests.iter().filter(|it| it.health_check)),
+            at_end,
+            last_error: requests.iter().rev().find_map(|it| it.error),
+        });
+    }
+    if let [primary] = served_before[..]
+        && results[primary].state != NodeState::Serving
+        && results.iter().any(|it| it.state == NodeState::Serving)
+    {
+        results[primary].state = NodeState::Replaced;
+    }
+    results
+}
+
+fn requests_by_node(system: &SystemView) -> BTreeMap<&str, Vec<Request<'_>>> {
+    let attempts = system.attempts.iter();
+    let attempts = attempts.filter_map(|it| Some((it.node.as_ref()?, it.sent, it.error.as_deref(), false)));
+    let checks = system.health_checks.iter();
+    let checks = checks.map(|it| (&it.node, it.sent, it.error.as_deref(), true));
+    let mut nodes: BTreeMap<&str, Vec<Request<'_>>> = BTreeMap::new();
+    for (node, sent, error, health_check) in attempts.chain(checks) {
+        nodes.entry(node).or_default().push(Request {
+            sent,
+            error,
+            health_check,
+        });
+    }
+    if !nodes.is_empty() {
+        for process in &system.processes {
+            nodes.entry(&process.node).or_default();
+        }
+    }
+    nodes
+}
