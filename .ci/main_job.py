@@ -9,6 +9,7 @@ import pathlib
 import sys
 
 FAULTS_MIN = 5
+FLAP_MS = 60_000
 SENDS_MIN = 10_000
 KEPT = ["lost-acked", "duplicate-stored", "duplicate-delivered", "retry-duplicate",
         "divergent-order", "sender-reorder", "causal-reorder"]
@@ -35,6 +36,14 @@ def complaints(run):
         for figure in FIGURES:
             if not isinstance(rows[0][figure], (int, float)):
                 yield f"{kind}.{figure} is no figure: {rows[0][figure]}"
+        steady, downtime = rows[0]["steady_ms"], rows[0]["downtime_ms"]
+        if not isinstance(steady, (int, float)) or steady + rows[0]["bounds_ms"]["steady_ms"] < FLAP_MS:
+            yield f"{kind}.steady is {steady}, but the flap lasts {FLAP_MS} ms"
+        if not isinstance(downtime, (int, float)) or not FLAP_MS / 2 < downtime < FLAP_MS:
+            yield f"{kind}.downtime is {downtime}, but the network is cut for 60 % of {FLAP_MS} ms"
+    loss = run["data_loss"]
+    if not loss or loss["lost"] or loss["unverified"]:
+        yield f"acknowledged writes were lost or not checked: {loss}"
     load = run["load"]
     if load["ok"] <= SENDS_MIN:
         yield f"{load['ok']} sends acknowledged, more than {SENDS_MIN} are wanted"

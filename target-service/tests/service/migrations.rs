@@ -23,8 +23,8 @@ fn complain(seed: u64, outcome: &Outcome) -> String {
     let violations: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
     let cell = SimOptions::rehearsal(seed).cell.map(|cell| cell.to_string());
     format!(
-        "seed {seed} ({}) broke {} promises:\n{}\nreproduce: SIM_SEED={seed} cargo test -p target-service --test \
-         migrations chosen_seeds -- --nocapture",
+        "seed {seed} ({}) broke {} promises:\n{}\nreproduce: SIM_SEED={seed} cargo test --test service \
+         migrations::chosen_seeds -- --nocapture",
         cell.unwrap_or_default(),
         violations.len(),
         violations.join("\n")

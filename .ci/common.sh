@@ -1,0 +1,64 @@
+# Shared by .ci/run and .ci/full. Source it from the repository root.
+
+# Built dependencies outlive the clone. Concurrent jobs on one machine each need their own CI_CACHE.
+export CARGO_TARGET_DIR="${CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/firedrill/ci}"
+export CARGO_INCREMENTAL=0
+# With CI set, a test whose tool is missing fails instead of being skipped.
+export CI=true
+PATH=$PATH:/usr/sbin
+firedrill=$CARGO_TARGET_DIR/release/firedrill
+
+# Stalls of a shared disk would show as outages, so runs write to memory.
+if [ -w /dev/shm ]; then export TMPDIR=/dev/shm; fi
+out=$(mktemp -d)
+trap 'rm -rf "$out" "$CARGO_TARGET_DIR/firedrill"' EXIT
+# Drills write below the target directory.
+mkdir -p "$CARGO_TARGET_DIR" "$out/drills"
+rm -rf "$CARGO_TARGET_DIR/firedrill"
+ln -s "$out/drills" "$CARGO_TARGET_DIR/firedrill"
+
+step() { printf '\n== %s (at %s s)\n' "$*" "$SECONDS"; }
+
+# scenarios NAME [OPTION]... FILE...: runs scenario files into $out/NAME.
+scenarios() { .ci/scenarios.py "$firedrill" "$out/$1" "${@:2}"; }
+
+install_tools() {
+  docker info >/dev/null || { echo "CI needs a running Docker engine and docker-compose"; return 1; }
+  local missing=() sudo=() pair
+  for pair in etcd:etcd-server redis-server:redis-server fusermount3:fuse3 debootstrap:debootstrap nft:nftables \
+    strip:binutils python3:python3; do
+    command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
+  done
+  if [ "${#missing[@]}" -gt 0 ]; then
+    [ "$(id -u)" = 0 ] || sudo=(sudo)
+    "${sudo[@]}" apt-get update -qq
+    "${sudo[@]}" apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+  fi
+  docker/base-image.sh
+  # The default container network may have no route to Debian's packages.
+  docker build --quiet --network host --tag firedrill-redis:local docker/redis
+}
+
+# Cargo compares modification times, so it could mistake another checkout's build for this one's.
+discard_other_checkouts_build() {
+  local stamp=$CARGO_TARGET_DIR/checkout profile
+  if [ "$(cat "$stamp" 2>/dev/null)" = "$PWD" ]; then return; fi
+  for profile in dev release; do cargo clean --quiet --profile "$profile" -p firedrill -p target-service -p firedrill-proto; done
+  echo "$PWD" >"$stamp"
+}
+
+# main_job SEED: runs the README's scenario, then checks and replays its history.
+main_job() {
+  local run=$out/main/whatsapp-2014-vlan
+  scenarios main --seed "$1" scenarios/outages/whatsapp-2014-vlan.yaml
+  .ci/main_job.py "$run"
+  "$firedrill" check "$run"
+  "$firedrill" replay "$run" >/dev/null
+}
+
+assert_docker_is_clean() {
+  local left
+  left=$(docker ps --all --quiet --filter label=firedrill.run; docker network ls --quiet --filter label=firedrill.run
+    docker ps --all --quiet --filter name=firedrill-compose-; docker volume ls --quiet --filter name=firedrill-compose-)
+  [ -z "$left" ] || { echo "left on the Docker engine: $left"; return 1; }
+}

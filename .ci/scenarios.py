@@ -1,0 +1,79 @@
+#!/usr/bin/env python3
+"""Runs scenarios and fails unless each ends as its `expect` section says.
+
+A scenario must end with `expect.exit` (0 by default) and violate every check in `expect.breaks`, each with a
+counterexample. Only an unexpected inconclusive run is retried: alone, at most twice, and with a RETRY line.
+"""
+
+import argparse
+import json
+import pathlib
+import shutil
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+INCONCLUSIVE = 5
+ATTEMPTS = 3
+
+
+def problems(expect, code, directory):
+    """Yields each way in which a finished run differs from `expect`."""
+    wanted = expect.get("exit") or 0
+    if code != wanted:
+        yield f"exit {code}, expected {wanted}"
+        return
+    checks = json.loads((directory / "run.json").read_text())["promises"]
+    violated = {check["name"] for check in checks if check["verdict"] == "fail" and check["witness"]}
+    for name in expect.get("breaks", []):
+        if name not in violated:
+            yield f"check {name} found no counterexample"
+
+
+def run(args, scenario, attempt):
+    """Runs one scenario and returns "ok", "RETRY" or "FAILED". A retried run's directory gets a suffix."""
+    common = [scenario, "--backend", args.backend] + (["--seed", args.seed] if args.seed else [])
+    plan = json.loads(subprocess.check_output([args.firedrill, "plan", "--format", "json", *common]))
+    directory = args.out / scenario.stem
+    # SIGINT first, so that a run that is too slow still cleans up.
+    limit = ["timeout", "--foreground", "--signal=INT", "--kill-after=30", args.timeout]
+    began = time.monotonic()
+    done = subprocess.run([*limit, args.firedrill, "run", *common, "--out", directory],
+                          stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    wrong = list(problems(plan["expect"], done.returncode, directory))
+    # Node data is large, and the directory may be in memory.
+    shutil.rmtree(directory / "systems", ignore_errors=True)
+    result = "FAILED" if wrong else "ok"
+    if wrong and done.returncode == INCONCLUSIVE and attempt < ATTEMPTS:
+        result = "RETRY"
+        directory.rename(f"{directory}.{attempt}")
+    details = f": {'; '.join(wrong)}\n{done.stdout}" if wrong else ""
+    print(f"{result} {scenario} ({time.monotonic() - began:.0f} s, attempt {attempt}){details}", flush=True)
+    return result
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("firedrill", help="the binary")
+    parser.add_argument("out", type=pathlib.Path, help="gets one run directory per scenario")
+    parser.add_argument("scenarios", type=pathlib.Path, nargs="+")
+    parser.add_argument("--backend", default="process")
+    parser.add_argument("--seed")
+    parser.add_argument("--jobs", type=int, default=1, help="first attempts that run at once")
+    parser.add_argument("--timeout", default="120", help="seconds per attempt; exceeding it shows as exit 124")
+    args = parser.parse_intermixed_args()
+
+    with ThreadPoolExecutor(args.jobs) as pool:
+        results = dict(zip(args.scenarios, pool.map(lambda scenario: run(args, scenario, 1), args.scenarios)))
+    for attempt in range(2, ATTEMPTS + 1):
+        for scenario, result in results.items():
+            if result == "RETRY":
+                results[scenario] = run(args, scenario, attempt)
+    failed = sum(result != "ok" for result in results.values())
+    print(f"scenarios: {len(results) - failed} passed, {failed} failed")
+    sys.exit(1 if failed else 0)
+
+
+if __name__ == "__main__":
+    main()
