@@ -1,7 +1,6 @@
 //! How long after its planned instant a fault is seen to bite, on each backend that this machine has.
 //!
-//! A recovery figure counts from the evidence, so what stands between plan and evidence is not an error of the figure;
-//! but it is how far two rehearsals of one plan differ.
+//! Recovery metrics count from the request. The delay before it shows how far two runs of one plan differ.
 
 mod common;
 #[path = "common/messaging.rs"]
@@ -53,8 +52,6 @@ const FAULTS: [(&str, Fault); 3] = [
 struct Delays {
     /// Until the fault was asked for.
     asked: Vec<Duration>,
-    /// Until what it asks for was first true.
-    bites: Vec<Duration>,
     /// Until the proof was complete.
     proven: Vec<Duration>,
 }
@@ -90,11 +87,10 @@ async fn measure_on(info: &BackendInfo, bench: &Bench) -> Result<()> {
             let id = format!("{round}-{kind}");
             let injected = rig.engine.inject_at(&id, &fault(Target::Node(node)), at).await?;
             let proven = rig.clock.now();
-            let bites = injected
+            injected
                 .effective
                 .ok_or_else(|| format!("{kind} is {}: {}", injected.outcome, injected.evidence))?;
             delays.asked.push(asked(&rig, &id)?.since(at));
-            delays.bites.push(bites.since(at));
             delays.proven.push(proven.since(at));
             rig.engine.heal(&id).await?;
         }
@@ -108,18 +104,14 @@ async fn measure_on(info: &BackendInfo, bench: &Bench) -> Result<()> {
         &[&["fault"][..], &Distribution::HEAD].concat(),
     );
     for ((kind, _), delays) in FAULTS.iter().zip(delays) {
-        for (until, samples) in [
-            ("asked for", delays.asked),
-            ("bites", delays.bites),
-            ("proven", delays.proven),
-        ] {
+        for (until, samples) in [("asked for", delays.asked), ("proven", delays.proven)] {
             if bench.args.wants(kind) {
                 table.row(format!("{kind}: {until}"), Distribution::of(samples).cells());
             }
         }
     }
     table.note(
-        "`bites` is the instant that recovery figures count from. A cut is in force at that instant; its proof waits for \
+        "`asked for` is the instant that recovery figures count from. A cut is in force at that instant; its proof waits for \
          10 ms in which no byte comes through.",
     );
     bench.print(&table);

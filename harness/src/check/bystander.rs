@@ -16,9 +16,6 @@ use crate::{
     history::{Class, FaultOutcome, FaultWindow, History, Logical, Outcome, Phase, SystemView},
 };
 
-/// The budget: of a hundred operations, so many more than before may be lost. Whoever is down for as long as the fault loses
-/// more; an election for which a busy machine was to blame does not.
-const LOST_PERCENT_MAX: u64 = 20;
 /// Fewer operations on one part by one group of clients tell nothing.
 const OPERATIONS_MIN: u64 = 20;
 /// What a node said of itself so long before it was hit, it may still have led then.
@@ -54,7 +51,7 @@ impl Promise for Bystander {
     }
 
     fn about(&self) -> &'static str {
-        "whom no fault touched loses no more than 20 of 100 operations, beyond what it lost before"
+        "clients that no fault targeted lose at most `expect.bystander_loss_percent` (default 5) percent more operations than before"
     }
 
     fn judge(&self, history: &History, system: &SystemView, tally: &mut Tally) {
@@ -96,12 +93,13 @@ impl Promise for Bystander {
                 asked.first.get_or_insert((operation.intended, operation.id));
             }
         }
+        let tolerance = history.facts.bystander_loss_percent;
         for ((part, clients), asked) in bystanders {
             if asked.since.0 < OPERATIONS_MIN {
                 continue;
             }
             tally.oblige(1);
-            let Some((at, first)) = asked.first.filter(|_| asked.is_too_much()) else {
+            let Some((at, first)) = asked.first.filter(|_| asked.is_too_much(tolerance)) else {
                 continue;
             };
             tally.broken(at, || {
@@ -110,7 +108,7 @@ impl Promise for Bystander {
                 let by = if clients.is_empty() { String::new() } else { format!(" by clients of {clients}") };
                 format!(
                     "{lost} of {all} operations on {part}{by} were lost from {} on, though no fault touched them; the first was \
-                     operation {first} at {}",
+                     operation {first} at {} (`expect.bystander_loss_percent` is {tolerance})",
                     words::at(bit),
                     words::at(at)
                 )
@@ -121,11 +119,11 @@ impl Promise for Bystander {
 
 impl Asked {
     /// Whether more was lost since the first fault than the budget allows, beyond the share that was lost before it.
-    fn is_too_much(&self) -> bool {
+    fn is_too_much(&self, tolerance_percent: u64) -> bool {
         let (all, lost) = self.since;
         let (all_before, lost_before) = self.before;
         let as_before = (all * lost_before).checked_div(all_before).unwrap_or(0);
-        lost > as_before + all * LOST_PERCENT_MAX / 100
+        lost > as_before + all * tolerance_percent / 100
     }
 }
 
@@ -173,8 +171,9 @@ fn led<'a>(system: &'a SystemView, fault: &'a FaultWindow) -> impl Iterator<Item
 }
 
 /// The clients at one end of a link such as `clients:europe->n1/client`, as sessions name their groups.
+/// Returns `None` for any other target, including `clients:all`, the links that all clients share.
 fn clients_of(target: &str) -> Option<String> {
     let (from, to) = target.rsplit_once('/')?.0.split_once("->")?;
     let zone = from.strip_prefix("clients:").or_else(|| to.strip_prefix("clients:"))?;
-    Some(format!("zone:{zone}"))
+    (zone != "all").then(|| format!("zone:{zone}"))
 }

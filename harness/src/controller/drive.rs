@@ -73,6 +73,8 @@ pub(super) enum Halt {
     Interrupted,
     /// The steady state was not reached; there is nothing to measure against.
     NotSteady,
+    /// A node was not ready within the start timeout.
+    TimedOut(String),
     /// The harness, or the system before any fault, failed.
     Failed(String),
 }

@@ -173,7 +173,7 @@ impl Stage {
             self.starting.spawn(async move { backend.start(&spec).await });
         }
         while let Some(started) = self.starting.join_next().await {
-            started??;
+            started?.map_err(start_failed)?;
         }
         let one_by_one = self.system.one_by_one();
         let together = self.system.surroundings();
@@ -182,14 +182,20 @@ impl Stage {
             self.starting.spawn(async move { backend.start(&spec).await });
         }
         while let Some(started) = self.starting.join_next().await {
-            started??;
+            started?.map_err(start_failed)?;
         }
         let mut running = Vec::new();
         for name in one_by_one {
-            self.backend.start(&self.system.node_spec(&name)?).await?;
+            let spec = self.system.node_spec(&name)?;
+            self.backend.start(&spec).await.map_err(start_failed)?;
             running.push(name);
-            let well = until_well(&self.system, self.common.clock, &running, WELL_WITHIN).await;
-            well.map_err(|why| Halt::Failed(format!("start the gateways of `{}`: {why}", self.name)))?;
+            let well = until_well(&self.system, self.common.clock, &running, spec.ready_within).await;
+            well.map_err(|why| {
+                Halt::TimedOut(format!(
+                    "`{}` was not healthy within {:?}: {why}; raise `start_timeout`",
+                    spec.name, spec.ready_within
+                ))
+            })?;
         }
         let Common { recorder, clock, .. } = &self.common;
         let stop = self.stop_observing.subscribe();
@@ -252,8 +258,13 @@ impl Stage {
     }
 }
 
-/// How long one that is started by itself may take to be well.
-const WELL_WITHIN: Duration = Duration::from_secs(30);
+fn start_failed(error: backend::BackendError) -> Halt {
+    match error {
+        backend::BackendError::TimedOut(why) => Halt::TimedOut(why),
+        other => other.into(),
+    }
+}
+
 /// How long a start that finds its backend closed may take to end.
 const STARTS_WITHIN: Duration = Duration::from_secs(10);
 /// Entries that a replica may be behind and still count as caught up.

@@ -224,6 +224,7 @@ impl Run {
         match &result {
             Ok(()) | Err(Halt::NotSteady) => {}
             Err(Halt::Interrupted) => self.note(HarnessKind::Interrupted, "asked to stop; healing"),
+            Err(Halt::TimedOut(why)) => self.note(HarnessKind::TimedOut, why),
             Err(Halt::Failed(why)) => self.note(HarnessKind::Failure, why),
         }
         // A heal that failed is in the history with what was seen.

@@ -28,11 +28,11 @@ use tokio::sync::OnceCell;
 use super::{Error, Result};
 use crate::{
     backend::{
-        BackendError, Direction, LinkId, LinkRule, NodeLimits, NodeSignal,
+        BackendError, Direction, LinkId, LinkRule, NodeLimits, NodeSignal, StopPolicy,
         docker::{Disturbance, Limited, Theirs},
         link_net::LinkNet,
     },
-    base::{RunClock, Streams},
+    base::{RunClock, StopSignal, Streams},
 };
 
 /// Who dials by the ways of a container.
@@ -70,6 +70,26 @@ impl Container {
         })
     }
 
+    /// Sets the signal that [`Container::stop`] sends. Defaults to the container's own stop signal, or SIGTERM.
+    #[must_use]
+    pub fn stop_signal(self, signal: StopSignal) -> Self {
+        self.theirs.set_stop_policy(StopPolicy {
+            signal: Some(signal),
+            ..self.theirs.stop_policy()
+        });
+        self
+    }
+
+    /// Sets how long [`Container::stop`] waits for the container to exit. Defaults to 30 s.
+    #[must_use]
+    pub fn stop_timeout(self, timeout: Duration) -> Self {
+        self.theirs.set_stop_policy(StopPolicy {
+            timeout,
+            ..self.theirs.stop_policy()
+        });
+        self
+    }
+
     /// SIGKILL; the heal starts it again. Ports that the engine chose are others then: dial a [`Container::way`].
     ///
     /// # Errors
@@ -78,7 +98,7 @@ impl Container {
         self.disturb(NodeSignal::Kill).await
     }
 
-    /// The signal that its image wants to be stopped with, or SIGTERM; the heal starts it again, as for [`Container::kill`].
+    /// Sends the stop signal and waits for the exit; the heal starts it again, as for [`Container::kill`].
     ///
     /// # Errors
     /// [`Error::Inconclusive`] when it was not seen to end.
@@ -350,7 +370,7 @@ impl Drop for ContainerFault<'_> {
 fn told(error: BackendError) -> Error {
     let text = error.to_string();
     match error {
-        BackendError::NoEvidence { .. } => Error::Inconclusive(text),
+        BackendError::NoEvidence { .. } | BackendError::TimedOut(_) => Error::Inconclusive(text),
         BackendError::NotRunning { .. } | BackendError::Limit(_) => Error::Invalid(text),
         _ => Error::Harness(text),
     }

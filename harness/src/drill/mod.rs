@@ -40,6 +40,7 @@ mod run;
 
 use std::{process::ExitCode, time::Duration};
 
+pub use crate::base::StopSignal;
 pub use builder::Builder;
 pub use cluster::Cluster;
 #[cfg(feature = "docker")]

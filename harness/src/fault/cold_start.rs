@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use super::evidence::Evidence;
 use super::nodes::{Nodes, Unhealed};
+use crate::backend::{BackendError, START_TIMEOUT};
 use crate::system::until_well;
 use crate::target::NodeName;
-
-/// How long each step may take to be well, beyond being ready.
-const WELL_WITHIN: Duration = Duration::from_secs(30);
 
 /// What is started at one instant each, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,10 +35,16 @@ impl Nodes {
             }
             parts.push(self.start_together(step).await?);
             started.extend(step.iter().cloned());
-            let well = until_well(&self.system, self.clock, &started, WELL_WITHIN).await;
+            let spec = step.first().and_then(|node| self.system.node_spec(node).ok());
+            let within = spec.map_or(START_TIMEOUT, |spec| spec.ready_within);
+            let well = until_well(&self.system, self.clock, &started, within).await;
             let at = well.map_err(|why| {
                 let who = step.join(", ");
-                Unhealed::NotBack(format!("{who} started, and was not well within {WELL_WITHIN:?}: {why}"))
+                let error = BackendError::TimedOut(format!(
+                    "{who} started, but was not healthy within {within:?}: {why}; raise `start_timeout`"
+                ));
+                self.record_timeout(&error);
+                Unhealed::NotBack(error.to_string())
             })?;
             parts.push(Evidence {
                 at,

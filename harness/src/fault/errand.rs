@@ -5,10 +5,11 @@ use super::nodes::Nodes;
 use crate::system::Errand;
 
 impl Nodes {
-    /// Asks the system for it, or to end it. The instant is that of its agreeing; that it is so is shown thereafter.
+    /// Turns the fault on or off and verifies it. The start is dated at the request, the end at the last acknowledgement.
     pub(super) async fn errand(&self, errand: &Errand, on: bool) -> Result<Evidence, String> {
+        let requested = self.clock.now();
         let agreed = self.system.order(errand, on).await?;
-        let at = self.clock.now();
+        let at = if on { requested } else { self.clock.now() };
         let seen = self.system.proof(errand, on).await?;
         Ok(Evidence {
             at,

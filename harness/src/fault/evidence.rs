@@ -6,7 +6,7 @@ use crate::base::Nanos;
 /// That a fault bites, or that it has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Evidence {
-    /// When it was first true of everything concerned.
+    /// For the start of a fault, its first possible effect on any target. For its end, when it was over for all targets.
     pub at: Nanos,
     /// What was seen, in words.
     pub text: String,

@@ -62,7 +62,13 @@ impl Network {
             }
             merged(&asked, rules.keys())
         };
-        self.backend.set_rules(&merged).await.map_err(|error| error.to_string())
+        // Kernel rules are installed node by node, so the first is in force before the call returns.
+        let at = self.clock.now();
+        self.backend
+            .set_rules(&merged)
+            .await
+            .map_err(|error| error.to_string())?;
+        Ok(at)
     }
 
     /// Has bytes be late wherever `rules` say, under whatever faults do, until the end.

@@ -8,7 +8,7 @@ use super::evidence::Evidence;
 use super::handover::Handover;
 use crate::backend::{Backend, BackendError, NodeSignal};
 use crate::base::{Nanos, RunClock};
-use crate::history::NodeStatus;
+use crate::history::{Event, HarnessEvent, HarnessKind, NodeStatus, Recorder};
 use crate::system::System;
 use crate::target::{NodeName, Observations};
 
@@ -35,6 +35,7 @@ pub(super) struct Nodes {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) system: Arc<dyn System>,
     pub(super) clock: RunClock,
+    pub(super) recorder: Recorder,
 }
 
 impl Nodes {
@@ -63,10 +64,32 @@ impl Nodes {
         asking
     }
 
-    /// Signals nodes at one instant.
+    /// Signals `nodes` together and waits for the evidence.
+    ///
+    /// The result is dated at the first signal sent, because a node may refuse requests long before it exits. `Cont` ends a
+    /// fault, so it is dated when the last node runs again.
     pub(super) async fn signal(&self, nodes: &[NodeName], signal: NodeSignal) -> Result<Evidence, BackendError> {
-        let seen = self.backend.signal(nodes, signal).await?;
-        Ok(Evidence::all(seen.into_iter().map(Evidence::from), self.clock.now()))
+        let requested = self.clock.now();
+        let seen = self.backend.signal(nodes, signal).await;
+        let seen = seen.inspect_err(|error| self.record_timeout(error))?;
+        // A node that is already frozen reports the earlier signal.
+        let first_sent = seen.iter().map(|it| it.sent.max(requested)).min();
+        let mut evidence = Evidence::all(seen.into_iter().map(Evidence::from), self.clock.now());
+        if signal != NodeSignal::Cont {
+            evidence.at = first_sent.unwrap_or(requested);
+        }
+        Ok(evidence)
+    }
+
+    /// Records `error` if it is a start or stop timeout, which makes the run inconclusive.
+    pub(super) fn record_timeout(&self, error: &BackendError) {
+        if let BackendError::TimedOut(text) = error {
+            self.recorder.record(Event::Harness(HarnessEvent {
+                at: self.clock.now(),
+                kind: HarnessKind::TimedOut,
+                text: text.clone(),
+            }));
+        }
     }
 
     /// Resumes those that still run; one that was killed meanwhile is frozen no more.
@@ -140,13 +163,17 @@ impl Nodes {
                 at: self.clock.now(),
                 text: format!("{node}: it runs already"),
             }),
-            Err(error @ BackendError::NotReady { .. }) => Err(Unhealed::NotBack(error.to_string())),
+            Err(error @ (BackendError::NotReady { .. } | BackendError::TimedOut(_))) => {
+                self.record_timeout(&error);
+                Err(Unhealed::NotBack(error.to_string()))
+            }
             Err(error) => Err(Unhealed::Dirty(error.to_string())),
         }
     }
 
     /// Has the leader of `group` hand over to `to`, and waits until `to` itself says that it leads, in a later term.
-    pub(super) async fn transfer(&self, group: &str, to: &str) -> Result<Evidence, String> {
+    /// Returns its start, dated at the request because writes may stall from then on, and its end.
+    pub(super) async fn transfer(&self, group: &str, to: &str) -> Result<(Evidence, Evidence), String> {
         let before = self.observe().await;
         let handover = Handover {
             system: &self.system,
@@ -154,7 +181,10 @@ impl Nodes {
             group,
             to,
         };
-        handover.seen(&before).await
+        let at = self.clock.now();
+        let seen = handover.seen(&before).await?;
+        let ended = self.nothing_to_undo(seen.at);
+        Ok((Evidence { at, ..seen }, ended))
     }
 
     /// As evidence, that nothing is to be undone.

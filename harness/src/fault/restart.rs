@@ -8,7 +8,7 @@ use super::spec::{Group, SpecError, Verb, VerbInfo};
 use crate::backend::Capability;
 use crate::target::{self, Roster, Target};
 
-/// SIGTERM and a start at once; nothing to heal.
+/// The stop signal (SIGTERM by default) and a start at once; nothing to heal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Restart(pub Target);
@@ -17,7 +17,7 @@ impl Verb for Restart {
     const INFO: VerbInfo = VerbInfo {
         name: "restart",
         group: Group::Process,
-        summary: "SIGTERM and a start at once; nothing to heal",
+        summary: "the stop signal (SIGTERM by default) and a start at once; nothing to heal",
         evidence: "the process ended by itself, and a new one was ready",
         example: "restart: any_follower",
         needs: &[Capability::Processes],

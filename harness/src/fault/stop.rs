@@ -8,7 +8,7 @@ use super::spec::{Group, SpecError, Verb, VerbInfo};
 use crate::backend::Capability;
 use crate::target::{self, Roster, Target};
 
-/// SIGTERM; the heal starts the node again.
+/// The stop signal (SIGTERM by default); the heal starts the node again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Stop(pub Target);
@@ -17,7 +17,7 @@ impl Verb for Stop {
     const INFO: VerbInfo = VerbInfo {
         name: "stop",
         group: Group::Process,
-        summary: "SIGTERM; the heal starts the node again",
+        summary: "the stop signal (SIGTERM by default); the heal starts the node again",
         evidence: "the process ended by itself",
         example: "stop: { node: n2 }",
         needs: &[Capability::Processes],

@@ -17,6 +17,8 @@ pub const LAG_P99_MS_MAX: f64 = 25.0;
 pub const SHED_RATIO_MAX: f64 = 0.01;
 /// Fewer operations than this in a phase prove nothing about it.
 pub const PHASE_OPERATIONS_MIN: u64 = 20;
+/// Default for [`RunFacts::bystander_loss_percent`].
+const BYSTANDER_LOSS_PERCENT: u64 = 5;
 
 /// The plan, as far as judging needs it.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,6 +49,8 @@ pub struct RunFacts {
     pub operation_budgets: Vec<String>,
     /// The promises that were asked for by name; none when all of them were.
     pub promises: Option<Vec<String>>,
+    /// Percentage of their operations, 0 to 100, that clients not targeted by any fault may lose beyond their baseline.
+    pub bystander_loss_percent: u64,
     /// The limit on the generator's lag at p99, ms.
     pub lag_p99_ms_max: f64,
     /// The limit on the share of operations shed, 0 to 1.
@@ -144,6 +148,9 @@ impl RunFacts {
                     .filter_map(|name| name.as_str().map(str::to_owned))
                     .collect()
             }),
+            bystander_loss_percent: plan["expect"]["bystander_loss_percent"]
+                .as_u64()
+                .map_or(BYSTANDER_LOSS_PERCENT, |percent| percent.min(100)),
             lag_p99_ms_max: limits["lag_p99_ms"].as_f64().unwrap_or(LAG_P99_MS_MAX),
             shed_ratio_max: limits["shed_ratio"].as_f64().unwrap_or(SHED_RATIO_MAX),
             phase_operations_min: limits["phase_operations"].as_u64().unwrap_or(PHASE_OPERATIONS_MIN),

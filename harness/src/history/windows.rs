@@ -47,7 +47,7 @@ pub struct FaultWindow {
     pub resolved: Option<Nanos>,
     /// When the command was given.
     pub requested: Option<Nanos>,
-    /// When the evidence that it bites was true.
+    /// The earliest instant at which it can have had an effect. Set only once evidence confirmed the fault.
     pub effective: Option<Nanos>,
     /// When its end was asked for.
     pub heal_requested: Option<Nanos>,

@@ -135,6 +135,10 @@ pub struct ExpectPlan {
     pub operations: Vec<Expr>,
     /// The promises that are judged: `all`, or their names.
     pub promises: Promises,
+    /// Percentage of their operations, 0 to 100, that clients not targeted by any fault may lose beyond their baseline.
+    /// Defaults to 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bystander_loss_percent: Option<u32>,
     /// For a scenario that has to fail: the exit code it has to end with. The judging does not look at it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<u8>,

@@ -39,11 +39,18 @@ pub(super) fn doubts(
 /// himself. Then no budget can be said to be exceeded. A broken promise stays one.
 pub(super) fn unmeasured(history: &History, load: &Load) -> Option<String> {
     let mut doubts = Vec::new();
+    doubts.extend(timed_out(history));
     if history.noticed(HarnessKind::NotSteady) {
         doubts.push("the steady state was never reached".to_owned());
     }
     generator(history, load, &mut doubts);
     doubts.into_iter().next()
+}
+
+/// Returns the first line of the first start or stop timeout, after which a node may be down because of the harness.
+pub(super) fn timed_out(history: &History) -> Option<String> {
+    let event = history.harness.iter().find(|it| it.kind == HarnessKind::TimedOut)?;
+    event.text.lines().next().map(str::to_owned)
 }
 
 /// An outage that came without a fault, in words: then what was lost later may have had the same cause, and not the fault.
@@ -83,7 +90,7 @@ fn harness(history: &History, doubts: &mut Vec<String>) {
             HarnessKind::Stalled if !measured.contains(&event.at) => {}
             HarnessKind::Stalled => doubts.push(format!("the harness itself stood still at {at:.3} s: {}", event.text)),
             HarnessKind::NotSteady => doubts.push(format!("the steady state was never reached: {}", event.text)),
-            HarnessKind::NotTriggered | HarnessKind::NotDrained | HarnessKind::NotFenced => {
+            HarnessKind::NotTriggered | HarnessKind::NotDrained | HarnessKind::NotFenced | HarnessKind::TimedOut => {
                 doubts.push(event.text.clone())
             }
             _ => {}
@@ -207,7 +214,7 @@ fn unexplained(history: &History, system: &str, recovered: &SystemRecovery, doub
             let lasted = end.min(next.unwrap_or(end)).since(outage.from);
             if lasted >= UNEXPLAINED_MIN {
                 doubts.push(format!(
-                    "{} left its band for {:.0} ms at {:.3} s, and no fault explains it",
+                    "{} left its baseline for {:.0} ms at {:.3} s, and no fault explains it",
                     class.name(),
                     millis(lasted),
                     outage.from.as_millis_f64() / 1e3
@@ -243,7 +250,7 @@ fn never_back(history: &History, system: &str, recovered: &SystemRecovery, doubt
         }
         if row.steady_after_heal_ms == Figure::Never || row.steady_ms == Figure::Never {
             doubts.push(format!(
-                "{} of {system} did not return to its band before the run ended",
+                "{} of {system} did not return to its baseline before the run ended",
                 row.class
             ));
         }

@@ -11,7 +11,7 @@ use crate::{
 
 use super::{
     budget::{BudgetResult, BudgetVerdict, budgets},
-    doubt::{doubts, unmeasured, without_a_fault},
+    doubt::{doubts, timed_out, unmeasured, without_a_fault},
     repeated::{Repeated, repeated},
 };
 
@@ -132,11 +132,14 @@ pub fn judge_events(header: Header, events: Vec<Event>, torn: Option<&str>) -> J
         .values()
         .map(|system| (system.name.clone(), recovery::recover(&history, system)))
         .collect();
-    let blamed = |it: &Finding| it.verdict == Verdict::Fail && blames_a_fault(it.name);
-    if findings.iter().any(blamed)
-        && let Some(doubt) = without_a_fault(&history, &recovery)
-    {
-        for finding in findings.iter_mut().filter(|it| blamed(it)) {
+    for finding in findings.iter_mut().filter(|it| it.verdict == Verdict::Fail) {
+        // Availability checks can fail for reasons other than the fault. A safety violation always stands.
+        let doubt = match finding.name {
+            "bystander" => timed_out(&history).or_else(|| without_a_fault(&history, &recovery)),
+            "stuck" | "node-recovery" => timed_out(&history),
+            _ => None,
+        };
+        if let Some(doubt) = doubt {
             let witness = finding.witness.take().unwrap_or_default();
             finding.verdict = Verdict::Unknown;
             finding.reason = Some(format!("{witness}; but {doubt}"));
@@ -170,11 +173,6 @@ fn always(promise: &str) -> bool {
     matches!(promise, "assumptions" | "coverage" | "node-exit")
 }
 
-/// Whether a breach says that a fault did more than it was to do. All others stand by themselves.
-fn blames_a_fault(promise: &str) -> bool {
-    promise == "bystander"
-}
-
 /// Everything that stands against a pass, the worst first.
 fn conclude(judgement: &mut Judgement, torn: Option<&str>) {
     let mut against: Vec<(Exit, String)> = Vec::new();
@@ -199,11 +197,11 @@ fn conclude(judgement: &mut Judgement, torn: Option<&str>) {
         match finding.verdict {
             Verdict::Fail => {
                 let witness = finding.witness.as_deref().unwrap_or_default();
-                against.push((Exit::Promise, format!("promise {name} is broken: {witness}")));
+                against.push((Exit::Promise, format!("check {name} is violated: {witness}")));
             }
             Verdict::Unknown => {
                 let reason = finding.reason.as_deref().unwrap_or_default();
-                against.push((Exit::Inconclusive, format!("promise {name} can't be told: {reason}")));
+                against.push((Exit::Inconclusive, format!("check {name} is inconclusive: {reason}")));
             }
             Verdict::NotJudged
                 if judgement
@@ -216,7 +214,7 @@ fn conclude(judgement: &mut Judgement, torn: Option<&str>) {
                 let reason = finding.reason.as_deref().unwrap_or_default();
                 against.push((
                     Exit::Inconclusive,
-                    format!("promise {name} was asked for and not exercised: {reason}"),
+                    format!("check {name} was requested but not exercised: {reason}"),
                 ));
             }
             Verdict::NotJudged | Verdict::Pass => {}
@@ -230,7 +228,7 @@ fn conclude(judgement: &mut Judgement, torn: Option<&str>) {
             )),
             BudgetVerdict::Unknown => against.push((
                 Exit::Inconclusive,
-                format!("budget {} can't be told: {}", budget.expr, budget.why),
+                format!("budget {} is inconclusive: {}", budget.expr, budget.why),
             )),
             BudgetVerdict::Pass => {}
         }

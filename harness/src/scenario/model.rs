@@ -183,6 +183,11 @@ pub struct ExpectEntry {
     /// The promises that are judged. All unless said.
     #[serde(default)]
     pub promises: Promises,
+    /// Percentage of their operations, 0 to 100, that clients not targeted by any fault may lose beyond their baseline.
+    /// Defaults to 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 100))]
+    pub bystander_loss_percent: Option<u32>,
     /// For a scenario that has to fail: the exit code it has to end with. It changes nothing in how the run is judged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<u8>,

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::{Command, MessagingSpec, System, SystemError, SystemKind, SystemSpec, scripted::Scripted};
+use super::{Command, Lifecycle, MessagingSpec, System, SystemError, SystemKind, SystemSpec, scripted::Scripted};
 
 /// The system that `spec` describes; nothing is taken or started yet. `seed` is the run's.
 ///
@@ -18,8 +18,10 @@ pub fn build(spec: &SystemSpec, seed: u64) -> Result<Box<dyn System>, SystemErro
 /// As [`build`].
 pub fn build_by(spec: &SystemSpec, seed: u64, program: Option<PathBuf>) -> Result<Box<dyn System>, SystemError> {
     match &spec.kind {
-        SystemKind::Messaging(messaging) => build_messaging(&spec.name, messaging, seed, program),
-        SystemKind::Command(command) => Ok(Box::new(Command::new(&spec.name, command)?)),
+        SystemKind::Messaging(messaging) => build_messaging(&spec.name, messaging, spec.lifecycle, seed, program),
+        SystemKind::Command(command) => Ok(Box::new(
+            Command::new(&spec.name, command)?.with_lifecycle(spec.lifecycle),
+        )),
         SystemKind::Scripted(scripted) => Ok(Box::new(Scripted::new(&spec.name, scripted)?)),
     }
 }
@@ -28,10 +30,11 @@ pub fn build_by(spec: &SystemSpec, seed: u64, program: Option<PathBuf>) -> Resul
 fn build_messaging(
     name: &str,
     spec: &MessagingSpec,
+    lifecycle: Lifecycle,
     seed: u64,
     program: Option<PathBuf>,
 ) -> Result<Box<dyn System>, SystemError> {
-    let system = super::Messaging::new(name, spec, seed)?;
+    let system = super::Messaging::new(name, spec, seed)?.with_lifecycle(lifecycle);
     Ok(match program {
         Some(program) => Box::new(system.with_program(program)),
         None => Box::new(system),
@@ -42,6 +45,7 @@ fn build_messaging(
 fn build_messaging(
     name: &str,
     _spec: &MessagingSpec,
+    _lifecycle: Lifecycle,
     _seed: u64,
     _program: Option<PathBuf>,
 ) -> Result<Box<dyn System>, SystemError> {

@@ -294,6 +294,7 @@ async fn a_node_of_a_run() {
         listens: Vec::new(),
         ready: Ready::Started,
         ready_within: super::SOON,
+        stop: Default::default(),
     };
     backend.start(&spec).await.unwrap();
     dial(address).await;

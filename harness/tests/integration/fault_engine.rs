@@ -59,6 +59,7 @@ fn node(name: &str, port: u16, folder: &Path) -> NodeSpec {
         listens: vec![SocketAddr::from((Ipv4Addr::LOCALHOST, port))],
         ready: Ready::Line("ready".to_owned()),
         ready_within: SOON,
+        stop: Default::default(),
     }
 }
 

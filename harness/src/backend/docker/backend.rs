@@ -20,7 +20,7 @@ use super::output::{self, Output};
 use crate::backend::journal::Act;
 use crate::backend::link_net::LinkNet;
 use crate::backend::node_log::NodeLog;
-use crate::backend::ready::until_ready;
+use crate::backend::ready::{StartFailure, until_ready};
 use crate::backend::{
     Backend, BackendConfig, BackendError, Capability, Direction, LinkId, LinkRule, NodeLimits, NodeSignal, NodeSpec,
     Plane, ProbeResult, SignalEvidence, Started, TearDownReport,
@@ -235,6 +235,7 @@ impl DockerBackend {
             }
         };
         let (container, output, at) = self.make(started).await?;
+        container.set_stop_policy(spec.stop);
         self.nodes().insert(
             spec.name.clone(),
             Node::Known {
@@ -344,7 +345,7 @@ impl Backend for DockerBackend {
         let ended = container.until_ended();
         // Torn down meanwhile: whoever tore down did not see it.
         let ready = if self.closed.load(Ordering::Acquire) {
-            Err("the backend was torn down meanwhile".to_owned())
+            Err(StartFailure::Ended("the backend was torn down meanwhile".to_owned()))
         } else {
             until_ready(node, self.config.clock, &mut launched.output.line, ended).await
         };
@@ -355,7 +356,7 @@ impl Backend for DockerBackend {
                 ready,
                 line,
             }),
-            Err(why) => {
+            Err(mut failure) => {
                 let one = BTreeMap::from([(node.name.clone(), Arc::clone(&container))]);
                 self.end(&one, NodeSignal::Kill, TEAR_DOWN_WITHIN).await;
                 // Its last words say why.
@@ -367,12 +368,10 @@ impl Backend for DockerBackend {
                 engine::remove(&self.docker, &container.id).await;
                 let log = launched.log.tail(launched.log_from);
                 let own = node.image.as_ref().map(|image| image.name.as_str());
-                let remedy = image::remedy(&log, own).map(|remedy| format!("; {remedy}"));
-                Err(BackendError::NotReady {
-                    node: node.name.clone(),
-                    why: why + &remedy.unwrap_or_default(),
-                    log,
-                })
+                if let (StartFailure::Ended(why), Some(remedy)) = (&mut failure, image::remedy(&log, own)) {
+                    *why = format!("{why}; {remedy}");
+                }
+                Err(failure.into_error(node, log))
             }
         }
     }

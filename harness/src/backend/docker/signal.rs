@@ -30,7 +30,7 @@ impl Container {
         };
         match signal {
             NodeSignal::Kill | NodeSignal::PowerLoss => kill("SIGKILL").await,
-            NodeSignal::Term => kill(&self.stop_signal).await,
+            NodeSignal::Term => kill(self.stop_signal()).await,
             NodeSignal::Stop => self.docker.pause_container(&self.id).await,
             NodeSignal::Cont => self.docker.unpause_container(&self.id).await,
         }
@@ -46,8 +46,16 @@ impl Container {
         // A freeze of what is frozen is refused, and true all the same: what is seen decides.
         let refused = self.send(signal).await.err();
         let (seen, what) = match signal {
-            NodeSignal::Kill | NodeSignal::PowerLoss => (self.ended(listens).await?, "end by SIGKILL"),
-            NodeSignal::Term => (self.ended(listens).await?, "end when asked to"),
+            NodeSignal::Kill | NodeSignal::PowerLoss => (self.ended(listens, DONE_WITHIN).await?, "end by SIGKILL"),
+            NodeSignal::Term => {
+                let stop = self.stop_policy();
+                let within = if refused.is_some() { DONE_WITHIN } else { stop.timeout };
+                let ended = self.ended(listens, within).await?;
+                if ended.is_none() && refused.is_none() {
+                    return Err(stop.timed_out(&self.node, self.stop_signal()));
+                }
+                (ended, "exit after the stop signal")
+            }
             NodeSignal::Stop => (self.stands(true).await, "standing still"),
             NodeSignal::Cont => (self.stands(false).await, "going on"),
         };
@@ -69,12 +77,12 @@ impl Container {
     }
 
     /// Waits until it has ended and its ports refuse; since when that is so.
-    async fn ended(&self, listens: &[SocketAddr]) -> Result<Option<(Nanos, String)>, BackendError> {
+    async fn ended(&self, listens: &[SocketAddr], within: Duration) -> Result<Option<(Nanos, String)>, BackendError> {
         let mut life = self.life();
         let ended = tokio::select! {
             biased;
             life = life.wait_for(|life| matches!(life, Life::Ended { .. })) => life.map(|life| life.clone()).ok(),
-            () = self.clock.sleep(DONE_WITHIN) => None,
+            () = self.clock.sleep(within) => None,
         };
         let Some(Life::Ended { at, how }) = ended else {
             return Ok(None);

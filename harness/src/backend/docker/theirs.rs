@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bollard::Docker;
-use bollard::models::{ContainerInspectResponse, HostConfig};
+use bollard::models::{ContainerInspectResponse, HostConfig, RestartPolicyNameEnum as Restart};
 use bollard::query_parameters::InspectContainerOptions;
 use tokio::sync::broadcast;
 
@@ -17,7 +17,7 @@ use super::container::{Container, os};
 use super::engine::{self, ANSWER_WITHIN, failed};
 use super::guard::Guard;
 use crate::backend::journal::Act;
-use crate::backend::{BackendError, NodeSignal, SignalEvidence};
+use crate::backend::{BackendError, NodeSignal, SignalEvidence, StopPolicy};
 use crate::base::RunClock;
 use crate::history::ProcessEvent;
 
@@ -140,6 +140,16 @@ impl Theirs {
         })
     }
 
+    /// Returns how the container is shut down gracefully.
+    pub(crate) fn stop_policy(&self) -> StopPolicy {
+        self.now().container.stop_policy()
+    }
+
+    /// Sets how the container is shut down gracefully, also after later restarts.
+    pub(crate) fn set_stop_policy(&self, stop: StopPolicy) {
+        self.now().container.set_stop_policy(stop);
+    }
+
     /// Where this machine reaches `port` of it, past what the engine publishes: either may be another after a start.
     #[must_use]
     pub fn at(&self, port: u16) -> SocketAddr {
@@ -191,6 +201,16 @@ impl Theirs {
             return Err(BackendError::Limit(format!(
                 "container {} is removed when it ends, and could not be started again; make it without `--rm`",
                 engine::short(&self.id)
+            )));
+        }
+        let policy = self.own.restart_policy.as_ref().and_then(|policy| policy.name);
+        let restarts = !matches!(policy, None | Some(Restart::EMPTY | Restart::NO));
+        if signal == NodeSignal::Term && restarts && now.stop_signal() != now.own_stop_signal {
+            return Err(BackendError::Limit(format!(
+                "container {} has a restart policy, so Docker may restart it after {}; set that stop signal on the \
+                 container itself",
+                engine::short(&self.id),
+                now.stop_signal()
             )));
         }
         // Before it is needed.
@@ -260,6 +280,7 @@ impl Theirs {
         }
         let seen = inspect(&self.docker, &self.id).await?;
         let anew = look(&self.docker, &seen, self.clock, &self.names).await?;
+        anew.container.set_stop_policy(now.container.stop_policy());
         *self.now() = anew.clone();
         Ok(anew)
     }

@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 
 use super::half::Half;
 use super::pump::{ConnState, End, Pump};
+use crate::backend::process::dialler::is_open;
 use crate::base::{RunClock, Streams};
 
 /// How long dialling the upstream may take; on loopback it is answered at once or never.
@@ -48,13 +49,13 @@ pub(super) async fn next(
 
 /// Serves an accepted connection to its end. `resets` moves when all connections of the link are to be reset.
 pub(super) async fn serve(client: TcpStream, context: Context<'_>, mut resets: watch::Receiver<u64>) {
-    // Whoever gave up while the link was cut has never been heard of on the other side.
-    tokio::select! {
+    let was_cut = tokio::select! {
         biased;
         _ = resets.changed() => return reset(&client),
-        () = wait_for_handshake(&context) => {}
-    }
-    if gave_up(&client).await {
+        was_cut = wait_for_handshake(&context) => was_cut,
+    };
+    // On a real network, a client that gave up during a cut would never have connected.
+    if was_cut && gave_up(&client).await {
         return reset(&client);
     }
     let Some(upstream) = dial(&context).await else {
@@ -87,7 +88,9 @@ pub(super) async fn serve(client: TcpStream, context: Context<'_>, mut resets: w
 }
 
 /// A handshake needs both directions: it waits while either is cut, and takes as long as both delay.
-async fn wait_for_handshake(context: &Context<'_>) {
+/// Returns whether it waited for a cut.
+async fn wait_for_handshake(context: &Context<'_>) -> bool {
+    let mut was_cut = false;
     let mut rules = context.halves.each_ref().map(Half::subscribe);
     loop {
         let [forward, backward] = rules.each_mut().map(|rule| *rule.borrow_and_update());
@@ -96,24 +99,27 @@ async fn wait_for_handshake(context: &Context<'_>) {
             if !round_trip.is_zero() {
                 context.clock.sleep(round_trip).await;
             }
-            return;
+            return was_cut;
         }
+        was_cut = true;
         let [forward, backward] = &mut rules;
         tokio::select! {
             biased;
-            changed = forward.changed() => if changed.is_err() { return },
-            changed = backward.changed() => if changed.is_err() { return },
+            changed = forward.changed() => if changed.is_err() { return true },
+            changed = backward.changed() => if changed.is_err() { return true },
         }
     }
 }
 
-/// True when the client has closed or reset by now.
+/// Returns whether the client has closed or reset its socket.
 async fn gave_up(client: &TcpStream) -> bool {
-    tokio::select! {
+    let closed = tokio::select! {
         biased;
         ready = client.ready(Interest::READABLE) => ready.map_or(true, |ready| ready.is_read_closed()),
         () = std::future::ready(()) => false,
-    }
+    };
+    // A half-close sends the same FIN as a close, but the client keeps its socket to read the response.
+    closed && !matches!((client.peer_addr(), client.local_addr()), (Ok(far), Ok(near)) if is_open(far, near))
 }
 
 async fn dial(context: &Context<'_>) -> Option<TcpStream> {

@@ -216,6 +216,27 @@ async fn a_new_connection_waits_for_the_heal_unless_its_client_gives_up() {
 }
 
 #[tokio::test]
+async fn half_closed_connection_survives_a_delayed_or_cut_handshake() {
+    let delay = LinkRule {
+        delay: Duration::from_millis(20),
+        ..LinkRule::default()
+    };
+    for rule in [delay, CUT] {
+        let bench = Bench::new().await;
+        bench.set(Direction::Forward, rule).await;
+        let mut client = TcpStream::connect(bench.address).await.unwrap();
+        client.write_all(b"request").await.unwrap();
+        client.shutdown().await.unwrap();
+        bench.clock.sleep(A_WHILE).await;
+        bench.set(Direction::Forward, LinkRule::default()).await;
+        let (mut server, _) = soon(bench.clock, bench.server.accept()).await.unwrap();
+        assert_eq!(soon(bench.clock, read(&mut server, 7)).await, b"request");
+        server.write_all(b"response").await.unwrap();
+        assert_eq!(soon(bench.clock, read(&mut client, 8)).await, b"response");
+    }
+}
+
+#[tokio::test]
 async fn a_rule_lifts_itself_when_its_lease_runs_out_and_a_renewed_one_does_not() {
     let bench = Bench::new().await;
     let (mut client, mut server) = bench.pair().await;

@@ -19,6 +19,7 @@ use super::spawner::Spawner;
 use super::sweep::end_own;
 use crate::backend::journal::{Journal, JournalError};
 use crate::backend::link_net::LinkNet;
+use crate::backend::ready::StartFailure;
 use crate::backend::{
     Backend, BackendConfig, BackendError, Capability, Direction, LinkId, LinkRule, NodeSignal, NodeSpec, Plane,
     ProbeResult, SignalEvidence, Started, TearDownReport,
@@ -213,7 +214,7 @@ impl Backend for ProcessBackend {
         };
         // Torn down meanwhile: whoever tore down did not see it.
         let ready = if self.closed.load(Ordering::Acquire) {
-            Err("the backend was torn down meanwhile".to_owned())
+            Err(StartFailure::Ended("the backend was torn down meanwhile".to_owned()))
         } else {
             self.ready(node, &mut launched).await
         };
@@ -228,11 +229,7 @@ impl Backend for ProcessBackend {
                 let _ = launched.process.signal(Signal::SIGKILL);
                 let one = BTreeMap::from([(node.name.clone(), Arc::clone(&launched.process))]);
                 self.wait_for_ends(&one, KERNEL_WITHIN).await;
-                Err(BackendError::NotReady {
-                    node: node.name.clone(),
-                    why,
-                    log: launched.log.tail(launched.log_from),
-                })
+                Err(why.into_error(node, launched.log.tail(launched.log_from)))
             }
         }
     }
@@ -249,16 +246,16 @@ impl Backend for ProcessBackend {
 
     async fn signal(&self, nodes: &[String], signal: NodeSignal) -> Result<Vec<SignalEvidence>, BackendError> {
         let found: Vec<_> = nodes.iter().map(|node| self.running(node)).collect::<Result<_, _>>()?;
-        let number = match signal {
-            NodeSignal::Kill | NodeSignal::PowerLoss => Signal::SIGKILL,
-            NodeSignal::Term => Signal::SIGTERM,
-            NodeSignal::Stop => Signal::SIGSTOP,
-            NodeSignal::Cont => Signal::SIGCONT,
-        };
         let sent = self.config.clock.now();
         let mut outage = (signal == NodeSignal::PowerLoss).then(|| self.disks.power_loss(nodes));
         let mut errors = Vec::new();
         for (node, (process, _)) in nodes.iter().zip(&found) {
+            let number = match signal {
+                NodeSignal::Kill | NodeSignal::PowerLoss => Signal::SIGKILL,
+                NodeSignal::Term => process.stop_signal(),
+                NodeSignal::Stop => Signal::SIGSTOP,
+                NodeSignal::Cont => Signal::SIGCONT,
+            };
             if let Err(source) = process.signal(number) {
                 errors.push(os(&format!("send {number} to node `{node}`"))(source));
             }
@@ -325,7 +322,7 @@ impl Backend for ProcessBackend {
             .collect();
         for process in running.values() {
             // A frozen node must go on to be able to end. Who has ended already needs neither.
-            let _ = process.signal(Signal::SIGTERM);
+            let _ = process.signal(process.stop_signal());
             let _ = process.signal(Signal::SIGCONT);
         }
         let killed = self.wait_for_ends(&running, TEAR_DOWN_WITHIN).await;

@@ -13,7 +13,8 @@ use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use tokio::sync::watch;
 
-use crate::base::{Nanos, RunClock};
+use crate::backend::StopPolicy;
+use crate::base::{Nanos, RunClock, StopSignal};
 use crate::history::ProcessChange;
 
 /// What is known of a process.
@@ -35,6 +36,7 @@ pub(super) enum Life {
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) pid: u32,
+    pub(super) stop: StopPolicy,
     life: watch::Sender<Life>,
     /// Held while a signal is sent, and while the process is reaped.
     gate: Mutex<Gate>,
@@ -55,11 +57,13 @@ impl Process {
     /// and, last, after the process is reaped, for its end.
     pub(super) fn watch(
         pid: u32,
+        stop: StopPolicy,
         clock: RunClock,
         on_change: impl Fn(Nanos, ProcessChange) + Send + 'static,
     ) -> io::Result<Arc<Self>> {
         let process = Arc::new(Self {
             pid,
+            stop,
             life: watch::Sender::new(Life::Running(clock.now())),
             gate: Mutex::default(),
         });
@@ -68,6 +72,11 @@ impl Process {
             .name(format!("watch-{pid}"))
             .spawn(move || watched.follow(clock, on_change))?;
         Ok(process)
+    }
+
+    /// Returns the signal that asks it to shut down.
+    pub(super) fn stop_signal(&self) -> Signal {
+        self.stop.signal.map_or(Signal::SIGTERM, StopSignal::signal)
     }
 
     /// What is known now, and later.
@@ -82,7 +91,7 @@ impl Process {
         if gate.reaped {
             return Ok(false);
         }
-        if matches!(signal, Signal::SIGKILL | Signal::SIGTERM) {
+        if signal == Signal::SIGKILL || signal == self.stop_signal() {
             gate.end_asked_for = true;
         }
         if signal == Signal::SIGSTOP {

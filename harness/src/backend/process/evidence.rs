@@ -10,8 +10,6 @@ use crate::backend::procfs::{self, ProcessId};
 use crate::backend::{BackendError, NodeSignal, SignalEvidence};
 use crate::base::Nanos;
 
-/// How long a node that is asked to end may take.
-const END_WITHIN: Duration = Duration::from_secs(15);
 /// Between two looks at the threads of a node that is to stop or go on.
 const STATES_EVERY: Duration = Duration::from_millis(1);
 
@@ -26,7 +24,7 @@ impl ProcessBackend {
     ) -> Result<SignalEvidence, BackendError> {
         let (within, what) = match signal {
             NodeSignal::Kill | NodeSignal::PowerLoss => (KERNEL_WITHIN, "end by SIGKILL"),
-            NodeSignal::Term => (END_WITHIN, "end after SIGTERM"),
+            NodeSignal::Term => (process.stop.timeout, "exit after the stop signal"),
             NodeSignal::Stop => (KERNEL_WITHIN, "stop of every thread"),
             NodeSignal::Cont => (KERNEL_WITHIN, "going on"),
         };
@@ -39,8 +37,11 @@ impl ProcessBackend {
         let life = tokio::select! {
             biased;
             life = lives.wait_for(wanted) => life.map(|life| life.clone()).ok(),
-            () = self.config.clock.sleep(within) => None,
+            () = self.config.clock.sleep_until(sent.plus(within)) => None,
         };
+        if signal == NodeSignal::Term && life.is_none() {
+            return Err(process.stop.timed_out(node, process.stop_signal().as_str()));
+        }
         let (states, settled) = self.states(process, signal, sent.plus(within)).await;
         let nothing = |seen: String| BackendError::NoEvidence {
             what: format!("node `{node}`: {what}"),

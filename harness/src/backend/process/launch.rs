@@ -10,7 +10,7 @@ use super::child::{Life, Process};
 use crate::backend::journal::{Act, Journal};
 use crate::backend::node_log::NodeLog;
 use crate::backend::procfs::{MARKER, ProcessId, SYSTEM};
-use crate::backend::ready::until_ready;
+use crate::backend::ready::{StartFailure, until_ready};
 use crate::backend::{BackendError, NodeSpec, Ready};
 use crate::base::Nanos;
 use crate::history::{ProcessChange, ProcessEvent};
@@ -65,7 +65,7 @@ impl ProcessBackend {
             state: Mutex::new((vec![intent], false)),
         });
         let (events, ends) = (self.events.clone(), Arc::clone(&undo));
-        let process = Process::watch(pid, self.config.clock, move |at, change| {
+        let process = Process::watch(pid, spec.stop, self.config.clock, move |at, change| {
             let ended = matches!(change, ProcessChange::Ended { .. });
             let _ = events.send(event(at, change));
             if ended {
@@ -109,7 +109,7 @@ impl ProcessBackend {
         &self,
         spec: &NodeSpec,
         launched: &mut Launched,
-    ) -> Result<(Nanos, Option<String>), String> {
+    ) -> Result<(Nanos, Option<String>), StartFailure> {
         let mut life = launched.process.life();
         let ended = async {
             match life

@@ -5,7 +5,7 @@
 
 mod backend;
 mod child;
-mod dialler;
+pub(super) mod dialler;
 mod disks;
 mod evidence;
 mod launch;

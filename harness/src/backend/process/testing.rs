@@ -47,6 +47,7 @@ pub(crate) fn node(name: &str, role: &str, port: u16, folder: &Path) -> NodeSpec
         },
         ready: Ready::Line("ready".to_owned()),
         ready_within: SOON,
+        stop: Default::default(),
     }
 }
 

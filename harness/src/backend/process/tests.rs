@@ -150,7 +150,10 @@ async fn a_node_that_ends_early_or_says_nothing_is_not_ready_and_does_not_stay()
     let mut silent = node("n2", "silent", 0, dir.path());
     silent.ready_within = std::time::Duration::from_millis(300);
     let error = backend.start(&silent).await.unwrap_err();
-    assert!(error.to_string().contains("nothing within 300ms"), "{error}");
+    assert!(
+        error.to_string().contains("within 300ms; raise `start_timeout`"),
+        "{error}"
+    );
     assert_eq!(procfs::marked(backend.run()), []);
 
     let mut missing = node("n3", "echo", 0, dir.path());

@@ -117,6 +117,7 @@ fn of_what_happens_to_all_there_are_no_bystanders() {
         ("partition", "n1->n2/back_end"),
         ("kill", "gw-east-1"),
         ("drain", "n1"),
+        ("delay", "clients:all->n1/client"),
     ] {
         let mut spoil = failing("shard:1", BIT);
         let found = judged(|event| {
@@ -136,4 +137,33 @@ fn without_a_fault_there_are_no_bystanders_either() {
     };
     let found = &findings(&script, script.events())["bystander"];
     assert_eq!(found.verdict, Verdict::NotJudged);
+}
+
+#[test]
+fn ten_percent_loss_fails_unless_the_scenario_tolerates_it() {
+    let script = Script {
+        outages: vec![Scripted::ms(BIT, 8000, Effect::Slow(1.0))],
+        ..script()
+    };
+    let (mut events, mut count) = (script.events(), 0);
+    for event in &mut events {
+        if let Event::Op(op) = event
+            && op.class == Class::Send
+            && !op.probe
+            && (op.session / 10) % 2 == 1
+        {
+            op.needs = "shard:1".to_owned();
+            count += 1;
+            if count % 10 == 0 && op.intended >= Nanos::from_millis(BIT) {
+                op.outcome = Outcome::Failed;
+            }
+        }
+    }
+    for (tolerance, expected) in [(None, Verdict::Fail), (Some(20), Verdict::Pass)] {
+        let mut header = script.header();
+        header.plan["expect"]["bystander_loss_percent"] = tolerance.into();
+        let history = History::new(header, events.clone());
+        let found = crate::check::judge(&history, &[&crate::check::bystander::Bystander]);
+        assert_eq!(found[0].verdict, expected, "{found:?}");
+    }
 }

@@ -62,7 +62,9 @@ impl Shared {
             }
             Action::Limit { nodes, limits } => {
                 self.limited().hold(&fault.id, nodes, *limits);
-                self.limit(nodes).await.map_or_else(unproven, Bite::Bites)
+                let at = self.clock.now();
+                let limited = self.limit(nodes).await;
+                limited.map_or_else(unproven, |seen| Bite::Bites(Evidence { at, ..seen }))
             }
             Action::Restart(nodes) => match self.nodes.signal(nodes, NodeSignal::Term).await {
                 Err(error) => unproven(error),
@@ -80,10 +82,7 @@ impl Shared {
                 Err(reason) => Bite::Unproven(reason),
             },
             Action::Transfer { group, to } => match self.nodes.transfer(group, to).await {
-                Ok(began) => Bite::Over {
-                    ended: self.nodes.nothing_to_undo(began.at),
-                    began,
-                },
+                Ok((began, ended)) => Bite::Over { began, ended },
                 Err(reason) => Bite::Unproven(reason),
             },
             Action::Wipe { node, refused } => match self.nodes.wipe(node, *refused).await {

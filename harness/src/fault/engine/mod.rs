@@ -86,7 +86,7 @@ pub struct Injection {
     pub lasts: bool,
     /// Nodes, or directed pairs such as `n1->n2/back_end`.
     pub targets: Vec<String>,
-    /// When it was first seen to bite.
+    /// The earliest instant at which it can have had an effect.
     pub effective: Option<Nanos>,
     /// What was seen, or why it was skipped.
     pub evidence: String,
@@ -129,6 +129,7 @@ impl Engine {
                 nodes: Nodes {
                     backend: parts.backend,
                     system: parts.system,
+                    recorder: parts.recorder.clone(),
                     clock: parts.clock,
                 },
                 recorder: parts.recorder,

@@ -145,7 +145,7 @@ impl Keeper {
                     self.state.begun = Some(begun.clone());
                     self.save().await?;
                     let began = Evidence {
-                        at: self.clock.now(),
+                        at: asked,
                         text: format!("{} took it", self.state.backup.writers.join(", ")),
                     };
                     self.seen.send_modify(|seen| seen.began = Some(began));

@@ -245,6 +245,7 @@ pub(super) fn name_spec(node: &str) -> NodeSpec {
         listens: Vec::new(),
         ready: Ready::Started,
         ready_within: Duration::from_secs(1),
+        stop: Default::default(),
     }
 }
 

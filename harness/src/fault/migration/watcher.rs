@@ -121,11 +121,9 @@ impl Watcher {
     }
 
     async fn ask(&self, what: &Relocation) -> Result<u64, String> {
+        let at = self.clock.now();
         let taken = self.system.relocate(what).await?;
-        let began = Evidence {
-            at: self.clock.now(),
-            text: taken.text,
-        };
+        let began = Evidence { at, text: taken.text };
         self.noted(what, taken.operation, 0).await?;
         self.seen.send_modify(|seen| seen.began = Some(began));
         Ok(taken.operation)

@@ -177,6 +177,16 @@ fn one_system(system: &SystemEntry, path: &str, found: &mut Findings<'_>) {
             );
         }
     }
+    for (name, timeout) in [
+        ("start_timeout", system.start_timeout),
+        ("stop_timeout", system.stop_timeout),
+    ] {
+        found.check(
+            timeout.is_none_or(|it| it.as_millis() > 0),
+            &format!("{path}.{name}"),
+            || format!("`{name}` must be at least 1ms; write a duration such as 30s"),
+        );
+    }
     let all = system.all_nodes();
     let nodes = all.count();
     found.check((1..=NODES_MAX).contains(&nodes), &format!("{path}.nodes"), || {

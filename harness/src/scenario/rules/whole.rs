@@ -43,6 +43,12 @@ impl Validate for Scenario {
         steps::steps(self, &mut found);
         expected::expectations(self, &mut found);
         profiles::profiles(self, &context.value, &mut found);
+        if let Some(percent @ 101..) = self.expect.bystander_loss_percent {
+            found.add(
+                "expect.bystander_loss_percent",
+                format!("`{percent}` is not a percentage; write 0 to 100"),
+            );
+        }
         let shed = self.limits.shed_percent;
         found.check((0.0..=100.0).contains(&shed), "limits.shed_percent", || {
             format!("`{shed}` is not a percentage; write 0 to 100")

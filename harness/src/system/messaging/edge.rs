@@ -20,11 +20,11 @@ use target_service::{
 
 use super::{
     NODE_COMMAND, SystemError,
-    layout::{READY_WITHIN, Site, pair},
+    layout::{Site, pair},
     page::{self, PAGE, Sights},
 };
 use crate::{
-    backend::{Backend, Endpoint, LinkId, NodeSpec, Plane, Ready},
+    backend::{Backend, Endpoint, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy},
     system::{GatewaysSpec, MessagingSpec},
     target::{NodeName, gateway_names},
 };
@@ -231,7 +231,8 @@ fn process(
         disk: None,
         listens,
         ready: Ready::Line("ready".to_owned()),
-        ready_within: READY_WITHIN,
+        ready_within: START_TIMEOUT,
+        stop: StopPolicy::default(),
     })
 }
 

@@ -7,7 +7,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use target_service::node::{NodeConfig, Plants};
@@ -18,12 +17,10 @@ use super::{
     page, releases,
 };
 use crate::{
-    backend::{Backend, LinkId, NodeSpec, Plane, Ready},
+    backend::{Backend, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy},
     target::{NodeName, Roster, RosterNode, gateway_names, group_of, keepers_of},
 };
 
-/// How long a node may take until it serves.
-pub(super) const READY_WITHIN: Duration = Duration::from_secs(30);
 /// The group of all clients, where there are no zones.
 const EVERYBODY: &str = "all";
 /// In a cluster of more nodes than this, a shard lives on some of them only.
@@ -257,7 +254,8 @@ fn node_spec(node: &RosterNode, program: &Path, config: &Path, dir: PathBuf, lis
         disk: None,
         listens: listens.into(),
         ready: Ready::Line("ready".to_owned()),
-        ready_within: READY_WITHIN,
+        ready_within: START_TIMEOUT,
+        stop: StopPolicy::default(),
     }
 }
 

@@ -72,8 +72,8 @@ use self::{
     verification::Manner,
 };
 use super::{
-    Backups, CohortSpec, Errand, GatewaysSpec, MessagingSpec, Relocation, Stage, Standing, System, SystemError, Taken,
-    Wiped,
+    Backups, CohortSpec, Errand, GatewaysSpec, Lifecycle, MessagingSpec, Relocation, Stage, Standing, System,
+    SystemError, Taken, Wiped,
 };
 use crate::{
     backend::{Backend, Endpoint, LinkId, NodeSpec},
@@ -118,6 +118,7 @@ pub struct Messaging {
     /// What runs the nodes; this very binary when none.
     program: Option<PathBuf>,
     roster: Roster,
+    lifecycle: Lifecycle,
     laid: Option<Laid>,
     /// To the nodes' own addresses, for asking them of themselves.
     direct: Option<Client>,
@@ -148,6 +149,7 @@ impl Messaging {
             spec: spec.clone(),
             seed,
             program: None,
+            lifecycle: Lifecycle::default(),
             laid: None,
             direct: None,
             page: None,
@@ -166,6 +168,13 @@ impl Messaging {
             program: Some(program),
             ..self
         }
+    }
+
+    /// Sets how nodes are started and stopped.
+    #[must_use]
+    pub const fn with_lifecycle(mut self, lifecycle: Lifecycle) -> Self {
+        self.lifecycle = lifecycle;
+        self
     }
 
     fn laid(&self) -> Result<&Laid, SystemError> {
@@ -343,7 +352,8 @@ impl System for Messaging {
         let laid = self.laid()?;
         let around = || laid.edge.as_ref()?.processes.get(node).cloned();
         let spec = laid.nodes.get(node).map(|laid| laid.spec.clone()).or_else(around);
-        spec.ok_or_else(|| SystemError(format!("there is no node {node} in system {}", self.name)))
+        spec.map(|spec| self.lifecycle.apply(spec))
+            .ok_or_else(|| SystemError(format!("there is no node {node} in system {}", self.name)))
     }
 
     fn surroundings(&self) -> Vec<NodeName> {
