@@ -36,7 +36,10 @@ pub use capability::Capability;
 pub use config::BackendConfig;
 pub(crate) use link::SLICES_PER_S;
 pub use link::{Direction, Endpoint, HalfProbe, LinkId, LinkRule, Plane, ProbeResult};
-pub use node::{Image, NodeLimits, NodeSignal, NodeSpec, Ready, ReadyCheck, SignalEvidence, Started, TearDownReport};
+pub use node::{
+    Image, NodeLimits, NodeSignal, NodeSpec, Ready, ReadyCheck, START_TIMEOUT, SignalEvidence, Started, StopPolicy,
+    TearDownReport,
+};
 pub use registry::{ALL, BackendInfo, find};
 pub use sweep::{Ended, Swept, end_own, sweep};
 
@@ -72,6 +75,9 @@ pub enum BackendError {
         /// The end of its log.
         log: String,
     },
+    /// A start or stop timeout expired. The message names the setting to raise.
+    #[error("{0}")]
+    TimedOut(String),
     /// What was asked for was not seen within its bound.
     #[error("{what} was not seen within {within:?}: {seen}")]
     NoEvidence {
@@ -111,10 +117,11 @@ pub trait Backend: Send + Sync {
     fn capabilities(&self) -> BTreeSet<Capability>;
 
     /// Starts what a compose file describes, for nodes that are services of it, until this backend is torn down.
+    /// `use_existing` lists the resources outside the run that it may use.
     ///
     /// # Errors
     /// When it does not start, or this backend can't.
-    async fn compose(&self, file: &Path) -> Result<(), BackendError> {
+    async fn compose(&self, file: &Path, _use_existing: &[String]) -> Result<(), BackendError> {
         Err(BackendError::Limit(format!(
             "the backend `{}` can't start {}",
             self.name(),

@@ -39,6 +39,7 @@ pub(super) struct Outcome {
     pub(super) run_json: serde_json::Value,
 }
 
+const SUMMARY_SCHEMA: &str = "firedrill.summary/v1";
 /// The folders of batches tried before giving up.
 const BATCHES_MAX: u32 = 10_000;
 
@@ -136,7 +137,7 @@ pub(super) fn summary(done: &[Outcome], exit: Exit, stopped: Option<&str>) -> Va
         })
         .collect();
     json!({
-        "schema": "firedrill.summary/v1",
+        "schema": SUMMARY_SCHEMA,
         "exit_code": exit.code(),
         "stopped": stopped,
         "runs": runs,
@@ -144,6 +145,12 @@ pub(super) fn summary(done: &[Outcome], exit: Exit, stopped: Option<&str>) -> Va
         "inconclusive": readings.inconclusive,
         "figures": report::spreads(&readings),
     })
+}
+
+/// Returns whether `top` holds a `summary.json` that no batch wrote.
+pub(super) fn has_foreign_summary(top: &Path) -> bool {
+    fs::read(top.join("summary.json"))
+        .is_ok_and(|text| !serde_json::from_slice::<Value>(&text).is_ok_and(|it| it["schema"] == SUMMARY_SCHEMA))
 }
 
 /// Writes the summary above the runs' folders.

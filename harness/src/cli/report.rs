@@ -51,6 +51,15 @@ pub(super) fn main(args: &Args) -> Exit {
             }
         };
         let to = args.out.clone().unwrap_or_else(|| run.clone());
+        let in_place = to.canonicalize().ok() == run.canonicalize().ok();
+        let mut files = report::OUTPUTS.iter().map(|output| to.join(output.file_name()));
+        if !in_place && let Some(taken) = files.find(|file| file.symlink_metadata().is_ok()) {
+            note(&format!(
+                "{} already exists: remove it, or name another directory with --out",
+                taken.display()
+            ));
+            return Exit::Usage;
+        }
         let written = std::fs::create_dir_all(&to).and_then(|()| report::write_all(&judgement, &to));
         if let Err(error) = written {
             note(&format!("failed to write the report: {error}"));
@@ -91,6 +100,9 @@ mod tests {
         };
         assert_eq!(draw(Some(elsewhere.clone())), Exit::Pass);
         assert!(elsewhere.join("report.html").is_file() && !dir.path().join("report.html").exists());
+        std::fs::write(elsewhere.join("report.html"), "mine").unwrap();
+        assert_eq!(draw(Some(elsewhere.clone())), Exit::Usage);
+        assert_eq!(std::fs::read(elsewhere.join("report.html")).unwrap(), b"mine");
         assert_eq!(draw(None), Exit::Pass);
         assert!(dir.path().join("run.json").is_file());
     }

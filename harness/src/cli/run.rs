@@ -167,9 +167,33 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
         note(&error);
         Exit::Internal
     })?;
+    if let Some(top) = &top
+        && holds_anything(top)
+        && (!args.resume || batch::has_foreign_summary(top))
+    {
+        note(&format!(
+            "{} is not empty: name a new directory with --out; only a batch started there can be continued, with --resume",
+            top.display()
+        ));
+        return Err(Exit::Usage);
+    }
     if args.resume {
         for job in &mut jobs {
             job.dir = job.dir.as_deref().map(resumed);
+            if let Some(dir) = &job.dir
+                && let Some((_, run)) = ended(dir)
+                && (run["scenario"] != job.scenario || run["seed"] != job.seed)
+            {
+                note(&format!(
+                    "{} holds a run of {} with seed {}, not of {} with seed {}: name a new directory with --out",
+                    dir.display(),
+                    run["scenario"],
+                    run["seed"],
+                    job.scenario,
+                    job.seed
+                ));
+                return Err(Exit::Usage);
+            }
         }
     }
     if let Some(taken) = jobs

@@ -17,7 +17,7 @@ pub(super) const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker/re
 /// What this machine lacks for it.
 pub(super) fn missing(info: &BackendInfo) -> Option<String> {
     let image = (info.missing)(&["firedrill-redis:local"]);
-    image.or_else(|| docker::compose_lacks(Path::new(FILE), &["one", "other"]))
+    image.or_else(|| docker::compose_lacks(Path::new(FILE), &["one", "other"], &[]))
 }
 
 pub(super) fn test() {
@@ -36,7 +36,7 @@ pub(super) fn test() {
 }
 
 /// Containers, networks and volumes whose names have this in them.
-fn there(name: &str) -> String {
+pub(super) fn there(name: &str) -> String {
     let mut all = String::new();
     for list in [&["ps", "--all"][..], &["network", "ls"], &["volume", "ls"]] {
         let mut docker = Command::new("docker");
@@ -50,7 +50,7 @@ fn there(name: &str) -> String {
 async fn a_harness_that_is_gone() {
     let dir = tempfile::tempdir().unwrap();
     let (backend, journal) = super::start(backend::find("existing").unwrap(), dir.path()).await;
-    backend.compose(Path::new(FILE)).await.unwrap();
+    backend.compose(Path::new(FILE), &[]).await.unwrap();
     let name = format!("firedrill-{}", journal.run());
     // Two containers, a network and a volume.
     assert_eq!(there(&name).lines().count(), 4);

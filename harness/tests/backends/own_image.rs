@@ -54,6 +54,7 @@ async fn runs_by_itself() {
         image: Some(Image {
             name: image.0.clone(),
             volumes: BTreeMap::from([("/server".into(), std::env::current_exe().unwrap())]),
+            writable: [].into(),
         }),
         program: PathBuf::new(),
         args: Vec::new(),
@@ -63,6 +64,7 @@ async fn runs_by_itself() {
         listens: listens.to_vec(),
         ready: Ready::Tcp(listens[1]),
         ready_within: SOON,
+        stop: Default::default(),
     };
     bench.backend.start(&spec).await.unwrap();
     let dead = bench

@@ -68,3 +68,25 @@ fn an_interrupt_ends_the_batch_and_the_summary_says_so() {
         (&130.into(), &"interrupted".into())
     );
 }
+
+#[test]
+fn existing_output_is_neither_overwritten_nor_adopted() {
+    let other_run = r#"{"scenario": "other", "seed": 7, "exit_code": 0}"#;
+    for (file, flags) in [
+        ("out/summary.json", &["--repeat", "2"][..]),
+        ("out/summary.json", &["--repeat", "2", "--resume"]),
+        ("out/run.json", &["--resume"]),
+    ] {
+        let bench = Bench::new();
+        bench.scenario(&small("  []"));
+        std::fs::create_dir(bench.path("out")).unwrap();
+        std::fs::write(bench.path(file), other_run).unwrap();
+        let run = bench
+            .firedrill(&["run", "scenario.yaml", "--out", "out"])
+            .args(flags)
+            .output()
+            .unwrap();
+        assert_eq!(run.status.code(), Some(2), "{flags:?}: {}", text(&run));
+        assert_eq!(std::fs::read_to_string(bench.path(file)).unwrap(), other_run);
+    }
+}

@@ -1,13 +1,16 @@
-//! A compose file of somebody's: started for one system of a run under a project's name of its own, and taken down behind it.
+//! Starts a user's Compose file as a project of the run, and removes it afterwards.
 //!
-//! Compose puts that name on all that it makes. So what is left is known by it, also when the file or Compose is gone.
+//! Cleanup selects by the project label, which Compose sets only on what it creates. `compose down` is not used because it
+//! removes volumes and networks by name, including those that existed before.
 
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use serde_json::Value;
 use tokio::process::Command;
 
+use super::compose_isolation::{entries, overrides};
 use super::container::os;
 use super::engine;
 use super::guard::{self, Guard};
@@ -35,6 +38,8 @@ type Call = (&'static str, &'static [&'static str]);
 pub(super) struct Project {
     name: String,
     file: String,
+    /// Path of the generated override file.
+    overrides: String,
     compose: Call,
     clock: RunClock,
     journal: Journal,
@@ -44,7 +49,7 @@ pub(super) struct Project {
 
 impl Project {
     /// Starts everything that `file` describes. Let go of, also when that fails, it is removed soon.
-    pub(super) async fn up(config: &BackendConfig, file: &Path) -> Result<Self, BackendError> {
+    pub(super) async fn up(config: &BackendConfig, file: &Path, use_existing: &[String]) -> Result<Self, BackendError> {
         // Whoever undoes it may stand elsewhere.
         let file = std::path::absolute(file).map_err(os("find the compose file"))?;
         let compose = find()
@@ -52,6 +57,12 @@ impl Project {
             .map_err(|why| BackendError::Limit(format!("this needs {why}")))?;
         let run = config.journal.run();
         let name = name_of(run, &config.system);
+        let isolated = isolate(compose, &name, &file, &[], use_existing).await;
+        let isolated = isolated.map_err(|why| BackendError::Limit(format!("this needs {why}")))?;
+        let overrides = config.logs.join("compose.override.json");
+        std::fs::create_dir_all(&config.logs)
+            .and_then(|()| std::fs::write(&overrides, format!("{isolated:#}\n")))
+            .map_err(os(&format!("write {}", overrides.display())))?;
         let act = Act::Compose {
             project: name.clone(),
             file: file.clone(),
@@ -61,6 +72,7 @@ impl Project {
         let project = Self {
             name,
             file: file.display().to_string(),
+            overrides: overrides.display().to_string(),
             compose,
             clock: config.clock,
             journal: config.journal.clone(),
@@ -88,6 +100,8 @@ impl Project {
 
     /// Takes it down; in words what is left.
     pub(super) async fn down(self) -> Vec<String> {
+        // Lets services close data from `use_existing` cleanly. Removal kills any that are still running.
+        let _ = self.call(None, &["stop", "--timeout", "5"], DOWN_WITHIN).await;
         let left = take_down(&self.name, Path::new(&self.file), self.clock).await;
         if left.is_empty() {
             let ((seq, guard), journal) = (self.undo, self.journal);
@@ -102,21 +116,25 @@ impl Project {
     }
 
     async fn call(&self, run: Option<&str>, args: &[&str], within: Duration) -> Result<String, String> {
-        let project = ["--project-name", &self.name, "--file", &self.file];
+        let project = [
+            "--project-name",
+            &self.name,
+            "--file",
+            &self.file,
+            "--file",
+            &self.overrides,
+        ];
         call(self.compose, run, &[project.as_slice(), args].concat(), within).await
     }
 }
 
 /// Takes a project down, whoever started it; in words what is left.
 pub(super) async fn take_down(name: &str, file: &Path, clock: RunClock) -> Vec<String> {
-    if let Ok(compose) = find().await {
-        let path = file.display().to_string();
-        let project = ["--project-name", name, "--file", &path];
-        let down = ["down", "--volumes", "--remove-orphans", "--timeout", "5"];
-        // The file may be another by now, or gone: what is left then, the engine removes.
-        let _ = call(compose, None, &[project.as_slice(), &down].concat(), DOWN_WITHIN).await;
-    }
-    match engine::end_all(&[engine::project(name)], false, clock).await {
+    let removed = async {
+        let left = engine::end_all(&[engine::project(name)], false, clock).await?;
+        engine::remove_tags(name).await.map(|()| left)
+    };
+    match removed.await {
         Ok(left) => left,
         Err(error) => vec![format!("project {name} of {}, since {error}", file.display())],
     }
@@ -124,25 +142,42 @@ pub(super) async fn take_down(name: &str, file: &Path, clock: RunClock) -> Vec<S
 
 /// What it takes to have `services` of a compose file as nodes and is not there, with the remedy. May block for a moment.
 #[must_use]
-pub fn compose_lacks(file: &Path, services: &[&str]) -> Option<String> {
-    engine::apart(|| look(file, services)).err()
+pub fn compose_lacks(file: &Path, services: &[&str], use_existing: &[String]) -> Option<String> {
+    engine::apart(|| async {
+        isolate(find().await?, "firedrill", file, services, use_existing)
+            .await
+            .map(drop)
+    })
+    .err()
 }
 
-async fn look(file: &Path, services: &[&str]) -> Result<(), String> {
-    let compose = find().await?;
+/// Resolves `file`, checks that it has `services`, and returns the override file for `project`.
+/// The error completes the sentence "this needs ...".
+async fn isolate(
+    compose: Call,
+    project: &str,
+    file: &Path,
+    services: &[&str],
+    use_existing: &[String],
+) -> Result<Value, String> {
     let path = file.display().to_string();
-    let args = ["--project-name", "firedrill", "--file", &path, "config", "--services"];
-    let known = call(compose, None, &args, ANSWER_WITHIN).await;
-    let known = known.map_err(|why| format!("a compose file, and {path} is none that can be used; mend it: {why}"))?;
-    match unknown(&known, services) {
-        None => Ok(()),
-        Some(why) => Err(format!("{why} in {path}")),
+    let invalid = |why: String| format!("a valid compose file; correct {path}: {why}");
+    let args = ["--project-name", project, "--file", &path, "config"];
+    let resolved = call(compose, None, &args, ANSWER_WITHIN).await.map_err(invalid)?;
+    let config: Value = serde_saphyr::from_str(&resolved).map_err(|error| invalid(error.to_string()))?;
+    let known: Vec<&str> = entries(&config["services"]).map(|(name, _)| name).collect();
+    if let Some(why) = unknown(&known, services) {
+        return Err(format!("{why} in {path}"));
     }
+    let mut dir = std::path::absolute(file).map_err(|error| invalid(error.to_string()))?;
+    dir.pop();
+    overrides(&config, project, &dir, use_existing)
+        .map_err(|problems| format!("permission for what {path} uses outside the run:\n{problems}"))
 }
 
-/// The first of `services` that is not among the lines of `known`. Names of nodes have dashes for underscores.
-fn unknown(known: &str, services: &[&str]) -> Option<String> {
-    let known: Vec<String> = known.lines().map(|name| name.trim().replace('_', "-")).collect();
+/// Describes the first of `services` that is not in `known`. Names of nodes have dashes for underscores.
+fn unknown(known: &[&str], services: &[&str]) -> Option<String> {
+    let known: Vec<String> = known.iter().map(|name| name.replace('_', "-")).collect();
     let missing = services.iter().find(|name| !known.iter().any(|known| known == *name))?;
     Some(format!(
         "the service `{missing}`, and there are only {}",
@@ -208,8 +243,8 @@ mod tests {
 
     #[test]
     fn a_service_that_is_not_in_the_file_is_named_with_those_that_are() {
-        assert_eq!(unknown("web\nkey_value\n", &["web", "key-value"]), None);
-        let said = unknown("web\nkey_value\n", &["web", "store"]).unwrap();
+        assert_eq!(unknown(&["web", "key_value"], &["web", "key-value"]), None);
+        let said = unknown(&["web", "key_value"], &["web", "store"]).unwrap();
         assert!(said.contains("`store`") && said.contains("web, key-value"), "{said}");
     }
 

@@ -2,8 +2,8 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bollard::Docker;
 use bollard::errors::Error;
@@ -16,7 +16,7 @@ use super::control_group;
 use super::engine::{self, Owner};
 use super::{image, limits};
 use crate::backend::pidfd::PidFd;
-use crate::backend::{NodeLimits, NodeSpec};
+use crate::backend::{NodeLimits, NodeSpec, StopPolicy};
 use crate::base::{Nanos, RunClock};
 use crate::history::{ProcessChange, ProcessEvent};
 
@@ -44,7 +44,8 @@ pub(super) struct Container {
     /// The same process, held; none when it had ended by then.
     held: Option<PidFd>,
     /// What asks it to end. By any other signal but SIGKILL the engine thinks that it ended by itself, and may start it again.
-    pub(super) stop_signal: String,
+    pub(super) own_stop_signal: String,
+    stop: Mutex<StopPolicy>,
     system: String,
     life: watch::Sender<Life>,
     end_asked_for: AtomicBool,
@@ -72,7 +73,12 @@ pub(super) async fn make(
     let mut mounts = vec![mount(&spec.dir, &spec.dir, false)];
     match &spec.image {
         None => mounts.push(mount(&spec.program, &spec.program, true)),
-        Some(image) => mounts.extend(image.volumes.iter().map(|(there, here)| mount(here, there, false))),
+        Some(image) => mounts.extend(
+            image
+                .volumes
+                .iter()
+                .map(|(there, here)| mount(here, there, !image.writable.contains(there))),
+        ),
     }
     let options = CreateContainerOptions {
         name: Some(name),
@@ -124,7 +130,8 @@ impl Container {
             node: node.to_owned(),
             clock,
             held,
-            stop_signal: stop_signal.unwrap_or_else(|| "SIGTERM".to_owned()),
+            stop: Mutex::default(),
+            own_stop_signal: stop_signal.unwrap_or_else(|| "SIGTERM".to_owned()),
             system: system.to_owned(),
             life: watch::Sender::new(Life::Running),
             end_asked_for: AtomicBool::new(false),
@@ -133,6 +140,22 @@ impl Container {
         container.tell(at, ProcessChange::Started);
         tokio::spawn(Arc::clone(&container).follow());
         Ok(container)
+    }
+
+    pub(super) fn stop_policy(&self) -> StopPolicy {
+        *self.stop.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_stop_policy(&self, stop: StopPolicy) {
+        *self.stop.lock().unwrap_or_else(PoisonError::into_inner) = stop;
+    }
+
+    /// Returns the name of the signal that asks it to shut down.
+    pub(super) fn stop_signal(&self) -> &str {
+        match self.stop_policy().signal {
+            Some(chosen) => chosen.signal().as_str(),
+            None => &self.own_stop_signal,
+        }
     }
 
     /// What is known now, and later.

@@ -6,8 +6,8 @@ use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{ContainerInspectResponse, SystemInfo};
 use bollard::query_parameters::{
-    InspectContainerOptions, ListContainersOptions, ListNetworksOptions, ListVolumesOptions, RemoveContainerOptions,
-    RemoveVolumeOptions,
+    InspectContainerOptions, ListContainersOptions, ListImagesOptions, ListNetworksOptions, ListVolumesOptions,
+    RemoveContainerOptions, RemoveImageOptions, RemoveVolumeOptions,
 };
 use tokio::task::JoinSet;
 
@@ -295,6 +295,33 @@ pub(super) async fn end_all(labels: &[String], mut sure: bool, clock: RunClock) 
         }
         clock.sleep(LOOK_EVERY).await;
     }
+}
+
+/// Removes the image tags in `repository`. An image with another tag stays, and so do parent layers, as a build cache.
+pub(super) async fn remove_tags(repository: &str) -> Result<(), BackendError> {
+    let remove = async {
+        let docker = connect(ANSWER_WITHIN).await?;
+        let images = docker.list_images(None::<ListImagesOptions>).await?;
+        let tags = images.iter().flat_map(|image| &image.repo_tags);
+        for tag in tags.filter(|tag| tag.rsplit_once(':').is_some_and(|(name, _)| name == repository)) {
+            let options = RemoveImageOptions {
+                noprune: true,
+                ..RemoveImageOptions::default()
+            };
+            match docker.remove_image(tag, Some(options), None).await {
+                // 404: a concurrent sweep removed it. 409: another run built the same image from cache and still uses it.
+                Ok(_)
+                | Err(Error::DockerResponseServerError {
+                    status_code: 404 | 409, ..
+                }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    };
+    remove
+        .await
+        .map_err(failed(format!("remove the images of {repository}")))
 }
 
 /// What the engine knows of a container; none when there is none any more.

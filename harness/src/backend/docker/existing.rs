@@ -143,8 +143,8 @@ impl Backend for ExistingBackend {
         super::EXISTING.capabilities.iter().copied().collect()
     }
 
-    async fn compose(&self, file: &Path) -> Result<(), BackendError> {
-        let project = Project::up(&self.config, file).await?;
+    async fn compose(&self, file: &Path, use_existing: &[String]) -> Result<(), BackendError> {
+        let project = Project::up(&self.config, file, use_existing).await?;
         *self.project.lock().await = Some(project);
         Ok(())
     }
@@ -175,6 +175,7 @@ impl Backend for ExistingBackend {
         if begun && !node.theirs.has_ended() {
             return Err(BackendError::AlreadyRunning(spec.name.clone()));
         }
+        node.theirs.set_stop_policy(spec.stop);
         node.run_again().await?;
         let container = node.theirs.current().await?;
         let mut between = self.between.lock().await;
@@ -187,13 +188,7 @@ impl Backend for ExistingBackend {
         let ready = until_ready(spec, self.config.clock, &mut line, container.until_ended()).await;
         let (ready, line) = match ready {
             Ok(ready) => ready,
-            Err(why) => {
-                return Err(BackendError::NotReady {
-                    node: spec.name.clone(),
-                    why,
-                    log: self.log(&spec.name, &container.id).await,
-                });
-            }
+            Err(failure) => return Err(failure.into_error(spec, self.log(&spec.name, &container.id).await)),
         };
         Ok(Started {
             pid: container.pid,

@@ -14,6 +14,7 @@ mod addresses;
 mod backend;
 mod between;
 mod compose;
+mod compose_isolation;
 mod container;
 mod control_group;
 mod engine;

@@ -61,7 +61,7 @@ pub(in crate::cli) struct Args {
     /// Names the cells, and runs none
     #[arg(long)]
     list: bool,
-    /// Where scenario files and runs are kept of what is no pass; a new runs/matrix-N unless said
+    /// Where cells that did not pass are kept: DIR, or a new DIR/matrix-N if DIR exists. Defaults to a new runs/matrix-N
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Keeps those of passes too
@@ -104,13 +104,7 @@ pub(in crate::cli) fn main(args: &Args) -> Exit {
         Ok(None) => (None, BTreeMap::new()),
         Err(why) => return refuse(&why, Exit::Usage),
     };
-    let folder = match &args.out {
-        Some(out) => fs::create_dir_all(out)
-            .map(|()| out.clone())
-            .map_err(|error| format!("failed to make {}: {error}", out.display())),
-        None => batch::new_folder(Path::new("runs"), "matrix"),
-    };
-    let folder = match folder {
+    let folder = match own_directory(args.out.as_deref()) {
         Ok(folder) => folder,
         Err(why) => return refuse(&why, Exit::Internal),
     };
@@ -121,6 +115,16 @@ pub(in crate::cli) fn main(args: &Args) -> Exit {
         done: Vec::new(),
     };
     runtime::block_on(async { matrix.run(&chosen, known).await })
+}
+
+/// Creates the directory for cells. It is always new, because files in it are overwritten and removed.
+fn own_directory(out: Option<&Path>) -> Result<PathBuf, String> {
+    match out {
+        Some(out) if !out.exists() => fs::create_dir_all(out)
+            .map(|()| out.to_owned())
+            .map_err(|error| format!("failed to make {}: {error}", out.display())),
+        _ => batch::new_folder(out.unwrap_or(Path::new("runs")), "matrix"),
+    }
 }
 
 fn refuse(why: &str, exit: Exit) -> Exit {
@@ -225,7 +229,6 @@ impl Matrix<'_> {
             (Exit::Internal, format!("failed to {what} {}: {error}", path.display()))
         };
         fs::write(&file, yaml(cell, self.args.seed)).map_err(|error| failed("write", &file, &error))?;
-        let mut dirs = Vec::new();
         let mut tries = 0;
         let mut outcome = loop {
             let seed = self.args.seed.wrapping_add(u64::from(tries));
@@ -237,7 +240,6 @@ impl Matrix<'_> {
                 seed,
                 dir: Some(self.folder.join(&name).join(seed.to_string())),
             };
-            dirs.extend(job.dir.clone());
             let (exit, ended) = run::once(&job, &self.args.backend, signals).await.map_err(internal)?;
             if exit == Exit::Interrupted || signals.seen() {
                 return Err((Exit::Interrupted, format!("interrupted in {name}")));
@@ -310,5 +312,13 @@ mod tests {
             why.contains("drian") && why.contains("drain-node") && why.contains("kill-source"),
             "{why}"
         );
+    }
+
+    #[test]
+    fn cells_never_go_directly_into_an_existing_directory() {
+        let top = tempfile::tempdir().unwrap();
+        let out = top.path().join("out");
+        assert_eq!(own_directory(Some(&out)).unwrap(), out);
+        assert_eq!(own_directory(Some(&out)).unwrap(), out.join("matrix-1"));
     }
 }

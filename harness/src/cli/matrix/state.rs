@@ -53,9 +53,6 @@ impl State {
         let mut text = String::new();
         file.read_to_string(&mut text).map_err(|error| failed("read", &error))?;
         let whole = text.rfind('\n').map_or(0, |end| end + 1);
-        if whole < text.len() {
-            file.set_len(whole as u64).map_err(|error| failed("mend", &error))?;
-        }
         let mut lines = text[..whole].lines().enumerate();
         let wrong = |line: usize, error: &serde_json::Error| {
             format!(
@@ -78,12 +75,22 @@ impl State {
                     ));
                 }
             }
+            None if !text.is_empty() => {
+                return Err(format!(
+                    "{} is not a matrix state file; name another file",
+                    path.display()
+                ));
+            }
             None => append(&mut file, &wanted).map_err(|error| failed("write", &error))?,
         }
         let mut done = BTreeMap::new();
         for (at, line) in lines {
             let outcome: Outcome = serde_json::from_str(line).map_err(|error| wrong(at, &error))?;
             done.insert(outcome.cell.clone(), outcome);
+        }
+        // Drop a torn last line only now that the file is known to be a state file.
+        if whole < text.len() {
+            file.set_len(whole as u64).map_err(|error| failed("mend", &error))?;
         }
         let path = path.to_owned();
         Ok((Self { path, file }, done))
@@ -145,5 +152,16 @@ mod tests {
         let wrong = State::open(&path, 7).unwrap_err();
         assert!(wrong.contains("matrix.state:2:"), "{wrong}");
         assert!(State::open(&dir.path().join("no/where"), 7).is_err());
+    }
+
+    #[test]
+    fn foreign_file_is_refused_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notes");
+        for text in ["one line", "two\nlines"] {
+            std::fs::write(&path, text).unwrap();
+            State::open(&path, 7).unwrap_err();
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
+        }
     }
 }
