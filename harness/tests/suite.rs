@@ -168,7 +168,7 @@ fn a_pass_leaves_nothing_and_what_is_none_says_how_to_repeat_it() {
         said.contains("0 passed; 1 failed") && said.contains("(exit 5)"),
         "{said}"
     );
-    assert!(said.contains("again: firedrill run"), "{said}");
+    assert!(said.contains("reproduce: firedrill run"), "{said}");
     let tries = said.matches("proved nothing, and another follows").count();
     assert!(tries == 1 && said.contains("try 1 of 2"), "{said}");
     let never = kept(&said);

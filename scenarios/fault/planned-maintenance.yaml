@@ -24,6 +24,6 @@ drain_within: 10s
 expect:
   recovery:
     - send.worst_gap < 10s
-    - send.steady < 10s
+    - send[fault:every].steady < 10s
     - deliver.drained < 10s
   promises: all

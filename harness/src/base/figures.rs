@@ -131,7 +131,7 @@ pub const FIGURES: &[Figure] = &[
         "steady",
         Unit::Millis,
         Scope::Recovery,
-        "from the fault's effect to the start of the first stretch of `hold` inside the band of the steady phase",
+        "from the fault's effect until operations are back at the baseline after the last relapse",
     ),
     figure(
         "first_ok_after_heal",
@@ -143,7 +143,7 @@ pub const FIGURES: &[Figure] = &[
         "steady_after_heal",
         Unit::Millis,
         Scope::Recovery,
-        "from the heal to the start of the first stretch of `hold` inside the band of the steady phase",
+        "from the heal until operations are back at the baseline after the last relapse",
     ),
     figure(
         "drained",

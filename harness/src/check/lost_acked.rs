@@ -41,6 +41,41 @@ impl Promise for LostAcked {
     }
 }
 
+/// What the final read shows about acknowledged writes. The true loss is between `lost` and `lost + unverified`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+pub struct DataLoss {
+    /// Writes that were acknowledged.
+    pub acknowledged: u64,
+    /// Of those, the ones missing from a complete final read.
+    pub lost: u64,
+    /// Of those, the ones whose log has no complete final read.
+    pub unverified: u64,
+}
+
+impl DataLoss {
+    /// Counts each acknowledged write of every system once, however many devices should have received it.
+    #[must_use]
+    pub fn count(history: &History) -> Self {
+        let mut loss = Self::default();
+        for system in history.systems.values() {
+            let reads = system.final_reads();
+            let stored: BTreeSet<(&str, u64)> = reads
+                .iter()
+                .flat_map(|(log, read)| read.items.iter().filter_map(|found| Some((*log, found.item?))))
+                .collect();
+            for item in system.items.values().filter(|item| item.acked.is_some()) {
+                loss.acknowledged += 1;
+                match reads.get(item.log.as_str()) {
+                    None => loss.unverified += 1,
+                    Some(read) if stored.contains(&(item.log.as_str(), item.item)) || replaced(system, item, read) => {}
+                    Some(_) => loss.lost += 1,
+                }
+            }
+        }
+        loss
+    }
+}
+
 fn in_the_log(history: &History, system: &SystemView, tally: &mut Tally) {
     let parts: BTreeMap<u64, &str> = system.operations.iter().map(|o| (o.id, o.needs.as_str())).collect();
     let reads = system.final_reads();

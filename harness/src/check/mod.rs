@@ -82,6 +82,7 @@ mod unseen;
 mod vanished;
 mod words;
 
+pub use lost_acked::DataLoss;
 pub use promise::{Finding, Promise, Tally, Verdict, judge};
 
 /// Every promise.

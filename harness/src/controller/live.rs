@@ -191,7 +191,15 @@ impl Teller {
     fn told(&mut self, event: &Event) -> Option<LiveEvent> {
         match event {
             Event::Phase(event) => Some(LiveEvent::Phase(event.clone())),
-            Event::Fault(event) => Some(LiveEvent::Fault(event.clone())),
+            Event::Fault(event) => {
+                // Reports date a fault at its effect, not at its confirmation.
+                let at = match event.change {
+                    FaultChange::Installed { effective, .. } => effective,
+                    FaultChange::Healed { healed, .. } => healed,
+                    _ => event.at,
+                };
+                Some(LiveEvent::Fault(FaultEvent { at, ..event.clone() }))
+            }
             Event::Migration(event) => Some(LiveEvent::Operation(self.operating(event))),
             Event::Harness(event) => Some(LiveEvent::Note {
                 at: event.at,

@@ -15,16 +15,7 @@ pub struct Measured(pub Figure);
 impl Measured {
     /// The longest of several: what never came is longer than what came, and what can't be told stands between.
     fn longest(all: impl Iterator<Item = Figure>) -> Self {
-        let rank = |figure: &Figure| match figure {
-            Figure::None => f64::NEG_INFINITY,
-            Figure::Value { value, .. } => *value,
-            Figure::Unresolved => f64::MAX,
-            Figure::Never => f64::INFINITY,
-        };
-        Self(
-            all.max_by(|a, b| rank(a).total_cmp(&rank(b)))
-                .unwrap_or(Figure::Unresolved),
-        )
+        Self(all.reduce(Figure::longer).unwrap_or(Figure::Unresolved))
     }
 }
 
@@ -38,12 +29,10 @@ impl PartialOrd<Duration> for Measured {
     fn partial_cmp(&self, limit: &Duration) -> Option<Ordering> {
         let limit = millis(*limit);
         match self.0 {
-            // There was nothing to recover from.
-            Figure::None => Some(Ordering::Less),
             Figure::Never => Some(Ordering::Greater),
             Figure::Value { value, bound } if value + bound < limit => Some(Ordering::Less),
             Figure::Value { value, bound } if value - bound > limit => Some(Ordering::Greater),
-            Figure::Value { .. } | Figure::Unresolved => None,
+            Figure::Value { .. } | Figure::Unresolved | Figure::None => None,
         }
     }
 }
@@ -71,7 +60,7 @@ pub struct Recovery {
     pub failover: Measured,
     /// To the first success that needed the failed part.
     pub first_ok: Measured,
-    /// To the first stretch inside the band.
+    /// To the end of the last relapse.
     pub steady: Measured,
     /// The longest stretch between two successes of the probe.
     pub worst_gap: Measured,
@@ -139,10 +128,10 @@ mod tests {
     }
 
     #[test]
-    fn what_never_came_is_not_short_and_what_was_not_hurt_is() {
+    fn a_time_that_was_not_measured_is_not_below_any_limit() {
         let limit = Duration::from_secs(2);
         assert!(Measured(Figure::Never) > limit);
-        assert!(Measured(Figure::None) < limit);
+        assert_eq!(Measured(Figure::None).partial_cmp(&limit), None);
         let untold = Measured(Figure::Unresolved);
         assert!(!(untold < limit) && !(untold > limit));
     }

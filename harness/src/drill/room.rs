@@ -111,7 +111,7 @@ impl Room {
     pub(super) fn tell(&self, reasons: &[String]) -> String {
         self.told.store(true, Ordering::Relaxed);
         format!(
-            "{}\n{}\n  again: {}",
+            "{}\n{}\n  reproduce: {}",
             reasons.join("\n"),
             self.dir.join("report.html").display(),
             self.command

@@ -1,13 +1,16 @@
 //! What the service owed, by our own model: acknowledged, obliged, and not yet shown.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     base::Nanos,
-    history::{Delivery, SystemView},
+    history::{Delivery, Phase, SystemView},
 };
 
-use super::{episode::Episode, figure::Figure, late::Late};
+use super::{episode::Episode, figure::Figure, status::Said};
+
+/// A backlog that forms after the heal counts if it lasts this long. Shorter ones are ordinary jitter.
+const BACKLOG_MIN: Duration = Duration::from_millis(250);
 
 /// The deliveries still owed, after each change: from the acknowledgement until the showing. `member` chooses whose.
 #[must_use]
@@ -32,50 +35,52 @@ pub fn owed_series(system: &SystemView, member: &dyn Fn(&Delivery) -> bool) -> V
         .collect()
 }
 
-/// From the heal until the backlog is back at its level before the fault and everything acknowledged before the heal
-/// is shown. The level is the highest within two seconds before the effect, since a working service owes a little.
-pub(super) fn drained(
-    system: &SystemView,
-    episode: &Episode,
-    clock: Option<Nanos>,
-    late: &Late,
-    member: &dyn Fn(&Delivery) -> bool,
-) -> Figure {
-    let Some(healed) = clock.filter(|_| episode.heals) else {
+/// Returns the time from the heal until the messages held up by the fault are delivered and the backlog has returned,
+/// for the last time, to its highest level of the steady phase. `None` without a heal or without acknowledged messages.
+pub(super) fn drained(said: &Said<'_>, episode: &Episode, member: &dyn Fn(&Delivery) -> bool) -> Figure {
+    let Some(healed) = episode.healed.filter(|_| episode.heals) else {
         return if episode.heals { Figure::Never } else { Figure::None };
     };
-    let mut last = healed;
-    for delivery in system.deliveries.iter().filter(|d| member(d)) {
-        if delivery.acked.is_some_and(|acked| acked <= healed) {
-            match delivery.shown {
-                Some(shown) => last = last.max(shown),
-                None => return Figure::Never,
-            }
+    let Some((from, to)) = said.history.phases.window(Phase::Steady, said.history.ended) else {
+        return Figure::Unresolved;
+    };
+    let never = Nanos(u64::MAX);
+    let mine = said.system.deliveries.iter().filter(|d| member(d));
+    let mut deliveries: Vec<_> = mine
+        .filter_map(|d| Some((d.acked?, d.shown.unwrap_or(never))))
+        .collect();
+    deliveries.sort_unstable();
+    if deliveries.last().is_none_or(|(acked, _)| *acked < episode.effective) {
+        return Figure::None;
+    }
+    let baseline = deliveries.iter().filter(|(acked, shown)| *acked >= from && *shown < to);
+    let usual = baseline
+        .map(|(acked, shown)| shown.since(*acked))
+        .max()
+        .unwrap_or_default();
+    // Everything counts up to the first message after the heal that is delivered as fast as usual.
+    let held = deliveries
+        .iter()
+        .take_while(|(acked, shown)| *acked <= healed || (*acked < episode.horizon && shown.since(*acked) > usual));
+    let mut drained = held.map(|(_, shown)| *shown).fold(healed, Nanos::max);
+
+    let series = owed_series(said.system, member);
+    let baseline = series.iter().filter(|(at, _)| (from..to).contains(at));
+    let level = baseline.map(|(_, owed)| *owed).max().unwrap_or(0);
+    let mut above = None;
+    for (at, owed) in series.into_iter().chain([(never, 0)]) {
+        if owed > level {
+            above = above.or(Some(at));
+        } else if let Some(since) = above.take()
+            && (since <= healed || (since < episode.horizon && at.since(since) >= BACKLOG_MIN))
+        {
+            drained = drained.max(at);
         }
     }
-    let series = owed_series(system, member);
-    let before = episode.effective.minus(std::time::Duration::from_secs(2));
-    let index = series.partition_point(|(at, _)| *at < before);
-    let standing = index.checked_sub(1).map_or(0, |i| series[i].1);
-    let level = series[index..]
-        .iter()
-        .take_while(|(at, _)| *at < episode.effective)
-        .map(|(_, owed)| *owed)
-        .fold(standing, i64::max);
-    let index = series.partition_point(|(at, _)| *at <= healed);
-    let at_heal = index.checked_sub(1).map_or(0, |i| series[i].1);
-    let back = if at_heal <= level {
-        Some(healed)
-    } else {
-        series[index..]
-            .iter()
-            .find(|(_, owed)| *owed <= level)
-            .map(|(at, _)| *at)
-    };
-    back.map_or(Figure::Never, |back| {
-        let drained = back.max(last);
-        Figure::between(healed, drained, late.at(drained))
-    })
+    if drained == never {
+        return Figure::Never;
+    }
+    Figure::between(healed, drained, said.late.at(drained))
 }
 
 /// The service's own count of what it owes, summed over the nodes' latest words, after each change.

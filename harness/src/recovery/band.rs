@@ -83,6 +83,11 @@ impl Band {
         seen.min(sample.intended.plus(self.p99_max))
     }
 
+    /// Returns when a bad operation became evidence against the system: when it was noticed, but not before it was sent.
+    pub(super) fn onset(&self, sample: &Sample) -> Nanos {
+        self.noticed(sample).max(sample.intended.plus(sample.lag))
+    }
+
     /// The same band with another success ratio.
     #[must_use]
     pub const fn with_success(mut self, success_min: f64) -> Self {

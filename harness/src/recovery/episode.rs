@@ -1,12 +1,20 @@
 //! Which clocks a fault starts, and when they stop.
 
+use std::time::Duration;
+
+use super::figure::Figure;
 use crate::{
-    base::Nanos,
+    base::{Nanos, millis},
     history::{FaultOutcome, FaultWindow, History, Phase, SystemView},
 };
 
 /// The name of the row for the run as a whole.
 pub const RUN: &str = "run";
+
+/// Faults that start closer together than this cannot be told apart by timing.
+const SEPARATION: Duration = Duration::from_millis(500);
+/// How long after a fault's start or end the system's direct reaction may come.
+pub(super) const REACTION: Duration = Duration::from_secs(2);
 
 /// What one row of figures is about.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,25 +30,50 @@ pub struct Episode {
     pub healed: Option<Nanos>,
     /// True when there was something to heal: a figure from the heal makes sense.
     pub heals: bool,
-    /// Until when what happens is put down to it: the effect of the first fault after its heal, or the load's end.
+    /// Until when what happens is put down to it: the start of the first fault after its heal, or the load's end.
     pub horizon: Nanos,
     /// What it took away; empty for everything.
     pub needs: Vec<String>,
-    /// The other faults: their effect and their end. They reset the heal clock.
+    /// The other faults: their start and their end.
     pub others: Vec<(Nanos, Option<Nanos>)>,
 }
 
 impl Episode {
-    /// The heal clock's start, given that recovery at `at` was not in time for a fault that began before it: the end of
-    /// the last fault to begin before `at`. None when such a fault never ended.
-    #[must_use]
-    pub fn reset_by(&self, clock: Nanos, at: Nanos) -> Option<Option<Nanos>> {
-        self.others
-            .iter()
-            .filter(|(effective, ended)| *effective >= clock && *effective < at && ended.is_none_or(|e| e > clock))
-            .map(|(_, ended)| *ended)
-            .min_by_key(|ended| ended.unwrap_or(Nanos(u64::MAX)))
+    /// Returns whether `at` is at or after the start of the first fault that follows the heal.
+    pub(super) fn superseded(&self, at: Nanos) -> bool {
+        at >= self.horizon && self.others.iter().any(|(begin, _)| *begin == self.horizon)
     }
+
+    /// Returns whether a disturbance from `onset` to `end` began and ended with a later fault.
+    pub(super) fn caused_by_later(&self, onset: Nanos, end: Nanos) -> bool {
+        self.others.iter().any(|(begin, ended)| {
+            *begin >= self.effective.plus(SEPARATION)
+                && (*begin..=begin.plus(REACTION)).contains(&onset)
+                && ended.is_none_or(|ended| end <= ended.plus(REACTION))
+        })
+    }
+
+    /// Widens the bound of a time counted from `origin` by the part that falls after the next fault's start:
+    /// either fault may be responsible for that part.
+    pub(super) fn widen(&self, origin: Option<Nanos>, figure: Figure) -> Figure {
+        match (figure, origin) {
+            (Figure::Value { value, bound }, Some(origin)) if self.superseded(self.horizon) => Figure::Value {
+                value,
+                bound: bound + (value - millis(self.horizon.since(origin))).max(0.0).ceil(),
+            },
+            _ => figure,
+        }
+    }
+}
+
+/// Returns the earliest time at which the fault can have had an effect. Clients may notice before it is confirmed.
+pub(super) fn start(fault: &FaultWindow) -> Nanos {
+    fault
+        .requested
+        .into_iter()
+        .chain(fault.effective)
+        .min()
+        .unwrap_or_default()
 }
 
 /// One episode for each fault of the system that bit, bursts included, and one for the run.
@@ -56,7 +89,7 @@ pub fn episodes(history: &History, system: &SystemView) -> Vec<Episode> {
         let others: Vec<_> = bitten
             .iter()
             .filter(|other| other.id != fault.id && !belongs(fault, other) && other.bursts == 0)
-            .map(|other| (other.effective.unwrap_or_default(), other.ended()))
+            .map(|other| (start(other), other.ended()))
             .collect();
         episodes.push(one(fault, others, load_end));
     }
@@ -172,13 +205,5 @@ mod tests {
         let episode = one(&fault("2", 50, Some(60)), vec![(at(10), Some(at(20)))], at(1000));
         assert_eq!(episode.healed, Some(at(60)));
         assert_eq!(episode.horizon, at(1000));
-    }
-
-    #[test]
-    fn a_new_fault_before_recovery_resets_the_clock() {
-        let episode = one(&fault("1", 10, Some(20)), vec![(at(30), Some(at(50)))], at(1000));
-        assert_eq!(episode.reset_by(at(20), at(25)), None, "recovered before it began");
-        assert_eq!(episode.reset_by(at(20), at(60)), Some(Some(at(50))));
-        assert_eq!(episode.reset_by(at(50), at(60)), None, "it resets once");
     }
 }

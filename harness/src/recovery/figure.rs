@@ -73,6 +73,49 @@ impl Figure {
         }
     }
 
+    /// Orders times from best to worst: not measured, values, unresolved, never.
+    #[must_use]
+    pub const fn rank(&self) -> f64 {
+        match self {
+            Self::None => f64::NEG_INFINITY,
+            Self::Value { value, .. } => *value,
+            Self::Unresolved => f64::MAX,
+            Self::Never => f64::INFINITY,
+        }
+    }
+
+    /// Returns the longer of two times, with a bound that also covers the other's upper limit.
+    #[must_use]
+    pub fn longer(self, other: Self) -> Self {
+        let (long, short) = if self.rank() >= other.rank() {
+            (self, other)
+        } else {
+            (other, self)
+        };
+        match (long, short.value().zip(short.bound())) {
+            (Self::Value { value, bound }, Some((less, error))) => Self::Value {
+                value,
+                bound: bound.max(tidy(less + error - value)),
+            },
+            _ => long,
+        }
+    }
+
+    /// Formats a time with its bound, rounded up: `20 ± 13 ms`, `3.04 ± 0.05 s`, `never`.
+    #[must_use]
+    pub fn with_bound(&self) -> String {
+        match *self {
+            Self::Value { value, bound } if value >= 1000.0 => {
+                let centis = (value / 10.0).round();
+                let bound = ((bound + (centis * 10.0 - value).abs()) / 10.0).ceil();
+                format!("{:.2} ± {:.2} s", centis / 100.0, bound / 100.0)
+            }
+            Self::Value { value, bound } if bound < 1.0 => format!("{value} ± {bound} ms"),
+            Self::Value { value, bound } => format!("{value} ± {} ms", bound.ceil()),
+            _ => self.human(),
+        }
+    }
+
     /// As a person reads it: `812 ms`, `3.04 s`, `never`, `–`.
     #[must_use]
     pub fn human(&self) -> String {

@@ -13,6 +13,9 @@ use super::{
     sample::Sample,
 };
 
+/// A part that gets no operation for this many of its usual intervals is not in use.
+const IDLE_SPACINGS: u32 = 20;
+
 /// The distribution of each client's longest wait for an operation, from intended to done, attempts included.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ClientGaps {
@@ -85,8 +88,8 @@ pub(super) fn worst_gap(episode: &Episode, samples: &[Sample]) -> Figure {
     }
     series
         .values()
-        .flat_map(|all| stretches(episode, all, probed))
-        .filter_map(|it| longest_gap(&it))
+        .flat_map(|all| stretches(episode, all, samples, probed))
+        .filter_map(|it| longest_gap(episode, &it))
         .max_by_key(|(gap, _)| *gap)
         .map_or(Figure::Unresolved, |(gap, bound)| {
             Figure::millis(millis(gap), millis(bound))
@@ -102,28 +105,47 @@ struct Stretch<'s, 'a> {
 }
 
 /// The stretches in which it was asked. A probe asks at a constant spacing whatever comes of it, so where it did not, what it
-/// writes to was at another part, which says nothing of this one. Anybody else who is silent may have given up.
-fn stretches<'s, 'a>(episode: &Episode, samples: &'s [&'a Sample], probed: bool) -> Vec<Stretch<'s, 'a>> {
+/// writes to was at another part, which says nothing of this one. Other clients that fall silent may have given up, so
+/// their silence is excused only if the last of them was served, and `all` shows traffic to other parts.
+fn stretches<'s, 'a>(
+    episode: &Episode,
+    samples: &'s [&'a Sample],
+    all: &[Sample],
+    probed: bool,
+) -> Vec<Stretch<'s, 'a>> {
     let Some(spacing) = median_spacing(samples) else {
         return Vec::new();
     };
     let (from, to) = (episode.watched_from, episode.horizon);
-    if !probed {
-        return vec![Stretch {
-            samples,
-            from,
-            to,
-            spacing,
-        }];
-    }
+    let idle = |from: Nanos, to: Nanos| {
+        let next = all.partition_point(|s| s.intended <= from.plus(spacing * IDLE_SPACINGS));
+        all.get(next).is_some_and(|s| s.intended < to)
+    };
+    let moved = |last: &Sample, to: Nanos| {
+        let later = all.iter().skip_while(|s| s.intended < last.intended);
+        let mut meanwhile = later.take_while(|s| s.intended < to);
+        idle(last.intended, to) && meanwhile.any(|s| s.ok && s.session == last.session)
+    };
     samples
-        .chunk_by(|a, b| b.intended.since(a.intended) <= 2 * spacing)
+        .chunk_by(|a, b| match probed {
+            true => b.intended.since(a.intended) <= 2 * spacing,
+            false => !moved(a, b.intended),
+        })
         .filter_map(|asked| {
             let (first, last) = (asked.first()?, asked.last()?);
+            let end = match probed {
+                true => last.intended.plus(spacing),
+                false if moved(last, to) => last.done,
+                false => to,
+            };
             Some(Stretch {
                 samples: asked,
-                from: from.max(first.intended),
-                to: to.min(last.intended.plus(spacing)),
+                from: if probed || idle(from, first.intended) {
+                    from.max(first.intended)
+                } else {
+                    from
+                },
+                to: to.min(end),
                 spacing,
             })
         })
@@ -143,7 +165,7 @@ struct End {
 
 /// The longest gap of one stretch, and its bound: an operation's spacing at each end, what the second success waited, and how
 /// late the first operation of the gap and the one that ended it were sent.
-fn longest_gap(stretch: &Stretch<'_, '_>) -> Option<(Duration, Duration)> {
+fn longest_gap(episode: &Episode, stretch: &Stretch<'_, '_>) -> Option<(Duration, Duration)> {
     let Stretch {
         samples,
         from,
@@ -172,7 +194,16 @@ fn longest_gap(stretch: &Stretch<'_, '_>) -> Option<(Duration, Duration)> {
     ends.extend(done[first.min(done.len())..].iter().take_while(|end| end.at < to));
     // A gap that lasts into the next fault counts up to its beginning: the rest is the next one's.
     ends.push(end(to, None));
-    let longest = ends.windows(2).max_by_key(|pair| pair[1].at.since(pair[0].at))?;
+    // Likewise, the part of a gap before this fault belongs to an earlier one.
+    let earlier = |(begin, _): &(Nanos, Option<Nanos>)| *begin < episode.effective;
+    if episode.others.iter().any(earlier) {
+        ends[0].at = ends[0].at.max(from.minus(spacing));
+    }
+    let own = |pair: &&[End]| !episode.caused_by_later(pair[0].at.plus(2 * spacing), pair[1].at);
+    let longest = ends
+        .windows(2)
+        .filter(own)
+        .max_by_key(|pair| pair[1].at.since(pair[0].at))?;
     let (begin, end) = (longest[0], longest[1]);
     let first = begin.operation.and_then(|it| samples.get(it + 1));
     let late = first.map_or(Duration::ZERO, |s| s.lag) + late_at(samples, end.at);

@@ -21,6 +21,9 @@ pub const OPERATIONS_MIN: usize = 10;
 /// How often an edge may be further off than its bound.
 const MISS: f64 = 1e-4;
 
+/// A healthy interval this long inside an outage is uptime, even if it is shorter than `hold`.
+const UPTIME_MIN: Duration = Duration::from_secs(1);
+
 /// One stretch outside the band.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outage {
@@ -229,6 +232,45 @@ pub fn outages(samples: &[Sample], band: &Band, hold: Duration, load_end: Nanos)
         at = to.map_or(samples.len(), |index| index.max(at) + 1);
     }
     found
+}
+
+/// Splits `outages` at healthy intervals that last [`UPTIME_MIN`] or are cut short by one of `fault_starts`.
+/// An interval must hold more consecutive good operations than chance would give during the outage.
+pub(super) fn split(outages: &[Outage], samples: &[Sample], band: &Band, fault_starts: &[Nanos]) -> Vec<Outage> {
+    // No window is evaluated here, so `hold` and the end of the load do not matter.
+    let counted = Counted::new(samples, band, Duration::ZERO, Nanos(0));
+    let index = |at: Nanos| samples.partition_point(|s| s.intended < at);
+    let by_chance = |from, to| blind(counted.share(from, to), to - from);
+    let mut pieces = Vec::new();
+    for outage in outages {
+        let (begin, end) = (index(outage.from), outage.to.map_or(samples.len(), index));
+        let bad: Vec<usize> = (begin..end).filter(|i| counted.bad[*i]).collect();
+        let longest_by_chance = by_chance(begin, end);
+        let (mut ranges, mut from) = (Vec::new(), begin);
+        for pair in bad.windows(2).filter(|pair| pair[1] - pair[0] > OPERATIONS_MIN) {
+            let (up, down) = (pair[0] + 1, pair[1]);
+            let long = samples[down].intended.since(samples[up].intended) >= UPTIME_MIN;
+            let healthy = samples[up].intended..=band.onset(&samples[down]);
+            let interrupted = fault_starts.iter().any(|at| healthy.contains(at));
+            if (long && down - up >= longest_by_chance) || (interrupted && down - up >= by_chance(from, up)) {
+                ranges.push(from..up);
+                from = down;
+            }
+        }
+        ranges.push(from..end);
+        for range in ranges {
+            let bound = |edge| counted.bound(edge, counted.share(range.start, range.end), range.len(), &range);
+            let mut piece = *outage;
+            if range.start != begin {
+                (piece.from, piece.from_bound) = (samples[range.start].intended, bound(range.start));
+            }
+            if range.end != end {
+                (piece.to, piece.to_bound) = (Some(samples[range.end].intended), bound(range.end));
+            }
+            pieces.push(piece);
+        }
+    }
+    pieces
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use super::{
     lost::{Stretch, lost},
     outage::{OPERATIONS_MIN, Outage},
     redundant::redundant,
-    row::{Row, bounds},
+    row::Row,
     sample::{ALL_CLIENTS, Sample},
     status::{Said, sessions_back},
     whole::{all_clear, whole},
@@ -60,10 +60,16 @@ impl View<'_> {
     }
 
     pub(super) fn row(&self, episode: &Episode, told: (Figure, Figure)) -> Row {
-        let shares = self.outages.as_ref().map(|outages| shares(episode, outages));
+        let shares = self.outages.as_ref().map(|outages| self.shares(episode, outages));
         let resolved = self.resolved(episode);
         let impact = self.impact(episode, shares.as_deref(), resolved);
-        let heal = self.heal_clock(episode, shares.as_deref());
+        let heal = episode.healed.filter(|_| episode.heals);
+        let from_effect = |figure| episode.widen(Some(episode.effective), figure);
+        let from_heal = |figure| episode.widen(heal, figure);
+        let steady = |origin| match (&shares, resolved) {
+            (Some(shares), true) => self.steady(episode, shares, origin),
+            _ => Figure::Unresolved,
+        };
         let mut row = Row {
             fault: episode.fault.clone(),
             system: self.system.name.clone(),
@@ -73,15 +79,20 @@ impl View<'_> {
             impact_ms: impact,
             detect_ms: told.0,
             failover_ms: told.1,
-            first_ok_ms: self.first_ok(episode, &impact),
-            steady_ms: self.steady(episode, shares.as_deref(), &impact, resolved),
-            first_ok_after_heal_ms: self.first_ok_after_heal(episode, heal.0, &impact),
-            steady_after_heal_ms: if resolved { heal.1 } else { Figure::Unresolved },
-            drained_after_heal_ms: self.drained(episode, heal.0),
-            sessions_back_after_heal_ms: sessions_back(self.said, episode, heal.0, &|session| self.member(session)),
-            redundant_after_heal_ms: redundant(self.system, episode, heal.0),
+            first_ok_ms: from_effect(self.first_ok(episode, &impact)),
+            steady_ms: steady(episode.effective),
+            first_ok_after_heal_ms: from_heal(self.first_ok_after_heal(episode, heal, &impact)),
+            steady_after_heal_ms: match heal {
+                Some(healed) => steady(healed),
+                None if !resolved => Figure::Unresolved,
+                None if episode.heals => Figure::Never,
+                None => Figure::None,
+            },
+            drained_after_heal_ms: from_heal(self.drained(episode)),
+            sessions_back_after_heal_ms: from_heal(sessions_back(self.said, episode, heal, &|id| self.member(id))),
+            redundant_after_heal_ms: from_heal(redundant(self.system, episode, heal)),
             whole_after_heal_ms: Figure::None,
-            all_clear_after_heal_ms: all_clear(self.system, episode, heal.0, self.told_until(episode)),
+            all_clear_after_heal_ms: all_clear(self.system, episode, heal, self.told_until(episode)),
             worst_gap_ms: worst_gap(episode, self.samples),
             downtime_ms: self.downtime(episode, shares.as_deref(), resolved),
             relapses: match (&shares, resolved) {
@@ -110,7 +121,6 @@ impl View<'_> {
                 row.drained_after_heal_ms,
             ]);
         }
-        row.bounds_ms = bounds(&row);
         row.bounds = [
             ("lost_user_seconds", &row.lost_user_seconds),
             ("goodput", &row.goodput),
@@ -120,7 +130,6 @@ impl View<'_> {
         .into_iter()
         .filter_map(|(name, figure)| Some((name, figure.bound()?)))
         .collect();
-        row.bound_ms = row.bounds_ms.values().copied().fold(0.0, f64::max);
         row
     }
 
@@ -166,12 +175,17 @@ impl View<'_> {
                 .iter()
                 .any(|o| s.intended >= o.from && o.to.is_none_or(|to| s.intended < to))
         };
+        let elsewhere = |s: &Sample| {
+            let mut outages = self.outages.iter().flatten();
+            episode.caused_by_later(band.onset(s), s.done)
+                || outages.any(|o| o.from <= s.intended && o.to.is_none_or(|to| s.intended < to))
+        };
         let edge = shares.first().map_or(0, |o| o.edge_bound);
         self.between(Nanos(0), episode.horizon)
             .iter()
-            .filter(|s| s.done >= episode.effective && band.bad(s))
+            .filter(|s| s.done >= episode.effective && band.bad(s) && !episode.superseded(band.onset(s)))
             // A slow operation within the tolerance is nothing; an error is one even there.
-            .filter(|s| (s.intended >= episode.effective && !s.ok) || inside_outage(s))
+            .filter(|s| (s.intended >= episode.effective && !s.ok && !elsewhere(s)) || inside_outage(s))
             .map(|s| (band.noticed(s).max(episode.effective), s))
             .min_by_key(|(at, s)| (*at, s.intended))
             .map_or(
@@ -190,58 +204,79 @@ impl View<'_> {
             )
     }
 
-    fn steady(&self, episode: &Episode, shares: Option<&[Share]>, impact: &Figure, resolved: bool) -> Figure {
-        match (impact, shares) {
-            _ if !resolved => Figure::Unresolved,
-            (Figure::Value { .. }, Some([])) => *impact,
-            (Figure::Value { .. }, Some([first, ..])) => first.to.map_or(Figure::Never, |to| {
-                Figure::between(episode.effective, to, first.to_bound)
-            }),
-            (other, _) => *other,
+    /// Returns the time from `origin` to the end of the episode's last outage.
+    fn steady(&self, episode: &Episode, shares: &[Share], origin: Nanos) -> Figure {
+        let Some(last) = shares.last() else {
+            return self.unharmed(episode, origin, |_| true);
+        };
+        let Some(to) = last.to else { return Figure::Never };
+        if self.samples.last().is_none_or(|s| s.intended < origin) {
+            return Figure::None;
         }
+        // An outage that seems to end before `origin` may, within its bound, have ended after it.
+        let bound = last.to_bound.saturating_sub(origin.0.saturating_sub(to.0));
+        let bound = bound.max(self.spacing_at(to.max(origin)));
+        episode.widen(Some(origin), Figure::between(origin, to, bound))
     }
 
-    /// The heal clock's start, and the first stretch inside the band from there.
-    fn heal_clock(&self, episode: &Episode, shares: Option<&[Share]>) -> (Option<Nanos>, Figure) {
-        if !episode.heals {
-            return (None, Figure::None);
+    /// Returns zero, bounded by the longest interval after `origin` in which no `relevant` operation was sent: an outage
+    /// could have hidden there. `None` without a fault or without such traffic.
+    fn unharmed(&self, episode: &Episode, origin: Nanos, relevant: impl Fn(&Sample) -> bool) -> Figure {
+        let traffic = self.between(origin, episode.horizon).iter().filter(|s| relevant(s));
+        let mut sent: Vec<Nanos> = traffic.map(|s| s.intended.plus(s.lag)).collect();
+        if sent.is_empty() || self.history.faults_of(&self.system.name).all(|f| f.effective.is_none()) {
+            return Figure::None;
         }
-        let (Some(mut clock), Some(outages)) = (episode.healed, self.outages.as_ref()) else {
-            let without = if episode.healed.is_none() {
-                Figure::Never
-            } else {
-                Figure::Unresolved
+        sent.extend([origin, episode.healed.unwrap_or(episode.horizon).min(episode.horizon)]);
+        sent.sort_unstable();
+        let blind = sent.windows(2).map(|pair| pair[1].0 - pair[0].0).max();
+        Figure::between(origin, origin, blind.unwrap_or(0))
+    }
+
+    /// Returns the outages that the episode is responsible for, clipped to start at its effect.
+    fn shares(&self, episode: &Episode, outages: &[Outage]) -> Vec<Share> {
+        let mut shares = Vec::new();
+        let Some(band) = self.band else { return shares };
+        for outage in outages {
+            let end = outage.end(Nanos(u64::MAX));
+            if outage.from >= episode.horizon || end <= episode.effective {
+                continue;
+            }
+            // Operations in flight when a fault starts were intended before it, so the onset decides.
+            let harmed = self
+                .between(outage.from, end)
+                .iter()
+                .filter(|s| band.bad(s) && !band.only_late(s));
+            let own = match harmed.map(|s| band.onset(s)).min() {
+                Some(onset) => !episode.superseded(onset) && !episode.caused_by_later(onset, end),
+                // Only the harness was late. That can hide the fault's first effect, but is not a relapse.
+                None => outage.from.0 <= episode.effective.0.saturating_add(outage.from_bound),
             };
-            return (episode.healed, without);
-        };
-        // Each reset takes one of the other faults, so this ends.
-        for _ in 0..=episode.others.len() {
-            let (back, bound) = first_stretch(outages, clock, self.history.facts.hold);
-            match episode.reset_by(clock, back.unwrap_or(Nanos(u64::MAX))) {
-                Some(None) => return (None, Figure::Never),
-                Some(Some(ended)) => clock = clock.max(ended),
-                None => {
-                    let figure = match (shares, back) {
-                        (Some([]), _) => Figure::None,
-                        (_, None) => Figure::Never,
-                        (_, Some(back)) => Figure::between(clock, back, bound.max(self.spacing_at(back))),
-                    };
-                    return (Some(clock), figure);
-                }
+            if own {
+                shares.push(Share {
+                    from: outage.from.max(episode.effective),
+                    to: outage.to,
+                    from_bound: match outage.from < episode.effective {
+                        true => outage.from_bound.min(episode.effective.0 - outage.from.0),
+                        false => outage.from_bound,
+                    },
+                    edge_bound: outage.from_bound,
+                    to_bound: outage.to_bound,
+                });
             }
         }
-        (Some(clock), Figure::Never)
+        shares
     }
 
     fn first_ok(&self, episode: &Episode, impact: &Figure) -> Figure {
-        let Some(band) = self.band.filter(|_| impact.value().is_some()) else {
-            return *impact;
+        let Some(band) = self.band.filter(|_| *impact != Figure::Unresolved) else {
+            return Figure::Unresolved;
         };
         let mine = || self.samples.iter().filter(|s| needed(episode, s));
-        let Some(first_bad) =
-            mine().find(|s| s.done >= episode.effective && s.intended < episode.horizon && band.bad(s))
+        let first_bad = mine().find(|s| s.done >= episode.effective && band.bad(s));
+        let Some(first_bad) = first_bad.filter(|s| *impact != Figure::None && !episode.superseded(band.onset(s)))
         else {
-            return Figure::None;
+            return self.unharmed(episode, episode.effective, |s| needed(episode, s));
         };
         let from = first_bad.intended.max(episode.effective);
         let Some(ok) = mine().filter(|s| s.ok && s.sent >= from).min_by_key(|s| s.done) else {
@@ -251,10 +286,13 @@ impl View<'_> {
     }
 
     fn first_ok_after_heal(&self, episode: &Episode, clock: Option<Nanos>, impact: &Figure) -> Figure {
-        if !episode.heals || *impact == Figure::None {
+        if !episode.heals {
             return Figure::None;
         }
         let Some(healed) = clock else { return Figure::Never };
+        if *impact == Figure::None {
+            return self.unharmed(episode, healed, |s| needed(episode, s));
+        }
         let mine = self.samples.iter().filter(|s| needed(episode, s));
         mine.filter(|s| s.ok && s.done >= healed)
             .min_by_key(|s| s.done)
@@ -272,15 +310,18 @@ impl View<'_> {
             .map(|s| s.sent)
             .max();
         let gap = before.map_or(0, |before| ok.sent.0 - before.0);
-        gap.saturating_add(ok.done.0.saturating_sub(ok.sent.0))
+        // Had the part worked earlier, an operation sent then would have succeeded within the normal latency.
+        let normal = self.band.map_or(Duration::MAX, |band| band.p99_max + ok.lag);
+        let unseen = Nanos::from_duration(normal).0.saturating_add(self.spacing_at(ok.done));
+        gap.saturating_add(ok.done.0.saturating_sub(ok.sent.0).min(unseen))
     }
 
-    fn drained(&self, episode: &Episode, clock: Option<Nanos>) -> Figure {
+    fn drained(&self, episode: &Episode) -> Figure {
         if self.class != Class::Deliver {
             return Figure::None;
         }
         let member = |delivery: &Delivery| self.member(delivery.session);
-        drained(self.system, episode, clock, self.said.late, &member)
+        drained(self.said, episode, &member)
     }
 
     fn downtime(&self, episode: &Episode, shares: Option<&[Share]>, resolved: bool) -> Figure {
@@ -297,6 +338,9 @@ impl View<'_> {
             bound = share.from_bound.saturating_add(share.to_bound).saturating_add(bound);
         }
         if shares.is_empty() {
+            if let zero @ Figure::Value { .. } = self.unharmed(episode, episode.effective, |_| true) {
+                return zero;
+            }
             bound = self.spacing_at(episode.effective);
         }
         Figure::millis(millis(down), Nanos(bound).as_millis_f64())
@@ -306,7 +350,13 @@ impl View<'_> {
         let (Some(band), Some(shares), true) = (self.band, shares, resolved) else {
             return Figure::Unresolved;
         };
-        match shares.first().map(|first| first.to) {
+        let held = |pair: &&[Share]| {
+            pair[0]
+                .to
+                .is_some_and(|to| pair[1].from.since(to) >= self.history.facts.hold)
+        };
+        let first = shares.windows(2).find(held).map(|pair| &pair[0]).or(shares.last());
+        match first.map(|first| first.to) {
             // It never went, so it did not come back either.
             None => Figure::count(0.0),
             Some(None) => Figure::Never,
@@ -345,56 +395,11 @@ impl View<'_> {
             if count(stretch) + 0.5 < 1.0 / (1.0 - ratio) {
                 return Figure::Unresolved;
             }
-            shares(episode, found).first().map_or(Figure::None, |share| {
-                share.to.map_or(Figure::Never, |to| {
-                    Figure::between(episode.effective, to, share.to_bound)
-                })
-            })
+            self.steady(episode, &self.shares(episode, found), episode.effective)
         };
         let each = self.stricter.iter();
         each.map(|(name, ratio, found)| (*name, told(*ratio, found))).collect()
     }
-}
-
-/// What of the outages falls into the episode: what lasted or began between its effect and its horizon. What begins
-/// within its bound of the horizon is the next fault's.
-fn shares(episode: &Episode, outages: &[Outage]) -> Vec<Share> {
-    outages
-        .iter()
-        .filter(|o| o.from.plus(Duration::from_nanos(o.from_bound)) < episode.horizon || o.from <= episode.effective)
-        .filter(|o| o.from < episode.horizon && o.to.is_none_or(|to| to > episode.effective))
-        .map(|o| Share {
-            from: o.from.max(episode.effective),
-            to: o.to,
-            from_bound: if o.from < episode.effective {
-                o.from_bound.min(o.from.0.abs_diff(episode.effective.0))
-            } else {
-                o.from_bound
-            },
-            edge_bound: o.from_bound,
-            to_bound: o.to_bound,
-        })
-        .collect()
-}
-
-/// The first instant from `clock` on from which a stretch of `hold` sees no outage, and that instant's bound.
-fn first_stretch(outages: &[Outage], clock: Nanos, hold: Duration) -> (Option<Nanos>, u64) {
-    let (mut at, mut bound) = (clock, 0);
-    for outage in outages {
-        if let Some(to) = outage.to.filter(|to| *to <= at) {
-            // It may have ended later than it seems to have, and so after the clock's start.
-            bound = bound.max(to.0.saturating_add(outage.to_bound).saturating_sub(at.0));
-            continue;
-        }
-        if outage.from >= at.plus(hold) {
-            break;
-        }
-        match outage.to {
-            None => return (None, 0),
-            Some(to) => (at, bound) = (to, outage.to_bound),
-        }
-    }
-    (Some(at), bound)
 }
 
 #[expect(

@@ -6,14 +6,14 @@ use crate::history::{Class, History, SystemView};
 
 use super::{
     band::Band,
-    episode::episodes,
+    episode::{RUN, episodes, start},
     figure::Figure,
     late::Late,
-    outage::{Outage, outages},
+    outage::{Outage, outages, split},
     reading::View,
     row::Row,
     sample::{ALL_CLIENTS, classes, groups, samples},
-    status::{Said, detect, failover},
+    status::{Said, elections},
 };
 
 /// The success ratios that `steady` is also told for, where there were operations enough to tell.
@@ -61,10 +61,11 @@ pub fn recover(history: &History, system: &SystemView) -> SystemRecovery {
         late: &late,
     };
     // What the system itself said is the same for all classes and groups.
-    let told: Vec<(Figure, Figure)> = episodes
-        .iter()
-        .map(|episode| (detect(&said, episode), failover(&said, episode)))
-        .collect();
+    let told: Vec<(Figure, Figure)> = episodes.iter().map(|episode| elections(&said, episode)).collect();
+    let faults = history
+        .faults_of(&system.name)
+        .filter(|fault| fault.effective.is_some());
+    let starts: Vec<_> = faults.map(start).collect();
     for class in classes(history, system) {
         for group in groups(system) {
             let samples = samples(history, system, class, &group);
@@ -74,30 +75,28 @@ pub fn recover(history: &History, system: &SystemView) -> SystemRecovery {
             let band = Band::of(history, &system.name, class, &group, &samples);
             let hold = history.facts.hold;
             let find = |band: Band| outages(&samples, &band, hold, history.load_end());
+            let pieces = |band: Band| split(&find(band), &samples, &band, &starts);
             let view = View {
                 history,
                 system,
                 said: &said,
                 class,
                 group: &group,
-                outages: band.map(find),
+                outages: band.map(pieces),
                 stricter: THRESHOLDS
                     .iter()
-                    .filter_map(|(name, ratio)| Some((*name, *ratio, find(band?.with_success(*ratio)))))
+                    .filter_map(|(name, ratio)| Some((*name, *ratio, pieces(band?.with_success(*ratio)))))
                     .collect(),
                 samples: &samples,
                 band,
             };
             if group == ALL_CLIENTS {
                 found.bands.extend(band.map(|band| (class, band)));
-                found.outages.extend(view.outages.clone().map(|o| (class, o)));
+                found.outages.extend(band.map(|band| (class, find(band))));
             }
-            found.rows.extend(
-                episodes
-                    .iter()
-                    .zip(&told)
-                    .map(|(episode, told)| view.row(episode, *told)),
-            );
+            let each = episodes.iter().zip(&told);
+            let rows: Vec<Row> = each.map(|(episode, told)| view.row(episode, *told)).collect();
+            found.rows.extend(rows.iter().map(|row| aggregate(history, row, &rows)));
         }
     }
     let order: Vec<&str> = classes(history, system).into_iter().map(Class::name).collect();
@@ -107,4 +106,26 @@ pub fn recover(history: &History, system: &SystemView) -> SystemRecovery {
         (place, class, row.group != ALL_CLIENTS, row.group.clone())
     });
     found
+}
+
+/// Takes the reaction times of the run, or of a flap, from its single faults. Counted from the first fault, they would
+/// include the wait for a later one and hide every reaction but the first.
+fn aggregate(history: &History, row: &Row, rows: &[Row]) -> Row {
+    let parts: Vec<&Row> = history
+        .faults_of(&row.system)
+        .filter(|fault| fault.bursts == 0 && (row.fault == RUN || fault.parent.as_ref() == Some(&row.fault)))
+        .filter_map(|fault| rows.iter().find(|part| part.fault == fault.id))
+        .collect();
+    let mut row = row.clone();
+    if !parts.is_empty() {
+        let longest = |metric: fn(&Row) -> Figure| parts.iter().copied().map(metric).fold(Figure::None, Figure::longer);
+        row.detect_ms = longest(|part| part.detect_ms);
+        row.failover_ms = longest(|part| part.failover_ms);
+        row.first_ok_ms = longest(|part| part.first_ok_ms);
+        if let Some(first) = parts.iter().find(|part| part.impact_ms.value().is_some()) {
+            row.impact_ms = first.impact_ms;
+        }
+    }
+    row.collect_bounds();
+    row
 }

@@ -28,11 +28,11 @@ pub struct Row {
     pub failover_ms: Figure,
     /// To the first success that needed the failed part.
     pub first_ok_ms: Figure,
-    /// To the first stretch inside the band.
+    /// To the end of the last relapse.
     pub steady_ms: Figure,
     /// From the heal to the first success that needed the failed part.
     pub first_ok_after_heal_ms: Figure,
-    /// From the heal to the first stretch inside the band.
+    /// From the heal to the end of the last relapse.
     pub steady_after_heal_ms: Figure,
     /// From the heal until nothing more is owed than before.
     pub drained_after_heal_ms: Figure,
@@ -70,7 +70,7 @@ pub struct Row {
     pub client_gap_ms: Option<ClientGaps>,
 }
 
-pub(super) fn bounds(row: &Row) -> BTreeMap<&'static str, f64> {
+fn bounds(row: &Row) -> BTreeMap<&'static str, f64> {
     let figures = [
         ("impact_ms", &row.impact_ms),
         ("detect_ms", &row.detect_ms),
@@ -94,6 +94,12 @@ pub(super) fn bounds(row: &Row) -> BTreeMap<&'static str, f64> {
 }
 
 impl Row {
+    /// Copies the bounds of the times into `bounds_ms` and `bound_ms`.
+    pub(super) fn collect_bounds(&mut self) {
+        self.bounds_ms = bounds(self);
+        self.bound_ms = self.bounds_ms.values().copied().fold(0.0, f64::max);
+    }
+
     /// The figure that a budget names, such as `steady` or `drained`; none for a name that isn't of this table.
     #[must_use]
     pub fn figure(&self, name: &str) -> Option<&Figure> {

@@ -7,10 +7,14 @@ use std::{
 
 use crate::{
     base::Nanos,
-    history::{GroupStatus, History, Observed, SessionChange, SystemView, back_at},
+    history::{FaultWindow, GroupStatus, History, Observed, SessionChange, SystemView, back_at},
 };
 
-use super::{episode::Episode, figure::Figure, late::Late};
+use super::{
+    episode::{Episode, REACTION, RUN, start},
+    figure::Figure,
+    late::Late,
+};
 
 /// A node says something at least this often.
 const OBSERVED_EVERY: Duration = Duration::from_secs(1);
@@ -20,6 +24,8 @@ const OBSERVED_EVERY: Duration = Duration::from_secs(1);
 struct Before {
     term: u64,
     leaders: BTreeSet<String>,
+    /// When a leader last reported itself as such.
+    led_at: Nanos,
 }
 
 fn words(system: &SystemView) -> impl Iterator<Item = (&Observed, &GroupStatus)> {
@@ -37,11 +43,12 @@ fn before(system: &SystemView, at: Nanos) -> BTreeMap<&str, Before> {
         if group.term > known.term {
             *known = Before {
                 term: group.term,
-                leaders: BTreeSet::new(),
+                ..Before::default()
             };
         }
         if group.term == known.term && group.leader {
             known.leaders.insert(observed.node.clone());
+            known.led_at = observed.asked.unwrap_or(observed.at);
         }
     }
     groups
@@ -87,58 +94,61 @@ fn in_scope(episode: &Episode, group: &str) -> bool {
     episode.needs.is_empty() || episode.needs.iter().any(|n| n == group)
 }
 
-/// From the effect to the first reaction: a newer term, or a leader that was none.
-pub(super) fn detect(said: &Said<'_>, episode: &Episode) -> Figure {
-    let system = said.system;
-    let groups = before(system, episode.effective);
-    words(system)
-        .filter(|(o, g)| o.at >= episode.effective && o.at < episode.horizon && in_scope(episode, &g.group))
-        .find(|(o, g)| {
-            groups.get(g.group.as_str()).is_some_and(|known| {
-                g.term > known.term || (g.leader && g.term == known.term && !known.leaders.contains(&o.node))
-            })
-        })
-        .map_or(Figure::None, |(o, _)| {
-            Figure::between(episode.effective, o.at, said.at_once(o))
-        })
+/// Returns whether another fault explains the election first seen `at`: it hit the leader and this one did not, or
+/// targets do not decide and the election directly followed it.
+fn caused_by_other(said: &Said<'_>, episode: &Episode, known: &Before, at: Nanos) -> bool {
+    let faults = || said.history.faults_of(&said.system.name);
+    let hit_leader = |fault: &FaultWindow| fault.targets.iter().any(|node| known.leaders.contains(node));
+    if episode.fault == RUN {
+        return false;
+    }
+    let other_hit = faults().filter(|fault| fault.id != episode.fault).any(|fault| {
+        hit_leader(fault)
+            && fault.effective.is_some_and(|effective| effective >= known.led_at)
+            && start(fault) <= at
+            && fault.ended().is_none_or(|ended| at <= ended.plus(REACTION))
+    });
+    let later = episode.caused_by_later(at, at);
+    if faults().any(|fault| fault.id == episode.fault && hit_leader(fault)) {
+        other_hit && later
+    } else {
+        other_hit || later
+    }
 }
 
-/// From the effect until every group that lost its leader has a new one by its own word. None when no group changed its
-/// term; never when one did, or nobody leads it any more, and no new leader stood up. Unresolved when a group was not heard
-/// of any more.
-pub(super) fn failover(said: &Said<'_>, episode: &Episode) -> Figure {
-    let system = said.system;
-    let mut last: Option<(Nanos, u64)> = None;
-    let mut mute = false;
-    for (name, known) in before(system, episode.effective) {
-        if !in_scope(episode, name) {
+/// Returns the times from the effect to the first new term or leader (`detect`), and until every group that lost its
+/// leader has a new one (`failover`). Both are `None` without an election. Failover is `Never` if a group stays
+/// leaderless, and `Unresolved` if no node reports on a group any more.
+pub(super) fn elections(said: &Said<'_>, episode: &Episode) -> (Figure, Figure) {
+    let time = |seen: &Observed| Figure::between(episode.effective, seen.at, said.at_once(seen));
+    let (mut reactions, mut failover) = (Vec::new(), Figure::None);
+    let load_end = said.history.load_end();
+    for (name, known) in before(said.system, episode.effective) {
+        // Without a leader, the election was already under way.
+        if !in_scope(episode, name) || known.leaders.is_empty() {
             continue;
         }
-        let after: Vec<_> = words(system)
-            .filter(|(o, g)| g.group == name && o.at >= episode.effective && o.at < episode.horizon)
+        let after: Vec<_> = words(said.system)
+            .filter(|(o, g)| g.group == name && o.at >= episode.effective && o.at < load_end)
             .collect();
-        let changed = after.iter().any(|(_, g)| g.term > known.term);
-        let led_on = after.iter().any(|(_, g)| g.leader && g.term == known.term);
-        let new = after.iter().find(|(_, g)| g.leader && g.term > known.term);
-        match new {
-            None if after.is_empty() => mute = true,
-            Some((observed, _)) => {
-                let bound = said.at_once(observed);
-                last = last.max(Some((observed.at, bound)));
-            }
-            None if changed => return Figure::Never,
-            None if !led_on && !known.leaders.is_empty() && !episode.needs.is_empty() => {
-                return Figure::Never;
-            }
-            None => {}
+        let own = || after.iter().filter(|(o, _)| o.at < episode.horizon);
+        let reaction = own().find(|(o, g)| {
+            g.term > known.term || (g.leader && g.term == known.term && !known.leaders.contains(&o.node))
+        });
+        if reaction.is_some_and(|(o, _)| caused_by_other(said, episode, &known, o.at)) {
+            continue;
+        }
+        reactions.extend(reaction.map(|(o, _)| *o));
+        let still_led = after.iter().any(|(_, g)| g.leader && g.term == known.term);
+        if own().next().is_none() {
+            failover = failover.longer(Figure::Unresolved);
+        } else if own().any(|(_, g)| g.term > known.term) || (!still_led && !episode.needs.is_empty()) {
+            let elected = after.iter().find(|(_, g)| g.leader && g.term > known.term);
+            failover = failover.longer(elected.map_or(Figure::Never, |(o, _)| time(o)));
         }
     }
-    match last {
-        // What one group lost for good is said above, whoever else is silent.
-        _ if mute => Figure::Unresolved,
-        Some((at, bound)) => Figure::between(episode.effective, at, bound),
-        None => Figure::None,
-    }
+    let detect = reactions.into_iter().min_by_key(|o| o.at).map_or(Figure::None, time);
+    (detect, episode.widen(Some(episode.effective), failover))
 }
 
 /// The open sessions after each change. `member` chooses whose.
@@ -160,7 +170,8 @@ pub fn sessions_series(system: &SystemView, member: &dyn Fn(u64) -> bool) -> Vec
         .collect()
 }
 
-/// From the heal until 99 % of the sessions that were open before the fault are open again. None when never fewer were.
+/// From the heal until 99 % of the sessions that were open before the fault are open for good.
+/// Zero if they stayed open, `None` if there were none.
 pub(super) fn sessions_back(
     said: &Said<'_>,
     episode: &Episode,
@@ -181,13 +192,20 @@ pub(super) fn sessions_back(
         };
     }
     let (before, wanted) = (open.clone(), back_at(open.len()));
-    let (mut low, mut back) = (false, clock);
+    if before.is_empty() {
+        return Figure::None;
+    }
+    let mut back = clock;
     // Devices come back while the load drains, too; the fence is what ends them on purpose.
     let end = said.history.fenced_from();
     for event in events
         .take_while(|e| e.at < end)
         .filter(|e| before.contains(&e.session))
     {
+        // A loss after the horizon belongs to whatever came later.
+        if event.at >= episode.horizon && open.len() >= wanted {
+            break;
+        }
         match event.change {
             SessionChange::Connected { .. } => open.insert(event.session),
             SessionChange::Lost { .. } => open.remove(&event.session),
@@ -195,26 +213,17 @@ pub(super) fn sessions_back(
                 continue;
             }
         };
-        let enough = open.len() >= wanted;
-        if !enough {
-            if event.at < episode.horizon || clock.is_some_and(|h| event.at < h) {
-                low = true;
-            }
+        if open.len() < wanted {
             back = None;
         } else if back.is_none() {
             back = Some(clock.map_or(event.at, |healed| event.at.max(healed)));
         }
-        // Once back after the heal, a later loss belongs to whatever came later.
-        if enough && low && clock.is_some_and(|healed| event.at >= healed) {
-            break;
-        }
     }
-    match (low, clock, back) {
-        (false, _, _) => Figure::None,
-        (true, Some(healed), Some(back)) => {
+    match (clock, back) {
+        (Some(healed), Some(back)) => {
             let back = back.max(healed);
             Figure::between(healed, back, said.late.at(back))
         }
-        (true, _, _) => Figure::Never,
+        _ => Figure::Never,
     }
 }

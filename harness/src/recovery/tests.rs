@@ -14,6 +14,8 @@ use rand::Rng as _;
 
 use super::{Figure, Row, rows};
 
+mod shapes;
+
 fn row<'a>(rows: &'a [Row], fault: &str, class: &str, group: &str) -> &'a Row {
     rows.iter()
         .find(|r| r.fault == fault && r.class == class && r.group == group)
@@ -56,26 +58,10 @@ fn two_faults_never_share_a_clock() {
     within(&row(&rows, "1-kill", "send", "all").steady_ms, 1000.0, "the first");
     within(&row(&rows, "2-kill", "send", "all").steady_ms, 500.0, "the second");
     let run = row(&rows, "run", "send", "all");
-    within(&run.steady_ms, 1000.0, "the run's first recovery");
+    within(&run.steady_ms, 5500.0, "the run's last recovery");
     within(&run.downtime_ms, 1500.0, "all of it");
     assert_eq!(run.relapses.value(), Some(1.0));
     assert_eq!(row(&rows, "1-kill", "send", "all").relapses.value(), Some(0.0));
-}
-
-#[test]
-fn a_fault_that_begins_before_recovery_resets_the_heal_clock() {
-    let script = Script {
-        outages: vec![
-            Scripted::ms(5000, 6000, Effect::Refuse),
-            Scripted::ms(7000, 8000, Effect::Refuse),
-        ],
-        ..Script::default()
-    };
-    let first = rows(&script.history());
-    let first = row(&first, "1-kill", "send", "all");
-    // The pause is shorter than `hold`: only the second end counts, and the clock starts at the second heal.
-    within(&first.steady_ms, 3000.0, "from the first effect");
-    within(&first.steady_after_heal_ms, 0.0, "from the last heal");
 }
 
 #[test]

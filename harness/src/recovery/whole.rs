@@ -10,27 +10,7 @@ use super::{episode::Episode, figure::Figure};
 
 /// The latest of what has to be so. Never when one of it never was, unresolved when too little was seen of one.
 pub(super) fn whole(parts: [Figure; 3]) -> Figure {
-    for without in [Figure::Never, Figure::Unresolved] {
-        if parts.contains(&without) {
-            return without;
-        }
-    }
-    parts
-        .into_iter()
-        .fold(Figure::None, |latest, part| match (latest, part) {
-            (
-                Figure::Value { value, bound },
-                Figure::Value {
-                    value: later,
-                    bound: wider,
-                },
-            ) => Figure::Value {
-                value: value.max(later),
-                bound: bound.max(wider),
-            },
-            (Figure::None, part) => part,
-            (latest, _) => latest,
-        })
+    parts.into_iter().fold(Figure::None, Figure::longer)
 }
 
 /// From the heal until the status page says that all is well, and says nothing else until `until`. None where there is no page, or

@@ -10,20 +10,20 @@ use crate::{
         expr::{EVERY_FAULT, Expr, Op, Scope, Unit},
         millis,
     },
-    history::{Class, History, SystemView, TURNED_AWAY},
-    recovery::{ALL_CLIENTS, Figure, RUN, Row, Sample, SystemRecovery, samples},
+    history::{Class, FaultWindow, History, SystemView, TURNED_AWAY},
+    recovery::{ALL_CLIENTS, Figure, RUN, Sample, SystemRecovery, samples},
 };
 
 /// What a budget came to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BudgetVerdict {
     /// Kept.
     Pass,
-    /// Exceeded.
-    Fail,
     /// Too little was measured to tell.
     Unknown,
+    /// Exceeded.
+    Fail,
 }
 
 /// One budget, beside what was measured.
@@ -49,7 +49,7 @@ impl BudgetResult {
         match (self.unit, self.actual.value()) {
             (Some(Unit::Ratio), Some(share)) => format!("{:.3} %", share * 100.0),
             (Some(Unit::Count), Some(count)) => format!("{count}"),
-            _ => self.actual.human(),
+            _ => self.actual.with_bound(),
         }
     }
 }
@@ -88,7 +88,6 @@ fn one(
     let systems = recovery
         .iter()
         .filter(|(name, _)| expr.system().is_none_or(|wanted| wanted == *name));
-    let taken = |row: &Row| taken(history, row, expr.figure.name);
     let figures: Vec<Figure> = match expr.figure.scope {
         Scope::Recovery => systems
             .flat_map(|(_, found)| &found.rows)
@@ -97,7 +96,10 @@ fn one(
                 EVERY_FAULT => row.fault != RUN,
                 fault => row.fault == fault,
             })
-            .filter_map(taken)
+            .filter_map(|row| Some((row, *row.figure(expr.figure.name)?)))
+            // A harmless fault needs no election or heal, as long as another row has a measurement.
+            .filter(|(row, figure)| *figure != Figure::None || row.impact_ms != Figure::None)
+            .map(|(_, figure)| figure)
             .collect(),
         Scope::Service => systems.map(|(name, _)| service(history, name, expr)).collect(),
         Scope::Operation => {
@@ -108,65 +110,64 @@ fn one(
             begun.iter().filter(named).map(|it| operation(it, expr)).collect()
         }
     };
-    // The worst of the systems speaks for all.
-    let worst = figures
+    // The verdict ranks first: a smaller value with a wider bound may be the one that does not pass.
+    let (actual, (verdict, why)) = figures
         .into_iter()
-        .max_by(|a, b| rank(expr, a).total_cmp(&rank(expr, b)));
-    let (verdict, why) = match &worst {
-        None => (BudgetVerdict::Unknown, "nothing of the kind was measured".to_owned()),
-        Some(Figure::Unresolved) => (BudgetVerdict::Unknown, "too little was seen to tell".to_owned()),
-        Some(Figure::Never) if is_at_most(expr) => (BudgetVerdict::Fail, "not within the run".to_owned()),
-        // For ever is longer than anything.
-        Some(Figure::Never) => (BudgetVerdict::Pass, "not within the run".to_owned()),
-        Some(Figure::None) => (
-            BudgetVerdict::Pass,
-            "does not apply: there was nothing to recover".to_owned(),
-        ),
-        Some(Figure::Value { value, bound }) => within(expr, *value, *bound),
-    };
+        .map(|figure| (figure, evaluate(history, expr, figure)))
+        .max_by(|(a, (first, _)), (b, (second, _))| first.cmp(second).then(rank(expr, a).total_cmp(&rank(expr, b))))
+        .unwrap_or_else(|| (Figure::None, evaluate(history, expr, Figure::None)));
     BudgetResult {
         expr: expr.text.clone(),
-        actual: worst.unwrap_or(Figure::Unresolved),
+        actual,
         verdict,
         why,
         unit: Some(expr.figure.unit),
     }
 }
 
-/// A row's figure, as a budget takes it: that nobody could have seen it is no proof that it was quick.
-fn taken(history: &History, row: &Row, figure: &str) -> Option<Figure> {
-    match row.figure(figure).copied() {
-        Some(Figure::None) if !does_not_apply(history, row, figure) => Some(Figure::Unresolved),
-        figure => figure,
+/// Returns the verdict for one measurement, and the reason unless it is a plain comparison.
+fn evaluate(history: &History, expr: &Expr, figure: Figure) -> (BudgetVerdict, String) {
+    let result = match figure {
+        Figure::Value { value, bound } => within(expr, value, bound),
+        Figure::Never if is_at_most(expr) => (BudgetVerdict::Fail, "not within the run".to_owned()),
+        Figure::Never => (BudgetVerdict::Pass, "not within the run".to_owned()),
+        Figure::Unresolved => (BudgetVerdict::Unknown, "too few observations to measure it".to_owned()),
+        Figure::None => (BudgetVerdict::Unknown, why_missing(history, expr).to_owned()),
+    };
+    let no_fault = history.faults.iter().all(|fault| fault.effective.is_none());
+    if expr.figure.scope == Scope::Recovery && no_fault && result.0 != BudgetVerdict::Fail {
+        return (
+            BudgetVerdict::Unknown,
+            "no fault took effect, so no recovery was measured".to_owned(),
+        );
     }
+    result
 }
 
-/// Whether a figure that was not taken is one that there is nothing of, rather than one that nobody saw.
-fn does_not_apply(history: &History, row: &Row, figure: &str) -> bool {
-    let system = history.systems.get(&row.system);
-    let no_impact = row.impact_ms == Figure::None;
-    match figure {
-        // A client's own experience, and what a budget says that the system does about it: there is one wherever there
-        // was an impact.
-        "first_ok" | "steady" | "downtime" | "worst_gap" | "detect" | "failover" => no_impact,
-        // Nothing was harmed, so nothing came back. What was harmed and never healed has no clock to be held against. What was
-        // healed and has no figure was never outside its band: a few errors are within it.
-        "first_ok_after_heal" | "steady_after_heal" => no_impact || row.heals,
-        // Only what is shown to devices is ever owed; it is counted from every heal on.
-        "drained" | "whole" => row.class == Class::Deliver.name() && no_impact && !row.heals,
-        // A page that never said that anything is wrong has nothing to take back.
-        "all_clear" => system.is_some_and(|it| !it.announced.is_empty()) && (row.heals || no_impact),
-        // That no session was lost is seen where there are sessions.
-        "sessions_back" => system.is_some_and(|it| !it.sessions.is_empty()) && (row.heals || no_impact),
-        // Every replica that ever said something has caught up at some time, or never.
-        "redundant" => {
-            let groups = |it: &SystemView| {
-                let mut told = it.observed.iter().filter_map(|observed| observed.status.as_ref());
-                told.any(|status| !status.groups.is_empty())
-            };
-            system.is_some_and(groups) && no_impact && !row.heals
+/// Explains why the budget's metric has no measurement.
+fn why_missing(history: &History, expr: &Expr) -> &'static str {
+    let healed = |fault: &FaultWindow| fault.healed.is_some_and(|at| at < history.load_end());
+    match expr.figure.name {
+        "detect" | "failover" => "no election was observed; aim the fault at a leader, or budget `first_ok`",
+        "impact" => "the fault had no impact on these clients",
+        "first_ok_after_heal"
+        | "steady_after_heal"
+        | "drained"
+        | "whole"
+        | "sessions_back"
+        | "redundant"
+        | "all_clear"
+            if !history.faults.iter().any(healed) =>
+        {
+            "no fault was healed under load; set `heal_after`"
         }
-        _ => true,
+        "drained" | "whole" => "no deliveries were observed",
+        "sessions_back" => "no session was open before the fault",
+        "redundant" => "no node reported its replicas",
+        "all_clear" => "no status page reported an incident",
+        "catch_up" => "no replica had to catch up",
+        _ if expr.figure.scope == Scope::Operation => "no such operation ran",
+        _ => "no matching traffic met the fault; check the class and the selector",
     }
 }
 

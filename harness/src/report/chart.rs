@@ -95,8 +95,6 @@ fn room(rows: usize) -> f64 {
 struct Time {
     from_ms: f64,
     to_ms: f64,
-    /// What the axis counts from: the beginning of the steady phase.
-    zero_ms: f64,
 }
 
 impl Time {
@@ -107,7 +105,6 @@ impl Time {
         Self {
             from_ms,
             to_ms: to_ms.max(from_ms + 1.0),
-            zero_ms: start(Phase::Steady).unwrap_or(from_ms),
         }
     }
 
@@ -118,13 +115,13 @@ impl Time {
 
     /// About ten marks of the axis, in seconds.
     fn marks(self) -> Vec<(f64, String)> {
-        let seconds = |ms: f64| (ms - self.zero_ms) / 1e3;
+        let seconds = |ms: f64| ms / 1e3;
         let step = nice((self.to_ms - self.from_ms) / 1e4);
         let first = (seconds(self.from_ms) / step).ceil();
         let marks = (0..).map(|turn| (first + number(turn)) * step);
         marks
             .take_while(|at| *at <= seconds(self.to_ms))
-            .map(|at| (self.x(self.zero_ms + at * 1e3), format!("{at} s")))
+            .map(|at| (self.x(at * 1e3), format!("{at} s")))
             .collect()
     }
 }

@@ -47,6 +47,7 @@ impl Output for Html {
                     reasons => Value::from(Serde(&judgement.reasons)),
                     errors => Value::from(Serde(super::errors::lines(judgement))),
                     nodes => Value::from(Serde(super::nodes::rows(&judgement.history))),
+                    results => Value::from(Serde(super::headline::results(judgement))),
                     seed => facts.seed,
                     backend => facts.backend.as_str(),
                     started => judgement.history.header.started.as_str(),
@@ -77,7 +78,6 @@ struct Cells {
     group: String,
     main: bool,
     figures: Vec<String>,
-    bound: String,
 }
 
 fn table_rows(judgement: &Judgement) -> Vec<Cells> {
@@ -104,14 +104,13 @@ fn table_rows(judgement: &Judgement) -> Vec<Cells> {
                 &row.downtime_ms,
             ]
             .iter()
-            .map(|f| f.human())
+            .map(|f| f.with_bound())
             .chain([
                 count(row.relapses.value()),
                 share(&row.second_dip),
                 count(row.lost_user_seconds.value()),
             ])
             .collect(),
-            bound: crate::recovery::Figure::millis(row.bound_ms, 0.0).human(),
         })
         .collect()
 }
@@ -157,6 +156,7 @@ fn promises(judgement: &Judgement) -> Vec<PromiseCells> {
     let mut cells: Vec<(Verdict, PromiseCells)> = judgement
         .findings
         .iter()
+        .filter(|finding| finding.verdict != Verdict::NotJudged)
         .map(|finding| {
             let about = crate::check::promise_named(finding.name).map_or("", |p| p.about());
             let text = finding.witness.as_deref().or(finding.reason.as_deref());

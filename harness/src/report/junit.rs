@@ -53,7 +53,11 @@ impl Output for Junit {
 }
 
 fn whole(judgement: &Judgement) -> TestCase {
-    let reasons = format!("{}\n\nagain: {}", judgement.reasons.join("\n"), judgement.reproduce());
+    let reasons = format!(
+        "{}\n\nreproduce: {}",
+        judgement.reasons.join("\n"),
+        judgement.reproduce()
+    );
     let status = match judgement.verdict() {
         Verdict::Pass => TestCaseStatus::success(),
         Verdict::Fail => failure(&reasons),

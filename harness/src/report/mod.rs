@@ -13,6 +13,7 @@ mod cut_over;
 mod directory;
 mod doubt;
 mod errors;
+mod headline;
 mod hlog;
 mod html;
 mod judgement;

@@ -19,7 +19,7 @@ type Told = (&'static str, &'static str, fn(&Row) -> Figure);
 
 /// What is told of each fault: the column's word, its name in run.json, and where the row holds it.
 const FIGURES: [Told; 2] = [
-    ("first ok", "first_ok_ms", |row| row.first_ok_ms),
+    ("first_ok", "first_ok_ms", |row| row.first_ok_ms),
     ("steady", "steady_ms", |row| row.steady_ms),
 ];
 
@@ -39,12 +39,12 @@ pub struct Repeated {
     label: &'static str,
     /// Each value in the order of the faults, ms; null where it did not come.
     pub values_ms: Vec<Option<f64>>,
-    /// Faults that tell nothing: no impact, or too few operations.
+    /// Faults that tell nothing: no traffic, or too few operations.
     pub untold: usize,
 }
 
 impl Repeated {
-    /// What it is of: `10 × kill  put.first ok`.
+    /// What it is of: `10 × kill  put.first_ok`.
     #[must_use]
     pub fn title(&self) -> String {
         format!(
@@ -144,7 +144,7 @@ mod tests {
             system: "main".to_owned(),
             class: "put",
             figure: "first_ok_ms",
-            label: "first ok",
+            label: "first_ok",
             untold: 0,
             values_ms,
         }
@@ -156,7 +156,7 @@ mod tests {
         assert_eq!(three.quantile_ms(0.0), Some(10.0));
         assert_eq!(three.quantile_ms(0.5), Some(20.0));
         assert_eq!(three.quantile_ms(1.0), None);
-        assert_eq!(three.title(), "3 × kill  put.first ok");
+        assert_eq!(three.title(), "3 × kill  put.first_ok");
         assert_eq!(three.picture(), "█∞▅");
         assert_eq!(three.words(), "min 10 ms  median 20 ms  p95 never  max never");
     }

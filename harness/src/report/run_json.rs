@@ -56,6 +56,8 @@ pub struct RunDocument<'a> {
     reasons: &'a [String],
     faults: Vec<FaultDocument<'a>>,
     recovery: Vec<&'a Row>,
+    /// Null if data loss was not checked.
+    data_loss: Option<crate::check::DataLoss>,
     /// Distributions over the faults of a kind.
     repeated: &'a [Repeated],
     /// What operators began: phases, and what clients and replicas saw of them.
@@ -174,6 +176,7 @@ pub fn document(judgement: &Judgement) -> RunDocument<'_> {
             })
             .collect(),
         recovery: judgement.rows().collect(),
+        data_loss: super::headline::data_loss(judgement).ok(),
         repeated: &judgement.repeated,
         operations: operations(&judgement.history),
         registry: registries(&judgement.history),

@@ -13,6 +13,7 @@ use super::{
     bars::bar,
     budget::BudgetVerdict,
     directory::directories,
+    headline::{main_rows, results},
     judgement::Judgement,
     operations::{MoveFigures, operations},
     registry::registries,
@@ -89,7 +90,7 @@ fn headline(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::
     let exit = judgement.exit();
     let word = match exit {
         Exit::Pass => "✔ PASS",
-        Exit::Promise => "✘ FAIL: a promise is broken",
+        Exit::Promise => "✘ FAIL: a check is violated",
         Exit::Budget => "✘ FAIL: a budget is exceeded",
         Exit::Inconclusive => "? INCONCLUSIVE: the run proves nothing",
         Exit::Interrupted => "? INTERRUPTED",
@@ -121,6 +122,10 @@ fn headline(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::
             "  • and {} more, see run.json",
             judgement.reasons.len() - REASONS_MAX
         )?;
+    }
+    writeln!(out)?;
+    for (label, text) in results(judgement) {
+        writeln!(out, "  {label:<24}  {}", paint.bold(&text))?;
     }
     Ok(())
 }
@@ -161,8 +166,8 @@ fn timeline(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::
         })
         .collect();
     lines.push(("faults".to_owned(), paint.with("31", marks.trim_end())));
-    let span = to.since(from).as_secs_f64();
-    let axis = format!("0 s{:>width$.0} s", span, width = COLUMNS - 5);
+    let [first, last] = [from, to].map(|at| format!("{:.1} s", at.as_millis_f64() / 1e3));
+    let axis = format!("{first}{last:>width$}", width = COLUMNS - first.len());
     lines.push((String::new(), paint.dim(&axis)));
     // What is under each other happened at one time, however long the systems' names are.
     let width = lines.iter().map(|(label, _)| label.len()).fold(9, usize::max);
@@ -209,7 +214,6 @@ fn faults(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::Re
         return Ok(());
     }
     writeln!(out)?;
-    let origin = judgement.history.phases.start(Phase::Disturb).unwrap_or_default();
     for fault in faults.iter().take(FAULTS_MAX) {
         let mark = match fault.outcome {
             FaultOutcome::Installed => paint.with("31", "⚡"),
@@ -218,7 +222,7 @@ fn faults(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::Re
         let when = fault
             .effective
             .or(fault.requested)
-            .map_or(0.0, |at| at.since(origin).as_secs_f64());
+            .map_or(0.0, |at| at.as_millis_f64() / 1e3);
         let lasted = match (fault.effective, fault.ended()) {
             (Some(from), Some(to)) if to > from => format!("{:.2} s", to.since(from).as_secs_f64()),
             (Some(_), Some(_)) => "momentary".to_owned(),
@@ -307,7 +311,7 @@ fn phases(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::Re
 fn moves(out: &mut String, moves: &[MoveFigures], paint: Paint) -> std::fmt::Result {
     let told = |one: &MoveFigures| {
         let gap = one.cut_over_gap_ms.map_or_else(
-            || "nobody asked".to_owned(),
+            || "no traffic".to_owned(),
             |gap| {
                 let gap = Figure::millis(gap, one.cut_over_gap_bound_ms).human();
                 let bound = Figure::millis(one.cut_over_gap_bound_ms, 0.0).human();
@@ -357,17 +361,17 @@ fn whole(out: &mut String, judgement: &Judgement) -> std::fmt::Result {
         match row.whole_after_heal_ms {
             Figure::Value { .. } => write!(
                 out,
-                "  {of}back at 100 % {} after the heal: everybody is there, and nothing is owed",
-                row.whole_after_heal_ms.human()
+                "  {of}fully recovered {} after the last heal: at baseline, sessions connected, no backlog",
+                row.whole_after_heal_ms.with_bound()
             )?,
-            Figure::Never => write!(out, "  {of}not back at 100 % within the run")?,
+            Figure::Never => write!(out, "  {of}not fully recovered within the run")?,
             Figure::None | Figure::Unresolved => continue,
         }
         match row.all_clear_after_heal_ms {
             Figure::Value { .. } => writeln!(
                 out,
                 "; the status page says so after {}",
-                row.all_clear_after_heal_ms.human()
+                row.all_clear_after_heal_ms.with_bound()
             )?,
             Figure::Never => writeln!(out, "; the status page never says so")?,
             Figure::None | Figure::Unresolved => writeln!(out)?,
@@ -376,54 +380,43 @@ fn whole(out: &mut String, judgement: &Judgement) -> std::fmt::Result {
     Ok(())
 }
 
+/// The recovery table's columns, named as in budgets.
+const METRICS: [&str; 7] = [
+    "failover",
+    "first_ok",
+    "steady",
+    "steady_after_heal",
+    "drained",
+    "worst_gap",
+    "downtime",
+];
+
 fn table(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::Result {
-    let rows: Vec<&Row> = judgement
-        .rows()
-        .filter(|row| row.group == "all" && matches!(row.class, "send" | "deliver" | "open" | "put" | "request"))
-        .filter(|row| !row.fault.contains('.'))
-        .collect();
+    let mut rows = main_rows(judgement);
+    // With one fault, its row would repeat the run's.
+    if judgement.history.faults.iter().filter(|f| f.parent.is_none()).count() == 1 {
+        rows.retain(|row| row.is_summary());
+    }
     if rows.is_empty() {
         return Ok(());
     }
     writeln!(out)?;
-    let head = [
-        "recovery",
-        "class",
-        "impact",
-        "failover",
-        "first ok",
-        "steady",
-        "after heal",
-        "drained",
-        "worst gap",
-        "downtime",
-        "±",
-    ];
+    let metric = |row: &Row, name: &str| row.figure(name).copied().unwrap_or(Figure::None);
+    let mut head = vec!["fault", "class"];
+    head.extend(
+        METRICS
+            .iter()
+            .filter(|name| rows.iter().any(|row| metric(row, name) != Figure::None)),
+    );
     let mut lines: Vec<Vec<String>> = vec![head.iter().map(|h| (*h).to_owned()).collect()];
-    let count = judgement.history.faults.iter().filter(|f| f.parent.is_none()).count();
     for row in &rows {
-        // With one fault, the run's row says the same again.
-        if count == 1 && row.fault != "run" {
-            continue;
-        }
         let name = if judgement.history.systems.len() > 1 {
             format!("{}.{}", row.system, row.fault)
         } else {
             row.fault.clone()
         };
-        let cells = [
-            &row.impact_ms,
-            &row.failover_ms,
-            &row.first_ok_ms,
-            &row.steady_ms,
-            &row.steady_after_heal_ms,
-            &row.drained_after_heal_ms,
-            &row.worst_gap_ms,
-            &row.downtime_ms,
-        ];
         let mut line = vec![name, row.class.to_owned()];
-        line.extend(cells.iter().map(|f| f.human()));
-        line.push(Figure::millis(row.bound_ms, 0.0).human());
+        line.extend(head[2..].iter().map(|name| metric(row, name).with_bound()));
         lines.push(line);
     }
     let widths: Vec<usize> = (0..head.len())
@@ -460,39 +453,28 @@ fn budgets(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::R
             BudgetVerdict::Unknown => ("?", Verdict::Unknown),
         };
         let mark = paint.verdict(verdict, mark);
-        writeln!(
-            out,
-            "  {mark} {:<38} {}",
-            budget.expr,
-            paint.dim(&format!("measured {}", budget.actual_in_words()))
-        )?;
+        let measured = match budget.actual {
+            Figure::None | Figure::Unresolved => "not measured".to_owned(),
+            _ => format!("measured {}", budget.actual_in_words()),
+        };
+        writeln!(out, "  {mark} {:<38} {}", budget.expr, paint.dim(&measured))?;
     }
     Ok(())
 }
 
 fn promises(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::Result {
     let of = |verdict| judgement.findings.iter().filter(move |f| f.verdict == verdict);
-    let kept: u64 = of(Verdict::Pass).map(|f| f.obligations).sum();
+    let assertions: u64 = of(Verdict::Pass).map(|f| f.obligations).sum();
+    let [passed, violated, open] = [Verdict::Pass, Verdict::Fail, Verdict::Unknown].map(|verdict| of(verdict).count());
+    let mark = match (passed, violated, open) {
+        (_, 1.., _) => paint.verdict(Verdict::Fail, "✘"),
+        (1.., 0, 0) => paint.verdict(Verdict::Pass, "✔"),
+        _ => paint.verdict(Verdict::Unknown, "?"),
+    };
     writeln!(out)?;
     writeln!(
         out,
-        "  {} {} promises kept over {kept} obligations, {} broken, {} unknown, {} not judged",
-        paint.verdict(
-            if of(Verdict::Fail).next().is_some() {
-                Verdict::Fail
-            } else {
-                Verdict::Pass
-            },
-            if of(Verdict::Fail).next().is_some() {
-                "✘"
-            } else {
-                "✔"
-            }
-        ),
-        of(Verdict::Pass).count(),
-        of(Verdict::Fail).count(),
-        of(Verdict::Unknown).count(),
-        of(Verdict::NotJudged).count(),
+        "  {mark} checks: {passed} passed ({assertions} assertions), {violated} violated, {open} inconclusive"
     )?;
     for finding in of(Verdict::Fail) {
         let witness = finding.witness.as_deref().unwrap_or_default();
@@ -501,10 +483,6 @@ fn promises(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::
             "    {} {witness}",
             paint.verdict(Verdict::Fail, &format!("{}:", finding.name))
         )?;
-    }
-    let silent: Vec<&str> = of(Verdict::NotJudged).map(|f| f.name).collect();
-    if !silent.is_empty() {
-        writeln!(out, "    {}", paint.dim(&format!("not judged: {}", silent.join(", "))))?;
     }
     Ok(())
 }
@@ -533,5 +511,5 @@ fn footer(out: &mut String, judgement: &Judgement, paint: Paint) -> std::fmt::Re
             one.system, one.steady_per_s, one.peak_per_s
         )?;
     }
-    writeln!(out, "  {} {}", paint.dim("again:"), judgement.reproduce())
+    writeln!(out, "  {} {}", paint.dim("reproduce:"), judgement.reproduce())
 }

@@ -210,16 +210,10 @@ fn a_figure_from_a_heal_that_never_was_is_no_pass_where_there_was_an_impact() {
             BudgetVerdict::Unknown,
             "{budget}"
         );
-        // Where nothing was harmed there is nothing to come back from.
-        assert_eq!(
-            budget_without(quiet.clone(), &budget, healing),
-            BudgetVerdict::Pass,
-            "{budget}"
-        );
     }
     let drained = "deliver.drained < 10s";
     assert_eq!(budget_without(script(), drained, healing), BudgetVerdict::Unknown);
-    assert_eq!(budget_without(quiet, drained, healing), BudgetVerdict::Pass);
+    assert_eq!(budget_without(quiet, drained, healing), BudgetVerdict::Unknown);
 }
 
 #[test]
@@ -276,7 +270,7 @@ fn faults_of_one_kind_have_a_distribution_and_a_budget_for_every_one() {
     let budgets = json!(["send[fault:every].first_ok < 1s", "send.first_ok < 1s"]);
     let judgement = judged(&with_plan(several, "/expect/recovery", budgets));
     let found = &judgement.repeated;
-    let first_ok = found.iter().find(|one| one.title().ends_with("send.first ok")).unwrap();
+    let first_ok = found.iter().find(|one| one.title().ends_with("send.first_ok")).unwrap();
     assert_eq!((first_ok.values_ms.len(), first_ok.untold), (3, 0));
     for (value, (from, to)) in first_ok.values_ms.iter().zip(outages) {
         let (value, lasted) = (value.unwrap(), f64::from(to - from));
@@ -285,8 +279,8 @@ fn faults_of_one_kind_have_a_distribution_and_a_budget_for_every_one() {
     let verdicts: Vec<_> = judgement.budgets.iter().map(|budget| budget.verdict).collect();
     assert_eq!(
         verdicts,
-        [BudgetVerdict::Fail, BudgetVerdict::Pass],
-        "the worst of three, and the first"
+        [BudgetVerdict::Fail, BudgetVerdict::Fail],
+        "both take the worst of the three"
     );
     assert!(summary(&judgement, false).contains(&first_ok.words()));
 }
@@ -726,7 +720,7 @@ fn junit_counts_failures_and_errors() {
         let below = whole.as_str().starts_with(title.as_str());
         assert!(below && !title.as_str().contains('\n'), "{case:?}");
     }
-    assert!(xml.contains("again: firedrill run"), "{xml}");
+    assert!(xml.contains("reproduce: firedrill run"), "{xml}");
 }
 
 #[test]
@@ -875,4 +869,78 @@ fn a_trace_without_an_instant_of_its_beginning_is_refused_in_words() {
     let judgement = judge_events(header, script.events(), None);
     let otlp = OUTPUTS.iter().find(|o| o.file_name() == "trace.otlp.json").unwrap();
     assert!(otlp.render(&judgement).unwrap_err().contains("yesterday"));
+}
+
+#[test]
+fn a_budget_without_a_measurement_is_inconclusive_and_says_why() {
+    let harmless = Script {
+        outages: vec![Scripted::ms(5000, 6000, Effect::Slow(1.0))],
+        ..script()
+    };
+    for (script, budget, reason) in [
+        (&Script::default(), "send.steady < 1s", "no fault"),
+        (&Script::default(), "send.downtime < 1s", "no fault"),
+        (&harmless, "send.failover < 1s", "no election"),
+        (&harmless, "send.impact > 1s", "no impact"),
+    ] {
+        let judgement = judged(&with_plan(script.clone(), "/expect/recovery", json!([budget])));
+        assert_eq!(judgement.exit(), Exit::Inconclusive, "{budget}");
+        assert!(judgement.reasons[0].contains(reason), "{:?}", judgement.reasons);
+    }
+    let verdict = |budget| budget_without(harmless.clone(), budget, |_| false);
+    assert_eq!(verdict("send.steady < 1s"), BudgetVerdict::Pass);
+    assert_eq!(verdict("send.steady > 1s"), BudgetVerdict::Fail);
+}
+
+#[test]
+fn the_summary_leads_with_recovery_downtime_and_data_loss() {
+    let script = Script { retries: 0, ..script() };
+    let text = summary(&judged(&script), false);
+    let lines: Vec<&str> = text.lines().filter(|line| !line.is_empty()).collect();
+    for (line, label, value) in [
+        (1, "time to recover", "1.20 ± 0.0"),
+        (2, "downtime", "1.20 ± 0.0"),
+        (3, "acknowledged writes lost", " 0 of "),
+    ] {
+        assert!(lines[line].contains(label) && lines[line].contains(value), "{text}");
+    }
+    assert!(!text.contains("ghost-online") && !text.contains("failover"), "{text}");
+}
+
+#[test]
+fn data_loss_counts_writes_and_is_never_zero_when_unchecked() {
+    let mut events = script().events();
+    for event in &mut events {
+        if let Event::Read(read) = event {
+            read.items.pop();
+        }
+    }
+    let lossy = judge_events(script().header(), events.clone(), None);
+    assert!(summary(&lossy, false).contains("writes lost  6 of "));
+    events.retain(|event| !matches!(event, Event::Read(_)));
+    let unread = judge_events(script().header(), events, None);
+    let disabled = judged(&with_plan(script(), "/expect/promises", json!(["phantom"])));
+    for judgement in [unread, disabled] {
+        assert!(summary(&judgement, false).contains("data loss was not checked"));
+        assert!(output(&judgement, "report.html").contains("data loss was not checked"));
+        assert!(output(&judgement, "run.json").contains("\"data_loss\": null"));
+    }
+}
+
+#[test]
+fn every_output_counts_time_from_the_start_of_the_run() {
+    let judgement = judged(&Script {
+        outages: vec![Scripted::ms(6000, 7000, Effect::Refuse)],
+        ..script()
+    });
+    assert!(summary(&judgement, false).contains("at   6.00 s"));
+    assert!(output(&judgement, "run.json").contains("\"effective_ms\": 6000.0"));
+    assert!(output(&judgement, "report.html").contains("6.000 s"));
+    assert!(output(&judgement, "trace.otlp.json").contains("\"1767225606000000000\""));
+    let chart = output(&judgement, "chart.svg");
+    let x_of = |marker: &str| {
+        let element = chart.split('<').find(|element| element.contains(marker)).unwrap();
+        element.split(" x=\"").nth(1).unwrap().split('"').next().unwrap()
+    };
+    assert_eq!(x_of(">6 s"), x_of("opacity=\".13\""));
 }

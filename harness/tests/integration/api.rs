@@ -149,7 +149,7 @@ async fn a_load_that_is_never_steady_is_inconclusive() {
     for told in [
         "steady state was not reached",
         "report.html",
-        "again: FIREDRILL_SEED=1 ",
+        "reproduce: FIREDRILL_SEED=1 ",
     ] {
         assert!(error.to_string().contains(told), "{error}");
     }

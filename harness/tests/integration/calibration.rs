@@ -23,8 +23,7 @@ use firedrill::{
 };
 use rand::Rng as _;
 
-/// Outages of one rehearsal. The pauses between them are longer than `hold` and than the two seconds in which the level of
-/// the backlog is taken, so that each is one of its own.
+/// Outages of one rehearsal. The pauses between them are longer than `hold`, so that each is one of its own.
 const OUTAGES: usize = 10;
 const HOLD_MS: u64 = 1000;
 /// The band's p99: what is slower than this is outside.
@@ -222,6 +221,14 @@ fn calibrate(numbers: std::ops::Range<u64>) {
                 still: still[index],
             };
             let horizon = windows.get(index + 1).map_or(history.load_end(), |next| next.0);
+            if index + 1 == OUTAGES {
+                let run = rows
+                    .iter()
+                    .find(|r| r.is_summary() && r.class == class_of(&outage))
+                    .unwrap();
+                let truth = millis(outage.window.1.since(windows[0].0));
+                all.hold("steady of the run", &run.steady_ms, truth, &outage);
+            }
             the_service(&mut all, &rows, &outage);
             the_clients(&mut all, &rows, &seen, &outage, (&script, horizon));
             the_system(&mut all, &rows, &seen, &outage);
@@ -250,6 +257,7 @@ const FIGURES: &[&str] = &[
     "failover",
     "first_ok",
     "steady",
+    "steady of the run",
     "steady at another ratio",
     "first_ok_after_heal",
     "steady_after_heal",
@@ -472,8 +480,9 @@ fn the_system(all: &mut Calibration, rows: &[Row], seen: &Seen, outage: &Outage<
     all.hold("redundant", &row_of_class.redundant_after_heal_ms, caught_up, outage);
     if of_items(outage.rehearsal) {
         let (from, to) = outage.window;
-        let held = seen.acknowledged.iter().any(|at| *at >= from && *at <= to);
-        // What was accepted before the heal is shown when the script lets it; nothing was, where nothing was accepted.
+        let released = to.plus(ms(reaction.shown_ms));
+        let held = seen.acknowledged.iter().any(|at| (from..released).contains(at));
+        // Writes accepted after the heal are held too, so a dead target also leaves a backlog.
         let shown = if held { truth(reaction.shown_ms) } else { 0.0 };
         let row = row(rows, outage, "deliver");
         all.hold("drained", &row.drained_after_heal_ms, shown, outage);
