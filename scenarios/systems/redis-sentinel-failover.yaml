@@ -1,23 +1,22 @@
-# Redis with sentinels: its primary killed ten times, and cut off once.
-#
-# On processes it needs redis-server (Debian and Ubuntu: apt-get install redis-server). In containers nothing is needed but their
-# image: `docker build --tag firedrill-redis:local docker/redis`, then `firedrill run --backend docker ...`.
+# yaml-language-server: $schema=../scenario.schema.json
+# The process backend needs redis-server (Debian and Ubuntu: apt-get install redis-server). For `--backend docker`, first run
+# `docker build --tag firedrill-redis:local docker/redis`.
 version: 1
 name: redis-sentinel-failover
 about: >-
-  The primary of two Redis nodes is killed ten times under a steady load of writes, and three sentinels promote the other one. Then
-  it is cut off from everybody but its clients, and what they were told is kept is gone.
+  The primary of two Redis nodes is killed twice under write load, and three sentinels promote the replica. Then the primary is
+  partitioned from the other nodes but not from its clients, and the writes it acknowledges meanwhile are lost.
 seed: 1
 story: >-
-  Redis answers before its replica has a write, and sentinels learn of a dead primary by its silence alone. A primary that is
-  killed takes little with it, since what it had sent is on its way already, so each kill shows the gap. One that is only cut off
-  goes on to say ok to its clients until it hears from a sentinel again, and then throws away whatever it took in between.
+  Redis acknowledges a write before the replica has it. A killed primary loses at most the writes it had not yet sent. A partitioned
+  primary keeps acknowledging writes until its clients learn of the failover, and the new primary has none of them.
+  redis-sentinel-control.yaml runs the same system and load without faults.
 claims:
   now:
-    - how long writes stop when a primary is killed, ten times, with sentinels that take a second of silence for death
-    - that writes which a cut-off primary acknowledged are lost, found by reading everything back
+    - how long writes stop when the primary is killed, with down-after-milliseconds at 1000
+    - that writes acknowledged by a partitioned primary are lost, found by reading everything back
   later:
-    - the same with min-replicas-to-write, which refuses writes that no replica has seen lately
+    - the same with min-replicas-to-write, which limits the loss
 
 system:
   kind: command
@@ -29,27 +28,31 @@ system:
   command:
     - sh
     - -c
-    # Braces of the shell are doubled. A node asks the sentinels whom to follow before it starts, as images of Redis do: otherwise
-    # one that comes back takes itself for the primary until they notice.
+    # The shell's braces are doubled. `--foreground` keeps redis-cli in the node's process group, by which the proxy identifies it.
     - |
-      primary=${{PEERS%%,*}}
-      for peer in $(echo "$PEERS" | tr , ' '); do
-        case {name} in s*) break ;; esac
-        [ "$peer" = "$SELF" ] && continue
-        said=$(timeout 1 redis-cli -h "${{peer%:*}}" -p "${{peer#*:}}" sentinel get-master-addr-by-name main 2>/dev/null | paste -sd:)
-        case $said in *.*.*.*:*) primary=$said; break ;; esac
-      done
+      ask() {{ at=$1; shift; timeout --foreground 2 redis-cli -h "${{at%:*}}" -p "${{at#*:}}" "$@"; }}
+      set -- $(echo "$PEERS" | tr , ' ')
+      primary=$1
       case {name} in
         s*)
+          # The load starts when all nodes are ready, so it waits for the replica's first sync too.
+          until ask "$2" info replication | grep -q master_link_status:up; do sleep 0.2; done
           printf '%s\n' "bind ${{LISTEN%:*}}" "port {port:client}" "protected-mode no" \
             "sentinel announce-ip ${{SELF%:*}}" "sentinel announce-port ${{SELF#*:}}" \
             "sentinel monitor main ${{primary%:*}} ${{primary#*:}} 2" \
-            "sentinel down-after-milliseconds main 1000" "sentinel failover-timeout main 5000" > sentinel.conf
+            "sentinel down-after-milliseconds main 1000" "sentinel failover-timeout main 3000" > sentinel.conf
           exec redis-server sentinel.conf --sentinel ;;
         *)
+          # After a restart, ask a sentinel, so that the node does not return as a second primary.
+          if [ -e started ]; then
+            primary=$(ask "$3" sentinel get-master-addr-by-name main | paste -sd:)
+            [ -n "$primary" ] || exit 1
+          fi
+          touch started
           [ "$primary" = "$SELF" ] || follow="--replicaof ${{primary%:*}} ${{primary#*:}}"
+          # By default Redis 7 waits 5 s before a full sync.
           exec redis-server --bind "${{LISTEN%:*}}" --port {port:client} --protected-mode no --appendonly yes --save "" \
-            --replica-announce-ip "${{SELF%:*}}" --replica-announce-port "${{SELF#*:}}" $follow ;;
+            --repl-diskless-sync-delay 0 --replica-announce-ip "${{SELF%:*}}" --replica-announce-port "${{SELF#*:}}" $follow ;;
       esac
   ready: { tcp: client }
   client: redis
@@ -61,11 +64,11 @@ load:
     timeout: 2s
     retry: { attempts: 4, base: 20ms, cap: 500ms }
 
-steady_state: { for: 3s, within: 30s, require: ["put.success >= 99%"] }
+# Sentinels discover each other by messages sent every 2 s.
+steady_state: { for: 3s, within: 30s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
 
 steps:
-  # With two of them the other one is primary after each kill. Time enough for who comes back to have everything again, and for the
-  # sentinels to have noticed.
+  # The nodes swap roles at each fault. A restarted node has 4 s to sync; its log shows "sync: Finished with success".
   - at: 500ms
     kill: { node: n1 }
     heal_after: 4s
@@ -73,47 +76,23 @@ steps:
     kill: { node: n2 }
     heal_after: 4s
   - at: 16774ms
-    kill: { node: n1 }
-    heal_after: 4s
-  - at: 24911ms
-    kill: { node: n2 }
-    heal_after: 4s
-  - at: 33048ms
-    kill: { node: n1 }
-    heal_after: 4s
-  - at: 41185ms
-    kill: { node: n2 }
-    heal_after: 4s
-  - at: 49322ms
-    kill: { node: n1 }
-    heal_after: 4s
-  - at: 57459ms
-    kill: { node: n2 }
-    heal_after: 4s
-  - at: 65596ms
-    kill: { node: n1 }
-    heal_after: 4s
-  - at: 73733ms
-    kill: { node: n2 }
-    heal_after: 4s
-  - at: 83s
     isolate: { target: { node: n1 }, plane: back_end }
     heal_after: 4s
 
-settle: { hold: 2s, within: 30s }
+settle: { hold: 1s, within: 30s }
 drain_within: 10s
 expect:
-  recovery: ["put[fault:every].first_ok < 6s"]
+  recovery: ["put[fault:1-kill].first_ok < 3500ms", "put[fault:2-kill].first_ok < 3500ms"]
   promises: all
   exit: 7
   breaks: [lost-acked]
 provenance:
   - of: ["load[0].rate", "load[0].put.keys", "load[0].put.size"]
     is: assumed
-    note: what a small application keeps in such a store, well below what one core takes
-  - of: ["steps[0].heal_after", "steps[10].heal_after"]
+    note: a small application's load, well below the capacity of one core
+  - of: ["steps[0].heal_after", "steps[2].heal_after"]
     is: derived
-    note: longer than a second of silence, a vote and a promotion, so that the gap is one of a single node
-  - of: ["expect.recovery[0]"]
-    is: assumed
-    note: three times what sentinels need with these settings; a busy machine needs the room
+    note: longer than detection, election and promotion together
+  - of: ["expect.recovery[0]", "expect.recovery[1]"]
+    is: derived
+    note: shorter than the kill, so only a failover can meet it

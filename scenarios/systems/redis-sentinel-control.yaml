@@ -1,0 +1,62 @@
+# yaml-language-server: $schema=../scenario.schema.json
+# The process backend needs redis-server (Debian and Ubuntu: apt-get install redis-server). For `--backend docker`, first run
+# `docker build --tag firedrill-redis:local docker/redis`.
+version: 1
+name: redis-sentinel-control
+about: The system and load of redis-sentinel-failover without faults. The replica syncs, and no acknowledged write is lost.
+seed: 1
+
+system:
+  kind: command
+  image: firedrill-redis:local
+  nodes: [n1, n2, s1, s2, s3]
+  ports: [client]
+  peers: "{address:client}"
+  env: { PEERS: "{peers}", LISTEN: "{listen:client}", SELF: "{address:client}" }
+  command:
+    - sh
+    - -c
+    # The shell's braces are doubled. `--foreground` keeps redis-cli in the node's process group, by which the proxy identifies it.
+    - |
+      ask() {{ at=$1; shift; timeout --foreground 2 redis-cli -h "${{at%:*}}" -p "${{at#*:}}" "$@"; }}
+      set -- $(echo "$PEERS" | tr , ' ')
+      primary=$1
+      case {name} in
+        s*)
+          # The load starts when all nodes are ready, so it waits for the replica's first sync too.
+          until ask "$2" info replication | grep -q master_link_status:up; do sleep 0.2; done
+          printf '%s\n' "bind ${{LISTEN%:*}}" "port {port:client}" "protected-mode no" \
+            "sentinel announce-ip ${{SELF%:*}}" "sentinel announce-port ${{SELF#*:}}" \
+            "sentinel monitor main ${{primary%:*}} ${{primary#*:}} 2" \
+            "sentinel down-after-milliseconds main 1000" "sentinel failover-timeout main 3000" > sentinel.conf
+          exec redis-server sentinel.conf --sentinel ;;
+        *)
+          # After a restart, ask a sentinel, so that the node does not return as a second primary.
+          if [ -e started ]; then
+            primary=$(ask "$3" sentinel get-master-addr-by-name main | paste -sd:)
+            [ -n "$primary" ] || exit 1
+          fi
+          touch started
+          [ "$primary" = "$SELF" ] || follow="--replicaof ${{primary%:*}} ${{primary#*:}}"
+          # By default Redis 7 waits 5 s before a full sync.
+          exec redis-server --bind "${{LISTEN%:*}}" --port {port:client} --protected-mode no --appendonly yes --save "" \
+            --repl-diskless-sync-delay 0 --replica-announce-ip "${{SELF%:*}}" --replica-announce-port "${{SELF#*:}}" $follow ;;
+      esac
+  ready: { tcp: client }
+  client: redis
+
+load:
+  - put: { keys: 16, size: 256B }
+    rate: 300/s
+    probe: 100/s
+    timeout: 2s
+    retry: { attempts: 4, base: 20ms, cap: 500ms }
+
+# Sentinels discover each other by messages sent every 2 s.
+steady_state: { for: 3s, within: 30s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
+
+settle: { hold: 1s, within: 30s }
+drain_within: 10s
+expect:
+  slo: ["put.success >= 99.9%"]
+  promises: all
