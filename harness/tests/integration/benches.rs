@@ -20,11 +20,11 @@ fn each_benchmark_is_run_by_ci_and_described() {
     let manifest: toml::Table = read("Cargo.toml").parse().unwrap();
     let benches = manifest["bench"].as_array().unwrap();
     assert!(!benches.is_empty());
-    let (ci, doc) = (read("../.ci/run"), read("../docs/benchmarks.md"));
+    let (ci, doc) = (read("../.ci/full"), read("../docs/benchmarks.md"));
     for bench in benches {
         let name = bench["name"].as_str().unwrap();
         assert_eq!(bench["harness"].as_bool(), Some(false), "{name} prints its own tables");
-        assert!(ci.contains(&format!("--bench {name} ")), ".ci/run does not run {name}");
+        assert!(ci.contains(&format!("--bench {name} ")), ".ci/full does not run {name}");
         assert!(
             doc.contains(&format!("| `{name}` |")),
             "docs/benchmarks.md does not say what {name} is"
