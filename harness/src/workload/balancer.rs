@@ -1,7 +1,8 @@
 //! Client-side load balancing over the nodes of an external system.
 //!
 //! Each session has a home node. A failed attempt takes its node out of service, and the node's sessions move to the
-//! others until a health check or another attempt succeeds there. While no node is in service, attempts go to all in turn.
+//! others until a health check or another attempt succeeds there. While no node is in service, attempts go in turn to
+//! the nodes that have served before, or to all if none has.
 
 use std::{collections::BTreeSet, sync::Mutex};
 
@@ -110,7 +111,12 @@ impl Balancer {
         if !route.pinned && !state.nodes[index].in_service() {
             let others: Vec<usize> = (0..count).filter(|&i| state.nodes[i].in_service()).collect();
             if others.is_empty() {
-                index = state.searches % count;
+                let known: Vec<usize> = (0..count).filter(|&i| state.nodes[i].has_served).collect();
+                index = if known.is_empty() {
+                    state.searches % count
+                } else {
+                    known[state.searches % known.len()]
+                };
                 state.searches += 1;
             } else {
                 index = others[route.slot / count % others.len()];
@@ -132,6 +138,12 @@ impl Balancer {
 
     pub(crate) fn health(&self, index: usize) -> Health {
         lock(&self.state).nodes[index]
+    }
+
+    /// Returns whether a node has served before and none is in service now.
+    pub(crate) fn all_down(&self) -> bool {
+        let nodes = &lock(&self.state).nodes;
+        nodes.iter().any(|it| it.has_served) && !nodes.iter().any(|it| it.in_service())
     }
 
     /// Returns the nodes that have served and are not down now.

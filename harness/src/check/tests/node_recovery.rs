@@ -8,14 +8,16 @@ pub(super) const COVERED: [&str; 1] = ["node-recovery"];
 /// `ok(node, ms)` gives the result of a request, or `None` if none is sent.
 fn check(healed: bool, ok: impl Fn(u8, u64) -> Option<bool>) -> (Verdict, Vec<NodeState>) {
     let script = Script {
-        outages: vec![Scripted::ms(6000, 8000, Effect::Slow(1.0))],
+        // A fault that outlasts the load is healed during the drain.
+        outages: vec![Scripted::ms(
+            6000,
+            if healed { 8000 } else { 13_100 },
+            Effect::Slow(1.0),
+        )],
         ..script()
     };
     let mut events = script.events();
-    events.retain(|event| match event {
-        Event::Fault(fault) => healed || matches!(fault.change, FaultChange::Requested | FaultChange::Installed { .. }),
-        other => matches!(other, Event::Phase(_)),
-    });
+    events.retain(|event| matches!(event, Event::Phase(_) | Event::Fault(_)));
     for ms in (0..13_000).step_by(50) {
         events.extend((1..=3).filter_map(|node| {
             Some(Event::HealthCheck(HealthCheck {
@@ -78,7 +80,7 @@ fn late_starter_does_not_excuse_a_broken_peer() {
 }
 
 #[test]
-fn node_that_was_never_healed_is_not_blamed() {
+fn node_whose_fault_outlasts_the_load_is_not_blamed() {
     let found = check(false, |node, ms| Some(node != 2 || ms < 6000));
     assert_eq!(found, (Verdict::NotJudged, vec![NodeState::NotChecked; 3]));
 }

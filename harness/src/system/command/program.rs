@@ -27,6 +27,9 @@ pub fn missing(spec: &SystemSpec) -> Option<String> {
     let SystemKind::Command(command) = &spec.kind else {
         return None;
     };
+    if let Err(error) = super::layout::tls(command) {
+        return Some(format!("system `{}`: {}", spec.name, error.0));
+    }
     #[cfg(feature = "docker")]
     if let Some(file) = &command.compose {
         let nodes: Vec<&str> = command.nodes.keys().map(String::as_str).collect();

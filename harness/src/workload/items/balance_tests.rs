@@ -13,16 +13,17 @@ use crate::{
     history::{Operation, Outcome, ReadItem},
     workload::{
         Route,
-        client::{Answered, Put},
+        client::{Answered, CallFailure, Put},
     },
 };
 
-/// n2 does not answer requests sent during `silent_ms`.
+/// n2 does not answer requests sent during `silent_ms`. A node refuses requests while `refuses(index, ms)` holds.
 struct Nodes {
     balancer: Balancer,
     clock: RunClock,
     silent_ms: std::ops::Range<f64>,
     idempotent: bool,
+    refuses: fn(usize, f64) -> bool,
 }
 
 #[async_trait]
@@ -48,6 +49,9 @@ impl OpClient for Nodes {
         if pick.index == 1 && self.silent_ms.contains(&self.clock.now().as_millis_f64()) {
             std::future::pending::<()>().await;
         }
+        if (self.refuses)(pick.index, self.clock.now().as_millis_f64()) {
+            return Answered::failed(CallFailure::refused("standby"));
+        }
         pick.succeeded();
         Answered::ok((), None)
     }
@@ -65,6 +69,7 @@ async fn attempts(load: LoadSpec, silent_ms: std::ops::Range<f64>, idempotent: b
         clock: RunClock::start_virtual(),
         silent_ms,
         idempotent,
+        refuses: |_, _| false,
     };
     run(vec![load], Arc::new(nodes), Duration::from_secs(4)).await
 }
@@ -114,4 +119,23 @@ async fn non_idempotent_request_is_not_retried_after_a_timeout() {
     let ops = attempts(load(Class::Request, 6, false), 1000.0..3000.0, false).await;
     assert!(ops.iter().any(|op| op.outcome == Outcome::Unknown));
     assert!(ops.iter().all(|op| op.attempt == 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_gets_load_only_once_promoted_and_without_delay() {
+    let nodes = Nodes {
+        balancer: Balancer::new(["n1", "n2"].map(str::to_owned)),
+        clock: RunClock::start_virtual(),
+        silent_ms: 0.0..0.0,
+        idempotent: true,
+        refuses: |index, ms| if index == 0 { ms > 1000.0 } else { ms < 2105.0 },
+    };
+    let ops = run(
+        vec![load(Class::Request, 6, false)],
+        Arc::new(nodes),
+        Duration::from_secs(3),
+    )
+    .await;
+    let first = ops.iter().find(|op| op.node.as_deref() == Some("n2")).unwrap();
+    assert!((2105.0..=2125.0).contains(&first.sent.as_millis_f64()), "{first:?}");
 }

@@ -8,6 +8,7 @@ use tokio::{runtime::Handle, task::JoinSet};
 
 use super::Shared;
 use crate::{
+    base::Nanos,
     history::{Event, HealthCheck},
     workload::Route,
 };
@@ -15,6 +16,8 @@ use crate::{
 const INTERVAL: Duration = Duration::from_millis(100);
 /// For a node that has never served, and may not speak the load's protocol.
 const STANDBY_INTERVAL: Duration = Duration::from_millis(500);
+/// For such a node while all others are down: it may be promoted, and the time to notice counts as downtime.
+const FAILOVER_INTERVAL: Duration = Duration::from_millis(10);
 /// Checks of one node overlap, so one that hangs does not delay the node's return.
 const IN_FLIGHT_MAX: usize = 32;
 
@@ -35,14 +38,20 @@ async fn watch(shared: Arc<Shared>, index: usize) {
         return;
     };
     let mut checks = JoinSet::new();
+    let clock = shared.engine.clock;
+    let mut last: Option<Nanos> = None;
     while !shared.engine.is_stopping() {
         while checks.try_join_next().is_some() {}
         let health = balancer.health(index);
-        if !health.in_service() && checks.len() < IN_FLIGHT_MAX {
+        let due =
+            health.has_served || balancer.all_down() || last.is_none_or(|at| clock.now().since(at) >= STANDBY_INTERVAL);
+        if due && !health.in_service() && checks.len() < IN_FLIGHT_MAX {
+            last = Some(clock.now());
             checks.spawn(check(Arc::clone(&shared), index, balancer.names()[index].clone()));
         }
-        let interval = if health.has_served { INTERVAL } else { STANDBY_INTERVAL };
-        shared.engine.clock.sleep(interval).await;
+        clock
+            .sleep(if health.has_served { INTERVAL } else { FAILOVER_INTERVAL })
+            .await;
     }
     while checks.join_next().await.is_some() {}
 }
