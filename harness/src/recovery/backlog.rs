@@ -9,7 +9,7 @@ use crate::{
 
 use super::{episode::Episode, figure::Figure, status::Said};
 
-/// A backlog that forms after the heal counts if it lasts this long. Shorter ones are ordinary jitter.
+/// A backlog that forms after the heal counts if it lasts this long and exceeds twice the usual level. Less is jitter.
 const BACKLOG_MIN: Duration = Duration::from_millis(250);
 
 /// The deliveries still owed, after each change: from the acknowledgement until the showing. `member` chooses whose.
@@ -67,12 +67,12 @@ pub(super) fn drained(said: &Said<'_>, episode: &Episode, member: &dyn Fn(&Deliv
     let series = owed_series(said.system, member);
     let baseline = series.iter().filter(|(at, _)| (from..to).contains(at));
     let level = baseline.map(|(_, owed)| *owed).max().unwrap_or(0);
-    let mut above = None;
+    let mut above: Option<(Nanos, i64)> = None;
     for (at, owed) in series.into_iter().chain([(never, 0)]) {
         if owed > level {
-            above = above.or(Some(at));
-        } else if let Some(since) = above.take()
-            && (since <= healed || (since < episode.horizon && at.since(since) >= BACKLOG_MIN))
+            above = Some(above.map_or((at, owed), |(since, peak)| (since, peak.max(owed))));
+        } else if let Some((since, peak)) = above.take()
+            && (since <= healed || (since < episode.horizon && at.since(since) >= BACKLOG_MIN && peak > 2 * level))
         {
             drained = drained.max(at);
         }

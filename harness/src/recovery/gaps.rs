@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::base::{Nanos, millis};
 
 use super::{
-    episode::{Episode, RUN},
+    episode::{Episode, REACTION, RUN},
     figure::Figure,
     late::{CATCH_UP, Late},
     sample::Sample,
@@ -195,7 +195,9 @@ fn longest_gap(episode: &Episode, stretch: &Stretch<'_, '_>) -> Option<(Duration
     // A gap that lasts into the next fault counts up to its beginning: the rest is the next one's.
     ends.push(end(to, None));
     // Likewise, the part of a gap before this fault belongs to an earlier one.
-    let earlier = |(begin, _): &(Nanos, Option<Nanos>)| *begin < episode.effective;
+    let earlier = |(begin, ended): &(Nanos, Option<Nanos>)| {
+        *begin < episode.effective && ended.is_none_or(|ended| ends[0].at <= ended.plus(REACTION))
+    };
     if episode.others.iter().any(earlier) {
         ends[0].at = ends[0].at.max(from.minus(spacing));
     }

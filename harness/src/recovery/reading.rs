@@ -249,8 +249,15 @@ impl View<'_> {
                 .filter(|s| band.bad(s) && !band.only_late(s));
             let own = match harmed.map(|s| band.onset(s)).min() {
                 Some(onset) => !episode.superseded(onset) && !episode.caused_by_later(onset, end),
-                // Only the harness was late. That can hide the fault's first effect, but is not a relapse.
-                None => outage.from.0 <= episode.effective.0.saturating_add(outage.from_bound),
+                // Only the harness was late. That can hide a fault's first effect, but is not a relapse.
+                None => self
+                    .history
+                    .faults_of(&self.system.name)
+                    .filter_map(|f| f.effective)
+                    .any(|at| {
+                        (episode.effective..end.min(episode.horizon)).contains(&at)
+                            && outage.from.0 <= at.0.saturating_add(outage.from_bound)
+                    }),
             };
             if own {
                 shares.push(Share {

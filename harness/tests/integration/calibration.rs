@@ -288,7 +288,11 @@ fn the_service(all: &mut Calibration, rows: &[Row], outage: &Outage<'_>) {
     let truth = millis(outage.window.1.since(outage.window.0));
     all.hold("steady", &row.steady_ms, truth, outage);
     all.hold("steady_after_heal", &row.steady_after_heal_ms, 0.0, outage);
-    all.hold("downtime", &row.downtime_ms, truth, outage);
+    let (downtime, relapses) = match outage.script.effect {
+        ScriptedEffect::Flapping { on_ms, .. } => (millis(ms(3 * on_ms)), 2.0),
+        _ => (truth, 0.0),
+    };
+    all.hold("downtime", &row.downtime_ms, downtime, outage);
     for figure in row.steady_at_ms.values().filter(|figure| figure.value().is_some()) {
         all.hold("steady at another ratio", figure, truth, outage);
     }
@@ -320,7 +324,7 @@ fn the_service(all: &mut Calibration, rows: &[Row], outage: &Outage<'_>) {
         truth / 1e3 * share * users,
         outage,
     );
-    all.demand(row.relapses.value() == Some(0.0), outage, || {
+    all.demand(row.relapses.value() == Some(relapses), outage, || {
         format!("relapses: {:?}", row.relapses)
     });
     let bound = row.steady_ms.bound().unwrap_or_default();
@@ -328,15 +332,14 @@ fn the_service(all: &mut Calibration, rows: &[Row], outage: &Outage<'_>) {
     all.demand(bound < allowed, outage, || format!("a blanket bound of {bound} ms"));
 }
 
-/// A run that was left in peace for longer than `hold` after each of its outages relapses with each but the first; bursts
-/// closer together are one outage.
+/// Every outage but the first is a relapse of the run. One in five is a flap, with two more bursts.
 fn the_run(all: &mut Calibration, rows: &[Row], number: u64) {
     let class = if of_items(number) { "put" } else { "request" };
     let run = rows
         .iter()
         .find(|r| r.fault == "run" && r.class == class && r.group == "all");
     let relapses = run.and_then(|row| row.relapses.value());
-    let truth = f64::from(u32::try_from(OUTAGES - 1).unwrap());
+    let truth = f64::from(u32::try_from(OUTAGES - 1 + OUTAGES / 5 * 2).unwrap());
     if relapses != Some(truth) {
         all.wrong
             .push(format!("rehearsal {number}: {relapses:?} relapses, truth {truth}"));
