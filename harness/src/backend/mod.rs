@@ -7,6 +7,7 @@
 mod capability;
 mod config;
 mod connect;
+mod dialler;
 pub mod disk;
 #[cfg(feature = "docker")]
 pub mod docker;

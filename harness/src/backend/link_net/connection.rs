@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::half::Half;
 use super::pump::{ConnState, End, Pump};
-use crate::backend::process::dialler::is_open;
+use crate::backend::dialler::is_open;
 use crate::base::{RunClock, Streams};
 
 /// How long dialling the upstream may take; on loopback it is answered at once or never.

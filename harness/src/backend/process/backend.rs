@@ -12,11 +12,11 @@ use nix::sys::signal::Signal;
 use tokio::sync::broadcast;
 
 use super::child::{Life, Process};
-use super::dialler::who_dials;
 use super::disks::Disks;
 use super::ports::Ports;
 use super::spawner::Spawner;
 use super::sweep::end_own;
+use crate::backend::dialler::who_dials;
 use crate::backend::journal::{Journal, JournalError};
 use crate::backend::link_net::LinkNet;
 use crate::backend::ready::StartFailure;

@@ -5,7 +5,6 @@
 
 mod backend;
 mod child;
-pub(super) mod dialler;
 mod disks;
 mod evidence;
 mod launch;

@@ -30,7 +30,7 @@ pub(super) fn who_dials(nodes: &BTreeMap<String, u32>, client: SocketAddr, serve
 }
 
 /// Returns whether a process in this network namespace still holds the socket from `client` to `server`.
-pub(in crate::backend) fn is_open(client: SocketAddr, server: SocketAddr) -> bool {
+pub(super) fn is_open(client: SocketAddr, server: SocketAddr) -> bool {
     // No fallback to /proc/net/tcp: it costs milliseconds per call, and a heal can release thousands of connections.
     matches!(ask_kernel(client, server), Ok(Some(_)))
 }
