@@ -51,6 +51,7 @@ async fn compose(opt_in: bool) {
 
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("compose.yml");
+    let options = if opt_in { "" } else { ", internal: true" };
     let yaml = format!(
         "
 services:
@@ -61,7 +62,7 @@ services:
     command: redis-server --save ''
     volumes: ['data:/data']
 volumes: {{ data: {{ name: {name} }} }}
-networks: {{ default: {{ name: {name} }} }}
+networks: {{ default: {{ name: {name}{options} }} }}
 "
     );
     fs::write(&file, yaml).unwrap();
@@ -79,6 +80,11 @@ networks: {{ default: {{ name: {name} }} }}
             .await
             .left
     } else {
+        let network = format!("{project}_default");
+        assert_eq!(
+            docker(&["network", "inspect", "--format={{.Internal}}", &network]),
+            "true"
+        );
         backend.tear_down().await.unwrap().left
     };
 

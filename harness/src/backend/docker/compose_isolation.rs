@@ -31,12 +31,14 @@ pub(super) fn overrides(config: &Value, project: &str, dir: &Path, use_existing:
                 access.require(&format!("external {kind}"), name.unwrap_or(key));
             } else if name.is_some_and(|name| access.allows(name)) {
                 // Compose never creates, recreates or labels an external resource.
-                overrides[section][key] = json!({ "external": true });
+                overrides[section][key] = json!({ "external": true, "name": name });
             } else {
                 if kind == "volume" {
                     access.check_driver(key, resource);
                 }
-                overrides[section][key] = json!({ "name": format!("{project}_{key}") });
+                // Compose 1.29 replaces these definitions instead of merging them, so repeat all fields.
+                overrides[section][key] = resource.clone();
+                overrides[section][key]["name"] = format!("{project}_{key}").into();
             }
         }
     }
