@@ -129,6 +129,10 @@ fn one(
 fn evaluate(history: &History, expr: &Expr, figure: Figure) -> (BudgetVerdict, String) {
     let result = match figure {
         Figure::Value { value, bound } => within(expr, value, bound),
+        Figure::Never if outlasts_run(history, expr) => (
+            BudgetVerdict::Unknown,
+            "the run ended before the budget was used up; raise `settle.within`".to_owned(),
+        ),
         Figure::Never if is_at_most(expr) => (BudgetVerdict::Fail, "not within the run".to_owned()),
         Figure::Never => (BudgetVerdict::Pass, "not within the run".to_owned()),
         Figure::Unresolved => (BudgetVerdict::Unknown, "too few observations to measure it".to_owned()),
@@ -142,6 +146,14 @@ fn evaluate(history: &History, expr: &Expr, figure: Figure) -> (BudgetVerdict, S
         );
     }
     result
+}
+
+/// Returns whether a recovery budget is longer than the time from the first fault to the end of the load.
+fn outlasts_run(history: &History, expr: &Expr) -> bool {
+    let first_fault = history.faults.iter().filter_map(|fault| fault.effective).min();
+    expr.figure.scope == Scope::Recovery
+        && expr.figure.unit == Unit::Millis
+        && first_fault.is_some_and(|at| millis(history.load_end().since(at)) < expr.value)
 }
 
 /// Explains why the budget's metric has no measurement.

@@ -115,6 +115,27 @@ fn what_never_came_took_longer_than_anything() {
 }
 
 #[test]
+fn budget_longer_than_the_run_is_not_exceeded() {
+    let script = Script {
+        outages: vec![Scripted::ms(5000, 600_000, Effect::Refuse)],
+        ..script()
+    };
+    let judgement = judged(&with_plan(
+        script,
+        "/expect/recovery",
+        json!(["send.first_ok < 1s", "send.first_ok < 1000s"]),
+    ));
+    let [short, long, ..] = &judgement.budgets[..] else {
+        panic!("{:?}", judgement.budgets)
+    };
+    assert_eq!(
+        (short.verdict, long.verdict),
+        (BudgetVerdict::Fail, BudgetVerdict::Unknown)
+    );
+    assert!(long.why.contains("`settle.within`"), "{long:?}");
+}
+
+#[test]
 fn a_run_that_measured_nothing_exceeds_no_budget() {
     let script = with_plan(script(), "/expect/recovery", json!(["send.steady < 500ms"]));
     assert_eq!(judged(&script).exits, [Exit::Budget]);
