@@ -1,6 +1,6 @@
 //! Nodes as child processes of this one, and links between them in user space. Needs neither root nor Docker.
 //!
-//! What stands on Linux alone sits in `dialler`, `spawner` and `child`, and beside this folder in `procfs` and `pidfd`: /proc,
+//! What stands on Linux alone sits in `spawner` and `child`, and beside this folder in `dialler`, `procfs` and `pidfd`: /proc,
 //! process descriptors, a signal at the parent's death, and waiting for stops without taking them.
 
 mod backend;
