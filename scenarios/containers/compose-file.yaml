@@ -29,5 +29,7 @@ steps:
     heal_after: 2s
 settle: { hold: 2s, within: 30s }
 expect:
-  recovery: ["request.worst_gap < 10s"]
+  # Without failover to the other server, about 7 % of the requests would fail.
+  recovery: ["request.worst_gap < 1s"]
+  slo: ["request.success >= 97%"]
   promises: all

@@ -31,5 +31,5 @@ expect:
     # Clients reach the primary all the while: that they are refused shows that the cut is one for Redis itself.
     - request.downtime > 3s
     # TCP has doubled its wait for as long as the cut lasted, and so may take as long again.
-    - request.steady_after_heal < 15s
+    - request.steady_after_heal < 10s
   promises: all

@@ -92,7 +92,7 @@ steps:
 settle: { hold: 2s, within: 20s }
 drain_within: 10s
 expect:
-  recovery: ["put[fault:every].first_ok < 6s"]
+  recovery: ["put[fault:every].first_ok < 4s"]
   promises: all
 provenance:
   - of: ["load[0].rate", "load[0].put.keys", "load[0].put.size"]
@@ -103,4 +103,4 @@ provenance:
     note: longer than the longest wait for a new leader that is expected, so that the gap is one of a two-node cluster
   - of: ["expect.recovery[0]"]
     is: assumed
-    note: twice a full round of lost elections at the default timeout of 1000 ms; a busy machine needs the room
+    note: two election rounds of at most 2 s each; shorter than the kill, so only a failover can meet it

@@ -66,7 +66,7 @@ steps:
 settle: { hold: 2s, within: 12s }
 drain_within: 8s
 expect:
-  recovery: ["put[fault:every].first_ok_after_heal < 7s"]
+  recovery: ["put[fault:every].first_ok_after_heal < 4s"]
   promises: all
 provenance:
   - of: ["load[0].rate", "load[0].put.keys", "load[0].put.size"]
@@ -77,4 +77,4 @@ provenance:
     note: long enough for every client to notice; how long the power stays away changes nothing about what is lost
   - of: ["expect.recovery[0]"]
     is: assumed
-    note: the start of three nodes and some rounds of elections at the default timeout of 1000 ms; a busy machine needs the room
+    note: two election rounds of at most 2 s each
