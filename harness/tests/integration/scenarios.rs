@@ -91,13 +91,17 @@ fn a_scenario_is_called_as_its_file() {
 fn every_scenario_satisfies_the_schema_and_a_wrong_one_does_not() {
     let schema = jsonschema::validator_for(&scenario::schema()).expect("the schema is one");
     for (path, loaded) in all() {
-        let value: serde_json::Value = serde_saphyr::from_str(&loaded.text).expect("it has been read before");
+        let mut value: serde_json::Value = serde_saphyr::from_str(&loaded.text).expect("it has been read before");
         let errors: Vec<String> = schema.iter_errors(&value).map(|error| error.to_string()).collect();
         assert!(errors.is_empty(), "{path}: {errors:?}");
         let systems = value["systems"].as_object().and_then(|systems| systems.keys().next());
         let nodes = systems.map_or("/system/nodes".to_owned(), |name| format!("/systems/{name}/nodes"));
         let named = value.pointer(&nodes).is_some();
         let nodes = if named { nodes } else { "/system/services".to_owned() };
+        // A control scenario has no step to corrupt.
+        if loaded.scenario.steps.is_empty() {
+            value["steps"] = serde_json::json!([{ "at": "0s", "kill": "all" }]);
+        }
         // The schema is as strict as the reader.
         for (pointer, wrong) in [
             ("/version", serde_json::json!(2)),
