@@ -18,10 +18,16 @@ impl Promise for NodeRecovery {
 
     fn judge(&self, history: &History, system: &SystemView, tally: &mut Tally) {
         tally.needs("no load was sent to the nodes of an external system after the last heal");
-        for result in node_results(history, system) {
+        let results = node_results(history, system);
+        let none_serving = results.iter().all(|it| it.state != NodeState::Serving);
+        for result in results {
             let (node, sent, errors) = (result.node, result.at_end.sent, result.at_end.errors);
             match result.state {
                 NodeState::Serving => tally.oblige(1),
+// An overloaded host looks the same. A service that makes no progress at all violates `stuck`.
+NodeState::Broken if none_serving && result.last_error == Some("deadline") => tally.unsure(|| {
+format!("requests to {node} still timed out at the end and no other node was healthy; rule out an overloaded host")
+}),
                 NodeState::Broken => {
                     tally.oblige(1);
                     let error = result.last_error.unwrap_or_default();

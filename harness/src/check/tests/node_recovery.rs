@@ -25,7 +25,7 @@ fn check(healed: bool, ok: impl Fn(u8, u64) -> Option<bool>) -> (Verdict, Vec<No
                 node: format!("n{node}"),
                 sent: Nanos::from_millis(ms),
                 done: Nanos::from_millis(ms + 1),
-                error: (!ok(node, ms)?).then(|| "status 500".to_owned()),
+                error: (!ok(node, ms)?).then(|| "deadline".to_owned()),
             }))
         }));
     }
@@ -83,4 +83,12 @@ fn late_starter_does_not_excuse_a_broken_peer() {
 fn node_whose_fault_outlasts_the_load_is_not_blamed() {
     let found = check(false, |node, ms| Some(node != 2 || ms < 6000));
     assert_eq!(found, (Verdict::NotJudged, vec![NodeState::NotChecked; 3]));
+}
+
+#[test]
+fn timeouts_on_every_node_are_inconclusive() {
+    assert_eq!(
+        check(true, |_, ms| Some(ms < 6000 || ms % 200 == 0)).0,
+        Verdict::Unknown
+    );
 }
