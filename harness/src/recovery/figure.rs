@@ -43,8 +43,10 @@ impl Figure {
     pub(super) fn measured(value: f64, bound: f64, least: f64) -> Self {
         let bound = bound.max(least);
         let step = step_within(bound);
+        // Zero would read as "no impact", so a small value keeps one digit.
+        let digit = step.min(step_within(value.abs().max(least)));
         Self::Value {
-            value: tidy((value / step).round() * step),
+            value: tidy((value / digit).round() * digit),
             bound: tidy(((bound + step / 2.0) * 1000.0).ceil() / 1000.0),
         }
     }

@@ -79,7 +79,7 @@ impl View<'_> {
             impact_ms: impact,
             detect_ms: told.0,
             failover_ms: told.1,
-            first_ok_ms: from_effect(self.first_ok(episode, &impact)),
+            first_ok_ms: from_effect(self.first_ok(episode, shares.as_deref().unwrap_or_default(), &impact)),
             steady_ms: steady(episode.effective),
             first_ok_after_heal_ms: from_heal(self.first_ok_after_heal(episode, heal, &impact)),
             steady_after_heal_ms: match heal {
@@ -275,14 +275,17 @@ impl View<'_> {
         shares
     }
 
-    fn first_ok(&self, episode: &Episode, impact: &Figure) -> Figure {
+    fn first_ok(&self, episode: &Episode, shares: &[Share], impact: &Figure) -> Figure {
         let Some(band) = self.band.filter(|_| *impact != Figure::Unresolved) else {
             return Figure::Unresolved;
         };
         let mine = || self.samples.iter().filter(|s| needed(episode, s));
-        let first_bad = mine().find(|s| s.done >= episode.effective && band.bad(s));
-        let Some(first_bad) = first_bad.filter(|s| *impact != Figure::None && !episode.superseded(band.onset(s)))
-        else {
+        let bad =
+            || mine().filter(|s| s.done >= episode.effective && band.bad(s) && !episode.superseded(band.onset(s)));
+        // A tolerated slow success must not start the search: the outage may begin later.
+        let in_outage = |s: &Sample| shares.first().is_some_and(|share| s.done >= share.from);
+        let first_bad = bad().find(|s| !s.ok || in_outage(s)).or_else(|| bad().next());
+        let Some(first_bad) = first_bad.filter(|_| *impact != Figure::None) else {
             return self.unharmed(episode, episode.effective, |s| needed(episode, s));
         };
         let from = first_bad.intended.max(episode.effective);

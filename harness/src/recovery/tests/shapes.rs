@@ -50,6 +50,22 @@ fn recovery_ends_after_the_last_relapse() {
 }
 
 #[test]
+fn one_slow_success_does_not_hide_a_later_outage_from_first_ok() {
+    let mut events = run(&[(5000, 11_000)], &[(8000, 11_000)]);
+    let slow = events.iter_mut().find_map(|event| match event {
+        Event::Op(op) if op.class == Class::Send && op.intended >= at(5010) => Some(op),
+        _ => None,
+    });
+    slow.unwrap().done = at(6500);
+    expect(&analyse(events), "run", "send.first_ok", 6000.0);
+}
+
+#[test]
+fn a_time_below_its_bound_is_not_rounded_to_zero() {
+    assert_eq!(Figure::millis(41.0, 120.0).with_bound(), "40 ± 170 ms");
+}
+
+#[test]
 fn a_relapse_that_outlasts_the_load_never_recovers() {
     let rows = analyse(run(&[(5000, 6000)], &[(5000, 6000), (12_000, 15_999)]));
     let run = row(&rows, "run", "send", "all");
