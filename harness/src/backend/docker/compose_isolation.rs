@@ -133,6 +133,14 @@ impl Access<'_> {
         for container in containers.chain(items(&service["external_links"]).filter_map(Value::as_str)) {
             self.require("container", first_field(container));
         }
+        if let Some(network) = service["network_mode"].as_str()
+            && !matches!(
+                first_field(network),
+                "none" | "bridge" | "default" | "service" | "container"
+            )
+        {
+            self.require("network", network);
+        }
         // An override can only append to this list.
         for tag in items(&service["build"]["tags"]).filter_map(Value::as_str) {
             self.require("image tag", tag);
@@ -212,6 +220,7 @@ mod tests {
             ("services: {s: {volumes: [{type: bind, source: /data}]}}", "/data"),
             ("services: {s: {volumes_from: ['container:data:ro']}}", "data"),
             ("services: {s: {network_mode: 'container:data'}}", "data"),
+            ("services: {s: {network_mode: data}}", "data"),
             ("services: {s: {external_links: ['data:db']}}", "data"),
             ("services: {s: {devices: ['/dev/data:/dev/x']}}", "/dev/data"),
             ("services: {s: {devices: [{source: /dev/data}]}}", "/dev/data"),
