@@ -636,6 +636,11 @@ expect: { promises: all }
 ";
     read("s.yaml", good).unwrap_or_else(|error| panic!("{}", error.render(false)));
     for (piece, wrong, message) in [
+        (
+            "load:",
+            "load:\n  - { request: { path: /other }, rate: 10/s }",
+            "one kind of request",
+        ),
         ("POST", "post", "not an HTTP method"),
         ("/orders", "/new orders", "not a valid path"),
         ("X-Token", "X Token", "`X Token` is invalid"),

@@ -42,6 +42,22 @@ pub(super) fn loads(scenario: &Scenario, found: &mut Findings<'_>) {
         one_load(load, system, &path, found);
         somebody_is_there(scenario, load, &path, found);
         refugees(scenario, i, &path, found);
+        same_request(scenario, i, &path, found);
+    }
+}
+
+/// Checks that request loads on one system differ only in `sessions`, because they share one client.
+fn same_request(scenario: &Scenario, index: usize, path: &str, found: &mut Findings<'_>) {
+    let request = |load: &LoadEntry| load.request.clone().map(|it| RequestEntry { sessions: 0, ..it });
+    let load = &scenario.load[index];
+    let earlier = scenario.load[..index]
+        .iter()
+        .filter(|it| it.system == load.system)
+        .find_map(request);
+    if let Some((earlier, own)) = earlier.zip(request(load)) {
+        found.check(earlier == own, &format!("{path}.request"), || {
+            "a system takes one kind of request; make this equal to the earlier load's, or use two scenarios".to_owned()
+        });
     }
 }
 
