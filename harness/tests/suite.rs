@@ -1,5 +1,6 @@
 //! A folder of scenarios as tests, as somebody else's `cargo test` would run it.
 
+#[expect(dead_code, reason = "only `integration` uses all of the helpers")]
 mod common;
 #[path = "../examples/drills.rs"]
 mod drills;

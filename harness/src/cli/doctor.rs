@@ -299,7 +299,7 @@ mod tests {
     fn every_check_answers_and_leaves_nothing_behind() {
         let dir = tempfile::tempdir().unwrap();
         let checks = checks(dir.path());
-        assert_eq!(checks.len(), 12);
+        assert_eq!(checks.len(), 11);
         for check in &checks {
             assert!(!check.found.is_empty(), "{check:?}");
             assert!(

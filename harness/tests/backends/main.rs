@@ -6,6 +6,7 @@
 #[cfg(feature = "docker")]
 mod between;
 #[path = "../common/mod.rs"]
+#[expect(dead_code, reason = "only `integration` uses all of the helpers")]
 mod common;
 #[cfg(feature = "docker")]
 mod compose;

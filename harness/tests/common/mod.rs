@@ -1,8 +1,5 @@
 //! Runs the command as a user would, on small scenarios, each test in a folder of its own.
 
-// Each test binary uses what it needs of this.
-#![expect(dead_code, reason = "shared by several test binaries, none of which uses all of it")]
-
 use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},

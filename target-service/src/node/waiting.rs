@@ -83,18 +83,18 @@ impl Waiting {
 
     /// Whether a client asked, and not the node itself.
     pub(super) const fn has_caller(&self) -> bool {
-        match self {
+        !matches!(
+            self,
             Self::Accept { .. }
-            | Self::Trim { .. }
-            | Self::TrimAll { .. }
-            | Self::Version
-            | Self::Generation
-            | Self::Slots
-            | Self::Compare
-            | Self::Retire => false,
-            Self::Nobody => false,
-            _ => true,
-        }
+                | Self::Trim { .. }
+                | Self::TrimAll { .. }
+                | Self::Version
+                | Self::Generation
+                | Self::Slots
+                | Self::Compare
+                | Self::Retire
+                | Self::Nobody
+        )
     }
 
     /// Whether whoever asked is gone.

@@ -168,9 +168,9 @@ fn a_seed_is_a_run_and_foreign_randomness_is_caught() {
     );
 }
 
-/// The first of the seeds that sees one of `promises` broken when `break_it` is in force, and how.
-fn caught(promises: &[&str], break_it: impl Fn(&mut SimOptions)) -> Option<(u64, String)> {
-    (0..40).find_map(|seed| {
+/// Returns the first of 40 seeds, starting at `first`, in which `break_it` violates one of `promises`, and the violation.
+fn caught(first: u64, promises: &[&str], break_it: impl Fn(&mut SimOptions)) -> Option<(u64, String)> {
+    (first..40).chain(0..first).find_map(|seed| {
         let mut options = SimOptions::from_seed(seed);
         break_it(&mut options);
         let violations = simulate(&options).unwrap().violations;
@@ -182,14 +182,14 @@ fn caught(promises: &[&str], break_it: impl Fn(&mut SimOptions)) -> Option<(u64,
 #[test]
 fn disks_that_lie_are_caught() {
     let promises = ["nothing acknowledged is lost", "committed for ever", "logs survive"];
-    let found = caught(&promises, |options| options.lying_disks = true);
+    let found = caught(0, &promises, |options| options.lying_disks = true);
     assert!(found.is_some(), "power losses with lying disks went unnoticed");
 }
 
 /// The order within a turn: only a power loss in its middle tells it.
 #[test]
 fn promises_before_the_sync_are_caught() {
-    let found = caught(&["promises are kept"], |options| options.promises_early = true);
+    let found = caught(0, &["promises are kept"], |options| options.promises_early = true);
     println!("{found:?}");
     assert!(found.is_some(), "promises that a power loss forgot went unnoticed");
 }
@@ -236,7 +236,15 @@ fn every_plant_is_caught() {
             // The replica that was given the snapshot; a repeated send at it is another matter of the same cause.
             Plant::ForgetDedup | Plant::LoseCursors | Plant::Diverge => ["replicas agree"],
         };
-        let found = caught(&promises, |options| options.plant = Some(plant));
+        // Seeds known to catch the rarer bugs. A stale entry only makes the search longer.
+        let first = match plant {
+            Plant::DropDelivery | Plant::Corrupt | Plant::Invent | Plant::CallCurrent => 20,
+            Plant::ServeAfterRemoval => 14,
+            Plant::TakeBackReceipts => 11,
+            Plant::DragAlong => 10,
+            _ => 0,
+        };
+        let found = caught(first, &promises, |options| options.plant = Some(plant));
         println!("{plant:?}: {found:?}");
         assert!(found.is_some(), "{plant:?} went unnoticed");
     }
