@@ -25,6 +25,7 @@ steps:
     heal_after: 500ms
 settle: { hold: 1s, within: 3s }
 expect:
-  promises: all
+  # node-recovery runs even though it is not listed.
+  promises: [stuck]
   exit: 7
   breaks: [node-recovery]

@@ -3,7 +3,7 @@
 //! Clients fail over to other nodes, so the metrics of the whole service do not show a node that came back broken.
 
 use super::{Promise, Tally};
-use crate::history::{History, NodeState, SystemView, node_results};
+use crate::history::{History, NodeResult, NodeState, SystemView, node_results};
 
 pub(super) struct NodeRecovery;
 
@@ -22,15 +22,18 @@ impl Promise for NodeRecovery {
         let none_serving = results.iter().all(|it| it.state != NodeState::Serving);
         for result in results {
             let (node, sent, errors) = (result.node, result.at_end.sent, result.at_end.errors);
+            if history.facts.standby_nodes.iter().any(|standby| standby == node) {
+                continue;
+            }
+            let error = result.last_error.unwrap_or_default();
             match result.state {
                 NodeState::Serving => tally.oblige(1),
-// An overloaded host looks the same. A service that makes no progress at all violates `stuck`.
-NodeState::Broken if none_serving && result.last_error == Some("deadline") => tally.unsure(|| {
-format!("requests to {node} still timed out at the end and no other node was healthy; rule out an overloaded host")
-}),
+                // An overloaded host looks the same. A service that makes no progress at all violates `stuck`.
+                NodeState::Broken if none_serving && error == "deadline" => tally.unsure(|| {
+                    format!("requests to {node} still timed out at the end and no other node was healthy; rule out an overloaded host")
+                }),
                 NodeState::Broken => {
                     tally.oblige(1);
-                    let error = result.last_error.unwrap_or_default();
                     tally.broken(history.load_end(), || {
                         format!("{node} served in the steady state, but failed {errors} of its last {sent} requests with no fault active ({error})")
                     });
@@ -38,8 +41,17 @@ format!("requests to {node} still timed out at the end and no other node was hea
                 NodeState::Unverified => tally.unsure(|| {
                     format!("{node} got only {sent} requests after the last heal; raise the rate or `settle.hold`")
                 }),
+                NodeState::Replaced | NodeState::NotServing if may_be_broken(&result) => tally.unsure(|| {
+                    format!("{node} refused requests at the end ({error}); list it in `expect.standby_nodes` if that is normal, or make `ready` wait until it serves")
+                }),
                 NodeState::Replaced | NodeState::NotServing | NodeState::NotChecked => {}
             }
         }
     }
+}
+
+/// Returns whether a node that speaks the load's protocol still fails health checks. A standby and a broken node both do.
+fn may_be_broken(result: &NodeResult<'_>) -> bool {
+    let answered = result.last_error.is_some_and(|error| error.starts_with("status "));
+    result.health_checks.errors > 0 && result.at_end.errors > 0 && (answered || result.state == NodeState::Replaced)
 }

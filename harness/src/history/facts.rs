@@ -51,6 +51,8 @@ pub struct RunFacts {
     pub promises: Option<Vec<String>>,
     /// Percentage of their operations, 0 to 100, that clients not targeted by any fault may lose beyond their baseline.
     pub bystander_loss_percent: u64,
+    /// Nodes that may refuse the load at the end of the run.
+    pub standby_nodes: Vec<String>,
     /// The limit on the generator's lag at p99, ms.
     pub lag_p99_ms_max: f64,
     /// The limit on the share of operations shed, 0 to 1.
@@ -148,6 +150,7 @@ impl RunFacts {
                     .filter_map(|name| name.as_str().map(str::to_owned))
                     .collect()
             }),
+            standby_nodes: serde_json::from_value(plan["expect"]["standby_nodes"].clone()).unwrap_or_default(),
             bystander_loss_percent: plan["expect"]["bystander_loss_percent"]
                 .as_u64()
                 .map_or(BYSTANDER_LOSS_PERCENT, |percent| percent.min(100)),

@@ -139,6 +139,9 @@ pub struct ExpectPlan {
     /// Defaults to 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bystander_loss_percent: Option<u32>,
+    /// Nodes that may refuse the load at the end of the run, such as a demoted primary. `node-recovery` ignores them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standby_nodes: Vec<String>,
     /// For a scenario that has to fail: the exit code it has to end with. The judging does not look at it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<u8>,

@@ -78,6 +78,7 @@ pub fn plan(loaded: &Loaded, seed: Option<u64>, backend: &str) -> Result<Plan, P
             operations: scenario.expect.operations.clone(),
             promises: scenario.expect.promises.clone(),
             bystander_loss_percent: scenario.expect.bystander_loss_percent,
+            standby_nodes: scenario.expect.standby_nodes.clone(),
             exit: scenario.expect.exit,
             breaks: scenario.expect.breaks.clone(),
         },

@@ -138,6 +138,18 @@ fn evaluate(history: &History, expr: &Expr, figure: Figure) -> (BudgetVerdict, S
         Figure::Unresolved => (BudgetVerdict::Unknown, "too few observations to measure it".to_owned()),
         Figure::None => (BudgetVerdict::Unknown, why_missing(history, expr).to_owned()),
     };
+    let several = history.faults.iter().filter(|fault| fault.parent.is_none()).count() > 1;
+    if several
+        && expr.figure.name == "steady"
+        && expr.fault() == RUN
+        && figure.value().is_some()
+        && result.0 == BudgetVerdict::Fail
+    {
+        return (
+            result.0,
+            "counted from the first fault; select `[fault:every]` to limit each fault".to_owned(),
+        );
+    }
     let no_fault = history.faults.iter().all(|fault| fault.effective.is_none());
     if expr.figure.scope == Scope::Recovery && no_fault && result.0 != BudgetVerdict::Fail {
         return (

@@ -170,7 +170,7 @@ pub fn judge_events(header: Header, events: Vec<Event>, torn: Option<&str>) -> J
 
 /// Whether the run was what it claims to be is judged whatever a scenario asks for.
 fn always(promise: &str) -> bool {
-    matches!(promise, "assumptions" | "coverage" | "node-exit")
+    matches!(promise, "assumptions" | "coverage" | "node-exit" | "node-recovery")
 }
 
 /// Everything that stands against a pass, the worst first.
@@ -224,7 +224,15 @@ fn conclude(judgement: &mut Judgement, torn: Option<&str>) {
         match budget.verdict {
             BudgetVerdict::Fail => against.push((
                 Exit::Budget,
-                format!("budget {} is exceeded: {}", budget.expr, budget.actual_in_words()),
+                match budget.actual.value() {
+                    Some(_) if !budget.why.is_empty() => format!(
+                        "budget {} is exceeded: {} ({})",
+                        budget.expr,
+                        budget.actual_in_words(),
+                        budget.why
+                    ),
+                    _ => format!("budget {} is exceeded: {}", budget.expr, budget.actual_in_words()),
+                },
             )),
             BudgetVerdict::Unknown => against.push((
                 Exit::Inconclusive,

@@ -33,7 +33,8 @@ fn state(result: &NodeResult<'_>) -> String {
     match result.state {
         NodeState::Serving => "serving".to_owned(),
         NodeState::Broken => format!("BROKEN: failed {errors} of its last {sent} attempts and health checks ({error})"),
-        NodeState::Replaced => "replaced by another node".to_owned(),
+        NodeState::Replaced if errors == 0 => "replaced by another node".to_owned(),
+        NodeState::Replaced => format!("replaced by another node ({error})"),
         NodeState::NotServing if errors == 0 => "takes no load".to_owned(),
         NodeState::NotServing => format!("not serving, as in the steady state ({error})"),
         NodeState::Unverified => "too few requests after the last heal".to_owned(),

@@ -595,7 +595,14 @@ fn a_promise_asked_for_by_name_must_be_exercised() {
     let names: Vec<_> = judgement.findings.iter().map(|f| f.name).collect();
     assert_eq!(
         names,
-        ["lost-acked", "bad-resume", "assumptions", "coverage", "node-exit"]
+        [
+            "lost-acked",
+            "bad-resume",
+            "node-recovery",
+            "assumptions",
+            "coverage",
+            "node-exit"
+        ]
     );
 }
 

@@ -7,6 +7,15 @@ pub(super) const COVERED: [&str; 1] = ["node-recovery"];
 
 /// `ok(node, ms)` gives the result of a request, or `None` if none is sent.
 fn check(healed: bool, ok: impl Fn(u8, u64) -> Option<bool>) -> (Verdict, Vec<NodeState>) {
+    check_with(healed, "deadline", &[], ok)
+}
+
+fn check_with(
+    healed: bool,
+    error: &str,
+    standby: &[&str],
+    ok: impl Fn(u8, u64) -> Option<bool>,
+) -> (Verdict, Vec<NodeState>) {
     let script = Script {
         // A fault that outlasts the load is healed during the drain.
         outages: vec![Scripted::ms(
@@ -25,14 +34,17 @@ fn check(healed: bool, ok: impl Fn(u8, u64) -> Option<bool>) -> (Verdict, Vec<No
                 node: format!("n{node}"),
                 sent: Nanos::from_millis(ms),
                 done: Nanos::from_millis(ms + 1),
-                error: (!ok(node, ms)?).then(|| "deadline".to_owned()),
+                error: (!ok(node, ms)?).then(|| error.to_owned()),
             }))
         }));
     }
-    let history = History::new(script.header(), events.clone());
+    let mut header = script.header();
+    header.plan["expect"]["standby_nodes"] = standby.into();
+    let history = History::new(header, events);
     let results = node_results(&history, &history.systems["main"]);
     let states = results.iter().map(|it| it.state).collect();
-    (findings(&script, events)["node-recovery"].verdict, states)
+    let found = crate::check::judge(&history, &[&crate::check::node_recovery::NodeRecovery]);
+    (found[0].verdict, states)
 }
 
 /// n1 and n3 always serve. Returns the verdict and the state of n2.
@@ -65,8 +77,17 @@ fn node_without_requests_after_the_heal_is_inconclusive() {
 }
 
 #[test]
-fn demoted_primary_and_standby_pass() {
-    let found = check(true, |node, ms| Some(node == if ms < 6500 { 1 } else { 2 }));
+fn node_that_only_answers_with_errors_is_inconclusive_unless_declared() {
+    let verdict = |standby| check_with(true, "status 500", standby, |node, _| Some(node != 2)).0;
+    assert_eq!(verdict(&[]), Verdict::Unknown);
+    assert_eq!(verdict(&["n2"]), Verdict::Pass);
+}
+
+#[test]
+fn demoted_primary_passes_only_if_declared() {
+    let ok = |node, ms| Some(node == if ms < 6500 { 1 } else { 2 });
+    assert_eq!(check(true, ok).0, Verdict::Unknown);
+    let found = check_with(true, "deadline", &["n1"], ok);
     let states = vec![NodeState::Replaced, NodeState::Serving, NodeState::NotServing];
     assert_eq!(found, (Verdict::Pass, states));
 }
