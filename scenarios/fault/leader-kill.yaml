@@ -19,7 +19,7 @@ settle: { hold: 2s, within: 15s }
 drain_within: 10s
 expect:
   recovery:
-    - send.failover < 5s
-    - send.steady < 10s
-    - deliver.drained < 10s
+    - send.failover < 500ms
+    - send.downtime < 1s
+    - deliver.drained < 3s
   promises: all
