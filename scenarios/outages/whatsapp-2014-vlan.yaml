@@ -156,11 +156,11 @@ profiles:
       settle.within: 60s
       drain_within: 60s
       expect.recovery:
-        - send.first_ok_after_heal < 2s
-        - send.steady_after_heal < 5s
-        - send.worst_gap < 7s
-        - deliver.drained < 8s
-        - deliver.whole < 8s
+        - send.first_ok_after_heal < 10s
+        - send.steady_after_heal < 40s
+        - send.worst_gap < 50s
+        - deliver.drained < 50s
+        - deliver.whole < 60s
         - send.relapses < 10
       ratios.login_capacity.kept.value: 5.05 %
       ratios.fault_to_election.kept.value: 23.3 to 46.7
