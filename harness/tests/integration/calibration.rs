@@ -23,7 +23,7 @@ use firedrill::{
 };
 use rand::Rng as _;
 
-/// Outages of one rehearsal. The pauses between them are longer than `hold`, so that each is one of its own.
+/// Outages of one run. The pauses between them are longer than `hold`, so that each is one of its own.
 const OUTAGES: usize = 10;
 const HOLD_MS: u64 = 1000;
 /// The band's p99: what is slower than this is outside.

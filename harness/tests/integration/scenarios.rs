@@ -1,6 +1,6 @@
 //! The scenarios that come with the project, and what is generated from the scenario format.
 //!
-//! To write generated files anew: `UPDATE_GENERATED=1 cargo test --test integration scenarios::`.
+//! To update generated files: `UPDATE_GENERATED=1 cargo test --test integration scenarios::`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
