@@ -154,6 +154,7 @@ impl Run {
             at: self.clock.now(),
             phase,
             processor_ms: processor_ms(),
+            host_idle_ms: host_idle_ms(),
         }));
         self.desk.phase.send_replace(Some(phase));
     }
@@ -434,6 +435,13 @@ pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
 fn processor_ms() -> Option<f64> {
     let used = nix::time::clock_gettime(nix::time::ClockId::CLOCK_PROCESS_CPUTIME_ID).ok()?;
     Some(millis(Duration::from(used)))
+}
+
+/// Returns the idle time of all processors since boot (proc_uptime(5)). Zero means that the kernel does not count it.
+fn host_idle_ms() -> Option<f64> {
+    let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
+    let seconds: f64 = uptime.split_whitespace().nth(1)?.parse().ok()?;
+    (seconds > 0.0).then_some(seconds * 1e3)
 }
 
 /// Adds one system's progress to another's. Rates of a class that both have are those with more traffic.

@@ -127,6 +127,9 @@ pub struct PhaseEvent {
     /// doesn't tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub processor_ms: Option<f64>,
+    /// Idle time of all the host's processors since it booted, in milliseconds. `None` if the kernel does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_idle_ms: Option<f64>,
 }
 
 /// The classes of operations that recovery is reported for.

@@ -464,6 +464,7 @@ mod tests {
                 at: Nanos(at),
                 phase,
                 processor_ms: None,
+                host_idle_ms: None,
             })
         };
         assert!(tracker.on_event(&phase(1, Phase::WarmUp)).is_empty());

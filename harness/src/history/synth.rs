@@ -189,6 +189,7 @@ impl Script {
                 at,
                 phase,
                 processor_ms: None,
+                host_idle_ms: None,
             }));
         }
         for user in 0..self.users {

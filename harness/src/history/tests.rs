@@ -408,6 +408,7 @@ fn rest() -> impl Strategy<Value = Event> {
             at,
             phase: Phase::Disturb,
             processor_ms: None,
+            host_idle_ms: None,
         })
     });
     prop_oneof![shown, fault, session, read, process, phase, any::<u64>().prop_map(note)]

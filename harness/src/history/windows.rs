@@ -213,6 +213,7 @@ fn earliest(times: impl Iterator<Item = Option<Nanos>>) -> Option<Nanos> {
 pub struct Phases {
     starts: Vec<(Phase, Nanos)>,
     processor_ms: Vec<Option<f64>>,
+    host_idle_ms: Vec<Option<f64>>,
 }
 
 impl Phases {
@@ -234,6 +235,7 @@ impl Phases {
         Self {
             starts: kept.iter().map(|e| (e.phase, e.at)).collect(),
             processor_ms: kept.iter().map(|e| e.processor_ms).collect(),
+            host_idle_ms: kept.iter().map(|e| e.host_idle_ms).collect(),
         }
     }
 
@@ -241,9 +243,19 @@ impl Phases {
     /// phase, else from the first fault, to the load's end. None where the history doesn't tell.
     #[must_use]
     pub fn processors(&self) -> Option<f64> {
+        self.rate_under_load(&self.processor_ms)
+    }
+
+    /// Returns the average number of idle processors on the host, over the same interval as [`Self::processors`].
+    #[must_use]
+    pub fn idle_processors(&self) -> Option<f64> {
+        self.rate_under_load(&self.host_idle_ms)
+    }
+
+    fn rate_under_load(&self, counter_ms: &[Option<f64>]) -> Option<f64> {
         let first = |from: Phase| self.starts.iter().position(|(phase, _)| *phase >= from);
         let (from, to) = first(Phase::Steady).zip(first(Phase::Drain))?;
-        let used = self.processor_ms[to]? - self.processor_ms[from]?;
+        let used = counter_ms[to]? - counter_ms[from]?;
         let lasted = millis(self.starts[to].1.since(self.starts[from].1));
         (lasted > 0.0).then(|| used / lasted)
     }
@@ -312,6 +324,7 @@ mod tests {
             at: Nanos::from_millis(ms),
             phase,
             processor_ms: used,
+            host_idle_ms: Some(Nanos::from_millis(2 * ms).as_millis_f64()),
         };
         let told = [
             at(Phase::WarmUp, 0, Some(900.0)),
@@ -320,8 +333,10 @@ mod tests {
             at(Phase::Fence, 6000, Some(9000.0)),
         ];
         assert_eq!(Phases::new(&told).processors(), Some(0.25));
+        assert_eq!(Phases::new(&told).idle_processors(), Some(2.0));
         let silent = told.map(|event| PhaseEvent {
             processor_ms: None,
+            host_idle_ms: None,
             ..event
         });
         assert_eq!(Phases::new(&silent).processors(), None);
@@ -392,6 +407,7 @@ mod tests {
             at: Nanos::from_millis(ms),
             phase,
             processor_ms: None,
+            host_idle_ms: None,
         };
         let phases = Phases::new(&[at(Phase::Steady, 5), at(Phase::Disturb, 9), at(Phase::Drain, 20)]);
         let end = Nanos::from_millis(30);
@@ -410,6 +426,7 @@ mod tests {
             at: Nanos::from_millis(ms),
             phase,
             processor_ms: None,
+            host_idle_ms: None,
         };
         let broken = [at(Phase::WarmUp, 1), at(Phase::Steady, 5), at(Phase::WarmUp, 7)];
         let phases = Phases::new(&broken);

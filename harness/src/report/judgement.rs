@@ -15,6 +15,9 @@ use super::{
     repeated::{Repeated, repeated},
 };
 
+/// The host counts as saturated when fewer processors than this were idle on average.
+const SATURATED_BELOW: f64 = 0.1;
+
 /// A run's history, and everything drawn from it.
 #[derive(Clone, Debug)]
 pub struct Judgement {
@@ -53,6 +56,8 @@ pub struct Load {
     pub lag_p99_ms: f64,
     /// How many processors the harness's own process kept busy meanwhile, on the average; none in old histories.
     pub processors: Option<f64>,
+    /// The average number of idle processors on the host meanwhile. `None` in old histories.
+    pub idle_processors: Option<f64>,
 }
 
 impl Judgement {
@@ -251,6 +256,15 @@ fn conclude(judgement: &mut Judgement, torn: Option<&str>) {
         judgement.exits.push(Exit::Pass);
     }
     judgement.reasons = against.into_iter().map(|(_, reason)| reason).collect();
+    // Only a hint: the system under test may itself have used up the processors.
+    if let Some(idle) = judgement.load.idle_processors.filter(|idle| *idle < SATURATED_BELOW)
+        && matches!(judgement.exit(), Exit::Budget | Exit::Promise | Exit::Inconclusive)
+    {
+        judgement.reasons.push(format!(
+            "the host was saturated ({idle:.2} processors idle), so times include waiting for a processor; \
+             if other programs were running, repeat the run without them"
+        ));
+    }
 }
 
 /// The operations of the planned loads, and of whatever is not preparation where the plan names none.
@@ -268,6 +282,7 @@ pub(super) fn loaded(history: &History) -> impl Iterator<Item = &Logical> {
 fn load(history: &History) -> Load {
     let mut load = Load {
         processors: history.phases.processors().map(|it| (it * 1000.0).round() / 1000.0),
+        idle_processors: history.phases.idle_processors().map(|it| (it * 100.0).round() / 100.0),
         ..Load::default()
     };
     let mut lags: Vec<std::time::Duration> = Vec::new();

@@ -124,6 +124,8 @@ struct LoadDocument {
     lag_p99_ms: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     processors: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    idle_processors: Option<f64>,
 }
 
 #[expect(
@@ -202,6 +204,7 @@ pub fn document(judgement: &Judgement) -> RunDocument<'_> {
             shed: judgement.load.shed,
             lag_p99_ms: judgement.load.lag_p99_ms,
             processors: judgement.load.processors,
+            idle_processors: judgement.load.idle_processors,
         },
         nodes: nodes::results(&judgement.history),
         errors: errors::most_common(&judgement.history),

@@ -279,6 +279,27 @@ fn trouble_of_the_harness_is_inconclusive_and_never_a_verdict_on_the_system() {
 }
 
 #[test]
+fn saturated_host_is_named_when_a_run_fails() {
+    let run = |budget: &str, idle_processors: f64| {
+        let script = with_plan(script(), "/expect/recovery", json!([budget]));
+        let mut events = script.events();
+        for event in &mut events {
+            if let Event::Phase(phase) = event {
+                phase.host_idle_ms = Some(phase.at.as_millis_f64() * idle_processors);
+            }
+        }
+        let judgement = judge_events(script.header(), events, None);
+        (
+            judgement.exit(),
+            summary(&judgement, false).contains("host was saturated"),
+        )
+    };
+    assert_eq!(run("send.steady < 500ms", 0.02), (Exit::Budget, true));
+    assert_eq!(run("send.steady < 500ms", 1.0), (Exit::Budget, false));
+    assert_eq!(run("send.steady < 5s", 0.02), (Exit::Pass, false));
+}
+
+#[test]
 fn faults_of_one_kind_have_a_distribution_and_a_budget_for_every_one() {
     let outages = [(5000_u32, 5400_u32), (9000, 10_200), (14_000, 14_800)];
     let several = Script {

@@ -157,6 +157,7 @@ fn events() -> Vec<Event> {
             at: at(ms),
             phase,
             processor_ms: None,
+            host_idle_ms: None,
         })
     };
     vec![

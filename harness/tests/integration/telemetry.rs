@@ -64,6 +64,7 @@ fn events() -> Vec<Event> {
             at: Nanos::from_millis(at),
             phase,
             processor_ms: None,
+            host_idle_ms: None,
         })
     };
     let fault = |at, change| {

@@ -64,6 +64,7 @@ impl Town {
                 at,
                 phase,
                 processor_ms: None,
+                host_idle_ms: None,
             }));
         }
         for user in 1..=people {

@@ -69,6 +69,7 @@ async fn run(rehearsal: &Rehearsal) -> Result<Rehearsed, SystemError> {
             at,
             phase,
             processor_ms: None,
+            host_idle_ms: None,
         }));
     };
     let system = Scripted::new(&rehearsal.load.system, &rehearsal.target)?;
