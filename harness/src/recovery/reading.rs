@@ -25,6 +25,11 @@ use super::{
     whole::{all_clear, whole},
 };
 
+/// An interruption up to this long can come from the host's scheduling instead of from the fault.
+const BLIP_MAX: Duration = Duration::from_millis(250);
+/// While only some operations succeed, an interruption up to this long can be chance.
+const PARTIAL_GAP_MAX: Duration = Duration::from_secs(1);
+
 /// One class of one group of clients of one system.
 pub(super) struct View<'a> {
     pub(super) history: &'a History,
@@ -275,24 +280,54 @@ impl View<'_> {
         shares
     }
 
+    /// Returns the time from the effect to the success that ends the fault's interruption of service.
     fn first_ok(&self, episode: &Episode, shares: &[Share], impact: &Figure) -> Figure {
         let Some(band) = self.band.filter(|_| *impact != Figure::Unresolved) else {
             return Figure::Unresolved;
         };
         let mine = || self.samples.iter().filter(|s| needed(episode, s));
-        let bad =
-            || mine().filter(|s| s.done >= episode.effective && band.bad(s) && !episode.superseded(band.onset(s)));
-        // A tolerated slow success must not start the search: the outage may begin later.
-        let in_outage = |s: &Sample| shares.first().is_some_and(|share| s.done >= share.from);
-        let first_bad = bad().find(|s| !s.ok || in_outage(s)).or_else(|| bad().next());
-        let Some(first_bad) = first_bad.filter(|_| *impact != Figure::None) else {
-            return self.unharmed(episode, episode.effective, |s| needed(episode, s));
+        let direct = |s: &Sample| s.intended <= episode.effective.plus(BLIP_MAX);
+        let in_outage = |s: &Sample| {
+            let mut shares = shares.iter();
+            shares.any(|share| s.done >= share.from && share.to.is_none_or(|to| s.intended < to))
         };
-        let from = first_bad.intended.max(episode.effective);
-        let Some(ok) = mine().filter(|s| s.ok && s.sent >= from).min_by_key(|s| s.done) else {
-            return Figure::Never;
+        // An error within the baseline's tolerance is the fault's only if it directly follows it.
+        let harmed = |s: &Sample| {
+            let blamed = (!s.ok && direct(s)) || in_outage(s);
+            blamed && *impact != Figure::None && s.done >= episode.effective && !episode.superseded(band.onset(s))
         };
-        Figure::between(episode.effective, ok.done, self.success_bound(episode, ok))
+        let mut successes: Vec<&Sample> = mine().filter(|s| s.ok).collect();
+        successes.sort_by_key(|s| s.done);
+        let mut successes = successes.into_iter().peekable();
+        let mut interruption: Option<(Duration, Option<&Sample>)> = None;
+        let (mut good_in_a_row, mut recovered) = (0, false);
+        for sample in mine() {
+            good_in_a_row = if band.bad(sample) { 0 } else { good_in_a_row + 1 };
+            recovered |= good_in_a_row >= OPERATIONS_MIN;
+            if !band.bad(sample) || !harmed(sample) {
+                continue;
+            }
+            let from = sample.intended.max(episode.effective);
+            while successes.next_if(|s| s.sent < from).is_some() {}
+            let ok = successes.peek().copied();
+            let length = ok.map_or(self.history.load_end(), |ok| ok.done).since(from);
+            let active = direct(sample) || episode.healed.is_none_or(|healed| from < healed);
+            let counts = match interruption {
+                None => active || length > BLIP_MAX,
+                // A few errors at the start of a shutdown must not hide the outage that follows.
+                Some((earlier, _)) => {
+                    active && length > (2 * earlier).max(if recovered { BLIP_MAX } else { PARTIAL_GAP_MAX })
+                }
+            };
+            if counts {
+                (interruption, recovered) = (Some((length, ok)), false);
+            }
+        }
+        match interruption {
+            None => self.unharmed(episode, episode.effective, |s| needed(episode, s)),
+            Some((_, None)) => Figure::Never,
+            Some((_, Some(ok))) => Figure::between(episode.effective, ok.done, self.success_bound(episode, ok)),
+        }
     }
 
     fn first_ok_after_heal(&self, episode: &Episode, clock: Option<Nanos>, impact: &Figure) -> Figure {

@@ -61,6 +61,27 @@ fn one_slow_success_does_not_hide_a_later_outage_from_first_ok() {
 }
 
 #[test]
+fn a_blip_does_not_hide_a_later_outage_from_first_ok() {
+    let rows = analyse(run(&[(5000, 11_000)], &[(5000, 5050), (8000, 11_000)]));
+    expect(&rows, "run", "send.first_ok", 6000.0);
+}
+
+#[test]
+fn first_ok_ignores_later_blips_and_relapses() {
+    for later in [(8000, 8150), (12_000, 13_000)] {
+        let rows = analyse(run(&[(5000, 11_000)], &[(5000, 5050), later]));
+        expect(&rows, "run", "send.first_ok", 50.0);
+    }
+}
+
+#[test]
+fn after_a_harmless_fault_first_ok_sees_an_outage_but_not_a_stray_error() {
+    for (later, truth) in [((9000, 9020), 0.0), ((9000, 10_000), 5000.0)] {
+        expect(&analyse(run(&[(5000, 6000)], &[later])), "run", "send.first_ok", truth);
+    }
+}
+
+#[test]
 fn a_time_below_its_bound_is_not_rounded_to_zero() {
     assert_eq!(Figure::millis(41.0, 120.0).with_bound(), "40 ± 170 ms");
 }
