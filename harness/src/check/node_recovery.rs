@@ -20,12 +20,18 @@ impl Promise for NodeRecovery {
         tally.needs("no load was sent to the nodes of an external system after the last heal");
         let results = node_results(history, system);
         let none_serving = results.iter().all(|it| it.state != NodeState::Serving);
+        let ready_over_http = history.facts.ready_over_http.contains(&system.name);
         for result in results {
             let (node, sent, errors) = (result.node, result.at_end.sent, result.at_end.errors);
             if history.facts.standby_nodes.iter().any(|standby| standby == node) {
                 continue;
             }
             let error = result.last_error.unwrap_or_default();
+            if let Some(fault) = &result.still_down_at {
+                tally.unsure(|| {
+                    format!("{node} was still failing when fault {fault} began, although earlier faults were healed; it is broken, or needs more time between the steps")
+                });
+            }
             match result.state {
                 NodeState::Serving => tally.oblige(1),
                 // An overloaded host looks the same. A service that makes no progress at all violates `stuck`.
@@ -41,7 +47,7 @@ impl Promise for NodeRecovery {
                 NodeState::Unverified => tally.unsure(|| {
                     format!("{node} got only {sent} requests after the last heal; raise the rate or `settle.hold`")
                 }),
-                NodeState::Replaced | NodeState::NotServing if may_be_broken(&result) => tally.unsure(|| {
+                NodeState::Replaced | NodeState::NotServing if may_be_broken(&result, ready_over_http) => tally.unsure(|| {
                     format!("{node} refused requests at the end ({error}); list it in `expect.standby_nodes` if that is normal, or make `ready` wait until it serves")
                 }),
                 NodeState::Replaced | NodeState::NotServing | NodeState::NotChecked => {}
@@ -51,7 +57,7 @@ impl Promise for NodeRecovery {
 }
 
 /// Returns whether a node that speaks the load's protocol still fails health checks. A standby and a broken node both do.
-fn may_be_broken(result: &NodeResult<'_>) -> bool {
-    let answered = result.last_error.is_some_and(|error| error.starts_with("status "));
+fn may_be_broken(result: &NodeResult<'_>, ready_over_http: bool) -> bool {
+    let answered = ready_over_http || result.last_error.is_some_and(|error| error.starts_with("status "));
     result.health_checks.errors > 0 && result.at_end.errors > 0 && (answered || result.state == NodeState::Replaced)
 }

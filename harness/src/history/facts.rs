@@ -35,6 +35,8 @@ pub struct RunFacts {
     pub systems: Vec<(String, String)>,
     /// Of each system whose gateways are in the directory of another, that other.
     pub directory_hosts: BTreeMap<String, String>,
+    /// The systems whose nodes prove their readiness by answering an HTTP request on the client port.
+    pub ready_over_http: Vec<String>,
     /// What is offered: one for each load.
     pub loads: Vec<LoadFacts>,
     /// The stretch that has to be inside the band, see [`HOLD`].
@@ -127,6 +129,11 @@ impl RunFacts {
                     let host = system["kind"]["messaging"]["gateways"]["hosted_by"].as_str()?;
                     Some((text(&system["name"], "main"), host.to_owned()))
                 })
+                .collect(),
+            ready_over_http: list(&plan["systems"])
+                .iter()
+                .filter(|system| text(&system["kind"]["command"]["ready"], "").starts_with("http:"))
+                .map(|system| text(&system["name"], "main"))
                 .collect(),
             loads: list(&plan["loads"])
                 .iter()

@@ -1,6 +1,6 @@
 //! Results for each node of an external system, from the load's attempts and from health checks.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -9,8 +9,10 @@ use crate::base::Nanos;
 
 /// Fewer failures than this do not show that a node is broken.
 const FAILURES_MIN: usize = 3;
-/// The share of requests that a recovered node may fail beyond its baseline.
+/// The share of requests, or of time, in which a recovered node may fail beyond its baseline.
 const TOLERANCE: f64 = 0.05;
+/// Above this error rate in the baseline, consecutive failures can be chance.
+const CLEAN_RATE_MAX: f64 = 0.01;
 
 /// One request to a node that was out of service. It is not part of the load.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,10 +74,14 @@ pub struct NodeResult<'a> {
     pub at_end: RequestCounts,
     /// The error of the last request that did not succeed.
     pub last_error: Option<&'a str>,
+    /// The first fault that began while the node was still failing, at least `settle.hold` after the previous heal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub still_down_at: Option<String>,
 }
 
 struct Request<'a> {
     sent: Nanos,
+    done: Nanos,
     error: Option<&'a str>,
     health_check: bool,
 }
@@ -92,14 +98,46 @@ impl RequestCounts {
         self.errors < self.sent
     }
 
+    #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+    fn error_rate(self) -> f64 {
+        self.errors as f64 / self.sent.max(1) as f64
+    }
+
     /// Returns whether the errors exceed the baseline's rate by three standard deviations plus the tolerance.
     #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
     fn worse_than(self, baseline: Self) -> bool {
-        let rate = baseline.errors as f64 / baseline.sent.max(1) as f64;
-        let sent = self.sent as f64;
+        let (rate, sent) = (baseline.error_rate(), self.sent as f64);
         let allowed = sent * (rate + TOLERANCE) + 3.0 * (sent * rate * (1.0 - rate)).sqrt();
         self.errors >= FAILURES_MIN && (!self.any_ok() || self.errors as f64 > allowed)
     }
+}
+
+/// Returns the time covered by runs of consecutive failures. A failing node gets only health checks, so its share of
+/// failed requests understates its downtime.
+fn time_down(requests: &[Request<'_>]) -> Duration {
+    requests
+        .split(|it| it.error.is_none())
+        .filter(|run| run.len() >= FAILURES_MIN)
+        .map(|run| run[run.len() - 1].sent.since(run[0].sent))
+        .sum()
+}
+
+/// Returns the first fault before which the node's last requests failed, although no fault had been active for `hold`.
+fn still_down_at(history: &History, system: &SystemView, requests: &[Request<'_>]) -> Option<String> {
+    let faults = || history.faults_of(&system.name).filter(|it| it.effective.is_some());
+    let found = faults().find_map(|fault| {
+        let start = fault.requested?;
+        let earlier = faults().filter(|other| other.requested.is_some_and(|at| at < start));
+        let heals: Vec<Nanos> = earlier.map(FaultWindow::ended).collect::<Option<_>>()?;
+        let heal = heals
+            .into_iter()
+            .max()
+            .filter(|at| at.plus(history.facts.hold) <= start)?;
+        // Requests in flight when the fault begins may fail because of it.
+        let before = requests.iter().rev().filter(|it| it.sent >= heal && it.done < start);
+        (before.take_while(|it| it.error.is_some()).count() >= FAILURES_MIN).then_some(fault)
+    });
+    found.map(|fault| fault.id.clone())
 }
 
 /// The instants that bound the baseline and the final window.
@@ -130,8 +168,8 @@ impl Windows {
         })
     }
 
-    /// Returns the counts of the baseline and of the final window. `requests` is sorted by send time.
-    fn count(&self, history: &History, requests: &[Request<'_>]) -> (RequestCounts, RequestCounts) {
+    /// Returns the counts of the baseline, and the requests of the final window. `requests` is sorted by send time.
+    fn select<'a>(&self, history: &History, requests: &'a [Request<'a>]) -> (RequestCounts, &'a [Request<'a>]) {
         let baseline = requests
             .iter()
             .filter(|it| (self.steady..self.first_fault).contains(&it.sent));
@@ -141,7 +179,7 @@ impl Windows {
         let from = healed.partition_point(|it| it.sent.plus(history.facts.hold) < self.load_end);
         // At a low rate the window reaches further back.
         let from = from.min(healed.len().saturating_sub(FAILURES_MIN));
-        (RequestCounts::of(baseline), RequestCounts::of(&healed[from..]))
+        (RequestCounts::of(baseline), &healed[from..])
     }
 }
 
@@ -153,10 +191,12 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
     let mut served_before = Vec::new();
     for (node, mut requests) in requests_by_node(system) {
         requests.sort_by_key(|it| it.sent);
-        let counts = windows.as_ref().map(|windows| windows.count(history, &requests));
-        let (baseline, at_end) = counts.unwrap_or_default();
-        let state = match (baseline.any_ok(), at_end.worse_than(baseline)) {
-            _ if counts.is_none() => NodeState::NotChecked,
+        let selected = windows.as_ref().map(|windows| windows.select(history, &requests));
+        let (baseline, last) = selected.unwrap_or_default();
+        let at_end = RequestCounts::of(last);
+        let down = baseline.error_rate() <= CLEAN_RATE_MAX && time_down(last) > history.facts.hold.mul_f64(TOLERANCE);
+        let state = match (baseline.any_ok(), at_end.worse_than(baseline) || down) {
+            _ if selected.is_none() => NodeState::NotChecked,
             (_, false) if at_end.any_ok() => NodeState::Serving,
             (false, _) => NodeState::NotServing,
             (true, true) => NodeState::Broken,
@@ -173,26 +213,29 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
             health_checks: RequestCounts::of(requests.iter().filter(|it| it.health_check)),
             at_end,
             last_error: requests.iter().rev().find_map(|it| it.error),
+            still_down_at: still_down_at(history, system, &requests).filter(|_| baseline.any_ok()),
         });
     }
-    if let [primary] = served_before[..]
-        && results[primary].state != NodeState::Serving
-        && results.iter().any(|it| it.state == NodeState::Serving)
-    {
-        results[primary].state = NodeState::Replaced;
+    if let [primary] = served_before[..] {
+        // A primary may be a standby between two faults. If no node serves, the recovery metrics show it.
+        results[primary].still_down_at = None;
+        if results[primary].state != NodeState::Serving && results.iter().any(|it| it.state == NodeState::Serving) {
+            results[primary].state = NodeState::Replaced;
+        }
     }
     results
 }
 
 fn requests_by_node(system: &SystemView) -> BTreeMap<&str, Vec<Request<'_>>> {
     let attempts = system.attempts.iter();
-    let attempts = attempts.filter_map(|it| Some((it.node.as_ref()?, it.sent, it.error.as_deref(), false)));
+    let attempts = attempts.filter_map(|it| Some((it.node.as_ref()?, it.sent, it.done, it.error.as_deref(), false)));
     let checks = system.health_checks.iter();
-    let checks = checks.map(|it| (&it.node, it.sent, it.error.as_deref(), true));
+    let checks = checks.map(|it| (&it.node, it.sent, it.done, it.error.as_deref(), true));
     let mut nodes: BTreeMap<&str, Vec<Request<'_>>> = BTreeMap::new();
-    for (node, sent, error, health_check) in attempts.chain(checks) {
+    for (node, sent, done, error, health_check) in attempts.chain(checks) {
         nodes.entry(node).or_default().push(Request {
             sent,
+            done,
             error,
             health_check,
         });

@@ -30,6 +30,9 @@ pub(super) fn rows(history: &History) -> Vec<[String; 4]> {
 fn state(result: &NodeResult<'_>) -> String {
     let (sent, errors) = (result.at_end.sent, result.at_end.errors);
     let error = result.last_error.unwrap_or_default();
+    if let (NodeState::Serving, Some(fault)) = (result.state, &result.still_down_at) {
+        return format!("serving, but was still down when {fault} began");
+    }
     match result.state {
         NodeState::Serving => "serving".to_owned(),
         NodeState::Broken => format!("BROKEN: failed {errors} of its last {sent} attempts and health checks ({error})"),
