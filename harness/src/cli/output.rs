@@ -52,3 +52,18 @@ pub(super) fn github(level: &str, path: &str, line: u64, column: u64, text: &str
     };
     format!("::{level} file={}{place}::{}\n", property(path), escape(text))
 }
+
+/// The lines that differ, old and new, at most twenty of each.
+pub(super) fn differences(old: &str, new: &str) -> String {
+    let lines = |of: &str, against: &str, sign: char| -> Vec<String> {
+        let other: std::collections::BTreeSet<&str> = against.lines().collect();
+        of.lines()
+            .filter(|line| !other.contains(line))
+            .take(20)
+            .map(|line| format!("{sign} {line}"))
+            .collect()
+    };
+    let mut text = lines(old, new, '-');
+    text.extend(lines(new, old, '+'));
+    text.join("\n")
+}

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{
-    output::{Format, note, out, out_json},
+    output::{Format, differences, note, out, out_json},
     run,
 };
 use crate::{
@@ -123,21 +123,6 @@ fn found(path: &str, directory: &Path, run: &Path) -> PathBuf {
 
 fn yaml(plan: &Plan) -> Result<String, (Exit, String)> {
     plan.to_yaml().map_err(|error| (Exit::Internal, error))
-}
-
-/// The lines that differ, old and new, at most twenty of each.
-fn differences(old: &str, new: &str) -> String {
-    let lines = |of: &str, against: &str, sign: char| -> Vec<String> {
-        let other: std::collections::BTreeSet<&str> = against.lines().collect();
-        of.lines()
-            .filter(|line| !other.contains(line))
-            .take(20)
-            .map(|line| format!("{sign} {line}"))
-            .collect()
-    };
-    let mut text = lines(old, new, '-');
-    text.extend(lines(new, old, '+'));
-    text.join("\n")
 }
 
 #[cfg(test)]

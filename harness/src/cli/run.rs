@@ -17,7 +17,7 @@ use tonic_types::StatusExt as _;
 use super::{
     batch::{self, Job},
     github,
-    output::{Format, colour, note, out, out_json},
+    output::{Format, colour, differences, note, out, out_json},
     runtime, scenarios,
     watch::Watch,
 };
@@ -28,7 +28,8 @@ use crate::{
     },
     base::Exit,
     controller::Controller,
-    grpc, plan,
+    grpc, history,
+    plan::{self, Plan},
     scenario::{self, Loaded},
 };
 
@@ -83,7 +84,7 @@ pub(super) struct Args {
     /// unless said in a new runs/batch-N
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Go on with what was begun in --out: runs that have ended there are taken as they are, the others are run
+    /// Go on with what was begun in --out: finished runs of the same plan are reused, the others are run
     #[arg(long, requires = "out", conflicts_with = "controller")]
     resume: bool,
     /// Who runs them, as http://HOST:PORT, instead of this process; folders are then on that machine
@@ -134,7 +135,7 @@ pub(super) fn main(args: &Args) -> Exit {
 
 /// Everything that can be refused is refused here, before the first run starts.
 fn jobs(args: &Args) -> Result<Batch, Exit> {
-    let mut jobs = Vec::new();
+    let (mut jobs, mut sources) = (Vec::new(), Vec::new());
     for name in &args.scenarios {
         let path = scenarios::find(name).unwrap_or_else(|| name.into());
         let loaded = scenario::load(&path).and_then(|loaded| loaded.in_profile(&args.profile));
@@ -154,6 +155,7 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
         }
         for offset in 0..u64::from(args.repeat.unwrap_or(first.repeat)) {
             jobs.push(job(&loaded, &first.scenario, first.seed.wrapping_add(offset)));
+            sources.push(loaded.clone());
         }
     }
     if let Some(twice) = batch::repeated(&jobs) {
@@ -178,19 +180,15 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
         return Err(Exit::Usage);
     }
     if args.resume {
-        for job in &mut jobs {
+        for (job, loaded) in jobs.iter_mut().zip(&sources) {
             job.dir = job.dir.as_deref().map(resumed);
             if let Some(dir) = &job.dir
-                && let Some((_, run)) = ended(dir)
-                && (run["scenario"] != job.scenario || run["seed"] != job.seed)
+                && ended(dir).is_some()
+                && let Err(why) = same_plan(dir, loaded, job.seed, &args.backend)
             {
                 note(&format!(
-                    "{} holds a run of {} with seed {}, not of {} with seed {}: name a new directory with --out",
-                    dir.display(),
-                    run["scenario"],
-                    run["seed"],
-                    job.scenario,
-                    job.seed
+                    "cannot resume {}; name a new directory with --out: {why}",
+                    dir.display()
                 ));
                 return Err(Exit::Usage);
             }
@@ -210,6 +208,19 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
     Ok(Batch { jobs, top })
 }
 
+/// Checks that the run in `dir` followed the plan that `loaded` resolves to now. The error lists the differences.
+fn same_plan(dir: &Path, loaded: &Loaded, seed: u64, backend: &str) -> Result<(), String> {
+    let header = history::read_header(&dir.join(history::FILE_NAME)).map_err(|error| error.to_string())?;
+    let old: Plan = serde_json::from_value(header.plan).map_err(|error| error.to_string())?;
+    let mut new = plan::plan(loaded, Some(seed), backend).map_err(|error| error.to_string())?;
+    new.path.clone_from(&old.path);
+    if new == old {
+        return Ok(());
+    }
+    let changes = differences(&old.to_yaml()?, &new.to_yaml()?);
+    Err(format!("it holds a run of a different plan:\n{changes}"))
+}
+
 fn holds_anything(dir: &Path) -> bool {
     std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
 }
@@ -225,11 +236,12 @@ fn ended(dir: &Path) -> Option<(Exit, serde_json::Value)> {
 
 /// Where a run is that was to be in `dir`, or can be now: one that was cut off keeps its folder, and the next is beside it.
 fn resumed(dir: &Path) -> PathBuf {
+    let cut_off = |dir: &Path| dir.join(history::FILE_NAME).exists();
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let beside = (2..=TRIES_MAX).map(|number| dir.with_file_name(format!("{name}-{number}")));
     std::iter::once(dir.to_owned())
         .chain(beside)
-        .find(|dir| ended(dir).is_some() || !holds_anything(dir))
+        .find(|dir| ended(dir).is_some() || !cut_off(dir))
         .unwrap_or_else(|| dir.to_owned())
 }
 
@@ -561,6 +573,7 @@ mod tests {
         let dir = top.path().join("7");
         assert_eq!(resumed(&dir), dir, "nothing was begun");
         std::fs::create_dir(&dir).unwrap();
+        std::fs::write(dir.join(history::FILE_NAME), "").unwrap();
         let ends_with = |code: u8| std::fs::write(dir.join("run.json"), format!("{{\"exit_code\": {code}}}")).unwrap();
         ends_with(Exit::Interrupted.code());
         assert_eq!(resumed(&dir), top.path().join("7-2"));

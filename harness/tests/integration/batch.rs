@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use crate::common::{Bench, small, text};
+use crate::common::{Bench, conclusive, small, text};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -76,6 +76,7 @@ fn existing_output_is_neither_overwritten_nor_adopted() {
         ("out/summary.json", &["--repeat", "2"][..]),
         ("out/summary.json", &["--repeat", "2", "--resume"]),
         ("out/run.json", &["--resume"]),
+        ("out/notes", &["--resume"]),
     ] {
         let bench = Bench::new();
         bench.scenario(&small("  []"));
@@ -89,4 +90,21 @@ fn existing_output_is_neither_overwritten_nor_adopted() {
         assert_eq!(run.status.code(), Some(2), "{flags:?}: {}", text(&run));
         assert_eq!(std::fs::read_to_string(bench.path(file)).unwrap(), other_run);
     }
+}
+
+#[test]
+fn resume_reuses_only_a_run_of_the_same_plan() {
+    let yaml = small("  []");
+    let (bench, first) = conclusive(|bench| bench.run(&yaml));
+    assert_eq!(first.status.code(), Some(0), "{}", text(&first));
+    let resume = |yaml: &str| {
+        bench.scenario(yaml);
+        let mut command = bench.firedrill(&["run", "scenario.yaml", "--out", "out", "--resume"]);
+        let output = command.output().unwrap();
+        (output.status.code(), text(&output))
+    };
+    let (code, said) = resume(&yaml);
+    assert!(code == Some(0) && said.contains("has ended before"), "{said}");
+    let (code, said) = resume(&yaml.replace("promises: all", "slo: [send.p99 < 1ms]"));
+    assert!(code == Some(2) && said.contains("send.p99 < 1ms"), "{said}");
 }
