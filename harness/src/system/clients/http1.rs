@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Full};
 use hyper::{
     Request, StatusCode,
     client::conn::http1::{self, SendRequest},
@@ -25,7 +25,7 @@ use tokio::{
 use super::{ClientOptions, Tls};
 use crate::workload::client::CallFailure;
 
-/// The largest answer that is read; of a larger one the outcome is unknown.
+/// The most bytes of a response body that are kept; the rest is read and dropped.
 const ANSWER_MAX: usize = 4 << 20;
 /// Connections kept for each node while nobody uses them; more are closed after use.
 const KEPT_MAX: usize = 256;
@@ -101,8 +101,13 @@ impl Http1 {
                 },
             };
             let status = response.status();
-            let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
-            let body = body.map_err(|_| CallFailure::unknown("answer cut short"))?.to_bytes();
+            let (mut frames, mut body) = (response.into_body(), Vec::new());
+            while let Some(frame) = frames.frame().await {
+                let frame = frame.map_err(|_| CallFailure::unknown("answer cut short"))?;
+                let data = frame.data_ref().map_or(&[][..], |data| data);
+                body.extend_from_slice(&data[..data.len().min(ANSWER_MAX - body.len())]);
+            }
+            let body = body.into();
             self.keep(address, sender);
             return Ok(Answer { status, body });
         }

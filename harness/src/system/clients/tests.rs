@@ -200,6 +200,14 @@ async fn a_kept_connection_that_was_closed_meanwhile_is_no_failure() {
 }
 
 #[tokio::test]
+async fn http_load_accepts_a_response_of_any_size() {
+    let body: &str = "x".repeat(5 << 20).leak();
+    let server = server(move |stream, _| answer_all(stream, "200 OK", body)).await;
+    let answered = request(&client("http", &[server.address], &ClientOptions::default())).await;
+    assert_eq!(outcome(&answered).0, None);
+}
+
+#[tokio::test]
 async fn statuses_are_taken_for_what_they_say() {
     for (status, expected, retryable) in [
         ("200 OK", None, true),
