@@ -118,11 +118,16 @@ pub trait Backend: Send + Sync {
     fn capabilities(&self) -> BTreeSet<Capability>;
 
     /// Starts what a compose file describes, for nodes that are services of it, until this backend is torn down.
-    /// `use_existing` lists the resources outside the run that it may use.
+    /// `use_existing` lists the resources outside the run that it may use. It waits at least `start_timeout`.
     ///
     /// # Errors
     /// When it does not start, or this backend can't.
-    async fn compose(&self, file: &Path, _use_existing: &[String]) -> Result<(), BackendError> {
+    async fn compose(
+        &self,
+        file: &Path,
+        _use_existing: &[String],
+        _start_timeout: std::time::Duration,
+    ) -> Result<(), BackendError> {
         Err(BackendError::Limit(format!(
             "the backend `{}` can't start {}",
             self.name(),

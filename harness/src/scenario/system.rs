@@ -169,7 +169,8 @@ pub struct SystemEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub services: Option<Vec<Name>>,
     /// command: resources outside the run that nodes may use and change: volumes, networks and containers by their Docker
-    /// names, and host paths as written in the compose file or in `volumes`. The run never removes them. Defaults to none.
+    /// names, and host paths as written in the compose file or in `volumes`. Write `volume:NAME`, `network:NAME` or
+    /// `container:NAME` if two of them share a name. The run never removes them. Defaults to none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub use_existing: Option<Vec<String>>,
     /// command: environment variables, filled in like the arguments.

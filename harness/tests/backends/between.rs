@@ -47,7 +47,10 @@ impl Pair {
     async fn up() -> Self {
         let (dir, clock) = (tempfile::tempdir().unwrap(), RunClock::start());
         let (backend, journal) = super::start(existing(), dir.path()).await;
-        backend.compose(Path::new(compose::FILE), &[]).await.unwrap();
+        backend
+            .compose(Path::new(compose::FILE), &[], crate::SOON)
+            .await
+            .unwrap();
         let started = async |name| {
             let mut spec = super::node(backend.as_ref(), dir.path(), name, "").await;
             spec.ready = Ready::Started;

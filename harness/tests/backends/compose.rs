@@ -50,7 +50,7 @@ pub(super) fn there(name: &str) -> String {
 async fn a_harness_that_is_gone() {
     let dir = tempfile::tempdir().unwrap();
     let (backend, journal) = super::start(backend::find("existing").unwrap(), dir.path()).await;
-    backend.compose(Path::new(FILE), &[]).await.unwrap();
+    backend.compose(Path::new(FILE), &[], crate::SOON).await.unwrap();
     let name = format!("firedrill-{}", journal.run());
     // Two containers, a network and a volume.
     assert_eq!(there(&name).lines().count(), 4);

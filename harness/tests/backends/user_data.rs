@@ -69,7 +69,7 @@ networks: {{ default: {{ name: {name}{options} }} }}
     fs::write(dir.path().join("Dockerfile"), format!("FROM {IMAGE}\nENV RUN={name}\n")).unwrap();
     let (backend, journal) = super::start(backend::find("existing").unwrap(), dir.path()).await;
     backend
-        .compose(&file, opt_in.then(|| name.to_owned()).as_slice())
+        .compose(&file, opt_in.then(|| name.to_owned()).as_slice(), crate::SOON)
         .await
         .unwrap();
     let project = format!("firedrill-{}-main", journal.run());

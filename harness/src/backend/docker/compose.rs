@@ -23,7 +23,7 @@ use crate::base::RunClock;
 const CALLS: [Call; 2] = [("docker-compose", &[]), ("docker", &["compose"])];
 /// How long Compose may take to answer a question.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// How long everything may take to start: images may have to be pulled or built.
+/// The least time allowed for `compose up`, which may have to pull or build images.
 const UP_WITHIN: Duration = Duration::from_secs(300);
 /// How long taking it down may take before the engine is told to remove it.
 const DOWN_WITHIN: Duration = Duration::from_secs(60);
@@ -49,7 +49,12 @@ pub(super) struct Project {
 
 impl Project {
     /// Starts everything that `file` describes. Let go of, also when that fails, it is removed soon.
-    pub(super) async fn up(config: &BackendConfig, file: &Path, use_existing: &[String]) -> Result<Self, BackendError> {
+    pub(super) async fn up(
+        config: &BackendConfig,
+        file: &Path,
+        use_existing: &[String],
+        start_timeout: Duration,
+    ) -> Result<Self, BackendError> {
         // Whoever undoes it may stand elsewhere.
         let file = std::path::absolute(file).map_err(os("find the compose file"))?;
         let compose = find()
@@ -78,9 +83,15 @@ impl Project {
             journal: config.journal.clone(),
             undo: (seq, guard),
         };
-        let started = project.call(Some(run), &["up", "--detach"], UP_WITHIN).await;
+        let (within, began) = (start_timeout.max(UP_WITHIN), config.clock.now());
+        let started = project.call(Some(run), &["up", "--detach"], within).await;
         started.map_err(|why| {
             let (program, file) = (in_words(compose), &project.file);
+            if config.clock.now().since(began) >= within {
+                return BackendError::TimedOut(format!(
+                    "{file} did not start within {within:?}; pull or build its images first, or raise `start_timeout`"
+                ));
+            }
             BackendError::Limit(format!(
                 "{file} did not start: {why}\nmend it until `{program} --file {file} up` starts it"
             ))

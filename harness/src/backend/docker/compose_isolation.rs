@@ -3,7 +3,7 @@
 //! A project name scopes only the names that Compose generates. Fixed names are replaced through an override file. Whatever
 //! cannot be renamed is refused unless the scenario lists it in `use_existing`.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -17,19 +17,25 @@ pub(super) fn overrides(config: &Value, project: &str, dir: &Path, use_existing:
     let mut access = Access {
         dir,
         allowed: use_existing,
-        used: BTreeSet::new(),
+        used: BTreeMap::new(),
         problems: Vec::new(),
     };
     let mut overrides = json!({ "services": {} });
     if let Some(version) = config.get("version") {
+        if version == "1" {
+            // Its named volumes are global and undeclared, so no override can rename them.
+            return Err(
+                "Compose file format 1 cannot be isolated; move the services under a `services` key".to_owned(),
+            );
+        }
         overrides["version"] = version.clone();
     }
     for (section, kind) in [("volumes", "volume"), ("networks", "network")] {
         for (key, resource) in entries(&config[section]) {
             let name = resource["name"].as_str();
             if resource["external"] == true || resource["external"].is_object() {
-                access.require(&format!("external {kind}"), name.unwrap_or(key));
-            } else if name.is_some_and(|name| access.allows(name)) {
+                access.require(kind, name.unwrap_or(key));
+            } else if name.is_some_and(|name| access.allows(kind, name)) {
                 // Compose never creates, recreates or labels an external resource.
                 overrides[section][key] = json!({ "external": true, "name": name });
             } else {
@@ -58,7 +64,7 @@ pub(super) fn overrides(config: &Value, project: &str, dir: &Path, use_existing:
     }
     for unused in use_existing
         .iter()
-        .filter(|entry| !access.used.contains(entry.as_str()))
+        .filter(|entry| !access.used.contains_key(entry.as_str()))
     {
         access.problems.push(format!(
             "`use_existing` lists `{unused}`, which matches nothing that needs it; correct or remove it"
@@ -75,12 +81,14 @@ pub(super) fn overrides(config: &Value, project: &str, dir: &Path, use_existing:
 struct Access<'a> {
     dir: &'a Path,
     allowed: &'a [String],
-    used: BTreeSet<&'a str>,
+    /// The kind of resource that each entry has matched.
+    used: BTreeMap<&'a str, &'static str>,
     problems: Vec<String>,
 }
 
 impl Access<'_> {
-    fn allows(&mut self, resource: &str) -> bool {
+    /// Returns whether `use_existing` lists the resource, as `NAME` or `KIND:NAME`.
+    fn allows(&mut self, kind: &'static str, resource: &str) -> bool {
         let resolve = |path: &str| {
             let path = self.dir.join(path);
             path.canonicalize().unwrap_or(path)
@@ -89,13 +97,26 @@ impl Access<'_> {
             *entry == resource
                 || (resource.contains('/') && entry.contains(['/', '.']) && resolve(entry) == resolve(resource))
         };
-        let entry = self.allowed.iter().find(matches);
-        self.used.extend(entry.map(String::as_str));
-        entry.is_some()
+        let qualified = format!("{kind}:{resource}");
+        let allowed = || self.allowed.iter();
+        let Some(entry) = allowed()
+            .find(|it| **it == qualified)
+            .or_else(|| allowed().find(matches))
+        else {
+            return false;
+        };
+        if let Some(other) = self.used.insert(entry, kind).filter(|other| *other != kind)
+            && !resource.contains('/')
+        {
+            self.problems.push(format!(
+                "`use_existing` lists `{entry}`, which names a {other} and a {kind}; write `{other}:{entry}`, `{qualified}` or both"
+            ));
+        }
+        true
     }
 
-    fn require(&mut self, kind: &str, resource: &str) {
-        if !self.allows(resource) {
+    fn require(&mut self, kind: &'static str, resource: &str) {
+        if !self.allows(kind, resource) {
             self.problems.push(format!(
                 "{kind} `{resource}` is not created by the run; remove it or list it in `use_existing`"
             ));
@@ -118,8 +139,13 @@ impl Access<'_> {
     }
 
     fn check_service(&mut self, name: &str, service: &Value) {
-        for source in items(&service["volumes"]).filter_map(writable_bind) {
-            if !self.allows(source) {
+        for (source, writable) in items(&service["volumes"]).filter_map(bind_mount) {
+            if !writable && !self.dir.join(source).exists() {
+                // Docker would create it as a directory owned by root.
+                self.problems.push(format!(
+                    "service `{name}` mounts `{source}`, which does not exist; create it or remove the mount"
+                ));
+            } else if writable && !self.allows("path", source) {
                 self.problems.push(format!("service `{name}` can write to `{source}`; mount it read-only, use a volume, or list it in `use_existing`"));
             }
         }
@@ -148,16 +174,15 @@ impl Access<'_> {
     }
 }
 
-/// Returns the host path of a writable bind mount, given in the short or the long syntax.
-fn writable_bind(mount: &Value) -> Option<&str> {
+/// Returns the host path of a bind mount, given in the short or the long syntax, and whether it is writable.
+fn bind_mount(mount: &Value) -> Option<(&str, bool)> {
     let Some(short) = mount.as_str() else {
-        return mount["source"]
-            .as_str()
-            .filter(|_| mount["type"] == "bind" && mount["read_only"] != true);
+        let source = mount["source"].as_str().filter(|_| mount["type"] == "bind")?;
+        return Some((source, mount["read_only"] != true));
     };
     let (source, rest) = short.split_once(':')?;
     let read_only = rest.split([':', ',']).skip(1).any(|option| option == "ro");
-    (source.starts_with(['/', '.', '~']) && !read_only).then_some(source)
+    source.starts_with(['/', '.', '~']).then_some((source, !read_only))
 }
 
 /// Returns the service that builds the image of service `name`, or `None` if that image is not built.
@@ -237,9 +262,33 @@ mod tests {
     fn private_and_read_only_mounts_need_no_opt_in() {
         let yaml = "
 volumes: {v: {driver_opts: {type: tmpfs, device: tmpfs}}}
-services: {s: {volumes: ['v:/v:rw', /anonymous, '/a:/a:z,ro', {type: bind, source: /b, read_only: true}]}}";
+services: {s: {volumes: ['v:/v:rw', /anonymous, '/usr:/a:z,ro', {type: bind, source: /etc, read_only: true}]}}";
         isolate(yaml, &[]).unwrap();
         assert!(isolate(yaml, &["typo"]).unwrap_err().contains("`typo`"));
+    }
+
+    #[test]
+    fn opt_in_for_a_network_does_not_cover_a_volume_of_the_same_name() {
+        let yaml = "{networks: {shop: {external: true}}, volumes: {v: {name: shop}}}";
+        assert!(isolate(yaml, &["shop"]).unwrap_err().contains("`network:shop`"));
+        assert_eq!(
+            isolate(yaml, &["network:shop"]).unwrap()["volumes"]["v"]["name"],
+            "run_v"
+        );
+        let both = isolate(yaml, &["network:shop", "volume:shop"]).unwrap();
+        assert_eq!(both["volumes"]["v"]["name"], "shop");
+    }
+
+    #[test]
+    fn missing_read_only_source_is_refused() {
+        let error = isolate("services: {s: {volumes: ['/app/absent:/a:ro']}}", &[]).unwrap_err();
+        assert!(error.contains("`/app/absent`, which does not exist"), "{error}");
+    }
+
+    #[test]
+    fn file_format_1_is_refused() {
+        let error = isolate("{version: '1', services: {s: {volumes: ['data:/data']}}}", &[]).unwrap_err();
+        assert!(error.contains("format 1"), "{error}");
     }
 
     #[test]

@@ -143,8 +143,8 @@ impl Backend for ExistingBackend {
         super::EXISTING.capabilities.iter().copied().collect()
     }
 
-    async fn compose(&self, file: &Path, use_existing: &[String]) -> Result<(), BackendError> {
-        let project = Project::up(&self.config, file, use_existing).await?;
+    async fn compose(&self, file: &Path, use_existing: &[String], start_timeout: Duration) -> Result<(), BackendError> {
+        let project = Project::up(&self.config, file, use_existing, start_timeout).await?;
         *self.project.lock().await = Some(project);
         Ok(())
     }

@@ -214,12 +214,6 @@ async fn attach(spec: &CommandSpec, roster: &Roster, backend: &dyn Backend, dir:
         nodes: BTreeMap::new(),
         client_links: BTreeMap::new(),
     };
-    if let Some(file) = &spec.compose {
-        backend
-            .compose(file, &spec.use_existing)
-            .await
-            .map_err(|e| failed(&e))?;
-    }
     for (place, node) in roster.nodes.iter().enumerate() {
         let own = backend.reserve(&node.name, &[Plane::Client]).await;
         let own = own.map_err(|e| failed(&e))?.first().copied().unwrap_or(nowhere);

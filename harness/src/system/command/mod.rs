@@ -22,7 +22,7 @@ use super::{
     clients::{self, ClientInfo, ClientNode, ETCD_GROUP, Http1},
 };
 use crate::{
-    backend::{Backend, NodeSpec},
+    backend::{Backend, NodeSpec, START_TIMEOUT},
     history::NodeStatus,
     target::{NodeName, Roster, RosterNode},
     workload::{
@@ -130,6 +130,14 @@ impl System for Command {
     }
 
     async fn layout(&mut self, backend: &dyn Backend, dir: &Path) -> Result<(), SystemError> {
+        if let Some(file) = &self.spec.compose {
+            let timeout = self
+                .lifecycle
+                .start_timeout_ms
+                .map_or(START_TIMEOUT, Duration::from_millis);
+            let started = backend.compose(file, &self.spec.use_existing, timeout).await;
+            started.map_err(|error| SystemError(format!("system `{}`: {error}", self.name)))?;
+        }
         let laid = layout::lay_out(&self.name, &self.spec, &self.roster, backend, dir).await?;
         self.laid = Some(laid);
         Ok(())
