@@ -75,7 +75,7 @@ impl<'a> Play<'a> {
         loop {
             self.begin_due()?;
             self.heal_due();
-            if self.pending.is_empty() && self.heals.is_empty() && self.under_way.is_empty() {
+            if self.finished() {
                 break;
             }
             let until = self.next_instant();
@@ -90,6 +90,10 @@ impl<'a> Play<'a> {
         }
         // Faults without an end of their own last until here.
         self.run.heal_all().await
+    }
+
+    fn finished(&self) -> bool {
+        self.pending.is_empty() && self.heals.is_empty() && self.under_way.is_empty()
     }
 
     fn begin_due(&mut self) -> Result<(), Halt> {
@@ -182,6 +186,9 @@ impl<'a> Play<'a> {
                 let injection = result.map_err(|error| Halt::Failed(format!("inject {id}: {error}")))?;
                 if let (true, Some(heal_at)) = (injection.lasts, heal_at) {
                     self.heals.insert((heal_at, id), stage);
+                } else if injection.lasts && self.finished() {
+                    let text = format!("{id} is the last step and is healed at once; set `heal_after` to make it last");
+                    self.run.note(HarnessKind::Note, text);
                 }
             }
             Done::Healed { id, result } => {
