@@ -248,7 +248,9 @@ fn never_back(history: &History, system: &str, recovered: &SystemRecovery, doubt
                 row.class
             ));
         }
-        if row.steady_after_heal_ms == Figure::Never || row.steady_ms == Figure::Never {
+        // After a start timeout there is no heal to count from, and the timeout is the reason given.
+        let not_after_heal = row.steady_after_heal_ms == Figure::Never && timed_out(history).is_none();
+        if not_after_heal || row.steady_ms == Figure::Never {
             doubts.push(format!(
                 "{} of {system} did not return to its baseline before the run ended",
                 row.class
