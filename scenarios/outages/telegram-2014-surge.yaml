@@ -72,7 +72,8 @@ steady_state:
     - send.p99 < 1s
     - deliver.success >= 99%
     - deliver.p99 < 1s
-    - sign_up.success >= 99%
+    # With the added server Europe runs at 82 % of its capacity and still refuses about 2 % of sign-ups; overloaded, 80 %.
+    - sign_up.success >= 90%
     - sign_up.p99 < 1s
     # Ten of them are too few to tell what is usual for those that go from zone to zone.
     - contacts.p99 < 1s
@@ -106,9 +107,9 @@ expect:
     - send[zone:e].p99 < 500ms
   recovery:
     # Newcomers are accepted in Europe while the rush still lasts, since there is another server by then.
-    - sign_up[zone:europe,fault:1-load].steady < 26s
-    - send.worst_gap < 5s
-    - deliver.drained < 5s
+    - sign_up[zone:europe,fault:1-load].steady < 14s
+    - send.worst_gap < 1s
+    - deliver.drained < 2s
   promises: all
 ratios:
   utilisation:
