@@ -28,7 +28,7 @@ settle: { hold: 8s, within: 30s }
 drain_within: 10s
 expect:
   recovery:
-    - deliver.whole < 15s
-    - deliver.all_clear < 25s
+    - deliver.whole < 5s
+    - deliver.all_clear < 8s
     - send.relapses < 3
   promises: all

@@ -27,7 +27,7 @@ settle: { hold: 2s, within: 15s }
 drain_within: 10s
 expect:
   recovery:
-    - send.first_ok_after_heal < 8s
-    - send.steady_after_heal < 10s
-    - deliver.drained < 14s
+    - send.first_ok_after_heal < 2s
+    - send.steady_after_heal < 3s
+    - deliver.drained < 8s
   promises: all

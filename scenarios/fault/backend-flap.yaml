@@ -26,7 +26,7 @@ settle: { hold: 2s, within: 12s }
 drain_within: 8s
 expect:
   recovery:
-    - send.first_ok_after_heal < 6s
-    - send.steady_after_heal < 8s
-    - deliver.drained < 10s
+    - send.first_ok_after_heal < 2s
+    - send.steady_after_heal < 3s
+    - deliver.drained < 5s
   promises: all

@@ -43,5 +43,5 @@ settle: { hold: 1s, within: 12s }
 drain_within: 8s
 expect:
   recovery:
-    - send.first_ok_after_heal < 6s
+    - send.first_ok_after_heal < 2s
   promises: all

@@ -22,7 +22,7 @@ expect:
     - send[zone:a].downtime > 2s
     - send[zone:b].downtime < 1s
     - send[zone:c].downtime < 1s
-    - send.steady_after_heal < 10s
-    - send.sessions_back < 10s
-    - deliver.drained < 10s
+    - send.steady_after_heal < 3s
+    - send.sessions_back < 5s
+    - deliver.drained < 5s
   promises: all

@@ -19,6 +19,6 @@ settle: { hold: 2s, within: 15s }
 drain_within: 10s
 expect:
   recovery:
-    - send.steady_after_heal < 10s
-    - deliver.drained < 10s
+    - send.steady_after_heal < 2s
+    - deliver.drained < 2s
   promises: all

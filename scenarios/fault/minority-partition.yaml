@@ -19,7 +19,7 @@ settle: { hold: 2s, within: 15s }
 drain_within: 10s
 expect:
   recovery:
-    - send.first_ok < 8s
-    - send.steady_after_heal < 10s
-    - deliver.drained < 10s
+    - send.first_ok < 3s
+    - send.steady_after_heal < 2s
+    - deliver.drained < 3s
   promises: all

@@ -21,6 +21,7 @@ settle: { hold: 2s, within: 12s }
 drain_within: 8s
 expect:
   recovery:
-    - send[fault:1-move_replica].first_ok < 2s
-    - send.steady < 20s
+    - send[fault:1-move_replica].worst_gap < 500ms
+    - send[fault:2-kill].first_ok < 2s
+    - send.steady < 10s
   promises: all

@@ -19,8 +19,8 @@ settle: { hold: 2s, within: 15s }
 drain_within: 10s
 expect:
   recovery:
-    - send.steady_after_heal < 10s
-    - deliver.drained < 10s
+    - send.steady_after_heal < 3s
+    - deliver.drained < 3s
   slo:
     - send[zone:a].p99 > 500ms
     - send[zone:b].p99 < 500ms

@@ -23,7 +23,7 @@ settle: { hold: 2s, within: 15s }
 drain_within: 10s
 expect:
   recovery:
-    - send.worst_gap < 10s
-    - send[fault:every].steady < 10s
-    - deliver.drained < 10s
+    - send.worst_gap < 1s
+    - send[fault:every].steady < 6s
+    - deliver.drained < 4s
   promises: all

@@ -19,7 +19,7 @@ settle: { hold: 2s, within: 15s }
 drain_within: 10s
 expect:
   recovery:
-    - send.first_ok_after_heal < 10s
-    - send.steady_after_heal < 15s
-    - deliver.drained < 15s
+    - send.first_ok_after_heal < 3s
+    - send.steady_after_heal < 3s
+    - deliver.drained < 5s
   promises: all

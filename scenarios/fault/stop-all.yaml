@@ -26,8 +26,8 @@ settle: { hold: 2s, within: 12s }
 drain_within: 8s
 expect:
   recovery:
-    - send.first_ok_after_heal < 8s
-    - send.steady_after_heal < 10s
-    - deliver.sessions_back < 10s
-    - deliver.drained < 12s
+    - send.first_ok_after_heal < 1s
+    - send.steady_after_heal < 2s
+    - deliver.sessions_back < 3s
+    - deliver.drained < 3s
   promises: all

@@ -38,5 +38,5 @@ expect:
     - send[fault:1-until_repaired].worst_gap > 5s
     - send[fault:1-until_repaired].steady_after_heal < 12s
     - send[fault:2-until_repaired].worst_gap < 5s
-    - send[fault:2-until_repaired].steady_after_heal < 12s
+    - send[fault:2-until_repaired].steady_after_heal < 8s
   promises: all

@@ -26,7 +26,7 @@ settle: { hold: 2s, within: 12s }
 drain_within: 8s
 expect:
   recovery:
-    - send[fault:1-isolate].first_ok < 10s
-    - send.steady_after_heal < 10s
-    - deliver.drained < 12s
+    - send[fault:1-isolate].first_ok < 3s
+    - send.steady_after_heal < 3s
+    - deliver.drained < 3s
   promises: all

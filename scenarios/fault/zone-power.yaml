@@ -26,7 +26,7 @@ settle: { hold: 2s, within: 12s }
 drain_within: 8s
 expect:
   recovery:
-    - send[fault:1-power_loss].first_ok < 8s
-    - send.steady_after_heal < 10s
-    - deliver.drained < 12s
+    - send[fault:1-power_loss].first_ok < 1s
+    - send.steady_after_heal < 3s
+    - deliver.drained < 3s
   promises: all

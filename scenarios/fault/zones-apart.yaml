@@ -27,8 +27,8 @@ settle: { hold: 2s, within: 12s }
 drain_within: 8s
 expect:
   recovery:
-    - send[zone:a,fault:1-kill].first_ok < 10s
-    - send.steady_after_heal < 20s
+    - send[zone:a,fault:1-kill].first_ok < 2s
+    - send.steady_after_heal < 6s
   # A message is safe once one other zone has it: from a and b that is the way to each other and back, from c it is the long one.
   slo:
     - send[zone:b].p50 < 100ms

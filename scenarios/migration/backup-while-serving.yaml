@@ -29,7 +29,7 @@ settle: { hold: 2s, within: 15s }
 drain_within: 8s
 expect:
   recovery:
-    - send.worst_gap < 5s
-    - send.steady_after_heal < 15s
+    - send.worst_gap < 1500ms
+    - send.steady_after_heal < 8s
   slo: ["send.success >= 95%"]
   promises: all

@@ -23,6 +23,6 @@ settle: { hold: 2s, within: 15s }
 drain_within: 8s
 expect:
   recovery:
-    - send.steady_after_heal < 15s
+    - send.steady_after_heal < 3s
   slo: ["send.success >= 70%"]
   promises: all

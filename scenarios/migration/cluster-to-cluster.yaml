@@ -23,6 +23,6 @@ settle: { hold: 3s, within: 20s }
 drain_within: 10s
 expect:
   recovery:
-    - send.worst_gap < 20s
-    - send.steady < 40s
+    - send.worst_gap < 10s
+    - send.steady < 15s
   promises: all

@@ -25,7 +25,7 @@ settle: { hold: 4s, within: 20s }
 drain_within: 8s
 expect:
   recovery:
-    - send.worst_gap < 5s
-    - send.steady_after_heal < 15s
+    - send.worst_gap < 1500ms
+    - send.steady_after_heal < 8s
   slo: ["send.success >= 95%"]
   promises: all

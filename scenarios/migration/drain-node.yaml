@@ -22,7 +22,7 @@ settle: { hold: 4s, within: 20s }
 drain_within: 8s
 expect:
   recovery:
-    - send.worst_gap < 5s
-    - send[fault:1-drain-interrupt].steady < 15s
+    - send.worst_gap < 1500ms
+    - send[fault:1-drain-interrupt].steady < 8s
   slo: ["send.success >= 95%"]
   promises: all

@@ -20,8 +20,8 @@ settle: { hold: 2s, within: 15s }
 drain_within: 8s
 expect:
   recovery:
-    - send.worst_gap < 5s
-    - send.steady_after_heal < 10s
+    - send.worst_gap < 500ms
+    - send.steady_after_heal < 6s
   slo: ["send.success >= 99%"]
   operations:
     - operation.failed < 1

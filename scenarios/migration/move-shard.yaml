@@ -24,7 +24,7 @@ settle: { hold: 4s, within: 20s }
 drain_within: 8s
 expect:
   recovery:
-    - send.worst_gap < 5s
-    - send[fault:1-migrate-interrupt].steady < 15s
+    - send.worst_gap < 2s
+    - send[fault:1-migrate-interrupt].steady < 5s
   slo: ["send.success >= 95%"]
   promises: all

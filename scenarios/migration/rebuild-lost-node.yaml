@@ -22,7 +22,7 @@ settle: { hold: 3s, within: 20s }
 drain_within: 8s
 expect:
   recovery:
-    - send.worst_gap < 8s
-    - send.steady_after_heal < 15s
+    - send.worst_gap < 4s
+    - send.steady_after_heal < 8s
   slo: ["send.success >= 90%"]
   promises: all

@@ -25,6 +25,6 @@ settle: { hold: 2s, within: 20s }
 drain_within: 10s
 expect:
   recovery:
-    - send.steady_after_heal < 15s
+    - send.steady_after_heal < 5s
   slo: ["send.success >= 95%"]
   promises: all

@@ -25,7 +25,7 @@ settle: { hold: 2s, within: 12s }
 drain_within: 8s
 expect:
   recovery:
-    - send.worst_gap < 5s
-    - send.steady_after_heal < 20s
+    - send.worst_gap < 1500ms
+    - send.steady_after_heal < 6s
   slo: ["send.success >= 95%"]
   promises: all

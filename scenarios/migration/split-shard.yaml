@@ -21,9 +21,9 @@ drain_within: 8s
 expect:
   recovery:
     # A freeze may last for 5 s; a hand-over of so little takes a fraction of one.
-    - send.worst_gap < 2s
-    - send.steady_after_heal < 10s
+    - send.worst_gap < 1s
+    - send.steady_after_heal < 5s
   operations:
-    # Nobody is refused for longer than a freeze may last.
-    - operation.cut_over_gap < 5s
+    # Writes are refused only during the freeze.
+    - operation.cut_over_gap < 1s
   promises: all

@@ -24,8 +24,8 @@ settle: { hold: 4s, within: 20s }
 drain_within: 8s
 expect:
   recovery:
-    - send.worst_gap < 5s
-    - send.steady_after_heal < 15s
+    - send.worst_gap < 2s
+    - send.steady_after_heal < 8s
   slo: ["send.success >= 95%"]
   operations:
     # Leaderships move, and nobody fails in anything.

@@ -24,6 +24,6 @@ settle: { hold: 3s, within: 15s }
 drain_within: 8s
 expect:
   recovery:
-    - send.worst_gap < 5s
+    - send.worst_gap < 500ms
   slo: ["send.success >= 99%"]
   promises: all

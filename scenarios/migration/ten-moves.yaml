@@ -36,8 +36,8 @@ settle: { hold: 1s, within: 12s }
 drain_within: 8s
 expect:
   recovery:
-    - send.worst_gap < 5s
-    - send.steady_after_heal < 10s
+    - send.worst_gap < 300ms
+    - send.steady_after_heal < 3s
   slo: ["send.success >= 99%"]
   # The aim of a move, on a quiet machine.
   operations: [operation.cut_over_p99 < 50ms, operation.cut_over_gap < 250ms]

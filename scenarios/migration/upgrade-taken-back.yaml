@@ -26,6 +26,6 @@ settle: { hold: 2s, within: 15s }
 drain_within: 8s
 expect:
   recovery:
-    - send.worst_gap < 5s
+    - send.worst_gap < 500ms
   slo: ["send.success >= 95%"]
   promises: all

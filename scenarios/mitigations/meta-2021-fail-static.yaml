@@ -58,9 +58,9 @@ limits: { lag_p99: 5ms }
 expect:
   recovery:
     - send.worst_gap > 25s
-    - send[fault:1-until_repaired].first_ok_after_heal < 6s
+    - send[fault:1-until_repaired].first_ok_after_heal < 2s
     - send[fault:1-until_repaired].steady_after_heal < 14s
-    - deliver.drained < 15s
+    - deliver.drained < 5s
   promises: all
 provenance:
   - of: [system.nodes, system.zones, system.shards]

@@ -63,7 +63,7 @@ expect:
     - send[fault:1-until_repaired].steady > 38s
     # Everybody has been in for seconds when all log in once more. Without so low a limit that is a dip of more than 10 %.
     - send.second_dip < 1%
-    - deliver.drained < 15s
+    - deliver.drained < 5s
   promises: all
 provenance:
   - of: [system.nodes, system.zones, system.shards]

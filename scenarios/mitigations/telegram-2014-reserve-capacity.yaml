@@ -68,5 +68,5 @@ expect:
     - send[zone:d].success >= 99.9%
     - send[zone:e].success >= 99.9%
   recovery:
-    - deliver.drained < 5s
+    - deliver.drained < 2s
   promises: all

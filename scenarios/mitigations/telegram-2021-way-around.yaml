@@ -78,6 +78,6 @@ expect:
     # For 20 of some 50 s it is slow there, without a way around.
     - send[system:t,zone:americas].p90 < 150ms
   recovery:
-    - send[system:t].worst_gap < 5s
-    - deliver.drained < 10s
+    - send[system:t].worst_gap < 2s
+    - deliver.drained < 6s
   promises: all

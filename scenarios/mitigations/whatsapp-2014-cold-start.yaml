@@ -70,11 +70,11 @@ expect:
     # the last reconnect, at 13 s, before the storm has filled the queues, and none after that.
     - send.downtime > 28s
     - send.worst_gap > 15s
-    - send[fault:2-stop_all].first_ok_after_heal < 10s
-    - send.steady_after_heal < 15s
-    - send[fault:3-relaunch].sessions_back < 15s
-    - deliver.drained < 15s
-    - deliver.whole < 20s
+    - send[fault:2-stop_all].first_ok_after_heal < 2s
+    - send.steady_after_heal < 5s
+    - send[fault:3-relaunch].sessions_back < 6s
+    - deliver.drained < 6s
+    - deliver.whole < 8s
   promises: all
 ratios:
   utilisation:

@@ -36,10 +36,10 @@ drain_within: 10s
 limits: { lag_p99: 5ms }
 expect:
   recovery:
-    - send.worst_gap < 12s
-    - send.first_ok_after_heal < 6s
-    - send.steady_after_heal < 10s
-    - deliver.drained < 12s
+    - send.worst_gap < 6s
+    - send.first_ok_after_heal < 3s
+    - send.steady_after_heal < 5s
+    - deliver.drained < 6s
   promises: all
 provenance:
   - of: [system.nodes, system.shards]

@@ -42,6 +42,6 @@ limits: { lag_p99: 5ms }
 expect:
   slo: ["send.success >= 99%"]
   recovery:
-    - send.worst_gap < 3s
-    - deliver.drained < 10s
+    - send.worst_gap < 1s
+    - deliver.drained < 3s
   promises: all

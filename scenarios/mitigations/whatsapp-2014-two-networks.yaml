@@ -35,8 +35,8 @@ limits: { lag_p99: 5ms }
 expect:
   recovery:
     # Where all lose each other, nobody gets anything done for as long as a cut lasts.
-    - send.worst_gap < 4s
-    - send.first_ok_after_heal < 5s
-    - send.steady_after_heal < 10s
-    - deliver.drained < 10s
+    - send.worst_gap < 2s
+    - send.first_ok_after_heal < 2s
+    - send.steady_after_heal < 5s
+    - deliver.drained < 3s
   promises: all

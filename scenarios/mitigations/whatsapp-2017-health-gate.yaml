@@ -52,11 +52,11 @@ expect:
     - open.p99 < 1s
   recovery:
     # Without the gate nobody sends for more than 40 s.
-    - send.worst_gap < 15s
-    - send.downtime < 20s
-    - open.worst_gap < 5s
-    - send.steady_after_heal < 15s
-    - deliver.drained < 15s
+    - send.worst_gap < 8s
+    - send.downtime < 10s
+    - open.worst_gap < 2s
+    - send.steady_after_heal < 6s
+    - deliver.drained < 5s
   promises: all
 provenance:
   - of: [system.nodes, system.zones, system.shards]

@@ -56,7 +56,7 @@ expect:
     - send[cohort:earlier].success >= 99%
   recovery:
     # Without the gate it is more than 40 s.
-    - send[cohort:latest].downtime < 20s
-    - send.steady_after_heal < 15s
-    - deliver.drained < 15s
+    - send[cohort:latest].downtime < 10s
+    - send.steady_after_heal < 8s
+    - deliver.drained < 5s
   promises: all

@@ -90,13 +90,13 @@ expect:
   recovery:
     # Dark while it lasts, and a little longer: a door that was withdrawn is back by two probes of the store.
     - send.worst_gap > 25s
-    - send[fault:1-until_repaired].first_ok_after_heal < 8s
+    - send[fault:1-until_repaired].first_ok_after_heal < 2s
     - send[fault:1-until_repaired].steady_after_heal < 14s
     # The second dip: at once is too much at once.
     - send.second_dip > 10%
     - send.relapses >= 1
     - send.steady_after_heal < 10s
-    - deliver.drained < 15s
+    - deliver.drained < 5s
   promises: all
 ratios:
   utilisation:
@@ -213,7 +213,7 @@ profiles:
         - send.worst_gap > 25s
         - send[fault:1-until_repaired].steady > 38s
         - send.second_dip < 1%
-        - deliver.drained < 15s
+        - deliver.drained < 5s
   full:
     about: The size that the fact sheet's model has, with an hour in a minute (k = 60); for a machine with eight cores or more.
     set:

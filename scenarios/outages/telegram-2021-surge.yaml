@@ -105,10 +105,10 @@ expect:
     - send[system:t,zone:asia].p90 < 1s
   recovery:
     - send[system:w].worst_gap > 25s
-    - send[system:w].steady_after_heal < 10s
-    - send[system:t].worst_gap < 5s
-    - send[system:t,fault:3-kill].steady < 10s
-    - deliver.drained < 10s
+    - send[system:w].steady_after_heal < 3s
+    - send[system:t].worst_gap < 2s
+    - send[system:t,fault:3-kill].steady < 5s
+    - deliver.drained < 6s
   promises: all
 ratios:
   utilisation:

@@ -75,9 +75,9 @@ drain_within: 10s
 limits: { lag_p99: 5ms }
 expect:
   recovery:
-    - send.worst_gap < 5s
-    - send.steady_after_heal < 15s
-    - deliver.drained < 10s
+    - send.worst_gap < 1500ms
+    - send.steady_after_heal < 10s
+    - deliver.drained < 3s
   promises: all
 ratios:
   utilisation:

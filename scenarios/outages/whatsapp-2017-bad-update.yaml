@@ -84,10 +84,10 @@ expect:
     # Nobody can send while it lasts...
     - send.worst_gap > 40s
     # ... and everybody opens the app meanwhile.
-    - open.worst_gap < 5s
-    - send[fault:5-rollback].steady < 15s
-    - send[fault:5-rollback].sessions_back < 15s
-    - deliver.drained < 15s
+    - open.worst_gap < 2s
+    - send[fault:5-rollback].steady < 8s
+    - send[fault:5-rollback].sessions_back < 3s
+    - deliver.drained < 5s
   promises: all
 ratios:
   utilisation:

@@ -83,8 +83,8 @@ expect:
   recovery:
     # Whoever has it is out for as long as it lasts.
     - send[cohort:latest].downtime > 40s
-    - send[fault:5-rollback].steady < 15s
-    - deliver.drained < 15s
+    - send[fault:5-rollback].steady < 8s
+    - deliver.drained < 5s
   promises: all
 ratios:
   utilisation:

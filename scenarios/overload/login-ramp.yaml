@@ -29,5 +29,5 @@ expect:
     - send[fault:1-relaunch].downtime > 1s
     - send[fault:3-relaunch].downtime < 1s
     - deliver[fault:3-relaunch].steady < 20s
-    - deliver.drained < 15s
+    - deliver.drained < 3s
   promises: all

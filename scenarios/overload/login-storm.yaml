@@ -29,7 +29,7 @@ settle: { hold: 2s, within: 20s }
 drain_within: 15s
 expect:
   recovery:
-    - send.steady < 15s
-    - send[fault:2-relaunch].sessions_back < 20s
-    - deliver.drained < 25s
+    - send.steady < 8s
+    - send[fault:2-relaunch].sessions_back < 10s
+    - deliver.drained < 10s
   promises: all

@@ -21,7 +21,7 @@ expect:
   recovery:
     # Who is away is not there, and everybody else goes on.
     - deliver.downtime > 2s
-    - send.downtime < 2s
-    - send.sessions_back < 5s
-    - deliver.drained < 5s
+    - send.downtime < 1s
+    - send.sessions_back < 2s
+    - deliver.drained < 2s
   promises: all

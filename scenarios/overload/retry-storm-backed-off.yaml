@@ -21,5 +21,5 @@ expect:
   recovery:
     # What the budget saved up in quiet times is spent first: a hundred retries, beside the 64 messages that are meant meanwhile.
     - send.amplification < 5
-    - send.steady_after_heal < 10s
+    - send.steady_after_heal < 3s
   promises: all

@@ -20,5 +20,5 @@ drain_within: 10s
 expect:
   recovery:
     - send.amplification >= 30
-    - send.steady_after_heal < 10s
+    - send.steady_after_heal < 3s
   promises: all

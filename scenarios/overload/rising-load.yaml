@@ -23,5 +23,5 @@ expect:
     - send.impact > 2s
     - send.goodput >= 120%
     - send.steady_after_heal < 3s
-    - deliver.drained < 10s
+    - deliver.drained < 2s
   promises: all

@@ -46,5 +46,5 @@ expect:
     - send[system:bystander].p90 < 25ms
   recovery:
     - send[system:gone].worst_gap > 25s
-    - send[system:gone].steady_after_heal < 15s
+    - send[system:gone].steady_after_heal < 6s
   promises: all

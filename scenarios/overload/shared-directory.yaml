@@ -51,5 +51,5 @@ expect:
     - send[system:bystander].p99 > 100ms
   recovery:
     - send[system:gone].worst_gap > 25s
-    - send[system:gone].steady_after_heal < 15s
+    - send[system:gone].steady_after_heal < 5s
   promises: all

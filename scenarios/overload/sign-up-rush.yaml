@@ -67,7 +67,7 @@ expect:
     - send[zone:d].p99 < 500ms
     - send[zone:e].p99 < 500ms
   recovery:
-    - sign_up.steady_after_heal < 5s
-    - send.worst_gap < 5s
-    - deliver.drained < 5s
+    - sign_up.steady_after_heal < 3s
+    - send.worst_gap < 1s
+    - deliver.drained < 2s
   promises: all

@@ -23,7 +23,7 @@ expect:
     # As much as before, which is 80 % of the capacity.
     - send.goodput >= 100%
     - send.steady_after_heal < 3s
-    - deliver.drained < 10s
+    - deliver.drained < 3s
   slo:
     # Who is turned away learns it at once.
     - send.refused_p99 < 50ms

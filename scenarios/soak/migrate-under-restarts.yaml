@@ -136,7 +136,7 @@ settle: { hold: 2s, within: 20s }
 drain_within: 15s
 expect:
   recovery:
-    - send.worst_gap < 10s
-    - send.steady_after_heal < 20s
+    - send.worst_gap < 3s
+    - send.steady_after_heal < 8s
   slo: ["send.success >= 95%"]
   promises: all

@@ -29,5 +29,5 @@ settle: { hold: 2s, within: 12s }
 drain_within: 8s
 expect:
   recovery:
-    - contacts[fault:every].first_ok < 10s
+    - contacts[fault:every].first_ok < 4s
   promises: all

@@ -31,5 +31,5 @@ expect:
     # While it lasts as good as nothing is sent, and nearly everybody who opens the app has an answer.
     - send[fault:1-partition].goodput < 10%
     - open[fault:1-partition].goodput >= 95%
-    - send.steady_after_heal < 10s
+    - send.steady_after_heal < 3s
   promises: all

@@ -41,6 +41,6 @@ settle: { hold: 2s, within: 12s }
 drain_within: 8s
 expect:
   recovery:
-    - sign_up[fault:1-kill].first_ok < 10s
-    - sign_up[fault:3-verification].first_ok_after_heal < 10s
+    - sign_up[fault:1-kill].first_ok < 2s
+    - sign_up[fault:3-verification].first_ok_after_heal < 6s
   promises: all

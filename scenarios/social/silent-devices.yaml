@@ -24,5 +24,5 @@ steps:
 settle: { hold: 2s, within: 12s }
 drain_within: 10s
 expect:
-  recovery: ["deliver.drained < 30s"]
+  recovery: ["deliver.drained < 3s"]
   promises: all
