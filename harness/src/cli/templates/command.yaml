@@ -27,5 +27,5 @@ steps:
     heal_after: 4s
 
 expect:
-  recovery: ["request.steady < 5s"]
+  recovery: ["request.worst_gap < 1s"]    # shorter than `heal_after`, so it fails unless the other nodes take over
   promises: all

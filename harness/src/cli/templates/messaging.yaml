@@ -34,5 +34,6 @@ drain_within: 30s
 
 # What is expected. A budget exceeded ends with 6, a promise broken with 7.
 expect:
-  recovery: ["send.steady < 5s", "deliver.drained < 10s"]
+  # The gap is shorter than `heal_after`, so the run fails unless a new leader takes over.
+  recovery: ["send.worst_gap < 2s", "deliver.drained < 3s"]
   promises: all
