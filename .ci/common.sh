@@ -10,8 +10,9 @@ firedrill=$CARGO_TARGET_DIR/release/firedrill
 
 # Stalls of a shared disk would show as outages, so runs write to memory.
 if [ -w /dev/shm ]; then export TMPDIR=/dev/shm; fi
-out=$(mktemp -d)
-trap 'rm -rf "$out" "$CARGO_TARGET_DIR/firedrill"' EXIT
+# Run directories are removed at the end, unless CI_OUT names a directory to keep them in.
+out=$(mktemp -d -p "${CI_OUT:-${TMPDIR:-/tmp}}")
+trap 'rm -rf "$CARGO_TARGET_DIR/firedrill"; [ -n "${CI_OUT:-}" ] || rm -rf "$out"' EXIT
 # Drills write below the target directory.
 mkdir -p "$CARGO_TARGET_DIR" "$out/drills"
 rm -rf "$CARGO_TARGET_DIR/firedrill"
