@@ -32,10 +32,13 @@ pub(super) async fn keep_published(
     (state, admission): (Arc<Mutex<DoorState>>, Arc<Mutex<Readmission>>),
 ) {
     let store = store.with_timeout(every);
+    let mut lane = 0_u64;
     loop {
         let started = clock.now();
-        let answered = tokio::time::timeout(every, store.refresh_routes()).await;
+        let answered = tokio::time::timeout(every, store.on_lane(lane).refresh_routes()).await;
         let reached = matches!(answered, Ok(Ok(())));
+        // A silent node uses up the whole probe, so the next probe starts at another one.
+        lane += u64::from(!reached);
         publisher.probed(reached, clock.now());
         lock(&state).reaches = publisher.reaches();
         lock(&admission).reaches(publisher.reaches(), clock.now());
