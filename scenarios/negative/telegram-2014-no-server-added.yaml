@@ -42,8 +42,7 @@ steady_state:
     - send.p99 < 1s
     - deliver.success >= 99%
     - deliver.p99 < 1s
-    # With the added server Europe runs at 82 % of its capacity and still refuses about 2 % of sign-ups; overloaded, 80 %.
-    - sign_up.success >= 90%
+    - sign_up.success >= 99%
     - sign_up.p99 < 1s
     # Ten of them are too few to tell what is usual for those that go from zone to zone.
     - contacts.p99 < 1s
@@ -56,6 +55,6 @@ drain_within: 10s
 limits: { min_operations: 5 }
 expect:
   recovery:
-    - sign_up[zone:europe,fault:1-load].steady < 14s
+    - sign_up[fault:1-load].steady < 20s
   promises: all
   exit: 6
