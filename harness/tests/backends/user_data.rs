@@ -68,10 +68,9 @@ networks: {{ default: {{ name: {name}{options} }} }}
     fs::write(&file, yaml).unwrap();
     fs::write(dir.path().join("Dockerfile"), format!("FROM {IMAGE}\nENV RUN={name}\n")).unwrap();
     let (backend, journal) = super::start(backend::find("existing").unwrap(), dir.path()).await;
-    backend
-        .compose(&file, opt_in.then(|| name.to_owned()).as_slice(), crate::SOON)
-        .await
-        .unwrap();
+    let listed = [format!("volume:{name}"), format!("network:{name}")];
+    let use_existing = if opt_in { &listed[..] } else { &[] };
+    backend.compose(&file, use_existing, crate::SOON).await.unwrap();
     let project = format!("firedrill-{}-main", journal.run());
     let script = format!("touch /data/new && getent hosts {name}");
     docker(&["exec", &format!("{project}-store"), "sh", "-c", &script]);
