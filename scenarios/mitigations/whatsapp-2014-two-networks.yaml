@@ -25,7 +25,7 @@ load:
 steady_state:
   for: 20s
   within: 30s
-  require: ["send.success >= 99%", "send.p99 < 1s"]
+  require: ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"]
 steps:
   - at: 0s
     flap: { partition: { groups: [{ zone: east }, { zone: west }], plane: back_end }, on: 4s, off: 3s, times: 9 }
