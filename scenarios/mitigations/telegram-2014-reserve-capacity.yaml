@@ -3,13 +3,14 @@ version: 2
 name: telegram-2014-reserve-capacity
 description: >-
   The February 2014 surge of telegram-2014-surge, with twice the capacity in Europe from the start. Europe accepts
-  sign-ups like the other zones, even before a server is added.
+  sign-ups like the other zones, even before servers are added.
 seed: 2014
 # Same as outages/telegram-2014-surge.yaml, except that Europe's capacity is 50/s there.
 system:
   kind: messaging
   nodes: 5
-  spares: 1
+  # Spares get zones round-robin, so n6 and n11 are in Europe.
+  spares: 6
   zones: [europe, b, c, d, e]
   latency_between_zones:
     europe: { b: 10ms, c: 20ms, d: 20ms, e: 10ms }
@@ -17,7 +18,7 @@ system:
     c: { d: 10ms, e: 20ms }
     d: { e: 10ms }
   zone_affinity: true
-  shards: 10
+  shards: 15
   replicas: 3
   capacity: 200/s
   capacity_by_zone: { europe: 100/s }
@@ -31,7 +32,7 @@ load:
     rate: 1/s
     retry: { attempts: 5, base: 50ms, cap: 1s, budget_percent: 50 }
     timeout: 2s
-    probe: 15/s
+    probe: 10/s
   - contacts: { users: 30, devices: 1, book: 16, import_percent: 60 }
     rate: 1.25/s
     retry: { attempts: 5, base: 50ms, cap: 1s, budget_percent: 50 }
@@ -53,7 +54,10 @@ steps:
     load: { factor: 17.24 }
     heal_after: 30s
   - at: 8s
+    # Europe's one server has three shards. Each new server takes one.
     move_replica: { shard: 0, to: { node: n6 } }
+  - at: 10s
+    move_replica: { shard: 5, to: { node: n11 } }
 settle: { stable_for: 2s, timeout: 15s }
 drain_timeout: 10s
 validity: { lag_p99: 5ms, min_operations: 5 }

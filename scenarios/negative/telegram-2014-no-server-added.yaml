@@ -9,7 +9,8 @@ seed: 2014
 system:
   kind: messaging
   nodes: 5
-  spares: 1
+  # Spares get zones round-robin, so n6 and n11 are in Europe.
+  spares: 6
   zones: [europe, b, c, d, e]
   latency_between_zones:
     europe: { b: 10ms, c: 20ms, d: 20ms, e: 10ms }
@@ -17,7 +18,7 @@ system:
     c: { d: 10ms, e: 20ms }
     d: { e: 10ms }
   zone_affinity: true
-  shards: 10
+  shards: 15
   replicas: 3
   capacity: 200/s
   capacity_by_zone: { europe: 50/s }
@@ -31,7 +32,7 @@ load:
     rate: 1/s
     retry: { attempts: 5, base: 50ms, cap: 1s, budget_percent: 50 }
     timeout: 2s
-    probe: 15/s
+    probe: 10/s
   - contacts: { users: 30, devices: 1, book: 16, import_percent: 60 }
     rate: 1.25/s
     retry: { attempts: 5, base: 50ms, cap: 1s, budget_percent: 50 }

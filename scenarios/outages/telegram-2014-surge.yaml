@@ -2,14 +2,14 @@
 version: 2
 name: telegram-2014-surge
 description: >-
-  Sign-ups with address book imports surge to 17 times the usual rate and overload Europe until a server is added. Other
+  Sign-ups with address book imports surge to 17 times the usual rate and overload Europe until servers are added. Other
   zones are unaffected, and no phantom contact appears.
 background: |
   On 22 February 2014, while WhatsApp was down, Telegram had 100 sign-ups per second, up from 500,000 per day. It
   reported connection problems in Europe and that it was adding servers; the press reported two hours of downtime there.
   Here five hours take 30 s (k = 600) and one user stands for 600, so rates are unchanged. Users are served in their own
   zone. Europe's one server is near capacity before the surge and overloaded during it. It keeps serving existing users
-  and rejects sign-ups until a second server is added after 8 s.
+  and rejects sign-ups until two servers are added after 8 and 10 s.
 incident:
   event: Telegram, as users arrived from WhatsApp
   date: "2014-02-22"
@@ -29,7 +29,7 @@ scope:
     - accepted sign-ups persist, and each phone number has one account
     - address books are imported throughout, and every contact traces to an import
     - Europe is overloaded and rejects sign-ups, while the other zones are unaffected
-    - a server added during the surge takes over half of Europe, which accepts sign-ups again before the surge ends
+    - two servers added during the surge take over two thirds of Europe, which accepts sign-ups again before the surge ends
     - users near a server get low latency
   not_covered:
     - verification codes and their delivery to phones
@@ -39,7 +39,8 @@ seed: 2014
 system:
   kind: messaging
   nodes: 5
-  spares: 1
+  # Spares get zones round-robin, so n6 and n11 are in Europe.
+  spares: 6
   zones: [europe, b, c, d, e]
   latency_between_zones:
     europe: { b: 10ms, c: 20ms, d: 20ms, e: 10ms }
@@ -47,7 +48,7 @@ system:
     c: { d: 10ms, e: 20ms }
     d: { e: 10ms }
   zone_affinity: true
-  shards: 10
+  shards: 15
   replicas: 3
   capacity: 200/s
   capacity_by_zone: { europe: 50/s }
@@ -61,7 +62,7 @@ load:
     rate: 1/s
     retry: { attempts: 5, base: 50ms, cap: 1s, budget_percent: 50 }
     timeout: 2s
-    probe: 15/s
+    probe: 10/s
   - contacts: { users: 30, devices: 1, book: 16, import_percent: 60 }
     rate: 1.25/s
     retry: { attempts: 5, base: 50ms, cap: 1s, budget_percent: 50 }
@@ -83,8 +84,10 @@ steps:
     load: { factor: 17.24 }
     heal_after: 30s
   - at: 8s
-    # Europe's one server has two shards. Move one of them to the new server.
+    # Europe's one server has three shards. Each new server takes one.
     move_replica: { shard: 0, to: { node: n6 } }
+  - at: 10s
+    move_replica: { shard: 5, to: { node: n11 } }
 settle: { stable_for: 2s, timeout: 15s }
 drain_timeout: 10s
 validity: { lag_p99: 5ms, min_operations: 5 }
@@ -107,8 +110,7 @@ expect:
     - send[zone:d].p99 < 500ms
     - send[zone:e].p99 < 500ms
   recovery:
-    # The added server ends the overload before the surge ends. This counts all zones, because Europe alone, at 82 % of its
-    # capacity, keeps refusing about 2 % of its sign-ups.
+    # The added servers end the overload before the surge ends.
     - sign_up[fault:1-load].time_to_recover < 20s
     - send.worst_gap < 1s
     - deliver.drained < 2s
@@ -149,13 +151,13 @@ provenance:
   - of: [system.latency_between_zones]
     confidence: assumed
     note: A ring of five locations with 10 ms between neighbours. The real ones are farther apart.
-  - of: [system.spares, "steps[1].at", "steps[1].move_replica"]
+  - of: [system.spares, "steps[1].at", "steps[1].move_replica", "steps[2].at", "steps[2].move_replica"]
     confidence: assumed
     source: S3.7
     note: The addition of servers is documented; their number and timing are not.
   - of: [system.shards, system.replicas]
     confidence: assumed
-    note: Two shards per zone, so that a second server in a zone can take over one.
+    note: Three shards per zone, so that two more servers in a zone can take over one each.
   - of: [system.capacity, system.capacity_by_zone]
     confidence: assumed
     source: "4.4"
@@ -175,7 +177,7 @@ provenance:
   - of: ["load[1].send.users", "load[1].send.size", "load[1].rate", "load[1].probe", "load[2].contacts.users", "load[2].rate"]
     confidence: assumed
     source: "4.0"
-    note: Absolute sizes are not preserved. The probes stand for existing users, with 15 messages/s on each shard.
+    note: Absolute sizes are not preserved. The probes stand for existing users, with 10 messages/s on each shard.
   - of: ["load[1].send.devices", "load[2].contacts.devices"]
     confidence: reported
     source: S3.16
@@ -221,6 +223,7 @@ profiles:
       incident.time_scale: 60
       "steps[0].heal_after": 300s
       "steps[1].at": 120s
+      "steps[2].at": 140s
       settle.timeout: 30s
       drain_timeout: 30s
       expect.recovery:
