@@ -1,11 +1,7 @@
 //! Capabilities of backends and systems, used to reject unsupported faults before a run.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 /// A feature that a fault may require. A plan is rejected if neither the backend nor the system provides it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Capability {
     /// The backend can start and kill nodes.
     Processes,
@@ -35,10 +31,6 @@ pub enum Capability {
     Load,
     /// The workload's clients have sessions that they can drop.
     Sessions,
-    /// The system verifies sign-ups through a code provider that can be made to fail.
-    Verification,
-    /// The system has a login rate limit that an operator can ramp.
-    LoginLimit,
     /// The system can move a replica on request.
     Placement,
     /// The system's nodes can back up their data on request.
@@ -47,8 +39,8 @@ pub enum Capability {
     Releases,
     /// Operator tools can reach the system over the same network path as users.
     Tools,
-    /// The system has a gateway discovery service whose answers can be overridden.
-    Discovery,
+    /// A feature that an extension defines, by name.
+    Custom(&'static str),
 }
 
 impl Capability {
@@ -70,13 +62,11 @@ impl Capability {
             Self::LeaderTransfer => "leader_transfer",
             Self::Load => "load",
             Self::Sessions => "sessions",
-            Self::Verification => "verification",
-            Self::LoginLimit => "login_limit",
             Self::Placement => "placement",
             Self::Backups => "backups",
             Self::Releases => "releases",
             Self::Tools => "tools",
-            Self::Discovery => "discovery",
+            Self::Custom(name) => name,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The [`Checker`] trait, its results, and the function that runs checkers.
+//! The [`Checker`] trait and its results.
 
 use firedrill_core::{
     base::Nanos,
@@ -58,6 +58,11 @@ pub trait Checker: Sync {
     fn description(&self) -> &'static str;
     /// Evaluates the property for one system. Must not panic on any history, and must run in O(n log n) time.
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator);
+    /// Returns the name of the check to which this checker adds its assertions, if it is not a check of its own. It then
+    /// runs after that check, whenever that check does.
+    fn part_of(&self) -> Option<&'static str> {
+        None
+    }
 }
 
 /// Collects a checker's results. It keeps the earliest violation as the counterexample, because that is usually the
@@ -136,28 +141,8 @@ impl CheckAccumulator {
     }
 }
 
-/// Runs each checker on all systems. The worst verdict wins (fail, then unknown, then pass), and assertion counts are
-/// summed.
-#[must_use]
-pub fn evaluate(history: &History, checkers: &[&dyn Checker]) -> Vec<Finding> {
-    checkers
-        .iter()
-        .map(|checker| {
-            history
-                .systems
-                .values()
-                .map(|system| {
-                    let mut tally = CheckAccumulator::of(history, system);
-                    checker.evaluate(history, system, &mut tally);
-                    tally.finding(checker.name())
-                })
-                .reduce(merge)
-                .unwrap_or_else(|| CheckAccumulator::default().finding(checker.name()))
-        })
-        .collect()
-}
-
-fn merge(a: Finding, b: Finding) -> Finding {
+/// Combines the findings of two systems.
+pub(crate) fn merge(a: Finding, b: Finding) -> Finding {
     let (mut worst, other) = if a.verdict >= b.verdict { (a, b) } else { (b, a) };
     worst.assertions += other.assertions;
     worst.violated += other.violated;

@@ -6,12 +6,14 @@ use firedrill_core::{
 };
 
 /// Formats a run time, such as `12.345 s`.
-pub(crate) fn timestamp(time: Nanos) -> String {
+#[must_use]
+pub fn timestamp(time: Nanos) -> String {
     format!("{:.3} s", time.as_millis_f64() / 1e3)
 }
 
 /// Describes a message with its sender, log and timestamps.
-pub(crate) fn message(item: &Item) -> String {
+#[must_use]
+pub fn message(item: &Item) -> String {
     let acked = match (item.acked, &item.acked_by) {
         (Some(time), Some(node)) => format!("acknowledged {} by {node}", timestamp(time)),
         (Some(time), None) => format!("acknowledged {}", timestamp(time)),
@@ -30,7 +32,8 @@ pub(crate) fn message(item: &Item) -> String {
 }
 
 /// Describes a message by item id, with details if the run sent it.
-pub(crate) fn message_by_id(system: &SystemView, item: u64) -> String {
+#[must_use]
+pub fn message_by_id(system: &SystemView, item: u64) -> String {
     system
         .items
         .get(&item)
@@ -38,6 +41,7 @@ pub(crate) fn message_by_id(system: &SystemView, item: u64) -> String {
 }
 
 /// Describes a device.
-pub(crate) fn device(user: u64, device: u32) -> String {
+#[must_use]
+pub fn device(user: u64, device: u32) -> String {
     format!("device {device} of user {user}")
 }

@@ -1,14 +1,9 @@
 //! Runs the checkers on valid and on mutated histories. Each mutation names the check that must catch it.
 
 mod blast_radius;
-mod chat_fixture;
-mod contacts;
-mod groups;
 mod node_recovery;
 mod ownership;
 mod restore;
-mod status_page;
-mod user_state;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,48 +13,22 @@ use std::{
 use firedrill_core::{
     base::Nanos,
     history::{
-        Class, Event, FaultChange, HarnessEvent, HarnessKind, History, LOST_REASON_GAP, Observed, Operation, Outcome,
-        Phase, ProcessChange, ProcessEvent, ReadBack, SessionChange, Shown, Subject,
+        Class, Delivered, Event, FaultChange, HarnessEvent, HarnessKind, History, LOST_REASON_GAP, Observed, Outcome,
+        Phase, ProcessChange, ProcessEvent, ReadBack, SessionChange, Subject,
+        fixture::{Fixture, apply_mutations, delivered_mut, op_mut, script, set_backlog},
         synthetic::{Effect, OutageSpec, Script},
     },
 };
 use proptest::prelude::*;
 
-use crate::{ALL, Finding, Verdict, evaluate};
-
-/// Returns a short run with outages that cause unknown outcomes, retries and a backlog.
-fn script() -> Script {
-    Script {
-        users: 6,
-        gap: Duration::from_millis(20),
-        probe_gap: Duration::from_millis(200),
-        outages: vec![
-            OutageSpec::ms(4500, 7500, Effect::Stall),
-            OutageSpec::ms(9000, 9400, Effect::Refuse),
-        ],
-        retries: 1,
-        load_end: Nanos::from_millis(13_000),
-        ..Script::default()
-    }
-}
+use crate::{Finding, Verdict, all, evaluate};
 
 fn findings(script: &Script, events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
-    let history = History::new(script.header(), events);
-    evaluate(&history, ALL).into_iter().map(|f| (f.name, f)).collect()
-}
-
-fn shown_mut(event: &mut Event) -> Option<&mut Shown> {
-    match event {
-        Event::Shown(shown) => Some(shown),
-        _ => None,
+    let mut history = History::new(script.header(), events);
+    for system in history.systems.values_mut() {
+        system.reports_digests = true;
     }
-}
-
-fn op_mut(event: &mut Event) -> Option<&mut Operation> {
-    match event {
-        Event::Op(op) => Some(op),
-        _ => None,
-    }
+    evaluate(&history, all()).into_iter().map(|f| (f.name, f)).collect()
 }
 
 fn send_ok(event: &Event) -> Option<u64> {
@@ -86,7 +55,7 @@ fn remove_from_reads(events: &mut [Event], item: u64) {
 }
 
 fn remove_deliveries(events: &mut Vec<Event>, item: u64) {
-    events.retain(|e| !matches!(e, Event::Shown(s) if s.item == Some(item)));
+    events.retain(|e| !matches!(e, Event::Delivered(s) if s.item == Some(item)));
 }
 
 /// Changes the outcome of every attempt for `item` to unknown.
@@ -126,17 +95,6 @@ fn mid_run_read(events: &[Event], at_ms: u64, after: u64) -> ReadBack {
     read
 }
 
-/// Sets the backlog that every node reports.
-fn set_backlog(events: &mut [Event], pending: u64) {
-    for event in events {
-        if let Event::Observed(observed) = event
-            && let Some(status) = &mut observed.status
-        {
-            status.backlog = pending;
-        }
-    }
-}
-
 fn not_drained(events: &mut Vec<Event>) {
     events.push(Event::Harness(HarnessEvent {
         at: Nanos::from_millis(15_900),
@@ -148,7 +106,7 @@ fn not_drained(events: &mut Vec<Event>) {
 /// Renumbers each device's stream so that removed deliveries leave no gap.
 fn renumber_streams(events: &mut [Event]) {
     let mut next: BTreeMap<(u64, u32), u64> = BTreeMap::new();
-    for shown in events.iter_mut().filter_map(shown_mut) {
+    for shown in events.iter_mut().filter_map(delivered_mut) {
         let next = next.entry((shown.user, shown.device)).or_default();
         *next += 1;
         shown.sequence = *next;
@@ -176,23 +134,12 @@ fn valid_history_passes_all_exercised_checks() {
         [
             "bad-resume",
             "blast-radius",
-            "early-receipt",
-            "false-all-clear",
-            "ghost-online",
-            "history-leak",
-            "membership-leak",
-            "missed-after-join",
             "node-recovery",
-            "outsider-accepted",
             "own-device-staleness",
             "ownership",
-            "phantom-contact",
-            "receipt-regress",
-            "shrinking-history",
             "stale",
-            "unread-count"
         ],
-        "a run with one read and no groups, lists or reconnects does not exercise these"
+        "a run with one read and no reconnects does not exercise these"
     );
     assert!(
         found["retry-duplicate"].assertions > 0,
@@ -244,7 +191,7 @@ const VIOLATIONS: &[Mutation] = &[
     ("lost-acked", |events| {
         let item = acked(events, 60);
         make_unknown(events, item);
-        events.retain(|e| !matches!(e, Event::Shown(s) if s.item == Some(item) && s.device == 1));
+        events.retain(|e| !matches!(e, Event::Delivered(s) if s.item == Some(item) && s.device == 1));
         renumber_streams(events);
     }),
     ("vanished", |events| {
@@ -312,15 +259,15 @@ const VIOLATIONS: &[Mutation] = &[
         assert!(retried.is_some());
     }),
     ("duplicate-delivered", |events| {
-        let shown = events.iter_mut().filter_map(shown_mut).last().unwrap().clone();
-        events.push(Event::Shown(Shown {
+        let shown = events.iter_mut().filter_map(delivered_mut).last().unwrap().clone();
+        events.push(Event::Delivered(Delivered {
             at: shown.at.plus(Duration::from_millis(1)),
             sequence: shown.sequence + 1,
             ..shown
         }));
     }),
     ("phantom", |events| {
-        events.iter_mut().filter_map(shown_mut).next().unwrap().item = Some(77_777_777);
+        events.iter_mut().filter_map(delivered_mut).next().unwrap().item = Some(77_777_777);
     }),
     ("aborted-read", |events| {
         let item = acked(events, 20);
@@ -331,17 +278,13 @@ const VIOLATIONS: &[Mutation] = &[
         }
     }),
     ("corrupted", |events| {
-        events.iter_mut().filter_map(shown_mut).nth(5).unwrap().hash ^= 1;
+        events.iter_mut().filter_map(delivered_mut).nth(5).unwrap().hash ^= 1;
     }),
     ("corrupted", |events| {
-        events.iter_mut().filter_map(shown_mut).nth(5).unwrap().item = None;
+        events.iter_mut().filter_map(delivered_mut).nth(5).unwrap().item = None;
     }),
     ("misattributed", |events| {
-        events.iter_mut().filter_map(shown_mut).nth(5).unwrap().author ^= 4;
-    }),
-    ("cross-user-leak", |events| {
-        let shown = events.iter_mut().filter_map(shown_mut).nth(5).unwrap();
-        shown.user ^= 2;
+        events.iter_mut().filter_map(delivered_mut).nth(5).unwrap().author ^= 4;
     }),
     ("divergent-order", |events| {
         swap_bodies(events, |a, b| {
@@ -357,7 +300,7 @@ const VIOLATIONS: &[Mutation] = &[
     ("causal-reorder", |events| {
         let authors: BTreeMap<u64, u64> = events
             .iter_mut()
-            .filter_map(shown_mut)
+            .filter_map(delivered_mut)
             .filter_map(|s| Some((s.item?, s.author)))
             .collect();
         for event in events {
@@ -375,13 +318,13 @@ const VIOLATIONS: &[Mutation] = &[
         }
     }),
     ("stream-regress", |events| {
-        let shown = events.iter_mut().filter_map(shown_mut).nth(60).unwrap();
+        let shown = events.iter_mut().filter_map(delivered_mut).nth(60).unwrap();
         shown.sequence = 1;
     }),
     // An entry repeats within one connection, and the device discards it.
     ("stream-regress", |events| {
         let last = last_shown(events, 2, 1);
-        events.push(Event::Shown(Shown {
+        events.push(Event::Delivered(Delivered {
             at: last.at.plus(Duration::from_millis(1)),
             sequence: last.sequence - 3,
             repeated_on_wire: true,
@@ -397,7 +340,7 @@ const VIOLATIONS: &[Mutation] = &[
         let (user, device) = (2, 1);
         let mine = events
             .iter_mut()
-            .filter_map(shown_mut)
+            .filter_map(delivered_mut)
             .filter(|s| s.user == user && s.device == device);
         for shown in mine.skip(10) {
             shown.sequence += 1;
@@ -428,7 +371,7 @@ const VIOLATIONS: &[Mutation] = &[
         );
         let sequence = last.sequence;
         let at = last.at.plus(Duration::from_millis(5));
-        events.push(Event::Shown(Shown {
+        events.push(Event::Delivered(Delivered {
             at,
             connection: 2,
             sequence,
@@ -451,7 +394,7 @@ const VIOLATIONS: &[Mutation] = &[
     // The account's other device received the message before this connection opened.
     ("false-current", |events| {
         let last = last_shown(events, 2, 1);
-        events.retain(|e| !matches!(e, Event::Shown(s) if s.item == last.item && s.device == 1));
+        events.retain(|e| !matches!(e, Event::Delivered(s) if s.item == last.item && s.device == 1));
         lose_stream(events, last.at.plus(Duration::from_millis(40)), "reset");
         push_session(
             events,
@@ -469,32 +412,6 @@ const VIOLATIONS: &[Mutation] = &[
                 incarnation: 1,
             },
         );
-    }),
-    ("account", |events| {
-        for op in events.iter_mut().filter_map(op_mut) {
-            if let Subject::Account { phone, .. } = &mut op.subject {
-                *phone = "+1".to_owned();
-            }
-        }
-    }),
-    // The repeated sign-up after the load returns a different account.
-    ("account", |events| {
-        let (user, _) = repeated_sign_ups(events).nth(2).unwrap();
-        *user = Some(77);
-    }),
-    // It returns the same account, but as newly created.
-    ("account", |events| {
-        let (_, created) = repeated_sign_ups(events).nth(2).unwrap();
-        *created = Some(true);
-    }),
-    ("account", |events| {
-        for op in events.iter_mut().filter_map(op_mut) {
-            if op.class == Class::LogIn {
-                op.outcome = Outcome::Failed;
-                op.error = Some("NOT_FOUND".to_owned());
-                return;
-            }
-        }
     }),
     ("consensus", |events| {
         groups(events, |node, _, group| group.leader |= node == "n2");
@@ -580,18 +497,12 @@ const INCONCLUSIVE: &[Mutation] = &[
         }
         set_backlog(events, 5);
     }),
-    // No sign-up is repeated after the load.
-    ("account", |events| {
-        events.retain(
-            |e| !matches!(e, Event::Op(op) if op.class == Class::SignUp && op.sent > Nanos::from_millis(13_000)),
-        );
-    }),
     ("liveness", |events| {
         lose_stream(events, Nanos::from_millis(12_900), "reset");
         not_drained(events);
     }),
     ("phantom", |events| {
-        events.iter_mut().filter_map(shown_mut).next().unwrap().item = Some(77_777_777);
+        events.iter_mut().filter_map(delivered_mut).next().unwrap().item = Some(77_777_777);
         events.retain(|e| !matches!(e, Event::Phase(p) if p.phase == Phase::TearDown));
     }),
     ("assumptions", |events| {
@@ -600,16 +511,6 @@ const INCONCLUSIVE: &[Mutation] = &[
     ("assumptions", |events| {
         let op = events.iter_mut().filter_map(op_mut).nth(100).unwrap();
         op.sent = op.done.plus(Duration::from_millis(1));
-    }),
-    // An account exists before the first sign-up.
-    ("assumptions", |events| {
-        let first = events
-            .iter_mut()
-            .filter_map(op_mut)
-            .find(|op| op.class == Class::SignUp);
-        if let Subject::Account { created, .. } = &mut first.unwrap().subject {
-            *created = Some(false);
-        }
     }),
     // A log has an entry ahead of the run's first write.
     ("assumptions", |events| {
@@ -704,12 +605,12 @@ fn lost_acked_identifies_affected_replicas() {
 }
 
 /// Swaps the messages of two deliveries that match `same` and are far enough apart that their sends did not overlap.
-fn swap_bodies(events: &mut [Event], same: fn(&Shown, &Shown) -> bool) {
-    let shown: Vec<(usize, Shown)> = events
+fn swap_bodies(events: &mut [Event], same: fn(&Delivered, &Delivered) -> bool) {
+    let shown: Vec<(usize, Delivered)> = events
         .iter()
         .enumerate()
         .filter_map(|(n, e)| match e {
-            Event::Shown(s) if s.at < Nanos::from_millis(4000) => Some((n, s.clone())),
+            Event::Delivered(s) if s.at < Nanos::from_millis(4000) => Some((n, s.clone())),
             _ => None,
         })
         .collect();
@@ -726,30 +627,21 @@ fn swap_bodies(events: &mut [Event], same: fn(&Shown, &Shown) -> bool) {
         })
         .unwrap();
     let (first, second) = events.split_at_mut(b);
-    let (first, second) = (shown_mut(&mut first[a]).unwrap(), shown_mut(&mut second[0]).unwrap());
+    let (first, second) = (
+        delivered_mut(&mut first[a]).unwrap(),
+        delivered_mut(&mut second[0]).unwrap(),
+    );
     std::mem::swap(&mut first.item, &mut second.item);
     std::mem::swap(&mut first.hash, &mut second.hash);
     std::mem::swap(&mut first.position, &mut second.position);
 }
 
-fn last_shown(events: &mut [Event], user: u64, device: u32) -> Shown {
-    let mine = events.iter_mut().filter_map(shown_mut);
+fn last_shown(events: &mut [Event], user: u64, device: u32) -> Delivered {
+    let mine = events.iter_mut().filter_map(delivered_mut);
     mine.filter(|s| s.user == user && s.device == device)
         .last()
         .unwrap()
         .clone()
-}
-
-/// Returns the `user` and `created` fields of the sign-ups after the load.
-fn repeated_sign_ups(events: &mut [Event]) -> impl Iterator<Item = (&mut Option<u64>, &mut Option<bool>)> {
-    let late = events
-        .iter_mut()
-        .filter_map(op_mut)
-        .filter(|op| op.sent > Nanos::from_millis(13_000));
-    late.filter_map(|op| match &mut op.subject {
-        Subject::Account { user, created, .. } => Some((user, created)),
-        _ => None,
-    })
 }
 
 /// Records that device 1 of user 2 lost its stream.
@@ -837,14 +729,11 @@ fn undecidable_histories_are_inconclusive() {
 #[test]
 fn every_check_has_a_negative_test() {
     let mut covered: BTreeSet<&str> = VIOLATIONS.iter().chain(INCONCLUSIVE).map(|(name, _)| *name).collect();
-    covered.extend(groups::VIOLATIONS.iter().map(|(name, _)| *name));
-    covered.extend(contacts::COVERED);
-    covered.extend(status_page::COVERED);
+    covered.insert("own-device-staleness");
     covered.extend(ownership::COVERED);
     covered.extend(blast_radius::COVERED);
     covered.extend(node_recovery::COVERED);
-    covered.extend(user_state::VIOLATIONS.iter().map(|(name, _)| *name));
-    for checker in ALL {
+    for checker in all() {
         assert!(
             covered.contains(checker.name()),
             "no mutation covers {}",
@@ -854,39 +743,23 @@ fn every_check_has_a_negative_test() {
 }
 
 #[test]
-fn names_are_unique_and_kebab_case() {
-    let names: BTreeSet<_> = ALL.iter().map(|p| p.name()).collect();
-    assert_eq!(names.len(), ALL.len());
-    for checker in ALL {
-        assert!(checker.name().chars().all(|c| c.is_ascii_lowercase() || c == '-'));
-        assert!(checker.description().len() > 20 && crate::checker_named(checker.name()).is_some());
-    }
+fn detects_message_missing_on_senders_other_device() {
+    let mut fixture = Fixture::of(2);
+    fixture.send_direct(1, 2);
+    let mut events = fixture.finish();
+    let verdict = |events: &[Event]| findings(&script(), events.to_vec())["own-device-staleness"].verdict;
+    assert_eq!(verdict(&events), Verdict::Pass);
+    events.retain(|e| !matches!(e, Event::Delivered(it) if (it.user, it.device) == (1, 2)));
+    assert_eq!(verdict(&events), Verdict::Fail);
 }
 
-/// Concurrent sign-ups of one number may execute in either order. An account predates the run only if it was reported
-/// before the creating sign-up was sent.
 #[test]
-fn concurrent_sign_up_is_not_a_preexisting_account() {
-    let script = script();
-    for (later, verdict) in [(false, Verdict::Pass), (true, Verdict::Unknown)] {
-        let mut events = script.events();
-        let first = events
-            .iter_mut()
-            .filter_map(op_mut)
-            .find(|op| op.class == Class::SignUp)
-            .unwrap();
-        let mut creator = first.clone();
-        (creator.id, creator.session) = (900_001, 900_001);
-        first.done = first.done.max(first.sent.plus(Duration::from_millis(2)));
-        creator.sent = if later { first.done } else { first.sent }.plus(Duration::from_millis(1));
-        (creator.intended, creator.done) = (creator.sent, creator.sent.plus(Duration::from_millis(5)));
-        let Subject::Account { created, .. } = &mut first.subject else {
-            panic!("a sign-up has an account subject")
-        };
-        *created = Some(false);
-        events.push(Event::Op(creator));
-        let found = findings(&script, events);
-        assert_eq!(found["assumptions"].verdict, verdict, "{:?}", found["assumptions"]);
+fn names_are_unique_and_kebab_case() {
+    let names: BTreeSet<_> = all().iter().map(|p| p.name()).collect();
+    assert_eq!(names.len(), all().len());
+    for checker in all() {
+        assert!(checker.name().chars().all(|c| c.is_ascii_lowercase() || c == '-'));
+        assert!(checker.description().len() > 20 && crate::checker_named(checker.name()).is_some());
     }
 }
 
@@ -915,7 +788,12 @@ fn later_write_may_overwrite_a_key() {
         for event in &mut events {
             match event {
                 Event::Op(op) => {
-                    if let Subject::Item { log, owed: pending, .. } = &mut op.subject {
+                    if let Subject::Item {
+                        log,
+                        recipients: pending,
+                        ..
+                    } = &mut op.subject
+                    {
                         *log = log.replace("c:", "k:");
                         pending.clear();
                     }
@@ -1097,7 +975,7 @@ fn duplicates_are_allowed_only_after_reconnect() {
         let mut events = good.clone();
         let last = last_shown(&mut events, 2, 1);
         for (n, sequence) in (1..).zip([last.sequence - 1, last.sequence]) {
-            events.push(Event::Shown(Shown {
+            events.push(Event::Delivered(Delivered {
                 at: last.at.plus(Duration::from_millis(n)),
                 connection,
                 sequence,
@@ -1108,11 +986,11 @@ fn duplicates_are_allowed_only_after_reconnect() {
         }
         // Restore the original items, which this test does not examine.
         for event in &mut events {
-            if let Event::Shown(shown) = event
+            if let Event::Delivered(shown) = event
                 && shown.repeated_on_wire
             {
                 shown.item = good.iter().find_map(|e| match e {
-                    Event::Shown(s) if (s.user, s.device, s.sequence) == (2, 1, shown.sequence) => s.item,
+                    Event::Delivered(s) if (s.user, s.device, s.sequence) == (2, 1, shown.sequence) => s.item,
                     _ => None,
                 });
             }
@@ -1170,51 +1048,6 @@ fn arbitrary_mutations() -> impl Strategy<Value = Vec<(usize, u8, u64)>> {
     proptest::collection::vec((any::<usize>(), any::<u8>(), any::<u64>()), 0..60)
 }
 
-fn apply_mutations(events: &mut Vec<Event>, mutations: &[(usize, u8, u64)]) {
-    for (place, how, value) in mutations {
-        if events.is_empty() {
-            return;
-        }
-        let place = place % events.len();
-        let time = if value % 3 == 0 { Nanos(u64::MAX) } else { Nanos(*value) };
-        match (how % 6, &mut events[place]) {
-            (0, _) => {
-                events.remove(place);
-            }
-            (1, Event::Shown(s)) => (s.at, s.sequence, s.position) = (time, *value, u64::MAX),
-            (1, Event::Op(o)) => (o.done, o.sent) = (time, Nanos(u64::MAX - 1)),
-            (1, Event::Fault(f)) => {
-                f.change = FaultChange::Installed {
-                    effective: time,
-                    evidence: String::new(),
-                }
-            }
-            (2, Event::Shown(s)) => (s.item, s.user, s.device) = (Some(*value), *value, u32::MAX),
-            (2, Event::Op(o)) => (o.intended, o.outcome) = (time, Outcome::Unknown),
-            (2, Event::Fault(f)) => {
-                f.change = FaultChange::Healed {
-                    healed: time,
-                    evidence: String::new(),
-                }
-            }
-            (3, Event::Session(s)) => {
-                s.change = SessionChange::Connected {
-                    connection: 9,
-                    after: u64::MAX,
-                }
-            }
-            (3, Event::Read(r)) => (r.began, r.ended) = (time, Nanos(0)),
-            (3, Event::Phase(p)) => p.at = time,
-            (4, _) => {
-                let event = events[place].clone();
-                events.insert((place * 7) % events.len(), event);
-            }
-            (_, Event::Observed(o)) => (o.at, o.status) = (time, None),
-            _ => events.truncate(events.len() * 3 / 4),
-        }
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
@@ -1224,8 +1057,8 @@ proptest! {
         let mut events = script.events();
         apply_mutations(&mut events, &mutations);
         let history = History::new(script.header(), events);
-        let found = evaluate(&history, ALL);
-        prop_assert_eq!(found.len(), ALL.len());
+        let found = evaluate(&history, all());
+        prop_assert_eq!(found.len(), all().len());
         let rows = firedrill_recovery::rows(&history);
         prop_assert!(rows.iter().all(|row| row.bound_ms.is_finite()));
     }

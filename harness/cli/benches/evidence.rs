@@ -38,10 +38,10 @@ type Fault = fn(Target) -> FaultSpec;
 
 /// The faults to measure. Each is injected on a randomly chosen node.
 const FAULTS: [(&str, Fault); 3] = [
-    ("kill", |target| FaultSpec::Kill(Kill(target))),
-    ("freeze", |target| FaultSpec::Freeze(Freeze(target))),
+    ("kill", |target| FaultSpec::from(Kill(target))),
+    ("freeze", |target| FaultSpec::from(Freeze(target))),
     ("cut", |target| {
-        FaultSpec::Isolate(Isolate {
+        FaultSpec::from(Isolate {
             target,
             plane: Plane::All,
         })

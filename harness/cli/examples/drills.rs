@@ -2,6 +2,9 @@
 //!
 //! `cargo run --example drills -- leader`
 
+// Registers the `messaging` system that these scenarios use.
+use firedrill_chat as _;
+
 pub(crate) fn main() -> std::process::ExitCode {
     let dir = std::env::var_os("DRILLS").unwrap_or_else(|| "scenarios/fault".into());
     firedrill::suite::directory(dir)

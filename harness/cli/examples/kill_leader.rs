@@ -2,10 +2,10 @@
 //!
 //! `cargo run --release --example kill_leader`
 
-use firedrill::drill::{Cluster, Result, SendMessages, Target, secs};
+use firedrill::drill::{Result, SendMessages, Target, secs};
 
 pub(crate) async fn killed_leader_is_replaced() -> Result {
-    let cluster = Cluster::messaging().nodes(3).start().await?; // torn down on drop, panic and Ctrl-C
+    let cluster = firedrill_chat::cluster().nodes(3).start().await?; // torn down on drop, panic and Ctrl-C
     let load = cluster.load(SendMessages::per_second(60)).start().await?; // open loop
     load.steady(secs(3)).await?; // Err(Inconclusive) if it never gets steady
     let fault = cluster.kill(Target::Leader).await?; // returns once the fault took effect

@@ -4,20 +4,21 @@ use std::fmt::Write as _;
 
 use firedrill::{
     plan,
-    scenario::{self, INJECTED_BUGS, LoadedScenario},
+    scenario::{self, LoadedScenario},
 };
 use firedrill_backend as backend;
 use firedrill_check as check;
 use firedrill_core::{
     base::{
-        Exit, did_you_mean,
-        expr::{CLASSES, METRICS, Scope, Unit},
+        Class, Exit, did_you_mean,
+        expr::{METRICS, Scope, Unit},
     },
     target,
 };
 use firedrill_fault as fault;
 
 use crate::{
+    INJECTED_BUGS,
     list::{self, Category},
     output::{note, out},
     scenarios,
@@ -76,7 +77,7 @@ pub(crate) fn names() -> Vec<String> {
     ];
     let listed = lists.into_iter().flat_map(list::rows).map(|(name, ..)| name);
     let metrics = METRICS.iter().map(|metric| metric.name.to_owned());
-    let classes = CLASSES.iter().map(|class| (*class).to_owned());
+    let classes = Class::all().iter().map(|class| class.name().to_owned());
     let injected_bugs = INJECTED_BUGS.iter().map(|(name, _)| (*name).to_owned());
     let codes = Exit::ALL.iter().map(|exit| exit.code().to_string());
     listed
@@ -144,18 +145,17 @@ fn target_text(name: &str) -> Option<String> {
 }
 
 fn system_text(name: &str) -> Option<String> {
-    let (kind, _, about) = scenario::SystemKind::ALL.iter().find(|(_, known, _)| *known == name)?;
-    let fields: Vec<String> = scenario::FIELDS
-        .iter()
-        .filter(|field| field.kind == *kind)
-        .map(|field| {
-            if field.required {
-                format!("{} (required)", field.name)
-            } else {
-                field.name.to_owned()
-            }
-        })
-        .collect();
+    let kind: scenario::SystemKind = name.parse().ok()?;
+    let about = kind.description();
+    let required = |key: &str| scenario::FIELDS.iter().any(|field| field.name == key && field.required);
+    let label = |key: String| {
+        if required(&key) {
+            format!("{key} (required)")
+        } else {
+            key
+        }
+    };
+    let fields: Vec<String> = kind.keys().into_iter().map(label).collect();
     Some(format!(
         "{name} is a kind of system\n  {about}\n  specific fields  {}\n",
         fields.join(", ")
@@ -206,21 +206,7 @@ fn metric_text(name: &str) -> Option<String> {
 }
 
 fn class_text(name: &str) -> Option<String> {
-    let about = match *CLASSES.iter().find(|class| **class == name)? {
-        "sign_up" => "creating an account",
-        "log_in" => "opening a session for a device",
-        "send" => "sending a message, from its scheduled time to its acknowledgement",
-        "deliver" => "delivering a message, from its scheduled send time to its arrival on one recipient device",
-        "sync" => "resuming a device's stream until it has caught up",
-        "read" => "reading a conversation",
-        "group" => "changing or reading a group's membership",
-        "contacts" => "adding or listing contacts",
-        "open" => "opening the app: listing the user's conversations, which may be stale",
-        "receipt" => "sending a delivery or read receipt",
-        "presence" => "querying which users are online",
-        "put" => "writing a key to a key-value store",
-        _ => "a generic request, checked only for availability",
-    };
+    let about = Class::named(name)?.info().description;
     Some(format!("{name} is a class of operations\n  {about}\n"))
 }
 

@@ -114,17 +114,18 @@ pub(crate) fn command() -> clap::Command {
     Cli::command()
 }
 
+#[cfg(feature = "messaging")]
+use firedrill_chat::system::INJECTED_BUGS;
+#[cfg(not(feature = "messaging"))]
+const INJECTED_BUGS: &[(&str, &str)] = &[];
+
 /// Parses the process's arguments and runs the subcommand. `built_in` holds the shipped scenarios.
 #[must_use]
 pub fn main(built_in: &'static include_dir::Dir<'static>) -> std::process::ExitCode {
     scenarios::BUILT_IN.get_or_init(|| built_in);
     // This binary also runs the chat service's nodes, so a run needs only one executable.
-    #[cfg(feature = "messaging")]
-    if std::env::args_os()
-        .nth(1)
-        .is_some_and(|first| first == firedrill_system::NODE_COMMAND)
-    {
-        return target_service::process::run_from_args(std::env::args_os().skip(1));
+    if let Some(exit_code) = firedrill::run_node() {
+        return exit_code;
     }
     match Cli::try_parse() {
         Ok(cli) => dispatch(cli.command).into(),

@@ -102,7 +102,7 @@ fn list_scenarios(args: &Args) -> Exit {
 /// Returns the entries of a category. Empty for scenarios.
 pub(crate) fn rows(what: Category) -> Vec<Row> {
     match what {
-        Category::Faults => fault::ALL
+        Category::Faults => fault::all()
             .iter()
             .map(|fault_kind| {
                 (
@@ -122,9 +122,9 @@ pub(crate) fn rows(what: Category) -> Vec<Row> {
                 )
             })
             .collect(),
-        Category::Systems => SystemKind::ALL
+        Category::Systems => SystemKind::all()
             .iter()
-            .map(|(_, name, about)| ((*name).to_owned(), String::new(), (*about).to_owned()))
+            .map(|kind| (kind.name().to_owned(), String::new(), kind.description().to_owned()))
             .collect(),
         Category::Backends => backend::ALL
             .iter()
@@ -141,7 +141,7 @@ pub(crate) fn rows(what: Category) -> Vec<Row> {
                 )
             })
             .collect(),
-        Category::Checks => check::ALL
+        Category::Checks => check::all()
             .iter()
             .map(|checker| {
                 (

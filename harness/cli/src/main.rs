@@ -3,9 +3,5 @@
 static SCENARIOS: include_dir::Dir<'_> = include_dir::include_dir!("$CARGO_MANIFEST_DIR/../../scenarios");
 
 fn main() -> std::process::ExitCode {
-    #[cfg(feature = "messaging")]
-    if let Some(exit_code) = firedrill::system::run_node(std::env::args_os()) {
-        return exit_code;
-    }
     firedrill_cli::main(&SCENARIOS)
 }

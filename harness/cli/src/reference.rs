@@ -2,14 +2,17 @@
 
 use std::fmt::Write as _;
 
-use firedrill::scenario::{INJECTED_BUGS, schema};
+use firedrill::scenario::schema;
 use firedrill_core::base::{
     Exit,
     expr::{METRICS, Scope, Unit},
 };
 use serde_json::Value;
 
-use crate::list::{self, Category};
+use crate::{
+    INJECTED_BUGS,
+    list::{self, Category},
+};
 
 const INTRODUCTION: &str = "\
 # Scenario files

@@ -5,6 +5,7 @@ mod common;
 #[path = "../examples/drills.rs"]
 mod drills;
 
+use firedrill_chat as _;
 use std::{
     fs,
     path::PathBuf,

@@ -3,4 +3,5 @@
 
 pub mod base;
 pub mod history;
+pub mod registry;
 pub mod target;

@@ -1,4 +1,5 @@
-//! Fault kinds and the engine that injects and heals them. Each kind has its own file.
+//! Fault kinds and the engine that injects and heals them. Each kind has its own file, where it
+//! implements [`FaultKind`] and calls [`register_fault!`].
 //!
 //! When a fault is due, its kind resolves the targets against a [`ResolveContext`] and returns an [`Action`], which the
 //! [`Engine`] applies. Faults are idempotent, have a lease, and are synced to the undo journal before they are applied.
@@ -8,8 +9,9 @@
 mod amount;
 mod engine;
 mod evidence;
-mod kinds;
+mod injector;
 mod operation;
+mod registry;
 mod resolve;
 mod spec;
 mod status_snapshot;
@@ -33,16 +35,15 @@ pub use admin::undrain_zone::UndrainZone;
 pub use admin::upgrade::Upgrade;
 pub use admin::wipe::Wipe;
 pub use amount::Amount;
-pub use application::discovery::{Discovery, WrongAnswer};
-pub use application::ramp_logins::RampLogins;
-pub use application::verification::Verification;
 pub use client::disconnect::{Disconnect, Reconnect};
 pub use client::load::Load;
 pub use client::pause_clients::PauseClients;
 pub use client::restart_clients::RestartClients;
 pub use engine::{ArmedFault, Engine, EngineParts, FaultError, Injection, LEASE};
 pub use evidence::Evidence;
-pub use kinds::{ALL, FaultSpec, find};
+#[doc(hidden)]
+pub use firedrill_core::registry::inventory;
+pub use injector::{CustomAction, Injector, InjectorContext, InjectorError};
 pub use network::bandwidth::Bandwidth;
 pub use network::connections::Connections;
 pub use network::delay::Delay;
@@ -63,13 +64,11 @@ pub use process::power_loss::PowerLoss;
 pub use process::restart::Restart;
 pub use process::stop::Stop;
 pub use process::stop_all::{StartStage, StopAll};
+pub use registry::{FaultSpec, RegisteredFault, all, find};
 pub use resolve::{Action, LinkRules, ResolveContext, ResolvedFault};
 pub use spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError};
 
-pub use firedrill_system::RELEASES;
-
 mod admin;
-mod application;
 mod client;
 mod network;
 mod process;

@@ -2,16 +2,20 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
 use firedrill_backend::{Direction, Endpoint, LinkId, LinkRule, NodeLimits, Plane};
 use firedrill_core::target::{self, NodeName, Observations, Target, Topology};
-use firedrill_system::AppFault;
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
-    network::until_repaired::Repair, operation::OperationPlan, process::cold_start::ColdStart, spec::SpecError,
+    injector::{CustomAction, Injector},
+    network::until_repaired::Repair,
+    operation::OperationPlan,
+    process::cold_start::ColdStart,
+    spec::SpecError,
 };
 
 /// Link rules by link and direction.
@@ -48,6 +52,14 @@ pub struct ResolvedFault {
 }
 
 impl ResolvedFault {
+    /// Builds a fault that `injector` applies to `targets`. If it makes nodes unavailable, also set `affected`.
+    pub fn custom(injector: impl Injector + 'static, targets: Vec<String>) -> Self {
+        Self {
+            targets,
+            ..Self::for_clients(Action::Custom(CustomAction(Arc::new(injector))))
+        }
+    }
+
     /// Builds a fault that acts on clients and affects no node.
     pub(crate) fn for_clients(action: Action) -> Self {
         Self {
@@ -123,8 +135,8 @@ pub enum Action {
         /// Time to reach the new rate.
         ramp: Duration,
     },
-    /// Sets a fault through the system's admin API. Healed by clearing it.
-    AppFault(AppFault),
+    /// Runs an [`Injector`]. See [`ResolvedFault::custom`].
+    Custom(CustomAction),
     /// Stops a node and permanently empties its data directory.
     Wipe {
         /// The node to wipe.

@@ -1,9 +1,11 @@
 //! The [`FaultKind`] trait: metadata, validation and target resolution for one kind of fault.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt::Debug};
 
 use firedrill_backend::{Capability, Plane};
 use firedrill_core::target::{self, Target, TargetError, Topology};
+use schemars::JsonSchema;
+use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     operation::Interrupt,
@@ -98,7 +100,9 @@ impl SpecError {
 }
 
 /// A kind of fault, implemented by the type that holds its scenario parameters.
-pub trait FaultKind {
+///
+/// Register it with [`register_fault!`](crate::register_fault).
+pub trait FaultKind: Debug + Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static {
     /// Metadata of this kind.
     const INFO: FaultKindInfo;
 

@@ -26,6 +26,7 @@ fn topology() -> Topology {
             zone: "a".to_owned(),
         }],
         placement_members: ["n1".to_owned()].into(),
+        releases: ["1", "2", "2-bad"].map(str::to_owned).into(),
     }
 }
 
@@ -40,7 +41,7 @@ fn validation_error(yaml: &str) -> String {
 #[test]
 fn fault_kinds_have_unique_names_and_valid_examples() {
     let mut names = BTreeSet::new();
-    for info in ALL {
+    for info in all() {
         assert!(names.insert(info.name), "{} twice", info.name);
         let spec = parse(info.example);
         assert_eq!(spec.kind(), info.name);
@@ -243,10 +244,7 @@ fn invalid_faults_are_rejected_with_a_remedy() {
 
 #[test]
 fn shards_parse_as_list_or_all() {
-    let shards = |yaml: &str| match parse(yaml) {
-        FaultSpec::Migrate(it) => it.shards,
-        other => panic!("{other:?}"),
-    };
+    let shards = |yaml: &str| parse(yaml).get::<Migrate>().expect("a migration").shards.clone();
     assert_eq!(shards("migrate: { shards: all, to: all }"), Shards::All);
     assert_eq!(
         shards("migrate: { shards: [0, 2], to: all }"),
@@ -272,8 +270,7 @@ fn removing_placement_member_suggests_spares() {
 
 #[test]
 fn flap_duration_spans_all_bursts() {
-    let FaultSpec::Flap(flap) = parse("flap: { partition: { all_nodes: true }, on: 4s, off: 3s, times: 5 }") else {
-        panic!("not a flap")
-    };
+    let flap = parse("flap: { partition: { all_nodes: true }, on: 4s, off: 3s, times: 5 }");
+    let flap = flap.get::<Flap>().expect("a flap");
     assert_eq!(flap.duration_ms(), 32_000);
 }

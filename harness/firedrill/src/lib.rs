@@ -3,15 +3,17 @@
 
 pub mod controller;
 pub mod drill;
+mod embedded;
 pub mod plan;
 pub mod scenario;
 pub mod suite;
 #[cfg(feature = "otlp")]
 pub mod telemetry;
 
+pub use embedded::run_node;
 pub use firedrill_backend as backend;
 pub use firedrill_check as check;
-pub use firedrill_core::{base, history, target};
+pub use firedrill_core::{base, history, registry, target};
 pub use firedrill_fault as fault;
 pub use firedrill_recovery as recovery;
 pub use firedrill_report as report;

@@ -18,7 +18,7 @@ pub fn pending_series(system: &SystemView, member: &dyn Fn(&Delivery) -> bool) -
     let mut changes: Vec<(Nanos, i64)> = Vec::new();
     for delivery in system.deliveries.iter().filter(|d| member(d)) {
         let Some(acked) = delivery.acked else { continue };
-        match delivery.shown {
+        match delivery.delivered {
             Some(shown) if shown <= acked => {}
             Some(shown) => changes.extend([(acked, 1), (shown, -1)]),
             None => changes.push((acked, 1)),
@@ -55,7 +55,7 @@ pub(crate) fn drained(
     let never = Nanos(u64::MAX);
     let selected = context.system.deliveries.iter().filter(|d| member(d));
     let mut deliveries: Vec<_> = selected
-        .filter_map(|d| Some((d.acked?, d.shown.unwrap_or(never))))
+        .filter_map(|d| Some((d.acked?, d.delivered.unwrap_or(never))))
         .collect();
     deliveries.sort_unstable();
     if deliveries.last().is_none_or(|(acked, _)| *acked < episode.effective) {

@@ -1,12 +1,9 @@
 //! Measures full recovery and the status page's all-clear.
 //!
-//! Recovery is full once operations succeed, sessions are connected and the backlog is drained. An earlier all-clear
-//! violates the `false-all-clear` check; this module only measures when it came.
+//! Recovery is full once operations succeed, sessions are connected and the backlog is drained. This module only
+//! measures when the all-clear came, not whether it was justified.
 
-use firedrill_core::{
-    base::Nanos,
-    history::{PageHealth, StatusPageSample, SystemView},
-};
+use firedrill_core::{base::Nanos, history::SystemView};
 
 use crate::{episode::Episode, measurement::Measurement};
 
@@ -22,31 +19,52 @@ pub(crate) fn all_clear(system: &SystemView, episode: &Episode, heal: Option<Nan
     if !episode.heals {
         return Measurement::None;
     }
-    let samples = system.status_page.iter();
-    let samples: Vec<&StatusPageSample> = samples
-        .filter(|it| it.at >= episode.effective && it.at < until)
+    let samples: Vec<_> = system
+        .custom
+        .iter()
+        .filter(|it| it.all_clear().is_some() && it.at() >= episode.effective && it.at() < until)
         .collect();
-    let is_all_clear = |it: &StatusPageSample| {
-        it.statement
-            .as_ref()
-            .is_some_and(|page| page.said == PageHealth::AllClear)
-    };
-    let Some(last) = samples.iter().rposition(|it| !is_all_clear(it)) else {
+    let Some(last) = samples.iter().rposition(|it| it.all_clear() == Some(false)) else {
         return Measurement::None;
     };
     let (Some(healed), Some(first_clear)) = (heal, samples.get(last + 1)) else {
         return Measurement::Never;
     };
     // The page changed at some time since the last sample that was not all clear.
-    let bound = Nanos::from_duration(first_clear.at.since(samples[last].asked)).0;
-    Measurement::between(healed, first_clear.at.max(healed), bound)
+    let bound = Nanos::from_duration(first_clear.at().since(samples[last].began())).0;
+    Measurement::between(healed, first_clear.at().max(healed), bound)
 }
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::StatusPageReport;
+    use firedrill_core::history::CustomEvent;
 
     use super::*;
+
+    /// A poll that takes 1 ms. `healthy` is `None` if there was no response.
+    #[derive(Debug, PartialEq, serde::Serialize)]
+    struct Poll {
+        ms: u64,
+        healthy: Option<bool>,
+    }
+
+    impl CustomEvent for Poll {
+        fn at(&self) -> Nanos {
+            Nanos::from_millis(self.ms)
+        }
+
+        fn system(&self) -> &str {
+            "main"
+        }
+
+        fn began(&self) -> Nanos {
+            Nanos::from_millis(self.ms - 1)
+        }
+
+        fn all_clear(&self) -> Option<bool> {
+            Some(self.healthy == Some(true))
+        }
+    }
 
     #[test]
     fn full_recovery_is_the_slowest_component() {
@@ -69,21 +87,10 @@ mod tests {
     #[test]
     fn all_clear_counts_only_if_it_lasts() {
         let at = Nanos::from_millis;
-        let system = |reports: &[(u64, Option<PageHealth>)]| SystemView {
-            status_page: reports
+        let system = |reports: &[(u64, Option<bool>)]| SystemView {
+            custom: reports
                 .iter()
-                .map(|(ms, report)| StatusPageSample {
-                    asked: at(*ms - 1),
-                    at: at(*ms),
-                    system: "main".to_owned(),
-                    statement: report.map(|said| StatusPageReport {
-                        said,
-                        sessions: None,
-                        sessions_before: 0,
-                        backlog: None,
-                        reasons: Vec::new(),
-                    }),
-                })
+                .map(|&(ms, healthy)| Poll { ms, healthy }.into())
                 .collect(),
             ..SystemView::default()
         };
@@ -97,9 +104,8 @@ mod tests {
             needs: Vec::new(),
             others: Vec::new(),
         };
-        let measure =
-            |reports: &[(u64, Option<PageHealth>)]| all_clear(&system(reports), &episode, episode.healed, at(9000));
-        let (clear, degraded) = (Some(PageHealth::AllClear), Some(PageHealth::Degraded));
+        let measure = |reports: &[(u64, Option<bool>)]| all_clear(&system(reports), &episode, episode.healed, at(9000));
+        let (clear, degraded) = (Some(true), Some(false));
         let back = measure(&[
             (900, clear),
             (1500, clear),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, LogicalOp, SystemView},
+    history::{LogicalOp, SystemView, Trigger},
 };
 
 /// A lag of at least this much exceeds the timer resolution and indicates a stall.
@@ -19,9 +19,9 @@ pub(crate) const CATCH_UP: Duration = Duration::from_millis(20);
 /// Returns how late the first attempt was sent. Returns `None` for classes that wait on other events before sending,
 /// such as a reconnect.
 pub(crate) fn lag(operation: &LogicalOp) -> Option<Duration> {
-    match operation.class {
-        Class::SignUp | Class::LogIn | Class::Sync => None,
-        _ => Some(operation.sent.since(operation.intended)),
+    match operation.class.info().trigger {
+        Trigger::Setup | Trigger::Connection => None,
+        Trigger::Schedule | Trigger::Check => Some(operation.sent.since(operation.intended)),
     }
 }
 

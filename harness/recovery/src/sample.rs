@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, CommitStatus, History, LogicalOp, SystemView},
+    history::{Class, CommitStatus, History, LogicalOp, SystemView, Trigger},
 };
 
 use crate::harness_lag::{HarnessLag, lag};
@@ -45,8 +45,8 @@ impl Sample {
     }
 }
 
-/// Returns the classes that have operations during the load, in a fixed order. Excludes reads, which serve the checkers
-/// and are too few for a baseline.
+/// Returns the classes that have operations during the load, in a fixed order. Excludes those that serve the checkers,
+/// which are too few for a baseline.
 #[must_use]
 pub fn classes(history: &History, system: &SystemView) -> Vec<Class> {
     let load_end = history.load_end();
@@ -54,7 +54,7 @@ pub fn classes(history: &History, system: &SystemView) -> Vec<Class> {
     let mut classes: BTreeSet<Class> = system
         .operations
         .iter()
-        .filter(|o| o.intended >= from && o.intended < load_end && o.class != Class::Read)
+        .filter(|o| o.intended >= from && o.intended < load_end && o.class.info().trigger != Trigger::Check)
         .map(|o| o.class)
         .collect();
     if system
@@ -142,7 +142,7 @@ fn deliveries(
         .iter()
         .filter(|d| in_window(d.intended) && member(d.session))
         .map(|d| {
-            let done = match (d.shown, d.commit_status) {
+            let done = match (d.delivered, d.commit_status) {
                 (Some(shown), _) => shown,
                 (None, CommitStatus::Committed) => history.ended,
                 (None, CommitStatus::Indeterminate | CommitStatus::Failed) => d.finished,
@@ -152,7 +152,7 @@ fn deliveries(
                 intended: d.intended,
                 sent: d.intended,
                 done,
-                ok: d.shown.is_some(),
+                ok: d.delivered.is_some(),
                 session: d.session,
                 needs: d.needs.clone(),
                 probe: d.probe,

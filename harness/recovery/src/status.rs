@@ -168,7 +168,7 @@ pub fn sessions_series(system: &SystemView, member: &dyn Fn(u64) -> bool) -> Vec
             match event.change {
                 SessionChange::Connected { .. } => open.insert(event.session),
                 SessionChange::Lost { .. } | SessionChange::Fenced => open.remove(&event.session),
-                SessionChange::Current { .. } | SessionChange::Dozed | SessionChange::Woke => false,
+                SessionChange::Current { .. } | SessionChange::Paused | SessionChange::Resumed => false,
             };
             (event.at, open.len())
         })
@@ -193,7 +193,7 @@ pub(crate) fn sessions_back(
         match event.change {
             SessionChange::Connected { .. } => open.insert(event.session),
             SessionChange::Lost { .. } | SessionChange::Fenced => open.remove(&event.session),
-            SessionChange::Current { .. } | SessionChange::Dozed | SessionChange::Woke => false,
+            SessionChange::Current { .. } | SessionChange::Paused | SessionChange::Resumed => false,
         };
     }
     let (before, wanted) = (open.clone(), min_recovered_sessions(open.len()));
@@ -214,7 +214,7 @@ pub(crate) fn sessions_back(
         match event.change {
             SessionChange::Connected { .. } => open.insert(event.session),
             SessionChange::Lost { .. } => open.remove(&event.session),
-            SessionChange::Fenced | SessionChange::Current { .. } | SessionChange::Dozed | SessionChange::Woke => {
+            SessionChange::Fenced | SessionChange::Current { .. } | SessionChange::Paused | SessionChange::Resumed => {
                 continue;
             }
         };

@@ -1,6 +1,9 @@
 //! Analyzes a history and determines the run's verdict. `run` and `check` share this code, so they always agree.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use firedrill_check as check;
 use firedrill_check::{Finding, Verdict};
@@ -128,7 +131,7 @@ pub fn analyze(dir: &Path) -> Result<RunAnalysis, HistoryError> {
 pub fn analyze_events(header: Header, events: Vec<Event>, torn: Option<&str>) -> RunAnalysis {
     let history = History::new(header, events);
     let wanted = history.facts.checks.clone();
-    let checkers: Vec<_> = check::ALL
+    let checkers: Vec<_> = check::all()
         .iter()
         .copied()
         .filter(|p| {
@@ -185,6 +188,17 @@ fn is_mandatory(check_name: &str) -> bool {
     matches!(check_name, "assumptions" | "coverage" | "node-exit" | "node-recovery")
 }
 
+/// Returns the checkers that the scenario lists, or that the recording program had, and that this program lacks.
+fn missing_checkers(history: &History) -> BTreeSet<&str> {
+    let registered = check::registered_names();
+    let listed = history.facts.checks.iter().flatten();
+    listed
+        .chain(&history.header.registered_checks)
+        .map(String::as_str)
+        .filter(|name| check::checker_named(name).is_none() && !registered.contains(name))
+        .collect()
+}
+
 /// Sets the exit codes and the reasons why the run did not pass, in order of precedence.
 fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
     let mut failures: Vec<(Exit, String)> = Vec::new();
@@ -232,6 +246,12 @@ fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
             Verdict::NotExercised | Verdict::Pass => {}
         }
     }
+    for name in missing_checkers(&analysis.history) {
+        failures.push((
+            Exit::Inconclusive,
+            format!("check {name} is not part of this program; analyze the run with the program that recorded it"),
+        ));
+    }
     for budget in &analysis.budgets {
         match budget.verdict {
             BudgetVerdict::Fail => failures.push((
@@ -274,16 +294,13 @@ fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
     }
 }
 
-/// Returns the operations that count as load, which excludes setup, logins, syncs and reads.
+/// Returns the operations that count as load, which excludes setup, reconnects and checks.
 pub(crate) fn load_operations(history: &History) -> impl Iterator<Item = &LogicalOp> {
-    use firedrill_core::history::Class;
     history
         .systems
         .values()
         .flat_map(|s| &s.operations)
-        // Session 0 signs up the workload's users, before and after the load.
-        .filter(|o| o.class != Class::SignUp || o.session != 0)
-        .filter(|o| !matches!(o.class, Class::LogIn | Class::Sync | Class::Read))
+        .filter(|o| o.class.is_load(o.session))
 }
 
 fn load(history: &History) -> LoadSummary {

@@ -280,7 +280,7 @@ fn operation_metric(it: &OperationMetrics, expr: &Expr) -> Measurement {
 
 /// Returns a service-level metric over the whole time under load.
 fn service_metric(history: &History, system: &str, expr: &Expr) -> Measurement {
-    let class = CLASSES.iter().copied().find(|c| c.name() == expr.class);
+    let class = Class::named(&expr.class);
     let Some((class, system)) = class.zip(history.systems.get(system)) else {
         return Measurement::Unresolved;
     };
@@ -332,22 +332,6 @@ fn refused_p99(history: &History, system: &SystemView, class: Class, group: &str
         Measurement::millis(millis(*latencies), 0.0)
     })
 }
-
-const CLASSES: &[Class] = &[
-    Class::SignUp,
-    Class::LogIn,
-    Class::Send,
-    Class::Deliver,
-    Class::Sync,
-    Class::Read,
-    Class::Group,
-    Class::Contacts,
-    Class::Open,
-    Class::Receipt,
-    Class::Presence,
-    Class::Put,
-    Class::Request,
-];
 
 /// Returns the fraction of users with at least 99.9% successful operations. Probes are excluded.
 fn users_within_slo(samples: &[Sample]) -> Measurement {

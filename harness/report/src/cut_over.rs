@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
-    history::{Operation, Outcome, Subject},
+    history::{Operation, Outcome},
 };
 
 /// An interval without a successful operation.
@@ -53,7 +53,7 @@ pub(crate) fn on_moved_conversations<'a>(requests: &[&'a Operation], (from, to):
     type ShardAt<'w> = Option<(Nanos, &'w str)>;
     let mut shards: BTreeMap<&str, (ShardAt<'_>, ShardAt<'_>)> = BTreeMap::new();
     for op in requests {
-        let Some(log) = log_of(op) else { continue };
+        let Some(log) = op.subject.log() else { continue };
         let (before, after) = shards.entry(log).or_default();
         let (at, shard_at) = (op.intended, Some((op.intended, op.needs.as_str())));
         if at < from && before.is_none_or(|(known, _)| known <= at) {
@@ -68,15 +68,7 @@ pub(crate) fn on_moved_conversations<'a>(requests: &[&'a Operation], (from, to):
         _ => false,
     };
     let requests = requests.iter().copied();
-    requests.filter(|op| log_of(op).is_some_and(moved)).collect()
-}
-
-/// Returns the conversation that `op` writes to.
-fn log_of(op: &Operation) -> Option<&str> {
-    match &op.subject {
-        Subject::Item { log, .. } | Subject::Change { log, .. } => Some(log),
-        _ => None,
-    }
+    requests.filter(|op| op.subject.log().is_some_and(moved)).collect()
 }
 
 /// A successful operation, or a boundary of the observed period.

@@ -1,7 +1,6 @@
 //! The three results that lead the summary and the report: time to recover, downtime and data loss.
 
 use firedrill_check::{DataLoss, Verdict};
-use firedrill_core::history::Class;
 use firedrill_recovery::{ALL_CLIENTS, Measurement, RUN, Row};
 
 use crate::analysis::RunAnalysis;
@@ -25,9 +24,10 @@ pub(crate) fn results(analysis: &RunAnalysis) -> [(&'static str, String); 3] {
 /// Returns the rows for all clients and the classes under load, without the single bursts of a flap.
 pub(crate) fn main_rows(analysis: &RunAnalysis) -> Vec<&Row> {
     let loaded = |class: &str| {
-        // A group load consists mostly of sends; its membership changes are too few to measure.
+        // In a load that consists mostly of another class, its own operations are too few to measure.
+        let mut loads = analysis.history.facts.loads.iter();
         matches!(class, "send" | "deliver" | "put" | "request")
-            || (class != Class::Group.name() && analysis.history.facts.loads.iter().any(|load| load.class == class))
+            || loads.any(|load| load.class == class && load.measured_class() == class)
     };
     let rows = analysis.rows();
     rows.filter(|row| row.group == ALL_CLIENTS && loaded(row.class) && !row.fault.contains('.'))

@@ -78,7 +78,7 @@ fn histograms(history: &History) -> Result<BTreeMap<(u64, Class), Histogram<u64>
             record(operation.class, operation.intended, operation.done)?;
         }
         for delivery in &system.deliveries {
-            if let Some(shown) = delivery.shown {
+            if let Some(shown) = delivery.delivered {
                 record(Class::Deliver, delivery.intended, shown)?;
             }
         }

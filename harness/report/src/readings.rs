@@ -100,7 +100,7 @@ impl Key {
     pub fn is_headline(&self) -> bool {
         self.fault == firedrill_recovery::RUN
             && self.group == firedrill_recovery::ALL_CLIENTS
-            && matches!(self.class.as_str(), "send" | "deliver" | "open" | "put" | "request")
+            && firedrill_core::history::Class::named(&self.class).is_some_and(|class| class.info().headline)
     }
 
     /// Returns the label used in tables, without the unit.

@@ -8,12 +8,10 @@ use serde::Serialize;
 use crate::{
     analysis::RunAnalysis,
     budget::BudgetResult,
-    discovery::{DiscoveryMetrics, discovery_metrics},
     errors::{self, CommonError},
-    nodes,
+    extension, nodes,
     operations::{OperationMetrics, operations},
     output::Output,
-    registry::{RegistryMetrics, registry_metrics},
     repeated::FaultDistribution,
 };
 
@@ -63,12 +61,9 @@ pub struct RunDocument<'a> {
     /// Admin operations: their phases and their impact on clients and replicas.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     operations: Vec<OperationMetrics>,
-    /// Session registry metrics reported by the gateways.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    registry: Vec<RegistryMetrics>,
-    /// Query rates of the discovery service.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    directory: Vec<DiscoveryMetrics>,
+    /// The metrics that extensions report.
+    #[serde(flatten)]
+    sections: std::collections::BTreeMap<&'static str, serde_json::Value>,
     checks: Vec<CheckDocument<'a>>,
     budgets: &'a [BudgetResult],
     load: LoadDocument,
@@ -181,8 +176,9 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
         data_loss: crate::headline::data_loss(analysis).ok(),
         repeated: &analysis.repeated,
         operations: operations(&analysis.history),
-        registry: registry_metrics(&analysis.history),
-        directory: discovery_metrics(&analysis.history),
+        sections: extension::sections(&analysis.history)
+            .map(|it| (it.key, it.json))
+            .collect(),
         checks: analysis
             .findings
             .iter()

@@ -103,7 +103,7 @@ pub fn series(history: &History, system: &SystemView) -> Series {
 
 fn outcome_of(delivery: &Delivery) -> (Nanos, Outcome) {
     use firedrill_core::history::CommitStatus;
-    match (delivery.shown, delivery.commit_status) {
+    match (delivery.delivered, delivery.commit_status) {
         (Some(shown), _) => (shown, Outcome::Ok),
         _ if delivery.shed => (delivery.finished, Outcome::Shed),
         (None, CommitStatus::Failed) => (delivery.finished, Outcome::Failed),

@@ -12,10 +12,9 @@ use firedrill_recovery::{Measurement, Row};
 use crate::{
     analysis::RunAnalysis,
     budget::BudgetVerdict,
-    discovery::discovery_metrics,
+    extension,
     headline::{main_rows, results},
     operations::{MoveMetrics, operations},
-    registry::registry_metrics,
     series::{Series, series},
     sparkline::bar,
 };
@@ -146,7 +145,7 @@ fn timeline(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt:
     let mut lines = Vec::new();
     for system in history.systems.values() {
         let series = series(history, system);
-        for class in [Class::Send, Class::Deliver, Class::Open, Class::Put, Class::Request] {
+        for &class in Class::all().iter().filter(|class| class.info().headline) {
             if let Some(bar) = goodput(&series, class, from, to) {
                 let label = if history.systems.len() > 1 {
                     format!("{}.{}", system.name, class.name())
@@ -506,19 +505,8 @@ fn footer(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::R
         "  load: {} offered, {} ok, {} failed, {} unknown, {} shed; generator lag p99 {:.2} ms{busy}",
         load.offered, load.ok, load.failed, load.unknown, load.shed, load.lag_p99_ms
     )?;
-    for one in registry_metrics(&analysis.history) {
-        writeln!(
-            out,
-            "  session registry of {} gateways: {} messages received, {} dropped, peak queue {} of {}",
-            one.gateways, one.messages, one.dropped, one.queue_peak, one.queue_max
-        )?;
-    }
-    for one in discovery_metrics(&analysis.history) {
-        writeln!(
-            out,
-            "  discovery queries for {}: {:.1}/s in steady state, {:.1}/s at the peak",
-            one.system, one.steady_per_s, one.peak_per_s
-        )?;
+    for line in extension::sections(&analysis.history).flat_map(|it| it.lines) {
+        writeln!(out, "  {line}")?;
     }
     writeln!(out, "  {} {}", style.dim("reproduce:"), analysis.reproduce())
 }

@@ -408,7 +408,7 @@ fn externally_frozen_node_is_inconclusive() {
 fn harness_problem_does_not_hide_a_violation() {
     let mut events = script().events();
     for event in &mut events {
-        if let Event::Shown(shown) = event {
+        if let Event::Delivered(shown) = event {
             shown.hash ^= 1;
             break;
         }
@@ -1006,7 +1006,7 @@ fn summary_leads_with_recovery_downtime_and_data_loss() {
     ] {
         assert!(lines[line].contains(label) && lines[line].contains(value), "{text}");
     }
-    assert!(!text.contains("ghost-online") && !text.contains("failover"), "{text}");
+    assert!(!text.contains("bad-resume") && !text.contains("failover"), "{text}");
 }
 
 #[test]
@@ -1045,4 +1045,16 @@ fn every_output_counts_time_from_the_start_of_the_run() {
         element.split(" x=\"").nth(1).unwrap().split('"').next().unwrap()
     };
     assert_eq!(x_of(">6 s"), x_of("opacity=\".13\""));
+}
+
+#[test]
+fn checker_that_this_program_lacks_is_inconclusive() {
+    let mut header = script().header();
+    header.registered_checks.push("my-check".to_owned());
+    let recorded = crate::analyze_events(header, script().events(), None);
+    let listed = analyze_script(&with_plan(script(), "/expect/promises", json!(["phantom", "my-check"])));
+    for analysis in [recorded, listed] {
+        assert_eq!(analysis.exit(), Exit::Inconclusive);
+        assert!(analysis.reasons[0].starts_with("check my-check is not part of this program"));
+    }
 }

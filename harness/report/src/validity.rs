@@ -41,7 +41,7 @@ pub(crate) fn problems(
 pub(crate) fn why_metrics_invalid(history: &History, load: &LoadSummary) -> Option<String> {
     let mut problems = Vec::new();
     problems.extend(timed_out(history));
-    if history.noticed(HarnessKind::NotSteady) {
+    if history.has_event(HarnessKind::NotSteady) {
         problems.push("the steady state was never reached".to_owned());
     }
     check_generator(history, load, &mut problems);
@@ -106,18 +106,14 @@ fn check_harness(history: &History, problems: &mut Vec<String>) {
             problems.push(format!("fault {} was never confirmed healed", fault.id));
         }
     }
-    if history.phases.start(Phase::Steady).is_none() && !history.noticed(HarnessKind::NotSteady) {
+    if history.phases.start(Phase::Steady).is_none() && !history.has_event(HarnessKind::NotSteady) {
         problems.push("the steady state was never reached: the run ended first".to_owned());
     }
 }
 
-/// Returns whether a load of class `load` produces many operations of `class`. A group load consists mostly of sends.
-fn produces(load: &str, class: &str) -> bool {
-    load == class || (load == Class::Group.name() && class == Class::Send.name())
-}
-
 fn check_traffic(history: &History, problems: &mut Vec<String>) {
     for load in &history.facts.loads {
+        let classes = [load.class.as_str(), load.measured_class()];
         for phase in [Phase::Steady, Phase::Disturb] {
             let Some((from, to)) = history.phases.window(phase, history.ended) else {
                 continue;
@@ -132,7 +128,7 @@ fn check_traffic(history: &History, problems: &mut Vec<String>) {
                 .filter(|s| load.system.is_empty() || s.name == load.system);
             let offered = systems
                 .flat_map(|s| &s.operations)
-                .filter(|o| produces(&load.class, o.class.name()) && o.intended >= from && o.intended < to)
+                .filter(|o| classes.contains(&o.class.name()) && o.intended >= from && o.intended < to)
                 .count() as u64;
             if offered < history.facts.phase_operations_min {
                 problems.push(format!(
@@ -173,13 +169,12 @@ fn check_external_freeze(history: &History, system: &str, problems: &mut Vec<Str
     }
 }
 
-/// Returns whether a fault in system `from` can affect system `to`: they are the same, they share a discovery service,
-/// or users of `from` spill over to `to`.
+/// Returns whether a fault in system `from` can affect system `to`.
 fn can_affect(history: &History, from: &str, to: &str) -> bool {
-    let hosts = &history.facts.discovery_hosts;
-    let [one, other] = [from, to].map(|system| hosts.get(system).map_or(system, String::as_str));
-    let mut loads = history.facts.loads.iter().filter(|load| load.system == to);
-    one == other || loads.any(|load| load.spillover_from.as_deref() == Some(from))
+    from == to
+        || crate::extension::all()
+            .iter()
+            .any(|it| it.can_affect(history, from, to))
 }
 
 /// Reports outages that began before any fault took effect, or long after the last one ended. Outages shortly after a
@@ -240,9 +235,8 @@ fn check_recovered(history: &History, system: &str, recovered: &SystemRecovery, 
             .loads
             .iter()
             .filter(|l| l.system.is_empty() || l.system == system);
-        loads.any(|l| match l.class.as_str() {
-            // A group load consists mostly of sends; its other operations are too few to measure.
-            "send" | "group" => class == Class::Send.name() || class == Class::Deliver.name(),
+        loads.any(|l| match l.measured_class() {
+            "send" => class == Class::Send.name() || class == Class::Deliver.name(),
             own => own == class,
         })
     };

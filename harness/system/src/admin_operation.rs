@@ -196,10 +196,6 @@ pub const MOVE_CLUSTER_PHASES: &[&str] = &[
 /// The phases of a migration that only moves leaders.
 pub const LEADERS_PHASES: &[&str] = &["move_leaders", ABORTING];
 
-/// The releases that a scenario can name: protocol version 1, version 2, and a broken build of version 2 that cannot
-/// send.
-pub const RELEASES: &[&str] = &["1", "2", "2-bad"];
-
 /// The outcome of wiping a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WipeOutcome {

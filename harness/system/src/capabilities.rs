@@ -1,14 +1,11 @@
 //! Optional interfaces of a [`System`], and the capabilities that follow from them.
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
 use firedrill_backend::Capability;
-use firedrill_core::history::{GatewayStats, StatusPageReport};
 
-use crate::{
-    AcceptedOperation, AdminOperation, AppFault, BackupApi, OperationProgress, System, SystemError, WipeOutcome,
-};
+use crate::{AcceptedOperation, AdminOperation, BackupApi, OperationProgress, System, SystemError, WipeOutcome};
 
 /// Returns what `system` can do, in addition to what its backend can. It need not be laid out.
 #[must_use]
@@ -104,24 +101,6 @@ pub trait Backups: Send + Sync {
     fn api(&self) -> Option<Arc<dyn BackupApi>>;
 }
 
-/// Applies faults to itself through its admin API.
-#[async_trait]
-pub trait AppFaults: Send + Sync {
-    /// Enables an application fault, or disables it if `on` is false. Returns a description of which processes accepted
-    /// it.
-    ///
-    /// # Errors
-    /// Fails unless every running process accepts it.
-    async fn set_fault(&self, app_fault: &AppFault, on: bool) -> Result<String, String>;
-
-    /// Verifies that an application fault is active, or inactive if `on` is false, independently of the call that set
-    /// it.
-    ///
-    /// # Errors
-    /// Fails if the fault is not in that state.
-    async fn verify_fault(&self, app_fault: &AppFault, on: bool) -> Result<String, String>;
-}
-
 /// Has operator tools that use the same network path as its users.
 #[async_trait]
 pub trait OperatorTools: Send + Sync {
@@ -131,23 +110,4 @@ pub trait OperatorTools: Send + Sync {
     /// # Errors
     /// Fails if no node is reachable or the system has no such path.
     async fn probe_in_band_access(&self) -> Result<String, String>;
-}
-
-/// Has components in front of its nodes: gateways, a discovery service and a status page.
-#[async_trait]
-pub trait Edge: Send + Sync {
-    /// Returns the address of the discovery service for its gateways, or `None` if it has none or is not laid out yet.
-    fn discovery_address(&self) -> Option<SocketAddr>;
-
-    /// Returns how many gateway lookups the discovery service has answered since it started, or `None` if unavailable.
-    async fn discovery_lookups(&self) -> Option<u64>;
-
-    /// Queries a gateway's status directly. Returns `None` if it does not respond within 300 ms.
-    async fn gateway(&self, gateway: &str) -> Option<GatewayStats>;
-
-    /// Returns whether the system has a status page.
-    fn has_status_page(&self) -> bool;
-
-    /// Queries the status page directly. Returns `None` if it does not respond in time.
-    async fn status_page(&self) -> Option<StatusPageReport>;
 }

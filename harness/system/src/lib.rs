@@ -1,47 +1,37 @@
 //! Systems under test: their topology, how to start their nodes, and how to query their status.
 //!
 //! A [`System`] only describes and queries its nodes. A backend starts them, and the fault engine injects faults. To
-//! add a system, implement the trait in a new file and add a variant to [`SystemKind`]. Six methods are
+//! add a system, implement the trait and register it with `firedrill::register_system!`. Six methods are
 //! required. The optional interfaces, such as [`Leadership`], decide which faults the planner accepts.
 
 mod admin_operation;
 mod affected;
-mod app_fault;
 mod backup;
-mod build;
 mod capabilities;
 pub mod clients;
 mod command;
 mod health;
-#[cfg(feature = "messaging")]
-mod messaging;
 pub mod scripted;
 mod spec;
 
-use std::{path::Path, time::Duration};
+use std::{any::Any, path::Path, time::Duration};
 
 pub use admin_operation::{
     ABORTED, ABORTING, AcceptedOperation, AdminOperation, DONE, DRAIN_PHASES, FILL_PHASES, Goal, LEADERS_PHASES,
-    MOVE_CLUSTER_PHASES, MOVE_PHASES, MOVE_REPLICAS, OperationProgress, RELEASES, REPLICAS_PHASES, ReplicaMove,
-    SPLIT_PHASES, Throttle, WipeOutcome,
+    MOVE_CLUSTER_PHASES, MOVE_PHASES, MOVE_REPLICAS, OperationProgress, REPLICAS_PHASES, ReplicaMove, SPLIT_PHASES,
+    Throttle, WipeOutcome,
 };
 pub use affected::affected_groups;
-pub use app_fault::{AppFault, DiscoveryOverride, LoginRamp};
 pub use backup::{
     AppliedIndexes, BACKUP_PHASES, Backup, BackupApi, BackupProgress, ByteRate, RESTORE_PHASES, RestoreSummary,
     VERIFYING, VerifiedBackup, WriterProgress, WriterState, cluster_move_backup_id,
 };
-pub use build::{build, build_with_program};
-pub use capabilities::{
-    AppFaults, Backups, Edge, Leadership, Membership, OperatorTools, Releases, Unsupported, capabilities,
-};
+pub use capabilities::{Backups, Leadership, Membership, OperatorTools, Releases, Unsupported, capabilities};
 pub use command::{Command, missing};
 pub use health::wait_until_healthy;
-#[cfg(feature = "messaging")]
-pub use messaging::{Messaging, NODE_COMMAND, run_node, runs_nodes};
 pub use spec::{
-    CohortSpec, CommandSpec, DiskKind, GatewaysSpec, GuestSpec, Lifecycle, MessagingSpec, ScriptedEffect,
-    ScriptedOutage, ScriptedReaction, ScriptedSpec, StatusPageSpec, SystemKind, SystemSpec, TlsSpec, VerificationSpec,
+    CommandSpec, DiskKind, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage, ScriptedReaction, ScriptedSpec,
+    SystemKind, SystemSpec, TlsSpec,
 };
 
 use firedrill_backend::{Backend, Capability, LinkId, NodeSpec};
@@ -72,19 +62,19 @@ pub struct WorkloadContext {
 
 /// A system under test.
 #[async_trait::async_trait]
-pub trait System: Send + Sync {
+pub trait System: Any + Send + Sync {
     /// Returns the system's name within the run: `main` unless the scenario has several systems.
     fn name(&self) -> &str;
 
-    /// Returns the system's kind: `messaging`, `command` or `scripted`.
+    /// Returns the system's kind, such as `command`.
     fn kind(&self) -> &'static str;
 
     /// Returns the nodes, their zones, and the replica groups with the nodes that may host them.
     fn topology(&self) -> &Topology;
 
-    /// Links this system to the discovery service of `other`, if it uses that service. Called after `other` is laid out
-    /// and before this system is.
-    fn share_discovery(&mut self, _other: &dyn System) {}
+    /// Introduces another system of the run, whose addresses this one may need. Called after `other` is laid out and
+    /// before this system is.
+    fn link_to(&mut self, _other: &dyn System) {}
 
     /// Reserves ports, opens links, and writes the nodes' files into `dir`, the system's own directory. Called once,
     /// before the first node starts.
@@ -172,14 +162,6 @@ pub trait System: Send + Sync {
         Err(Unsupported::new(self.name(), "backups"))
     }
 
-    /// Returns the system's [`AppFaults`] interface.
-    ///
-    /// # Errors
-    /// Fails if it has none, which is the default.
-    fn app_faults(&self) -> Result<&dyn AppFaults, Unsupported> {
-        Err(Unsupported::new(self.name(), "application faults"))
-    }
-
     /// Returns the system's [`OperatorTools`] interface.
     ///
     /// # Errors
@@ -188,12 +170,15 @@ pub trait System: Send + Sync {
         Err(Unsupported::new(self.name(), "operator tools"))
     }
 
-    /// Returns the system's [`Edge`] interface.
-    ///
-    /// # Errors
-    /// Fails if it has none, which is the default.
-    fn edge(&self) -> Result<&dyn Edge, Unsupported> {
-        Err(Unsupported::new(self.name(), "gateways"))
+    /// Spawns tasks that record the system's own events, such as samples of its metrics, until `stop` is set. Called
+    /// once, when all its processes are healthy.
+    fn spawn_samplers(
+        self: std::sync::Arc<Self>,
+        _recorder: &Recorder,
+        _clock: RunClock,
+        _stop: &tokio::sync::watch::Receiver<bool>,
+        _tasks: &mut tokio::task::JoinSet<()>,
+    ) {
     }
 
     /// Returns the capabilities that have no interface of their own, such as [`Capability::Observe`].
@@ -206,6 +191,14 @@ pub trait System: Send + Sync {
     /// # Errors
     /// Fails if a load needs a feature that the system lacks, or the system is not laid out.
     fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError>;
+}
+
+impl dyn System {
+    /// Returns this system as an `S`, if it is one.
+    #[must_use]
+    pub fn downcast_ref<S: System>(&self) -> Option<&S> {
+        (self as &dyn Any).downcast_ref()
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub(crate) const fn millionths(share: f64) -> u64 {
 }
 
 /// Returns whether a device with the random number `drawn` falls within `share` millionths.
-pub(crate) const fn is_selected(share: u64, drawn: u64) -> bool {
+pub const fn is_selected(share: u64, drawn: u64) -> bool {
     drawn % MILLION < share
 }
 

@@ -11,7 +11,7 @@ use crate::broadcast::{ClientBroadcast, DeviceCounts, Directives, is_selected, m
 
 /// A directive for devices to disconnect.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct DisconnectDirective {
+pub struct DisconnectDirective {
     /// Fraction of devices affected, in millionths.
     share: u64,
     since: Nanos,
@@ -20,11 +20,11 @@ pub(crate) struct DisconnectDirective {
 }
 
 /// The active disconnect directives, by fault ID.
-pub(crate) type DisconnectDirectives = Directives<DisconnectDirective>;
+pub type DisconnectDirectives = Directives<DisconnectDirective>;
 
 /// How long a device stays disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum DisconnectedUntil {
+pub enum DisconnectedUntil {
     /// Until this time.
     At(Nanos),
     /// Until the directive is released.
@@ -34,7 +34,7 @@ pub(crate) enum DisconnectedUntil {
 impl DisconnectDirective {
     /// Returns how long a device stays disconnected, or `None` if it is not affected. `rng` is the device's random
     /// stream for this directive.
-    pub(crate) fn disconnected_until(&self, mut rng: ChaCha8Rng) -> Option<DisconnectedUntil> {
+    pub fn disconnected_until(&self, mut rng: ChaCha8Rng) -> Option<DisconnectedUntil> {
         if !is_selected(self.share, rng.next_u64()) {
             return None;
         }
@@ -85,17 +85,17 @@ impl DisconnectControl {
     }
 
     /// Registers a device and returns its receiver for directives.
-    pub(crate) fn register(&self) -> watch::Receiver<DisconnectDirectives> {
+    pub fn register(&self) -> watch::Receiver<DisconnectDirectives> {
         self.0.register()
     }
 
     /// Acknowledges a change for one device, with whether it was and is now disconnected.
-    pub(crate) fn acknowledged(&self, was: bool, is: bool) {
+    pub fn acknowledged(&self, was: bool, is: bool) {
         self.0.acknowledged(was, is);
     }
 
     /// Records that a device has reconnected on its own.
-    pub(crate) fn reconnected(&self) {
+    pub fn reconnected(&self) {
         self.0.update_affected(true, false);
     }
 }

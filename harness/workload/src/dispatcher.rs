@@ -29,19 +29,25 @@ const LISTENERS_NICE: i32 = 3;
 
 /// Runs a workload's tasks on dedicated threads, so that the controller cannot delay the load.
 #[derive(Debug)]
-pub(crate) struct Executor {
+pub struct Executor {
     handle: Handle,
     owned: Option<Runtime>,
 }
 
 impl Executor {
     /// Creates the executor that sends operations.
-    pub(crate) fn new(clock: &RunClock) -> Result<Self, WorkloadError> {
+    ///
+    /// # Errors
+    /// Fails if threads cannot be started.
+    pub fn new(clock: &RunClock) -> Result<Self, WorkloadError> {
         Self::of(clock, "load", 0)
     }
 
     /// Creates the executor for listening devices. Its lower priority keeps a reconnect storm from delaying sends.
-    pub(crate) fn for_listeners(clock: &RunClock) -> Result<Self, WorkloadError> {
+    ///
+    /// # Errors
+    /// Fails if threads cannot be started.
+    pub fn for_listeners(clock: &RunClock) -> Result<Self, WorkloadError> {
         Self::of(clock, "devices", LISTENERS_NICE)
     }
 
@@ -69,12 +75,16 @@ impl Executor {
         })
     }
 
-    pub(crate) const fn handle(&self) -> &Handle {
+    /// Returns the handle for spawning tasks.
+    pub const fn handle(&self) -> &Handle {
         &self.handle
     }
 
     /// Runs `work` on this executor and waits for its result.
-    pub(crate) async fn run<T: Send + 'static>(
+    ///
+    /// # Errors
+    /// Fails if the task ends without a result.
+    pub async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, WorkloadError> {
@@ -94,7 +104,7 @@ impl Drop for Executor {
 
 /// A running dispatcher. It stops when dropped.
 #[derive(Debug)]
-pub(crate) struct Dispatcher {
+pub struct Dispatcher {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
     task: Option<tokio::task::AbortHandle>,
@@ -103,7 +113,10 @@ pub(crate) struct Dispatcher {
 impl Dispatcher {
     /// Calls `submit` at each scheduled instant, with that instant and the index of its schedule. `submit` must not
     /// block. Scaled schedules follow the rate factor of `control`.
-    pub(crate) fn start(
+    ///
+    /// # Errors
+    /// Fails if threads cannot be started.
+    pub fn start(
         executor: &Executor,
         clock: RunClock,
         mut schedules: MergedSchedules,
@@ -153,7 +166,7 @@ impl Dispatcher {
     }
 
     /// Stops dispatching. Blocks for at most one stop-check interval.
-    pub(crate) fn stop(&mut self) {
+    pub fn stop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             // A panic in the thread has already been printed, and the schedule has stopped either way.

@@ -12,24 +12,19 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock},
-    history::{
-        Class, Contact, Event, Marks, OnlineStatus, Operation, Outcome, Recorder, Subject, is_application_error,
-    },
+    history::{Class, Event, Operation, Outcome, Recorder, Subject, Trigger, is_application_error},
 };
 use tokio::sync::watch;
 
 use crate::{
     balancer::Route,
-    client::{Account, AttemptResult, CallFailure, CommittedMessage, OpenedSession, Page},
-    contacts::ImportResult,
+    client::{AttemptResult, CallFailure},
     control::WorkloadControl,
-    group_chat::MembershipResult,
-    inbox::ConversationList,
     meter::Meter,
     retry::{RetryBudget, back_off},
     spec::RetrySpec,
-    spillover::UserSpillover,
     stats::WorkloadStats,
+    user_tracker::UserTracker,
 };
 
 /// Upper bound on a retry delay requested by the system.
@@ -37,104 +32,48 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
 /// A scheduled operation.
 #[derive(Clone, Debug)]
-pub(crate) struct Intent {
-    pub(crate) id: u64,
-    pub(crate) session: u64,
-    pub(crate) class: Class,
-    pub(crate) needs: String,
-    pub(crate) groups: BTreeMap<String, String>,
-    pub(crate) probe: bool,
-    pub(crate) intended: Nanos,
-    pub(crate) subject: Subject,
+pub struct Intent {
+    /// Its ID, from [`Engine::next_id`].
+    pub id: u64,
+    /// The session that sends it.
+    pub session: u64,
+    /// Its class.
+    pub class: Class,
+    /// The shard that it depends on; empty if unknown.
+    pub needs: String,
+    /// The labels of its client group.
+    pub groups: BTreeMap<String, String>,
+    /// Whether a probe sends it.
+    pub probe: bool,
+    /// When it is scheduled.
+    pub intended: Nanos,
+    /// The details that checkers need, as far as they are known before the response.
+    pub subject: Subject,
 }
 
 /// The timeout and retry policy of an operation.
 #[derive(Clone, Debug)]
-pub(crate) struct AttemptPolicy {
-    pub(crate) retry: RetrySpec,
+pub struct AttemptPolicy {
+    /// The number of attempts and the backoff between them.
+    pub retry: RetrySpec,
     /// Timeout for one attempt, after which its outcome is unknown.
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
     /// `None` if only the number of attempts limits retries.
-    pub(crate) budget: Option<Arc<Mutex<RetryBudget>>>,
+    pub budget: Option<Arc<Mutex<RetryBudget>>>,
 }
 
 /// A response that can add its details to the operation's recorded subject.
-pub(crate) trait Response {
-    fn update_subject(&self, subject: &mut Subject);
-}
-
-impl Response for () {
+pub trait Response {
+    /// Adds the details. By default there are none.
     fn update_subject(&self, _subject: &mut Subject) {}
 }
 
-impl Response for Account {
-    fn update_subject(&self, subject: &mut Subject) {
-        if let Subject::Account { user, created, .. } = subject {
-            (*user, *created) = (Some(self.user), Some(self.created));
-        }
-    }
-}
+impl Response for () {}
 
-impl Response for OpenedSession {
-    fn update_subject(&self, subject: &mut Subject) {
-        if let Subject::Device { session, .. } = subject {
-            *session = Some(self.session);
-        }
-    }
-}
+/// Lists are recorded as separate events.
+impl<T> Response for Vec<T> {}
 
-impl Response for CommittedMessage {
-    fn update_subject(&self, subject: &mut Subject) {
-        if let Subject::Item { position, repeated, .. } = subject {
-            (*position, *repeated) = (Some(self.position), Some(self.repeated));
-        }
-    }
-}
-
-impl Response for MembershipResult {
-    fn update_subject(&self, subject: &mut Subject) {
-        if let Subject::Change { position, members, .. } = subject {
-            (*position, *members) = (Some(self.position), Some(self.members));
-        }
-    }
-}
-
-impl Response for ImportResult {
-    fn update_subject(&self, subject: &mut Subject) {
-        if let Subject::Import { added, .. } = subject {
-            *added = Some(self.added);
-        }
-    }
-}
-
-/// Contacts are recorded as a separate event.
-impl Response for Vec<Contact> {
-    fn update_subject(&self, _subject: &mut Subject) {}
-}
-
-/// Pages are recorded as a separate event.
-impl Response for Page {
-    fn update_subject(&self, _subject: &mut Subject) {}
-}
-
-/// Conversation lists are recorded as a separate event.
-impl Response for ConversationList {
-    fn update_subject(&self, _subject: &mut Subject) {}
-}
-
-/// Presence is recorded as a separate event.
-impl Response for Vec<OnlineStatus> {
-    fn update_subject(&self, _subject: &mut Subject) {}
-}
-
-impl Response for Marks {
-    fn update_subject(&self, subject: &mut Subject) {
-        if let Subject::Receipt { marks, .. } = subject {
-            *marks = Some(*self);
-        }
-    }
-}
-
+/// The position of an item in its log.
 impl Response for Option<u64> {
     fn update_subject(&self, subject: &mut Subject) {
         if let Subject::Item { position, .. } = subject {
@@ -145,15 +84,19 @@ impl Response for Option<u64> {
 
 /// State shared by all operations of one workload.
 #[derive(Debug)]
-pub(crate) struct Engine {
-    pub(crate) system: String,
-    pub(crate) recorder: Recorder,
-    pub(crate) clock: RunClock,
-    pub(crate) streams: RngStreams,
-    pub(crate) meter: Arc<Mutex<Meter>>,
-    pub(crate) control: Arc<WorkloadControl>,
-    /// The route by which users leave for another system, if any.
-    pub(crate) spillover: OnceLock<Arc<UserSpillover>>,
+pub struct Engine {
+    /// The system's name.
+    pub system: String,
+    /// Records the history.
+    pub recorder: Recorder,
+    /// The run's clock.
+    pub clock: RunClock,
+    /// The run's seeded random streams.
+    pub streams: RngStreams,
+    meter: Arc<Mutex<Meter>>,
+    /// Receives the faults that act on the load and its clients.
+    pub control: Arc<WorkloadControl>,
+    tracker: OnceLock<Arc<dyn UserTracker>>,
     next_id: AtomicU64,
     /// Attempts without an outcome yet. Any that never get one are recorded as unknown.
     open: Mutex<BTreeMap<(u64, u32), Operation>>,
@@ -162,7 +105,7 @@ pub(crate) struct Engine {
 }
 
 /// Counts one operation as in flight until dropped.
-pub(crate) struct InFlightGuard(Arc<Engine>);
+pub struct InFlightGuard(Arc<Engine>);
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
@@ -196,13 +139,7 @@ impl Drop for MeterGuard<'_> {
 
 impl Engine {
     /// Creates an engine. `number` is the system's index in the run, which keeps operation IDs distinct.
-    pub(crate) fn new(
-        system: &str,
-        number: u16,
-        recorder: Recorder,
-        clock: RunClock,
-        streams: RngStreams,
-    ) -> Arc<Self> {
+    pub fn new(system: &str, number: u16, recorder: Recorder, clock: RunClock, streams: RngStreams) -> Arc<Self> {
         Arc::new(Self {
             system: system.to_owned(),
             recorder,
@@ -210,7 +147,7 @@ impl Engine {
             streams,
             meter: Arc::default(),
             control: Arc::default(),
-            spillover: OnceLock::new(),
+            tracker: OnceLock::new(),
             next_id: AtomicU64::new((u64::from(number) << 48) + 1),
             open: Mutex::default(),
             in_flight: watch::Sender::new(0),
@@ -218,12 +155,24 @@ impl Engine {
         })
     }
 
-    pub(crate) fn next_id(&self) -> u64 {
+    /// Returns a new operation ID.
+    pub fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(crate) fn stats(&self) -> WorkloadStats {
+    /// Returns a handle to the live statistics.
+    pub fn stats(&self) -> WorkloadStats {
         WorkloadStats::new(Arc::clone(&self.meter), self.clock)
+    }
+
+    /// Counts a delivery in the live statistics. `intended` is when its message was scheduled to be sent.
+    pub fn count_delivery(&self, outcome: Outcome, intended: Nanos, at: Nanos) {
+        self.meter().ended(Class::Deliver, outcome, intended, at);
+    }
+
+    /// Reports the users' operations to `tracker` from now on. Only the first call has an effect.
+    pub fn track_users(&self, tracker: Arc<dyn UserTracker>) {
+        self.tracker.get_or_init(|| tracker);
     }
 
     pub(crate) fn meter(&self) -> MutexGuard<'_, Meter> {
@@ -231,7 +180,7 @@ impl Engine {
     }
 
     /// Admits an operation, or returns `None` if `max` are already in flight.
-    pub(crate) fn try_admit(self: &Arc<Self>, max: u64) -> Option<InFlightGuard> {
+    pub fn try_admit(self: &Arc<Self>, max: u64) -> Option<InFlightGuard> {
         let admitted = self.in_flight.send_if_modified(|count| {
             let has_capacity = *count < max;
             *count += u64::from(has_capacity);
@@ -241,7 +190,7 @@ impl Engine {
     }
 
     /// Disables retries, so that each operation's current attempt is its last.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
@@ -250,14 +199,14 @@ impl Engine {
     }
 
     /// Waits until no operation is in flight.
-    pub(crate) async fn idle(&self) {
+    pub async fn idle(&self) {
         let mut in_flight = self.in_flight.subscribe();
         // This cannot fail, because `self` owns the sender.
         let _idle = in_flight.wait_for(|count| *count == 0).await;
     }
 
     /// Records an operation that was shed at the in-flight limit.
-    pub(crate) fn shed(&self, intent: &Intent) {
+    pub fn shed(&self, intent: &Intent) {
         let now = self.clock.now();
         let mut operation = self.operation(intent, 1, now);
         operation.outcome = Outcome::Shed;
@@ -268,12 +217,10 @@ impl Engine {
     }
 
     /// Runs an operation, retrying according to `policy`. Each attempt is recorded when it ends.
-    pub(crate) async fn perform<A, C, F>(
-        &self,
-        intent: &Intent,
-        policy: &AttemptPolicy,
-        call: C,
-    ) -> Result<A, CallFailure>
+    ///
+    /// # Errors
+    /// Returns the failure of the last attempt.
+    pub async fn perform<A, C, F>(&self, intent: &Intent, policy: &AttemptPolicy, call: C) -> Result<A, CallFailure>
     where
         A: Response,
         C: Fn() -> F,
@@ -301,9 +248,9 @@ impl Engine {
             lock(budget).earn();
         }
         let _open = MeterGuard::open(self, intent);
-        let spillover = self.spillover.get().filter(|_| Self::is_user_action(intent));
-        if let Some(spillover) = spillover {
-            spillover.start_timer(intent.session, intent.intended, self.clock);
+        let tracker = self.tracker_of(intent);
+        if let Some(tracker) = tracker {
+            Arc::clone(tracker).started(intent.session, intent.intended, self.clock);
         }
         let mut attempt = 1;
         loop {
@@ -319,8 +266,8 @@ impl Engine {
             match (attempt_result.result, wait) {
                 (Err(_), Some(wait)) => self.clock.sleep(wait).await,
                 (result, _) => {
-                    if let Some(spillover) = spillover.filter(|_| is_served(&result)) {
-                        spillover.served(intent.session, self.clock.now());
+                    if let Some(tracker) = tracker.filter(|_| is_served(&result)) {
+                        tracker.served(intent.session, self.clock.now());
                     }
                     return result;
                 }
@@ -353,20 +300,21 @@ impl Engine {
         (attempt_result, operation)
     }
 
-    /// Returns whether this is an unscheduled setup operation: a login, or a sign-up of the load's own users.
+    /// Returns whether the operation prepares or connects a client, and so follows no schedule.
     fn is_setup(intent: &Intent) -> bool {
-        intent.class == Class::LogIn || (intent.class == Class::SignUp && intent.session == 0)
+        !intent.class.is_load(intent.session) && intent.class.info().trigger != Trigger::Check
     }
 
-    /// Returns whether a user waits for this operation, as opposed to a probe, a setup operation or a background read.
-    fn is_user_action(intent: &Intent) -> bool {
-        !intent.probe && !Self::is_setup(intent) && intent.class != Class::Read
+    /// Returns the tracker, if there is one and a user waits for this operation.
+    fn tracker_of(&self, intent: &Intent) -> Option<&Arc<dyn UserTracker>> {
+        let tracker = self.tracker.get();
+        tracker.filter(|_| !intent.probe && intent.class.is_load(intent.session))
     }
 
-    /// Returns whether the operation's user has left for another system.
-    pub(crate) fn user_has_left(&self, intent: &Intent) -> bool {
-        let spillover = self.spillover.get().filter(|_| Self::is_user_action(intent));
-        spillover.is_some_and(|spillover| spillover.has_left(intent.session))
+    /// Returns whether the operation's user has stopped using the system, so that it must not be sent.
+    pub fn user_has_left(&self, intent: &Intent) -> bool {
+        self.tracker_of(intent)
+            .is_some_and(|tracker| tracker.has_left(intent.session))
     }
 
     /// Returns the delay before `attempt`, or `None` if the operation is not to be retried.
@@ -421,7 +369,7 @@ impl Engine {
     }
 
     /// Records all open attempts as unknown. Any that end later are not recorded again.
-    pub(crate) fn abandon_open_attempts(&self) {
+    pub fn abandon_open_attempts(&self) {
         let open = std::mem::take(&mut *lock(&self.open));
         for mut operation in open.into_values() {
             operation.done = self.clock.now();
@@ -456,7 +404,7 @@ impl Engine {
     }
 
     /// Records an attempt made outside the engine, such as a device resuming its stream.
-    pub(crate) fn record_attempt(
+    pub fn record_attempt(
         &self,
         intent: &Intent,
         attempt: u32,
@@ -481,7 +429,7 @@ fn is_served<A>(result: &Result<A, CallFailure>) -> bool {
 }
 
 /// Locks `mutex` and ignores poisoning, because the data stays valid after a panic elsewhere.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -499,6 +447,7 @@ mod tests {
             plan: serde_json::Value::Null,
             started: String::new(),
             versions: BTreeMap::new(),
+            registered_checks: Vec::new(),
         });
         let engine = Engine::new("main", 1, recorder, clock, RngStreams::new(1));
         let intent = Intent {
@@ -509,11 +458,7 @@ mod tests {
             groups: BTreeMap::new(),
             probe: false,
             intended: clock.now(),
-            subject: Subject::Device {
-                user: 1,
-                device: 0,
-                session: None,
-            },
+            subject: Subject::Nothing,
         };
         let policy = AttemptPolicy {
             retry: RetrySpec::default(),

@@ -1,21 +1,20 @@
-//! Workloads: open-loop load, listening devices and fixed-rate probes against a system under test.
+//! Workloads: open-loop load and fixed-rate probes against a system under test.
 //!
 //! Every action is recorded. The schedule is fixed before the run. Each operation is sent at its scheduled time
 //! regardless of earlier outcomes, and its latency is measured from that time.
+//!
+//! For a system that stores items or serves requests, implement [`client::OpClient`] and use [`items::ItemWorkload`].
+//! For any other, implement [`Workload`]: a [`dispatcher::Dispatcher`] releases operations on schedule, an
+//! [`engine::Engine`] retries and records them, and long-lived clients register with [`WorkloadControl`] to take part
+//! in client faults.
 
 mod balancer;
 mod broadcast;
-pub mod chat;
 pub mod client;
-pub mod contacts;
 mod control;
-mod deliveries;
-pub mod device;
 mod disconnect;
-mod dispatcher;
-mod engine;
-pub mod group_chat;
-pub mod inbox;
+pub mod dispatcher;
+pub mod engine;
 pub mod items;
 mod meter;
 mod noop;
@@ -24,10 +23,10 @@ pub mod payload;
 mod retry;
 mod schedule;
 mod spec;
-mod spillover;
 mod stall;
 mod stats;
 pub mod steady;
+mod user_tracker;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,19 +35,17 @@ use std::{
 };
 
 pub use balancer::{Balancer, Route};
-pub use control::WorkloadControl;
-pub use disconnect::DisconnectControl;
+pub use broadcast::is_selected;
+pub use control::{ClientRestart, WorkloadControl};
+pub use disconnect::{DisconnectControl, DisconnectDirective, DisconnectDirectives, DisconnectedUntil};
 pub use noop::NoopWorkload;
-pub use pause::PauseControl;
+pub use pause::{PauseControl, PauseShares};
 pub use retry::{RetryBudget, back_off};
 pub use schedule::{MergedSchedules, Schedule, ScheduleError};
-pub use spec::{
-    ActivitySpec, ContactsSpec, GroupSpec, LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, SignUpSpec,
-    SpilloverSpec, StepSpec,
-};
-pub use spillover::{Arrival, SpilloverRoutes, UserSpillover};
+pub use spec::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};
 pub use stall::{STALL_MIN, StallWatch};
 pub use stats::WorkloadStats;
+pub use user_tracker::{UserTracker, UserTrackers};
 
 use firedrill_core::history::Class;
 
@@ -62,9 +59,8 @@ pub struct WorkloadError(pub String);
 /// Results are recorded as they happen; return values carry only what the controller needs to proceed.
 #[async_trait::async_trait]
 pub trait Workload: Send + Sync {
-    /// Sets the routes by which users spill over between systems. Called at most once, before any other method. Without
-    /// it, no users move.
-    fn connect_spillover(&mut self, _spillovers: &SpilloverRoutes) {}
+    /// Connects the run's user trackers. Called at most once, before any other method.
+    fn track_users(&mut self, _trackers: &UserTrackers) {}
 
     /// Creates the accounts, sessions and streams that the load needs. These operations are recorded too.
     ///

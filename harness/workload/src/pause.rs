@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use crate::broadcast::{ClientBroadcast, DeviceCounts, Directives, millionths};
 
 /// The fraction of devices to pause, in millionths, by fault ID.
-pub(crate) type PauseShares = Directives<u64>;
+pub type PauseShares = Directives<u64>;
 
 /// Pauses devices and resumes them.
 #[derive(Debug, Default)]
@@ -37,12 +37,12 @@ impl PauseControl {
     }
 
     /// Registers a device and returns its receiver for directives.
-    pub(crate) fn register(&self) -> watch::Receiver<PauseShares> {
+    pub fn register(&self) -> watch::Receiver<PauseShares> {
         self.0.register()
     }
 
     /// Acknowledges a change for one device, with whether it was and is now paused.
-    pub(crate) fn acknowledged(&self, was: bool, is: bool) {
+    pub fn acknowledged(&self, was: bool, is: bool) {
         self.0.acknowledged(was, is);
     }
 }

@@ -7,11 +7,10 @@ use serde::{Deserialize, Serialize};
 
 /// One load on one system.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct LoadSpec {
     /// The target system.
     pub system: String,
-    /// The operation class: `send`, `group`, `sign_up`, `contacts`, `open`, `receipt`, `presence`, `put` or `request`.
+    /// The operation class.
     pub class: Class,
     /// Accounts that send and receive; for `put`, the number of keys; 0 for classes that reuse the accounts of other
     /// loads.
@@ -33,69 +32,9 @@ pub struct LoadSpec {
     /// Request settings; `None` for classes other than `request`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestSpec>,
-    /// Group settings; `None` for classes other than `group`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub group: Option<GroupSpec>,
-    /// Settings for the classes `sign_up` and `contacts`; `None` for the others.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub life: Option<ActivitySpec>,
-}
-
-/// Settings of a group chat load.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct GroupSpec {
-    /// Number of initial groups.
-    pub groups: u32,
-    /// Initial members of each group.
-    pub members: u32,
-    /// Percentage of operations that are not messages from members.
-    pub changes_percent: u32,
-}
-
-/// Settings for user activity other than messaging.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum ActivitySpec {
-    /// Users sign up.
-    SignUp(SignUpSpec),
-    /// Users import and list contacts.
-    Contacts(ContactsSpec),
-}
-
-/// Settings of a sign-up load.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SignUpSpec {
-    /// Percentage of sign-ups that reuse a phone number.
-    pub again_percent: u32,
-    /// Percentage of sign-ups sent by two clients concurrently.
-    pub at_once_percent: u32,
-    /// Spillover from another system, in addition to the scheduled sign-ups.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub refugees: Option<SpilloverSpec>,
-}
-
-/// Users who sign up here when another system fails them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SpilloverSpec {
-    /// The other system.
-    pub of: String,
-    /// How long a user goes without a success there before leaving.
-    pub after_ms: u64,
-    /// Percentage of those who leave that keep trying the other system, and return when it recovers.
-    pub return_percent: u32,
-}
-
-/// Settings of an address book load.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ContactsSpec {
-    /// Phone numbers in each address book.
-    pub book: u32,
-    /// Percentage of operations that import contacts; the rest list them.
-    pub import_percent: u32,
+    /// The further settings of a registered kind of load. The workload rejects those that it does not know.
+    #[serde(flatten)]
+    pub settings: serde_json::Map<String, serde_json::Value>,
 }
 
 /// The contents of a request. Each client uses the fields that apply to it.

@@ -114,6 +114,7 @@ mod tests {
             plan: serde_json::Value::Null,
             started: String::new(),
             versions: BTreeMap::new(),
+            registered_checks: Vec::new(),
         });
         let watch = StallWatch::start(recorder, RunClock::start()).expect("a thread");
         let stopped = Arc::clone(&watch.stop);

@@ -29,7 +29,7 @@ pub fn unmet(systems: &[SystemProgress], conditions: &[Expr]) -> Vec<String> {
 
 fn unmet_one(systems: &[SystemProgress], condition: &Expr) -> Vec<String> {
     let applies_to = |name: &str| condition.system().is_none_or(|wanted| wanted == name);
-    let classes: Vec<_> = class_named(&condition.class)
+    let classes: Vec<_> = Class::named(&condition.class)
         .into_iter()
         .flat_map(|class| {
             systems
@@ -118,10 +118,6 @@ fn actual(class: &ClassProgress, metric: &str) -> Option<f64> {
         "p99" => class.p99_ms,
         _ => None,
     }
-}
-
-fn class_named(name: &str) -> Option<Class> {
-    serde_json::from_value(serde_json::Value::String(name.to_owned())).ok()
 }
 
 #[cfg(test)]
@@ -257,8 +253,8 @@ mod tests {
 
     #[test]
     fn every_condition_class_is_a_history_class() {
-        for class in firedrill_core::base::expr::CLASSES {
-            assert!(class_named(class).is_some(), "`{class}` is not a history class");
+        for class in Class::all().iter().map(|class| class.name()) {
+            assert!(Class::named(class).is_some(), "`{class}` is not a history class");
         }
     }
 }

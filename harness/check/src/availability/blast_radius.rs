@@ -12,7 +12,7 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, FaultOutcome, FaultWindow, History, LogicalOp, Outcome, Phase, SystemView},
+    history::{FaultOutcome, FaultWindow, History, LogicalOp, Outcome, Phase, SystemView},
 };
 
 use crate::{CheckAccumulator, Checker, describe};
@@ -136,11 +136,10 @@ impl LossCounts {
 
 /// Returns the user-initiated operations. Excludes setup, automatic device operations, and probes, which do not retry.
 fn user_operations(system: &SystemView) -> impl Iterator<Item = &LogicalOp> {
-    system.operations.iter().filter(|it| {
-        let is_setup = it.class == Class::SignUp && it.session == 0;
-        let automatic = matches!(it.class, Class::LogIn | Class::Sync | Class::Read);
-        !is_setup && !automatic && !it.probe && it.outcome != Outcome::Shed
-    })
+    system
+        .operations
+        .iter()
+        .filter(|it| it.class.is_load(it.session) && !it.probe && it.outcome != Outcome::Shed)
 }
 
 /// Returns the shards and clients affected by the faults, or `Err` with a fault that affected all clients.

@@ -73,7 +73,7 @@ fn check_drained(history: &History, system: &SystemView, healed: Nanos, tally: &
     let pending = system
         .deliveries
         .iter()
-        .filter(|d| d.commit_status == CommitStatus::Committed && d.shown.is_none());
+        .filter(|d| d.commit_status == CommitStatus::Committed && d.delivered.is_none());
     let Some(timeout) = timeout else { return };
     tally.add_assertions(1);
     let missing = pending.count();
@@ -106,7 +106,7 @@ fn not_current(system: &SystemView, at: Nanos) -> usize {
         let (mut shown, mut current_sequence) = (0, None);
         for (_, event) in timeline.iter().take_while(|(when, _)| *when <= at) {
             match event {
-                DeviceEvent::Shown(_) | DeviceEvent::Notification(_) => {
+                DeviceEvent::Delivered(_) | DeviceEvent::Notification(_) => {
                     shown = system.entry(*event).map_or(0, |entry| entry.sequence).max(shown);
                 }
                 DeviceEvent::Session(index) => {

@@ -1,6 +1,5 @@
 //! Checks that the system serves untargeted clients and recovers after the heal.
 
 pub(crate) mod blast_radius;
-pub(crate) mod false_all_clear;
 pub(crate) mod liveness;
 pub(crate) mod node_recovery;

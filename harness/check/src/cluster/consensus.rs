@@ -217,7 +217,7 @@ fn check_all_replicas_compared(history: &History, system: &SystemView, tally: &m
         }
     }
     // Skip this for systems that do not support digests.
-    if reports.is_empty() && system.kind != "messaging" {
+    if reports.is_empty() && !system.reports_digests {
         return;
     }
     // A status without any groups still counts as a response.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
     base::Nanos,
-    history::{History, Migration, MigrationEnd, Operation, Outcome, Subject, SystemView},
+    history::{History, Migration, MigrationEnd, Operation, Outcome, SystemView},
 };
 
 use crate::{CheckAccumulator, cluster::ownership::check_any_served, describe};
@@ -122,14 +122,14 @@ pub(crate) fn check_available(history: &History, system: &SystemView, tally: &mu
         let later = all.iter().filter_map(|other| other.it.began());
         let next = later.filter(|began| *began > handoff.ended).min();
         let until = next.unwrap_or(Nanos(u64::MAX)).min(history.load_end());
-        let writes = |op: &&Operation| log_of(op).is_some();
+        let writes = |op: &&Operation| op.subject.log().is_some();
         let before = system.attempts.iter().filter(writes);
         let before =
             before.filter(|op| op.needs == handoff.from && handoff.it.began().is_some_and(|at| op.intended < at));
-        let held: BTreeSet<_> = before.filter_map(log_of).collect();
+        let held: BTreeSet<_> = before.filter_map(|op| op.subject.log()).collect();
         let moved_writes = system.attempts.iter().filter(writes);
         let moved_writes =
-            moved_writes.filter(|op| op.needs == handoff.to && log_of(op).is_some_and(|log| held.contains(log)));
+            moved_writes.filter(|op| op.needs == handoff.to && op.subject.log().is_some_and(|log| held.contains(log)));
         check_any_served(history, system, moved_writes, (handoff.ended, until), tally, || {
             let what = format!("the conversations handed off to {}", handoff.to);
             let why = format!(
@@ -139,14 +139,6 @@ pub(crate) fn check_available(history: &History, system: &SystemView, tally: &mu
             );
             (what, why)
         });
-    }
-}
-
-/// Returns the log that an operation writes to.
-fn log_of(op: &Operation) -> Option<&str> {
-    match &op.subject {
-        Subject::Item { log, .. } | Subject::Change { log, .. } => Some(log),
-        _ => None,
     }
 }
 

@@ -12,9 +12,7 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{
-        Class, FaultWindow, History, Migration, Move, MovePhase, Operation, Outcome, ReplicaChecksums, SystemView,
-    },
+    history::{FaultWindow, History, Migration, Move, MovePhase, Operation, Outcome, ReplicaChecksums, SystemView},
 };
 
 use crate::{CheckAccumulator, Checker, cluster::handoff, describe};
@@ -45,7 +43,7 @@ impl Checker for Ownership {
         for left in replaced_clusters(system) {
             check_old_cluster_stops_serving(system, &left, tally);
         }
-        handoff::check_served_by_leader(history, system, |op| requires_owner(op.class), tally);
+        handoff::check_served_by_leader(history, system, |op| op.class.info().requires_owner, tally);
         handoff::check_available(history, system, tally);
     }
 }
@@ -233,10 +231,9 @@ fn replaced_clusters(system: &SystemView) -> Vec<ReplacedCluster<'_>> {
 
 /// Checks that a replaced cluster serves no more requests.
 fn check_old_cluster_stops_serving(system: &SystemView, left: &ReplacedCluster<'_>, tally: &mut CheckAccumulator) {
-    let asked = system
-        .attempts
-        .iter()
-        .filter(|attempt| attempt.outcome == Outcome::Ok && requires_owner(attempt.class) && attempt.sent > left.at);
+    let asked = system.attempts.iter().filter(|attempt| {
+        attempt.outcome == Outcome::Ok && attempt.class.info().requires_owner && attempt.sent > left.at
+    });
     for attempt in asked {
         let Some(responder) = attempt.answered_by.as_deref() else {
             continue;
@@ -257,19 +254,11 @@ fn check_old_cluster_stops_serving(system: &SystemView, left: &ReplacedCluster<'
     }
 }
 
-/// Returns whether only the shard's owner can serve this class of operation.
-const fn requires_owner(class: Class) -> bool {
-    matches!(
-        class,
-        Class::SignUp | Class::LogIn | Class::Send | Class::Read | Class::Group | Class::Contacts
-    )
-}
-
 fn check_old_owner_stops_serving(system: &SystemView, moved: &CompletedMove<'_>, tally: &mut CheckAccumulator) {
     let asked = system.attempts.iter().filter(|attempt| {
         attempt.needs == moved.it.group
             && attempt.outcome == Outcome::Ok
-            && requires_owner(attempt.class)
+            && attempt.class.info().requires_owner
             && attempt.sent > moved.done
             && attempt.done < moved.back
     });
@@ -332,7 +321,7 @@ fn check_available(history: &History, system: &SystemView, moved: &CompletedMove
     let asked = system
         .attempts
         .iter()
-        .filter(|it| it.needs == moved.it.group && requires_owner(it.class));
+        .filter(|it| it.needs == moved.it.group && it.class.info().requires_owner);
     check_any_served(history, system, asked, (moved.done, until), tally, || {
         (moved.it.group.clone(), moved.describe())
     });

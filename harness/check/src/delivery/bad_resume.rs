@@ -41,7 +41,7 @@ impl Checker for BadResume {
                         }
                         _ => cursor = None,
                     },
-                    DeviceEvent::Shown(_) | DeviceEvent::Notification(_) => {
+                    DeviceEvent::Delivered(_) | DeviceEvent::Notification(_) => {
                         let Some(shown) = system.entry(*event) else { continue };
                         let same = incarnation.is_none_or(|known| known == shown.incarnation);
                         incarnation = Some(shown.incarnation);

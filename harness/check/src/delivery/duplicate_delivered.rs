@@ -20,7 +20,7 @@ impl Checker for DuplicateDelivered {
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was delivered");
         let mut first = BTreeMap::new();
-        for shown in system.shown.iter().filter(|s| !s.repeated_on_wire) {
+        for shown in system.delivered.iter().filter(|s| !s.repeated_on_wire) {
             let Some(item) = shown.item else { continue };
             tally.add_assertions(1);
             if let Some((at, sequence)) = first.insert((item, shown.user, shown.device), (shown.at, shown.sequence)) {

@@ -32,7 +32,7 @@ impl Checker for FalseCurrent {
         let mut expected: BTreeMap<(u64, u32), Vec<AccountDelivery>> = BTreeMap::new();
         let mut elsewhere: BTreeMap<(u64, u64), Nanos> = BTreeMap::new();
         for delivery in &system.deliveries {
-            if let Some(shown) = delivery.shown {
+            if let Some(shown) = delivery.delivered {
                 let first = elsewhere.entry((delivery.item, delivery.user)).or_insert(shown);
                 *first = (*first).min(shown);
             }
@@ -40,7 +40,7 @@ impl Checker for FalseCurrent {
         for delivery in &system.deliveries {
             if let Some(known) = elsewhere.get(&(delivery.item, delivery.user)) {
                 let own = expected.entry((delivery.user, delivery.device)).or_default();
-                own.push((*known, delivery.item, delivery.shown));
+                own.push((*known, delivery.item, delivery.delivered));
             }
         }
         for list in expected.values_mut() {
@@ -55,7 +55,7 @@ impl Checker for FalseCurrent {
             let mut settled = 0;
             for (at, event) in &known.timeline {
                 let change = match event {
-                    DeviceEvent::Shown(_) | DeviceEvent::Notification(_) => {
+                    DeviceEvent::Delivered(_) | DeviceEvent::Notification(_) => {
                         let Some(entry) = system.entry(*event) else { continue };
                         let known = furthest.entry(entry.incarnation).or_default();
                         *known = (*known).max(entry.sequence);
@@ -102,8 +102,8 @@ impl Checker for FalseCurrent {
                     }
                     SessionChange::Lost { .. } => disconnected_at = *at,
                     SessionChange::Connected { .. }
-                    | SessionChange::Dozed
-                    | SessionChange::Woke
+                    | SessionChange::Paused
+                    | SessionChange::Resumed
                     | SessionChange::Fenced => {}
                 }
             }

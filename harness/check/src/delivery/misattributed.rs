@@ -1,4 +1,4 @@
-//! Checks that a message is observed with its original sender and log. `cross-user-leak` covers who may observe it.
+//! Checks that a message is observed with its original sender and log.
 
 use firedrill_core::history::{History, SystemView};
 

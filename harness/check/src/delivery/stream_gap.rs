@@ -42,7 +42,7 @@ impl Checker for StreamGap {
                         }
                         _ => {}
                     },
-                    DeviceEvent::Shown(_) | DeviceEvent::Notification(_) => {
+                    DeviceEvent::Delivered(_) | DeviceEvent::Notification(_) => {
                         let Some(shown) = system.entry(*event) else { continue };
                         if incarnation.is_some_and(|known| known != shown.incarnation) {
                             last = None;

@@ -9,7 +9,7 @@ use firedrill_core::history::{Delivery, History, Item, NodeStatus, SystemView};
 
 /// The status of one message on one device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DeliveryStatus {
+pub enum DeliveryStatus {
     /// The device received it.
     Delivered,
     /// Lost: the device received a later position of the same log.
@@ -27,7 +27,7 @@ pub(crate) enum DeliveryStatus {
 
 impl DeliveryStatus {
     /// Describes a lost delivery, for use in a counterexample.
-    pub(crate) fn describe(self) -> String {
+    pub fn describe(self) -> String {
         match self {
             Self::Skipped {
                 position,
@@ -40,22 +40,23 @@ impl DeliveryStatus {
     }
 
     /// Returns whether the delivery is definitely lost.
-    pub(crate) const fn is_missing(self) -> bool {
+    pub const fn is_missing(self) -> bool {
         matches!(self, Self::Skipped { .. } | Self::Dropped)
     }
 }
 
 /// An index of what devices received, for classifying many deliveries.
-pub(crate) struct DeliveryIndex<'a> {
+pub struct DeliveryIndex<'a> {
     /// The highest delivered position per user, device and log.
     furthest: BTreeMap<(u64, u32, &'a str), u64>,
     backlog_empty: bool,
 }
 
 impl<'a> DeliveryIndex<'a> {
-    pub(crate) fn of(history: &History, system: &'a SystemView) -> Self {
+    /// Indexes the deliveries of `system`.
+    pub fn of(history: &History, system: &'a SystemView) -> Self {
         let mut furthest: BTreeMap<(u64, u32, &str), u64> = BTreeMap::new();
-        for shown in system.shown.iter().filter(|s| !s.repeated_on_wire) {
+        for shown in system.delivered.iter().filter(|s| !s.repeated_on_wire) {
             let known = furthest.entry((shown.user, shown.device, &shown.log)).or_default();
             *known = (*known).max(shown.position);
         }
@@ -66,8 +67,8 @@ impl<'a> DeliveryIndex<'a> {
     }
 
     /// Returns the status of `delivery`, whose message is `item`.
-    pub(crate) fn status(&self, delivery: &Delivery, item: &'a Item) -> DeliveryStatus {
-        if delivery.shown.is_some() {
+    pub fn status(&self, delivery: &Delivery, item: &'a Item) -> DeliveryStatus {
+        if delivery.delivered.is_some() {
             return DeliveryStatus::Delivered;
         }
         let later_position = self.furthest.get(&(delivery.user, delivery.device, item.log.as_str()));

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
     base::Nanos,
-    history::{ChangeKind, CommitStatus, History, Item, Outcome, ReadBack, Subject, SystemView},
+    history::{CommitStatus, History, Item, ReadBack, SystemView},
 };
 
 use crate::{
@@ -37,7 +37,6 @@ impl Checker for LostAcked {
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no write was acknowledged");
         check_final_reads(history, system, tally);
-        check_membership_changes(system, tally);
         check_deliveries(history, system, tally);
     }
 }
@@ -135,53 +134,6 @@ fn recovery_point_note(history: &History, system: &SystemView, at: Nanos) -> Str
             describe::timestamp(began)
         ),
         _ => String::new(),
-    }
-}
-
-/// Checks that each acknowledged membership change is in the log at its reported position. A no-op change reports the
-/// log's last position instead, so the membership at that position must match the request.
-fn check_membership_changes(system: &SystemView, tally: &mut CheckAccumulator) {
-    let reads = system.final_reads();
-    let mut stored: BTreeSet<(&str, u64, u64, u64)> = BTreeSet::new();
-    for (log, read) in &reads {
-        stored.extend(
-            read.changes
-                .iter()
-                .map(|it| (*log, it.position, it.actor, it.client_id)),
-        );
-    }
-    for attempt in system.attempts.iter().filter(|it| it.outcome == Outcome::Ok) {
-        let Subject::Change {
-            log,
-            change,
-            actor,
-            users,
-            client_id,
-            position: Some(position),
-            ..
-        } = &attempt.subject
-        else {
-            continue;
-        };
-        let Some(group) = system.groups.get(log).filter(|_| reads.contains_key(log.as_str())) else {
-            tally.inconclusive(|| format!("{log} has membership changes but no complete final read"));
-            continue;
-        };
-        tally.add_assertions(1);
-        let recorded = stored.contains(&(log.as_str(), *position, *actor, *client_id));
-        let actor_if_affected = (!matches!(change, ChangeKind::Add | ChangeKind::Remove)).then_some(actor);
-        let mut affected = users.iter().chain(actor_if_affected);
-        let already_applied = |user: &u64| group.readable_span(*user, *position).is_some() == change.adds_members();
-        if !recorded && !affected.all(already_applied) {
-            tally.violated(attempt.done, || {
-                format!(
-                    "lost membership change: user {actor} {} ({log}), acknowledged {} at position {position}, \
-                     is not in the complete read",
-                    change.describe(),
-                    describe::timestamp(attempt.done)
-                )
-            });
-        }
     }
 }
 

@@ -1,31 +1,37 @@
-//! Iterates over every observation of a message: deliveries, reads and query results.
+//! Iterates over every observation of a message: deliveries, reads by the harness and reads by clients.
 
 use firedrill_core::{base::Nanos, history::SystemView};
 
 use crate::describe;
 
 /// One observation of a message body.
-pub(crate) struct Sighting<'a> {
-    pub(crate) at: Nanos,
-    pub(crate) item: Option<u64>,
-    pub(crate) hash: u64,
-    pub(crate) author: u64,
-    pub(crate) log: &'a str,
-    pub(crate) position: u64,
-    /// The observing user, for deliveries and query results.
-    pub(crate) user: Option<u64>,
+pub struct Sighting<'a> {
+    /// When it was observed.
+    pub at: Nanos,
+    /// The item id found in the body, or `None` if the body was unreadable.
+    pub item: Option<u64>,
+    /// Hash of the body.
+    pub hash: u64,
+    /// The author reported by the system.
+    pub author: u64,
+    /// The log.
+    pub log: &'a str,
+    /// Position in the log.
+    pub position: u64,
+    /// The observing user, for deliveries and client reads.
+    pub user: Option<u64>,
     device: u32,
-    told: bool,
+    client_read: bool,
 }
 
 impl Sighting<'_> {
     /// Describes where and when the message was observed.
-    pub(crate) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let (log, position, at) = (self.log, self.position, describe::timestamp(self.at));
         match self.user {
             Some(user) => format!(
                 "{} {} at {at} ({log}/{position})",
-                if self.told { "read on" } else { "delivered to" },
+                if self.client_read { "read on" } else { "delivered to" },
                 describe::device(user, self.device)
             ),
             None => format!("read at {at} ({log}/{position})"),
@@ -33,8 +39,9 @@ impl Sighting<'_> {
     }
 }
 
-pub(crate) fn all(system: &SystemView) -> impl Iterator<Item = Sighting<'_>> {
-    let shown = system.shown.iter().map(|s| Sighting {
+/// Returns every observation of a message in `system`.
+pub fn all(system: &SystemView) -> impl Iterator<Item = Sighting<'_>> {
+    let delivered = system.delivered.iter().map(|s| Sighting {
         at: s.at,
         item: s.item,
         hash: s.hash,
@@ -43,7 +50,7 @@ pub(crate) fn all(system: &SystemView) -> impl Iterator<Item = Sighting<'_>> {
         position: s.position,
         user: Some(s.user),
         device: s.device,
-        told: false,
+        client_read: false,
     });
     let read = system.reads.iter().flat_map(|r| {
         r.items.iter().map(|i| Sighting {
@@ -55,24 +62,22 @@ pub(crate) fn all(system: &SystemView) -> impl Iterator<Item = Sighting<'_>> {
             position: i.position,
             user: None,
             device: 0,
-            told: false,
+            client_read: false,
         })
     });
-    let told = system.query_results.iter().flat_map(|told| {
-        let messages = told.answer.messages().into_iter();
-        messages.flat_map(move |(log, items)| {
-            items.iter().map(move |i| Sighting {
-                at: told.ended,
-                item: i.item,
-                hash: i.hash,
-                author: i.author,
-                log,
-                position: i.position,
-                user: Some(told.user),
-                device: told.device,
-                told: true,
-            })
+    let client_reads = system.custom.iter().filter_map(|e| Some((e.client_read()?, e.at())));
+    let by_clients = client_reads.flat_map(|(read, at)| {
+        read.items.iter().map(move |i| Sighting {
+            at,
+            item: i.item,
+            hash: i.hash,
+            author: i.author,
+            log: read.log,
+            position: i.position,
+            user: Some(read.user),
+            device: read.device,
+            client_read: true,
         })
     });
-    shown.chain(read).chain(told)
+    delivered.chain(read).chain(by_clients)
 }

@@ -26,7 +26,7 @@ impl Checker for Unseen {
             .filter(|d| d.commit_status == CommitStatus::Committed)
         {
             tally.add_assertions(1);
-            if delivery.shown.is_none() {
+            if delivery.delivered.is_none() {
                 missing += 1;
                 example = example.or(Some(delivery));
             }

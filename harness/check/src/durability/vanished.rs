@@ -30,7 +30,7 @@ impl Checker for Vanished {
             .collect();
         let reads = system.final_reads();
         let mut seen: BTreeMap<(&str, u64), (Nanos, String)> = BTreeMap::new();
-        for shown in &system.shown {
+        for shown in &system.delivered {
             if let Some(item) = shown.item {
                 seen.entry((&shown.log, item)).or_insert_with(|| {
                     (

@@ -24,7 +24,7 @@ impl Checker for CausalReorder {
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no observer saw both a message and a later reply from one of its recipients");
         let mut shown_to: BTreeMap<(u64, &str), Vec<(Nanos, u64)>> = BTreeMap::new();
-        for shown in system.shown.iter().filter(|s| !s.repeated_on_wire) {
+        for shown in system.delivered.iter().filter(|s| !s.repeated_on_wire) {
             if let Some(item) = shown.item {
                 shown_to
                     .entry((shown.user, &shown.log))

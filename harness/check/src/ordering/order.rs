@@ -25,7 +25,7 @@ type Sightings = (BTreeSet<u64>, Vec<(u64, Nanos)>);
 pub(crate) fn on_devices(system: &SystemView) -> Vec<Order<'_>> {
     let mut orders: BTreeMap<(&str, u64, u32), Sightings> = BTreeMap::new();
     for ((user, device), known) in &system.devices {
-        for shown in system.shown_on(known) {
+        for shown in system.delivered_to(known) {
             let Some(item) = shown.item else { continue };
             let (seen, items) = orders.entry((&shown.log, *user, *device)).or_default();
             if seen.insert(item) {

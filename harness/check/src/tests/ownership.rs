@@ -1,14 +1,13 @@
 //! Tests `ownership` on a run in which a shard moves from n1 to n4.
 
 use firedrill_core::history::{
-    Class, FaultChange, FaultEvent, MigrationChange, MigrationEnd, MigrationEvent, Move, MovePhase, NodeStatus,
-    Observed, Operation, Outcome, Placement, ProgressCounts, ReplicaChecksums, ShardHandoff, Subject,
+    Class, ClassInfo, FaultChange, FaultEvent, MigrationChange, MigrationEnd, MigrationEvent, Move, MovePhase,
+    NodeStatus, Observed, Operation, Outcome, Placement, ProgressCounts, ReplicaChecksums, ShardHandoff, Subject,
+    Trigger,
+    fixture::{LOAD_END, header},
 };
 
-use super::{
-    chat_fixture::{ChatFixture, LOAD_END, header},
-    *,
-};
+use super::*;
 use crate::cluster::ownership::Ownership;
 
 /// The checks that this file violates.
@@ -52,7 +51,15 @@ fn moved(id: u64, from: &str, to: &str, phase: MovePhase) -> Move {
     }
 }
 
-fn read(chat: &mut ChatFixture, ms: u64, responder: &str, outcome: Outcome) -> Operation {
+/// Reads that only the owner of a shard can serve.
+const READ: Class = Class::new(&ClassInfo {
+    name: "read",
+    trigger: Trigger::Check,
+    requires_owner: true,
+    ..ClassInfo::DEFAULT
+});
+
+fn read(fixture: &mut Fixture, ms: u64, responder: &str, outcome: Outcome) -> Operation {
     let sent = Nanos::from_millis(ms);
     Operation {
         intended: sent,
@@ -60,31 +67,32 @@ fn read(chat: &mut ChatFixture, ms: u64, responder: &str, outcome: Outcome) -> O
         done: sent.plus(Duration::from_millis(3)),
         answered_by: Some(responder.to_owned()),
         outcome,
-        ..chat.operation(Class::Read, 1, Subject::Nothing)
+        ..fixture.operation(READ, 1, Subject::Nothing)
     }
 }
 
 /// Builds a run with one read per second. After the move, `responder` answers with `outcome`.
 fn move_events(responder: &str, outcome: Outcome) -> Vec<Event> {
-    let mut chat = ChatFixture::of(2);
-    chat.events.push(observed(
+    let mut fixture = Fixture::of(2);
+    fixture.events.push(observed(
         "n2",
         DONE - 2000,
         vec![moved(1, "n1", "n4", MovePhase::UnderWay)],
         false,
     ));
-    chat.events
+    fixture
+        .events
         .push(observed("n2", DONE, vec![moved(1, "n1", "n4", MovePhase::Done)], false));
     for second in 3..LOAD_END / 1000 - 1 {
         let ms = second * 1000;
         let op = if ms > DONE {
-            read(&mut chat, ms, responder, outcome)
+            read(&mut fixture, ms, responder, outcome)
         } else {
-            read(&mut chat, ms, "n1", Outcome::Ok)
+            read(&mut fixture, ms, "n1", Outcome::Ok)
         };
-        chat.events.push(Event::Op(op));
+        fixture.events.push(Event::Op(op));
     }
-    chat.finish()
+    fixture.finish()
 }
 
 fn run_check(events: Vec<Event>) -> Finding {
@@ -308,21 +316,21 @@ fn not_exercised_without_completed_move() {
 /// Checks a run in which the cluster of n4 replaces that of n1 and n2, and `responder` then answers one read per
 /// second.
 fn cluster_moves(responder: &str) -> Finding {
-    let mut chat = ChatFixture::of(2);
+    let mut fixture = Fixture::of(2);
     for (node, ms) in [("n1", DONE), ("n2", DONE + 700), ("n4", DONE + 100)] {
         let mut event = observed(node, ms, Vec::new(), false);
         if let Event::Observed(sample) = &mut event {
             let placement = sample.status.as_mut().unwrap().placement.as_mut().unwrap();
             placement.successors = vec!["n4".to_owned()];
         }
-        chat.events.push(event);
+        fixture.events.push(event);
     }
     for second in 3..LOAD_END / 1000 - 1 {
         let responder = if second * 1000 > DONE { responder } else { "n2" };
-        let op = read(&mut chat, second * 1000, responder, Outcome::Ok);
-        chat.events.push(Event::Op(op));
+        let op = read(&mut fixture, second * 1000, responder, Outcome::Ok);
+        fixture.events.push(Event::Op(op));
     }
-    run_check(chat.finish())
+    run_check(fixture.finish())
 }
 
 #[test]
@@ -341,9 +349,9 @@ fn detects_replaced_cluster_serving() {
 #[test]
 fn move_source_and_aborted_target_hold_no_replica() {
     let left_by = |moves: Vec<Move>| -> Vec<String> {
-        let mut chat = ChatFixture::of(2);
-        chat.events.push(observed("n2", 8000, moves, false));
-        let history = History::new(header(), chat.finish());
+        let mut fixture = Fixture::of(2);
+        fixture.events.push(observed("n2", 8000, moves, false));
+        let history = History::new(header(), fixture.finish());
         let left = crate::cluster::ownership::left(&history.systems["main"]);
         left.into_iter().map(|(_, node)| node.to_owned()).collect()
     };
@@ -357,7 +365,7 @@ fn move_source_and_aborted_target_hold_no_replica() {
 /// Checks consensus when n1 reports `commits` as (milliseconds, index) and a replica starts moving to `to` at 14 s.
 fn consensus_during_move(to: &str, commits: &[(u64, u64)]) -> Finding {
     // Remove the fixture's own status samples.
-    let mut events = ChatFixture::of(2).finish();
+    let mut events = Fixture::of(2).finish();
     events.retain(|event| !matches!(event, Event::Observed(_)));
     for &(ms, commit) in commits {
         let moves = if ms < 14_000 {
@@ -392,7 +400,7 @@ fn returning_replica_may_reset_commit_index_once() {
 
 /// Builds a handoff from shard 1 to shard 0, which n2 leads throughout. `responder` answers one read per second.
 fn handoff_events(responder: &str, how: MigrationEnd) -> Vec<Event> {
-    let mut chat = ChatFixture::of(2);
+    let mut fixture = Fixture::of(2);
     let event = |ms, change| {
         Event::Migration(MigrationEvent {
             at: Nanos::from_millis(ms),
@@ -404,7 +412,7 @@ fn handoff_events(responder: &str, how: MigrationEnd) -> Vec<Event> {
             change,
         })
     };
-    chat.events.push(Event::Fault(FaultEvent {
+    fixture.events.push(Event::Fault(FaultEvent {
         at: Nanos::from_millis(DONE - 1000),
         id: "1-split_shard".to_owned(),
         kind: "split_shard".to_owned(),
@@ -415,20 +423,22 @@ fn handoff_events(responder: &str, how: MigrationEnd) -> Vec<Event> {
         change: FaultChange::Requested,
     }));
     let (phase, done) = ("copy".to_owned(), ProgressCounts::default());
-    chat.events
+    fixture
+        .events
         .push(event(DONE - 900, MigrationChange::Entered { phase, done }));
     let reason = String::new();
-    chat.events
+    fixture
+        .events
         .push(event(DONE, MigrationChange::Ended { how, done, reason }));
     for second in 3..LOAD_END / 1000 - 1 {
         let ms = second * 1000;
         for node in ["n1", "n2"] {
-            chat.events.push(observed(node, ms - 200, Vec::new(), node == "n2"));
+            fixture.events.push(observed(node, ms - 200, Vec::new(), node == "n2"));
         }
-        let op = read(&mut chat, ms, responder, Outcome::Ok);
-        chat.events.push(Event::Op(op));
+        let op = read(&mut fixture, ms, responder, Outcome::Ok);
+        fixture.events.push(Event::Op(op));
     }
-    chat.finish()
+    fixture.finish()
 }
 
 #[test]
@@ -450,7 +460,7 @@ fn detects_non_leader_serving_after_handoff() {
 fn detects_unserved_conversations_after_handoff() {
     let with = |log: &str, outcome| {
         let mut events = handoff_events("n2", MigrationEnd::Completed);
-        let mut chat = ChatFixture::of(2);
+        let mut fixture = Fixture::of(2);
         for second in 3..LOAD_END / 1000 - 1 {
             let ms = second * 1000 + 500;
             let (log, needs, outcome) = match ms < DONE {
@@ -465,14 +475,14 @@ fn detects_unserved_conversations_after_handoff() {
                     item: second,
                     log,
                     author: 1,
-                    owed: Vec::new(),
+                    recipients: Vec::new(),
                     group: false,
                     client_id: second,
                     hash: 0,
                     position: None,
                     repeated: None,
                 },
-                ..read(&mut chat, ms, "n2", outcome)
+                ..read(&mut fixture, ms, "n2", outcome)
             }));
         }
         run_check(events)

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, History, Outcome, Phase, SessionChange, Subject, SystemView},
+    history::{Class, History, Phase, SessionChange, SystemView},
 };
 
 use crate::{CheckAccumulator, Checker, describe};
@@ -63,38 +63,8 @@ impl Checker for Assumptions {
     }
 }
 
-/// Checks that no account and no log entry predates the run.
+/// Checks that no log entry predates the run.
 fn empty_at_start(system: &SystemView, tally: &mut CheckAccumulator) {
-    let signed_up = || {
-        let attempts = system.attempts.iter().filter(|it| it.class == Class::SignUp);
-        attempts.filter_map(|it| match &it.subject {
-            Subject::Account { phone, created, .. } => Some((phone.as_str(), *created, it)),
-            _ => None,
-        })
-    };
-    // The earliest attempt per phone number that may have created its account. Concurrent attempts can execute in
-    // either order, so an account predates the run only if it was reported before any such attempt was sent.
-    let mut first_creation: BTreeMap<&str, Nanos> = BTreeMap::new();
-    for (phone, created, attempt) in signed_up() {
-        let may_have_created = match attempt.outcome {
-            Outcome::Ok => created != Some(false),
-            Outcome::Unknown => true,
-            Outcome::Failed | Outcome::Shed => false,
-        };
-        if may_have_created {
-            let first = first_creation.entry(phone).or_insert(attempt.sent);
-            *first = attempt.sent.min(*first);
-        }
-    }
-    let preexisting = signed_up().find(|(phone, created, attempt)| {
-        attempt.outcome == Outcome::Ok
-            && *created == Some(false)
-            && first_creation.get(phone).is_none_or(|sent| attempt.done < *sent)
-    });
-    if let Some((phone, _, attempt)) = preexisting {
-        let at = describe::timestamp(attempt.sent);
-        tally.inconclusive(|| format!("the system was not empty: {phone} was signed up before this run did so ({at})"));
-    }
     for read in system.reads.iter().filter(|read| read.complete) {
         let written_by_run = |item: &Option<u64>| item.is_some_and(|item| system.items.contains_key(&item));
         let first = read
@@ -165,7 +135,7 @@ fn one_stream_at_a_time(system: &SystemView, tally: &mut CheckAccumulator) {
             SessionChange::Lost { .. } | SessionChange::Fenced => {
                 open.remove(&device);
             }
-            SessionChange::Current { .. } | SessionChange::Dozed | SessionChange::Woke => {}
+            SessionChange::Current { .. } | SessionChange::Paused | SessionChange::Resumed => {}
         }
     }
 }

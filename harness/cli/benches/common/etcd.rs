@@ -4,7 +4,7 @@ use std::path::Path;
 
 use firedrill::{
     plan, scenario,
-    system::{self, System, SystemKind, missing},
+    system::{System, SystemKind, missing},
 };
 
 use crate::common::Result;
@@ -27,5 +27,5 @@ pub(crate) fn etcd(flags: &[String]) -> Result<std::result::Result<Box<dyn Syste
         return Err("the scenario's system is not a command".into());
     };
     command.command.extend_from_slice(flags);
-    Ok(Ok(system::build(&spec, plan.seed)?))
+    Ok(Ok(plan::build_system(&spec, plan.seed, None)?))
 }

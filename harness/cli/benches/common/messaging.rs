@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use firedrill::system::{Messaging, MessagingSpec, System};
+use firedrill::system::System;
+use firedrill_chat::system::{Messaging, MessagingSpec};
 
 use crate::common::Result;
 

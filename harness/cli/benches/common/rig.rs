@@ -66,6 +66,7 @@ impl Rig {
             plan: serde_json::Value::Null,
             started: String::new(),
             versions: BTreeMap::new(),
+            registered_checks: Vec::new(),
         });
         let engine = Engine::new(EngineParts {
             backend: Arc::clone(&backend),

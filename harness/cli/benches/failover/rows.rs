@@ -88,26 +88,26 @@ pub(crate) struct Row {
     pub(crate) rounds_quick: u32,
 }
 
-const fn leader_of_shard() -> Target {
+fn leader_of_shard() -> Target {
     Target::LeaderOf(ShardRef { shard: 0 })
 }
 
-const fn isolate(plane: Plane) -> FaultSpec {
-    FaultSpec::Isolate(Isolate {
+fn isolate(plane: Plane) -> FaultSpec {
+    FaultSpec::from(Isolate {
         target: leader_of_shard(),
         plane,
     })
 }
 
-const fn isolate_leader(plane: Plane) -> FaultSpec {
-    FaultSpec::Isolate(Isolate {
+fn isolate_leader(plane: Plane) -> FaultSpec {
+    FaultSpec::from(Isolate {
         target: Target::Leader,
         plane,
     })
 }
 
-const fn transfer_leader() -> FaultSpec {
-    FaultSpec::TransferLeader(TransferLeader {
+fn transfer_leader() -> FaultSpec {
+    FaultSpec::from(TransferLeader {
         shard: 0,
         to: Target::AnyFollower,
     })
@@ -120,7 +120,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row {
         name: "messaging: leader killed",
         system: Kind::Messaging,
-        fault: || FaultSpec::Kill(Kill(leader_of_shard())),
+        fault: || FaultSpec::from(Kill(leader_of_shard())),
         signal: NewLeaderSignal::SentLater,
         rates: BOTH,
         retried: false,
@@ -150,7 +150,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row {
         name: "messaging: leader stopped",
         system: Kind::Messaging,
-        fault: || FaultSpec::Stop(Stop(leader_of_shard())),
+        fault: || FaultSpec::from(Stop(leader_of_shard())),
         signal: NewLeaderSignal::OtherNode,
         rates: BOTH,
         retried: false,
@@ -160,7 +160,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row {
         name: "messaging: leader frozen",
         system: Kind::Messaging,
-        fault: || FaultSpec::Freeze(Freeze(leader_of_shard())),
+        fault: || FaultSpec::from(Freeze(leader_of_shard())),
         signal: NewLeaderSignal::SentLater,
         rates: BOTH,
         retried: false,
@@ -170,7 +170,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row {
         name: "messaging: leader stopped, writes repeated",
         system: Kind::Messaging,
-        fault: || FaultSpec::Stop(Stop(leader_of_shard())),
+        fault: || FaultSpec::from(Stop(leader_of_shard())),
         signal: NewLeaderSignal::OtherNode,
         rates: BOTH,
         retried: true,
@@ -200,7 +200,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row {
         name: "etcd, defaults: leader killed",
         system: Kind::EtcdDefaults,
-        fault: || FaultSpec::Kill(Kill(Target::Leader)),
+        fault: || FaultSpec::from(Kill(Target::Leader)),
         signal: NewLeaderSignal::SentLater,
         rates: &[1000],
         retried: false,
@@ -210,7 +210,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row {
         name: "etcd, equal timeouts: leader killed",
         system: Kind::EtcdEqual,
-        fault: || FaultSpec::Kill(Kill(Target::Leader)),
+        fault: || FaultSpec::from(Kill(Target::Leader)),
         signal: NewLeaderSignal::SentLater,
         rates: &[1000],
         retried: false,

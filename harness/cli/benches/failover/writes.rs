@@ -72,8 +72,7 @@ impl Pace {
                 per_s: self.per_s.into(),
             }),
             request: None,
-            group: None,
-            life: None,
+            settings: serde_json::Map::new(),
         }
     }
 }

@@ -72,7 +72,7 @@ impl ProbedCluster {
     /// Freezes the leader at `at` and returns the time until a new leader acknowledges a write. Returns `None` if the
     /// frozen node had just lost leadership anyway.
     async fn freeze(&mut self, id: &str, at: Nanos) -> Result<Option<Duration>> {
-        let fault = FaultSpec::Freeze(Freeze(Target::LeaderOf(ShardRef { shard: 0 })));
+        let fault = FaultSpec::from(Freeze(Target::LeaderOf(ShardRef { shard: 0 })));
         let injected = self.rig.engine.inject_at(id, &fault, at).await?;
         let mut waited = None;
         if let Some(effective) = injected.effective {

@@ -215,7 +215,10 @@ impl Wire for ControllerService {
         &self,
         _request: Request<wire::ListFaultsRequest>,
     ) -> Result<Response<wire::ListFaultsResponse>, Status> {
-        let faults = firedrill_fault::ALL.iter().map(convert::fault_kind).collect();
+        let faults = firedrill_fault::all()
+            .iter()
+            .map(|kind| convert::fault_kind(kind))
+            .collect();
         Ok(Response::new(wire::ListFaultsResponse { faults }))
     }
 }

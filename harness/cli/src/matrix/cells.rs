@@ -162,7 +162,7 @@ mod tests {
         };
         // `restore` has its own scenario: cells run under load, and a restore discards writes made since the backup.
         let excluded = "restore";
-        let interruptible: BTreeSet<&str> = fault::ALL
+        let interruptible: BTreeSet<&str> = fault::all()
             .iter()
             .map(|it| it.name)
             .filter(|it| accepts_interrupt(it) && *it != excluded)

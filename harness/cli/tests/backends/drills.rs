@@ -59,11 +59,11 @@ async fn passes<F: Future<Output = Result>>(drill: impl Fn() -> F) {
 }
 
 fn service(backend: &str) -> Builder {
-    Cluster::messaging()
+    firedrill_chat::cluster()
         .backend(backend)
         .program(env!("CARGO_BIN_EXE_firedrill"))
         .name("drills-service")
-        .shards(2)
+        .field("shards", 2)
         .lag_p99(secs(1))
         .hold(secs(1))
 }

@@ -13,7 +13,7 @@ use firedrill::{
     fault::{Engine, EngineParts, FaultSpec},
     history::{Class, Event, FORMAT, Header, Outcome, Recorder, Subject},
     plan, scenario,
-    system::{self, System, WorkloadContext},
+    system::{System, WorkloadContext},
     target::leader_of,
     workload::Workload,
 };
@@ -50,7 +50,7 @@ impl Fixture {
             journal: journal.clone(),
         };
         let backend = Arc::new(ProcessBackend::start(config).await.expect("a backend"));
-        let mut system = system::build(&plan.systems[0], plan.seed).expect("a system");
+        let mut system = plan::build_system(&plan.systems[0], plan.seed, None).expect("a system");
         system.layout(&*backend, &dir.join("main")).await.expect("laid out");
         let system: Arc<dyn System> = Arc::from(system);
         for node in &system.topology().nodes {
@@ -62,6 +62,7 @@ impl Fixture {
             plan: serde_json::Value::Null,
             started: String::new(),
             versions: BTreeMap::new(),
+            registered_checks: Vec::new(),
         });
         let engine = Engine::new(EngineParts {
             backend: Arc::clone(&backend) as Arc<dyn Backend>,

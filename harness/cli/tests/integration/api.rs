@@ -26,7 +26,10 @@ const ECHO: &str = "FIREDRILL_TEST_ECHO";
 const WAITS: &str = "FIREDRILL_TEST_WAITS";
 
 fn service() -> Builder {
-    Cluster::messaging().shards(2).lag_p99(secs(1)).hold(secs(1))
+    firedrill_chat::cluster()
+        .field("shards", 2)
+        .lag_p99(secs(1))
+        .hold(secs(1))
 }
 
 /// Returns an external system of two echo servers, run by this test executable.

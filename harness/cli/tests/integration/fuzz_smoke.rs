@@ -9,14 +9,18 @@ use std::{collections::BTreeMap, path::Path};
 use firedrill::{
     base::Nanos,
     history::{
-        Answer, Class, Contact, DiscoverySample, Event, FORMAT, FaultChange, FaultEvent, GatewaySample, GatewayStats,
-        GroupStatus, Header, MigrationChange, MigrationEnd, MigrationEvent, Move, MovePhase, NodeStatus, Observed,
-        Operation, Outcome, PageHealth, Phase, PhaseEvent, Placement, ProcessChange, ProcessEvent, ProgressCounts,
-        QueryResult, ReadBack, ReadItem, SessionChange, SessionEvent, ShardHandoff, Shown, StatusPageReport,
-        StatusPageSample, Subject, fuzz_read,
+        Class, Delivered, Event, FORMAT, FaultChange, FaultEvent, GroupStatus, Header, MigrationChange, MigrationEnd,
+        MigrationEvent, Move, MovePhase, NodeStatus, Observed, Operation, Outcome, Phase, PhaseEvent, Placement,
+        ProcessChange, ProcessEvent, ProgressCounts, ReadBack, ReadItem, SessionChange, SessionEvent, ShardHandoff,
+        Subject, fuzz_read,
     },
     scenario::fuzz_load,
 };
+use firedrill_chat::history::{
+    Answer, ChatSubject, Contact, DiscoverySample, GatewaySample, GatewayStats, PageHealth, QueryResult,
+    StatusPageReport, StatusPageSample,
+};
+use firedrill_chat::workload::class;
 
 #[test]
 fn scenario() {
@@ -56,6 +60,7 @@ fn lines() -> Vec<u8> {
         }),
         started: "2030-01-01T00:00:00Z".to_owned(),
         versions: BTreeMap::from([("firedrill".to_owned(), "0.1.0".to_owned())]),
+        registered_checks: Vec::new(),
     };
     let mut lines = serde_json::to_vec(&header).expect("a header is JSON");
     for event in events() {
@@ -103,7 +108,7 @@ fn events() -> Vec<Event> {
             item: 1,
             log: log(),
             author: 2,
-            owed: vec![4],
+            recipients: vec![4],
             group: false,
             client_id: 1,
             hash: 99,
@@ -178,15 +183,15 @@ fn events() -> Vec<Event> {
         }),
         Event::Op(Operation {
             id: 2,
-            class: Class::Contacts,
-            subject: Subject::Import {
+            class: class::CONTACTS,
+            subject: Subject::custom(ChatSubject::Import {
                 user: 2,
                 phones: vec!["+99900001".to_owned()],
                 added: Some(1),
-            },
+            }),
             ..operation.clone()
         }),
-        Event::Told(QueryResult {
+        Event::custom(QueryResult {
             began: at(1600),
             ended: at(1610),
             system: system(),
@@ -203,7 +208,7 @@ fn events() -> Vec<Event> {
             },
         }),
         Event::Op(operation),
-        Event::Shown(Shown {
+        Event::Delivered(Delivered {
             at: at(1520),
             system: system(),
             session: 4,
@@ -239,7 +244,7 @@ fn events() -> Vec<Event> {
             node: "n1".to_owned(),
             status: Some(status),
         }),
-        Event::Announced(StatusPageSample {
+        Event::custom(StatusPageSample {
             asked: at(2250),
             at: at(2251),
             system: system(),
@@ -251,12 +256,12 @@ fn events() -> Vec<Event> {
                 reasons: vec!["3 sessions are there, of 4 that were".to_owned()],
             }),
         }),
-        Event::Directory(DiscoverySample {
+        Event::custom(DiscoverySample {
             at: at(2259),
             system: system(),
             answers: 12,
         }),
-        Event::Gateway(GatewaySample {
+        Event::custom(GatewaySample {
             asked: at(2260),
             at: at(2261),
             system: system(),

@@ -18,10 +18,11 @@ use firedrill::{
         self, Class, Event, FORMAT, Header, MigrationEnd, Operation, Outcome, ProgressCounts, Recorder, RecorderLimits,
         Subject,
     },
-    system::{AdminOperation, Goal, Messaging, MessagingSpec, System, Throttle, WorkloadContext},
+    system::{AdminOperation, Goal, System, Throttle, WorkloadContext},
     target::{Observations, group_of, leader_of},
     workload::{LoadSpec, ProbeSpec, RetrySpec, ScheduleSpec, Workload},
 };
+use firedrill_chat::system::{Messaging, MessagingSpec};
 
 struct Cluster {
     backend: Arc<ProcessBackend>,
@@ -75,6 +76,7 @@ impl Cluster {
             plan: serde_json::Value::Null,
             started: "2030-01-01T00:00:00Z".to_owned(),
             versions: BTreeMap::new(),
+            registered_checks: Vec::new(),
         };
         Self {
             backend,
@@ -164,8 +166,7 @@ fn load() -> LoadSpec {
         in_flight_max: 5000,
         probe: Some(ProbeSpec { per_s: 10.0 }),
         request: None,
-        group: None,
-        life: None,
+        settings: serde_json::Map::new(),
     }
 }
 
@@ -424,7 +425,7 @@ fn check_history(events: &[Event]) {
             }) => {
                 devices.entry(*user).or_default().insert(*device);
             }
-            Event::Shown(at) if !at.repeated_on_wire => {
+            Event::Delivered(at) if !at.repeated_on_wire => {
                 let item = at.item.expect("the body is intact");
                 *delivered.entry((at.user, at.device, item)).or_default() += 1;
             }
@@ -460,16 +461,19 @@ fn check_history(events: &[Event]) {
     assert!(acknowledged.len() >= 310);
     for op in acknowledged {
         let Subject::Item {
-            item, owed, position, ..
+            item,
+            recipients,
+            position,
+            ..
         } = &op.subject
         else {
             panic!("a send is about an item");
         };
         assert!(position.is_some() && op.answered_by.is_some());
         assert!(read.contains(item), "lost: {op:?}");
-        for device in &devices[&owed[0]] {
+        for device in &devices[&recipients[0]] {
             assert_eq!(
-                delivered.get(&(owed[0], *device, *item)),
+                delivered.get(&(recipients[0], *device, *item)),
                 Some(&1),
                 "device {device} of {op:?}"
             );

@@ -12,6 +12,7 @@ use firedrill::{
     plan::{self, PlanError},
     scenario::{self, LoadedScenario},
 };
+use firedrill_chat::system::{INJECTED_BUGS, MessagingEntry};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -243,14 +244,12 @@ fn whatsapp_2014_keeps_its_proportions() {
         .scenario
         .system
         .as_ref()
-        .and_then(|system| system.login_limit)
+        .and_then(|system| system.settings::<MessagingEntry>()?.login_limit)
         .expect("log-ins are limited");
     let ratio = sessions / limit.per_s() / 60.0;
     assert!((ratio / (639.0 / 12_600.0) - 1.0).abs() < 0.01, "{ratio}");
     // Enough bursts to count as at least five installed faults.
-    let fault::FaultSpec::Flap(flap) = &plan.steps[0].fault else {
-        panic!("the network flaps")
-    };
+    let flap = plan.steps[0].fault.get::<fault::Flap>().expect("the network flaps");
     assert!(flap.times >= 5 && flap.off.as_millis() > plan.settle.hold_ms);
 }
 
@@ -268,11 +267,12 @@ fn negative_scenarios_declare_expected_failure() {
         for name in &expect.violates {
             assert!(check::checker_named(name).is_some(), "{path}: {name}");
         }
-        let faulty = loaded
-            .scenario
-            .system
-            .as_ref()
-            .is_some_and(|system| system.inject_bug.is_some() || system.command.is_some());
+        let faulty = loaded.scenario.system.as_ref().is_some_and(|system| {
+            system
+                .settings::<MessagingEntry>()
+                .is_some_and(|it| it.inject_bug.is_some())
+                || system.command.is_some()
+        });
         assert_eq!(
             code == 7,
             faulty,
@@ -299,7 +299,7 @@ fn every_check_has_a_negative_scenario() {
         .flat_map(|loaded| &loaded.scenario.expect.violates)
         .map(String::as_str)
         .collect();
-    for checker in check::ALL {
+    for checker in check::all() {
         let exempt = EXEMPT_CHECKS.iter().any(|(name, _)| *name == checker.name());
         let name = checker.name();
         assert_ne!(
@@ -321,7 +321,7 @@ fn every_fault_has_a_scenario() {
         .flat_map(|loaded| &loaded.scenario.steps)
         .map(|step| step.fault.kind())
         .collect();
-    let unused: Vec<&str> = fault::ALL
+    let unused: Vec<&str> = fault::all()
         .iter()
         .map(|kind| kind.name)
         .filter(|kind| !used.contains(kind))
@@ -334,7 +334,7 @@ fn every_operation_has_a_migration_scenario() {
     let migrations = of("migration");
     let steps = migrations.iter().flat_map(|(_, loaded)| &loaded.scenario.steps);
     let used: BTreeSet<&str> = steps.map(|step| step.fault.kind()).collect();
-    let missing: Vec<&str> = fault::ALL
+    let missing: Vec<&str> = fault::all()
         .iter()
         .filter(|kind| matches!(kind.group, fault::FaultGroup::Migration | fault::FaultGroup::Deploy))
         .map(|kind| kind.name)
@@ -346,12 +346,9 @@ fn every_operation_has_a_migration_scenario() {
 #[test]
 fn injected_bug_names_match_the_service() {
     let status_page_bug = target_service::edge::PAGE_INJECTED_BUG;
-    for (name, _) in scenario::INJECTED_BUGS {
+    for (name, _) in INJECTED_BUGS {
         let known = target_service::node::InjectedBug::from_name(name).is_some() || *name == status_page_bug;
         assert!(known, "{name}");
     }
-    assert_eq!(
-        scenario::INJECTED_BUGS.len(),
-        target_service::node::InjectedBug::ALL.len() + 1
-    );
+    assert_eq!(INJECTED_BUGS.len(), target_service::node::InjectedBug::ALL.len() + 1);
 }

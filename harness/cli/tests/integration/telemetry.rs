@@ -21,6 +21,7 @@ async fn one_trace_with_a_span_for_each_phase_and_fault() {
         plan: serde_json::json!({"scenario": "leader-kill", "seed": 42, "backend": "process"}),
         started: "2026-01-01T00:00:00Z".to_owned(),
         versions: BTreeMap::new(),
+        registered_checks: Vec::new(),
     };
     let mut mirror = RunExporter::start(&header, SystemTime::UNIX_EPOCH, Some(&collector.endpoint()))
         .expect("the endpoint is a URL");

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use firedrill::history::{self, Event, Subject};
+use firedrill::history::{self, Event};
 use serde_json::Value;
 
 use crate::common::{Bench, conclusive, text};
+use firedrill_chat::history::ChatSubject;
 
 /// The fault targets `w`. `t` sorts first, so code that just picks the first system fails the test.
 const SCENARIO: &str = "version: 2
@@ -111,7 +112,7 @@ fn assert_spillover(bench: &Bench, run: &Value) {
     for event in &recorded.events {
         match event {
             Event::Op(op) if op.system == "t" && op.session != 0 && op.last => {
-                if let Subject::Account { phone, user, .. } = &op.subject
+                if let Some(ChatSubject::Account { phone, user, .. }) = op.subject.get()
                     && phone.starts_with("+999001")
                 {
                     sign_ups.push((phone.clone(), user.unwrap_or(0)));

@@ -15,9 +15,9 @@ use std::{borrow::Cow, collections::BTreeMap, fmt, str::FromStr};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::duration::HumanDuration;
-pub use super::metrics::{CLASSES, EVERY_FAULT, METRICS, MetricDef, OPERATION, SELECTORS, Scope, Unit, metric_named};
-use super::suggest::did_you_mean;
+use super::{class::Class, duration::HumanDuration, suggest::did_you_mean};
+
+pub use super::metrics::{EVERY_FAULT, METRICS, MetricDef, OPERATION, SELECTORS, Scope, Unit, metric_named};
 
 /// Maximum length of an expression, in bytes.
 const LENGTH_MAX: usize = 256;
@@ -53,7 +53,7 @@ impl Op {
 pub struct Expr {
     /// The source text.
     pub text: String,
-    /// One of [`CLASSES`], or [`OPERATION`].
+    /// The name of a [`Class`], or [`OPERATION`].
     pub class: String,
     /// Selector values by key; see [`SELECTORS`].
     pub select: BTreeMap<String, String>,
@@ -217,9 +217,8 @@ fn class(cursor: &mut Cursor<'_>) -> Result<String, ExprError> {
     if class.is_empty() {
         return Err(cursor.error(at, format!("an operation class expected; {SYNTAX_HINT}")));
     }
-    if !CLASSES.contains(&class) && class != OPERATION {
-        let hint = did_you_mean(class, CLASSES.iter().copied());
-        return Err(cursor.error(at, format!("unknown class `{class}`; {hint}")));
+    if class != OPERATION {
+        class.parse::<Class>().map_err(|message| cursor.error(at, message))?;
     }
     Ok(class.to_owned())
 }

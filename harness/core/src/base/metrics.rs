@@ -1,10 +1,4 @@
-//! The operation classes, selectors and metrics that expressions can name.
-
-/// The operation classes, as named in the history.
-pub const CLASSES: &[&str] = &[
-    "sign_up", "log_in", "send", "deliver", "sync", "read", "group", "contacts", "open", "receipt", "presence", "put",
-    "request",
-];
+//! The selectors and metrics that expressions can name.
 
 /// The pseudo-class used for metrics of admin operations.
 pub const OPERATION: &str = "operation";

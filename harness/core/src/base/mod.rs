@@ -2,6 +2,7 @@
 //!
 //! This module does not depend on scenarios, systems or faults.
 
+mod class;
 mod clock;
 mod duration;
 mod exit;
@@ -10,6 +11,7 @@ mod metrics;
 mod priority;
 mod rate;
 mod rng;
+mod settings;
 pub mod stats;
 mod stop_signal;
 mod suggest;
@@ -20,6 +22,7 @@ pub mod v1_names;
 
 #[doc(hidden)]
 pub use crate::text_value;
+pub use class::{Class, ClassInfo, Trigger};
 pub use clock::{Nanos, RunClock, millis};
 pub use duration::{DURATION_MAX, HumanDuration, format_outage_offset};
 pub use exit::Exit;
@@ -27,6 +30,7 @@ pub use expr::Expr;
 pub use priority::{lower_priority, set_realtime_priority};
 pub use rate::{RATE_MAX, Rate};
 pub use rng::RngStreams;
+pub use settings::{SettingsError, parse_settings};
 pub use stop_signal::StopSignal;
 pub use suggest::{closest, did_you_mean};
 pub use sync_time::sync_times;

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{
-    ChangeKind, DiscoverySample, GatewaySample, GroupChange, HealthCheck, Marks, MigrationEvent, Notification,
-    Placement, QueryResult, StatusPageSample,
+    Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, HealthCheck, MigrationEvent, Placement,
+    open_enum::{self, OpenEnum},
 };
-use crate::base::Nanos;
+use crate::base::{Class, Nanos};
 
 /// The format version that this build writes.
 pub const FORMAT: &str = "firedrill.history/v1";
@@ -27,11 +27,14 @@ pub struct Header {
     pub started: String,
     /// Versions of the harness and its platform.
     pub versions: BTreeMap<String, String>,
+    /// The checkers that extensions registered in the recording program. A program that lacks one cannot pass the run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub registered_checks: Vec<String>,
 }
 
 /// One event in a history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
+#[serde(remote = "Self", tag = "type", rename_all = "snake_case")]
 pub enum Event {
     /// The run entered a phase.
     Phase(PhaseEvent),
@@ -40,11 +43,11 @@ pub enum Event {
     /// A health check of a node ended.
     HealthCheck(HealthCheck),
     /// A message was delivered to a device.
-    Shown(Shown),
+    #[serde(rename = "shown")]
+    Delivered(Delivered),
     /// A device received a stream entry other than a message.
-    Noticed(Notification),
-    /// A user received the result of a query.
-    Told(QueryResult),
+    #[serde(rename = "noticed")]
+    Notification(Notification),
     /// A device's session changed.
     Session(SessionEvent),
     /// A fault changed state.
@@ -53,44 +56,99 @@ pub enum Event {
     Migration(MigrationEvent),
     /// A node's status was sampled.
     Observed(Observed),
-    /// The status page was sampled.
-    Announced(StatusPageSample),
-    /// A gateway's status was sampled.
-    Gateway(GatewaySample),
-    /// The discovery service's lookup count for a system was sampled.
-    Directory(DiscoverySample),
     /// A log was read, incrementally during the load or in full at the end.
     Read(ReadBack),
     /// A process of the system under test started or ended.
     Process(ProcessEvent),
     /// The harness reported a problem or limit of its own. This is never a verdict on the system.
     Harness(HarnessEvent),
+    /// An event that an extension defines.
+    #[serde(skip)]
+    Custom(Custom<dyn CustomEvent>),
 }
 
 impl Event {
     /// Returns the time of the event. For an operation, this is its completion time.
     #[must_use]
-    pub const fn at(&self) -> Nanos {
+    pub fn at(&self) -> Nanos {
         match self {
             Self::Phase(e) => e.at,
             Self::Op(e) => e.done,
             Self::HealthCheck(e) => e.done,
-            Self::Shown(e) => e.at,
-            Self::Noticed(e) => e.at,
-            Self::Told(e) => e.ended,
+            Self::Delivered(e) => e.at,
+            Self::Notification(e) => e.at,
             Self::Session(e) => e.at,
             Self::Fault(e) => e.at,
             Self::Migration(e) => e.at,
             Self::Observed(e) => e.at,
-            Self::Announced(e) => e.at,
-            Self::Gateway(e) => e.at,
-            Self::Directory(e) => e.at,
             Self::Read(e) => e.ended,
             Self::Process(e) => e.at,
             Self::Harness(e) => e.at,
+            Self::Custom(e) => e.at(),
         }
     }
 }
+
+/// Implements the access to, and the serialization of, the `Custom` variant of an enum. With `remote = "Self"`, serde
+/// derives inherent functions that handle the other variants.
+macro_rules! open_enum {
+    ($name:ident, $family:ident) => {
+        impl $name {
+            /// Wraps a payload whose type is registered with [`register_payload!`](crate::register_payload).
+            #[must_use]
+            pub fn custom(payload: impl $family) -> Self {
+                Self::Custom(payload.into())
+            }
+
+            /// Returns the custom payload if it is a `T`.
+            #[must_use]
+            pub fn get<T: $family>(&self) -> Option<&T> {
+                match self {
+                    Self::Custom(payload) => payload.get(),
+                    _ => None,
+                }
+            }
+
+            /// Returns the custom payload for modification if it is a `T`.
+            pub fn get_mut<T: $family + Clone>(&mut self) -> Option<&mut T> {
+                match self {
+                    Self::Custom(payload) => payload.get_mut(),
+                    _ => None,
+                }
+            }
+        }
+
+        impl OpenEnum for $name {
+            type Family = dyn $family;
+
+            fn from_built_in<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                Self::deserialize(deserializer)
+            }
+
+            fn from_custom(payload: Custom<dyn $family>) -> Self {
+                Self::Custom(payload)
+            }
+        }
+
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                match self {
+                    Self::Custom(payload) => payload.serialize(serializer),
+                    built_in => Self::serialize(built_in, serializer),
+                }
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                open_enum::deserialize(deserializer)
+            }
+        }
+    };
+}
+
+open_enum!(Event, CustomEvent);
+open_enum!(Subject, CustomSubject);
 
 /// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -131,39 +189,6 @@ pub struct PhaseEvent {
     pub host_idle_ms: Option<f64>,
 }
 
-/// The operation classes for which recovery is reported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Class {
-    /// Creating an account.
-    SignUp,
-    /// Opening a session for a device.
-    LogIn,
-    /// Sending a message, until it is acknowledged.
-    Send,
-    /// Delivering a message, from its scheduled send to its arrival on one recipient device. Derived from sends and
-    /// [`Shown`] events instead of being recorded as an [`Operation`].
-    Deliver,
-    /// Resuming a device's stream until it is up to date.
-    Sync,
-    /// Reading a conversation.
-    Read,
-    /// Changing a group's membership, or reading a group.
-    Group,
-    /// Importing or listing contacts.
-    Contacts,
-    /// Opening the app, which lists the user's conversations, possibly from stale data.
-    Open,
-    /// Sending a delivery or read receipt.
-    Receipt,
-    /// Querying which devices are online.
-    Presence,
-    /// Writing a key to a key-value store.
-    Put,
-    /// A generic request for which only success or failure is known.
-    Request,
-}
-
 /// The outcome of an attempt. An unknown outcome is recorded explicitly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -178,18 +203,8 @@ pub enum Outcome {
     Shed,
 }
 
-/// Error codes with which a healthy service rejects an invalid request. The outcome is [`Outcome::Failed`], but the
-/// request counts as served.
-pub const APPLICATION_ERRORS: [&str; 3] = ["GROUP_FULL", "NOT_MEMBER", "NO_SUCH_CONVERSATION"];
-
 /// The error code with which an overloaded service sheds a request instead of queueing it.
 pub const OVERLOADED_ERROR: &str = "OVERLOADED";
-
-/// Returns whether `error` is one of [`APPLICATION_ERRORS`].
-#[must_use]
-pub fn is_application_error(error: Option<&str>) -> bool {
-    error.is_some_and(|error| APPLICATION_ERRORS.contains(&error))
-}
 
 /// One completed attempt of an operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -238,17 +253,8 @@ pub struct Operation {
 
 /// The details of an operation that checkers need.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "kind", rename_all = "snake_case")]
+#[serde(remote = "Self", tag = "kind", rename_all = "snake_case")]
 pub enum Subject {
-    /// A sign-up.
-    Account {
-        /// The phone number.
-        phone: String,
-        /// The account, if the response included it.
-        user: Option<u64>,
-        /// Whether this call created the account, if the response included that.
-        created: Option<bool>,
-    },
     /// A log-in.
     Device {
         /// The account.
@@ -267,8 +273,9 @@ pub enum Subject {
         /// The sender's account, or 0 if the system has no accounts.
         author: u64,
         /// The recipient accounts. Empty for a group, or if there are no subscribers.
-        owed: Vec<u64>,
-        /// Whether the log is a group. The recipients are then the members at the item's position.
+        #[serde(rename = "owed")]
+        recipients: Vec<u64>,
+        /// Whether the log is a group, whose recipients a [`HistoryExtension`](super::HistoryExtension) determines.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         group: bool,
         /// The client-assigned id, which the device increments for each operation.
@@ -280,52 +287,28 @@ pub enum Subject {
         /// Whether the response was marked as the repeat of an earlier one.
         repeated: Option<bool>,
     },
-    /// A change to a group's membership.
-    Change {
-        /// The group's log.
-        log: String,
-        /// The requested change.
-        change: ChangeKind,
-        /// The user who requested it.
-        actor: u64,
-        /// The affected users, other than the actor.
-        users: Vec<u64>,
-        /// The client-assigned id, from the same counter as for items.
-        client_id: u64,
-        /// The position in the log, if the response included it. For a no-op change, the log's last position.
-        position: Option<u64>,
-        /// The resulting member count, if the response included it.
-        members: Option<u64>,
-    },
-    /// An import of phone numbers into an address book.
-    Import {
-        /// The owner of the address book.
-        user: u64,
-        /// The phone numbers.
-        phones: Vec<String>,
-        /// How many were new, if the response included that.
-        added: Option<u64>,
-    },
-    /// A delivery and read receipt.
-    Receipt {
-        /// The conversation's log.
-        log: String,
-        /// The user whose marks are updated.
-        user: u64,
-        /// The position up to which the user confirms delivery.
-        delivered: u64,
-        /// The position up to which the user has read.
-        read: u64,
-        /// The resulting marks, if the response included them.
-        marks: Option<Marks>,
-    },
     /// No details to check.
     Nothing,
+    /// Details that a workload defines.
+    #[serde(skip)]
+    Custom(Custom<dyn CustomSubject>),
+}
+
+impl Subject {
+    /// Returns the log that the operation writes to, if any.
+    #[must_use]
+    pub fn log(&self) -> Option<&str> {
+        match self {
+            Self::Item { log, .. } => Some(log),
+            Self::Custom(payload) => payload.log(),
+            Self::Device { .. } | Self::Nothing => None,
+        }
+    }
 }
 
 /// A message delivered to a device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Shown {
+pub struct Delivered {
     /// When it arrived.
     pub at: Nanos,
     /// The system.
@@ -355,6 +338,32 @@ pub struct Shown {
     /// Whether the device discarded it as a retransmission (at-least-once delivery) instead of showing it to the user.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeated_on_wire: bool,
+}
+
+/// A stream entry other than a message.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Notification {
+    /// When it arrived.
+    pub at: Nanos,
+    /// The system.
+    pub system: String,
+    /// The device's session in the generator.
+    pub session: u64,
+    /// The device's account.
+    pub user: u64,
+    /// The device.
+    pub device: u32,
+    /// The number of the device's connection, starting at 1.
+    pub connection: u32,
+    /// The server's incarnation of the stream.
+    pub incarnation: u64,
+    /// Position in the device's own stream.
+    pub sequence: u64,
+    /// Whether the device discarded it as a retransmission.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeated_on_wire: bool,
+    /// The content.
+    pub notice: Custom<dyn CustomNotice>,
 }
 
 /// A device's session changed.
@@ -402,9 +411,11 @@ pub enum SessionChange {
         incarnation: u64,
     },
     /// The client was paused: it reads, sends and opens nothing, but its connection stays open.
-    Dozed,
+    #[serde(rename = "dozed")]
+    Paused,
     /// The client was resumed.
-    Woke,
+    #[serde(rename = "woke")]
+    Resumed,
     /// The session was ended by the fence.
     Fenced,
 }
@@ -551,9 +562,9 @@ pub struct ReadBack {
     pub after: Option<u64>,
     /// The items, in log order.
     pub items: Vec<ReadItem>,
-    /// The membership changes, in log order, if the log is a group.
+    /// The entries that are not items, in log order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub changes: Vec<GroupChange>,
+    pub changes: Vec<Custom<dyn CustomChange>>,
 }
 
 /// An item found by a read.

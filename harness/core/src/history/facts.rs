@@ -3,11 +3,11 @@
 //! This module does not depend on the plan's types. Missing or invalid values fall back to defaults, so that histories
 //! from later versions stay readable.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use serde_json::Value;
 
-use super::Class;
+use crate::base::Class;
 
 /// Default for how long metrics must stay at the baseline before a system counts as recovered.
 pub const HOLD: Duration = Duration::from_secs(2);
@@ -33,8 +33,6 @@ pub struct RunFacts {
     pub backend: String,
     /// The name and kind of each system.
     pub systems: Vec<(String, String)>,
-    /// Maps a system to the other system whose discovery service lists its gateways.
-    pub discovery_hosts: BTreeMap<String, String>,
     /// The systems whose nodes prove their readiness by answering an HTTP request on the client port.
     pub ready_over_http: Vec<String>,
     /// One entry per load.
@@ -76,28 +74,6 @@ pub struct RunFacts {
     pub steps: Vec<String>,
 }
 
-impl Class {
-    /// Returns the name used in scenarios, budgets and reports.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::SignUp => "sign_up",
-            Self::LogIn => "log_in",
-            Self::Send => "send",
-            Self::Deliver => "deliver",
-            Self::Sync => "sync",
-            Self::Read => "read",
-            Self::Group => "group",
-            Self::Contacts => "contacts",
-            Self::Open => "open",
-            Self::Receipt => "receipt",
-            Self::Presence => "presence",
-            Self::Put => "put",
-            Self::Request => "request",
-        }
-    }
-}
-
 /// One load of the plan.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LoadFacts {
@@ -105,8 +81,17 @@ pub struct LoadFacts {
     pub system: String,
     /// The class, in snake case.
     pub class: String,
-    /// The system whose users spill over to this one while it is down, if any.
-    pub spillover_from: Option<String>,
+}
+
+impl LoadFacts {
+    /// Returns the name of the class by which the load is measured: that of most of its operations.
+    #[must_use]
+    pub fn measured_class(&self) -> &str {
+        match Class::named(&self.class).and_then(|class| class.info().mostly) {
+            Some(class) => class.name(),
+            None => &self.class,
+        }
+    }
 }
 
 impl RunFacts {
@@ -123,13 +108,6 @@ impl RunFacts {
                 .iter()
                 .map(|system| (text(&system["name"], "main"), kind_of(system)))
                 .collect(),
-            discovery_hosts: list(&plan["systems"])
-                .iter()
-                .filter_map(|system| {
-                    let host = system["kind"]["messaging"]["gateways"]["hosted_by"].as_str()?;
-                    Some((text(&system["name"], "main"), host.to_owned()))
-                })
-                .collect(),
             ready_over_http: list(&plan["systems"])
                 .iter()
                 .filter(|system| text(&system["kind"]["command"]["ready"], "").starts_with("http:"))
@@ -140,7 +118,6 @@ impl RunFacts {
                 .map(|load| LoadFacts {
                     system: text(&load["system"], ""),
                     class: text(&load["class"], ""),
-                    spillover_from: load["life"]["sign_up"]["refugees"]["of"].as_str().map(str::to_owned),
                 })
                 .collect(),
             stable_for: plan["settle"]["hold_ms"]
@@ -256,25 +233,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn class_name_matches_serialized_name() {
-        for class in [
-            Class::SignUp,
-            Class::LogIn,
-            Class::Send,
-            Class::Deliver,
-            Class::Sync,
-            Class::Group,
-            Class::Contacts,
-            Class::Open,
-            Class::Receipt,
-            Class::Presence,
-            Class::Put,
-        ] {
-            assert_eq!(serde_json::to_value(class).unwrap(), class.name());
-        }
-    }
-
-    #[test]
     fn empty_plan_uses_defaults() {
         let facts = RunFacts::from_plan(&Value::Null);
         assert_eq!(facts.scenario, "unnamed");
@@ -287,7 +245,7 @@ mod tests {
     fn reads_values_from_plan() {
         let facts = RunFacts::from_plan(&json!({
             "scenario": "x", "seed": 7, "backend": "process",
-            "systems": [{"name": "w", "kind": {"messaging": {"nodes": 3}}}, {"name": "t", "kind": "command"}],
+            "systems": [{"name": "w", "kind": {"broker": {"nodes": 3}}}, {"name": "t", "kind": "command"}],
             "loads": [{"system": "w", "class": "send"}],
             "settle": {"hold_ms": 500},
             "steady": {"require": ["send.success >= 99.9%", {"expr": "send.p99 < 50ms"}]},
@@ -299,7 +257,7 @@ mod tests {
         }));
         assert_eq!(
             facts.systems,
-            [("w".into(), "messaging".into()), ("t".into(), "command".into())]
+            [("w".into(), "broker".into()), ("t".into(), "command".into())]
         );
         assert_eq!(facts.stable_for, Duration::from_millis(500));
         assert_eq!(facts.steady_require.len(), 2);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Class, Membership, Outcome, SessionChange, Subject,
+    Class, Outcome, SessionChange, Subject, extension,
     items::{CommitStatus, Item, LogicalOp},
     view::{Delivery, DeviceEvent, SystemView},
 };
@@ -12,19 +12,18 @@ use crate::base::Nanos;
 impl SystemView {
     pub(super) fn index(&mut self) {
         self.attempts.sort_by_key(|o| (o.done, o.id, o.attempt));
-        self.shown.sort_by_key(|e| e.at);
-        self.noticed.sort_by_key(|e| e.at);
-        self.query_results.sort_by_key(|e| (e.began, e.ended));
+        self.delivered.sort_by_key(|e| e.at);
+        self.notifications.sort_by_key(|e| e.at);
+        self.custom.sort_by_key(|e| (e.began(), e.at()));
         self.sessions.sort_by_key(|e| e.at);
         self.observed.sort_by_key(|e| e.at);
-        self.status_page.sort_by_key(|e| (e.asked, e.at));
-        self.discovery.sort_by_key(|e| e.at);
-        self.gateways.sort_by_key(|e| (e.asked, e.at));
         self.processes.sort_by_key(|e| e.at);
         self.reads.sort_by_key(|e| (e.began, e.ended));
         self.index_operations();
         self.index_sightings();
-        self.index_groups();
+        for extension in extension::all() {
+            extension.index(self);
+        }
         self.index_devices();
         self.index_deliveries();
     }
@@ -64,24 +63,26 @@ impl SystemView {
     fn index_sightings(&mut self) {
         let mut first_seen: BTreeMap<u64, (Nanos, u64)> = BTreeMap::new();
         let shown = self
-            .shown
+            .delivered
             .iter()
-            .filter_map(|s| Some((s.item?, &s.log, s.at, s.position)));
+            .filter_map(|s| Some((s.item?, s.log.as_str(), s.at, s.position)));
         let read = self
             .reads
             .iter()
-            .flat_map(|r| r.items.iter().map(move |i| (i.item, &r.log, r.ended, i.position)))
-            .filter_map(|(item, log, at, position)| Some((item?, log, at, position)));
-        let queried = self.query_results.iter().flat_map(|queried| {
-            let messages = queried.answer.messages().into_iter();
-            messages.flat_map(move |(log, items)| {
-                let found = items.iter();
-                found.filter_map(move |it| Some((it.item?, log, queried.ended, it.position)))
+            .flat_map(|r| {
+                r.items
+                    .iter()
+                    .map(move |i| (i.item, r.log.as_str(), r.ended, i.position))
             })
+            .filter_map(|(item, log, at, position)| Some((item?, log, at, position)));
+        let client_reads = self.custom.iter().filter_map(|e| Some((e.client_read()?, e.at())));
+        let queried = client_reads.flat_map(|(read, at)| {
+            let found = read.items.iter();
+            found.filter_map(move |it| Some((it.item?, read.log, at, it.position)))
         });
         for (item, log, at, position) in shown.chain(read).chain(queried) {
             // A sighting in the wrong log does not count for the item's own log.
-            if self.items.get(&item).is_some_and(|known| known.log == *log) {
+            if self.items.get(&item).is_some_and(|known| known.log == log) {
                 let first = first_seen.entry(item).or_insert((at, position));
                 *first = (*first).min((at, position));
             }
@@ -109,21 +110,6 @@ impl SystemView {
         }
     }
 
-    /// Sets the recipients of each group message to the members at its position.
-    fn index_groups(&mut self) {
-        let group_reads = self
-            .final_reads()
-            .into_iter()
-            .filter(|(_, read)| !read.changes.is_empty());
-        let groups = group_reads.map(|(log, read)| (log.to_owned(), Membership::of(&read.changes)));
-        self.groups = groups.collect();
-        for item in self.items.values_mut().filter(|item| item.group) {
-            if let (Some(group), Some(position)) = (self.groups.get(&item.log), item.position) {
-                item.recipients = group.members_at(position).collect();
-            }
-        }
-    }
-
     fn index_devices(&mut self) {
         for attempt in &self.attempts {
             let Subject::Device { user, device, .. } = attempt.subject else {
@@ -143,12 +129,12 @@ impl SystemView {
                 known.registered = Some(known.registered.map_or(event.at, |r| r.min(event.at)));
             }
         }
-        for (index, event) in self.shown.iter().enumerate() {
+        for (index, event) in self.delivered.iter().enumerate() {
             let known = self.devices.entry((event.user, event.device)).or_default();
             known.session = event.session;
-            known.timeline.push((event.at, DeviceEvent::Shown(index)));
+            known.timeline.push((event.at, DeviceEvent::Delivered(index)));
         }
-        for (index, event) in self.noticed.iter().enumerate() {
+        for (index, event) in self.notifications.iter().enumerate() {
             let known = self.devices.entry((event.user, event.device)).or_default();
             known.session = event.session;
             known.timeline.push((event.at, DeviceEvent::Notification(index)));
@@ -165,7 +151,7 @@ impl SystemView {
 
     fn index_deliveries(&mut self) {
         let mut first_shown: BTreeMap<(u64, u64, u32), Nanos> = BTreeMap::new();
-        for shown in self.shown.iter().filter(|s| !s.repeated_on_wire) {
+        for shown in self.delivered.iter().filter(|s| !s.repeated_on_wire) {
             if let Some(item) = shown.item {
                 first_shown.entry((item, shown.user, shown.device)).or_insert(shown.at);
             }
@@ -173,7 +159,7 @@ impl SystemView {
         let operations: BTreeMap<u64, &LogicalOp> = self
             .operations
             .iter()
-            .filter(|o| matches!(o.class, Class::Send | Class::Group | Class::Put | Class::Request))
+            .filter(|o| o.class.is_load(o.session))
             .map(|o| (o.id, o))
             .collect();
         let mut deliveries = Vec::new();
@@ -193,7 +179,7 @@ impl SystemView {
                         intended: operation.map_or(item.sent, |o| o.intended),
                         sent: item.sent,
                         acked: item.acked,
-                        shown: first_shown.get(&(item.item, *user, *device)).copied(),
+                        delivered: first_shown.get(&(item.item, *user, *device)).copied(),
                         commit_status: item.commit_status,
                         finished: item.finished,
                         needs: operation.map_or_else(String::new, |o| o.needs.clone()),

@@ -159,7 +159,7 @@ impl Item {
             item,
             log,
             author,
-            owed: recipients,
+            recipients,
             group,
             client_id,
             hash,

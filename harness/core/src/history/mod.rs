@@ -3,21 +3,25 @@
 //! Recovery metrics and checks are pure functions of the history, so a run directory can be analyzed again on its own.
 //! A [`Recorder`] writes events during a run, and [`read`] loads them afterwards. [`History`] is the indexed form, and
 //! [`RunFacts`] holds the parts of the plan that analysis needs.
+//!
+//! An extension adds its own events with [`register_payload!`], and interprets them with a [`HistoryExtension`].
 
+mod custom;
 mod event;
+mod extension;
 mod facts;
-mod gateway;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod fixture;
 mod index;
 mod items;
-mod membership;
 mod migration;
 mod nodes;
+mod open_enum;
 mod placement;
 mod reader;
 mod recorder;
-mod social;
 mod spans;
-mod status_page;
 mod stream;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
@@ -25,16 +29,18 @@ pub mod synthetic;
 #[cfg(test)]
 mod tests;
 mod thresholds;
-mod user_state;
 mod view;
 mod windows;
 mod writer;
 
+pub use crate::base::{Class, ClassInfo, Trigger};
+pub use custom::{
+    ClientRead, Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, Payload, PayloadType,
+};
 pub use event::*;
+pub use extension::{HistoryExtension, RegisteredExtension, is_application_error};
 pub use facts::{HOLD, LAG_P99_MS_MAX, LoadFacts, PHASE_OPERATIONS_MIN, RunFacts, SHED_RATIO_MAX};
-pub use gateway::{DiscoverySample, GatewaySample, GatewayStats};
 pub use items::{CommitStatus, Item, LogicalOp};
-pub use membership::{Membership, MembershipSpan};
 pub use migration::{
     Migration, MigrationChange, MigrationEnd, MigrationEvent, MigrationMove, MigrationPhase, ProgressCounts, migrations,
 };
@@ -42,14 +48,13 @@ pub use nodes::{HealthCheck, NodeResult, NodeState, RequestCounts, node_results}
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
 pub use reader::{HistoryError, ReadLimits, RecordedHistory, fuzz_read, read, read_from, read_header};
 pub use recorder::{Recorder, RecorderLimits, Subscription};
-pub use social::{Answer, ChangeKind, Contact, GroupChange, Notice, Notification, QueryResult};
 pub use spans::{EVENTS_MAX, SpanEvent, SpanRecord, SpanTracker, Trace, TraceIds, phase_name};
-pub use status_page::{PageHealth, StatusPageReport, StatusPageSample};
 pub use stream::Entry;
 pub use thresholds::{min_recovered_sessions, p99_max_ms};
-pub use user_state::{Marks, OnlineStatus, Thread, UNREAD_MAX};
 pub use view::{Delivery, Device, DeviceEvent, History, SystemView};
 pub use windows::{FaultOutcome, FaultWindow, Phases, fault_windows};
+
+pub use crate::{register_history_extension, register_payload};
 
 /// The name of the history file in a run directory.
 pub const FILE_NAME: &str = "history.jsonl.zst";

@@ -14,7 +14,6 @@ use std::{
 use tokio::sync::watch;
 
 use super::{
-    Answer, GroupChange,
     event::{Event, HarnessEvent, HarnessKind, Header},
     reader::{HistoryError, RecordedHistory},
     writer::Writer,
@@ -364,26 +363,17 @@ fn write_once(shared: &Shared, writer: &mut Writer) -> io::Result<bool> {
     Ok(false)
 }
 
-fn changes_estimate(changes: &[GroupChange]) -> usize {
-    changes.iter().map(|change| 64 + change.users.len() * 8).sum()
-}
-
 /// Estimates the memory used by an event, in bytes.
 fn estimate(event: &Event) -> usize {
     let heap = match event {
         Event::Op(op) => op.system.len() + op.needs.len() + op.groups.len() * 64 + 64,
-        Event::Shown(shown) => shown.system.len() + shown.log.len(),
+        Event::Delivered(shown) => shown.system.len() + shown.log.len(),
         Event::Observed(seen) => seen
             .status
             .as_ref()
             .map_or(0, |s| s.groups.len() * 80 + s.gauges.len() * 64),
-        Event::Read(read) => read.items.len() * 48 + changes_estimate(&read.changes),
-        Event::Told(query) => match &query.answer {
-            Answer::Log { items, changes, .. } => items.len() * 48 + changes_estimate(changes),
-            Answer::Contacts { contacts } => contacts.len() * 48,
-            Answer::Threads { threads, .. } => threads.len() * 128,
-            Answer::Presence { devices, .. } => devices.len() * 24,
-        },
+        Event::Read(read) => read.items.len() * 48 + read.changes.len() * 128,
+        Event::Custom(custom) => custom.size_estimate(),
         _ => 128,
     };
     size_of::<Event>() + 32 + heap

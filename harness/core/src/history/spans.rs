@@ -377,6 +377,7 @@ mod tests {
             plan: serde_json::json!({"scenario": "x", "seed": 7, "backend": "process"}),
             started: "2026-01-01T00:00:00Z".to_owned(),
             versions: BTreeMap::new(),
+            registered_checks: Vec::new(),
         }
     }
 

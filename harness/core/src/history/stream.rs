@@ -22,8 +22,8 @@ impl SystemView {
     #[must_use]
     pub fn entry(&self, event: DeviceEvent) -> Option<Entry> {
         match event {
-            DeviceEvent::Shown(index) => {
-                let shown = &self.shown[index];
+            DeviceEvent::Delivered(index) => {
+                let shown = &self.delivered[index];
                 Some(Entry {
                     connection: shown.connection,
                     incarnation: shown.incarnation,
@@ -33,7 +33,7 @@ impl SystemView {
                 })
             }
             DeviceEvent::Notification(index) => {
-                let notification = &self.noticed[index];
+                let notification = &self.notifications[index];
                 Some(Entry {
                     connection: notification.connection,
                     incarnation: notification.incarnation,

@@ -6,8 +6,8 @@ use rand::Rng as _;
 use serde_json::json;
 
 use super::{
-    Class, Event, FaultChange, FaultEvent, GroupStatus, Header, History, NodeStatus, Observed, Operation, Outcome,
-    Phase, PhaseEvent, ProcessChange, ProcessEvent, ReadBack, ReadItem, SessionChange, SessionEvent, Shown, Subject,
+    Class, Delivered, Event, FaultChange, FaultEvent, GroupStatus, Header, History, NodeStatus, Observed, Operation,
+    Outcome, Phase, PhaseEvent, ProcessChange, ProcessEvent, ReadBack, ReadItem, SessionChange, SessionEvent, Subject,
 };
 use crate::base::{Nanos, RngStreams};
 
@@ -97,7 +97,7 @@ impl Default for Script {
             load_end: Nanos::from_millis(16_000),
             plan: json!({
                 "scenario": "scripted", "seed": 1, "backend": "scripted",
-                "systems": [{"name": "main", "kind": {"messaging": {}}}],
+                "systems": [{"name": "main", "kind": {"broker": {}}}],
                 "loads": [{"system": "main", "class": "send"}],
                 "steady": {"require": ["send.success >= 99.9%", "send.p99 < 50ms"]},
                 "expect": {"recovery": [], "promises": "all", "slo": []},
@@ -142,6 +142,7 @@ impl Script {
             plan: self.plan.clone(),
             started: "2026-01-01T00:00:00Z".to_owned(),
             versions: BTreeMap::new(),
+            registered_checks: Vec::new(),
         }
     }
 
@@ -166,7 +167,7 @@ impl Script {
         self.outages.iter().find_map(|o| Some((o.effect, o.active_at(at)?)))
     }
 
-    /// Returns the events for phases, accounts, sessions, faults and node status.
+    /// Returns the events for phases, sessions, faults and node status.
     fn setup_events(&self) -> Vec<Event> {
         let mut events = Vec::new();
         let after = |ms: u64| self.load_end.plus(Duration::from_millis(ms));
@@ -192,29 +193,6 @@ impl Script {
             }));
         }
         for user in 0..self.users {
-            let at = Nanos::from_millis(10 + user);
-            events.push(Event::Op(operation(
-                1_000_000 + user,
-                Class::SignUp,
-                user * 10,
-                at,
-                Subject::Account {
-                    phone: format!("+{user:05}"),
-                    user: Some(user),
-                    created: Some(true),
-                },
-            )));
-            events.push(Event::Op(operation(
-                3_000_000 + user,
-                Class::SignUp,
-                user * 10,
-                after(3300 + user),
-                Subject::Account {
-                    phone: format!("+{user:05}"),
-                    user: Some(user),
-                    created: Some(false),
-                },
-            )));
             for device in 0..self.devices {
                 let session = user * 10 + u64::from(device);
                 let at = Nanos::from_millis(100 + user);
@@ -441,7 +419,7 @@ impl Script {
                         at = end.plus(Duration::from_micros(500));
                     }
                     *stream = (stream.0 + 1, at.max(stream.1.plus(Duration::from_micros(1))));
-                    events.push(Event::Shown(Shown {
+                    events.push(Event::Delivered(Delivered {
                         at: stream.1,
                         system: "main".to_owned(),
                         session: send.to * 10 + u64::from(device),
@@ -469,7 +447,7 @@ impl Script {
                     item: send.id,
                     log: format!("c:{conversation}"),
                     author: send.author,
-                    owed: vec![send.to],
+                    recipients: vec![send.to],
                     group: false,
                     client_id: send.id,
                     hash: send.id ^ 0xabcd,

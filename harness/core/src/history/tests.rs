@@ -13,6 +13,7 @@ fn header() -> Header {
         plan: serde_json::json!({ "scenario": "quiet", "seed": 7 }),
         started: "2030-01-01T00:00:00Z".to_owned(),
         versions: BTreeMap::from([("firedrill".to_owned(), "0.1.0".to_owned())]),
+        registered_checks: Vec::new(),
     }
 }
 
@@ -36,8 +37,7 @@ fn nanos() -> impl Strategy<Value = Nanos> {
 
 fn subject() -> impl Strategy<Value = Subject> {
     prop_oneof![
-        (short_text(), any::<Option<u64>>(), any::<Option<bool>>())
-            .prop_map(|(phone, user, created)| Subject::Account { phone, user, created }),
+        payload().prop_map(Subject::custom),
         (any::<u64>(), any::<u32>(), any::<Option<u64>>()).prop_map(|(user, device, session)| Subject::Device {
             user,
             device,
@@ -50,11 +50,11 @@ fn subject() -> impl Strategy<Value = Subject> {
             any::<(Option<u64>, Option<bool>, bool)>()
         )
             .prop_map(
-                |([item, author, client_id, hash], log, owed, (position, repeated, group))| Subject::Item {
+                |([item, author, client_id, hash], log, recipients, (position, repeated, group))| Subject::Item {
                     item,
                     log,
                     author,
-                    owed,
+                    recipients,
                     group,
                     client_id,
                     hash,
@@ -62,67 +62,38 @@ fn subject() -> impl Strategy<Value = Subject> {
                     repeated
                 }
             ),
-        (short_text(), any::<[u64; 3]>(), proptest::option::of(marks())).prop_map(
-            |(log, [user, delivered, read], marks)| {
-                Subject::Receipt {
-                    log,
-                    user,
-                    delivered,
-                    read,
-                    marks,
-                }
-            }
-        ),
-        (
-            short_text(),
-            change_kind(),
-            any::<[u64; 2]>(),
-            users(),
-            any::<(Option<u64>, Option<u64>)>()
-        )
-            .prop_map(
-                |(log, change, [actor, client_id], users, (position, members))| Subject::Change {
-                    log,
-                    change,
-                    actor,
-                    users,
-                    client_id,
-                    position,
-                    members
-                }
-            ),
-        (
-            any::<u64>(),
-            proptest::collection::vec(short_text(), 0..3),
-            any::<Option<u64>>()
-        )
-            .prop_map(|(user, phones, added)| Subject::Import { user, phones, added }),
         Just(Subject::Nothing),
     ]
 }
 
-fn users() -> impl Strategy<Value = Vec<u64>> {
-    proptest::collection::vec(any::<u64>(), 0..3)
+/// A custom payload that is valid in every place.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Sample {
+    at: Nanos,
+    system: String,
 }
 
-fn change_kind() -> impl Strategy<Value = ChangeKind> {
-    proptest::sample::select(vec![
-        ChangeKind::Create,
-        ChangeKind::Add,
-        ChangeKind::Join,
-        ChangeKind::Leave,
-        ChangeKind::Remove,
-    ])
+impl CustomEvent for Sample {
+    fn at(&self) -> Nanos {
+        self.at
+    }
+
+    fn system(&self) -> &str {
+        &self.system
+    }
 }
 
-fn group_change() -> impl Strategy<Value = GroupChange> {
-    (any::<[u64; 3]>(), change_kind(), users()).prop_map(|([position, actor, client_id], kind, users)| GroupChange {
-        position,
-        kind,
-        actor,
-        client_id,
-        users,
-    })
+impl CustomSubject for Sample {}
+impl CustomNotice for Sample {}
+impl CustomChange for Sample {}
+
+register_payload!(Sample as CustomEvent, "sample");
+register_payload!(Sample as CustomSubject, "sample");
+register_payload!(Sample as CustomNotice, "sample");
+register_payload!(Sample as CustomChange, "sample");
+
+fn payload() -> impl Strategy<Value = Sample> {
+    (nanos(), short_text()).prop_map(|(at, system)| Sample { at, system })
 }
 
 fn read_item() -> impl Strategy<Value = ReadItem> {
@@ -134,54 +105,11 @@ fn read_item() -> impl Strategy<Value = ReadItem> {
     })
 }
 
-fn notice() -> impl Strategy<Value = Notice> {
-    prop_oneof![
-        (short_text(), group_change()).prop_map(|(log, change)| Notice::Change { log, change }),
-        (short_text(), any::<[u64; 4]>()).prop_map(|(log, [user, delivered, read, unread])| Notice::Receipt {
-            log,
-            user,
-            delivered,
-            read,
-            unread
-        }),
-        (short_text(), any::<(u64, bool, bool)>()).prop_map(|(phone, (user, imported, matched))| Notice::Contact {
-            contact: Contact {
-                phone,
-                user,
-                imported,
-                matched
-            }
-        }),
-        Just(Notice::Other),
-    ]
-}
-
-fn marks() -> impl Strategy<Value = Marks> {
-    any::<[u64; 3]>().prop_map(|[delivered, read, unread]| Marks {
-        delivered,
-        read,
-        unread,
-    })
-}
-
-fn thread() -> impl Strategy<Value = Thread> {
-    (short_text(), any::<(bool, [u64; 3])>(), marks()).prop_map(
-        |(log, (group, [last_position, joined, left]), marks)| Thread {
-            log,
-            group,
-            last_position,
-            marks,
-            joined,
-            left,
-        },
-    )
-}
-
-/// Generates notifications and query results.
-fn social() -> impl Strategy<Value = Event> {
-    let notification = (nanos(), short_text(), any::<([u64; 4], u32, u32, bool)>(), notice()).prop_map(
+/// Generates notifications and custom events.
+fn custom() -> impl Strategy<Value = Event> {
+    let notification = (nanos(), short_text(), any::<([u64; 4], u32, u32, bool)>(), payload()).prop_map(
         |(at, system, ([session, user, incarnation, sequence], device, connection, repeated_on_wire), notice)| {
-            Event::Noticed(Notification {
+            Event::Notification(Notification {
                 at,
                 system,
                 session,
@@ -191,64 +119,15 @@ fn social() -> impl Strategy<Value = Event> {
                 incarnation,
                 sequence,
                 repeated_on_wire,
-                notice,
+                notice: notice.into(),
             })
         },
     );
-    let threads = (any::<(bool, bool)>(), proptest::collection::vec(thread(), 0..3))
-        .prop_map(|((current, more), threads)| Answer::Threads { current, more, threads });
-    let online = any::<(u32, bool, u64)>().prop_map(|(device, online, owed)| OnlineStatus { device, online, owed });
-    let presence = (any::<u64>(), proptest::collection::vec(online, 0..3))
-        .prop_map(|(whose, devices)| Answer::Presence { whose, devices });
-    let log = (
-        short_text(),
-        any::<u64>(),
-        proptest::collection::vec(read_item(), 0..3),
-        proptest::collection::vec(group_change(), 0..3),
-    )
-        .prop_map(|(log, last_position, items, changes)| Answer::Log {
-            log,
-            last_position,
-            items,
-            changes,
-        });
-    let contact = (short_text(), any::<(u64, bool, bool)>()).prop_map(|(phone, (user, imported, matched))| Contact {
-        phone,
-        user,
-        imported,
-        matched,
-    });
-    let contacts = proptest::collection::vec(contact, 0..3).prop_map(|contacts| Answer::Contacts { contacts });
-    let answer = prop_oneof![log, contacts, threads, presence];
-    let query_result = (nanos(), nanos(), short_text(), any::<(u64, u64, u32)>(), answer).prop_map(
-        |(began, ended, system, (session, user, device), answer)| {
-            Event::Told(QueryResult {
-                began,
-                ended,
-                system,
-                session,
-                user,
-                device,
-                answer,
-            })
-        },
-    );
-    prop_oneof![notification, query_result]
+    prop_oneof![notification, payload().prop_map(Event::custom)]
 }
 
 fn operation() -> impl Strategy<Value = Event> {
-    let class = proptest::sample::select(vec![
-        Class::SignUp,
-        Class::LogIn,
-        Class::Send,
-        Class::Sync,
-        Class::Group,
-        Class::Contacts,
-        Class::Open,
-        Class::Receipt,
-        Class::Presence,
-        Class::Put,
-    ]);
+    let class = proptest::sample::select(Class::all());
     let outcome = proptest::sample::select(vec![Outcome::Ok, Outcome::Failed, Outcome::Unknown, Outcome::Shed]);
     (
         any::<(u64, u32, bool, u64, bool)>(),
@@ -320,7 +199,7 @@ fn rest() -> impl Strategy<Value = Event> {
         short_text(),
     )
         .prop_map(|(n, m, a, b)| {
-            Event::Shown(Shown {
+            Event::Delivered(Delivered {
                 at: Nanos(n[0]),
                 system: a,
                 session: n[1],
@@ -379,7 +258,7 @@ fn rest() -> impl Strategy<Value = Event> {
         short_text(),
         any::<(bool, Option<u64>)>(),
         proptest::collection::vec(read_item(), 0..20),
-        proptest::collection::vec(group_change(), 0..3),
+        proptest::collection::vec(payload().prop_map(Custom::<dyn CustomChange>::from), 0..3),
     )
         .prop_map(|(began, ended, log, (complete, after), items, changes)| {
             Event::Read(ReadBack {
@@ -420,7 +299,7 @@ fn rest() -> impl Strategy<Value = Event> {
 
 /// Generates any event.
 fn event() -> impl Strategy<Value = Event> {
-    prop_oneof![3 => operation(), 1 => observed(), 3 => rest(), 2 => social()]
+    prop_oneof![3 => operation(), 1 => observed(), 3 => rest(), 2 => custom()]
 }
 
 fn write(path: &Path, events: &[Event]) {
@@ -509,6 +388,52 @@ fn errors_name_bad_versions_and_records() {
     assert!(error.expect_err("refused").starts_with("record 2: not an event"));
     let error = read_from(&compressed(&[])[..], ReadLimits::default()).expect_err("refused");
     assert!(error.contains("empty"), "{error}");
+}
+
+#[test]
+fn unknown_and_malformed_payloads_are_errors() {
+    let error = |line: &str| serde_json::from_str::<Event>(line).expect_err(line).to_string();
+    assert!(error(r#"{"type":"novel","at":1}"#).starts_with("unknown event type `novel`"));
+    assert!(error(r#"{"type":"sample","at":1}"#).starts_with("missing field `system`"));
+    assert!(error(r#"{"at":1}"#).starts_with("missing field `type`"));
+    assert!(serde_json::from_str::<Subject>(r#"{"kind":"novel"}"#).is_err());
+}
+
+#[test]
+fn tag_need_not_be_the_first_field() {
+    let read = |line: &str| serde_json::from_str::<Event>(line).expect(line);
+    assert_eq!(
+        read(r#"{"at":1,"kind":"note","text":"note 1","type":"harness"}"#),
+        note(1)
+    );
+    assert_eq!(read(r#"{"at":1,"system":"a","type":"sample"}"#).at(), Nanos(1));
+}
+
+#[test]
+fn unregistered_payload_is_not_written() {
+    #[derive(Debug, PartialEq, serde::Serialize)]
+    struct Unregistered {
+        value: u8,
+    }
+    impl CustomSubject for Unregistered {}
+    let error = serde_json::to_string(&Subject::custom(Unregistered { value: 1 })).expect_err("unreadable");
+    assert!(error.to_string().contains("register_payload!"), "{error}");
+}
+
+#[test]
+fn custom_events_are_indexed_by_system_and_time() {
+    let sample = |at, system: &str| {
+        Event::custom(Sample {
+            at: Nanos(at),
+            system: system.to_owned(),
+        })
+    };
+    let original = sample(1, "a");
+    let mut changed = original.clone();
+    changed.get_mut::<Sample>().expect("a sample").at = Nanos(3);
+    let history = History::new(header(), vec![changed, sample(2, "b"), original]);
+    let times: Vec<u64> = history.systems["a"].events::<Sample>().map(|it| it.at.0).collect();
+    assert_eq!(times, [1, 3]);
 }
 
 #[test]

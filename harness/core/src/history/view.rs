@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    DiscoverySample, Event, FaultWindow, GatewaySample, HarnessEvent, HarnessKind, Header, HealthCheck, Membership,
-    Migration, Notification, Observed, Operation, Phase, Phases, ProcessEvent, QueryResult, ReadBack, RunFacts,
-    SessionEvent, Shown, StatusPageSample, Trace, fault_windows,
+    Custom, CustomEvent, Delivered, Event, FaultWindow, HarnessEvent, HarnessKind, Header, HealthCheck, Migration,
+    Notification, Observed, Operation, Phase, Phases, ProcessEvent, ReadBack, RunFacts, SessionEvent, Trace,
+    fault_windows,
     items::{CommitStatus, Item, LogicalOp},
     migrations,
 };
@@ -41,6 +41,8 @@ pub struct SystemView {
     pub name: String,
     /// Its kind.
     pub kind: String,
+    /// Whether its nodes are known to report state digests, so that their absence makes `consensus` inconclusive.
+    pub reports_digests: bool,
     /// All attempts, sorted by `done`.
     pub attempts: Vec<Operation>,
     /// Health checks of its nodes, as recorded.
@@ -52,25 +54,17 @@ pub struct SystemView {
     /// Item ids used by more than one operation, which indicates a generator bug.
     pub item_conflicts: Vec<u64>,
     /// Delivered messages, in time order.
-    pub shown: Vec<Shown>,
+    pub delivered: Vec<Delivered>,
     /// Notifications, in time order.
-    pub noticed: Vec<Notification>,
-    /// Query results, sorted by start time.
-    pub query_results: Vec<QueryResult>,
-    /// The membership of each group that has a complete final read, by log.
-    pub groups: BTreeMap<String, Membership>,
+    pub notifications: Vec<Notification>,
+    /// The events that extensions define, sorted by start time.
+    pub custom: Vec<Custom<dyn CustomEvent>>,
     /// The devices, by account and device.
     pub devices: BTreeMap<(u64, u32), Device>,
     /// Incremental and final reads, sorted by start time.
     pub reads: Vec<ReadBack>,
     /// Node status samples, in time order.
     pub observed: Vec<Observed>,
-    /// Status page samples, sorted by request time.
-    pub status_page: Vec<StatusPageSample>,
-    /// Gateway status samples, sorted by request time.
-    pub gateways: Vec<GatewaySample>,
-    /// Discovery service samples, in time order.
-    pub discovery: Vec<DiscoverySample>,
     /// Process events, in time order.
     pub processes: Vec<ProcessEvent>,
     /// Session changes, in time order.
@@ -95,9 +89,9 @@ pub struct Device {
 /// An event on a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeviceEvent {
-    /// An index into [`SystemView::shown`].
-    Shown(usize),
-    /// An index into [`SystemView::noticed`].
+    /// An index into [`SystemView::delivered`].
+    Delivered(usize),
+    /// An index into [`SystemView::notifications`].
     Notification(usize),
     /// An index into [`SystemView::sessions`].
     Session(usize),
@@ -121,7 +115,7 @@ pub struct Delivery {
     /// When it was acknowledged.
     pub acked: Option<Nanos>,
     /// When it was first delivered to the device.
-    pub shown: Option<Nanos>,
+    pub delivered: Option<Nanos>,
     /// Whether the message was committed.
     pub commit_status: CommitStatus,
     /// When the last send attempt ended.
@@ -166,14 +160,11 @@ impl History {
                 Event::Harness(e) => harness.push(e),
                 Event::Op(e) => view(&mut systems, &e.system.clone()).attempts.push(e),
                 Event::HealthCheck(e) => view(&mut systems, &e.system.clone()).health_checks.push(e),
-                Event::Shown(e) => view(&mut systems, &e.system.clone()).shown.push(e),
-                Event::Noticed(e) => view(&mut systems, &e.system.clone()).noticed.push(e),
-                Event::Told(e) => view(&mut systems, &e.system.clone()).query_results.push(e),
+                Event::Delivered(e) => view(&mut systems, &e.system.clone()).delivered.push(e),
+                Event::Notification(e) => view(&mut systems, &e.system.clone()).notifications.push(e),
+                Event::Custom(e) => view(&mut systems, e.system()).custom.push(e),
                 Event::Session(e) => view(&mut systems, &e.system.clone()).sessions.push(e),
                 Event::Observed(e) => view(&mut systems, &e.system.clone()).observed.push(e),
-                Event::Announced(e) => view(&mut systems, &e.system.clone()).status_page.push(e),
-                Event::Gateway(e) => view(&mut systems, &e.system.clone()).gateways.push(e),
-                Event::Directory(e) => view(&mut systems, &e.system.clone()).discovery.push(e),
                 Event::Read(e) => view(&mut systems, &e.system.clone()).reads.push(e),
                 Event::Process(e) => view(&mut systems, &e.system.clone()).processes.push(e),
             }
@@ -204,7 +195,7 @@ impl History {
 
     /// Returns whether the history has a harness event of this kind.
     #[must_use]
-    pub fn noticed(&self, kind: HarnessKind) -> bool {
+    pub fn has_event(&self, kind: HarnessKind) -> bool {
         self.harness.iter().any(|e| e.kind == kind)
     }
 
@@ -249,6 +240,11 @@ impl SystemView {
         format!("device {device} of user {user}")
     }
 
+    /// Returns the custom events of type `T`, sorted by start time.
+    pub fn events<T: CustomEvent>(&self) -> impl Iterator<Item = &T> {
+        self.custom.iter().filter_map(Custom::get)
+    }
+
     /// Returns the devices of `user`.
     pub fn devices_of(&self, user: u64) -> impl Iterator<Item = (u32, &Device)> {
         self.devices
@@ -257,9 +253,9 @@ impl SystemView {
     }
 
     /// Returns the messages delivered to `device` in order, excluding discarded retransmissions.
-    pub fn shown_on<'a>(&'a self, device: &'a Device) -> impl Iterator<Item = &'a Shown> {
+    pub fn delivered_to<'a>(&'a self, device: &'a Device) -> impl Iterator<Item = &'a Delivered> {
         device.timeline.iter().filter_map(|(_, event)| match event {
-            DeviceEvent::Shown(index) => Some(&self.shown[*index]).filter(|s| !s.repeated_on_wire),
+            DeviceEvent::Delivered(index) => Some(&self.delivered[*index]).filter(|s| !s.repeated_on_wire),
             DeviceEvent::Notification(_) | DeviceEvent::Session(_) => None,
         })
     }

@@ -12,7 +12,7 @@ use rand::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use topology::{Topology, TopologyNode, gateway_names, placement_members_of};
+pub use topology::{Topology, TopologyNode};
 
 use crate::history::NodeStatus;
 

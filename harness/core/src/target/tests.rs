@@ -15,19 +15,14 @@ fn topology(nodes: usize) -> Topology {
         groups: (0..3)
             .map(|shard| (group_of(shard), names.iter().cloned().collect()))
             .collect(),
-        gateways: gateway_names(&["a".to_owned()], 2)
-            .into_iter()
-            .map(|(name, zone)| TopologyNode { name, zone })
-            .collect(),
-        placement_members: placement_members_of(&names),
+        gateways: ["gw-a-1", "gw-a-2"]
+            .map(|name| TopologyNode {
+                name: name.to_owned(),
+                zone: "a".to_owned(),
+            })
+            .into(),
+        ..Topology::default()
     }
-}
-
-#[test]
-fn placement_group_is_first_five_nodes() {
-    assert_eq!(topology(3).placement_members.len(), 3);
-    let seven = topology(7).placement_members;
-    assert!(seven.len() == 5 && seven.contains("n5"), "{seven:?}");
 }
 
 #[test]
@@ -44,20 +39,6 @@ fn gateway_resolves_by_name_and_zone() {
     let gateways_for = |target: Target| gateways_of(&target, &topology(3));
     assert_eq!(gateways_for(Target::Zone("a".to_owned())), ["gw-a-1", "gw-a-2"]);
     assert!(gateways_for(Target::Zone("b".to_owned())).is_empty() && gateways_for(Target::All).is_empty());
-}
-
-#[test]
-fn gateway_names_include_zone() {
-    let names = |zones: &[&str]| -> Vec<String> {
-        let zones: Vec<String> = zones.iter().map(ToString::to_string).collect();
-        let named = gateway_names(&zones, 2).into_iter();
-        named.map(|(name, zone)| format!("{name} in {zone}")).collect()
-    };
-    assert_eq!(names(&[]), ["gw-1 in ", "gw-2 in "]);
-    assert_eq!(
-        names(&["a", "b"]),
-        ["gw-a-1 in a", "gw-a-2 in a", "gw-b-1 in b", "gw-b-2 in b"]
-    );
 }
 
 /// Returns observations in which `leads[i]` gives the leader and term of shard i.

@@ -15,15 +15,8 @@ pub struct Topology {
     pub gateways: Vec<TopologyNode>,
     /// The members of the placement group, if any. They cannot be removed permanently.
     pub placement_members: BTreeSet<NodeName>,
-}
-
-/// Maximum size of the placement group, which consists of the first initial members.
-const PLACEMENT_MEMBERS_MAX: usize = 5;
-
-/// Returns the members of the placement group, given the system's initial members.
-#[must_use]
-pub fn placement_members_of(initial_members: &[NodeName]) -> BTreeSet<NodeName> {
-    initial_members.iter().take(PLACEMENT_MEMBERS_MAX).cloned().collect()
+    /// The releases that nodes can run, if the system has several.
+    pub releases: Vec<String>,
 }
 
 /// A node or gateway in a topology.
@@ -78,18 +71,4 @@ impl Topology {
                 known: self.groups.keys().cloned().collect::<Vec<_>>().join(", "),
             })
     }
-}
-
-/// Returns the name and zone of each gateway in order, with `per_zone` gateways per zone.
-#[must_use]
-pub fn gateway_names(zones: &[String], per_zone: u32) -> Vec<(NodeName, String)> {
-    let each = |prefix: String, zone: &str| {
-        let zone = zone.to_owned();
-        (1..=per_zone).map(move |number| (format!("{prefix}{number}"), zone.clone()))
-    };
-    if zones.is_empty() {
-        return each("gw-".to_owned(), "").collect();
-    }
-    let zones = zones.iter();
-    zones.flat_map(|zone| each(format!("gw-{zone}-"), zone)).collect()
 }

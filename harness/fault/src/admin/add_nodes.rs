@@ -48,6 +48,8 @@ impl AddNodes {
     }
 }
 
+crate::register_fault!(AddNodes);
+
 impl FaultKind for AddNodes {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "add_nodes",

@@ -50,6 +50,8 @@ pub struct Backup {
     pub timeout: Option<HumanDuration>,
 }
 
+crate::register_fault!(Backup);
+
 impl FaultKind for Backup {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "backup",

@@ -51,6 +51,8 @@ impl Drain {
     }
 }
 
+crate::register_fault!(Drain);
+
 impl FaultKind for Drain {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "drain",

@@ -55,6 +55,8 @@ impl Migrate {
     }
 }
 
+crate::register_fault!(Migrate);
+
 impl FaultKind for Migrate {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "migrate",

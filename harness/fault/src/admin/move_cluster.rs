@@ -43,6 +43,8 @@ pub struct MoveCluster {
     pub timeout: Option<HumanDuration>,
 }
 
+crate::register_fault!(MoveCluster);
+
 impl FaultKind for MoveCluster {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "move_cluster",

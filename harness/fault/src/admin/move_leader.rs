@@ -48,6 +48,8 @@ impl MoveLeader {
     }
 }
 
+crate::register_fault!(MoveLeader);
+
 impl FaultKind for MoveLeader {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "move_leader",

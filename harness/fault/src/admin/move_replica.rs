@@ -51,6 +51,8 @@ impl MoveReplica {
     }
 }
 
+crate::register_fault!(MoveReplica);
+
 impl FaultKind for MoveReplica {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "move_replica",

@@ -46,6 +46,8 @@ impl Rebalance {
     }
 }
 
+crate::register_fault!(Rebalance);
+
 impl FaultKind for Rebalance {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "rebalance",

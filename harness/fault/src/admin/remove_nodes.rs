@@ -51,6 +51,8 @@ impl RemoveNodes {
     }
 }
 
+crate::register_fault!(RemoveNodes);
+
 impl FaultKind for RemoveNodes {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "remove_nodes",

@@ -41,6 +41,8 @@ pub struct Restore {
     pub timeout: Option<HumanDuration>,
 }
 
+crate::register_fault!(Restore);
+
 impl FaultKind for Restore {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "restore",

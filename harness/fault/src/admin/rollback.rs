@@ -17,6 +17,8 @@ use crate::{
 #[serde(transparent)]
 pub struct Rollback(Upgrade);
 
+crate::register_fault!(Rollback);
+
 impl FaultKind for Rollback {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "rollback",

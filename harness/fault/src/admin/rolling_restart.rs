@@ -59,6 +59,8 @@ impl RollingRestart {
     }
 }
 
+crate::register_fault!(RollingRestart);
+
 impl FaultKind for RollingRestart {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "rolling_restart",

@@ -55,6 +55,8 @@ const fn leader(shard: u32) -> Target {
     Target::LeaderOf(ShardRef { shard })
 }
 
+crate::register_fault!(SplitShard);
+
 impl FaultKind for SplitShard {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "split_shard",

@@ -46,6 +46,8 @@ impl SpreadLeaders {
     }
 }
 
+crate::register_fault!(SpreadLeaders);
+
 impl FaultKind for SpreadLeaders {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "spread_leaders",

@@ -20,6 +20,8 @@ pub struct TransferLeader {
     pub to: Target,
 }
 
+crate::register_fault!(TransferLeader);
+
 impl FaultKind for TransferLeader {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "transfer_leader",

@@ -57,6 +57,8 @@ impl UndrainZone {
     }
 }
 
+crate::register_fault!(UndrainZone);
+
 impl FaultKind for UndrainZone {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "undrain_zone",

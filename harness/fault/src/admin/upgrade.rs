@@ -61,6 +61,8 @@ impl Upgrade {
     }
 }
 
+crate::register_fault!(Upgrade);
+
 impl FaultKind for Upgrade {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "upgrade",

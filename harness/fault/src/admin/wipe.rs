@@ -34,6 +34,8 @@ pub struct Wipe {
     pub refused: bool,
 }
 
+crate::register_fault!(Wipe);
+
 impl FaultKind for Wipe {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "wipe",

@@ -41,6 +41,8 @@ pub struct Reconnect {
     pub over: HumanDuration,
 }
 
+crate::register_fault!(Disconnect);
+
 impl FaultKind for Disconnect {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "disconnect",

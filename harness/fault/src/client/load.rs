@@ -33,6 +33,8 @@ pub struct Load {
     pub ramp: Option<HumanDuration>,
 }
 
+crate::register_fault!(Load);
+
 impl FaultKind for Load {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "load",

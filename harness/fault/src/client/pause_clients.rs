@@ -22,6 +22,8 @@ pub struct PauseClients {
     pub share: Amount,
 }
 
+crate::register_fault!(PauseClients);
+
 impl FaultKind for PauseClients {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "pause_clients",

@@ -20,6 +20,8 @@ pub struct RestartClients {
     pub share: Amount,
 }
 
+crate::register_fault!(RestartClients);
+
 impl FaultKind for RestartClients {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "restart_clients",

@@ -9,7 +9,9 @@ use firedrill_workload::WorkloadControl;
 use super::{Shared, active::ActiveFault};
 use crate::{
     evidence::Evidence,
+    injector::InjectorContext,
     process::{freeze_tracker::FreezeTracker, limit_tracker::LimitTracker, nodes::HealError},
+    registry,
     resolve::{Action, LinkRules},
 };
 
@@ -117,9 +119,13 @@ impl Shared {
                 .map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active),
                 Err(reason) => InjectionOutcome::Unverified(reason),
             },
-            Action::AppFault(app_fault) => match self.nodes.app_fault(app_fault, true).await {
-                Ok(evidence) => InjectionOutcome::Active(evidence),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+            Action::Custom(action) => match action.run(self.injector_context(), true).await {
+                Ok(evidence) if heals(fault) => InjectionOutcome::Active(evidence),
+                Ok(began) => InjectionOutcome::Finished {
+                    ended: self.nodes.nothing_to_undo(self.clock.now()),
+                    began,
+                },
+                Err(error) => InjectionOutcome::Unverified(error.to_string()),
             },
             Action::PauseClients { share } => match self.control() {
                 Ok(control) => into_evidence(control.pause().hold(&fault.id, *share, self.clock).await)
@@ -184,7 +190,10 @@ impl Shared {
                 let evidence = into_evidence(control.release(&fault.id, self.clock).await);
                 Ok(evidence.unwrap_or_else(|_| self.nodes.nothing_to_undo(self.clock.now())))
             }
-            Action::AppFault(app_fault) => self.nodes.app_fault(app_fault, false).await.map_err(HealError::Dirty),
+            Action::Custom(action) if heals(fault) => {
+                let healed = action.run(self.injector_context(), false).await;
+                healed.map_err(|error| HealError::Dirty(error.to_string()))
+            }
             Action::PauseClients { .. } => {
                 let control = self.control().map_err(HealError::Dirty)?;
                 let (at, text) = control.pause().release(&fault.id, self.clock).await;
@@ -198,6 +207,7 @@ impl Shared {
             Action::TransferLeader { .. }
             | Action::RestartClients { .. }
             | Action::Wipe { .. }
+            | Action::Custom(_)
             | Action::Operation(_) => Ok(self.nodes.nothing_to_undo(self.clock.now())),
         }
     }
@@ -212,6 +222,14 @@ impl Shared {
         Ok(Evidence::combine(evidence, self.clock.now()))
     }
 
+    fn injector_context(&self) -> InjectorContext<'_> {
+        InjectorContext {
+            system: self.nodes.system.as_ref(),
+            backend: self.nodes.backend.as_ref(),
+            clock: self.clock,
+        }
+    }
+
     fn limited(&self) -> MutexGuard<'_, LimitTracker> {
         self.limited.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -224,6 +242,11 @@ impl Shared {
         let none = || "there are no clients to apply the fault to".to_owned();
         self.control.get().ok_or_else(none)
     }
+}
+
+/// Returns whether the fault lasts until it is healed.
+fn heals(fault: &ActiveFault) -> bool {
+    registry::find(fault.kind).is_none_or(|kind| kind.heals)
 }
 
 fn into_evidence(evidence: Result<(Nanos, String), String>) -> Result<Evidence, String> {

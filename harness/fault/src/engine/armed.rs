@@ -6,7 +6,7 @@ use firedrill_core::{base::Nanos, history::FaultChange};
 
 use super::{Engine, FaultError, Injection, active::ActiveFault};
 use crate::{
-    kinds::FaultSpec,
+    registry::FaultSpec,
     spec::SpecError,
     status_snapshot::{REFRESH_LEAD, StatusSnapshot},
 };

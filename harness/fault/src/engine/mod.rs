@@ -31,9 +31,9 @@ use firedrill_workload::{WorkloadControl, WorkloadStats};
 use tokio::sync::watch;
 
 use crate::{
-    kinds::FaultSpec,
     network::links::Network,
     process::{count_guard::CountGuard, freeze_tracker::FreezeTracker, limit_tracker::LimitTracker, nodes::Nodes},
+    registry::FaultSpec,
     resolve::{Action, LinkRules, ResolveContext, ResolvedFault},
     spec::SpecError,
     status_snapshot::{REFRESH_LEAD, StatusSnapshot},

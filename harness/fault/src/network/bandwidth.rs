@@ -29,6 +29,8 @@ pub struct Bandwidth {
     pub plane: Plane,
 }
 
+crate::register_fault!(Bandwidth);
+
 impl FaultKind for Bandwidth {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "bandwidth",

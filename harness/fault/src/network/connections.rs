@@ -25,6 +25,8 @@ pub struct Connections {
     pub max: u32,
 }
 
+crate::register_fault!(Connections);
+
 impl FaultKind for Connections {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "connections",

@@ -36,6 +36,8 @@ fn no_jitter() -> HumanDuration {
     HumanDuration::from_millis(0)
 }
 
+crate::register_fault!(Delay);
+
 impl FaultKind for Delay {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "delay",

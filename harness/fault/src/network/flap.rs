@@ -43,6 +43,8 @@ impl Flap {
     }
 }
 
+crate::register_fault!(Flap);
+
 impl FaultKind for Flap {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "flap",

@@ -22,6 +22,8 @@ pub struct Isolate {
     pub plane: Plane,
 }
 
+crate::register_fault!(Isolate);
+
 impl FaultKind for Isolate {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "isolate",

@@ -29,6 +29,8 @@ pub struct Loss {
     pub plane: Plane,
 }
 
+crate::register_fault!(Loss);
+
 impl FaultKind for Loss {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "loss",

@@ -82,6 +82,8 @@ impl Partition {
     }
 }
 
+crate::register_fault!(Partition);
+
 impl FaultKind for Partition {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "partition",

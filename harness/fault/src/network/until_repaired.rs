@@ -68,6 +68,8 @@ impl UntilRepaired {
     }
 }
 
+crate::register_fault!(UntilRepaired);
+
 impl FaultKind for UntilRepaired {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "until_repaired",

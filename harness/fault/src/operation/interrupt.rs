@@ -208,13 +208,13 @@ impl Interrupt {
                         sides[0]
                     ));
                 }
-                return Ok(Some(FaultSpec::Partition(Partition {
+                return Ok(Some(FaultSpec::from(Partition {
                     groups: Some(sides.map(Target::Node).into()),
                     ..Partition::default()
                 })));
             }
         };
-        Ok(Some(FaultSpec::Kill(Kill(Target::Node(node)))))
+        Ok(Some(FaultSpec::from(Kill(Target::Node(node)))))
     }
 }
 
@@ -286,7 +286,7 @@ mod tests {
         }
         let due = with(&[(4, "done"), (5, "catch_up"), (6, "leave_joint")]);
         assert!(at.is_due(&due, order));
-        let killed = |node: &str| FaultSpec::Kill(Kill(Target::Node(node.to_owned())));
+        let killed = |node: &str| FaultSpec::from(Kill(Target::Node(node.to_owned())));
         assert_eq!(
             at.fault(&due),
             Ok(Some(killed("n6"))),
@@ -355,7 +355,7 @@ mod tests {
     #[test]
     fn fault_targets_the_node_with_the_role() {
         let fault = interrupt("50%").fault(&entered(&[])).unwrap();
-        assert_eq!(fault, Some(FaultSpec::Kill(Kill(Target::Node("n2".to_owned())))));
+        assert_eq!(fault, Some(FaultSpec::from(Kill(Target::Node("n2".to_owned())))));
         let target = Interrupt {
             with: InterruptAction::Kill(KillTarget::Target),
             ..interrupt("50%")
@@ -374,9 +374,8 @@ mod tests {
             target: vec!["n4".to_owned()],
             ..entered(&[])
         };
-        let Ok(Some(FaultSpec::Partition(cut))) = partition.fault(&both) else {
-            panic!("expected a partition");
-        };
+        let fault = partition.fault(&both).unwrap().expect("a fault");
+        let cut = fault.get::<Partition>().expect("a partition");
         let sides = ["n2", "n4"].map(|node| Target::Node(node.to_owned()));
         assert_eq!(cut.groups, Some(sides.into()));
         assert!(partition.fault(&entered(&[])).is_err());

@@ -6,7 +6,6 @@ use firedrill_core::{
     base::{HumanDuration, did_you_mean},
     target::{self, Target, Topology},
 };
-use firedrill_system::RELEASES;
 
 use super::{
     health_gate::HealthGate,
@@ -48,12 +47,13 @@ impl RolloutOptions<'_> {
                 "`pause: {pause}` is out of range; use more than 0s and less than `timeout`, or remove `throttle`"
             )));
         }
-        if let Some(to) = self.to
-            && !RELEASES.contains(&to)
+        // The planner rejects a system without releases.
+        if let Some(to) = self.to.filter(|_| !topology.releases.is_empty())
+            && !topology.releases.iter().any(|release| release == to)
         {
             return Err(SpecError::Invalid(format!(
                 "there is no release `{to}`; {}",
-                did_you_mean(to, RELEASES.iter().copied())
+                did_you_mean(to, topology.releases.iter().map(String::as_str))
             )));
         }
         if let Some(interrupt) = self.interrupt {

@@ -303,6 +303,7 @@ impl Rig {
             plan: serde_json::Value::Null,
             started: String::new(),
             versions: std::collections::BTreeMap::new(),
+            registered_checks: Vec::new(),
         });
         let backend = Arc::new(FakeBackend {
             clock,

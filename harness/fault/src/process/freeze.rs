@@ -15,6 +15,8 @@ use crate::{
 #[serde(transparent)]
 pub struct Freeze(pub Target);
 
+crate::register_fault!(Freeze);
+
 impl FaultKind for Freeze {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "freeze",

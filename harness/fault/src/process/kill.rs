@@ -15,6 +15,8 @@ use crate::{
 #[serde(transparent)]
 pub struct Kill(pub Target);
 
+crate::register_fault!(Kill);
+
 impl FaultKind for Kill {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "kill",

@@ -30,6 +30,8 @@ pub struct Limit {
     pub memory_mib: Option<u32>,
 }
 
+crate::register_fault!(Limit);
+
 impl FaultKind for Limit {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "limit",

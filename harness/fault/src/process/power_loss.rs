@@ -15,6 +15,8 @@ use crate::{
 #[serde(transparent)]
 pub struct PowerLoss(pub Target);
 
+crate::register_fault!(PowerLoss);
+
 impl FaultKind for PowerLoss {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "power_loss",

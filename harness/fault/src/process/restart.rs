@@ -15,6 +15,8 @@ use crate::{
 #[serde(transparent)]
 pub struct Restart(pub Target);
 
+crate::register_fault!(Restart);
+
 impl FaultKind for Restart {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "restart",

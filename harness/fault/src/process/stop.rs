@@ -15,6 +15,8 @@ use crate::{
 #[serde(transparent)]
 pub struct Stop(pub Target);
 
+crate::register_fault!(Stop);
+
 impl FaultKind for Stop {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "stop",

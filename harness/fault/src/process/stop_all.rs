@@ -68,6 +68,8 @@ impl StopAll {
     }
 }
 
+crate::register_fault!(StopAll);
+
 impl FaultKind for StopAll {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "stop_all",

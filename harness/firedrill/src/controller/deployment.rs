@@ -14,19 +14,16 @@ use firedrill_core::{
     target::Observations,
 };
 use firedrill_fault::{Engine, EngineParts, LEASE, LinkRules};
-use firedrill_system as system;
 use firedrill_system::{System, SystemSpec, WorkloadContext as Clients, wait_until_healthy};
-use firedrill_workload::{LoadSpec, NoopWorkload, SpilloverRoutes, Workload};
+use firedrill_workload::{LoadSpec, NoopWorkload, UserTrackers, Workload};
 use tokio::{
     sync::{broadcast::error::RecvError, watch},
     task::{JoinHandle, JoinSet},
 };
 
 use super::{
-    gateway_poller,
     observer::{StatusCache, observe},
     sequence::Halt,
-    status_page_poller,
 };
 use crate::plan::Plan;
 
@@ -40,8 +37,8 @@ pub(super) struct RunContext {
     pub(super) streams: RngStreams,
     pub(super) recorder: Recorder,
     pub(super) journal: Journal,
-    /// Routes by which users spill over from one system to another.
-    pub(super) spillover: SpilloverRoutes,
+    /// Lets loads react to the service that the users of other systems get.
+    pub(super) trackers: UserTrackers,
 }
 
 /// A system with its backend, fault engine, workload and status pollers.
@@ -75,7 +72,7 @@ impl Deployment {
     }
 
     /// Lays out a system's ports, links and configuration, without starting it or creating its workload. `program`
-    /// overrides the executable for messaging nodes. `earlier` holds the systems that precede it in the plan.
+    /// overrides the executable of embedded nodes. `earlier` holds the systems that precede it in the plan.
     pub(super) async fn lay_out(
         earlier: Vec<Arc<dyn System>>,
         spec: &SystemSpec,
@@ -93,9 +90,9 @@ impl Deployment {
         }
         let backend = backend(&plan.backend, &spec.name, logs, &context).await?;
         let processes = tokio::spawn(record_processes(Arc::clone(&backend), context.clone()));
-        let mut system = system::build_with_program(spec, plan.seed, program)?;
+        let mut system = crate::plan::build_system(spec, plan.seed, program)?;
         for other in &earlier {
-            system.share_discovery(other.as_ref());
+            system.link_to(other.as_ref());
         }
         system.layout(backend.as_ref(), &dir).await?;
         let system: Arc<dyn System> = Arc::from(system);
@@ -135,7 +132,7 @@ impl Deployment {
             number: self.number,
         };
         self.workload = self.system.workload(&loads, workload_context)?;
-        self.workload.connect_spillover(&self.context.spillover);
+        self.workload.track_users(&self.context.trackers);
         let engine = self.engine.clone();
         self.engine = engine
             .with_workload_control(self.workload.control())
@@ -207,8 +204,7 @@ impl Deployment {
         let RunContext { recorder, clock, .. } = &self.context;
         let stop = self.stop_observing.subscribe();
         (self.statuses, self.observers) = observe(&self.system, recorder, *clock, &stop);
-        status_page_poller::spawn(&self.system, recorder, *clock, &stop, &mut self.observers);
-        gateway_poller::spawn(&self.system, recorder, *clock, &stop, &mut self.observers);
+        Arc::clone(&self.system).spawn_samplers(recorder, *clock, &stop, &mut self.observers);
         Ok(())
     }
 

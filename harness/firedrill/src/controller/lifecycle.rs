@@ -2,18 +2,6 @@
 
 use std::{path::Path, pin::Pin, time::SystemTime};
 
-use tokio::task::JoinSet;
-
-use super::{
-    catch_panic::catch_panic,
-    deployment::{Deployment, RunContext},
-    handle::manual_sequence,
-    live::RunOutcome,
-    sequence::{Halt, Launch, Run, RunChannels, sequence},
-};
-use crate::plan::Plan;
-#[cfg(feature = "otlp")]
-use crate::telemetry::{finish_mirror, mirror};
 use firedrill_backend as backend;
 use firedrill_backend::{
     SweepReport, clean_up_run,
@@ -25,7 +13,20 @@ use firedrill_core::{
     history::{self, Event, FORMAT, HarnessEvent, HarnessKind, Header, Phase, Recorder, RecorderLimits},
 };
 use firedrill_report as report;
-use firedrill_workload::{SpilloverRoutes, StallWatch};
+use firedrill_workload::StallWatch;
+use tokio::task::JoinSet;
+
+use super::{
+    catch_panic::catch_panic,
+    deployment::{Deployment, RunContext},
+    handle::manual_sequence,
+    live::RunOutcome,
+    sequence::{Halt, Launch, Run, RunChannels, sequence},
+};
+use crate::{plan::Plan, scenario::LoadKind};
+
+#[cfg(feature = "otlp")]
+use crate::telemetry::{finish_mirror, mirror};
 
 /// The body of a run, executed between setup and cleanup.
 type RunBody = for<'a> fn(&'a mut Run, &'a RunContext) -> RunFuture<'a>;
@@ -86,7 +87,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         streams: plan.streams(),
         recorder: recorder.clone(),
         journal,
-        spillover: SpilloverRoutes::of(&plan.loads, plan.streams()),
+        trackers: LoadKind::trackers(&plan.loads, plan.streams()),
     };
     let channels = RunChannels {
         progress,
@@ -227,8 +228,8 @@ impl Run {
             self.deployments.push(deployment);
         }
         let result = sequence(self).await;
-        for message in context.spillover.summaries() {
-            self.note(HarnessKind::Note, message);
+        for tracker in context.trackers.values() {
+            self.note(HarnessKind::Note, tracker.summary());
         }
         result
     }
@@ -341,6 +342,10 @@ fn header(plan: &Plan, origin: SystemTime) -> Result<Header, String> {
     Ok(Header {
         format: FORMAT.to_owned(),
         plan: serde_json::to_value(plan).map_err(|error| format!("failed to serialize the plan as JSON: {error}"))?,
+        registered_checks: firedrill_check::registered_names()
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
         started: started.to_string(),
         versions: versions
             .into_iter()

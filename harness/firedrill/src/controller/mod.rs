@@ -7,14 +7,13 @@
 //! - `steps`: the fault schedule.
 //! - `handle`: runs driven from test code.
 //! - `deployment`: one system with its backend, fault engine and workload.
-//! - `observer`, `gateway_poller`, `status_page_poller`: status polling.
+//! - `observer`: status polling.
 //! - `live`: the event feed for watchers.
 //! - `run_dir`: output directories.
 //! - `catch_panic`: turns a panic into an error, so that cleanup still runs.
 
 mod catch_panic;
 mod deployment;
-mod gateway_poller;
 mod handle;
 mod lifecycle;
 mod live;
@@ -22,7 +21,6 @@ mod observer;
 mod run_dir;
 mod runs;
 mod sequence;
-mod status_page_poller;
 mod steps;
 
 pub use handle::{Addresses, ManualRunRequest, RecoveryStatus, RunHandle, RunHandleError};

@@ -25,9 +25,9 @@ const SCENARIO: &str = "\
 version: 2
 name: panics
 description: Nothing of it is ever played.
-system: { kind: messaging, nodes: 3, shards: 1 }
+system: { kind: command, nodes: 3, command: [echo], ready: { tcp: client }, client: etcd }
 load:
-  - send: { users: 5, devices: 1, size: 128B }
+  - put: { keys: 5, size: 128B }
     rate: 5/s
 steps:
   - at: 1s

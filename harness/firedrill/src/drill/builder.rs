@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::{Cluster, Error, Result, program, run_thread::RunThread};
 use crate::{
     plan::{self, Plan, PlanError},
-    scenario::{self, ClientKind},
+    scenario::{self, ClientKind, SystemKind},
 };
 
 /// Default timeout for reaching steady state.
@@ -17,7 +17,7 @@ const STEADY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Configures a [`Cluster`]. [`Builder::start`] validates the values with the same rules as a scenario file.
 ///
-/// Methods marked "messaging" or "command" apply only to that kind of system.
+/// Methods marked "command" apply only to that kind of system.
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is started"]
 pub struct Builder {
@@ -38,9 +38,10 @@ pub(super) fn text(duration: Duration) -> Value {
 }
 
 impl Builder {
-    pub(super) fn messaging() -> Self {
-        let placeholder_load = json!({ "send": { "users": 2 }, "rate": "1/s" });
-        Self::of(json!({ "kind": "messaging", "nodes": 3 }), placeholder_load)
+    /// Returns a builder for three nodes of a registered `kind` of system. `placeholder_load` is any valid entry of a
+    /// scenario's `load` list for that kind; it is used for validation and never runs.
+    pub fn of_kind(kind: &str, placeholder_load: Value) -> Self {
+        Self::of(json!({ "kind": kind, "nodes": 3 }), placeholder_load)
     }
 
     pub(super) fn command(command: Vec<String>) -> Self {
@@ -83,11 +84,6 @@ impl Builder {
     pub fn zones<'a>(self, zones: impl IntoIterator<Item = &'a str>) -> Self {
         let zones: Vec<&str> = zones.into_iter().collect();
         self.field("zones", json!(zones))
-    }
-
-    /// messaging: sets the number of shards. Each shard is a consensus group.
-    pub fn shards(self, shards: u32) -> Self {
-        self.field("shards", shards)
     }
 
     /// command: sets the names of the ports that each node listens on. The workload uses `client`, which by default is
@@ -144,11 +140,10 @@ impl Builder {
 
     /// command: sets the protocol of the workload's clients.
     pub fn client(mut self, client: ClientKind) -> Self {
-        if matches!(client, ClientKind::Etcd | ClientKind::Redis) {
+        if client.stores_items() {
             self.placeholder_load = json!({ "put": { "keys": 1 }, "rate": "1/s" });
         }
-        let client = serde_json::to_value(client).unwrap_or_default();
-        self.field("client", client)
+        self.field("client", client.name())
     }
 
     /// Sets how long a node may take to become ready after each start. Defaults to two minutes.
@@ -215,8 +210,8 @@ impl Builder {
         self
     }
 
-    /// messaging: sets the `firedrill` executable that runs the nodes. The default is the first of:
-    /// `FIREDRILL_PROGRAM`, the current executable if its `main` starts with [`crate::system::run_node`], a
+    /// Sets the executable that runs the nodes of an embedded system. The default is the first of:
+    /// `FIREDRILL_PROGRAM`, the current executable if its `main` starts with [`crate::run_node`], a
     /// `firedrill` next to it, and one in `PATH`.
     pub fn program(mut self, program: impl Into<PathBuf>) -> Self {
         self.program = Some(program.into());
@@ -228,9 +223,11 @@ impl Builder {
     /// # Errors
     /// Fails if a value is invalid, the machine lacks a required capability, or a node does not start.
     pub async fn start(mut self) -> Result<Cluster> {
-        let program = match self.system.get("kind").and_then(Value::as_str) {
-            Some("messaging") => program::for_nodes(self.program.take())?,
-            _ => None,
+        let kind = self.system.get("kind").and_then(Value::as_str);
+        let kind = kind.and_then(|kind| kind.parse::<SystemKind>().ok());
+        let program = match kind.and_then(|kind| kind.info()?.node_main) {
+            Some(_) => program::for_nodes(self.program.take())?,
+            None => None,
         };
         let draft = self.draft()?;
         let mut plan = draft.plan(&[], &[])?;
@@ -317,20 +314,24 @@ mod tests {
 
     use super::*;
 
+    fn server() -> Builder {
+        Builder::command(vec!["server".into()])
+            .ready_tcp("client")
+            .client(ClientKind::Tcp)
+    }
+
     #[test]
     fn builder_produces_scenario_plan() {
-        let builder = Builder::messaging().nodes(5).shards(2).seed(9).name("a::Test_of_mine");
+        let builder = server().nodes(5).seed(9).name("a::Test_of_mine");
         let draft = builder.hold(Duration::from_secs(1)).draft().unwrap();
-        let plan = draft
-            .plan(&[json!({ "send": { "users": 20 }, "rate": "60/s" })], &[])
-            .unwrap();
+        let plan = draft.plan(&[json!({ "request": {}, "rate": "60/s" })], &[]).unwrap();
         assert_eq!((plan.scenario.as_str(), plan.path.as_str()), ("a-test-of-mine", ""));
         assert_eq!(plan.settle.hold_ms, 1000);
-        assert_eq!(plan.loads[0].class, Class::Send);
-        let SystemKind::Messaging(messaging) = &plan.systems[0].kind else {
+        assert_eq!(plan.loads[0].class, Class::Request);
+        let SystemKind::Command(command) = &plan.systems[0].kind else {
             panic!("{plan:?}")
         };
-        assert_eq!((messaging.nodes, messaging.shards), (5, 2));
+        assert_eq!(command.nodes.len(), 5);
         assert!(plan.command.unwrap().contains("FIREDRILL_SEED="));
     }
 
@@ -355,17 +356,15 @@ mod tests {
             assert!(matches!(error, Error::Invalid(_) | Error::Missing(_)), "{error}");
             error.to_string()
         };
-        let messaging = Builder::messaging;
-        assert!(rejection(messaging().nodes(0), &[], &[]).contains("nodes"));
-        assert!(rejection(messaging().field("shrads", 1), &[], &[]).contains("shards"));
-        let zero_rate = json!({ "send": { "users": 20 }, "rate": "0/s" });
-        assert!(rejection(messaging(), &[zero_rate], &[]).contains("rate"));
+        assert!(rejection(server().nodes(0), &[], &[]).contains("nodes"));
+        assert!(rejection(server().field("prots", 1), &[], &[]).contains("ports"));
+        let zero_rate = json!({ "request": {}, "rate": "0/s" });
+        assert!(rejection(server(), &[zero_rate], &[]).contains("rate"));
         let unknown_node = json!({ "at": "0s", "kill": { "node": "n9" } });
-        assert!(rejection(messaging(), &[], &[unknown_node]).contains("n9"));
+        assert!(rejection(server(), &[], &[unknown_node]).contains("n9"));
         // The leader of an external system is unknown.
-        let command = Builder::command(vec!["server".into()]).client(ClientKind::Tcp);
         let leader = json!({ "at": "0s", "kill": "leader" });
-        rejection(command, &[], &[leader]);
-        assert!(rejection(messaging().backend("dokcer"), &[], &[]).contains("backend `dokcer`"));
+        assert!(rejection(server(), &[], &[leader]).contains("observe"));
+        assert!(rejection(server().backend("dokcer"), &[], &[]).contains("backend `dokcer`"));
     }
 }

@@ -37,11 +37,6 @@ impl Cluster {
         }
     }
 
-    /// Returns a builder for the bundled messaging service. Defaults to three nodes.
-    pub fn messaging() -> Builder {
-        Builder::messaging()
-    }
-
     /// Returns a builder for a cluster that runs `command`, a program and its arguments, once per node. Defaults to
     /// three nodes. docs/your-own-system.md lists the placeholders that arguments can use.
     pub fn command<T: Into<String>>(command: impl IntoIterator<Item = T>) -> Builder {

@@ -75,7 +75,7 @@ macro_rules! traffic {
 }
 
 traffic! {
-    /// messaging: users send each other messages and receive them on their devices. Defaults to 100 users.
+    /// Users send each other messages and receive them on their devices. Defaults to 100 users.
     SendMessages: "send" { "users": 100 }
     /// command: opaque requests that are only checked for a successful response.
     Request: "request" {}

@@ -2,14 +2,15 @@
 //! result.
 //!
 //! ```no_run
-//! use firedrill::drill::{Cluster, SendMessages, Target, secs};
+//! use firedrill::drill::{Client, Cluster, Request, Target, secs};
 //!
 //! #[tokio::test]
-//! async fn killed_leader_is_replaced() -> firedrill::drill::Result {
-//!     let cluster = Cluster::messaging().nodes(3).start().await?;
-//!     let load = cluster.load(SendMessages::per_second(300)).start().await?;
+//! async fn service_survives_a_killed_node() -> firedrill::drill::Result {
+//!     let server = Cluster::command(["my-server", "--listen", "{listen:client}"]);
+//!     let cluster = server.ready_http("/healthz").client(Client::Http).start().await?;
+//!     let load = cluster.load(Request::per_second(300)).start().await?;
 //!     load.steady(secs(3)).await?;
-//!     let fault = cluster.kill(Target::Leader).await?;
+//!     let fault = cluster.kill(Target::Node("n1".to_owned())).await?;
 //!     let recovery = fault.recovered(secs(30)).await?;
 //!     fault.heal().await?;
 //!     let run = load.finish().await?;
@@ -72,10 +73,9 @@ pub const fn millis(milliseconds: u64) -> Duration {
 
 /// Runs a drill as a standalone program. Prints any error and returns the exit code that `firedrill run` would use.
 ///
-/// Call it first in `main`: messaging nodes are started by running the same executable.
+/// Call it first in `main`: the nodes of embedded systems are started by running the same executable.
 pub fn main(drill: impl AsyncFnOnce() -> Result) -> ExitCode {
-    #[cfg(feature = "messaging")]
-    if let Some(exit_code) = firedrill_system::run_node(std::env::args_os()) {
+    if let Some(exit_code) = crate::run_node() {
         return exit_code;
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {

@@ -1,25 +1,23 @@
-//! Locates the executable for messaging nodes, and derives a drill's name and reproduce command.
+//! Locates the executable for embedded nodes, and derives a drill's name and reproduce command.
 
 use std::path::{Path, PathBuf};
 
 use super::{Error, Result};
 
-/// Environment variable that sets the executable for messaging nodes.
-#[cfg(feature = "messaging")]
+/// Environment variable that sets the executable for embedded nodes.
 pub(super) const PROGRAM: &str = "FIREDRILL_PROGRAM";
 /// Environment variable that overrides the test's seed.
 pub(super) const SEED: &str = "FIREDRILL_SEED";
 /// Maximum length of a scenario name.
 const NAME_MAX: usize = 64;
 
-/// Returns the executable for messaging nodes, or `None` for the current one. Tries `requested`, the environment, the
+/// Returns the executable for embedded nodes, or `None` for the current one. Tries `requested`, the environment, the
 /// current executable, a `firedrill` in its directory or the parent directory, and `PATH`, in that order.
-#[cfg(feature = "messaging")]
 pub(super) fn for_nodes(requested: Option<PathBuf>) -> Result<Option<PathBuf>> {
     if let Some(program) = requested.or_else(|| std::env::var_os(PROGRAM).map(PathBuf::from)) {
         return Ok(Some(program));
     }
-    if firedrill_system::runs_nodes() {
+    if crate::embedded::runs_nodes() {
         return Ok(None);
     }
     let current_exe = std::env::current_exe()
@@ -30,17 +28,10 @@ pub(super) fn for_nodes(requested: Option<PathBuf>) -> Result<Option<PathBuf>> {
     let found = dirs.find_map(|dir| Some(dir.join("firedrill")).filter(|program| program.is_file()));
     found.map(Some).ok_or_else(|| {
         Error::Missing(format!(
-            "no executable found for the messaging nodes; put `firedrill` in PATH, set it with \
-             `Builder::program` or {PROGRAM}, or call `firedrill::system::run_node` first in `main`"
+            "no executable found for the nodes; put `firedrill` in PATH, set it with \
+             `Builder::program` or {PROGRAM}, or call `firedrill::run_node` first in `main`"
         ))
     })
-}
-
-#[cfg(not(feature = "messaging"))]
-pub(super) fn for_nodes(_requested: Option<PathBuf>) -> Result<Option<PathBuf>> {
-    Err(Error::Missing(
-        "this build does not include the messaging service; enable the `messaging` feature".to_owned(),
-    ))
 }
 
 /// Returns the drill's name and, inside a test, the test's name. Tests are identified by their thread name; otherwise

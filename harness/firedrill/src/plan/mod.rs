@@ -19,7 +19,5 @@ pub use model::{
 };
 pub use planner::plan;
 pub use requirements::missing;
+pub use systems::build_system;
 pub use table::table;
-
-#[cfg(test)]
-mod tests;

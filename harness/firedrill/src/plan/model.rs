@@ -1,7 +1,7 @@
 //! The plan's data types. Fields ending in `_ms` are in milliseconds. Step times count from steady state.
 
 use firedrill_core::base::{Expr, RngStreams};
-use firedrill_fault::FaultSpec;
+use firedrill_fault::{FaultSpec, Flap, UntilRepaired};
 use firedrill_system::SystemSpec;
 use firedrill_workload::LoadSpec;
 use serde::{Deserialize, Serialize};
@@ -274,11 +274,8 @@ impl StepPlan {
     /// Returns the fault's planned duration: its `heal_after`, otherwise its intrinsic duration, otherwise 0.
     #[must_use]
     pub fn duration_ms(&self) -> u64 {
-        let intrinsic = match &self.fault {
-            FaultSpec::Flap(flap) => flap.duration_ms(),
-            FaultSpec::UntilRepaired(broken) => broken.on_site_after.as_millis(),
-            _ => 0,
-        };
-        self.heal_after_ms.unwrap_or(intrinsic)
+        let flap = self.fault.get().map(Flap::duration_ms);
+        let repair = self.fault.get::<UntilRepaired>().map(|it| it.on_site_after.as_millis());
+        self.heal_after_ms.or(flap).or(repair).unwrap_or(0)
     }
 }

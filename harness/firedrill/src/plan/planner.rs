@@ -9,10 +9,7 @@ use firedrill_core::{
     history::Class,
 };
 use firedrill_system::SystemSpec;
-use firedrill_workload::{
-    ActivitySpec, ContactsSpec, GroupSpec, LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, SignUpSpec,
-    SpilloverSpec, StepSpec,
-};
+use firedrill_workload::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};
 
 use super::{
     error::PlanError,
@@ -20,10 +17,10 @@ use super::{
         ClaimsPlan, DocumentedPlan, ExpectPlan, LimitsPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA,
         SettlePlan, Start, SteadyPlan, StepPlan,
     },
-    systems::systems,
+    systems::{build_system, systems},
 };
 use crate::scenario::{
-    Incident, LoadEntry, LoadedScenario, Ratio, Scenario, Schedule, Step, SystemEntry, SystemKind as Kind,
+    Incident, LoadEntry, LoadKind, LoadedScenario, Ratio, Scenario, Schedule, Step, SystemEntry, SystemKind as Kind,
 };
 
 /// Default timeout of one attempt.
@@ -41,10 +38,7 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
         let names = backend::ALL.iter().map(|backend| backend.name);
         PlanError::Invalid(format!("unknown backend `{backend}`; {}", did_you_mean(backend, names)))
     })?;
-    for (name, system) in scenario.systems() {
-        buildable(name, system)?;
-    }
-    let systems = systems(scenario, &loaded.path);
+    let systems = systems(scenario, &loaded.path)?;
     let capabilities = capabilities(&systems)?;
     let steps: Vec<StepPlan> = scenario
         .fault_ids()
@@ -104,21 +98,10 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
     })
 }
 
-/// Rejects a system that this build does not include.
-fn buildable(name: &str, system: &SystemEntry) -> Result<(), PlanError> {
-    if system.kind == Kind::Messaging && !cfg!(feature = "messaging") {
-        return Err(PlanError::Capability(format!(
-            "system `{name}` is of kind messaging, which this build does not include; build with `--features \
-             messaging`"
-        )));
-    }
-    Ok(())
-}
-
 /// Returns the capabilities of each system by name. Building a system starts nothing.
 fn capabilities(specs: &[SystemSpec]) -> Result<BTreeMap<&str, BTreeSet<Capability>>, PlanError> {
     let of_each = specs.iter().map(|spec| {
-        let system = firedrill_system::build(spec, 0).map_err(|error| PlanError::Invalid(error.to_string()))?;
+        let system = build_system(spec, 0, None).map_err(|error| PlanError::Invalid(error.to_string()))?;
         Ok((spec.name.as_str(), firedrill_system::capabilities(system.as_ref())))
     });
     of_each.collect()
@@ -189,30 +172,18 @@ fn system_of<'a>(scenario: &'a Scenario, name: Option<&str>) -> Result<(&'a str,
 
 fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanError> {
     let (system, _) = system_of(scenario, load.system.as_deref())?;
-    let (class, users, devices, size) = if let Some(send) = &load.send {
-        (Class::Send, send.users, send.devices, send.size.bytes())
-    } else if let Some(group) = &load.group {
-        (Class::Group, group.users, group.devices, group.size.bytes())
-    } else if load.sign_up.is_some() {
-        (Class::SignUp, 0, 1, 0)
-    } else if let Some(contacts) = &load.contacts {
-        (Class::Contacts, contacts.users, contacts.devices, 0)
-    } else if load.open.is_some() {
-        (Class::Open, 0, 1, 0)
-    } else if load.receipt.is_some() {
-        (Class::Receipt, 0, 1, 0)
-    } else if load.presence.is_some() {
-        (Class::Presence, 0, 1, 0)
-    } else if let Some(put) = &load.put {
-        (Class::Put, put.keys, 1, put.size.bytes())
-    } else if let Some(request) = &load.request {
-        (Class::Request, request.sessions, 1, 0)
-    } else {
-        return Err(PlanError::Invalid(
-            "a load needs one of send, group, sign_up, contacts, open, receipt, presence, put, request".to_owned(),
-        ));
+    let Some(&class) = load.operations().first() else {
+        let known: Vec<&str> = LoadEntry::known_operations().map(Class::name).collect();
+        return Err(PlanError::Invalid(format!("a load needs one of {}", known.join(", "))));
     };
-    Ok(LoadSpec {
+    let (users, devices, size) = if let Some(send) = &load.send {
+        (send.users, send.devices, send.size.bytes())
+    } else if let Some(put) = &load.put {
+        (put.keys, 1, put.size.bytes())
+    } else {
+        (load.request.as_ref().map_or(0, |request| request.sessions), 1, 0)
+    };
+    let mut spec = LoadSpec {
         system: system.to_owned(),
         class,
         users,
@@ -246,35 +217,12 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
             send: request.send.clone().unwrap_or_default(),
             expect: request.expect.clone().unwrap_or_default(),
         }),
-        group: load.group.as_ref().map(|group| GroupSpec {
-            groups: group.groups,
-            members: group.members(),
-            changes_percent: group.changes_percent,
-        }),
-        life: account_activity(load),
-    })
-}
-
-fn account_activity(load: &LoadEntry) -> Option<ActivitySpec> {
-    let sign_up = load.sign_up.as_ref().map(|it| {
-        ActivitySpec::SignUp(SignUpSpec {
-            again_percent: it.again_percent,
-            at_once_percent: it.at_once_percent,
-            refugees: it.spillover.as_ref().map(|it| SpilloverSpec {
-                of: it.of.clone(),
-                after_ms: it.after.as_millis(),
-                return_percent: it.return_percent,
-            }),
-        })
-    });
-    sign_up.or_else(|| {
-        load.contacts.as_ref().map(|it| {
-            ActivitySpec::Contacts(ContactsSpec {
-                book: it.book,
-                import_percent: it.import_percent,
-            })
-        })
-    })
+        settings: serde_json::Map::new(),
+    };
+    if let Some((kind, settings)) = LoadKind::of(class).zip(load.untyped_settings(class)) {
+        (kind.plan)(settings, &mut spec).map_err(|error| PlanError::Invalid(error.message))?;
+    }
+    Ok(spec)
 }
 
 fn schedule(schedule: &Schedule) -> ScheduleSpec {

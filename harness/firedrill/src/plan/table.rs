@@ -2,14 +2,15 @@
 
 use std::fmt::Write as _;
 
-use firedrill_system::{DiskKind, SystemKind};
-use firedrill_workload::{ActivitySpec, ScheduleSpec};
+use firedrill_system::{DiskKind, SystemKind, SystemSpec};
+use firedrill_workload::ScheduleSpec;
 
 use super::{
     incident_timeline,
     model::{Plan, Start},
+    systems::registered_info,
 };
-use crate::scenario::{CheckSelection, WhenEvent};
+use crate::scenario::{CheckSelection, LoadKind, WhenEvent};
 
 /// Renders the plan as a series of aligned tables.
 #[must_use]
@@ -35,7 +36,7 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
     let systems: Vec<[String; 2]> = plan
         .systems
         .iter()
-        .map(|system| [system.name.clone(), system_text(&system.kind)])
+        .map(|system| [system.name.clone(), system_text(system)])
         .collect();
     rows(out, "system", &systems)?;
     let loads: Vec<[String; 2]> = plan
@@ -115,65 +116,12 @@ fn rows<const N: usize>(out: &mut String, title: &str, rows: &[[String; N]]) -> 
     writeln!(out)
 }
 
-fn system_text(kind: &SystemKind) -> String {
-    match kind {
-        SystemKind::Messaging(spec) => {
-            let mut text = format!("messaging, {} nodes, {} shards", spec.nodes, spec.shards);
-            if spec.spares > 0 {
-                text += &format!(", {} spares", spec.spares);
-            }
-            if !spec.zones.is_empty() {
-                text += &format!(", zones {}", spec.zones.join(" "));
-            }
-            for (from, to) in &spec.latency_ms {
-                for (other, ms) in to {
-                    text += &format!(", {ms} ms from {from} to {other}");
-                }
-            }
-            for (zone, capacity) in &spec.capacity_by_zone {
-                text += &format!(", {capacity} sends/s per node in {zone}");
-            }
-            if spec.home_in_zone {
-                text += ", zone affinity";
-            }
-            for cohort in &spec.cohorts {
-                let (share, name, protocol) = (cohort.share_percent, &cohort.name, cohort.protocol);
-                text += &format!(", {share} % {name} (protocol {protocol})");
-            }
-            if let Some(limit) = spec.login_per_s {
-                text += &format!(", at most {limit} log-ins/s");
-            }
-            if spec.status_page.is_some() {
-                text += ", a status page";
-            }
-            if let Some(verification) = &spec.verification {
-                text += &format!(", sign-up verification ({} ms code delay)", verification.delay_ms);
-            }
-            if let Some(gateways) = &spec.gateways {
-                text += &format!(
-                    ", {} gateways per zone (TTL {} ms, negative TTL {} ms, health rule {}, registry {})",
-                    gateways.per_zone,
-                    gateways.ttl_ms,
-                    gateways.negative_ttl_ms,
-                    gateways.health_rule,
-                    gateways.registry
-                );
-                if let Some(members) = gateways.registry_members {
-                    text += &format!(", {members} registry members per gateway");
-                }
-                if let Some(queue) = gateways.registry_queue {
-                    text += &format!(", registry queue of {queue} messages");
-                }
-                if gateways.admit_over_ms > 0 {
-                    let ms = gateways.admit_over_ms;
-                    text += &format!(", users readmitted over {ms} ms after an outage");
-                }
-            }
-            if let Some(plant) = &spec.plant {
-                text += &format!(", INJECTED BUG {plant}");
-            }
-            text
-        }
+fn system_text(system: &SystemSpec) -> String {
+    match &system.kind {
+        SystemKind::Registered(spec) => match registered_info(spec) {
+            Some(info) => (info.describe)(system),
+            None => spec.kind.clone(),
+        },
         SystemKind::Command(spec) => {
             let disk = match spec.disk {
                 None => "",
@@ -219,38 +167,11 @@ fn load_text(load: &firedrill_workload::LoadSpec) -> String {
                 load.users, load.devices
             );
         }
-        "group" => {
-            let groups = load.group.unwrap_or_default();
-            text += &format!(
-                ", {} accounts x {} devices in {} initial groups of {}",
-                load.users, load.devices, groups.groups, groups.members
-            );
-        }
-        "sign_up" => {
-            if let Some(ActivitySpec::SignUp(it)) = &load.life {
-                text += &format!(
-                    ", {} % already registered numbers, {} % concurrent duplicates",
-                    it.again_percent, it.at_once_percent
-                );
-                if let Some(it) = &it.refugees {
-                    text += &format!(
-                        ", plus users of {} whose requests fail for {} ms, of whom {} % return",
-                        it.of, it.after_ms, it.return_percent
-                    );
-                }
-            }
-        }
-        "contacts" => {
-            if let Some(ActivitySpec::Contacts(it)) = &load.life {
-                text += &format!(
-                    ", {} accounts x {} devices with {} numbers each, {} % imports",
-                    load.users, load.devices, it.book, it.import_percent
-                );
-            }
-        }
-        "open" | "receipt" | "presence" => text += ", by the users of the other loads",
         "put" => text += &format!(", {} keys", load.users),
-        _ => text += &format!(", {} sessions", load.users),
+        _ => match LoadKind::of(load.class) {
+            Some(kind) => text += &format!(", {}", (kind.describe)(load)),
+            None => text += &format!(", {} sessions", load.users),
+        },
     }
     text += &format!(
         ", at most {} attempts of {} each",

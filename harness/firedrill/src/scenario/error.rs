@@ -33,6 +33,24 @@ pub struct Problem {
     source: Arc<NamedSource<String>>,
 }
 
+impl Problem {
+    fn new(
+        source: &Arc<NamedSource<String>>,
+        location: Option<Location>,
+        message: String,
+        help: Option<String>,
+    ) -> Self {
+        Self {
+            line: location.map_or(0, |location| location.line()),
+            column: location.map_or(0, |location| location.column()),
+            message,
+            help,
+            span: location.and_then(|location| span(source.inner(), location)),
+            source: Arc::clone(source),
+        }
+    }
+}
+
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
@@ -98,20 +116,22 @@ impl ScenarioError {
         }
     }
 
+    /// Creates an error at `location`. `message` may end with `; remedy`.
+    pub(super) fn located(path: &str, text: &str, location: Option<Location>, message: &str) -> Self {
+        let source = Arc::new(NamedSource::new(path, text.to_owned()));
+        let (message, help) = split_remedy(message);
+        Self {
+            path: path.to_owned(),
+            problems: vec![Problem::new(&source, location, message, help)],
+        }
+    }
+
     /// Converts an error from the YAML parser.
     pub(super) fn from_yaml(path: &str, text: &str, error: &YamlError) -> Self {
         let source = Arc::new(NamedSource::new(path, text.to_owned()));
         let mut problems = Vec::new();
         collect(error, None, &mut |location, message, help| {
-            let span = location.and_then(|location| span(text, location));
-            problems.push(Problem {
-                line: location.map_or(0, |location| location.line()),
-                column: location.map_or(0, |location| location.column()),
-                message,
-                help,
-                span,
-                source: Arc::clone(&source),
-            });
+            problems.push(Problem::new(&source, location, message, help));
         });
         problems.sort_by_key(|problem| (problem.line, problem.column));
         Self {

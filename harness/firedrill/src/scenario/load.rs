@@ -2,38 +2,26 @@
 
 use std::{borrow::Cow, collections::BTreeMap, fmt};
 
-use firedrill_core::base::{HumanDuration, Rate, did_you_mean};
+use firedrill_core::{
+    base::{HumanDuration, Rate, SettingsError, did_you_mean, parse_settings},
+    history::Class,
+};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde_json::{Map, Value};
 
-use super::units::Size;
+use super::{
+    load_kind::{LoadKind, LoadSettings},
+    units::Size,
+};
 
 /// One stream of operations. Set exactly one of the operation keys.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[schemars(deny_unknown_fields)]
 pub struct LoadEntry {
-    /// messaging: users send direct messages, and their devices receive them.
+    /// For systems that deliver messages: users send direct messages, and their devices receive them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send: Option<SendEntry>,
-    /// messaging: users send group messages, join and leave groups, and are removed and re-added.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub group: Option<GroupEntry>,
-    /// messaging: users sign up, some repeatedly and some from two clients concurrently.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sign_up: Option<SignUpEntry>,
-    /// messaging: users add phone numbers to their address books and list the contacts that the service found.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub contacts: Option<ContactsEntry>,
-    /// messaging: users of the other loads open the app and list their conversations, which may be stale.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub open: Option<SharedUsersEntry>,
-    /// messaging: users of the other loads send read receipts. Some read the conversation first, and a few send
-    /// receipts for messages that do not exist yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub receipt: Option<SharedUsersEntry>,
-    /// messaging: users of the other loads query who is online.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub presence: Option<SharedUsersEntry>,
     /// command, with a key-value client: writes keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub put: Option<PutEntry>,
@@ -57,6 +45,101 @@ pub struct LoadEntry {
     /// Name of the system, if there are several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<String>,
+    #[serde(flatten)]
+    registered: RegisteredLoads,
+}
+
+/// The keys of [`LoadEntry`] that are not registered.
+const BUILT_IN_KEYS: [&str; 9] = [
+    "send",
+    "put",
+    "request",
+    "rate",
+    "retry",
+    "in_flight_max",
+    "timeout",
+    "probe",
+    "system",
+];
+
+impl LoadEntry {
+    /// Returns the settings under the operation key of a registered `class`, if that key is set and they are a `T`.
+    #[must_use]
+    pub fn settings<T: LoadSettings>(&self, class: Class) -> Option<T> {
+        parse_settings(self.untyped_settings(class)?).ok()
+    }
+
+    pub(crate) fn untyped_settings(&self, class: Class) -> Option<&Value> {
+        self.registered.0.get(&class)
+    }
+
+    /// Returns the classes whose operation keys are set. A valid load has exactly one.
+    pub(crate) fn operations(&self) -> Vec<Class> {
+        let is_set = |class: &Class| match *class {
+            Class::Send => self.send.is_some(),
+            Class::Put => self.put.is_some(),
+            Class::Request => self.request.is_some(),
+            _ => self.registered.0.contains_key(class),
+        };
+        Self::known_operations().filter(is_set).collect()
+    }
+
+    /// Returns the classes that have an operation key.
+    pub(crate) fn known_operations() -> impl Iterator<Item = Class> {
+        let registered = LoadKind::all().iter().map(|kind| kind.class);
+        std::iter::once(Class::Send)
+            .chain(registered)
+            .chain([Class::Put, Class::Request])
+    }
+}
+
+/// The settings under each registered operation key that is set, with their defaults filled in.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "Map<String, Value>")]
+struct RegisteredLoads(BTreeMap<Class, Value>);
+
+impl TryFrom<Map<String, Value>> for RegisteredLoads {
+    type Error = SettingsError;
+
+    fn try_from(entry: Map<String, Value>) -> Result<Self, SettingsError> {
+        let mut loads = BTreeMap::new();
+        for (key, value) in entry.iter().filter(|(key, _)| !BUILT_IN_KEYS.contains(&key.as_str())) {
+            let Some(kind) = Class::named(key).and_then(LoadKind::of) else {
+                let registered = LoadKind::all().iter().map(|kind| kind.class.name());
+                return Err(SettingsError::unknown_key(key, registered.chain(BUILT_IN_KEYS)));
+            };
+            // As for the built-in keys, null means that the key is not set.
+            if !value.is_null() {
+                let settings = (kind.normalize)(value).map_err(|error| error.below(&[key.as_str()]))?;
+                loads.insert(kind.class, settings);
+            }
+        }
+        Ok(Self(loads))
+    }
+}
+
+impl JsonSchema for RegisteredLoads {
+    fn schema_name() -> Cow<'static, str> {
+        "RegisteredLoads".into()
+    }
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let mut properties = Map::new();
+        for kind in LoadKind::all() {
+            let mut schema = (kind.schema)(generator);
+            schema.insert("description".to_owned(), kind.description.into());
+            properties.insert(kind.class.name().to_owned(), schema.into());
+        }
+        json_schema!({ "type": "object", "properties": properties })
+    }
+}
+
+/// Finds unknown keys and invalid registered settings in one untyped entry of `load`. The typed parse rejects them too,
+/// but cannot say where they are.
+pub(super) fn check_registered(load: &Value) -> Result<(), SettingsError> {
+    match load {
+        Value::Object(entry) => RegisteredLoads::try_from(entry.clone()).map(drop),
+        _ => Ok(()),
+    }
 }
 
 /// A direct-message load.
@@ -73,111 +156,11 @@ pub struct SendEntry {
     pub size: Size,
 }
 
-/// A group-chat load. Most operations are messages from members. The rest are joins, adds, leaves, removals, creation
-/// of small groups, history reads and send attempts by non-members.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct GroupEntry {
-    /// Number of accounts.
-    pub users: u32,
-    /// Connected devices per account. Defaults to 1.
-    #[serde(default = "one")]
-    pub devices: u32,
-    /// Message size. Defaults to 256B.
-    #[serde(default = "message_size")]
-    pub size: Size,
-    /// Initial number of groups. Defaults to 1.
-    #[serde(default = "one")]
-    pub groups: u32,
-    /// Initial members per group, at most 200. Defaults to half of the accounts.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub members: Option<u32>,
-    /// Percentage of operations that are not messages from members. Defaults to 30.
-    #[serde(default = "changes_percent")]
-    pub changes_percent: u32,
-}
-
-impl GroupEntry {
-    /// Returns the initial number of members per group.
-    #[must_use]
-    pub fn members(&self) -> u32 {
-        self.members.unwrap_or_else(|| (self.users / 2).clamp(1, MEMBERS_MAX))
-    }
-}
-
-/// A load that cycles through the users of the same system's `send` and `group` loads. It has no options: write `{}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SharedUsersEntry {}
-
-/// Maximum members per group.
-pub(super) const MEMBERS_MAX: u32 = 200;
-
-/// A sign-up load. If verification is enabled, each sign-up requests a code first.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SignUpEntry {
-    /// Percentage of sign-ups that reuse a registered phone number. Defaults to 20.
-    #[serde(default = "twenty")]
-    pub again_percent: u32,
-    /// Percentage of sign-ups made from two clients concurrently. Defaults to 20.
-    #[serde(default = "twenty")]
-    pub at_once_percent: u32,
-    /// Users who sign up here while another system in the run is failing for them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub spillover: Option<SpilloverEntry>,
-}
-
-/// Users who abandon another system and sign up here, in addition to `rate`. Each signs up once, with the same phone
-/// number, at the moment of giving up, and stops using the other system.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SpilloverEntry {
-    /// The other system. The users of all its loads take part.
-    pub of: String,
-    /// A user gives up after this long without a successful operation. Defaults to 2s.
-    #[serde(default = "patience")]
-    pub after: HumanDuration,
-    /// Percentage of these users who keep checking the other system and return when it recovers. Defaults to 0.
-    #[serde(default)]
-    pub return_percent: u32,
-}
-
-const fn patience() -> HumanDuration {
-    HumanDuration::from_secs(2)
-}
-
-/// A contacts load. A quarter of the numbers in each address book are unregistered at the start. They belong to users
-/// who sign up during the run, if there are any.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ContactsEntry {
-    /// Number of accounts.
-    pub users: u32,
-    /// Connected devices per account. Defaults to 1.
-    #[serde(default = "one")]
-    pub devices: u32,
-    /// Phone numbers per address book. Defaults to 12.
-    #[serde(default = "twelve")]
-    pub book: u32,
-    /// Percentage of operations that add to an address book. The rest are lookups. Defaults to 40.
-    #[serde(default = "forty")]
-    pub import_percent: u32,
-}
-
-/// Maximum phone numbers per address book.
-pub(super) const BOOK_MAX: u32 = 500;
-
-const fn twelve() -> u32 {
-    12
-}
-
-const fn twenty() -> u32 {
-    20
-}
-
-const fn forty() -> u32 {
-    40
+impl SendEntry {
+    /// Maximum accounts per load.
+    pub const USERS_MAX: u32 = 100_000;
+    /// Maximum devices per account.
+    pub const DEVICES_MAX: u32 = 10;
 }
 
 /// A key-value write load.
@@ -248,10 +231,6 @@ impl ExpectedStatus {
 
 const fn one() -> u32 {
     1
-}
-
-const fn changes_percent() -> u32 {
-    30
 }
 
 const fn eight() -> u32 {
@@ -409,6 +388,24 @@ impl JsonSchema for Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn built_in_keys_match_the_schema() {
+        let schema = Value::from(schemars::schema_for!(LoadEntry));
+        let keys: Vec<&String> = schema["properties"].as_object().unwrap().keys().collect();
+        assert_eq!(keys.len(), BUILT_IN_KEYS.len() + LoadKind::all().len());
+        assert!(BUILT_IN_KEYS.iter().all(|key| schema["properties"].get(key).is_some()));
+        assert_eq!(schema["additionalProperties"], false);
+    }
+
+    #[test]
+    fn unknown_key_is_rejected() {
+        let load = serde_json::json!({ "put": { "keys": 1 }, "rate": "1/s", "timeot": "1s" });
+        let error = check_registered(&load).unwrap_err();
+        assert_eq!((error.path, error.in_key), (vec!["timeot".to_owned()], true));
+        let error = serde_json::from_value::<LoadEntry>(load).unwrap_err().to_string();
+        assert!(error.contains("did you mean `timeout`"), "{error}");
+    }
 
     #[test]
     fn schedules_round_trip() {

@@ -6,11 +6,13 @@
 //! Every error gives the file, line, column, value and remedy. Whether the machine and the build can run a scenario is
 //! checked later, during planning.
 
+mod client_kind;
 mod error;
 mod files;
 mod incident;
-mod injected_bugs;
 mod load;
+mod load_kind;
+mod locate;
 mod model;
 mod paths;
 mod profile;
@@ -19,17 +21,18 @@ mod rules;
 mod schema;
 mod step;
 mod system;
+mod system_kind;
 mod units;
 pub mod v1;
 
+pub use client_kind::{ClientKind, UnknownName};
 pub use error::{Problem, ScenarioError};
 pub use files::files;
 pub use incident::{Incident, Milestone};
-pub use injected_bugs::{INJECTED_BUGS, InjectedBugs};
 pub use load::{
-    ContactsEntry, ExpectedStatus, GroupEntry, LoadEntry, PutEntry, RampEntry, RateStep, RequestEntry, RetryEntry,
-    Schedule, SendEntry, SignUpEntry, SpilloverEntry,
+    ExpectedStatus, LoadEntry, PutEntry, RampEntry, RateStep, RequestEntry, RetryEntry, Schedule, SendEntry,
 };
+pub use load_kind::{LoadContext, LoadKind, LoadOutline, LoadSettings};
 pub use model::{
     CheckSelection, ExpectEntry, Provenance, ProvenanceEntry, Ratio, Ratios, Scenario, ScopeEntry, SettleEntry,
     SteadyEntry, VERSION, ValidityEntry,
@@ -37,19 +40,13 @@ pub use model::{
 pub use paths::{covers, numbers};
 pub use profile::{ProfileEntry, SCALED};
 pub use reader::{BYTES_MAX, LoadedScenario, fuzz_load, load, read};
-pub use rules::Context;
+pub use rules::{Context, Findings};
 pub use schema::{SCHEMA_ID, schema, schema_text};
 pub use step::{Step, When, WhenEvent};
 pub use system::{
-    ClientKind, CohortEntry, DiskKind, EffectEntry, FIELDS, KindSpecificField, Nodes, OutageEntry, Protection, Ready,
-    StatusPageEntry, SystemEntry, SystemKind, TlsEntry, VerificationEntry,
+    DiskKind, EffectEntry, FIELDS, KindSpecificField, NODES_MAX, Nodes, OutageEntry, Ready, SystemEntry, TlsEntry,
 };
+pub use system_kind::{BuildSystem, NodeMain, RegisteredSystem, SystemInfo, SystemKind, SystemSettings};
 pub use units::{Name, Size};
 
 pub use firedrill_core::base::{RATE_MAX, Rate};
-
-/// Default number of shards in a messaging system.
-pub const SHARDS: u32 = 4;
-
-#[cfg(test)]
-mod tests;

@@ -82,7 +82,7 @@ mod tests {
 version: 2
 name: x
 description: It breaks.
-system: { kind: messaging, nodes: 3 }
+system: { kind: scripted, nodes: 1, outages: [] }
 load: [{ send: { users: 2, devices: 1, size: 256B }, rate: 1/s }]
 profiles:
   full: { description: As many as there were., set: { \"load[0].rate\": 500/s, \"load[0].send.users\": 900 } }

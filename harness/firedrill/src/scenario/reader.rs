@@ -5,10 +5,11 @@
 
 use std::{fs::File, io::Read as _, path::Path};
 
+use firedrill_core::base::SettingsError;
 use serde_json::Value;
 use serde_saphyr::Options;
 
-use super::{error::ScenarioError, model::Scenario, rules::Context};
+use super::{error::ScenarioError, locate::locate, model::Scenario, rules::Context, step, system_kind};
 
 /// Maximum size of a scenario file, in bytes.
 pub const BYTES_MAX: usize = 1 << 20;
@@ -75,6 +76,10 @@ pub fn read(path: &str, text: &str) -> Result<LoadedScenario, ScenarioError> {
             });
         }
     }
+    if let Err(error) = check_registered(&value) {
+        let location = locate(text, options(), &error.path, error.in_key);
+        return Err(ScenarioError::located(path, text, location, &error.message));
+    }
     let context = Context { value };
     let scenario = serde_saphyr::from_str_with_options_context_valid(text, options(), &context)
         .map_err(|error| ScenarioError::from_yaml(path, text, &error))?;
@@ -83,6 +88,21 @@ pub fn read(path: &str, text: &str) -> Result<LoadedScenario, ScenarioError> {
         path: path.to_owned(),
         text: text.to_owned(),
     })
+}
+
+/// Checks the settings of registered systems, loads and faults. They are parsed from untyped values, so the YAML parser
+/// cannot locate their errors.
+fn check_registered(scenario: &Value) -> Result<(), SettingsError> {
+    system_kind::check_registered(&scenario["system"]).map_err(|error| error.below(&["system"]))?;
+    for (name, system) in scenario["systems"].as_object().into_iter().flatten() {
+        system_kind::check_registered(system).map_err(|error| error.below(&["systems", name]))?;
+    }
+    let each = |key: &str, check: fn(&Value) -> Result<(), SettingsError>| {
+        let mut entries = scenario[key].as_array().into_iter().flatten().enumerate();
+        entries.try_for_each(|(index, entry)| check(entry).map_err(|error| error.below(&[key, &index.to_string()])))
+    };
+    each("load", super::load::check_registered)?;
+    each("steps", step::check_registered)
 }
 
 /// Parses `text` into an untyped value.

@@ -5,14 +5,12 @@
 
 use std::{borrow::Cow, fmt};
 
-use firedrill_core::base::{HumanDuration, did_you_mean};
+use firedrill_core::base::{HumanDuration, SettingsError, did_you_mean};
 use firedrill_fault as fault;
 use firedrill_fault::FaultSpec;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{
-    Deserialize, Deserializer, Serialize, Serializer,
-    de::{self, value::StringDeserializer},
-};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde_json::Value;
 
 /// One fault to inject, and when.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,7 +52,7 @@ const KEYS: &[&str] = &["at", "when", "heal_after", "system"];
 
 /// Returns all keys of a step, with the fault kinds first.
 fn keys() -> Vec<&'static str> {
-    fault::ALL
+    fault::all()
         .iter()
         .map(|kind| kind.name)
         .chain(KEYS.iter().copied())
@@ -120,60 +118,18 @@ impl de::Visitor<'_> for KeySeed<'_> {
     }
 }
 
-/// Deserialises `kind: value` as an externally tagged `FaultSpec`.
-struct FaultAccess<'a, A> {
-    kind: String,
-    map: &'a mut A,
-}
-
-impl<'de, A: de::MapAccess<'de>> de::EnumAccess<'de> for FaultAccess<'_, A> {
-    type Error = A::Error;
-    type Variant = Self;
-
-    fn variant_seed<V: de::DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), A::Error> {
-        let kind = StringDeserializer::<A::Error>::new(self.kind.clone());
-        Ok((seed.deserialize(kind)?, self))
-    }
-}
-
-impl<'de, A: de::MapAccess<'de>> de::VariantAccess<'de> for FaultAccess<'_, A> {
-    type Error = A::Error;
-
-    fn unit_variant(self) -> Result<(), A::Error> {
-        Err(self.not_a_value())
-    }
-
-    fn newtype_variant_seed<T: de::DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, A::Error> {
-        self.map.next_value_seed(seed)
-    }
-
-    fn tuple_variant<V: de::Visitor<'de>>(self, _: usize, _: V) -> Result<V::Value, A::Error> {
-        Err(self.not_a_value())
-    }
-
-    fn struct_variant<V: de::Visitor<'de>>(self, _: &'static [&'static str], _: V) -> Result<V::Value, A::Error> {
-        Err(self.not_a_value())
-    }
-}
-
-impl<A> FaultAccess<'_, A> {
-    fn not_a_value<E: de::Error>(&self) -> E {
-        // Unreachable: every fault kind wraps one value, which a test verifies.
-        E::custom(format!("`{}` takes a value", self.kind))
-    }
-}
-
-impl<'de, A: de::MapAccess<'de>> Deserializer<'de> for FaultAccess<'_, A> {
-    type Error = A::Error;
-
-    fn deserialize_any<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, A::Error> {
-        visitor.visit_enum(self)
-    }
-
-    serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit unit_struct
-        newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
-    }
+/// Checks the parameters of the fault in an untyped step. The typed parser reports unknown keys and a second fault.
+pub(super) fn check_registered(step: &Value) -> Result<(), SettingsError> {
+    let keys = step.as_object().into_iter().flatten();
+    let faults: Vec<_> = keys
+        .filter_map(|(key, value)| Some((fault::find(key)?, value)))
+        .collect();
+    let [(kind, parameters)] = faults[..] else {
+        return Ok(());
+    };
+    kind.parse(parameters)
+        .map(drop)
+        .map_err(|error| error.below(&[kind.name]))
 }
 
 impl<'de> Deserialize<'de> for Step {
@@ -198,16 +154,14 @@ impl<'de> Deserialize<'de> for Step {
                         "heal_after" => heal_after = Some(map.next_value()?),
                         "system" => system = Some(map.next_value()?),
                         kind => {
-                            let access = FaultAccess {
-                                kind: kind.to_owned(),
-                                map: &mut map,
-                            };
-                            fault = Some(FaultSpec::deserialize(access)?);
+                            let parameters: Value = map.next_value()?;
+                            let parsed = fault::find(kind).map(|kind| kind.parse(&parameters));
+                            fault = parsed.transpose().map_err(de::Error::custom)?;
                         }
                     }
                 }
                 let fault = fault.ok_or_else(|| {
-                    let kinds: Vec<&str> = fault::ALL.iter().map(|kind| kind.name).collect();
+                    let kinds: Vec<&str> = fault::all().iter().map(|kind| kind.name).collect();
                     de::Error::custom(format!(
                         "a step needs exactly one fault; add one of {}",
                         kinds.join(", ")
@@ -233,31 +187,13 @@ impl JsonSchema for Step {
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         let duration = generator.subschema_for::<HumanDuration>();
         let when = generator.subschema_for::<When>();
-        // The fault schema has one single-key object per kind. Flatten those keys into the step.
-        let fault = FaultSpec::json_schema(generator);
-        let variants = fault
-            .get("oneOf")
-            .and_then(|v| v.as_array())
-            .cloned()
-            .unwrap_or_default();
         let mut properties = serde_json::Map::new();
         let mut kinds = Vec::new();
-        for variant in &variants {
-            let description = variant.get("description").cloned();
-            for (kind, value) in variant
-                .get("properties")
-                .and_then(|p| p.as_object())
-                .into_iter()
-                .flatten()
-            {
-                let info = fault::find(kind).map(|info| info.summary.into());
-                let mut value = value.clone();
-                if let (Some(object), Some(text)) = (value.as_object_mut(), info.or_else(|| description.clone())) {
-                    object.insert("description".to_owned(), text);
-                }
-                properties.insert(kind.clone(), value);
-                kinds.push(serde_json::json!({ "required": [kind] }));
-            }
+        for kind in fault::all() {
+            let mut schema = kind.schema(generator);
+            schema.insert("description".to_owned(), kind.summary.into());
+            properties.insert(kind.name.to_owned(), schema.into());
+            kinds.push(serde_json::json!({ "required": [kind.name] }));
         }
         for (key, schema, text) in [
             (

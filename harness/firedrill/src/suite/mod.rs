@@ -80,8 +80,7 @@ impl Suite {
 
     /// Runs the suite. As with [`directory`], call it first in `main`.
     pub fn run(self) -> ExitCode {
-        #[cfg(feature = "messaging")]
-        if let Some(exit_code) = firedrill_system::run_node(std::env::args_os()) {
+        if let Some(exit_code) = crate::run_node() {
             return exit_code;
         }
         let mut arguments = Arguments::from_args();

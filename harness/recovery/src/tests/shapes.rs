@@ -180,7 +180,7 @@ fn backlog_formed_after_heal_counts_in_drained() {
     for from in [6000, 6500] {
         let mut events = run(&[(5000, 6000)], &[(5000, 6000)]);
         for event in &mut events {
-            if let Event::Shown(shown) = event
+            if let Event::Delivered(shown) = event
                 && (at(from)..at(8400)).contains(&shown.at)
             {
                 shown.at = at(8400);

@@ -1,7 +1,7 @@
 //! Minimal clients for external systems. They send load and classify the outcome of each attempt.
 //!
 //! Each call makes one attempt, on the node that the client's [`Balancer`] picks or, for Redis, on the primary. To add
-//! a client, implement [`OpClient`] in a new file and add an entry to [`ALL`].
+//! a client, implement [`OpClient`] and call [`register_client!`](crate::register_client).
 
 mod channels;
 mod etcd;
@@ -14,9 +14,14 @@ mod tcp;
 mod tests;
 mod tls;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, LazyLock},
+};
 
-use firedrill_core::history::NodeStatus;
+#[doc(hidden)]
+pub use firedrill_core::registry::inventory;
+use firedrill_core::{history::NodeStatus, registry::merge};
 pub(crate) use firedrill_workload::RequestSpec as ClientOptions;
 use firedrill_workload::{
     Balancer,
@@ -25,7 +30,7 @@ use firedrill_workload::{
 
 /// The name of etcd's replica group.
 pub use etcd::GROUP as ETCD_GROUP;
-pub(crate) use http1::Http1;
+use http1::Http1;
 pub use tls::Tls;
 
 /// A node as seen by clients.
@@ -48,49 +53,93 @@ pub struct ClientInfo {
     pub name: &'static str,
     /// One-line description.
     pub description: &'static str,
+    /// Whether it runs `put` loads, whose items are read back and checked. If not, it runs `request` loads.
+    pub stores_items: bool,
     /// Creates the client.
     pub open: fn(Vec<ClientNode>, &ClientOptions) -> Arc<dyn OpClient>,
+    /// Creates the probe that finds the leader, if nodes report it. The `leader` target and `failover` need one.
+    pub status_probe: Option<fn() -> Box<dyn StatusProbe>>,
 }
 
-/// Every client.
-pub const ALL: &[ClientInfo] = &[
+/// Queries the status of nodes. All nodes form one replica group, which is named after the client.
+#[async_trait::async_trait]
+pub trait StatusProbe: Send + Sync {
+    /// Returns the status of the node whose client port is at `address`, or `None` if it does not respond.
+    async fn status(&self, address: SocketAddr) -> Option<NodeStatus>;
+}
+
+/// Makes a client available to scenarios: `register_client!(ClientInfo { name: "memcached", .. });`.
+#[macro_export]
+macro_rules! register_client {
+    ($info:expr) => {
+        $crate::clients::inventory::submit!($info);
+    };
+}
+
+inventory::collect!(ClientInfo);
+
+/// Returns all clients.
+#[must_use]
+pub fn all() -> &'static [ClientInfo] {
+    static ALL: LazyLock<Vec<ClientInfo>> = LazyLock::new(|| {
+        let registered = inventory::iter::<ClientInfo>.into_iter().copied();
+        merge("client", BUILT_IN.iter().copied(), registered, |client| client.name)
+    });
+    &ALL
+}
+
+const BUILT_IN: &[ClientInfo] = &[
     ClientInfo {
         name: "tcp",
         description: "connects, optionally sends a few bytes, and waits for a response with the expected prefix",
+        stores_items: false,
         open: |nodes, options| Arc::new(tcp::Tcp::new(nodes, options)),
+        status_probe: None,
     },
     ClientInfo {
         name: "http",
         description: "sends an HTTP/1.1 request, optionally over TLS; the expected status, by default any 2xx, is a success",
+        stores_items: false,
         open: |nodes, options| Arc::new(http::Http::new(nodes, options)),
+        status_probe: None,
     },
     ClientInfo {
         name: "grpc_health",
         description: "calls the gRPC health service; SERVING is a success",
+        stores_items: false,
         open: |nodes, options| Arc::new(grpc_health::GrpcHealth::new(nodes, options)),
+        status_probe: None,
     },
     ClientInfo {
         name: "etcd",
         description: "writes each key once to etcd 3.4 or later, and reads the keys back linearizably",
+        stores_items: true,
         open: |nodes, _| Arc::new(etcd::Etcd::new(nodes)),
+        status_probe: Some(|| Box::new(EtcdProbe(Http1::default()))),
     },
     ClientInfo {
         name: "redis",
         description: "appends each item once to a list in Redis 5 or later, on the primary reported by the sentinels, and \
          reads the lists back",
+        stores_items: true,
         open: |nodes, _| Arc::new(redis::Redis::new(nodes)),
+        status_probe: None,
     },
 ];
 
 /// Returns the client called `name`.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static ClientInfo> {
-    ALL.iter().find(|client| client.name == name)
+    all().iter().find(|client| client.name == name)
 }
 
-/// Returns the status of the etcd node at `address`, or `None` if it does not respond.
-pub(crate) async fn etcd_status(http: &Http1, address: SocketAddr) -> Option<NodeStatus> {
-    etcd::status(http, address).await
+struct EtcdProbe(Http1);
+
+#[async_trait::async_trait]
+impl StatusProbe for EtcdProbe {
+    async fn status(&self, address: SocketAddr) -> Option<NodeStatus> {
+        etcd::status(&self.0, address).await
+    }
 }
 
 fn balancer(nodes: &[ClientNode]) -> Balancer {

@@ -372,11 +372,10 @@ async fn etcd_pages_are_read_at_one_revision() {
 }
 
 #[test]
-fn client_names_are_unique() {
-    let names: std::collections::BTreeSet<&str> = ALL.iter().map(|client| client.name).collect();
-    assert_eq!(names.len(), ALL.len());
+fn clients_are_described_and_found_by_name() {
     assert!(
-        ALL.iter()
+        all()
+            .iter()
             .all(|info| !info.description.is_empty() && find(info.name).is_some())
     );
     assert!(find("carrier-pigeon").is_none());

@@ -1,7 +1,7 @@
 //! An external system: an arbitrary command, started once per node, with its ports behind links.
 //!
 //! The program only has to take its addresses from its command line or environment. Any fault that needs no cooperation
-//! applies: kill, stop, freeze, partition, delay. Leadership is known only for etcd, which reports it.
+//! applies: kill, stop, freeze, partition, delay. Leadership is known only if the client can query it.
 //!
 //! - `layout`: ports, links and command templates.
 //! - `program`: finds programs on the host.
@@ -27,15 +27,13 @@ use firedrill_workload::{
 use self::layout::Layout;
 use crate::{
     CommandSpec, Lifecycle, System, SystemError, WorkloadContext,
-    clients::{self, ClientInfo, ClientNode, ETCD_GROUP, Http1},
+    clients::{self, ClientInfo, ClientNode, StatusProbe},
 };
 
 pub use program::missing;
 
 /// Timeout for a node status query.
 const OBSERVE_TIMEOUT: Duration = Duration::from_millis(300);
-/// The only client whose nodes report leadership.
-const ETCD: &str = "etcd";
 
 /// A system made of external programs.
 pub struct Command {
@@ -46,7 +44,7 @@ pub struct Command {
     lifecycle: Lifecycle,
     layout_state: Option<Layout>,
     /// Queries node status directly, bypassing the links.
-    direct: Http1,
+    status_probe: Option<Box<dyn StatusProbe>>,
 }
 
 impl Command {
@@ -56,7 +54,7 @@ impl Command {
     /// Fails if `spec` has no nodes, or names an unknown client, placeholder or port.
     pub fn new(name: &str, spec: &CommandSpec) -> Result<Self, SystemError> {
         let client = clients::find(&spec.client).ok_or_else(|| {
-            let known: Vec<&str> = clients::ALL.iter().map(|client| client.name).collect();
+            let known: Vec<&str> = clients::all().iter().map(|client| client.name).collect();
             let (client, known) = (&spec.client, known.join(", "));
             SystemError(format!(
                 "system {name}: unknown client `{client}`; the clients are {known}"
@@ -65,12 +63,12 @@ impl Command {
         layout::check(name, spec)?;
         Ok(Self {
             name: name.to_owned(),
-            topology: topology(spec),
+            topology: topology(spec, client),
             spec: spec.clone(),
             client,
             lifecycle: Lifecycle::default(),
             layout_state: None,
-            direct: Http1::default(),
+            status_probe: client.status_probe.map(|create| create()),
         })
     }
 
@@ -85,14 +83,10 @@ impl Command {
         let missing = || SystemError(format!("system {} is not laid out yet", self.name));
         self.layout_state.as_ref().ok_or_else(missing)
     }
-
-    fn reports_leader(&self) -> bool {
-        self.client.name == ETCD
-    }
 }
 
 /// Builds the topology: nodes in numeric order and, if the system reports leadership, one group on all nodes.
-fn topology(spec: &CommandSpec) -> Topology {
+fn topology(spec: &CommandSpec, client: &ClientInfo) -> Topology {
     let mut nodes: Vec<TopologyNode> = spec
         .nodes
         .iter()
@@ -102,8 +96,8 @@ fn topology(spec: &CommandSpec) -> Topology {
         })
         .collect();
     nodes.sort_by(|a, b| (a.name.len(), &a.name).cmp(&(b.name.len(), &b.name)));
-    let groups = if spec.client == ETCD {
-        BTreeMap::from([(ETCD_GROUP.to_owned(), spec.nodes.keys().cloned().collect())])
+    let groups = if client.status_probe.is_some() {
+        BTreeMap::from([(client.name.to_owned(), spec.nodes.keys().cloned().collect())])
     } else {
         BTreeMap::new()
     };
@@ -153,11 +147,9 @@ impl System for Command {
     }
 
     async fn observe(&self, node: &str) -> Option<NodeStatus> {
-        if !self.reports_leader() {
-            return None;
-        }
+        let probe = self.status_probe.as_ref()?;
         let address: SocketAddr = self.layout_state.as_ref()?.nodes.get(node)?.client_listen;
-        let requested = tokio::time::timeout(OBSERVE_TIMEOUT, clients::etcd_status(&self.direct, address));
+        let requested = tokio::time::timeout(OBSERVE_TIMEOUT, probe.status(address));
         requested.await.ok().flatten()
     }
 
@@ -201,7 +193,7 @@ impl System for Command {
     }
 
     fn extra_capabilities(&self) -> Vec<Capability> {
-        let observe = self.reports_leader().then_some(Capability::Observe);
+        let observe = self.status_probe.is_some().then_some(Capability::Observe);
         observe
             .into_iter()
             .chain(self.spec.disk.map(|_| Capability::VolatileDisk))

@@ -60,8 +60,7 @@ fn load() -> LoadSpec {
             expect: "pong".to_owned(),
             ..RequestSpec::default()
         }),
-        group: None,
-        life: None,
+        settings: serde_json::Map::new(),
     }
 }
 
@@ -80,6 +79,7 @@ async fn load_fails_over_when_a_node_dies() {
         plan: serde_json::Value::Null,
         started: String::new(),
         versions: BTreeMap::new(),
+        registered_checks: Vec::new(),
     });
     let context = WorkloadContext {
         recorder: recorder.clone(),
@@ -241,7 +241,7 @@ fn etcd_topology_is_one_group_in_numeric_order() {
     let topology = Command::new("main", &spec).unwrap().topology().clone();
     assert_eq!(topology.nodes[1].name, "n2");
     assert_eq!(topology.nodes[10].name, "n11");
-    assert_eq!(topology.groups[ETCD_GROUP].len(), 11);
+    assert_eq!(topology.groups[clients::ETCD_GROUP].len(), 11);
 }
 
 #[tokio::test]

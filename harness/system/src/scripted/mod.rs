@@ -23,7 +23,7 @@ pub use script::Script;
 use firedrill_backend::{Backend, NodeSpec};
 use firedrill_core::target::Topology;
 use firedrill_workload::{
-    LoadSpec, Progress, ReadBackSummary, SpilloverRoutes, Workload, WorkloadControl, WorkloadError, WorkloadStats,
+    LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError, WorkloadStats,
     items::{ItemConfig, ItemWorkload},
 };
 
@@ -134,8 +134,8 @@ struct ScriptedWorkload {
 
 #[async_trait]
 impl Workload for ScriptedWorkload {
-    fn connect_spillover(&mut self, spillovers: &SpilloverRoutes) {
-        self.inner.connect_spillover(spillovers);
+    fn track_users(&mut self, trackers: &UserTrackers) {
+        self.inner.track_users(trackers);
     }
 
     async fn prepare(&mut self) -> Result<(), WorkloadError> {

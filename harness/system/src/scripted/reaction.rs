@@ -10,7 +10,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, RunClock},
-    history::{Event, GroupStatus, NodeStatus, Observed, Recorder, SessionChange, SessionEvent, Shown},
+    history::{Delivered, Event, GroupStatus, NodeStatus, Observed, Recorder, SessionChange, SessionEvent},
 };
 use firedrill_workload::{client::Put, payload};
 
@@ -120,7 +120,7 @@ impl ReactionRecorder {
     pub(super) async fn deliver(&self, script: &Script, put: Put, position: u64) {
         let at = delivered_at(&script.reactions(), self.clock.now());
         self.clock.sleep_until(at).await;
-        self.recorder.record(Event::Shown(Shown {
+        self.recorder.record(Event::Delivered(Delivered {
             at: self.clock.now(),
             system: self.system.clone(),
             session: LISTENER_SESSION,

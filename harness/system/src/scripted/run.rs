@@ -64,6 +64,7 @@ async fn run(scripted_run: &ScriptedRun) -> Result<ScriptedRunOutput, SystemErro
         plan: scripted_run.plan.clone(),
         started: "1970-01-01T00:00:00Z".to_owned(),
         versions: std::collections::BTreeMap::new(),
+        registered_checks: Vec::new(),
     });
     let phase = |phase| {
         let at = clock.now();

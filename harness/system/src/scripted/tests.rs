@@ -1,12 +1,12 @@
 //! Tests that the scripted target follows its script exactly.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
-    base::{Nanos, RngStreams, RunClock},
-    history::{Class, Event, FORMAT, FaultChange, Header, Operation, Outcome, RecordedHistory, Recorder},
+    base::Nanos,
+    history::{Class, Event, FaultChange, Operation, Outcome, RecordedHistory},
 };
-use firedrill_workload::{ActivitySpec, ProbeSpec, RetrySpec, ScheduleSpec, SignUpSpec, SpilloverSpec};
+use firedrill_workload::{ProbeSpec, RetrySpec, ScheduleSpec};
 
 use super::*;
 use crate::{ScriptedEffect, ScriptedOutage};
@@ -41,8 +41,7 @@ fn scripted_run(outages: Vec<ScriptedOutage>) -> ScriptedRun {
             in_flight_max: 10_000,
             probe: Some(ProbeSpec { per_s: 100.0 }),
             request: None,
-            group: None,
-            life: None,
+            settings: serde_json::Map::new(),
         },
         seed: 5,
         warm_up: Duration::from_secs(1),
@@ -249,71 +248,4 @@ fn invalid_scripts_are_rejected() {
         let error = Scripted::new("main", &spec).err().expect("refused").0;
         assert!(error.contains(expected), "{error}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn unserved_users_leave_after_timeout_and_stop_sending() {
-    let clock = RunClock::start_virtual();
-    let recorder = Recorder::in_memory(Header {
-        format: FORMAT.to_owned(),
-        plan: serde_json::Value::Null,
-        started: String::new(),
-        versions: BTreeMap::new(),
-    });
-    let ScriptedRun { target, load, .. } = scripted_run(vec![outage(2000, 5000, ScriptedEffect::Dead {})]);
-    // Each of 50 users sends one request per second.
-    let requests = LoadSpec {
-        system: "w".to_owned(),
-        class: Class::Request,
-        users: 50,
-        schedule: ScheduleSpec::Constant { per_s: 50.0 },
-        probe: None,
-        ..load
-    };
-    let signing_up = LoadSpec {
-        system: "t".to_owned(),
-        class: Class::SignUp,
-        life: Some(ActivitySpec::SignUp(SignUpSpec {
-            refugees: Some(SpilloverSpec {
-                of: "w".to_owned(),
-                after_ms: 1500,
-                return_percent: 0,
-            }),
-            ..SignUpSpec::default()
-        })),
-        ..requests.clone()
-    };
-    let spillovers = SpilloverRoutes::of(&[requests.clone(), signing_up], RngStreams::new(5));
-    let gave_up = Arc::new(Mutex::new(Vec::new()));
-    let sink = Arc::clone(&gave_up);
-    let spillover = spillovers.from("w").expect("it has a spillover route");
-    spillover.start_accepting(Box::new(move |arrival| sink.lock().unwrap().push(arrival.left_at)));
-    let system = Scripted::new("w", &target).unwrap();
-    let context = WorkloadContext {
-        recorder: recorder.clone(),
-        clock,
-        streams: RngStreams::new(5),
-        number: 0,
-    };
-    let mut workload = system.workload(&[requests], context).unwrap();
-    workload.connect_spillover(&spillovers);
-    workload.prepare().await.unwrap();
-    let (from, to) = Script::new(&target, clock.now()).windows()[0];
-    workload.start().await.unwrap();
-    clock.sleep_until(to.plus(Duration::from_secs(3))).await;
-    workload.stop_sending().await;
-    workload.shut_down().await;
-    let gave_up = gave_up.lock().unwrap().clone();
-    assert_eq!(gave_up.len(), 50, "every user leaves exactly once");
-    let patience = Duration::from_millis(1500);
-    let (first, last) = (from.plus(patience), from.plus(patience + Duration::from_secs(1)));
-    assert!(gave_up.iter().all(|at| *at >= first && *at <= last), "{gave_up:?}");
-    let events = recorder.recorded().events;
-    let sent_after = |after: Nanos| {
-        events
-            .iter()
-            .filter(|it| matches!(it, Event::Op(op) if op.sent > after))
-            .count()
-    };
-    assert!(sent_after(Nanos(0)) > 150 && sent_after(last) == 0);
 }

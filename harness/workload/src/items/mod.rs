@@ -16,7 +16,7 @@ use firedrill_core::{
 use tokio::task::JoinSet;
 
 use crate::{
-    Balancer, LoadSpec, Progress, ReadBackSummary, SpilloverRoutes, Workload, WorkloadControl, WorkloadError,
+    Balancer, LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError,
     WorkloadStats,
     client::OpClient,
     dispatcher::{Dispatcher, Executor},
@@ -108,7 +108,12 @@ impl ItemWorkload {
 
 fn check(load: &LoadSpec) -> Result<(), WorkloadError> {
     let problem = if !matches!(load.class, Class::Put | Class::Request) {
-        format!("this system takes loads of `put` or `request`, not of {:?}", load.class)
+        format!(
+            "this system takes loads of `put` or `request`, not of `{}`",
+            load.class.name()
+        )
+    } else if let Some(key) = load.settings.keys().next() {
+        format!("a load of `{}` has no setting `{key}`", load.class.name())
     } else if load.class == Class::Put && load.users == 0 {
         "a load of `put` needs at least one key".to_owned()
     } else if load.retry.attempts == 0 || load.op_timeout_ms == 0 || load.in_flight_max == 0 {
@@ -121,14 +126,13 @@ fn check(load: &LoadSpec) -> Result<(), WorkloadError> {
 
 #[async_trait::async_trait]
 impl Workload for ItemWorkload {
-    fn connect_spillover(&mut self, spillovers: &SpilloverRoutes) {
+    fn track_users(&mut self, trackers: &UserTrackers) {
         let engine = &self.shared.engine;
-        if let Some(spillover) = spillovers.from(&engine.system) {
+        if let Some(tracker) = trackers.get(&engine.system) {
             for session in 1..=sender::sessions(&self.shared.loads) {
-                spillover.register_user(format!("+997{:03}{session:07}", self.number), [session]);
+                tracker.add_anonymous_user(self.number, session);
             }
-            // On a second call it is already set.
-            let _connected = engine.spillover.set(spillover);
+            engine.track_users(Arc::clone(tracker));
         }
     }
 

@@ -237,7 +237,7 @@ impl Sender {
             item: id,
             log: log.clone(),
             author: 0,
-            owed: shared.client.recipients(),
+            recipients: shared.client.recipients(),
             client_id: turn + 1,
             hash: payload::hash(&body),
             position: None,

@@ -49,8 +49,7 @@ pub(super) fn load(class: Class, users: u32, probe: bool) -> LoadSpec {
         in_flight_max: 100,
         probe: probe.then_some(ProbeSpec { per_s: 10.0 }),
         request: None,
-        group: None,
-        life: None,
+        settings: serde_json::Map::new(),
     }
 }
 
@@ -67,6 +66,7 @@ pub(super) async fn run(loads: Vec<LoadSpec>, client: Arc<dyn OpClient>, duratio
         plan: serde_json::Value::Null,
         started: String::new(),
         versions: BTreeMap::new(),
+        registered_checks: Vec::new(),
     });
     let mut workload = ItemWorkload::new(ItemConfig {
         system: "main".to_owned(),

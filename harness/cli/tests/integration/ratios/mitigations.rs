@@ -7,39 +7,36 @@ use std::{
 };
 
 use firedrill::{
-    fault::FaultSpec,
+    fault::{RestartClients, UntilRepaired, Upgrade},
     scenario::{self, SystemEntry},
 };
 
-use super::{COLD_START, outages_dir};
+use super::{COLD_START, chat, outages_dir};
 
-/// Reverts a mitigation's change to a system.
-type Revert = fn(&mut SystemEntry, &SystemEntry);
+/// Sets `key` in `mitigation` to its value in `outage`. Returns whether they differed.
+fn revert(mitigation: &mut SystemEntry, outage: &SystemEntry, key: &str) -> bool {
+    let keys = |system: &SystemEntry| -> serde_json::Map<_, _> {
+        serde_json::from_value(serde_json::to_value(system).unwrap()).unwrap()
+    };
+    let (mut reverted, original) = (keys(mitigation), keys(outage).remove(key));
+    let differed = reverted.remove(key) != original;
+    reverted.extend(original.map(|value| (key.to_owned(), value)));
+    *mitigation = serde_json::from_value(reverted.into()).unwrap();
+    differed
+}
 
-/// Each mitigation, its outage, and how to revert its change to the system.
-const MITIGATIONS: &[(&str, &str, Revert)] = &[
-    ("whatsapp-2014-two-networks", "whatsapp-2014-vlan", |_, _| {}),
-    (
-        "whatsapp-2014-migration-taken-back",
-        "whatsapp-2014-migration",
-        |_, _| {},
-    ),
-    ("whatsapp-2014-digests", COLD_START, |mitigation, outage| {
-        mitigation.registry = outage.registry;
-    }),
-    ("whatsapp-2017-health-gate", "whatsapp-2017-bad-update", |_, _| {}),
+/// Each mitigation, its outage, and the system key that it changes.
+const MITIGATIONS: &[(&str, &str, Option<&str>)] = &[
+    ("whatsapp-2014-two-networks", "whatsapp-2014-vlan", None),
+    ("whatsapp-2014-migration-taken-back", "whatsapp-2014-migration", None),
+    ("whatsapp-2014-digests", COLD_START, Some("registry")),
+    ("whatsapp-2017-health-gate", "whatsapp-2017-bad-update", None),
     (
         "whatsapp-2017-latest-version-gate",
         "whatsapp-2017-latest-version",
-        |_, _| {},
+        None,
     ),
-    (
-        "telegram-2021-way-around",
-        "telegram-2021-surge",
-        |mitigation, outage| {
-            mitigation.discovery.clone_from(&outage.discovery);
-        },
-    ),
+    ("telegram-2021-way-around", "telegram-2021-surge", Some("discovery")),
 ];
 
 #[test]
@@ -48,12 +45,14 @@ fn mitigation_shares_load_and_system_with_outage() {
         let loaded = scenario::load(&path).unwrap_or_else(|error| panic!("{}", error.render(false)));
         loaded.scenario
     };
-    for (name, of, revert) in MITIGATIONS {
+    for (name, of, key) in MITIGATIONS {
         let mut mitigation = read(outages_dir().join(format!("../mitigations/{name}.yaml")));
         let outage = read(outages_dir().join(format!("{of}.yaml")));
         let several = mitigation.systems.iter_mut().flat_map(|systems| systems.values_mut());
         for (mitigation, (_, outage)) in mitigation.system.iter_mut().chain(several).zip(outage.systems()) {
-            revert(mitigation, outage);
+            if let Some(key) = key {
+                revert(mitigation, outage, key);
+            }
         }
         assert_eq!(
             (&mitigation.system, &mitigation.systems),
@@ -75,9 +74,12 @@ fn mitigation_differs_from_outage_only_in_its_fix() {
     let read = |path: &Path| scenario::load(path).unwrap_or_else(|error| panic!("{}", error.render(false)));
     let gate = read(&mitigations.join("whatsapp-2017-health-gate.yaml")).scenario;
     let outage = read(&outages_dir().join("whatsapp-2017-bad-update.yaml")).scenario;
-    let build = |scenario: &scenario::Scenario| match &scenario.steps[0].fault {
-        FaultSpec::Upgrade(upgrade) => (upgrade.to.clone(), upgrade.batch),
-        other => panic!("the first step should be an upgrade, not {}", other.kind()),
+    let build = |scenario: &scenario::Scenario| {
+        let upgrade = scenario.steps[0]
+            .fault
+            .get::<Upgrade>()
+            .expect("the first step is an upgrade");
+        (upgrade.to.clone(), upgrade.batch)
     };
     assert_eq!(build(&gate), build(&outage));
 
@@ -93,19 +95,14 @@ fn mitigation_differs_from_outage_only_in_its_fix() {
     let outage = backbone.scenario;
     for name in ["meta-2021-ramped-return.yaml", "meta-2021-fail-static.yaml"] {
         let mut mitigation = read(&mitigations.join(name)).scenario;
-        let of = |scenario: &scenario::Scenario| scenario.system.as_ref().and_then(|it| it.discovery.clone());
-        assert_ne!(
-            of(&mitigation),
-            of(&outage),
+        let (system, original) = (mitigation.system.as_mut().unwrap(), outage.system.as_ref().unwrap());
+        assert!(
+            revert(system, original, "discovery"),
             "{name} must change the discovery settings"
         );
-        if let (Some(mitigation), Some(outage)) = (&mut mitigation.system, &outage.system) {
-            mitigation.discovery.clone_from(&outage.discovery);
-            // The ramped return also changes the log-in limit.
-            if name.contains("ramped") {
-                assert_ne!(mitigation.login_limit, outage.login_limit, "{name}");
-                mitigation.login_limit = outage.login_limit;
-            }
+        // The ramped return also changes the log-in limit.
+        if name.contains("ramped") {
+            assert!(revert(system, original, "login_limit"), "{name}");
         }
         assert_eq!(
             (&mitigation.system, &mitigation.load),
@@ -122,15 +119,11 @@ fn mitigation_differs_from_outage_only_in_its_fix() {
 
     let outage = read(&outages_dir().join("telegram-2014-surge.yaml")).scenario;
     let mut mitigation = read(&mitigations.join("telegram-2014-reserve-capacity.yaml")).scenario;
-    let europe = |scenario: &scenario::Scenario| scenario.system.as_ref().and_then(|it| it.capacity_by_zone.clone());
-    assert_ne!(
-        europe(&mitigation),
-        europe(&outage),
+    let (system, original) = (mitigation.system.as_mut().unwrap(), outage.system.as_ref().unwrap());
+    assert!(
+        revert(system, original, "capacity_by_zone"),
         "the mitigation must change Europe's capacity"
     );
-    if let Some(system) = &mut mitigation.system {
-        system.capacity_by_zone = europe(&outage);
-    }
     assert_eq!((&mitigation.system, &mitigation.load), (&outage.system, &outage.load));
     assert_eq!((&mitigation.steps, mitigation.seed), (&outage.steps, outage.seed));
     assert_eq!(mitigation.steady_state, outage.steady_state);
@@ -144,15 +137,16 @@ fn clients_restart_after_recovery_in_every_profile() {
     let sizes = backbone.and_then(|loaded| loaded.all_profiles());
     for loaded in sizes.unwrap_or_else(|error| panic!("{}", error.render(false))) {
         let scenario = &loaded.scenario;
-        let repaired = scenario.steps.iter().find_map(|step| match &step.fault {
-            FaultSpec::UntilRepaired(broken) => Some(broken.on_site_after.get()),
-            _ => None,
-        });
-        let discovery = scenario.system.as_ref().and_then(|system| system.discovery.as_ref());
+        let repaired = scenario.steps.iter().find_map(|step| step.fault.get::<UntilRepaired>());
+        let repaired = repaired.map(|broken| broken.on_site_after.get());
+        let discovery = scenario
+            .system
+            .as_ref()
+            .and_then(|system| chat(system).discovery.as_ref());
         let over = discovery.and_then(|it| it.admit_over);
         let over = over.map_or(Duration::ZERO, |over| over.get());
         let mut steps = scenario.steps.iter();
-        let restart_at = steps.rfind(|step| matches!(step.fault, FaultSpec::RestartClients(_)));
+        let restart_at = steps.rfind(|step| step.fault.is::<RestartClients>());
         let restart_at = restart_at
             .and_then(|step| step.at)
             .expect("a step restarts the clients");

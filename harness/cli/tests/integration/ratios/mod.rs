@@ -7,10 +7,11 @@ mod mitigations;
 use std::path::{Path, PathBuf};
 
 use firedrill::{
-    fault::FaultSpec,
+    fault::{FaultSpec, Flap, Load, Rollback, StopAll, UntilRepaired, Upgrade},
     scenario::{self, LoadedScenario, Ratio},
-    system::MessagingSpec,
 };
+use firedrill_chat::system::{MessagingEntry, MessagingSpec};
+use firedrill_chat::workload::{ContactsEntry, GroupEntry, SignUpEntry, class};
 use target_service::node::Costs;
 
 /// Published data on one incident. Numbers in parentheses in the comments below are ids from the sources in docs/outages.md.
@@ -187,7 +188,7 @@ fn computed(ratio: &str, loaded: &LoadedScenario, outage: f64) -> Option<(f64, f
     match ratio {
         "utilisation" => utilisation(loaded),
         "login_capacity" => {
-            let limit = system.login_limit?.per_s();
+            let limit = chat(system).login_limit?.per_s();
             // The initial burst of log-ins takes no time.
             let burst = MessagingSpec::login_burst(limit, u32::try_from(system.nodes.count()).ok()?);
             one((sessions(loaded) - f64::from(burst)).max(0.0) / limit / outage)
@@ -201,9 +202,9 @@ fn computed(ratio: &str, loaded: &LoadedScenario, outage: f64) -> Option<(f64, f
             let spillover = spillover_per_s(loaded, outage).map(|more| (before + more) / before);
             one(spillover.or_else(|| multiplier(loaded))?)
         }
-        "outage_to_ttl" => one(outage / system.discovery.as_ref()?.ttl?.get().as_secs_f64()),
+        "outage_to_ttl" => one(outage / chat(system).discovery.as_ref()?.ttl?.get().as_secs_f64()),
         "fault_to_election" => {
-            let shortest = system.election_timeout.map_or(0.3, |it| it.get().as_secs_f64());
+            let shortest = chat(system).election_timeout.map_or(0.3, |it| it.get().as_secs_f64());
             let fault = shortest_fault_s(loaded)?;
             // The election timeout is between the minimum and twice the minimum.
             Some((fault / shortest / 2.0, fault / shortest))
@@ -235,8 +236,8 @@ fn loads(loaded: &LoadedScenario) -> impl Iterator<Item = &scenario::LoadEntry> 
 }
 
 /// Returns the system from which a load's spillover users come.
-fn spillover(load: &scenario::LoadEntry) -> Option<&str> {
-    Some(load.sign_up.as_ref()?.spillover.as_ref()?.of.as_str())
+fn spillover(load: &scenario::LoadEntry) -> Option<String> {
+    Some(load.settings::<SignUpEntry>(class::SIGN_UP)?.spillover?.of)
 }
 
 /// Returns the mean rate of spillover sign-ups during the outage, counting each user once.
@@ -246,7 +247,7 @@ fn spillover_per_s(loaded: &LoadedScenario, outage: f64) -> Option<f64> {
         .scenario
         .load
         .iter()
-        .filter(|load| load.system.as_deref() == Some(from));
+        .filter(|load| load.system.as_ref() == Some(&from));
     let (mut try_per_s, mut users) = (0.0, 0.0);
     for load in source_loads {
         let (scenario::Schedule::Constant(rate) | scenario::Schedule::Poisson(rate)) = &load.rate else {
@@ -263,14 +264,19 @@ fn spillover_per_s(loaded: &LoadedScenario, outage: f64) -> Option<f64> {
 fn sessions(loaded: &LoadedScenario) -> f64 {
     let devices = loads(loaded).map(|load| {
         let send = load.send.as_ref().map_or(0, |it| it.users * it.devices);
-        let group = load.group.as_ref().map_or(0, |it| it.users * it.devices);
-        send + group + load.contacts.as_ref().map_or(0, |it| it.users * it.devices)
+        let group = load
+            .settings::<GroupEntry>(class::GROUP)
+            .map_or(0, |it| it.users * it.devices);
+        send + group
+            + load
+                .settings::<ContactsEntry>(class::CONTACTS)
+                .map_or(0, |it| it.users * it.devices)
     });
     f64::from(devices.sum::<u32>())
 }
 
 fn sign_ups_per_s(loaded: &LoadedScenario) -> Option<f64> {
-    let load = loads(loaded).find(|load| load.sign_up.is_some())?;
+    let load = loads(loaded).find(|load| load.settings::<SignUpEntry>(class::SIGN_UP).is_some())?;
     match &load.rate {
         scenario::Schedule::Constant(rate) | scenario::Schedule::Poisson(rate) => Some(rate.per_s()),
         _ => None,
@@ -283,31 +289,33 @@ fn utilisation(loaded: &LoadedScenario) -> Option<(f64, f64)> {
     let (_, system) = subject(loaded)?;
     let (scalable, probed) = demand(loaded)?;
     let multiplier = multiplier(loaded).unwrap_or(1.0);
-    if let Some(capacity) = system.capacity.filter(|_| system.shards == Some(1)) {
+    if let Some(capacity) = chat(system).capacity.filter(|_| chat(system).shards == Some(1)) {
         let peak = scalable.mul_add(multiplier, probed) / capacity.per_s();
         return Some((peak, peak));
     }
     let zones = f64::from(u32::try_from(system.zones.as_ref()?.len()).ok()?);
-    let least = system
+    let least = chat(system)
         .capacity_by_zone
         .as_ref()?
         .values()
         .map(|capacity| capacity.per_s());
     let capacity = least
         .min_by(f64::total_cmp)
-        .filter(|_| system.zone_affinity == Some(true))?;
+        .filter(|_| chat(system).zone_affinity == Some(true))?;
     // Each shard has its own probe.
-    let probed = probed * f64::from(system.shards?);
+    let probed = probed * f64::from(chat(system).shards?);
     let at = |multiplier: f64| scalable.mul_add(multiplier, probed) / zones / capacity;
     Some((at(1.0), at(multiplier)))
 }
 
 /// Returns the load multiplier at peak.
 fn multiplier(loaded: &LoadedScenario) -> Option<f64> {
-    loaded.scenario.steps.iter().find_map(|step| match &step.fault {
-        FaultSpec::Load(load) => Some(load.factor.get()),
-        _ => None,
-    })
+    let load = loaded.scenario.steps.iter().find_map(|step| step.fault.get::<Load>())?;
+    Some(load.factor.get())
+}
+
+fn chat(system: &scenario::SystemEntry) -> &MessagingEntry {
+    system.settings().expect("a messaging system")
 }
 
 /// Returns the demand before the peak in send-equivalents per second, excluding acknowledgements, as the part that
@@ -320,9 +328,9 @@ fn demand(loaded: &LoadedScenario) -> Option<(f64, f64)> {
     for load in loads(loaded) {
         let each = if load.send.is_some() {
             send
-        } else if let Some(it) = &load.sign_up {
+        } else if let Some(it) = load.settings::<SignUpEntry>(class::SIGN_UP) {
             sign_up * (1.0 + share(it.at_once_percent))
-        } else if let Some(it) = &load.contacts {
+        } else if let Some(it) = load.settings::<ContactsEntry>(class::CONTACTS) {
             let import = share(it.import_percent);
             import.mul_add(sign_up, (1.0 - import) * sync)
         } else {
@@ -349,30 +357,30 @@ fn outage_s(loaded: &LoadedScenario) -> Option<f64> {
         let step = steps.iter().find(|step| is(&step.fault))?;
         step.at.map(|at| at.get().as_secs_f64())
     };
-    let updated = at(|fault| matches!(fault, FaultSpec::Upgrade(_)));
-    let back = at(|fault| matches!(fault, FaultSpec::Rollback(_)));
+    let updated = at(|fault| fault.is::<Upgrade>());
+    let back = at(|fault| fault.is::<Rollback>());
     if let (Some(updated), Some(back)) = (updated, back) {
         return Some(back - updated);
     }
-    let started = steps.iter().find(|step| matches!(step.fault, FaultSpec::StopAll(_)));
+    let started = steps.iter().find(|step| step.fault.is::<StopAll>());
     if let Some((at, after)) = started.and_then(|step| step.at.zip(step.heal_after)) {
         return Some((at.get() + after.get()).as_secs_f64());
     }
-    steps.iter().find_map(|step| match &step.fault {
-        FaultSpec::Flap(flap) => {
+    steps.iter().find_map(|step| match step.fault.kind() {
+        "flap" => step.fault.get::<Flap>().map(|flap| {
             let (on, off) = (flap.on.get().as_secs_f64(), flap.off.get().as_secs_f64());
-            Some(f64::from(flap.times) * on + f64::from(flap.times.saturating_sub(1)) * off)
-        }
-        FaultSpec::UntilRepaired(broken) => Some(broken.on_site_after.get().as_secs_f64()),
+            f64::from(flap.times) * on + f64::from(flap.times.saturating_sub(1)) * off
+        }),
+        "until_repaired" => Some(step.fault.get::<UntilRepaired>()?.on_site_after.get().as_secs_f64()),
         // The partition that causes the spillover.
-        FaultSpec::Partition(_)
+        "partition"
             if loads(loaded)
                 .find_map(spillover)
-                .is_some_and(|of| step.system.as_deref() == Some(of)) =>
+                .is_some_and(|of| step.system.as_ref() == Some(&of)) =>
         {
             step.heal_after.map(|after| after.get().as_secs_f64())
         }
-        FaultSpec::Load(_) => step.heal_after.map(|after| after.get().as_secs_f64()),
+        "load" => step.heal_after.map(|after| after.get().as_secs_f64()),
         _ => None,
     })
 }
@@ -386,13 +394,11 @@ fn shortest_fault_s(loaded: &LoadedScenario) -> Option<f64> {
         .steps
         .iter()
         .filter(own)
-        .filter_map(|step| match &step.fault {
-            FaultSpec::Flap(flap) => Some(flap.on),
-            FaultSpec::UntilRepaired(broken) => Some(broken.on_site_after),
-            FaultSpec::Kill(_) | FaultSpec::Freeze(_) | FaultSpec::Partition(_) | FaultSpec::Isolate(_) => {
-                step.heal_after
-            }
-            fault => fault.interrupt().and_then(|interrupt| interrupt.heal_after),
+        .filter_map(|step| match step.fault.kind() {
+            "flap" => Some(step.fault.get::<Flap>()?.on),
+            "until_repaired" => Some(step.fault.get::<UntilRepaired>()?.on_site_after),
+            "kill" | "freeze" | "partition" | "isolate" => step.heal_after,
+            _ => step.fault.interrupt().and_then(|interrupt| interrupt.heal_after),
         });
     let shortest = lasting.map(|it| it.get().as_secs_f64()).min_by(f64::total_cmp);
     let updated = || outage_s(loaded).filter(|_| multiplier(loaded).is_none());

@@ -3,7 +3,11 @@
 use firedrill_core::base::{Template, did_you_mean};
 
 use super::findings::Findings;
-use crate::scenario::system::{ClientKind, Ready, SystemEntry, SystemKind};
+use crate::scenario::{
+    client_kind::ClientKind,
+    system::{Ready, SystemEntry},
+    system_kind::SystemKind,
+};
 
 /// Placeholders allowed in `command` and `env`.
 const COMMAND_FIELDS: &[&str] = &[
@@ -116,7 +120,7 @@ fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
     findings.check(composed == system.services.is_some(), path, || {
         "`compose` needs `services` to say which services are the nodes; set both or neither".to_owned()
     });
-    findings.check(system.services.is_none() || system.nodes.is_unsaid(), path, || {
+    findings.check(system.services.is_none() || system.nodes.is_unspecified(), path, || {
         "`services` already lists the nodes; remove it or `nodes`".to_owned()
     });
     if system.attach.is_none() && !composed {

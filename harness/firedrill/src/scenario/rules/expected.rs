@@ -9,9 +9,11 @@ use firedrill_fault::FaultGroup;
 
 use super::{findings::Findings, loads::classes};
 use crate::scenario::{
+    client_kind::ClientKind,
     model::{CheckSelection, Scenario},
     step::Step,
-    system::{ClientKind, SystemEntry, SystemKind},
+    system::SystemEntry,
+    system_kind::SystemKind,
 };
 
 pub(super) fn steady(scenario: &Scenario, findings: &mut Findings<'_>) {
@@ -107,7 +109,7 @@ pub(super) fn expectations(scenario: &Scenario, findings: &mut Findings<'_>) {
             .enumerate()
             .filter(|(_, name)| check::checker_named(name).is_none())
         {
-            let known = check::ALL.iter().map(|checker| checker.name());
+            let known = check::all().iter().map(|checker| checker.name());
             findings.add(
                 &format!("expect.{key}[{i}]"),
                 format!("there is no check `{name}`; {}", did_you_mean(name, known)),
@@ -165,7 +167,8 @@ fn expression(scenario: &Scenario, expr: &Expr, scope: Scope, path: &str, findin
                 .collect(),
             "cohort" => systems
                 .iter()
-                .flat_map(|(_, system)| system.cohorts.iter().flatten().map(|(name, _)| name.clone()))
+                .filter_map(|(_, system)| system.registered_settings())
+                .flat_map(|settings| settings.cohorts())
                 .collect(),
             "fault" => ["run", EVERY_FAULT]
                 .map(str::to_owned)
@@ -197,13 +200,18 @@ fn expression(scenario: &Scenario, expr: &Expr, scope: Scope, path: &str, findin
 
 /// Validates that a metric based on system-reported status has a system that reports it.
 fn reported_by_systems(systems: &[(&str, &SystemEntry)], expr: &Expr, path: &str, findings: &mut Findings<'_>) {
-    let reports = |entry: &SystemEntry| match expr.metric.name {
-        "detect" | "failover" | "replica_catch_up" => {
-            entry.kind != SystemKind::Command || entry.client == Some(ClientKind::Etcd)
-        }
-        "sessions_back" => entry.kind != SystemKind::Command,
-        "all_clear" => entry.status_page.is_some(),
-        _ => true,
+    let metric = expr.metric.name;
+    if !matches!(
+        metric,
+        "detect" | "failover" | "replica_catch_up" | "sessions_back" | "all_clear"
+    ) {
+        return;
+    }
+    let reports = |entry: &SystemEntry| match (entry.registered_settings(), metric) {
+        (Some(settings), _) => settings.reports(metric),
+        (None, "all_clear") => false,
+        (None, "sessions_back") => entry.kind == SystemKind::Scripted,
+        (None, _) => entry.kind == SystemKind::Scripted || entry.client.is_some_and(ClientKind::reports_leader),
     };
     let mut selected = systems
         .iter()

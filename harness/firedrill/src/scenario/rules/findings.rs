@@ -4,14 +4,15 @@ use garde::{Path, Report};
 
 use crate::scenario::paths::{Segment, segments};
 
-/// Collects findings.
-pub(super) struct Findings<'a> {
+/// Collects the problems found while validating a scenario.
+#[derive(Debug)]
+pub struct Findings<'a> {
     pub(super) report: &'a mut Report,
 }
 
 impl Findings<'_> {
     /// Adds a finding at `path`. `message` should end with `; remedy`.
-    pub(super) fn add(&mut self, path: &str, message: impl Into<String>) {
+    pub fn add(&mut self, path: &str, message: impl Into<String>) {
         let path = segments(path)
             .unwrap_or_default()
             .iter()
@@ -22,7 +23,8 @@ impl Findings<'_> {
         self.report.append(path, garde::Error::new(message.into()));
     }
 
-    pub(super) fn check(&mut self, holds: bool, path: &str, message: impl FnOnce() -> String) {
+    /// Adds a finding at `path` unless `holds` is true.
+    pub fn check(&mut self, holds: bool, path: &str, message: impl FnOnce() -> String) {
         if !holds {
             self.add(path, message());
         }

@@ -12,5 +12,5 @@ mod steps;
 mod systems;
 mod top_level;
 
-pub(super) use systems::NODES_MAX;
+pub use findings::Findings;
 pub use top_level::Context;

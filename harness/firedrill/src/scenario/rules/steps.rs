@@ -1,6 +1,6 @@
 //! Validates the `steps` section.
 
-use firedrill_fault::FaultSpec;
+use firedrill_fault::Flap;
 
 use super::{findings::Findings, systems::named_system};
 use crate::scenario::{model::Scenario, step::Step};
@@ -38,7 +38,7 @@ fn one_step(scenario: &Scenario, step: &Step, path: &str, findings: &mut Finding
     if let Some(heal_after) = step.heal_after {
         let path = format!("{path}.heal_after");
         // A flap's duration is determined by its bursts.
-        let self_ending = !info.heals || matches!(step.fault, FaultSpec::Flap(_));
+        let self_ending = !info.heals || step.fault.is::<Flap>();
         findings.check(!self_ending, &path, || {
             format!("`{}` ends by itself; remove `heal_after`", info.name)
         });

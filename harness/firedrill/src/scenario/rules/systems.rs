@@ -3,35 +3,18 @@
 use std::collections::BTreeSet;
 
 use firedrill_core::{
-    base::{HumanDuration, did_you_mean},
-    target::{Topology, TopologyNode, gateway_names, group_of, placement_members_of},
+    base::did_you_mean,
+    target::{Topology, TopologyNode},
 };
-use firedrill_fault::RELEASES;
 
 use super::{command::command, findings::Findings};
 use crate::scenario::{
-    INJECTED_BUGS, InjectedBugs, Name, SHARDS,
     model::Scenario,
-    system::{EffectEntry, FIELDS, Nodes, SystemEntry, SystemKind},
+    system::{EffectEntry, FIELDS, NODES_MAX, Nodes, SystemEntry},
+    system_kind::SystemKind,
+    units::Name,
 };
 
-/// Maximum nodes per system.
-pub(crate) const NODES_MAX: usize = 15;
-/// Maximum gateways per zone.
-const GATEWAYS_MAX: u32 = 8;
-/// Maximum registry members and queued messages per gateway.
-const REGISTRY_MEMBERS_MAX: u32 = 64;
-const REGISTRY_QUEUE_MAX: u32 = 1_000_000;
-/// Maximum for `admit_over`.
-const ADMIT_OVER_MAX: HumanDuration = HumanDuration::from_secs(3600);
-/// The injected bug that requires a status page.
-const STATUS_PAGE_BUG: &str = "false-all-clear";
-/// Maximum replicas per shard.
-const REPLICAS_MAX: u32 = 7;
-/// Maximum latency between zones.
-const LATENCY_MS_MAX: u64 = 2000;
-/// Maximum shards per system.
-const SHARDS_MAX: u32 = 64;
 /// Maximum systems per scenario.
 const SYSTEMS_MAX: usize = 4;
 
@@ -43,32 +26,19 @@ impl SystemEntry {
         services.unwrap_or_else(|| self.nodes.clone())
     }
 
-    /// Returns the nodes, their zones and the shards that they may hold. Counts are capped, because steps are validated
-    /// against this topology even if the system itself is invalid.
+    /// Returns the topology against which steps are validated.
     #[must_use]
     pub fn topology(&self) -> Topology {
-        let zones = self.zones.as_deref().unwrap_or_default();
-        let mut names = self.all_nodes().names();
-        let initial_members = names.len();
-        if self.kind == SystemKind::Messaging {
-            let room = NODES_MAX.saturating_sub(initial_members);
-            let spares = usize::try_from(self.spares.unwrap_or(0)).unwrap_or(usize::MAX);
-            names.extend(
-                (initial_members + 1..)
-                    .take(spares.min(room))
-                    .map(|number| format!("n{number}")),
-            );
+        match self.registered_settings() {
+            Some(settings) => settings.topology(self),
+            None => self.topology_of(self.all_nodes().names()),
         }
-        let placement_members = match self.kind {
-            SystemKind::Messaging => placement_members_of(&names[..initial_members]),
-            SystemKind::Command | SystemKind::Scripted => BTreeSet::new(),
-        };
-        let groups = match self.kind {
-            SystemKind::Messaging => (0..self.shards.unwrap_or(SHARDS).min(SHARDS_MAX))
-                .map(|shard| (group_of(shard), names.iter().cloned().collect()))
-                .collect(),
-            SystemKind::Command | SystemKind::Scripted => std::collections::BTreeMap::new(),
-        };
+    }
+
+    /// Returns a topology of the nodes called `names`, assigned to the zones round-robin.
+    #[must_use]
+    pub fn topology_of(&self, names: Vec<String>) -> Topology {
+        let zones = self.zones.as_deref().unwrap_or_default();
         let nodes = names
             .into_iter()
             .zip((0..zones.len().max(1)).cycle())
@@ -77,20 +47,10 @@ impl SystemEntry {
                 zone: zones.get(zone).map(ToString::to_string).unwrap_or_default(),
             })
             .collect();
-        let zones: Vec<String> = zones.iter().map(ToString::to_string).collect();
-        let gateways = gateway_names(&zones, self.gateways.unwrap_or(0).min(GATEWAYS_MAX)).into_iter();
         Topology {
             nodes,
-            groups,
-            gateways: gateways.map(|(name, zone)| TopologyNode { name, zone }).collect(),
-            placement_members,
+            ..Topology::default()
         }
-    }
-
-    /// Returns the other system whose discovery service this one uses, if any.
-    #[must_use]
-    pub fn discovery_host(&self) -> Option<&str> {
-        self.discovery.as_ref()?.hosted_by.as_deref()
     }
 
     /// Returns the names of the ports that each node listens on. Defaults to `client`.
@@ -109,7 +69,10 @@ pub(super) fn systems(scenario: &Scenario, findings: &mut Findings<'_>) {
     let several = scenario.systems.as_ref();
     match (&scenario.system, several) {
         (Some(_), Some(_)) => findings.add("systems", "`system` and `systems` are both given; keep one"),
-        (None, None) => findings.add("", "no system is given; add `system: { kind: messaging, nodes: 3 }`"),
+        (None, None) => findings.add(
+            "",
+            "no system is given; add `system: { kind: command, ... }`, or start from `firedrill new`",
+        ),
         _ => {}
     }
     if let Some(several) = several {
@@ -131,36 +94,9 @@ pub(super) fn systems(scenario: &Scenario, findings: &mut Findings<'_>) {
             "system".to_owned()
         };
         one_system(system, &path, findings);
-        discovery(scenario, system, &path, findings);
-    }
-}
-
-fn discovery(scenario: &Scenario, system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    if let Some(capacity) = system.discovery.as_ref().and_then(|it| it.capacity) {
-        let path = format!("{path}.discovery.capacity");
-        findings.check(capacity.per_s() >= 1.0, &path, || {
-            format!("`capacity: {capacity}` is too low; use at least 1/s")
-        });
-        if let Some(host) = system.discovery_host() {
-            findings.add(
-                &path,
-                format!("the discovery service belongs to `{host}`; set `capacity` there"),
-            );
+        if let Some(settings) = system.registered_settings() {
+            settings.validate(system, scenario, &path, findings);
         }
-    }
-    let Some(host) = system.discovery_host() else { return };
-    let mut hosts = scenario.systems();
-    hosts.retain(|(_, it)| it.gateways.is_some() && it.discovery_host().is_none());
-    if hosts.iter().all(|(name, _)| *name != host) {
-        let remedy = if hosts.is_empty() {
-            "add one with `gateways: 1` under `systems`".to_owned()
-        } else {
-            did_you_mean(host, hosts.iter().map(|(name, _)| *name))
-        };
-        findings.add(
-            &format!("{path}.discovery.hosted_by"),
-            format!("`{host}` is not a system with its own discovery service; {remedy}"),
-        );
     }
 }
 
@@ -220,70 +156,6 @@ fn one_system(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
             )
         });
     }
-    if let Some(spares) = system.spares {
-        let room = u32::try_from(NODES_MAX.saturating_sub(nodes)).unwrap_or(0);
-        findings.check((1..=room).contains(&spares), &format!("{path}.spares"), || {
-            format!("`spares: {spares}` is out of range for {nodes} nodes; use 1 to {room}, or remove it")
-        });
-    }
-    if let Some(replicas) = system.replicas {
-        let max = u32::try_from(system.nodes.count())
-            .unwrap_or(u32::MAX)
-            .min(REPLICAS_MAX);
-        findings.check((1..=max).contains(&replicas), &format!("{path}.replicas"), || {
-            format!("`replicas: {replicas}` is out of range; use 1 to {max}")
-        });
-    }
-    if let Some(shards) = system.shards {
-        findings.check((1..=SHARDS_MAX).contains(&shards), &format!("{path}.shards"), || {
-            format!("`shards: {shards}` is out of range; use 1 to {SHARDS_MAX}")
-        });
-    }
-    let bugs = system.inject_bug.iter().flat_map(InjectedBugs::names);
-    for bug in bugs.clone() {
-        let known = INJECTED_BUGS.iter().map(|(name, _)| *name);
-        findings.check(
-            known.clone().any(|name| name == bug.as_str()),
-            &format!("{path}.inject_bug"),
-            || {
-                format!(
-                    "there is no injected bug `{bug}`; {}",
-                    did_you_mean(bug.as_str(), known)
-                )
-            },
-        );
-    }
-    gateways(system, path, findings);
-    cohorts(system, path, findings);
-    let stale = system.stale_reader == Some(true);
-    findings.check(
-        !stale || system.gateways.is_none(),
-        &format!("{path}.stale_reader"),
-        || "clients behind gateways do not use a shard map; remove `stale_reader` or `gateways`".to_owned(),
-    );
-    latencies(system, path, findings);
-    let has_status_page_bug = bugs.clone().any(|bug| bug.as_str() == STATUS_PAGE_BUG);
-    findings.check(
-        !has_status_page_bug || system.status_page.is_some(),
-        &format!("{path}.inject_bug"),
-        || format!("the injected bug `{STATUS_PAGE_BUG}` requires a status page; add `status_page: {{}}`"),
-    );
-    if let Some(timeout) = system.election_timeout {
-        findings.check(
-            (50..=60_000).contains(&timeout.as_millis()),
-            &format!("{path}.election_timeout"),
-            || format!("`{timeout}` is out of range; use 50ms to 60s"),
-        );
-    }
-    if let Some(release) = &system.release {
-        findings.check(RELEASES.contains(&release.as_str()), &format!("{path}.release"), || {
-            format!(
-                "there is no release `{release}`; {}",
-                did_you_mean(release, RELEASES.iter().copied())
-            )
-        });
-    }
-    overload(system, path, findings);
     command(system, path, findings);
     for (i, outage) in system.outages.iter().flatten().enumerate() {
         let path = format!("{path}.outages[{i}].effect");
@@ -301,96 +173,6 @@ fn one_system(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
             }
             EffectEntry::Dead | EffectEntry::Silent => {}
         }
-    }
-}
-
-/// Validates that each latency is in range and connects two distinct known zones, with each pair listed once.
-fn latencies(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    let zones: Vec<String> = system.zones.iter().flatten().map(ToString::to_string).collect();
-    let known = |zone: &String| zones.contains(zone);
-    let mut pairs = BTreeSet::new();
-    for (from, to) in system.latency_between_zones.iter().flatten() {
-        for (other, latency) in to {
-            let path = format!("{path}.latency_between_zones.{from}.{other}");
-            findings.check(known(from) && known(other) && from != other, &path, || {
-                format!(
-                    "`{from}` and `{other}` must be two different zones; the zones are {}",
-                    zones.join(", ")
-                )
-            });
-            findings.check(pairs.insert((from.min(other), from.max(other))), &path, || {
-                format!("`{from}` and `{other}` are listed twice; the latency is the same in both directions")
-            });
-            findings.check(latency.as_millis() <= LATENCY_MS_MAX, &path, || {
-                format!("`{latency}` is out of range; use at most {LATENCY_MS_MAX}ms")
-            });
-        }
-    }
-}
-
-fn gateways(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    if let Some(gateways) = system.gateways {
-        findings.check(
-            (1..=GATEWAYS_MAX).contains(&gateways),
-            &format!("{path}.gateways"),
-            || format!("`gateways: {gateways}` is out of range; use 1 to {GATEWAYS_MAX} per zone"),
-        );
-        let registry = system.registry.unwrap_or_default();
-        for (name, given, max) in [
-            ("members", registry.members, REGISTRY_MEMBERS_MAX),
-            ("queue", registry.queue, REGISTRY_QUEUE_MAX),
-        ] {
-            let given = given.unwrap_or(1);
-            findings.check((1..=max).contains(&given), &format!("{path}.registry.{name}"), || {
-                format!("`{name}: {given}` is out of range; use 1 to {max}")
-            });
-        }
-        if let Some(over) = system.discovery.as_ref().and_then(|it| it.admit_over) {
-            findings.check(
-                !over.get().is_zero() && over <= ADMIT_OVER_MAX,
-                &format!("{path}.discovery.admit_over"),
-                || {
-                    format!(
-                        "`admit_over: {over}` is out of range; use more than 0s and at most {ADMIT_OVER_MAX}, \
-                         or remove it to admit all users at once"
-                    )
-                },
-            );
-        }
-        return;
-    }
-    for (name, given) in [
-        ("discovery", system.discovery.is_some()),
-        ("registry", system.registry.is_some()),
-        ("status_page", system.status_page.is_some()),
-    ] {
-        findings.check(!given, &format!("{path}.{name}"), || {
-            format!("`{name}` requires gateways, but there are none; add `gateways: 1`")
-        });
-    }
-}
-
-fn cohorts(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    let Some(cohorts) = &system.cohorts else { return };
-    let path = format!("{path}.cohorts");
-    let sum: u64 = cohorts.values().map(|cohort| u64::from(cohort.share_percent)).sum();
-    findings.check(sum == 100, &path, || {
-        format!("the cohort shares add up to {sum}%; make them add up to 100")
-    });
-    findings.check(system.gateways.is_none(), &path, || {
-        "gateways hide their clients' protocol version; remove `cohorts` or `gateways`".to_owned()
-    });
-    for (name, cohort) in cohorts {
-        let path = format!("{path}.{name}");
-        findings.check(name.parse::<Name>().is_ok(), &path, || {
-            format!("`{name}` is not a valid name; use lower-case letters, digits and dashes, starting with a letter")
-        });
-        findings.check(cohort.share_percent > 0, &format!("{path}.share_percent"), || {
-            "`share_percent: 0` gives the cohort no users; remove the cohort".to_owned()
-        });
-        findings.check((1..=2).contains(&cohort.protocol), &format!("{path}.protocol"), || {
-            format!("there is no protocol version {}; use 1 or 2", cohort.protocol)
-        });
     }
 }
 
@@ -416,50 +198,4 @@ pub(super) fn named_system<'a>(
         }
     }
     system.map(|(_, system)| system)
-}
-
-/// Validates the capacity, zone affinity and login ramp settings.
-fn overload(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    let zones: Vec<&str> = system.zones.iter().flatten().map(Name::as_str).collect();
-    let by_zone = system.capacity_by_zone.iter().flatten();
-    let by_zone = by_zone.map(|(zone, capacity)| (format!("{path}.capacity_by_zone.{zone}"), Some(zone), capacity));
-    let all = system.capacity.iter();
-    let all = all.map(|capacity| (format!("{path}.capacity"), None, capacity));
-    for (path, zone, capacity) in all.chain(by_zone) {
-        let is_integer = capacity.per_s() >= 1.0 && capacity.per_s().fract() == 0.0;
-        findings.check(is_integer, &path, || {
-            format!("`{capacity}` is invalid; use a whole number of sends per second, at least 1/s")
-        });
-        if let Some(zone) = zone.filter(|zone| !zones.contains(&zone.as_str())) {
-            let hint = did_you_mean(zone, zones.iter().copied());
-            findings.add(&path, format!("there is no zone `{zone}`; {hint}"));
-        }
-    }
-    if system.zone_affinity == Some(true) {
-        let shards = usize::try_from(system.shards.unwrap_or(SHARDS)).unwrap_or(usize::MAX);
-        let room = !zones.is_empty() && zones.len() <= shards.min(system.nodes.count());
-        findings.check(room, &format!("{path}.zone_affinity"), || {
-            format!(
-                "`zone_affinity` cannot cover {} zones with {} nodes and {shards} shards; use at least one \
-                 zone, and at least as many nodes and shards as zones",
-                zones.len(),
-                system.nodes.count()
-            )
-        });
-    }
-    if let Some(ramp) = &system.login_ramp {
-        let path = format!("{path}.login_ramp");
-        let limit = system.login_limit.map(|limit| limit.per_s());
-        findings.check(limit.is_some(), &path, || {
-            "`login_ramp` requires a limit; add `login_limit: ...`".to_owned()
-        });
-        findings.check(
-            limit.is_none_or(|limit| ramp.from.per_s() <= limit),
-            &format!("{path}.from"),
-            || format!("`from: {}` is above `login_limit`; use at most that rate", ramp.from),
-        );
-        findings.check(!ramp.over.get().is_zero(), &format!("{path}.over"), || {
-            "`over: 0s` is not a ramp; use a longer duration, or remove `login_ramp`".to_owned()
-        });
-    }
 }

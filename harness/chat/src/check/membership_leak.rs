@@ -1,0 +1,131 @@
+//! Checks that former and future group members receive nothing, and cannot read the group, while they are not members.
+//! Membership comes from the group's log, which orders joins and leaves with the messages.
+
+use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
+use firedrill_core::history::{History, SystemView};
+
+use crate::history::{Answer, Membership, Memberships, Notice, QueryResult, memberships};
+
+pub(crate) struct MembershipLeak;
+
+register_checker!(MembershipLeak);
+
+impl Checker for MembershipLeak {
+    fn name(&self) -> &'static str {
+        "membership-leak"
+    }
+
+    fn description(&self) -> &'static str {
+        "a user receives nothing from a group before joining or after leaving it"
+    }
+
+    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no user received anything from a group with a complete final read");
+        let memberships = memberships(system);
+        check_messages(system, &memberships, tally);
+        check_notifications(system, &memberships, tally);
+        check_queries(system, &memberships, tally);
+    }
+}
+
+fn check_messages(system: &SystemView, memberships: &Memberships, tally: &mut CheckAccumulator) {
+    for shown in &system.delivered {
+        let item = shown.item.and_then(|item| system.items.get(&item));
+        let Some(item) = item.filter(|item| item.group) else {
+            continue;
+        };
+        let Some(group) = memberships.get(&item.log) else {
+            tally.inconclusive(|| {
+                format!(
+                    "the membership of {} is unknown: it has no complete final read",
+                    item.log
+                )
+            });
+            continue;
+        };
+        // `cross-user-leak` covers users who were never members.
+        if !group.was_member(shown.user) {
+            continue;
+        }
+        tally.add_assertions(1);
+        // Prefer the log's position, because the stream's may itself be wrong.
+        let position = item.position.unwrap_or(shown.position);
+        if group.span(shown.user, position).is_none() {
+            tally.violated(shown.at, || {
+                format!(
+                    "{} at position {position} was delivered to {} at {} (group membership of user {}: {})",
+                    describe::message(item),
+                    describe::device(shown.user, shown.device),
+                    describe::timestamp(shown.at),
+                    shown.user,
+                    membership_spans(group, shown.user)
+                )
+            });
+        }
+    }
+}
+
+/// Checks that a membership change is sent only to members and to the users it affects.
+fn check_notifications(system: &SystemView, memberships: &Memberships, tally: &mut CheckAccumulator) {
+    for notification in &system.notifications {
+        let Some(Notice::Change { log, change }) = notification.notice.get() else {
+            continue;
+        };
+        let Some(group) = memberships.get(log).filter(|group| group.was_member(notification.user)) else {
+            continue;
+        };
+        tally.add_assertions(1);
+        if group.span(notification.user, change.position).is_none() && !change.users.contains(&notification.user) {
+            tally.violated(notification.at, || {
+                format!(
+                    "{} was notified at {} that user {} {} ({log}, position {}; group membership of user {}: {})",
+                    describe::device(notification.user, notification.device),
+                    describe::timestamp(notification.at),
+                    change.actor,
+                    change.kind.describe(),
+                    change.position,
+                    notification.user,
+                    membership_spans(group, notification.user)
+                )
+            });
+        }
+    }
+}
+
+/// Checks that each reader was a member at the last position that its query result reports.
+fn check_queries(system: &SystemView, memberships: &Memberships, tally: &mut CheckAccumulator) {
+    for query in system.events::<QueryResult>() {
+        let Answer::Log { log, last_position, .. } = &query.answer else {
+            continue;
+        };
+        let Some(group) = memberships.get(log) else { continue };
+        tally.add_assertions(1);
+        if group.readable_span(query.user, *last_position).is_none() {
+            tally.violated(query.ended, || {
+                format!(
+                    "user {} read {log} at {}, when it ended at position {last_position} (group membership: {})",
+                    query.user,
+                    describe::timestamp(query.ended),
+                    membership_spans(group, query.user)
+                )
+            });
+        }
+    }
+}
+
+/// Describes the positions at which `user` was a member of the group.
+pub(crate) fn membership_spans(group: &Membership, user: u64) -> String {
+    let membership_spans: Vec<String> = group
+        .spans(user)
+        .iter()
+        .map(|span| match span.left {
+            Some(left) => format!("from {} to {left}", span.joined),
+            None => format!("from {} on", span.joined),
+        })
+        .collect();
+    if membership_spans.is_empty() {
+        "never".to_owned()
+    } else {
+        membership_spans.join(" and ")
+    }
+}

@@ -1,0 +1,148 @@
+//! Checks that delivery and read marks never decrease, either within one device's stream or from one response to a
+//! later request.
+
+use std::collections::BTreeMap;
+
+use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
+use firedrill_core::{
+    base::Nanos,
+    history::{History, SystemView},
+};
+
+use super::marks::{RunningMax, receipt_attempts};
+use crate::history::{Answer, Notice, QueryResult};
+
+pub(crate) struct ReceiptRegress;
+
+register_checker!(ReceiptRegress);
+
+impl Checker for ReceiptRegress {
+    fn name(&self) -> &'static str {
+        "receipt-regress"
+    }
+
+    fn description(&self) -> &'static str {
+        "delivery and read marks never decrease"
+    }
+
+    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no user's marks were reported twice");
+        check_streams(system, tally);
+        check_responses(system, tally);
+    }
+}
+
+/// The notified user, device and stream incarnation, then the log and the user that the receipt is about.
+type ReceiptKey<'a> = (u64, u32, u64, &'a str, u64);
+
+/// Checks consecutive receipts in each device's stream.
+fn check_streams(system: &SystemView, tally: &mut CheckAccumulator) {
+    let mut last: BTreeMap<ReceiptKey<'_>, (u64, u64)> = BTreeMap::new();
+    for notification in system.notifications.iter().filter(|it| !it.repeated_on_wire) {
+        let Some(Notice::Receipt {
+            log,
+            user,
+            delivered,
+            read,
+            ..
+        }) = notification.notice.get()
+        else {
+            continue;
+        };
+        let key = (
+            notification.user,
+            notification.device,
+            notification.incarnation,
+            log.as_str(),
+            *user,
+        );
+        let Some(before) = last.insert(key, (*delivered, *read)) else {
+            continue;
+        };
+        tally.add_assertions(1);
+        if *delivered < before.0 || *read < before.1 {
+            tally.violated(notification.at, || {
+                format!(
+                    "{} was notified at {} that user {user} received {log} up to {delivered} and read it up to \
+                     {read}, down from {} and {}",
+                    describe::device(notification.user, notification.device),
+                    describe::timestamp(notification.at),
+                    before.0,
+                    before.1
+                )
+            });
+        }
+    }
+}
+
+/// A user's own marks as reported in one response.
+struct MarksResponse<'a> {
+    log: &'a str,
+    user: u64,
+    asked: Nanos,
+    told: Nanos,
+    delivered: u64,
+    read: u64,
+    /// Whether the response is up to date rather than a possibly stale replica's view.
+    current: bool,
+}
+
+fn check_responses(system: &SystemView, tally: &mut CheckAccumulator) {
+    let from_receipts = receipt_attempts(system).filter_map(|it| {
+        let marks = it.marks?;
+        Some(MarksResponse {
+            log: it.log,
+            user: it.user,
+            asked: it.attempt.sent,
+            told: it.attempt.done,
+            delivered: marks.delivered,
+            read: marks.read,
+            current: true,
+        })
+    });
+    let from_lists = system.events::<QueryResult>().flat_map(|told| {
+        let (current, threads) = match &told.answer {
+            Answer::Threads { current, threads, .. } => (*current, &threads[..]),
+            _ => (false, &[][..]),
+        };
+        threads.iter().map(move |thread| MarksResponse {
+            log: &thread.log,
+            user: told.user,
+            asked: told.began,
+            told: told.ended,
+            delivered: thread.marks.delivered,
+            read: thread.marks.read,
+            current,
+        })
+    });
+    let mut by_log: BTreeMap<(&str, u64), Vec<MarksResponse<'_>>> = BTreeMap::new();
+    for response in from_receipts.chain(from_lists) {
+        by_log.entry((response.log, response.user)).or_default().push(response);
+    }
+    for responses in by_log.values() {
+        let running_max = |mark: fn(&MarksResponse<'_>) -> u64| {
+            RunningMax::of(responses.iter().map(|it| (it.told, mark(it))).collect())
+        };
+        let (delivered, read) = (running_max(|it| it.delivered), running_max(|it| it.read));
+        for response in responses.iter().filter(|it| it.current) {
+            let before = (delivered.before(response.asked), read.before(response.asked));
+            let (Some(was_delivered), Some(was_read)) = before else {
+                continue;
+            };
+            tally.add_assertions(1);
+            if response.delivered < was_delivered || response.read < was_read {
+                tally.violated(response.told, || {
+                    format!(
+                        "a request by user {} at {} returned for {} the delivery mark {} and read mark {}, \
+                         down from {was_delivered} and {was_read}",
+                        response.user,
+                        describe::timestamp(response.asked),
+                        response.log,
+                        response.delivered,
+                        response.read
+                    )
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Sets and verifies faults of the discovery service.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use firedrill_core::base::RunClock;
+use firedrill_proto::chat::v1::{DistortRequest, DistortionKind};
+use target_service::{client::DiscoveryServiceClient, discovery::Answer};
+
+use super::app_fault::DiscoveryOverride;
+
+/// Timeout for a request to the discovery service.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for verification. After a heal, gateways need time to register again.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Interval between verification attempts.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The discovery service ends the fault by itself after this long, which is longer than any fault lasts.
+const FAULT_DURATION_MAX: Duration = Duration::from_secs(3600);
+/// An address where nothing listens.
+const DEAD_ADDRESS: &str = "127.0.0.1:1";
+
+/// Sets the override, or clears it if `response_override` is `None`.
+pub(super) async fn set(
+    discovery: &DiscoveryServiceClient,
+    response_override: Option<&DiscoveryOverride>,
+) -> Result<String, String> {
+    let mut request = DistortRequest {
+        for_ms: u64::try_from(FAULT_DURATION_MAX.as_millis()).unwrap_or(u64::MAX),
+        ..DistortRequest::default()
+    };
+    let kind = match response_override {
+        None => DistortionKind::None,
+        Some(DiscoveryOverride::Empty) => DistortionKind::Empty,
+        Some(DiscoveryOverride::Stale) => DistortionKind::Stale,
+        Some(DiscoveryOverride::Poison) => {
+            DEAD_ADDRESS.clone_into(&mut request.address);
+            DistortionKind::Poison
+        }
+        Some(DiscoveryOverride::Without(names)) => {
+            request.names.clone_from(names);
+            DistortionKind::Without
+        }
+        Some(DiscoveryOverride::Ttl(ttl)) => {
+            request.ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+            DistortionKind::Ttl
+        }
+    };
+    request.kind = kind.into();
+    let result = discovery.distort(request).await;
+    result.map_err(|error| format!("the discovery service rejected the request: {error}"))?;
+    Ok(format!("the discovery service was set to {}", kind.as_str_name()))
+}
+
+/// Looks up gateways as a client would, until the response matches `response_override`.
+pub(super) async fn verify(
+    discovery: &DiscoveryServiceClient,
+    response_override: Option<&DiscoveryOverride>,
+) -> Result<String, String> {
+    let clock = RunClock::start();
+    let deadline = clock.now().plus(VERIFY_TIMEOUT);
+    loop {
+        let observed = match (discovery.resolve().await, discovery.status().await) {
+            (Ok(answer), Ok(status)) => {
+                let description = describe(&answer);
+                if matches_override(response_override, &answer, status.distortion(), status.live) {
+                    return Ok(description);
+                }
+                description
+            }
+            (Err(error), _) | (_, Err(error)) => format!("the discovery service did not respond: {error}"),
+        };
+        if clock.now() >= deadline {
+            return Err(observed);
+        }
+        clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns whether `answer` is what the override should produce.
+fn matches_override(
+    response_override: Option<&DiscoveryOverride>,
+    answer: &Answer,
+    kind: DistortionKind,
+    live: u64,
+) -> bool {
+    let endpoints = &answer.endpoints;
+    match response_override {
+        None => kind == DistortionKind::None && (live == 0 || !endpoints.is_empty()),
+        Some(DiscoveryOverride::Empty) => endpoints.is_empty(),
+        Some(DiscoveryOverride::Stale) => kind == DistortionKind::Stale,
+        Some(DiscoveryOverride::Poison) => {
+            !endpoints.is_empty() && endpoints.iter().all(|endpoint| endpoint.address == DEAD_ADDRESS)
+        }
+        Some(DiscoveryOverride::Without(names)) => {
+            let without: BTreeSet<&String> = names.iter().collect();
+            kind == DistortionKind::Without && endpoints.iter().all(|endpoint| !without.contains(&endpoint.name))
+        }
+        Some(DiscoveryOverride::Ttl(ttl)) => answer.ttl == *ttl,
+    }
+}
+
+fn describe(answer: &Answer) -> String {
+    let endpoints: Vec<String> = answer
+        .endpoints
+        .iter()
+        .map(|endpoint| format!("{} at {}", endpoint.name, endpoint.address))
+        .collect();
+    let endpoints = if endpoints.is_empty() {
+        "no gateways".to_owned()
+    } else {
+        endpoints.join(", ")
+    };
+    format!(
+        "the lookup returns {endpoints}, with a TTL of {} ms",
+        answer.ttl.as_millis()
+    )
+}

@@ -1,0 +1,563 @@
+//! Lays out the messaging service: reserves ports, opens links and writes node configuration files.
+//!
+//! Each node reaches each peer through a dedicated link, so cutting the two links between two nodes affects no other
+//! node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use super::settings::{RELEASES, gateway_names, placement_members_of};
+use firedrill_backend::{Backend, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy};
+use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
+use target_service::node::{InjectedBugs, NodeConfig};
+
+use super::{
+    MessagingSpec, NODE_COMMAND, SystemError,
+    edge::{self, EdgeLayout},
+    releases, status_page,
+};
+
+/// The name of the single client group when there are no zones.
+const ALL_CLIENTS: &str = "all";
+/// Up to this cluster size, every node hosts every shard.
+const EVERYWHERE_UP_TO: u32 = 5;
+const REPLICATION_FACTOR: u32 = 3;
+/// The file, next to a node's data directory, that permits it to bootstrap the cluster.
+const PERMIT: &str = "bootstrap-permit";
+/// The directory, next to a node's data directory, that holds its backups.
+const BACKUPS: &str = "backup";
+/// The setting that selects the nodes' release. It maps to two configuration keys.
+const RELEASE: &str = "release";
+
+/// The ports, links and files of a laid-out system.
+pub(super) struct Layout {
+    pub(super) nodes: BTreeMap<NodeName, NodeLayout>,
+    /// For each client group, the link address of each node, by node ID.
+    pub(super) client_links: BTreeMap<String, BTreeMap<u64, String>>,
+    /// The edge tier, if any. With one, clients have no links to nodes.
+    pub(super) edge: Option<EdgeLayout>,
+}
+
+pub(super) struct NodeLayout {
+    pub(super) spec: NodeSpec,
+    /// Its configuration file.
+    pub(super) config: PathBuf,
+    /// The directory with one subdirectory per backup.
+    pub(super) backups: PathBuf,
+    id: u64,
+    client_listen: SocketAddr,
+}
+
+impl Layout {
+    /// Returns the nodes' direct client addresses by ID, bypassing the links.
+    pub(super) fn direct_addresses(&self) -> BTreeMap<u64, String> {
+        let nodes = self.nodes.values();
+        nodes.map(|node| (node.id, node.client_listen.to_string())).collect()
+    }
+}
+
+/// Returns the ID of the node named `n<id>`.
+pub(super) fn node_id(name: &str) -> Option<u64> {
+    name.strip_prefix('n')?.parse().ok().filter(|id| *id > 0)
+}
+
+/// Returns the name of node `id`.
+pub(super) fn node_name(id: u64) -> NodeName {
+    format!("n{id}")
+}
+
+pub(super) fn check(spec: &MessagingSpec) -> Result<(), SystemError> {
+    let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+    let ids = 1..=u64::from(spec.nodes) + u64::from(spec.spares);
+    let peers: BTreeMap<u64, SocketAddr> = ids.map(|id| (id, loopback)).collect();
+    let text = config(spec, 0, 1, &peers, loopback, loopback, Path::new("data"))?;
+    NodeConfig::parse(&text).map_err(|e| SystemError(e.to_string()))?;
+    edge::check(spec)
+}
+
+/// Builds the topology. Nodes are assigned to zones round-robin, with spares last. Shard s is hosted on consecutive
+/// nodes starting at node s + 1, and never on spares.
+pub(super) fn topology(spec: &MessagingSpec) -> Topology {
+    let mut zones = spec.zones.iter().cycle();
+    let nodes = (1..=u64::from(spec.nodes) + u64::from(spec.spares)).map(|id| TopologyNode {
+        name: node_name(id),
+        zone: zones.next().cloned().unwrap_or_default(),
+    });
+    let initial_members: Vec<NodeName> = initial_members(spec).map(node_name).collect();
+    let copies = if let Some(replicas) = spec.replicas {
+        replicas.min(spec.nodes)
+    } else if spec.nodes <= EVERYWHERE_UP_TO {
+        spec.nodes
+    } else {
+        REPLICATION_FACTOR
+    };
+    let hosts = |shard: u32| {
+        let host_ids = (0..copies).map(move |turn| (shard + turn) % spec.nodes.max(1) + 1);
+        host_ids.map(|id| node_name(u64::from(id))).collect::<BTreeSet<_>>()
+    };
+    Topology {
+        nodes: nodes.collect(),
+        groups: (0..spec.shards).map(|shard| (group_of(shard), hosts(shard))).collect(),
+        gateways: gateway_names(&spec.zones, spec.gateways.as_ref().map_or(0, |it| it.per_zone))
+            .into_iter()
+            .map(|(name, zone)| TopologyNode { name, zone })
+            .collect(),
+        placement_members: placement_members_of(&initial_members),
+        releases: RELEASES.iter().map(|&release| release.to_owned()).collect(),
+    }
+}
+
+/// Returns the IDs of the cluster's initial members.
+fn initial_members(spec: &MessagingSpec) -> impl Iterator<Item = u64> + use<> {
+    1..=u64::from(spec.nodes)
+}
+
+/// The names, paths and seed that the layout needs.
+pub(super) struct LayoutContext<'a> {
+    pub(super) system: &'a str,
+    pub(super) program: &'a Path,
+    pub(super) dir: &'a Path,
+    pub(super) seed: u64,
+    /// The address of another system's discovery service, if this system uses it.
+    pub(super) host_discovery: Option<SocketAddr>,
+}
+
+pub(super) async fn lay_out(
+    context: &LayoutContext<'_>,
+    spec: &MessagingSpec,
+    topology: &Topology,
+    backend: &dyn Backend,
+) -> Result<Layout, SystemError> {
+    let failed_to = |what: &str, e: &dyn std::fmt::Display| {
+        SystemError(format!("system {}: failed to {what}: {e}", context.system))
+    };
+    // Nodes have their own working directories, so the path must be absolute.
+    let dir = std::path::absolute(context.dir).map_err(|e| failed_to("resolve the run directory", &e))?;
+    let mut addresses: BTreeMap<NodeName, (SocketAddr, SocketAddr)> = BTreeMap::new();
+    for node in &topology.nodes {
+        addresses.insert(
+            node.name.clone(),
+            reserve_addresses(context.system, &node.name, backend).await?,
+        );
+    }
+
+    let mut nodes = BTreeMap::new();
+    for (number, node) in (1u64..).zip(&topology.nodes) {
+        let (client_listen, peer_listen) = addresses[&node.name];
+        let mut peers = BTreeMap::new();
+        for (peer, other) in (1u64..).zip(&topology.nodes) {
+            let reserved = addresses[&other.name].1;
+            let address = if other.name == node.name {
+                reserved
+            } else {
+                let link = LinkId::between(&node.name, &other.name);
+                backend
+                    .open_link(link, reserved)
+                    .await
+                    .map_err(|e| failed_to("open a link", &e))?
+            };
+            peers.insert(peer, address);
+        }
+        let node_dir = dir.join(&node.name);
+        std::fs::create_dir_all(&node_dir).map_err(|e| failed_to(&format!("create {}", node_dir.display()), &e))?;
+        let text = config(
+            spec,
+            context.seed,
+            number,
+            &peers,
+            client_listen,
+            peer_listen,
+            &node_dir.join("data"),
+        )?;
+        // The first start consumes the permit, so a node that is wiped later cannot bootstrap a new cluster. Spares get
+        // none.
+        if number <= u64::from(spec.nodes) {
+            let permit = node_dir.join(PERMIT);
+            std::fs::write(&permit, "").map_err(|e| failed_to(&format!("write {}", permit.display()), &e))?;
+        }
+        let file = node_dir.join("node.toml");
+        std::fs::write(&file, text).map_err(|e| failed_to(&format!("write {}", file.display()), &e))?;
+        let backups = node_dir.join(BACKUPS).join(format!("node-{number}"));
+        let node_layout = NodeLayout {
+            backups,
+            spec: node_spec(node, context.program, &file, node_dir, [client_listen, peer_listen]),
+            config: file,
+            id: number,
+            client_listen,
+        };
+        nodes.insert(node.name.clone(), node_layout);
+    }
+
+    let mut client_links: BTreeMap<String, BTreeMap<u64, String>> = BTreeMap::new();
+    if let Some(gateways) = &spec.gateways {
+        let listens = nodes
+            .iter()
+            .map(|(name, node)| (node.id, (name.clone(), node.client_listen)));
+        let groups = client_groups(spec);
+        let edge = edge::lay_out(context, spec, gateways, groups, &listens.collect(), backend).await?;
+        return Ok(Layout {
+            nodes,
+            client_links,
+            edge: Some(edge),
+        });
+    }
+    for group in client_groups(spec) {
+        for (name, node) in &nodes {
+            let link = LinkId::clients(&group, name);
+            let dial = backend.open_link(link, node.client_listen).await;
+            let dial = dial.map_err(|e| failed_to("open a link", &e))?;
+            let links = client_links.entry(group.clone()).or_default();
+            links.insert(node.id, dial.to_string());
+        }
+    }
+    Ok(Layout {
+        nodes,
+        client_links,
+        edge: None,
+    })
+}
+
+/// Reserves a process's client and peer listen addresses.
+pub(super) async fn reserve_addresses(
+    system: &str,
+    node: &str,
+    backend: &dyn Backend,
+) -> Result<(SocketAddr, SocketAddr), SystemError> {
+    let reserved = backend.reserve(node, &[Plane::Client, Plane::Peer]).await;
+    let failed_to =
+        |e: &dyn std::fmt::Display| SystemError(format!("system {system}: failed to reserve addresses: {e}"));
+    match reserved.map_err(|e| failed_to(&e))?[..] {
+        [clients, peers] => Ok((clients, peers)),
+        _ => Err(failed_to(&"the backend returned the wrong number of addresses")),
+    }
+}
+
+/// Returns the client groups: one per zone, each with its own links to every node.
+pub(super) fn client_groups(spec: &MessagingSpec) -> BTreeSet<String> {
+    if spec.zones.is_empty() {
+        BTreeSet::from([ALL_CLIENTS.to_owned()])
+    } else {
+        spec.zones.iter().cloned().collect()
+    }
+}
+
+fn node_spec(node: &TopologyNode, program: &Path, config: &Path, dir: PathBuf, listens: [SocketAddr; 2]) -> NodeSpec {
+    NodeSpec {
+        name: node.name.clone(),
+        zone: node.zone.clone(),
+        image: None,
+        program: program.to_owned(),
+        args: vec![
+            NODE_COMMAND.to_owned(),
+            "--config".to_owned(),
+            config.display().to_string(),
+        ],
+        env: BTreeMap::new(),
+        dir,
+        disk: None,
+        listens: listens.into(),
+        ready: Ready::Line("ready".to_owned()),
+        start_timeout: START_TIMEOUT,
+        stop: StopPolicy::default(),
+    }
+}
+
+/// Returns a node's configuration file. The write cache is kept inside the process, so a kill loses unsynced writes
+/// just as a power loss does. A durable service must survive both.
+fn config(
+    spec: &MessagingSpec,
+    seed: u64,
+    node: u64,
+    peers: &BTreeMap<u64, SocketAddr>,
+    client_listen: SocketAddr,
+    peer_listen: SocketAddr,
+    data_dir: &Path,
+) -> Result<String, SystemError> {
+    let invalid = |e: &dyn std::fmt::Display| SystemError(format!("invalid node configuration: {e}"));
+    let bug_names = spec.plant.iter().flat_map(|names| names.split('+'));
+    let node_bugs: Vec<&str> = bug_names
+        .filter(|name| Some(*name) != status_page::injected_bug(spec))
+        .collect();
+    let plant: InjectedBugs = node_bugs.join("+").parse().map_err(SystemError)?;
+    let mut zones = spec.zones.iter().cycle().skip(usize::try_from(node - 1).unwrap_or(0));
+    let config = NodeConfig {
+        node,
+        cluster: "firedrill".to_owned(),
+        zone: zones.next().cloned().unwrap_or_default(),
+        peers: peers.clone(),
+        founders: match spec.spares {
+            0 => Vec::new(),
+            _ => initial_members(spec).collect(),
+        },
+        bootstrap: false,
+        bootstrap_permit: Some(data_dir.with_file_name(PERMIT)),
+        backup_dir: Some(data_dir.with_file_name(BACKUPS)),
+        backup_bytes_per_second: 8 << 20,
+        client_listen,
+        peer_listen,
+        data_dir: data_dir.to_owned(),
+        shards: spec.shards,
+        replication_factor: spec.replicas.unwrap_or(REPLICATION_FACTOR),
+        // An explicit replication factor also applies to small clusters.
+        everywhere_up_to: if spec.replicas.is_some() {
+            0
+        } else {
+            EVERYWHERE_UP_TO as usize
+        },
+        epoch: 1,
+        seed,
+        session_key: format!("{seed:016x}{:016x}", !seed),
+        plant,
+        volatile_write_cache: true,
+        timing: target_service::node::Timing::default(),
+        bounds: target_service::node::Bounds::default(),
+        retention: target_service::node::Retention::default(),
+        state: target_service::chat::Settings::default(),
+        verification: target_service::node::Verification::default(),
+        capacity: target_service::node::Capacity::default(),
+        login_ramp: target_service::node::LoginRamp::default(),
+        protections: target_service::node::Protections::default(),
+        versions: target_service::node::Versions::default(),
+    };
+    let mut config = serde_json::to_value(config).map_err(|e| invalid(&e))?;
+    if let Some(verification) = spec.verification {
+        config["verification"]["required"] = true.into();
+        config["verification"]["delay_ms"] = verification.delay_ms.into();
+    }
+    if let Some(limit) = spec.login_per_s {
+        let per_s = per_node_limit(limit, spec.nodes);
+        config["bounds"]["logins_per_second"] = per_s.into();
+        config["bounds"]["login_burst"] = burst(per_s).into();
+    }
+    if let Some(release) = spec.settings.get(RELEASE) {
+        let (protocol, build) = releases::settings(release.as_str().unwrap_or_default())?;
+        config["versions"]["protocol"] = protocol.into();
+        config["versions"]["build"] = build.as_str().into();
+    }
+    for (key, value) in spec.settings.iter().filter(|(key, _)| *key != RELEASE) {
+        set(&mut config, key, value.clone())?;
+    }
+    let zone = config["zone"].as_str().unwrap_or_default();
+    if let Some(capacity) = spec.capacity_by_zone.get(zone) {
+        config["capacity"]["per_second"] = (*capacity).into();
+    }
+    let config: NodeConfig = serde_json::from_value(config).map_err(|e| invalid(&e))?;
+    config.to_toml().map_err(|e| invalid(&e))
+}
+
+/// Returns one node's share of a service-wide limit. The share is at least 1, because 0 means unlimited.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "positive, and the cast saturates"
+)]
+pub(super) fn per_node_limit(limit: f64, nodes: u32) -> u32 {
+    ((limit / f64::from(nodes.max(1))).ceil() as u32).max(1)
+}
+
+/// Returns the login burst size for a node limited to `per_s`: a twentieth of the rate. The node's default is sized for
+/// production and would admit all users of a run at once. The minimum is 2 because clients retry slightly late, and
+/// with a burst of 1 the unused tokens would keep the rate below the limit.
+fn burst(per_s: u32) -> u32 {
+    per_s.div_ceil(20).max(2)
+}
+
+impl MessagingSpec {
+    /// Returns how many logins `nodes` nodes admit in one burst under a total limit of `per_s` per second.
+    #[must_use]
+    pub fn login_burst(per_s: f64, nodes: u32) -> u32 {
+        burst(per_node_limit(per_s, nodes)).saturating_mul(nodes)
+    }
+}
+
+/// Sets a dotted `key`, such as `timing.election_ms_min`. Unknown keys are rejected later, when the configuration is
+/// parsed.
+fn set(config: &mut serde_json::Value, key: &str, value: serde_json::Value) -> Result<(), SystemError> {
+    const RESERVED_KEYS: [&str; 9] = [
+        "backup_dir",
+        "node",
+        "peers",
+        "founders",
+        "bootstrap_permit",
+        "client_listen",
+        "peer_listen",
+        "data_dir",
+        "plant",
+    ];
+    let first = key.split('.').next().unwrap_or(key);
+    if RESERVED_KEYS.contains(&first) {
+        return Err(SystemError(format!(
+            "the setting {key} is managed by the harness: remove it"
+        )));
+    }
+    let mut target = config;
+    for part in key.split('.') {
+        let Some(fields) = target.as_object_mut() else {
+            return Err(SystemError(format!(
+                "the setting {key} is nested under a value that has no fields"
+            )));
+        };
+        target = fields.entry(part).or_insert(serde_json::Value::Null);
+    }
+    *target = value;
+    Ok(())
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(crate) fn spec() -> MessagingSpec {
+        MessagingSpec {
+            nodes: 3,
+            zones: vec!["a".to_owned(), "b".to_owned()],
+            shards: 4,
+            login_per_s: Some(394.0),
+            plant: None,
+            gateways: None,
+            latency_ms: BTreeMap::new(),
+            capacity_by_zone: BTreeMap::new(),
+            home_in_zone: false,
+            cohorts: Vec::new(),
+            replicas: None,
+            spares: 0,
+            verification: None,
+            status_page: None,
+            stale_reader: false,
+            settings: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn zone_capacity_overrides_default() {
+        let mut spec = spec();
+        spec.settings.insert("capacity.per_second".to_owned(), 200.into());
+        spec.capacity_by_zone.insert("b".to_owned(), 50);
+        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        let capacity = |node| {
+            let text = config(
+                &spec,
+                0,
+                node,
+                &BTreeMap::from([(node, loopback)]),
+                loopback,
+                loopback,
+                Path::new("data"),
+            );
+            let config =
+                NodeConfig::parse(&text.expect("the configuration is generated")).expect("the configuration parses");
+            config.capacity.per_second
+        };
+        assert_eq!([capacity(1), capacity(2), capacity(3)], [200, 50, 200]);
+    }
+
+    #[test]
+    fn names_and_ids_agree() {
+        assert_eq!(node_id("n12"), Some(12));
+        assert_eq!(node_id(&node_name(3)), Some(3));
+        for invalid in ["12", "n", "n0", "m1", "n-1"] {
+            assert_eq!(node_id(invalid), None, "{invalid}");
+        }
+    }
+
+    #[test]
+    fn large_cluster_spreads_shards() {
+        let large = MessagingSpec {
+            nodes: 7,
+            shards: 8,
+            ..spec()
+        };
+        let topology = topology(&large);
+        let hosts = |shard: u32| topology.groups[&group_of(shard)].iter().cloned().collect::<Vec<_>>();
+        assert_eq!(hosts(0), ["n1", "n2", "n3"]);
+        assert_eq!(hosts(6), ["n1", "n2", "n7"]);
+        assert_eq!(super::topology(&spec()).groups["shard:3"].len(), 3);
+        assert_eq!(topology.nodes[2].zone, "a");
+    }
+
+    #[test]
+    fn spares_are_not_initial_members_and_host_no_shards() {
+        let with_spares = MessagingSpec {
+            nodes: 6,
+            spares: 2,
+            ..spec()
+        };
+        assert!(check(&with_spares).is_ok());
+        let topology = topology(&with_spares);
+        let zones: Vec<&str> = topology.nodes.iter().map(|node| node.zone.as_str()).collect();
+        assert_eq!(zones, ["a", "b", "a", "b", "a", "b", "a", "b"]);
+        let spare = |name: &String| name == "n7" || name == "n8";
+        assert!(!topology.groups.values().flatten().any(spare));
+        assert_eq!(
+            topology.placement_members.iter().collect::<Vec<_>>(),
+            ["n1", "n2", "n3", "n4", "n5"]
+        );
+
+        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        let peers: BTreeMap<u64, SocketAddr> = (1..=8).map(|id| (id, loopback)).collect();
+        let text = config(&with_spares, 0, 8, &peers, loopback, loopback, Path::new("data")).unwrap();
+        let config = NodeConfig::parse(&text).unwrap();
+        assert_eq!(config.initial_members(), [1, 2, 3, 4, 5, 6]);
+        assert_eq!((config.zone.as_str(), config.peers.len()), ("b", 8));
+    }
+
+    #[test]
+    fn valid_settings_are_accepted_and_unknown_rejected() {
+        let with = |key: &str, value: serde_json::Value| {
+            let mut spec = spec();
+            spec.settings.insert(key.to_owned(), value);
+            check(&spec)
+        };
+        assert!(check(&spec()).is_ok());
+        assert!(with("timing.election_ms_min", 250.into()).is_ok());
+        for (key, value, expected) in [
+            ("timing.election_ms_min", 5.into(), "two heartbeats"),
+            ("timing.nonsense", 5.into(), "nonsense"),
+            ("nonsense.deep", 5.into(), "no fields"),
+            ("data_dir", "/".into(), "managed by the harness"),
+        ] {
+            let error = with(key, value).expect_err("refused").0;
+            assert!(error.contains(expected), "{key}: {error}");
+        }
+    }
+
+    #[test]
+    fn invalid_spec_is_rejected() {
+        for (change, expected) in [
+            ((|s: &mut MessagingSpec| s.nodes = 0) as fn(&mut MessagingSpec), "peers"),
+            (|s| s.shards = 0, "shards"),
+            (|s| s.plant = Some("nonsense".to_owned()), "unknown injected bug"),
+        ] {
+            let mut spec = spec();
+            change(&mut spec);
+            let error = check(&spec).expect_err("refused").0;
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn login_limit_is_divided_among_nodes() {
+        assert_eq!(per_node_limit(394.0, 3), 132);
+        assert_eq!(per_node_limit(0.5, 3), 1);
+    }
+
+    #[test]
+    fn login_limit_sets_small_burst() {
+        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        let bounds = |login_per_s| {
+            let spec = MessagingSpec { login_per_s, ..spec() };
+            let peers = BTreeMap::from([(1, loopback)]);
+            let text = config(&spec, 0, 1, &peers, loopback, loopback, Path::new("data"));
+            let config =
+                NodeConfig::parse(&text.expect("the configuration is generated")).expect("the configuration parses");
+            (config.bounds.logins_per_second, config.bounds.login_burst)
+        };
+        assert_eq!(bounds(Some(394.0)), (132, 7));
+        assert_eq!(bounds(Some(45.0)), (15, 2), "the burst is at least 2");
+        assert_eq!(bounds(None).0, 0);
+        assert_eq!(MessagingSpec::login_burst(394.0, 3), 21);
+    }
+}

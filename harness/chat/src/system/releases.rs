@@ -1,0 +1,72 @@
+//! Sets and reads the release that a node runs.
+//!
+//! One binary emulates every release: protocol version 1, version 2, and a broken build of version 2 that cannot send.
+
+use std::path::Path;
+
+use firedrill_proto::chat::v1::StatusResponse;
+use target_service::node::{Build, NodeConfig};
+
+use super::SystemError;
+
+/// Returns the release that a node's status reports.
+pub(super) fn from_status(status: &StatusResponse) -> String {
+    if status.build.is_empty() || status.build == Build::Good.as_str() {
+        return match status.protocol_most {
+            0 => String::new(),
+            most => most.to_string(),
+        };
+    }
+    status.build.clone()
+}
+
+/// Returns a release's configuration values: the highest protocol version and the build.
+pub(super) fn settings(release: &str) -> Result<(u32, Build), SystemError> {
+    match release {
+        "1" => Ok((1, Build::Good)),
+        "2" => Ok((2, Build::Good)),
+        "2-bad" => Ok((2, Build::SecondBad)),
+        other => Err(SystemError(format!("unknown release {other} of the messaging service"))),
+    }
+}
+
+/// Rewrites a node's configuration file so that it runs `release` from its next start.
+pub(super) fn set(file: &Path, release: &str) -> Result<(), SystemError> {
+    let failed_to = |what: &str, error: &dyn std::fmt::Display| {
+        SystemError(format!("failed to {what} {}: {error}", file.display()))
+    };
+    let text = std::fs::read_to_string(file).map_err(|error| failed_to("read", &error))?;
+    let mut config = NodeConfig::parse(&text).map_err(|error| failed_to("parse", &error))?;
+    (config.versions.protocol, config.versions.build) = settings(release)?;
+    let text = config.to_toml().map_err(|error| failed_to("write", &error))?;
+    // Replace the file atomically, because the node may start at any time.
+    let temporary = file.with_extension("toml.new");
+    std::fs::write(&temporary, text).map_err(|error| failed_to("write a temporary file next to", &error))?;
+    std::fs::rename(&temporary, file).map_err(|error| failed_to("replace", &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::system::RELEASES;
+
+    #[test]
+    fn releases_round_trip_through_status() {
+        for release in RELEASES {
+            let (protocol, build) = settings(release).unwrap();
+            let status = StatusResponse {
+                protocol_least: 1,
+                protocol_most: protocol,
+                build: build.as_str().to_owned(),
+                ..StatusResponse::default()
+            };
+            assert_eq!(from_status(&status), *release);
+        }
+        assert!(settings("3").is_err());
+        assert_eq!(
+            from_status(&StatusResponse::default()),
+            "",
+            "an empty status has no release"
+        );
+    }
+}

@@ -1,0 +1,111 @@
+//! The settings of the messaging service: scenario keys, their validation, and their resolved form in a plan.
+
+mod entry;
+mod injected_bugs;
+pub(super) mod plan;
+mod rules;
+mod spec;
+
+use std::collections::BTreeSet;
+
+pub use entry::{
+    CohortEntry, DiscoveryEntry, HealthRule, LoginRampEntry, MessagingEntry, Protection, RegistryEntry, RegistryMode,
+    SHARDS, StatusPageEntry, VerificationEntry,
+};
+use firedrill::scenario::{Findings, NODES_MAX, Scenario, SystemEntry, SystemSettings};
+use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
+pub use injected_bugs::{INJECTED_BUGS, InjectedBugs};
+pub use spec::{CohortSpec, GatewaysSpec, GuestSpec, MessagingSpec, RELEASES, StatusPageSpec, VerificationSpec};
+
+/// Maximum size of the placement group, which consists of the first initial members.
+const PLACEMENT_MEMBERS_MAX: usize = 5;
+
+impl SystemSettings for MessagingEntry {
+    fn validate(&self, system: &SystemEntry, scenario: &Scenario, path: &str, findings: &mut Findings<'_>) {
+        rules::validate(self, system, scenario, path, findings);
+    }
+
+    fn topology(&self, system: &SystemEntry) -> Topology {
+        let mut names = system.nodes.names();
+        let placement_members = placement_members_of(&names);
+        let room = NODES_MAX.saturating_sub(names.len());
+        let spares = usize::try_from(self.spares.unwrap_or(0)).unwrap_or(usize::MAX);
+        names.extend(
+            (names.len() + 1..)
+                .take(spares.min(room))
+                .map(|number| format!("n{number}")),
+        );
+        let zones: Vec<String> = system.zones.iter().flatten().map(ToString::to_string).collect();
+        let gateways = gateway_names(&zones, self.gateways.unwrap_or(0).min(rules::GATEWAYS_MAX)).into_iter();
+        Topology {
+            groups: (0..self.shards.unwrap_or(SHARDS).min(rules::SHARDS_MAX))
+                .map(|shard| (group_of(shard), names.iter().cloned().collect()))
+                .collect(),
+            gateways: gateways.map(|(name, zone)| TopologyNode { name, zone }).collect(),
+            placement_members,
+            releases: RELEASES.iter().map(|&release| release.to_owned()).collect(),
+            ..system.topology_of(names)
+        }
+    }
+
+    fn plan(&self, name: &str, system: &SystemEntry, scenario: &Scenario) -> serde_json::Result<serde_json::Value> {
+        serde_json::to_value(plan::spec(self, system, name, scenario))
+    }
+
+    fn depends_on_other_system(&self) -> bool {
+        self.discovery_host().is_some()
+    }
+
+    fn reports(&self, metric: &str) -> bool {
+        metric != "all_clear" || self.status_page.is_some()
+    }
+
+    fn cohorts(&self) -> Vec<String> {
+        self.cohorts.iter().flatten().map(|(name, _)| name.clone()).collect()
+    }
+}
+
+/// Returns the members of the placement group, given the system's initial members.
+pub(super) fn placement_members_of(initial_members: &[NodeName]) -> BTreeSet<NodeName> {
+    initial_members.iter().take(PLACEMENT_MEMBERS_MAX).cloned().collect()
+}
+
+/// Returns the name and zone of each gateway in order, with `per_zone` gateways per zone.
+pub(super) fn gateway_names(zones: &[String], per_zone: u32) -> Vec<(NodeName, String)> {
+    let each = |prefix: String, zone: &str| {
+        let zone = zone.to_owned();
+        (1..=per_zone).map(move |number| (format!("{prefix}{number}"), zone.clone()))
+    };
+    if zones.is_empty() {
+        return each("gw-".to_owned(), "").collect();
+    }
+    let zones = zones.iter();
+    zones.flat_map(|zone| each(format!("gw-{zone}-"), zone)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placement_group_is_first_five_nodes() {
+        let members = |count| placement_members_of(&(1..=count).map(|i: u32| format!("n{i}")).collect::<Vec<_>>());
+        assert_eq!(members(3).len(), 3);
+        let seven = members(7);
+        assert!(seven.len() == 5 && seven.contains("n5"), "{seven:?}");
+    }
+
+    #[test]
+    fn gateway_names_include_zone() {
+        let names = |zones: &[&str]| -> Vec<String> {
+            let zones: Vec<String> = zones.iter().map(ToString::to_string).collect();
+            let named = gateway_names(&zones, 2).into_iter();
+            named.map(|(name, zone)| format!("{name} in {zone}")).collect()
+        };
+        assert_eq!(names(&[]), ["gw-1 in ", "gw-2 in "]);
+        assert_eq!(
+            names(&["a", "b"]),
+            ["gw-a-1 in a", "gw-a-2 in a", "gw-b-1 in b", "gw-b-2 in b"]
+        );
+    }
+}

@@ -1,0 +1,96 @@
+//! Configures and polls the status page. None of its connections go through links, so that it can report an outage
+//! without sharing it.
+
+use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr, path::PathBuf, time::Duration};
+
+use firedrill_proto::chat::v1::{Said, SayRequest, status_page_client::StatusPageClient};
+use target_service::edge::{PAGE_INJECTED_BUG, PageConfig};
+use tonic::transport::{Channel, Endpoint};
+
+use super::settings::StatusPageSpec;
+use super::{MessagingSpec, SystemError};
+use crate::history::{PageHealth, StatusPageReport};
+
+/// The status page's process name.
+pub(super) const PAGE: &str = "status-page";
+/// The phone number of the page's own account, which no user of a run has.
+const PHONE: &str = "+997000000002";
+/// Timeout for a status page query.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the status page's injected bug, if `spec` enables it.
+pub(super) fn injected_bug(spec: &MessagingSpec) -> Option<&str> {
+    let mut bug_names = spec.plant.iter().flat_map(|names| names.split('+'));
+    bug_names.find(|injected_bug| *injected_bug == PAGE_INJECTED_BUG)
+}
+
+/// The addresses and paths that the page's configuration needs.
+pub(super) struct PageInputs {
+    pub(super) listen: SocketAddr,
+    pub(super) directory: SocketAddr,
+    /// The system's service name in discovery.
+    pub(super) service: String,
+    pub(super) nodes: BTreeMap<String, String>,
+    pub(super) gateways: BTreeMap<String, String>,
+    /// The directory for state that must survive a restart.
+    pub(super) data_dir: PathBuf,
+}
+
+/// Returns the page's configuration file.
+pub(super) fn text(spec: &MessagingSpec, page: StatusPageSpec, inputs: &PageInputs) -> Result<String, SystemError> {
+    let PageInputs { listen, directory, .. } = inputs;
+    let (shards, backlog_threshold) = (spec.shards, page.backlog_calm);
+    let mut text = format!(
+        "listen = \"{listen}\"\ndirectory = \"{directory}\"\nshards = {shards}\nbacklog_calm = {backlog_threshold}\nphone = \"{PHONE}\"\n\
+         service = \"{}\"\ndata_dir = \"{}\"\n",
+        inputs.service,
+        inputs.data_dir.display()
+    );
+    if let Some(injected_bug) = injected_bug(spec) {
+        let _ = writeln!(text, "plant = \"{injected_bug}\"");
+    }
+    for (table, entries) in [("nodes", &inputs.nodes), ("gateways", &inputs.gateways)] {
+        let _ = writeln!(text, "[{table}]");
+        for (key, address) in entries {
+            let _ = writeln!(text, "\"{key}\" = \"{address}\"");
+        }
+    }
+    PageConfig::parse(&text).map_err(|e| SystemError(format!("invalid status page configuration: {e}")))?;
+    Ok(text)
+}
+
+/// Queries the status page.
+pub(super) struct StatusPagePoller(StatusPageClient<Channel>);
+
+impl StatusPagePoller {
+    /// Creates a lazy connection that reconnects after a failure. Must be called within a runtime.
+    pub(super) fn new(address: SocketAddr) -> Result<Self, SystemError> {
+        let endpoint = Endpoint::from_shared(format!("http://{address}"));
+        let endpoint = endpoint.map_err(|e| SystemError(format!("invalid status page address {address}: {e}")))?;
+        let channel = endpoint
+            .connect_timeout(REQUEST_TIMEOUT)
+            .tcp_nodelay(true)
+            .connect_lazy();
+        Ok(Self(StatusPageClient::new(channel)))
+    }
+
+    /// Returns the page's report, or `None` if it does not respond in time.
+    pub(super) async fn poll(&self) -> Option<StatusPageReport> {
+        let mut client = self.0.clone();
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, client.say(SayRequest {})).await;
+        let response = response.ok()?.ok()?.into_inner();
+        let level = match response.said() {
+            Said::AllClear => PageHealth::AllClear,
+            Said::Degraded => PageHealth::Degraded,
+            Said::Down => PageHealth::Down,
+            Said::Unknown | Said::Unspecified => PageHealth::Unknown,
+        };
+        Some(StatusPageReport {
+            said: level,
+            sessions: response.sessions,
+            sessions_before: response.sessions_before,
+            backlog: response.backlog,
+            reasons: response.reasons,
+        })
+    }
+}

@@ -1,0 +1,334 @@
+//! The steps after the load: drain pending deliveries, fence sessions, and read everything back.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use firedrill_core::{
+    base::Nanos,
+    history::{Event, NodeStatus, Observed, ReadBack, SessionChange, SessionEvent},
+};
+use firedrill_workload::{
+    ReadBackSummary, RetrySpec, WorkloadError, back_off,
+    client::{AttemptResult, CallFailure},
+    engine::{AttemptPolicy, lock},
+};
+use tokio::task::JoinSet;
+
+use super::{
+    ChatState, Mode, contacts, open_app,
+    population::Population,
+    prepare::{SIGN_UP_CONCURRENCY, sign_up_one},
+};
+use crate::history::Membership;
+use crate::history::group_changes;
+
+/// Sessions per fence call.
+const FENCE_BATCH: usize = 4096;
+/// Timeout for one shard to confirm the fence.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for reading one conversation.
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Conversations read concurrently.
+const READ_CONCURRENCY: usize = 8;
+/// Base timeout for verifying all accounts.
+const ACCOUNTS_BASE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Additional timeout per account. Thousands may have signed up on a service that handles a hundred per second.
+const TIMEOUT_PER_ACCOUNT: Duration = Duration::from_millis(10);
+/// Interval between rounds of retrying unanswered accounts.
+const ACCOUNTS_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Timeout for replicas to reach the same applied index once the load has stopped.
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(10);
+const CONVERGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const UNLIMITED_RETRIES: RetrySpec = RetrySpec {
+    attempts: u32::MAX,
+    base_ms: 20,
+    cap_ms: 500,
+    budget_percent: 0,
+    budget_per_s: 0,
+    back_off: true,
+    budget: true,
+};
+
+/// Waits until no deliveries are pending and every device is connected, up to date and fully acknowledged. Then opens
+/// the app once more for every user.
+pub(super) async fn drain(chat: &Arc<ChatState>, timeout: Duration) -> bool {
+    chat.mode.send_replace(Mode::Settle);
+    let clock = chat.plan.engine.clock;
+    let deadline = clock.now().plus(timeout);
+    let total = chat.population.slots.len() as u64;
+    let recipients_known = resolve_group_recipients(chat, deadline).await;
+    loop {
+        let changed = chat.changed.notified();
+        let pending = chat.pending_deliveries();
+        if recipients_known && pending == 0 && chat.settled.load(Ordering::Relaxed) == total {
+            open_app::open_for_all_users(chat).await;
+            return true;
+        }
+        tokio::select! {
+            biased;
+            () = changed => {}
+            () = clock.sleep_until(deadline) => return false,
+        }
+    }
+}
+
+/// Reads every group's log to determine each message's recipients. Returns false if a log could not be read completely.
+async fn resolve_group_recipients(chat: &ChatState, deadline: Nanos) -> bool {
+    let people: BTreeMap<u64, usize> = (0..)
+        .zip(&chat.population.users)
+        .map(|(at, it)| (it.user, at))
+        .collect();
+    let mut all_complete = true;
+    for group in chat.groups.all() {
+        let read = read_log(chat, group, deadline).await;
+        all_complete &= read.complete;
+        let members = Membership::of(group_changes(&read));
+        for found in &read.items {
+            let Some(item) = found.item else { continue };
+            let pending = members.members_at(found.position).filter_map(|user| people.get(&user));
+            let sessions = pending.flat_map(|person| chat.population.sessions_of(*person));
+            lock(&chat.deliveries).set_recipients(item, sessions);
+        }
+    }
+    all_complete
+}
+
+impl ChatState {
+    fn pending_deliveries(&self) -> u64 {
+        lock(&self.deliveries).pending()
+    }
+
+    /// Retries `call` until it succeeds or `deadline` passes, and then returns the last failure.
+    pub(super) async fn retry_until<T, C, F>(&self, name: &str, deadline: Nanos, call: C) -> Result<T, CallFailure>
+    where
+        C: Fn() -> F,
+        F: Future<Output = AttemptResult<T>>,
+    {
+        let clock = self.plan.engine.clock;
+        let mut rng = self.plan.engine.streams.stream(name);
+        let mut attempt = 1;
+        loop {
+            let failure = match tokio::time::timeout(CALL_TIMEOUT, call()).await {
+                Ok(answered) => match answered.result {
+                    Ok(value) => return Ok(value),
+                    Err(failure) => failure,
+                },
+                Err(_) => CallFailure::unknown("deadline"),
+            };
+            attempt += 1;
+            let wait = back_off(&UNLIMITED_RETRIES, attempt, failure.retry_after, &mut rng);
+            if clock.now().plus(wait) >= deadline {
+                return Err(failure);
+            }
+            clock.sleep(wait).await;
+        }
+    }
+}
+
+/// Ends every session on every shard.
+pub(super) async fn fence(chat: Arc<ChatState>) -> Result<(), WorkloadError> {
+    contacts::list_all_contacts(&chat).await;
+    chat.mode.send_replace(Mode::Fenced);
+    let sessions: Arc<Vec<u64>> = Arc::new(chat.population.slots.iter().map(|slot| slot.session()).collect());
+    let mut tasks = JoinSet::new();
+    for shard in chat.plan.groups[0].client.shards() {
+        let (chat, sessions) = (Arc::clone(&chat), Arc::clone(&sessions));
+        tasks.spawn(async move {
+            let deadline = chat.plan.engine.clock.now().plus(FENCE_TIMEOUT);
+            let client = &chat.plan.groups[0].client;
+            for batch in sessions.chunks(FENCE_BATCH) {
+                let call = || client.fence(&shard, batch, CALL_TIMEOUT);
+                let fenced = chat.retry_until(&format!("fence {shard}"), deadline, call).await;
+                fenced.map_err(|e| {
+                    WorkloadError(format!(
+                        "{shard} did not confirm the fence within {} s: {}",
+                        FENCE_TIMEOUT.as_secs(),
+                        e.reason
+                    ))
+                })?;
+            }
+            Ok(())
+        });
+    }
+    let mut outcome = Ok(());
+    while let Some(ended) = tasks.join_next().await {
+        let ended = ended.unwrap_or_else(|e| Err(WorkloadError(format!("a fence task ended early: {e}"))));
+        outcome = outcome.and(ended);
+    }
+    outcome?;
+    let engine = &chat.plan.engine;
+    for (slot, device) in chat.population.slots.iter().enumerate() {
+        engine.recorder.record(Event::Session(SessionEvent {
+            at: engine.clock.now(),
+            system: engine.system.clone(),
+            session: Population::session_number(slot),
+            user: chat.population.users[device.person].user,
+            device: device.device,
+            change: SessionChange::Fenced,
+        }));
+    }
+    Ok(())
+}
+
+/// Reads every conversation completely, signs every user up again, and then collects every replica's digest.
+pub(super) async fn read_back(chat: Arc<ChatState>) -> ReadBackSummary {
+    let mut summary = ReadBackSummary::default();
+    let direct = chat.population.conversations.keys().copied();
+    let mut waiting = direct.chain(chat.groups.all()).collect::<Vec<_>>().into_iter();
+    let mut tasks = JoinSet::new();
+    loop {
+        while tasks.len() < READ_CONCURRENCY
+            && let Some(log) = waiting.next()
+        {
+            let chat = Arc::clone(&chat);
+            tasks.spawn(async move {
+                let deadline = chat.plan.engine.clock.now().plus(READ_TIMEOUT);
+                read_log(&chat, log, deadline).await
+            });
+        }
+        let Some(ended) = tasks.join_next().await else { break };
+        let Ok(read) = ended else {
+            // The task panicked, which has been printed. Count its conversation as incomplete.
+            summary.incomplete += 1;
+            continue;
+        };
+        summary.items += read.items.len() as u64;
+        if read.complete {
+            summary.complete += 1;
+        } else {
+            summary.incomplete += 1;
+        }
+        chat.plan.engine.recorder.record(Event::Read(read));
+    }
+    verify_accounts(&chat).await;
+    digests(&chat).await;
+    summary
+}
+
+/// Signs up every phone number again, which must return its existing account. Retries in rounds until all have answered
+/// or the deadline passes. Every attempt is recorded.
+async fn verify_accounts(chat: &Arc<ChatState>) {
+    let clock = chat.plan.engine.clock;
+    let once = AttemptPolicy {
+        retry: RetrySpec {
+            attempts: 1,
+            ..UNLIMITED_RETRIES
+        },
+        timeout: CALL_TIMEOUT,
+        budget: None,
+    };
+    let people = chat
+        .population
+        .users
+        .iter()
+        .map(|account| (account.group, account.phone.clone()));
+    let mut waiting: Vec<(usize, String)> = people.chain(chat.newcomers.all()).collect();
+    let each = TIMEOUT_PER_ACCOUNT.saturating_mul(u32::try_from(waiting.len()).unwrap_or(u32::MAX));
+    let deadline = clock.now().plus(ACCOUNTS_BASE_TIMEOUT + each);
+    loop {
+        let mut round = std::mem::take(&mut waiting).into_iter();
+        let mut tasks = JoinSet::new();
+        loop {
+            while tasks.len() < SIGN_UP_CONCURRENCY
+                && clock.now() < deadline
+                && let Some((group, phone)) = round.next()
+            {
+                let (chat, policy) = (Arc::clone(chat), once.clone());
+                tasks.spawn(async move {
+                    let answer = sign_up_one(&chat.plan, group, phone.clone(), &policy).await;
+                    ((group, phone), answer)
+                });
+            }
+            match tasks.join_next().await {
+                Some(Ok((account, Err(failure)))) if failure.retryable => waiting.push(account),
+                // A success, a non-retryable refusal, or a panic that has been printed.
+                Some(_) => {}
+                None => break,
+            }
+        }
+        if waiting.is_empty() || clock.now().plus(ACCOUNTS_RETRY_INTERVAL) >= deadline {
+            return;
+        }
+        clock.sleep(ACCOUNTS_RETRY_INTERVAL).await;
+    }
+}
+
+/// Reads a conversation without a membership check, because all sessions may already be fenced.
+async fn read_log(chat: &ChatState, id: u64, deadline: Nanos) -> ReadBack {
+    let clock = chat.plan.engine.clock;
+    let client = &chat.plan.groups[0].client;
+    let began = clock.now();
+    let (mut items, mut changes) = (Vec::new(), Vec::new());
+    let mut after = 0;
+    let complete = loop {
+        let call = || client.audit(id, after, CALL_TIMEOUT);
+        let Ok(page) = chat.retry_until(&format!("read {id}"), deadline, call).await else {
+            break false;
+        };
+        let Some(last) = page.end() else {
+            // An empty page ends the log. The read is incomplete if the service reports a later position.
+            break after >= page.last_position;
+        };
+        if last <= after {
+            break false;
+        }
+        after = last;
+        items.extend(page.items);
+        changes.extend(page.changes.into_iter().map(Into::into));
+        if after >= page.last_position {
+            break true;
+        }
+    };
+    ReadBack {
+        began,
+        ended: clock.now(),
+        system: chat.plan.engine.system.clone(),
+        log: format!("c:{id}"),
+        complete,
+        after: None,
+        items,
+        changes,
+    }
+}
+
+/// Records every replica's digest, once all are at the same index or the wait times out.
+async fn digests(chat: &ChatState) {
+    let engine = &chat.plan.engine;
+    let deadline = engine.clock.now().plus(CONVERGE_TIMEOUT);
+    let client = &chat.plan.groups[0].client;
+    let (polled_at, statuses) = loop {
+        let polled_at = engine.clock.now();
+        let statuses = client.digests().await;
+        if agree_on_index(&statuses) || engine.clock.now() >= deadline {
+            break (polled_at, statuses);
+        }
+        engine.clock.sleep(CONVERGE_POLL_INTERVAL).await;
+    };
+    for (node, status) in statuses {
+        engine.recorder.record(Event::Observed(Observed {
+            at: engine.clock.now(),
+            asked: Some(polled_at),
+            system: engine.system.clone(),
+            node,
+            status,
+        }));
+    }
+}
+
+/// Returns whether every node responded and the replicas of each group have applied the same index.
+fn agree_on_index(statuses: &[(String, Option<NodeStatus>)]) -> bool {
+    let mut applied = BTreeMap::new();
+    statuses.iter().all(|(_, status)| {
+        status.as_ref().is_some_and(|status| {
+            status.groups.iter().all(|group| {
+                let first = *applied.entry(&group.group).or_insert(group.applied);
+                first == group.applied
+            })
+        })
+    })
+}

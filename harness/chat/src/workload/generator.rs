@@ -1,0 +1,77 @@
+//! The generator trait for load classes other than `send`. A generator produces one operation for each scheduled
+//! instant.
+
+use std::{
+    future::Future,
+    pin::Pin,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use firedrill_core::base::Nanos;
+use firedrill_workload::{
+    RetryBudget,
+    engine::{AttemptPolicy, Intent},
+};
+use rand::Rng as _;
+use rand_chacha::ChaCha8Rng;
+
+use super::{
+    ChatState, class, contacts::ContactsGenerator, groups::GroupGenerator, open_app::OpenGenerator,
+    presence::PresenceGenerator, receipts::ReceiptGenerator, sign_up::SignUpGenerator,
+};
+
+/// A generated operation: its intent and the future that performs it.
+pub(super) struct Op {
+    pub(super) intent: Intent,
+    pub(super) work: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+impl Op {
+    /// Creates an operation that runs `work` with the intent.
+    pub(super) fn new<F>(chat: &Arc<ChatState>, intent: Intent, work: impl FnOnce(Arc<ChatState>, Intent) -> F) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        Self {
+            work: Box::pin(work(Arc::clone(chat), intent.clone())),
+            intent,
+        }
+    }
+}
+
+/// Generates the operations of one load.
+pub(super) trait Generator: Send {
+    /// Returns the operation scheduled at `intended`.
+    fn next(&mut self, chat: &Arc<ChatState>, intended: Nanos) -> Op;
+}
+
+/// Returns the generator for load `number`, or `None` for a `send` load.
+pub(super) fn for_load(chat: &ChatState, number: usize) -> Option<Box<dyn Generator>> {
+    match chat.plan.loads[number].class {
+        class::GROUP => Some(Box::new(GroupGenerator::new(chat, number))),
+        class::SIGN_UP => Some(Box::new(SignUpGenerator::new(chat, number))),
+        class::CONTACTS => Some(Box::new(ContactsGenerator::new(chat, number))),
+        class::OPEN => Some(Box::new(OpenGenerator::new(chat, number))),
+        class::RECEIPT => Some(Box::new(ReceiptGenerator::new(chat, number))),
+        class::PRESENCE => Some(Box::new(PresenceGenerator::new(chat, number))),
+        _ => None,
+    }
+}
+
+/// Returns a random number below `bound`.
+pub(super) fn below(rng: &mut ChaCha8Rng, bound: usize) -> usize {
+    let bound = u64::try_from(bound.max(1)).unwrap_or(u64::MAX);
+    usize::try_from(rng.next_u64() % bound).unwrap_or(0)
+}
+
+/// Returns the timeout and retry policy of load `load`.
+pub(super) fn policy(chat: &ChatState, load: usize) -> AttemptPolicy {
+    let spec = &chat.plan.loads[load];
+    let budget = RetryBudget::new(spec.retry, chat.plan.engine.clock.now());
+    AttemptPolicy {
+        retry: spec.retry,
+        timeout: Duration::from_millis(spec.op_timeout_ms),
+        budget: Some(Arc::new(Mutex::new(budget))),
+    }
+}

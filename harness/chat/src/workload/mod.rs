@@ -1,0 +1,384 @@
+//! The chat workload: users who message each other, and devices that receive the messages.
+//!
+//! - `class`, `loads`, `spec`: the operation classes, their keys in scenarios, and their settings in plans.
+//! - `client`: the calls that the workload makes.
+//! - `population`: users, devices and conversation pairs.
+//! - `affinity`: picks accounts and pairs on the shards of a client's zone.
+//! - `prepare`: rate-limited sign-ups, logins and stream setup.
+//! - `sender`: dispatches scheduled operations and sends messages.
+//! - `generator`: the trait for the other load classes, implemented in `groups`, `sign_up`, `contacts`, `open_app`,
+//!   `receipts` and `presence`.
+//! - `spillover`, `spillover_routes`: users arriving from, or leaving for, another system.
+//! - `user_pool`: picks users for loads that create none of their own.
+//! - `reader`: reads conversations during the load.
+//! - `listener`: a device that receives, acknowledges and reconnects. `device` is its state machine.
+//! - `deliveries`: the count of pending deliveries.
+//! - `finish`: drain, fence and read-back.
+
+mod affinity;
+pub mod class;
+pub mod client;
+mod contacts;
+mod deliveries;
+pub mod device;
+mod finish;
+mod generator;
+mod groups;
+mod listener;
+mod loads;
+mod open_app;
+mod population;
+mod prepare;
+mod presence;
+mod reader;
+mod receipts;
+mod sender;
+mod sign_up;
+mod spec;
+mod spillover;
+mod spillover_routes;
+#[cfg(test)]
+mod tests;
+mod user_pool;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use firedrill_core::{
+    base::{RngStreams, RunClock},
+    history::{Class, Outcome, Recorder},
+};
+use firedrill_workload::{
+    LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError, WorkloadStats,
+    dispatcher::{Dispatcher, Executor},
+    engine::{Engine, lock},
+};
+use tokio::sync::{Notify, watch};
+
+use self::{
+    client::ChatClient, deliveries::DeliveryTracker, population::Population, spec::ChatSettings,
+    spillover_routes::SpilloverRoutes,
+};
+
+pub use loads::{ContactsEntry, GroupEntry, SharedUsersEntry, SignUpEntry, SpilloverEntry};
+pub use spec::{ActivitySpec, ContactsSpec, GroupSpec, SignUpSpec, SpilloverSpec};
+
+/// The classes of the loads that the workload runs.
+pub const LOADS: &[Class] = &[
+    Class::Send,
+    class::GROUP,
+    class::SIGN_UP,
+    class::CONTACTS,
+    class::OPEN,
+    class::RECEIPT,
+    class::PRESENCE,
+];
+
+/// Users who share a network path to the service.
+pub struct ClientGroup {
+    /// Labels for all their operations, such as `zone` -> `europe`.
+    pub labels: BTreeMap<String, String>,
+    /// The nearby shards that hold their accounts and conversations. Empty without zone affinity.
+    pub home: BTreeSet<String>,
+    /// Their client.
+    pub client: Arc<dyn ChatClient>,
+    /// A separate client on the same path for listening devices, so that a reconnect storm does not queue ahead of
+    /// sends.
+    pub devices: Arc<dyn ChatClient>,
+}
+
+/// The configuration of a chat workload.
+pub struct ChatConfig {
+    /// The system's name.
+    pub system: String,
+    /// The system's index within the run. It keeps the IDs of different systems distinct.
+    pub number: u16,
+    /// Loads of class `send`, `group`, `sign_up`, `contacts`, `open`, `receipt` or `presence`. The last three require a
+    /// `send` or `group` load.
+    pub loads: Vec<LoadSpec>,
+    /// The client groups, to which users are assigned round-robin; at least one.
+    pub groups: Vec<ClientGroup>,
+    /// The background reader's client. It shares its leader cache with no group.
+    pub reader: Arc<dyn ChatClient>,
+    /// The client of an optional second reader that never refreshes its shard map.
+    pub stale_reader: Option<Arc<dyn ChatClient>>,
+    /// The service's total login limit per second. `None` means unlimited.
+    pub login_per_s: Option<f64>,
+    /// Records every operation.
+    pub recorder: Recorder,
+    /// The run's clock.
+    pub clock: RunClock,
+    /// The run's seeded random streams.
+    pub streams: RngStreams,
+}
+
+/// The workload for a messaging service.
+pub struct ChatWorkload {
+    executor: Executor,
+    devices: Executor,
+    plan: Arc<ChatPlan>,
+    chat: Option<Arc<ChatState>>,
+    dispatcher: Option<Dispatcher>,
+    /// The routes by which users arrive and leave.
+    spillovers: SpilloverRoutes,
+    listeners: Vec<tokio::task::JoinHandle<()>>,
+}
+
+/// State that is fixed at construction.
+struct ChatPlan {
+    engine: Arc<Engine>,
+    number: u16,
+    loads: Vec<LoadSpec>,
+    /// The settings of each load.
+    settings: Vec<ChatSettings>,
+    groups: Vec<ClientGroup>,
+    reader: Arc<dyn ChatClient>,
+    stale_reader: Option<Arc<dyn ChatClient>>,
+    login_per_s: Option<f64>,
+}
+
+/// State shared by all tasks once the users have signed up.
+struct ChatState {
+    plan: Arc<ChatPlan>,
+    population: Population,
+    /// The user indexes of each load.
+    ranges: Vec<std::ops::Range<usize>>,
+    /// The chat groups.
+    groups: groups::GroupRegistry,
+    /// Users who signed up during the load.
+    newcomers: sign_up::Newcomers,
+    /// The highest position delivered to each user, by conversation.
+    delivered_positions: receipts::DeliveredPositions,
+    /// The conversation pairs of each load.
+    pairs: Vec<Vec<(usize, usize)>>,
+    /// One probe per probed shard.
+    probes: Vec<sender::Probe>,
+    deliveries: Mutex<DeliveryTracker>,
+    mode: watch::Sender<Mode>,
+    /// Notified when a stream or cursor changes.
+    changed: Notify,
+    connected: AtomicU64,
+    settled: AtomicU64,
+    /// Makes this run's login nonces differ from those of other runs.
+    salt: u64,
+}
+
+/// The listeners' current mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Mode {
+    /// Receive, acknowledge in batches, and reconnect when the stream is lost.
+    Listen,
+    /// Like `Listen`, but acknowledge immediately.
+    Settle,
+    /// Sessions have been fenced: do not log in again.
+    Fenced,
+    /// Exit.
+    Stop,
+}
+
+impl ChatWorkload {
+    /// Creates the workload without starting it.
+    ///
+    /// # Errors
+    /// Fails if a load has an unsupported class, fewer than two users or invalid limits, or if threads cannot be
+    /// started.
+    pub fn new(config: ChatConfig) -> Result<Self, WorkloadError> {
+        if config.loads.is_empty() || config.groups.is_empty() {
+            return Err(WorkloadError(
+                "a messaging workload needs at least one load and one client group".to_owned(),
+            ));
+        }
+        let settings = config.loads.iter().map(check).collect::<Result<_, _>>()?;
+        let needs_users = config.loads.iter().any(|load| user_pool::reuses_users(load.class));
+        if needs_users && !config.loads.iter().any(|load| user_pool::creates_users(load.class)) {
+            return Err(WorkloadError(
+                "`open`, `receipt` and `presence` loads reuse the users of other loads: add a `send` or \
+                 `group` load"
+                    .to_owned(),
+            ));
+        }
+        let executor = Executor::new(&config.clock)?;
+        let devices = Executor::for_listeners(&config.clock)?;
+        let engine = Engine::new(
+            &config.system,
+            config.number,
+            config.recorder,
+            config.clock,
+            config.streams,
+        );
+        let plan = ChatPlan {
+            engine,
+            number: config.number,
+            loads: config.loads,
+            settings,
+            groups: config.groups,
+            reader: config.reader,
+            stale_reader: config.stale_reader,
+            login_per_s: config.login_per_s,
+        };
+        Ok(Self {
+            executor,
+            devices,
+            plan: Arc::new(plan),
+            chat: None,
+            dispatcher: None,
+            spillovers: SpilloverRoutes::default(),
+            listeners: Vec::new(),
+        })
+    }
+
+    fn chat(&self) -> Result<&Arc<ChatState>, WorkloadError> {
+        let unprepared = || WorkloadError("the workload is not prepared: no users have signed up".to_owned());
+        self.chat.as_ref().ok_or_else(unprepared)
+    }
+}
+
+/// Validates `load` and returns its settings.
+fn check(load: &LoadSpec) -> Result<ChatSettings, WorkloadError> {
+    let settings = ChatSettings::of(load).map_err(|error| {
+        WorkloadError(format!(
+            "a load of `{}` has invalid settings: {error}",
+            load.class.name()
+        ))
+    })?;
+    let reuses_users = user_pool::reuses_users(load.class);
+    let problem = if !LOADS.contains(&load.class) {
+        format!(
+            "a messaging service takes loads of `send`, `group`, `sign_up`, `contacts`, `open`, `receipt` and `presence`, not of `{}`",
+            load.class.name()
+        )
+    } else if reuses_users && load.users > 0 {
+        format!(
+            "a load of `{}` reuses the users of other loads, so it cannot have {} users of its own",
+            load.class.name(),
+            load.users
+        )
+    } else if !reuses_users && load.users < 2 && load.class != class::SIGN_UP {
+        format!(
+            "a load of `{}` needs at least 2 users, not {}",
+            load.class.name(),
+            load.users
+        )
+    } else if load.class == class::GROUP && settings.group.is_none_or(|group| group.groups == 0) {
+        "a load of `group` needs at least 1 group".to_owned()
+    } else if !(1..=10).contains(&load.devices) {
+        format!("a user has 1 to 10 devices, not {}", load.devices)
+    } else if load.retry.attempts == 0 || load.op_timeout_ms == 0 || load.in_flight_max == 0 {
+        "a load's attempts, timeout and in-flight limit must each be at least 1".to_owned()
+    } else {
+        return Ok(settings);
+    };
+    Err(WorkloadError(problem))
+}
+
+#[async_trait::async_trait]
+impl Workload for ChatWorkload {
+    fn track_users(&mut self, trackers: &UserTrackers) {
+        self.spillovers = SpilloverRoutes::among(trackers);
+    }
+
+    async fn prepare(&mut self) -> Result<(), WorkloadError> {
+        let plan = Arc::clone(&self.plan);
+        let chat = Arc::new(self.executor.run(prepare::sign_up_and_log_in(plan)).await??);
+        for slot in 0..chat.population.slots.len() {
+            let listening = listener::listen(Arc::clone(&chat), slot);
+            self.listeners.push(self.devices.handle().spawn(listening));
+        }
+        self.chat = Some(Arc::clone(&chat));
+        spillover::register_users(&chat, &self.spillovers);
+        self.executor.run(prepare::all_connected(Arc::clone(&chat))).await??;
+        self.executor.run(async move { groups::prepare(&chat).await }).await?
+    }
+
+    async fn start(&mut self) -> Result<(), WorkloadError> {
+        let chat = Arc::clone(self.chat()?);
+        self.dispatcher = Some(sender::start(&chat, &self.executor)?);
+        spillover::start_accepting(&chat, &self.spillovers, &self.executor);
+        Ok(())
+    }
+
+    fn progress(&self) -> Progress {
+        let engine = &self.plan.engine;
+        let now = engine.clock.now();
+        let Some(chat) = &self.chat else {
+            return engine.stats().progress();
+        };
+        let mut deliveries = lock(&chat.deliveries);
+        let (overdue, pending) = (deliveries.overdue(now), deliveries.pending());
+        drop(deliveries);
+        for (intended, devices) in overdue {
+            for _ in 0..devices {
+                engine.count_delivery(Outcome::Failed, intended, now);
+            }
+        }
+        Progress {
+            pending,
+            sessions_connected: chat.connected.load(Ordering::Relaxed),
+            sessions_total: chat.population.slots.len() as u64,
+            ..engine.stats().progress()
+        }
+    }
+
+    fn stats(&self) -> WorkloadStats {
+        self.plan.engine.stats()
+    }
+
+    fn control(&self) -> Arc<WorkloadControl> {
+        Arc::clone(&self.plan.engine.control)
+    }
+
+    async fn stop_sending(&mut self) {
+        if let Some(mut dispatcher) = self.dispatcher.take() {
+            dispatcher.stop();
+        }
+        spillover::stop_accepting(&self.plan, &self.spillovers);
+        self.plan.engine.stop();
+        self.plan.engine.idle().await;
+    }
+
+    fn pending(&self) -> u64 {
+        self.chat.as_ref().map_or(0, |chat| lock(&chat.deliveries).pending())
+    }
+
+    async fn drain(&mut self, timeout: Duration) -> bool {
+        match self.chat() {
+            Ok(chat) => finish::drain(chat, timeout).await,
+            Err(_) => true,
+        }
+    }
+
+    async fn fence(&mut self) -> Result<(), WorkloadError> {
+        let chat = Arc::clone(self.chat()?);
+        self.executor.run(finish::fence(chat)).await?
+    }
+
+    async fn read_back(&mut self) -> ReadBackSummary {
+        let Ok(chat) = self.chat().map(Arc::clone) else {
+            return ReadBackSummary::default();
+        };
+        // If the task ended early, report no log as complete.
+        self.executor.run(finish::read_back(chat)).await.unwrap_or_default()
+    }
+
+    async fn shut_down(&mut self) {
+        if let Some(mut dispatcher) = self.dispatcher.take() {
+            dispatcher.stop();
+        }
+        spillover::stop_accepting(&self.plan, &self.spillovers);
+        self.plan.engine.stop();
+        if let Some(chat) = &self.chat {
+            chat.mode.send_replace(Mode::Stop);
+        }
+        for listener in self.listeners.drain(..) {
+            // Listeners check the mode at every wait. A panic in one has already been printed.
+            let _ended = listener.await;
+        }
+        self.plan.engine.abandon_open_attempts();
+    }
+}

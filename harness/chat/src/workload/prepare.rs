@@ -1,0 +1,316 @@
+//! Setup before the load: signs users up, logs devices in below the service's rate limit, and waits for their streams.
+
+use std::{sync::Arc, time::Duration};
+
+use firedrill_core::{
+    base::Nanos,
+    history::{Class, Subject},
+};
+use firedrill_workload::{
+    LoadSpec, RetrySpec, Schedule, ScheduleSpec, WorkloadError,
+    client::CallFailure,
+    engine::{AttemptPolicy, Intent},
+};
+use rand::Rng as _;
+use tokio::{sync::Notify, task::JoinSet};
+
+use super::{
+    ChatPlan, ChatState, Mode, affinity, class,
+    client::{Account, OpenedSession},
+    deliveries::DeliveryTracker,
+    population::{ConversationInfo, Population, pairs},
+    sender::Probe,
+};
+use crate::history::ChatSubject;
+
+/// Concurrent sign-ups.
+pub(super) const SIGN_UP_CONCURRENCY: usize = 32;
+/// Fraction of the service's login limit to use.
+const LOG_IN_SHARE: f64 = 0.85;
+/// Logins per second if the service has no limit.
+const LOG_INS_PER_S: f64 = 500.0;
+/// Timeout for all streams to open after the last login.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of probe accounts. Their pairs are enough to cover hundreds of shards.
+const PROBERS_MAX: usize = 64;
+const PROBERS_PER_ROUND: usize = 4;
+
+/// Returns a persistent retry policy for operations that the run depends on. Its 30 attempts take about half a minute.
+pub(super) fn setup_policy(timeout: Duration) -> AttemptPolicy {
+    AttemptPolicy {
+        retry: RetrySpec {
+            attempts: 30,
+            base_ms: 50,
+            cap_ms: 2000,
+            ..RetrySpec::default()
+        },
+        timeout,
+        budget: None,
+    }
+}
+
+pub(super) async fn sign_up_and_log_in(plan: Arc<ChatPlan>) -> Result<ChatState, WorkloadError> {
+    let mut population = Population::default();
+    let mut ranges = Vec::new();
+    for load in &plan.loads {
+        let first = population.users.len();
+        for _ in 0..load.users {
+            add(&plan, &mut population, load.devices);
+        }
+        ranges.push((first, load));
+    }
+    sign_up(&plan, &mut population, 0).await?;
+    let mut all_pairs = Vec::new();
+    let mut people = Vec::new();
+    for (number, (first, load)) in ranges.into_iter().enumerate() {
+        let mut rng = plan.engine.streams.stream(&format!("pairs {number}"));
+        let count = usize::try_from(load.users).unwrap_or(usize::MAX);
+        people.push(first..first + count);
+        // Only `send` loads have direct conversations.
+        let writing = if load.class == Class::Send { count } else { 0 };
+        let local = affinity::pairs(&plan.groups, &population, first..first + writing, &mut rng);
+        all_pairs.push(if local.is_empty() {
+            pairs(first, writing, &mut rng)
+        } else {
+            local
+        });
+    }
+    let probes = probes(&plan, &mut population).await?;
+    for (a, b) in all_pairs.iter().flatten().copied() {
+        register_conversation(&plan, &mut population, a, b);
+    }
+    let chat = ChatState {
+        salt: plan.engine.streams.stream("nonces").next_u64(),
+        delivered_positions: super::receipts::DeliveredPositions::of_loads(&plan.loads),
+        plan,
+        population,
+        ranges: people,
+        groups: super::groups::GroupRegistry::default(),
+        newcomers: super::sign_up::Newcomers::default(),
+        pairs: all_pairs,
+        probes,
+        deliveries: std::sync::Mutex::new(DeliveryTracker::default()),
+        mode: tokio::sync::watch::Sender::new(Mode::Listen),
+        changed: Notify::new(),
+        connected: 0.into(),
+        settled: 0.into(),
+    };
+    let chat = Arc::new(chat);
+    log_in_all(&chat).await?;
+    Arc::into_inner(chat).ok_or_else(|| WorkloadError("a login task is still running after setup".to_owned()))
+}
+
+/// Adds a user with a phone number that is unique within the run.
+fn add(plan: &ChatPlan, population: &mut Population, devices: u32) -> usize {
+    let number = population.users.len();
+    let group = number % plan.groups.len();
+    let phone = affinity::phone(&plan.groups[group], format!("+999{:03}{number:07}", plan.number));
+    population.add(phone, group, devices)
+}
+
+/// Registers the conversation of two users and returns its shard.
+fn register_conversation(plan: &ChatPlan, population: &mut Population, a: usize, b: usize) -> String {
+    let client = &plan.groups[0].client;
+    let (conversation, shard) = client.conversation(population.users[a].user, population.users[b].user);
+    let info = ConversationInfo {
+        shard: shard.clone(),
+        reader: a,
+    };
+    population.conversations.insert(conversation, info);
+    shard
+}
+
+/// Signs up all users from index `from` on.
+async fn sign_up(plan: &Arc<ChatPlan>, population: &mut Population, from: usize) -> Result<(), WorkloadError> {
+    let mut tasks = JoinSet::new();
+    let mut waiting = (from..population.users.len()).collect::<Vec<_>>().into_iter();
+    loop {
+        while tasks.len() < SIGN_UP_CONCURRENCY
+            && let Some(person) = waiting.next()
+        {
+            let (plan, phone) = (Arc::clone(plan), population.users[person].phone.clone());
+            let group = population.users[person].group;
+            let policy = setup_policy(Duration::from_secs(3));
+            tasks.spawn(async move { (person, sign_up_one(&plan, group, phone, &policy).await) });
+        }
+        let Some(ended) = tasks.join_next().await else {
+            return Ok(());
+        };
+        let (person, account) = ended.map_err(|e| WorkloadError(format!("a sign-up task ended early: {e}")))?;
+        let phone = &population.users[person].phone;
+        let account = account.map_err(|e| {
+            WorkloadError(format!(
+                "failed to sign up {phone}: {}; check that the service is up",
+                e.reason
+            ))
+        })?;
+        population.users[person].user = account.user;
+    }
+}
+
+/// Signs up one phone number. A registered number keeps its account.
+pub(super) async fn sign_up_one(
+    plan: &ChatPlan,
+    group: usize,
+    phone: String,
+    policy: &AttemptPolicy,
+) -> Result<Account, CallFailure> {
+    let engine = &plan.engine;
+    let intent = sign_up_intent(plan, group, &phone, 0, engine.clock.now());
+    let group = &plan.groups[group];
+    let call = || group.client.sign_up(&phone, policy.timeout);
+    engine.perform(&intent, policy, call).await
+}
+
+/// Builds the intent to sign up `phone` from client group `group`. Session 0 marks the load's own users.
+pub(super) fn sign_up_intent(plan: &ChatPlan, group: usize, phone: &str, session: u64, intended: Nanos) -> Intent {
+    let group = &plan.groups[group];
+    Intent {
+        id: plan.engine.next_id(),
+        session,
+        class: class::SIGN_UP,
+        needs: group.client.shard_of_phone(phone),
+        groups: group.labels.clone(),
+        probe: false,
+        intended,
+        subject: Subject::custom(ChatSubject::Account {
+            phone: phone.to_owned(),
+            user: None,
+            created: None,
+        }),
+    }
+}
+
+/// Signs up probe accounts until every shard holds the conversation of some pair of them.
+async fn probes(plan: &Arc<ChatPlan>, population: &mut Population) -> Result<Vec<Probe>, WorkloadError> {
+    let Some((load, _)) = probing(&plan.loads) else {
+        return Ok(Vec::new());
+    };
+    let shards = plan.groups[0].client.shards();
+    let first = population.users.len();
+    let mut found: Vec<Probe> = Vec::new();
+    while found.len() < shards.len() && population.users.len() - first < PROBERS_MAX {
+        let from = population.users.len();
+        for _ in 0..PROBERS_PER_ROUND {
+            add(plan, population, 1);
+        }
+        sign_up(plan, population, from).await?;
+        for b in from..population.users.len() {
+            for a in first..b {
+                let (_, shard) = plan.groups[0]
+                    .client
+                    .conversation(population.users[a].user, population.users[b].user);
+                let local = affinity::is_local(&plan.groups, &population.users[a], &population.users[b], &shard);
+                if local && shards.contains(&shard) && found.iter().all(|probe| probe.shard != shard) {
+                    register_conversation(plan, population, a, b);
+                    let pair = (a, b);
+                    found.push(Probe { load, pair, shard });
+                }
+            }
+        }
+    }
+    if let Some(shard) = shards
+        .iter()
+        .find(|shard| found.iter().all(|probe| probe.shard != **shard))
+    {
+        return Err(WorkloadError(format!(
+            "cannot probe {shard}: it holds no conversation among {PROBERS_MAX} probe accounts"
+        )));
+    }
+    found.sort_by(|a, b| a.shard.cmp(&b.shard));
+    Ok(found)
+}
+
+/// Returns the index and probe rate of the first load with a probe. One probe per shard is enough.
+pub(super) fn probing(loads: &[LoadSpec]) -> Option<(usize, f64)> {
+    loads
+        .iter()
+        .enumerate()
+        .find_map(|(number, load)| Some((number, load.probe?.per_s)))
+}
+
+/// Logs in every device, at a constant rate below the limit.
+async fn log_in_all(chat: &Arc<ChatState>) -> Result<(), WorkloadError> {
+    let engine = &chat.plan.engine;
+    let per_s = chat
+        .plan
+        .login_per_s
+        .map_or(LOG_INS_PER_S, |limit| limit * LOG_IN_SHARE);
+    let spec = ScheduleSpec::Constant { per_s };
+    let mut schedule = Schedule::new(&spec, engine.clock.now(), &engine.streams, "log-ins")
+        .map_err(|e| WorkloadError(format!("invalid login schedule: {e}")))?;
+    let mut tasks = JoinSet::new();
+    for slot in 0..chat.population.slots.len() {
+        let at = schedule.next_instant();
+        engine.clock.sleep_until(at).await;
+        let chat = Arc::clone(chat);
+        tasks.spawn(async move { (slot, log_in(&chat, slot, at).await) });
+    }
+    while let Some(ended) = tasks.join_next().await {
+        let (slot, opened) = ended.map_err(|e| WorkloadError(format!("a login task ended early: {e}")))?;
+        let phone = &chat.population.users[chat.population.slots[slot].person].phone;
+        opened.map_err(|e| {
+            WorkloadError(format!(
+                "failed to log in {phone}: {}; check that the service is up",
+                e.reason
+            ))
+        })?;
+    }
+    Ok(())
+}
+
+/// Logs in one device, with persistent retries.
+pub(super) async fn log_in(chat: &ChatState, slot: usize, intended: Nanos) -> Result<OpenedSession, CallFailure> {
+    let engine = &chat.plan.engine;
+    let device = &chat.population.slots[slot];
+    let person = &chat.population.users[device.person];
+    let group = &chat.plan.groups[person.group];
+    let intent = Intent {
+        id: engine.next_id(),
+        session: Population::session_number(slot),
+        class: Class::LogIn,
+        needs: group.client.shard_of_user(person.user),
+        groups: group.labels.clone(),
+        probe: false,
+        intended,
+        subject: Subject::Device {
+            user: person.user,
+            device: device.device,
+            session: None,
+        },
+    };
+    let nonce = device.next_nonce(chat.salt);
+    let policy = setup_policy(Duration::from_secs(3));
+    let call = || {
+        let client = &group.client;
+        client.open_session(person.user, device.device, nonce, policy.timeout)
+    };
+    let opened = engine.perform(&intent, &policy, call).await?;
+    device.set_session(opened.session);
+    Ok(opened)
+}
+
+/// Waits until every device has an open stream.
+pub(super) async fn all_connected(chat: Arc<ChatState>) -> Result<(), WorkloadError> {
+    let total = chat.population.slots.len() as u64;
+    let clock = chat.plan.engine.clock;
+    let deadline = clock.now().plus(CONNECT_TIMEOUT);
+    loop {
+        let changed = chat.changed.notified();
+        let connected = chat.connected.load(std::sync::atomic::Ordering::Relaxed);
+        if connected == total {
+            return Ok(());
+        }
+        tokio::select! {
+            biased;
+            () = changed => {}
+            () = clock.sleep_until(deadline) => {
+                return Err(WorkloadError(format!(
+                    "only {connected} of {total} devices have an open stream {} s after login; check that the \
+                     service is up",
+                    CONNECT_TIMEOUT.as_secs()
+                )));
+            }
+        }
+    }
+}

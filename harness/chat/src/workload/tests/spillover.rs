@@ -1,0 +1,228 @@
+//! Tests user spillover between two in-memory services.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use firedrill_check as check;
+use firedrill_system::{
+    ScriptedEffect, ScriptedOutage, ScriptedSpec, System as _, WorkloadContext, scripted::Scripted,
+};
+
+use super::{
+    accounts::{run_check, sign_up_load},
+    *,
+};
+use crate::history::ChatSubject;
+use crate::workload::{
+    spec::{ActivitySpec, SignUpSpec, SpilloverSpec},
+    spillover_routes::{SpilloverRoutes, route_into},
+};
+
+const DEAD: (u64, u64) = (4000, 10_000);
+const AFTER_MS: u64 = 1000;
+
+#[tokio::test(start_paused = true)]
+async fn unserved_users_spill_over_once_and_some_return() {
+    let at_w = LoadSpec {
+        system: "w".to_owned(),
+        users: 40,
+        ..load()
+    };
+    let at_t = LoadSpec {
+        system: "t".to_owned(),
+        schedule: ScheduleSpec::Constant { per_s: 5.0 },
+        settings: ActivitySpec::SignUp(SignUpSpec {
+            refugees: Some(SpilloverSpec {
+                of: "w".to_owned(),
+                after_ms: AFTER_MS,
+                return_percent: 50,
+            }),
+            ..SignUpSpec::default()
+        })
+        .to_settings(),
+        ..sign_up_load()
+    };
+    let (clock, streams) = (RunClock::start_virtual(), RngStreams::new(7));
+    let recorder = Recorder::in_memory(Header {
+        format: FORMAT.to_owned(),
+        plan: serde_json::Value::Null,
+        started: String::new(),
+        versions: BTreeMap::new(),
+        registered_checks: Vec::new(),
+    });
+    let trackers = UserTrackers::from_iter(route_into(&at_t, streams));
+    let dead = Behaviour {
+        dead: Some(DEAD),
+        ..Behaviour::default()
+    };
+    let (mut w, _) = setup_system(0, clock, &recorder, dead, vec![at_w]);
+    let (mut t, _) = setup_system(1, clock, &recorder, Behaviour::default(), vec![at_t]);
+    let all: [&mut ChatWorkload; 2] = [&mut w, &mut t];
+    for workload in all {
+        workload.track_users(&trackers);
+        workload.prepare().await.expect("prepared");
+        workload.start().await.expect("started");
+    }
+    assert!(
+        clock.now() < Nanos::from_millis(DEAD.0),
+        "prepared at {:?}",
+        clock.now()
+    );
+    clock.sleep_until(Nanos::from_millis(DEAD.1 + 4000)).await;
+    for workload in [&mut t, &mut w] {
+        workload.stop_sending().await;
+        assert!(workload.drain(Duration::from_secs(20)).await, "drained");
+        workload.fence().await.expect("fenced");
+        workload.read_back().await;
+        workload.shut_down().await;
+    }
+
+    // Each user signs up once, with the same phone number, at the moment of giving up.
+    let mut arrivals: BTreeMap<String, Nanos> = BTreeMap::new();
+    let mut scheduled = 0;
+    for op in ops(&recorder, class::SIGN_UP) {
+        let Some(ChatSubject::Account { phone, .. }) = op.subject.get() else {
+            continue;
+        };
+        if op.system != "t" || op.session == 0 {
+            continue;
+        }
+        if !phone.starts_with("+999000") {
+            scheduled += 1;
+            continue;
+        }
+        assert_eq!(
+            arrivals.insert(phone.clone(), op.intended),
+            None,
+            "{phone} arrived twice"
+        );
+        let late = op.sent.since(op.intended);
+        assert!(
+            op.outcome == Outcome::Ok && late < Duration::from_millis(5),
+            "{phone}: {late:?}"
+        );
+    }
+    assert_eq!(arrivals.len(), 40, "every user gave up");
+    assert!(scheduled >= 45, "scheduled sign-ups are unaffected: {scheduled}");
+    let first = Nanos::from_millis(DEAD.0 + AFTER_MS);
+    assert!(
+        arrivals
+            .values()
+            .all(|at| *at >= first && *at < Nanos::from_millis(DEAD.1))
+    );
+
+    // Users who left permanently send nothing more on `w`; the others resume.
+    let accounts = ops(&recorder, class::SIGN_UP).into_iter().filter(|op| op.system == "w");
+    let phones: BTreeMap<u64, String> = accounts
+        .filter_map(|op| match op.subject.get() {
+            Some(ChatSubject::Account { phone, user, .. }) => Some(((*user)?, phone.clone())),
+            _ => None,
+        })
+        .collect();
+    let mut back = BTreeSet::new();
+    for op in ops(&recorder, Class::Send).iter().filter(|op| !op.probe) {
+        let Subject::Item { author, .. } = op.subject else {
+            continue;
+        };
+        if op.intended > Nanos::from_millis(DEAD.1) {
+            back.insert(phones[&author].clone());
+        }
+    }
+    assert!((10..=30).contains(&back.len()), "{} came back", back.len());
+    assert_eq!(
+        [trackers["w"].summary()],
+        [format!(
+            "of 40 users of w, 40 gave up and signed up at t; {} of them came back",
+            back.len()
+        )]
+    );
+    let found = run_check(&recorder, "account");
+    assert_eq!(found.verdict, check::Verdict::Pass, "{found:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn unserved_users_of_another_kind_of_system_leave_after_timeout_and_stop_sending() {
+    let clock = RunClock::start_virtual();
+    let recorder = Recorder::in_memory(Header {
+        format: FORMAT.to_owned(),
+        plan: serde_json::Value::Null,
+        started: String::new(),
+        versions: BTreeMap::new(),
+        registered_checks: Vec::new(),
+    });
+    let target = ScriptedSpec {
+        service_us: 2000,
+        outages: vec![ScriptedOutage {
+            at_ms: 2000,
+            for_ms: 5000,
+            effect: ScriptedEffect::Dead {},
+            reaction: None,
+        }],
+    };
+    // Each of 50 users sends one request per second.
+    let requests = LoadSpec {
+        system: "w".to_owned(),
+        class: Class::Request,
+        users: 50,
+        schedule: ScheduleSpec::Constant { per_s: 50.0 },
+        probe: None,
+        retry: RetrySpec {
+            attempts: 1,
+            ..RetrySpec::default()
+        },
+        op_timeout_ms: 250,
+        in_flight_max: 10_000,
+        ..load()
+    };
+    let signing_up = LoadSpec {
+        system: "t".to_owned(),
+        class: class::SIGN_UP,
+        settings: ActivitySpec::SignUp(SignUpSpec {
+            refugees: Some(SpilloverSpec {
+                of: "w".to_owned(),
+                after_ms: 1500,
+                return_percent: 0,
+            }),
+            ..SignUpSpec::default()
+        })
+        .to_settings(),
+        ..requests.clone()
+    };
+    let trackers = UserTrackers::from_iter(route_into(&signing_up, RngStreams::new(5)));
+    let gave_up = Arc::new(Mutex::new(Vec::new()));
+    let sink = Arc::clone(&gave_up);
+    let spillover = SpilloverRoutes::among(&trackers)
+        .from("w")
+        .expect("it has a spillover route");
+    spillover.start_accepting(Box::new(move |arrival| sink.lock().unwrap().push(arrival.left_at)));
+    let system = Scripted::new("w", &target).unwrap();
+    let context = WorkloadContext {
+        recorder: recorder.clone(),
+        clock,
+        streams: RngStreams::new(5),
+        number: 0,
+    };
+    let mut workload = system.workload(&[requests], context).unwrap();
+    workload.track_users(&trackers);
+    workload.prepare().await.unwrap();
+    let (from, to) = (
+        clock.now().plus(Duration::from_secs(2)),
+        clock.now().plus(Duration::from_secs(7)),
+    );
+    workload.start().await.unwrap();
+    clock.sleep_until(to.plus(Duration::from_secs(3))).await;
+    workload.stop_sending().await;
+    workload.shut_down().await;
+    let gave_up = gave_up.lock().unwrap().clone();
+    assert_eq!(gave_up.len(), 50, "every user leaves exactly once");
+    let patience = Duration::from_millis(1500);
+    let (first, last) = (from.plus(patience), from.plus(patience + Duration::from_secs(1)));
+    assert!(gave_up.iter().all(|at| *at >= first && *at <= last), "{gave_up:?}");
+    let events = recorder.recorded().events;
+    let sent_after = |after: Nanos| {
+        events
+            .iter()
+            .filter(|it| matches!(it, Event::Op(op) if op.sent > after))
+            .count()
+    };
+    assert!(sent_after(Nanos(0)) > 150 && sent_after(last) == 0);
+}

@@ -1,0 +1,51 @@
+//! Lets an extension tell the analysis how to interpret the history of its system.
+
+use std::sync::LazyLock;
+
+use super::SystemView;
+use crate::registry::merge;
+
+/// Knowledge about a system that the analysis of its history needs. Register it with
+/// [`register_history_extension!`](crate::register_history_extension).
+pub trait HistoryExtension: Sync {
+    /// Returns the extension's unique name.
+    fn name(&self) -> &'static str;
+
+    /// Returns the error codes with which a healthy system rejects an invalid request. Such a request has failed, but
+    /// counts as served. The codes apply to all systems.
+    fn application_errors(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    /// Completes the index of a system of any kind, for example with the recipients of its items. Called after items
+    /// and their positions are known, and before the expected deliveries are derived.
+    fn index(&self, _system: &mut SystemView) {}
+}
+
+/// Registers a [`HistoryExtension`]. The argument must be a constant expression.
+#[macro_export]
+macro_rules! register_history_extension {
+    ($extension:expr) => {
+        $crate::registry::inventory::submit! { $crate::history::RegisteredExtension(&$extension) }
+    };
+}
+
+#[doc(hidden)]
+pub struct RegisteredExtension(pub &'static dyn HistoryExtension);
+
+inventory::collect!(RegisteredExtension);
+
+/// Returns the registered extensions in name order.
+pub(super) fn all() -> &'static [&'static dyn HistoryExtension] {
+    static ALL: LazyLock<Vec<&'static dyn HistoryExtension>> = LazyLock::new(|| {
+        let registered = inventory::iter::<RegisteredExtension>.into_iter().map(|it| it.0);
+        merge("history extension", [], registered, |it| it.name())
+    });
+    &ALL
+}
+
+/// Returns whether `error` is one of the [`HistoryExtension::application_errors`].
+#[must_use]
+pub fn is_application_error(error: Option<&str>) -> bool {
+    error.is_some_and(|error| all().iter().any(|it| it.application_errors().contains(&error)))
+}

@@ -1,0 +1,238 @@
+//! The registry of fault kinds, and [`FaultSpec`], which holds a fault of any registered kind.
+
+use std::{any::Any, collections::BTreeSet, fmt, sync::Arc, sync::LazyLock};
+
+use firedrill_backend::{Capability, Plane};
+use firedrill_core::{
+    base::{SettingsError, did_you_mean, parse_settings},
+    registry::{inventory, merge},
+    target::{Target, Topology},
+};
+use schemars::{Schema, SchemaGenerator};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+use serde_json::Value;
+
+use crate::{
+    operation::Interrupt,
+    resolve::{ResolveContext, ResolvedFault},
+    spec::{FaultKind, FaultKindInfo, SpecError},
+};
+
+/// Makes a [`FaultKind`] available to scenarios: `register_fault!(Kill);`.
+#[macro_export]
+macro_rules! register_fault {
+    ($kind:ty) => {
+        $crate::inventory::submit!($crate::RegisteredFault::of::<$kind>());
+    };
+}
+
+/// A fault kind in the registry. It dereferences to the kind's metadata.
+#[derive(Clone, Copy, Debug)]
+pub struct RegisteredFault {
+    info: FaultKindInfo,
+    parse: fn(&Value) -> Result<FaultSpec, SettingsError>,
+    schema: fn(&mut SchemaGenerator) -> Schema,
+}
+
+inventory::collect!(RegisteredFault);
+
+impl RegisteredFault {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn of<K: FaultKind>() -> Self {
+        Self {
+            info: K::INFO,
+            parse: |value| parse_settings::<K>(value).map(FaultSpec::from),
+            schema: SchemaGenerator::subschema_for::<K>,
+        }
+    }
+
+    /// Parses the parameters of a fault of this kind.
+    ///
+    /// # Errors
+    /// Returns the first invalid key or value.
+    pub fn parse(&self, parameters: &Value) -> Result<FaultSpec, SettingsError> {
+        (self.parse)(parameters)
+    }
+
+    /// Returns the JSON schema of the parameters.
+    pub fn schema(&self, generator: &mut SchemaGenerator) -> Schema {
+        (self.schema)(generator)
+    }
+}
+
+impl std::ops::Deref for RegisteredFault {
+    type Target = FaultKindInfo;
+
+    fn deref(&self) -> &FaultKindInfo {
+        &self.info
+    }
+}
+
+/// Returns all fault kinds, sorted by group and name.
+#[must_use]
+pub fn all() -> &'static [RegisteredFault] {
+    static ALL: LazyLock<Vec<RegisteredFault>> = LazyLock::new(|| {
+        let registered = inventory::iter::<RegisteredFault>.into_iter().copied();
+        let mut all = merge("fault", [], registered, |kind| kind.name);
+        all.sort_by_key(|kind| kind.group);
+        all
+    });
+    &ALL
+}
+
+/// Returns the fault kind called `name`.
+#[must_use]
+pub fn find(name: &str) -> Option<&'static RegisteredFault> {
+    all().iter().find(|kind| kind.name == name)
+}
+
+/// The object-safe part of [`FaultKind`].
+trait AnyFault: Any + fmt::Debug + Send + Sync {
+    fn parameters(&self) -> serde_json::Result<Value>;
+    fn check(&self, topology: &Topology) -> Result<(), SpecError>;
+    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError>;
+    fn targets(&self) -> Vec<&Target>;
+    fn plane(&self) -> Option<Plane>;
+    fn interrupt(&self) -> Option<&Interrupt>;
+    fn needs(&self) -> BTreeSet<Capability>;
+}
+
+impl<K: FaultKind> AnyFault for K {
+    fn parameters(&self) -> serde_json::Result<Value> {
+        serde_json::to_value(self)
+    }
+    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
+        FaultKind::check(self, topology)
+    }
+    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        FaultKind::resolve(self, context)
+    }
+    fn targets(&self) -> Vec<&Target> {
+        FaultKind::targets(self)
+    }
+    fn plane(&self) -> Option<Plane> {
+        FaultKind::plane(self)
+    }
+    fn interrupt(&self) -> Option<&Interrupt> {
+        FaultKind::interrupt(self)
+    }
+    fn needs(&self) -> BTreeSet<Capability> {
+        FaultKind::needs(self)
+    }
+}
+
+/// A fault as specified in a scenario: one kind and its parameters. It serializes as `{ kind: parameters }`.
+///
+/// Create one from the parameters: `FaultSpec::from(Kill(Target::Leader))`.
+#[derive(Clone)]
+pub struct FaultSpec {
+    info: &'static FaultKindInfo,
+    fault: Arc<dyn AnyFault>,
+}
+
+impl<K: FaultKind> From<K> for FaultSpec {
+    fn from(fault: K) -> Self {
+        Self {
+            info: const { &K::INFO },
+            fault: Arc::new(fault),
+        }
+    }
+}
+
+impl FaultSpec {
+    /// Returns the metadata of this fault's kind.
+    #[must_use]
+    pub const fn info(&self) -> &'static FaultKindInfo {
+        self.info
+    }
+
+    /// Returns the name of this fault's kind.
+    #[must_use]
+    pub const fn kind(&self) -> &'static str {
+        self.info.name
+    }
+
+    /// Returns the parameters if this fault is of kind `K`.
+    #[must_use]
+    pub fn get<K: FaultKind>(&self) -> Option<&K> {
+        (&*self.fault as &dyn Any).downcast_ref()
+    }
+
+    /// Returns whether this fault is of kind `K`.
+    #[must_use]
+    pub fn is<K: FaultKind>(&self) -> bool {
+        self.get::<K>().is_some()
+    }
+
+    /// Validates the parameters before the run.
+    ///
+    /// # Errors
+    /// Returns the invalid value and a remedy.
+    pub fn check(&self, topology: &Topology) -> Result<(), SpecError> {
+        self.fault.check(topology)
+    }
+
+    pub(crate) fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        self.fault.resolve(context)
+    }
+
+    /// Returns the targets that the parameters refer to.
+    #[must_use]
+    pub fn targets(&self) -> Vec<&Target> {
+        self.fault.targets()
+    }
+
+    /// Returns the network plane, if the fault acts on one.
+    #[must_use]
+    pub fn plane(&self) -> Option<Plane> {
+        self.fault.plane()
+    }
+
+    /// Returns the interrupt, if this is an admin operation that has one.
+    #[must_use]
+    pub fn interrupt(&self) -> Option<&Interrupt> {
+        self.fault.interrupt()
+    }
+
+    /// Returns the capabilities required of the backend and the system.
+    #[must_use]
+    pub fn needs(&self) -> BTreeSet<Capability> {
+        self.fault.needs()
+    }
+}
+
+impl fmt::Debug for FaultSpec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.fault.fmt(f)
+    }
+}
+
+impl PartialEq for FaultSpec {
+    fn eq(&self, other: &Self) -> bool {
+        self.kind() == other.kind() && self.fault.parameters().ok() == other.fault.parameters().ok()
+    }
+}
+
+impl Eq for FaultSpec {}
+
+impl Serialize for FaultSpec {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let parameters = self.fault.parameters().map_err(ser::Error::custom)?;
+        serializer.collect_map([(self.kind(), parameters)])
+    }
+}
+
+impl<'de> Deserialize<'de> for FaultSpec {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut entries = serde_json::Map::deserialize(deserializer)?.into_iter();
+        let (Some((name, parameters)), None) = (entries.next(), entries.next()) else {
+            return Err(de::Error::custom("expected exactly one fault, such as `kill: leader`"));
+        };
+        let kind = find(&name).ok_or_else(|| {
+            let hint = did_you_mean(&name, all().iter().map(|kind| kind.name));
+            de::Error::custom(format!("unknown fault `{name}`; {hint}"))
+        })?;
+        kind.parse(&parameters).map_err(de::Error::custom)
+    }
+}
