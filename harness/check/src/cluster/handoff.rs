@@ -12,7 +12,7 @@ use firedrill_core::{
     history::{History, Migration, MigrationEnd, Operation, Outcome, SystemView},
 };
 
-use crate::{CheckAccumulator, cluster::ownership::check_any_served, describe};
+use crate::{CheckAccumulator, cluster::served::check_any_served, describe};
 
 /// The fault kind that hands off conversations.
 const SPLIT_KIND: &str = "split_shard";
@@ -59,12 +59,7 @@ pub(crate) fn check_checksums(system: &SystemView, tally: &mut CheckAccumulator)
 }
 
 /// Checks that after a handoff, every response for the destination shard came from its leader.
-pub(crate) fn check_served_by_leader(
-    history: &History,
-    system: &SystemView,
-    requires_owner: impl Fn(&Operation) -> bool,
-    tally: &mut CheckAccumulator,
-) {
+pub(crate) fn check_served_by_leader(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
     let all = handoffs(history, system);
     if all.is_empty() {
         return;
@@ -75,7 +70,7 @@ pub(crate) fn check_served_by_leader(
         let asked = system
             .attempts
             .iter()
-            .filter(|op| op.needs == handoff.to && op.outcome == Outcome::Ok && requires_owner(op))
+            .filter(|op| op.needs == handoff.to && op.outcome == Outcome::Ok && op.class.info().requires_owner)
             // An operation that overlaps a handoff may be served by a different shard.
             .filter(|op| op.intended > handoff.ended && !all.iter().any(|other| other.overlaps(op)))
             .filter(|op| {

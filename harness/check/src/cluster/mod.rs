@@ -4,3 +4,4 @@ pub(crate) mod consensus;
 pub(crate) mod handoff;
 pub(crate) mod ownership;
 pub(crate) mod replicas;
+mod served;

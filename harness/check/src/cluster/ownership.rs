@@ -5,20 +5,18 @@
 //! node must serve it. The new replica must also match the source; the service compares their checksums at one log
 //! index before promoting it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
     base::Nanos,
-    history::{FaultWindow, History, Migration, Move, MovePhase, Operation, Outcome, ReplicaChecksums, SystemView},
+    history::{History, Migration, Move, MovePhase, Outcome, ReplicaChecksums, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, cluster::handoff, describe};
-
-/// How long a shard with traffic may go unserved after a move.
-const SERVE_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::{
+    CheckAccumulator, Checker,
+    cluster::{handoff, served::check_any_served},
+    describe,
+};
 
 pub(crate) struct Ownership;
 
@@ -43,7 +41,7 @@ impl Checker for Ownership {
         for left in replaced_clusters(system) {
             check_old_cluster_stops_serving(system, &left, tally);
         }
-        handoff::check_served_by_leader(history, system, |op| op.class.info().requires_owner, tally);
+        handoff::check_served_by_leader(history, system, tally);
         handoff::check_available(history, system, tally);
     }
 }
@@ -310,12 +308,6 @@ fn check_old_owner_stops_leading(system: &SystemView, moved: &CompletedMove<'_>,
     }
 }
 
-/// Returns whether the fault is itself a move, which should not cause unavailability.
-fn is_move(history: &History, fault: &FaultWindow) -> bool {
-    let asked_for = |it: &Migration| it.id == fault.id && it.operation.is_some();
-    fault.kind == "move_replica" || history.migrations.iter().any(asked_for)
-}
-
 fn check_available(history: &History, system: &SystemView, moved: &CompletedMove<'_>, tally: &mut CheckAccumulator) {
     let until = history.load_end().min(moved.back);
     let asked = system
@@ -325,34 +317,4 @@ fn check_available(history: &History, system: &SystemView, moved: &CompletedMove
     check_any_served(history, system, asked, (moved.done, until), tally, || {
         (moved.it.group.clone(), moved.describe())
     });
-}
-
-/// Checks that at least one operation in `asked` between `moved` and `until` succeeded. `describe` returns what had to
-/// be served and why.
-pub(crate) fn check_any_served<'a>(
-    history: &History,
-    system: &SystemView,
-    asked: impl Iterator<Item = &'a Operation>,
-    (moved, until): (Nanos, Nanos),
-    tally: &mut CheckAccumulator,
-    describe: impl FnOnce() -> (String, String),
-) {
-    let due = moved.plus(SERVE_TIMEOUT);
-    // An active or recently healed fault could explain the unavailability.
-    let disturbed = history.faults_of(&system.name).any(|fault| {
-        let ended = fault.ended().map_or(Nanos(u64::MAX), |at| at.plus(SERVE_TIMEOUT));
-        fault.effective.is_some_and(|effective| effective < until) && ended > moved && !is_move(history, fault)
-    });
-    let asked: Vec<_> = asked.filter(|it| it.sent > moved && it.done <= until).collect();
-    if disturbed || due > until || !asked.iter().any(|it| it.done >= due) {
-        return;
-    }
-    tally.add_assertions(1);
-    if asked.iter().all(|it| it.outcome != Outcome::Ok) {
-        tally.violated(due, || {
-            let (what, why) = describe();
-            let (moved, until) = (describe::timestamp(moved), describe::timestamp(until));
-            format!("no node served {what} from {moved} to {until}, although {why}")
-        });
-    }
 }
