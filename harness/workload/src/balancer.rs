@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Mutex};
 
-use crate::engine::lock;
+use firedrill_core::base::lock;
 
 /// Consecutive failures after which a node counts as down. Fewer can be a service's normal error rate.
 const DOWN_AFTER: u32 = 3;

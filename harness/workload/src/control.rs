@@ -12,10 +12,10 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::base::{Nanos, RunClock};
+use firedrill_core::base::{Nanos, RunClock, lock};
 use tokio::sync::watch;
 
-use crate::{DisconnectControl, PauseControl, engine::lock};
+use crate::{DisconnectControl, PauseControl};
 
 /// Timeout for the dispatcher to apply a new rate.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);

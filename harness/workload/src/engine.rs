@@ -4,14 +4,14 @@ use std::{
     collections::BTreeMap,
     future::Future,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use firedrill_core::{
-    base::{Nanos, RngStreams, RunClock},
+    base::{Nanos, RngStreams, RunClock, lock},
     history::{Class, Event, Operation, Outcome, Recorder, Subject, Trigger, is_application_error},
 };
 use tokio::sync::watch;
@@ -426,11 +426,6 @@ impl Engine {
 fn is_served<A>(result: &Result<A, CallFailure>) -> bool {
     let decided = |failure: &CallFailure| failure.definitely_failed && is_application_error(Some(&failure.reason));
     result.as_ref().map_or_else(decided, |_| true)
-}
-
-/// Locks `mutex` and ignores poisoning, because the data stays valid after a panic elsewhere.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

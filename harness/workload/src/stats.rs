@@ -5,9 +5,9 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use firedrill_core::base::RunClock;
+use firedrill_core::base::{RunClock, lock};
 
-use crate::{Progress, engine::lock, meter::Meter};
+use crate::{Progress, meter::Meter};
 
 /// Reads a workload's live statistics. It is cheap to clone and may outlive the workload.
 #[derive(Clone)]

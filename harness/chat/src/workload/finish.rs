@@ -7,20 +7,21 @@ use std::{
 };
 
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, lock},
     history::{Event, NodeStatus, Observed, ReadBack, SessionChange, SessionEvent},
 };
 use firedrill_workload::{
     ReadBackSummary, RetrySpec, WorkloadError, back_off,
     client::{AttemptResult, CallFailure},
-    engine::{AttemptPolicy, lock},
+    engine::AttemptPolicy,
 };
 use tokio::task::JoinSet;
 
 use super::{
-    ChatState, Mode, contacts, open_app,
+    ChatState, Mode,
+    accounts::{SIGN_UP_CONCURRENCY, sign_up_one},
+    contacts, open_app,
     population::Population,
-    prepare::{SIGN_UP_CONCURRENCY, sign_up_one},
 };
 use crate::history::Membership;
 use crate::history::group_changes;

@@ -16,10 +16,7 @@ use firedrill_workload::{
 use rand::Rng as _;
 use rand_chacha::ChaCha8Rng;
 
-use super::{
-    ChatState, class, contacts::ContactsGenerator, groups::GroupGenerator, open_app::OpenGenerator,
-    presence::PresenceGenerator, receipts::ReceiptGenerator, sign_up::SignUpGenerator,
-};
+use super::ChatState;
 
 /// A generated operation: its intent and the future that performs it.
 pub(super) struct Op {
@@ -44,19 +41,6 @@ impl Op {
 pub(super) trait Generator: Send {
     /// Returns the operation scheduled at `intended`.
     fn next(&mut self, chat: &Arc<ChatState>, intended: Nanos) -> Op;
-}
-
-/// Returns the generator for load `number`, or `None` for a `send` load.
-pub(super) fn for_load(chat: &ChatState, number: usize) -> Option<Box<dyn Generator>> {
-    match chat.plan.loads[number].class {
-        class::GROUP => Some(Box::new(GroupGenerator::new(chat, number))),
-        class::SIGN_UP => Some(Box::new(SignUpGenerator::new(chat, number))),
-        class::CONTACTS => Some(Box::new(ContactsGenerator::new(chat, number))),
-        class::OPEN => Some(Box::new(OpenGenerator::new(chat, number))),
-        class::RECEIPT => Some(Box::new(ReceiptGenerator::new(chat, number))),
-        class::PRESENCE => Some(Box::new(PresenceGenerator::new(chat, number))),
-        _ => None,
-    }
 }
 
 /// Returns a random number below `bound`.

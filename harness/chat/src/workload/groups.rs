@@ -12,23 +12,24 @@ use std::{
 };
 
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, lock},
     history::{Class, Event, Subject},
 };
 use firedrill_workload::{
     WorkloadError,
     client::CallFailure,
-    engine::{AttemptPolicy, Intent, lock},
+    engine::{AttemptPolicy, Intent},
     payload,
 };
 use rand_chacha::ChaCha8Rng;
 
 use super::{
-    ChatState, class,
+    ChatState,
+    accounts::setup_policy,
+    class,
     client::{Caller, MembershipRequest, MembershipResult, OutgoingMessage},
     generator::{Generator, Op, below, policy},
     population::Population,
-    prepare::setup_policy,
     spec::GroupSpec,
 };
 use crate::history::{Answer, ChangeKind, ChatSubject, QueryResult};

@@ -8,13 +8,13 @@ use std::{
 };
 
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, lock},
     history::{Delivered, Event, Notification, Outcome, SessionChange, SessionEvent, Subject},
 };
 use firedrill_workload::{
     ClientRestart, DisconnectDirectives, DisconnectedUntil, PauseShares, RetrySpec, back_off,
     client::{AttemptResult, CallFailure},
-    engine::{Intent, lock},
+    engine::Intent,
     is_selected, payload,
 };
 use rand::Rng as _;
@@ -22,11 +22,12 @@ use rand_chacha::ChaCha8Rng;
 use tokio::sync::watch;
 
 use super::{
-    ChatState, Mode, class,
+    ChatState, Mode,
+    accounts::log_in,
+    class,
     client::{DeviceStream, StreamCursor, StreamEvent},
     device::{Device, Reaction},
     population::Population,
-    prepare::log_in,
 };
 use crate::history::Notice;
 

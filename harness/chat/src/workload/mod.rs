@@ -4,7 +4,9 @@
 //! - `client`: the calls that the workload makes.
 //! - `population`: users, devices and conversation pairs.
 //! - `affinity`: picks accounts and pairs on the shards of a client's zone.
+//! - `accounts`: the sign-up and login calls.
 //! - `prepare`: rate-limited sign-ups, logins and stream setup.
+//! - `probe`: the conversation that probes each shard.
 //! - `sender`: dispatches scheduled operations and sends messages.
 //! - `generator`: the trait for the other load classes, implemented in `groups`, `sign_up`, `contacts`, `open_app`,
 //!   `receipts` and `presence`.
@@ -15,6 +17,7 @@
 //! - `deliveries`: the count of pending deliveries.
 //! - `finish`: drain, fence and read-back.
 
+mod accounts;
 mod affinity;
 pub mod class;
 pub mod client;
@@ -30,6 +33,7 @@ mod open_app;
 mod population;
 mod prepare;
 mod presence;
+mod probe;
 mod reader;
 mod receipts;
 mod sender;
@@ -51,13 +55,13 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{RngStreams, RunClock},
+    base::{RngStreams, RunClock, lock},
     history::{Class, Outcome, Recorder},
 };
 use firedrill_workload::{
     LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError, WorkloadStats,
     dispatcher::{Dispatcher, Executor},
-    engine::{Engine, lock},
+    engine::Engine,
 };
 use tokio::sync::{Notify, watch};
 
@@ -158,7 +162,7 @@ struct ChatState {
     /// The conversation pairs of each load.
     pairs: Vec<Vec<(usize, usize)>>,
     /// One probe per probed shard.
-    probes: Vec<sender::Probe>,
+    probes: Vec<probe::Probe>,
     deliveries: Mutex<DeliveryTracker>,
     mode: watch::Sender<Mode>,
     /// Notified when a stream or cursor changes.

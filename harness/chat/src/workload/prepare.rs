@@ -2,29 +2,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use firedrill_core::{
-    base::Nanos,
-    history::{Class, Subject},
-};
-use firedrill_workload::{
-    LoadSpec, RetrySpec, Schedule, ScheduleSpec, WorkloadError,
-    client::CallFailure,
-    engine::{AttemptPolicy, Intent},
-};
+use firedrill_core::history::Class;
+use firedrill_workload::{Schedule, ScheduleSpec, WorkloadError};
 use rand::Rng as _;
 use tokio::{sync::Notify, task::JoinSet};
 
 use super::{
-    ChatPlan, ChatState, Mode, affinity, class,
-    client::{Account, OpenedSession},
+    ChatPlan, ChatState, Mode,
+    accounts::{SIGN_UP_CONCURRENCY, log_in, setup_policy, sign_up_one},
+    affinity,
     deliveries::DeliveryTracker,
     population::{ConversationInfo, Population, pairs},
-    sender::Probe,
+    probe::{Probe, probing},
 };
-use crate::history::ChatSubject;
 
-/// Concurrent sign-ups.
-pub(super) const SIGN_UP_CONCURRENCY: usize = 32;
 /// Fraction of the service's login limit to use.
 const LOG_IN_SHARE: f64 = 0.85;
 /// Logins per second if the service has no limit.
@@ -34,20 +25,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of probe accounts. Their pairs are enough to cover hundreds of shards.
 const PROBERS_MAX: usize = 64;
 const PROBERS_PER_ROUND: usize = 4;
-
-/// Returns a persistent retry policy for operations that the run depends on. Its 30 attempts take about half a minute.
-pub(super) fn setup_policy(timeout: Duration) -> AttemptPolicy {
-    AttemptPolicy {
-        retry: RetrySpec {
-            attempts: 30,
-            base_ms: 50,
-            cap_ms: 2000,
-            ..RetrySpec::default()
-        },
-        timeout,
-        budget: None,
-    }
-}
 
 pub(super) async fn sign_up_and_log_in(plan: Arc<ChatPlan>) -> Result<ChatState, WorkloadError> {
     let mut population = Population::default();
@@ -148,39 +125,6 @@ async fn sign_up(plan: &Arc<ChatPlan>, population: &mut Population, from: usize)
     }
 }
 
-/// Signs up one phone number. A registered number keeps its account.
-pub(super) async fn sign_up_one(
-    plan: &ChatPlan,
-    group: usize,
-    phone: String,
-    policy: &AttemptPolicy,
-) -> Result<Account, CallFailure> {
-    let engine = &plan.engine;
-    let intent = sign_up_intent(plan, group, &phone, 0, engine.clock.now());
-    let group = &plan.groups[group];
-    let call = || group.client.sign_up(&phone, policy.timeout);
-    engine.perform(&intent, policy, call).await
-}
-
-/// Builds the intent to sign up `phone` from client group `group`. Session 0 marks the load's own users.
-pub(super) fn sign_up_intent(plan: &ChatPlan, group: usize, phone: &str, session: u64, intended: Nanos) -> Intent {
-    let group = &plan.groups[group];
-    Intent {
-        id: plan.engine.next_id(),
-        session,
-        class: class::SIGN_UP,
-        needs: group.client.shard_of_phone(phone),
-        groups: group.labels.clone(),
-        probe: false,
-        intended,
-        subject: Subject::custom(ChatSubject::Account {
-            phone: phone.to_owned(),
-            user: None,
-            created: None,
-        }),
-    }
-}
-
 /// Signs up probe accounts until every shard holds the conversation of some pair of them.
 async fn probes(plan: &Arc<ChatPlan>, population: &mut Population) -> Result<Vec<Probe>, WorkloadError> {
     let Some((load, _)) = probing(&plan.loads) else {
@@ -221,14 +165,6 @@ async fn probes(plan: &Arc<ChatPlan>, population: &mut Population) -> Result<Vec
     Ok(found)
 }
 
-/// Returns the index and probe rate of the first load with a probe. One probe per shard is enough.
-pub(super) fn probing(loads: &[LoadSpec]) -> Option<(usize, f64)> {
-    loads
-        .iter()
-        .enumerate()
-        .find_map(|(number, load)| Some((number, load.probe?.per_s)))
-}
-
 /// Logs in every device, at a constant rate below the limit.
 async fn log_in_all(chat: &Arc<ChatState>) -> Result<(), WorkloadError> {
     let engine = &chat.plan.engine;
@@ -257,37 +193,6 @@ async fn log_in_all(chat: &Arc<ChatState>) -> Result<(), WorkloadError> {
         })?;
     }
     Ok(())
-}
-
-/// Logs in one device, with persistent retries.
-pub(super) async fn log_in(chat: &ChatState, slot: usize, intended: Nanos) -> Result<OpenedSession, CallFailure> {
-    let engine = &chat.plan.engine;
-    let device = &chat.population.slots[slot];
-    let person = &chat.population.users[device.person];
-    let group = &chat.plan.groups[person.group];
-    let intent = Intent {
-        id: engine.next_id(),
-        session: Population::session_number(slot),
-        class: Class::LogIn,
-        needs: group.client.shard_of_user(person.user),
-        groups: group.labels.clone(),
-        probe: false,
-        intended,
-        subject: Subject::Device {
-            user: person.user,
-            device: device.device,
-            session: None,
-        },
-    };
-    let nonce = device.next_nonce(chat.salt);
-    let policy = setup_policy(Duration::from_secs(3));
-    let call = || {
-        let client = &group.client;
-        client.open_session(person.user, device.device, nonce, policy.timeout)
-    };
-    let opened = engine.perform(&intent, &policy, call).await?;
-    device.set_session(opened.session);
-    Ok(opened)
 }
 
 /// Waits until every device has an open stream.

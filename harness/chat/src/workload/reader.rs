@@ -24,7 +24,7 @@ use firedrill_workload::{
     engine::{AttemptPolicy, Intent},
 };
 
-use super::{ChatState, class, client::Caller, population::Population, sender::Probe};
+use super::{ChatState, class, client::Caller, population::Population, probe::Probe};
 
 /// Reads per second of each watched conversation.
 const PER_S: f64 = 2.0;

@@ -6,11 +6,11 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use firedrill_core::{base::Nanos, history::Subject};
-use firedrill_workload::{
-    LoadSpec,
-    engine::{AttemptPolicy, lock},
+use firedrill_core::{
+    base::{Nanos, lock},
+    history::Subject,
 };
+use firedrill_workload::{LoadSpec, engine::AttemptPolicy};
 
 use super::{
     ChatState, class,

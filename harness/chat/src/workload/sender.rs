@@ -6,37 +6,24 @@ use std::{
 };
 
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, lock},
     history::{Class, Subject},
 };
 use firedrill_workload::{
     MergedSchedules, RetryBudget, Schedule, ScheduleSpec, WorkloadError,
     dispatcher::{Dispatcher, Executor},
-    engine::{AttemptPolicy, Intent, lock},
+    engine::{AttemptPolicy, Intent},
     payload,
 };
 
 use super::{
-    ChatState,
-    client::OutgoingMessage,
-    generator::{self, Generator},
-    listener::retry_if_session_ended,
-    population::Population,
-    prepare::probing,
-    reader,
+    ChatState, class, client::OutgoingMessage, contacts::ContactsGenerator, generator::Generator,
+    groups::GroupGenerator, listener::retry_if_session_ended, open_app::OpenGenerator, population::Population,
+    presence::PresenceGenerator, probe::probing, reader, receipts::ReceiptGenerator, sign_up::SignUpGenerator,
 };
 
 /// Delay before the schedules start, so that the first instant is not missed.
 const START_DELAY: Duration = Duration::from_millis(20);
-
-/// The probe of one shard: two accounts whose conversation is on that shard.
-#[derive(Clone, Debug)]
-pub(super) struct Probe {
-    /// The load that defines the probe.
-    pub(super) load: usize,
-    pub(super) pair: (usize, usize),
-    pub(super) shard: String,
-}
 
 /// Starts sending. Schedule n belongs to load n; the probes' schedules follow, and then the reads'.
 pub(super) fn start(chat: &Arc<ChatState>, executor: &Executor) -> Result<Dispatcher, WorkloadError> {
@@ -75,7 +62,7 @@ pub(super) fn start(chat: &Arc<ChatState>, executor: &Executor) -> Result<Dispat
     let mut senders = senders(chat);
     let sending = senders.len();
     let mut generators: Vec<Option<Box<dyn Generator>>> = (0..chat.plan.loads.len())
-        .map(|load| generator::for_load(chat, load))
+        .map(|load| generator_for(chat, load))
         .collect();
     let (chat, handle) = (Arc::clone(chat), executor.handle().clone());
     let submit = move |at, number: usize| {
@@ -270,5 +257,18 @@ async fn perform(chat: &ChatState, mut send: SendOp) {
     if engine.perform(&send.intent, &send.policy, call).await.is_ok() {
         lock(&chat.deliveries).acknowledged(send.intent.id, engine.clock.now(), timeout);
         chat.changed.notify_waiters();
+    }
+}
+
+/// Returns the generator for load `number`, or `None` for a `send` load.
+fn generator_for(chat: &ChatState, number: usize) -> Option<Box<dyn Generator>> {
+    match chat.plan.loads[number].class {
+        class::GROUP => Some(Box::new(GroupGenerator::new(chat, number))),
+        class::SIGN_UP => Some(Box::new(SignUpGenerator::new(chat, number))),
+        class::CONTACTS => Some(Box::new(ContactsGenerator::new(chat, number))),
+        class::OPEN => Some(Box::new(OpenGenerator::new(chat, number))),
+        class::RECEIPT => Some(Box::new(ReceiptGenerator::new(chat, number))),
+        class::PRESENCE => Some(Box::new(PresenceGenerator::new(chat, number))),
+        _ => None,
     }
 }

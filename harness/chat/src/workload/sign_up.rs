@@ -6,14 +6,15 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use firedrill_core::base::Nanos;
-use firedrill_workload::engine::{AttemptPolicy, Intent, lock};
+use firedrill_core::base::{Nanos, lock};
+use firedrill_workload::engine::{AttemptPolicy, Intent};
 use rand_chacha::ChaCha8Rng;
 
 use super::{
-    ChatPlan, ChatState, affinity,
+    ChatPlan, ChatState,
+    accounts::sign_up_intent,
+    affinity,
     generator::{Generator, Op, below, policy},
-    prepare::sign_up_intent,
     spec::{ActivitySpec, SignUpSpec},
 };
 use crate::history::ChatSubject;

@@ -7,8 +7,8 @@ use firedrill_workload::dispatcher::Executor;
 
 use super::{
     ChatPlan, ChatState,
+    accounts::sign_up_intent,
     generator::{Op, policy},
-    prepare::sign_up_intent,
     sign_up::{SESSIONS_FROM, sign_up},
     spillover_routes::SpilloverRoutes,
 };

@@ -12,8 +12,8 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::base::{Nanos, RngStreams, RunClock};
-use firedrill_workload::{LoadSpec, UserTracker, UserTrackers, engine::lock};
+use firedrill_core::base::{Nanos, RngStreams, RunClock, lock};
+use firedrill_workload::{LoadSpec, UserTracker, UserTrackers};
 use rand::Rng as _;
 
 use super::spec::{ActivitySpec, ChatSettings, SpilloverSpec};
