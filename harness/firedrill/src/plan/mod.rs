@@ -5,7 +5,6 @@
 //! capabilities that the machine, backend or build lacks.
 
 mod error;
-mod incident_timeline;
 mod model;
 mod planner;
 mod requirements;

@@ -2,12 +2,12 @@
 
 use std::fmt::Write as _;
 
+use firedrill_core::base::format_outage_offset;
 use firedrill_system::{DiskKind, SystemKind, SystemSpec};
 use firedrill_workload::ScheduleSpec;
 
 use super::{
-    incident_timeline,
-    model::{Plan, Start},
+    model::{DocumentedPlan, Plan, Start},
     systems::registered_info,
 };
 use crate::scenario::{CheckSelection, LoadKind, WhenEvent};
@@ -57,7 +57,7 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
         let of: Vec<[String; 2]> = of.into_iter().chain(links).collect();
         rows(out, "incident", &of)?;
         let title = format!("incident timeline and scenario steps (k = {})", event.k);
-        rows(out, &title, &incident_timeline::rows(plan, event))?;
+        rows(out, &title, &incident_timeline(plan, event))?;
     }
     rows(out, "expected", &expected(plan))?;
     if let Some(claims) = &plan.claims {
@@ -299,6 +299,38 @@ fn expected(plan: &Plan) -> Vec<[String; 2]> {
     clippy::cast_precision_loss,
     reason = "for display: a day in milliseconds is far below 2^52"
 )]
-pub(super) fn seconds(ms: u64) -> String {
+fn seconds(ms: u64) -> String {
     format!("{}s", ms as f64 / 1000.0)
+}
+
+/// Merges the real incident's timeline with the plan's steps, sorted by run time. The columns are the time, the incident
+/// milestone and the step.
+fn incident_timeline(plan: &Plan, incident: &DocumentedPlan) -> Vec<[String; 3]> {
+    let mut rows: Vec<(u64, [String; 3])> = Vec::new();
+    for it in &incident.timeline {
+        let row = if it.row.is_empty() {
+            String::new()
+        } else {
+            format!(" {}", it.row)
+        };
+        let milestone = format!(
+            "{}: {} [{}{row}]",
+            format_outage_offset(it.after_ms),
+            it.what,
+            it.is.name()
+        );
+        rows.push((it.run_ms, [seconds(it.run_ms), milestone, String::new()]));
+    }
+    for step in &plan.steps {
+        // An event-triggered step has no fixed time.
+        let Start::At { ms } = step.at else { continue };
+        let row = |at: u64, what: String| (at, [seconds(at), String::new(), what]);
+        rows.push(row(ms, step.id.clone()));
+        if step.duration_ms() > 0 {
+            let ended = ms.saturating_add(step.duration_ms());
+            rows.push(row(ended, format!("{} ends", step.id)));
+        }
+    }
+    rows.sort_by_key(|(at, _)| *at);
+    rows.into_iter().map(|(_, row)| row).collect()
 }

@@ -4,7 +4,7 @@ use firedrill_core::base::HumanDuration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::model::Provenance;
+use super::provenance::Provenance;
 
 /// Maximum time scale.
 pub(super) const TIME_SCALE_MAX: u32 = 100_000;

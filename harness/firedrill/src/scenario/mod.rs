@@ -16,6 +16,7 @@ mod locate;
 mod model;
 mod paths;
 mod profile;
+mod provenance;
 mod reader;
 mod rules;
 mod schema;
@@ -34,11 +35,12 @@ pub use load::{
 };
 pub use load_kind::{LoadContext, LoadKind, LoadOutline, LoadSettings};
 pub use model::{
-    CheckSelection, ExpectEntry, Provenance, ProvenanceEntry, Ratio, Ratios, Scenario, ScopeEntry, SettleEntry,
-    SteadyEntry, VERSION, ValidityEntry,
+    CheckSelection, ExpectEntry, ProfileEntry, Ratio, Ratios, Scenario, ScopeEntry, SettleEntry, SteadyEntry, VERSION,
+    ValidityEntry,
 };
 pub use paths::{covers, numbers};
-pub use profile::{ProfileEntry, SCALED};
+pub use profile::SCALED;
+pub use provenance::{Provenance, ProvenanceEntry};
 pub use reader::{BYTES_MAX, LoadedScenario, fuzz_load, load, read};
 pub use rules::{Context, Findings};
 pub use schema::{SCHEMA_ID, schema, schema_text};

@@ -5,8 +5,11 @@ use std::{borrow::Cow, collections::BTreeMap, fmt};
 use firedrill_core::base::{Expr, HumanDuration};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde_json::Value;
 
-use super::{incident::Incident, load::LoadEntry, profile::ProfileEntry, step::Step, system::SystemEntry, units::Name};
+use super::{
+    incident::Incident, load::LoadEntry, provenance::ProvenanceEntry, step::Step, system::SystemEntry, units::Name,
+};
 
 /// The version of the scenario format that this build reads.
 pub const VERSION: u32 = 2;
@@ -288,51 +291,6 @@ impl Default for ValidityEntry {
     }
 }
 
-/// How reliable a value is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Provenance {
-    /// Stated by the service's operator.
-    Documented,
-    /// Reported in the press.
-    Reported,
-    /// Third-party speculation.
-    Speculated,
-    /// Calculated from other values.
-    Derived,
-    /// Chosen by the scenario's author.
-    Assumed,
-}
-
-impl Provenance {
-    /// Returns the name used in scenario files.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Documented => "documented",
-            Self::Reported => "reported",
-            Self::Speculated => "speculated",
-            Self::Derived => "derived",
-            Self::Assumed => "assumed",
-        }
-    }
-}
-
-/// The source of some values in the scenario.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ProvenanceEntry {
-    /// Paths of the values, such as `load[0].rate` or `steps`. A path includes everything below it.
-    pub of: Vec<String>,
-    /// How reliable the values are.
-    pub confidence: Provenance,
-    /// The source: a URL, or an id such as `S3.2` from the table of sources in docs/outages.md.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source: Option<String>,
-    /// How the values were obtained.
-    pub note: String,
-}
-
 /// Seven ratios that a scaled-down run must preserve, instead of absolute sizes, to be representative.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -388,4 +346,14 @@ pub enum Ratio {
         /// Why that is acceptable.
         why: String,
     },
+}
+
+/// A variant of a scenario at another scale.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProfileEntry {
+    /// Description of the scale and the machine that it needs.
+    pub description: String,
+    /// Overrides by path, such as `load[0].rate`. Each path must exist in the file.
+    pub set: BTreeMap<String, Value>,
 }

@@ -3,12 +3,7 @@
 //! A file as written is the `scaled` profile, which runs within two minutes on two cores. Other profiles are defined in
 //! the same file as overrides by path.
 
-use std::collections::BTreeMap;
-
 use firedrill_core::base::did_you_mean;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::{
     error::ScenarioError,
@@ -18,16 +13,6 @@ use super::{
 
 /// The name of the default profile, which is the file as written.
 pub const SCALED: &str = "scaled";
-
-/// A variant of a scenario at another scale.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ProfileEntry {
-    /// Description of the scale and the machine that it needs.
-    pub description: String,
-    /// Overrides by path, such as `load[0].rate`. Each path must exist in the file.
-    pub set: BTreeMap<String, Value>,
-}
 
 impl LoadedScenario {
     /// Applies the profile `name`. [`SCALED`] returns the scenario unchanged.
