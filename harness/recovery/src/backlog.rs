@@ -1,6 +1,6 @@
 //! The delivery backlog as clients see it: messages that are acknowledged but not yet delivered.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use firedrill_core::{
     base::Nanos,
@@ -91,16 +91,3 @@ pub(crate) fn drained(
     Measurement::between(healed, drained, context.harness_lag.at(drained))
 }
 
-/// Returns the backlog that the service reports after each status sample, summed over each node's latest sample.
-#[must_use]
-pub fn service_backlog(system: &SystemView) -> Vec<(Nanos, u64)> {
-    let mut latest: BTreeMap<&str, u64> = BTreeMap::new();
-    system
-        .observed
-        .iter()
-        .filter_map(|o| {
-            latest.insert(&o.node, o.status.as_ref()?.backlog);
-            Some((o.at, latest.values().sum()))
-        })
-        .collect()
-}

@@ -28,7 +28,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use backlog::{pending_series, service_backlog};
+pub use backlog::pending_series;
 pub use baseline::Baseline;
 pub use episode::{Episode, RUN, episodes};
 pub use gaps::ClientGaps;

@@ -234,22 +234,9 @@ fn view<'a>(systems: &'a mut BTreeMap<String, SystemView>, name: &str) -> &'a mu
 }
 
 impl SystemView {
-    /// Describes a device for a counterexample.
-    #[must_use]
-    pub fn device_name(user: u64, device: u32) -> String {
-        format!("device {device} of user {user}")
-    }
-
     /// Returns the custom events of type `T`, sorted by start time.
     pub fn events<T: CustomEvent>(&self) -> impl Iterator<Item = &T> {
         self.custom.iter().filter_map(Custom::get)
-    }
-
-    /// Returns the devices of `user`.
-    pub fn devices_of(&self, user: u64) -> impl Iterator<Item = (u32, &Device)> {
-        self.devices
-            .range((user, 0)..=(user, u32::MAX))
-            .map(|((_, device), it)| (*device, it))
     }
 
     /// Returns the messages delivered to `device` in order, excluding discarded retransmissions.

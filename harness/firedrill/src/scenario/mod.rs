@@ -43,7 +43,7 @@ pub use profile::SCALED;
 pub use provenance::{Provenance, ProvenanceEntry};
 pub use reader::{BYTES_MAX, LoadedScenario, fuzz_load, load, read};
 pub use rules::{Context, Findings};
-pub use schema::{SCHEMA_ID, schema, schema_text};
+pub use schema::{schema, schema_text};
 pub use step::{Step, When, WhenEvent};
 pub use system::{
     DiskKind, EffectEntry, FIELDS, KindSpecificField, NODES_MAX, Nodes, OutageEntry, Ready, SystemEntry, TlsEntry,

@@ -4,9 +4,6 @@ use serde_json::Value;
 
 use super::model::Scenario;
 
-/// File name of the schema, relative to the scenarios directory.
-pub const SCHEMA_ID: &str = "scenario.schema.json";
-
 /// Returns the schema.
 #[must_use]
 pub fn schema() -> Value {
