@@ -31,6 +31,9 @@ pub mod describe;
 mod durability;
 mod ordering;
 mod registry;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod validity;

@@ -21,7 +21,10 @@ use firedrill_core::{
 };
 use proptest::prelude::*;
 
-use crate::{Finding, Verdict, all, evaluate};
+use crate::{
+    Finding, Verdict, all, evaluate,
+    testing::{Mutation, assert_verdicts},
+};
 
 fn findings(script: &Script, events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
     let mut history = History::new(script.header(), events);
@@ -147,9 +150,6 @@ fn valid_history_passes_all_exercised_checks() {
     );
     assert!(found["aborted-read"].assertions > 0);
 }
-
-/// The check that must catch a mutation, and the mutation.
-type Mutation = (&'static str, fn(&mut Vec<Event>));
 
 const VIOLATIONS: &[Mutation] = &[
     ("lost-acked", |events| {
@@ -689,41 +689,18 @@ fn groups(events: &mut [Event], change: impl Fn(&str, Nanos, &mut firedrill_core
 fn every_violation_is_caught_by_its_check() {
     let script = script();
     let good = script.events();
-    let mut missed = Vec::new();
-    for (number, (name, mutate)) in VIOLATIONS.iter().enumerate() {
-        let mut events = good.clone();
-        mutate(&mut events);
-        let found = &findings(&script, events)[name];
-        let Some(counterexample) = found
-            .counterexample
-            .as_deref()
-            .filter(|_| found.verdict == Verdict::Fail)
-        else {
-            missed.push(format!("mutation {number} for {name}: {found:?}"));
-            continue;
-        };
-        assert!(
-            counterexample.len() > 20 && counterexample.contains(char::is_numeric),
-            "the counterexample lacks details: {counterexample}"
-        );
-    }
-    assert!(missed.is_empty(), "not caught: {missed:#?}");
+    assert_verdicts(&good, VIOLATIONS, Verdict::Fail, |name, events| {
+        findings(&script, events)[name].clone()
+    });
 }
 
 #[test]
 fn undecidable_histories_are_inconclusive() {
     let script = script();
     let good = script.events();
-    let mut decided = Vec::new();
-    for (number, (name, mutate)) in INCONCLUSIVE.iter().enumerate() {
-        let mut events = good.clone();
-        mutate(&mut events);
-        let found = &findings(&script, events)[name];
-        if found.verdict != Verdict::Unknown || found.reason.is_none() {
-            decided.push(format!("mutation {number} for {name}: {found:?}"));
-        }
-    }
-    assert!(decided.is_empty(), "not inconclusive: {decided:#?}");
+    assert_verdicts(&good, INCONCLUSIVE, Verdict::Unknown, |name, events| {
+        findings(&script, events)[name].clone()
+    });
 }
 
 #[test]

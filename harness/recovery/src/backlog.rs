@@ -90,4 +90,3 @@ pub(crate) fn drained(
     }
     Measurement::between(healed, drained, context.harness_lag.at(drained))
 }
-

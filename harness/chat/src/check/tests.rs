@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use firedrill_check::{Finding, Verdict, all, checker_named, evaluate, registered_names};
+use firedrill_check::{
+    Finding, Verdict, all, checker_named, evaluate, registered_names,
+    testing::{Mutation, assert_verdicts},
+};
 use firedrill_core::{
     base::Nanos,
     history::{
@@ -65,9 +68,6 @@ fn events_with_accounts(script: &Script) -> Vec<Event> {
     events.sort_by_key(Event::at);
     events
 }
-
-/// The check that must catch a mutation, and the mutation.
-type Mutation = (&'static str, fn(&mut Vec<Event>));
 
 const VIOLATIONS: &[Mutation] = &[
     ("cross-user-leak", |events| {
@@ -194,41 +194,18 @@ fn valid_history_passes_all_exercised_checks() {
 fn every_violation_is_caught_by_its_check() {
     let script = script();
     let good = events_with_accounts(&script);
-    let mut missed = Vec::new();
-    for (number, (name, mutate)) in VIOLATIONS.iter().enumerate() {
-        let mut events = good.clone();
-        mutate(&mut events);
-        let found = &findings(&script, events)[name];
-        let Some(counterexample) = found
-            .counterexample
-            .as_deref()
-            .filter(|_| found.verdict == Verdict::Fail)
-        else {
-            missed.push(format!("mutation {number} for {name}: {found:?}"));
-            continue;
-        };
-        assert!(
-            counterexample.len() > 20 && counterexample.contains(char::is_numeric),
-            "the counterexample lacks details: {counterexample}"
-        );
-    }
-    assert!(missed.is_empty(), "not caught: {missed:#?}");
+    assert_verdicts(&good, VIOLATIONS, Verdict::Fail, |name, events| {
+        findings(&script, events)[name].clone()
+    });
 }
 
 #[test]
 fn undecidable_histories_are_inconclusive() {
     let script = script();
     let good = events_with_accounts(&script);
-    let mut decided = Vec::new();
-    for (number, (name, mutate)) in INCONCLUSIVE.iter().enumerate() {
-        let mut events = good.clone();
-        mutate(&mut events);
-        let found = &findings(&script, events)[name];
-        if found.verdict != Verdict::Unknown || found.reason.is_none() {
-            decided.push(format!("mutation {number} for {name}: {found:?}"));
-        }
-    }
-    assert!(decided.is_empty(), "not inconclusive: {decided:#?}");
+    assert_verdicts(&good, INCONCLUSIVE, Verdict::Unknown, |name, events| {
+        findings(&script, events)[name].clone()
+    });
 }
 
 #[test]

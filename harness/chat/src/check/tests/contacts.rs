@@ -12,9 +12,6 @@ use crate::{
     workload::class,
 };
 
-/// Text that the counterexample must contain, and the mutation that causes it.
-type Mutation = (&'static str, fn(&mut Vec<Event>));
-
 /// The checks that this file violates.
 pub(super) const COVERED: [&str; 1] = ["phantom-contact"];
 

@@ -156,9 +156,6 @@ fn last_receipt(events: &mut [Event]) -> (&mut u64, &mut u64) {
     receipts.next().unwrap()
 }
 
-/// The check that must catch a mutation, and the mutation.
-type Mutation = (&'static str, fn(&mut Vec<Event>));
-
 pub(super) const VIOLATIONS: &[Mutation] = &[
     ("unread-count", |events| lists(events, 0)[0].marks.unread = 0),
     // After the drain, the list lacks a message addressed to the user.
