@@ -41,6 +41,9 @@ pub use sweep::{CleanupReport, SweepReport, clean_up_run, sweep};
 
 use firedrill_core::history::ProcessEvent;
 
+/// Any error, for callbacks and adapters that are written outside this crate.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 /// A backend operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackendError {

@@ -11,7 +11,7 @@ use std::{
 
 use firedrill_core::base::{Nanos, StopSignal};
 
-use crate::{BackendError, disk::DiskSpec};
+use crate::{BackendError, BoxError, disk::DiskSpec};
 
 /// Default time from a node's start until it must be ready.
 pub const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -106,13 +106,13 @@ pub struct ReadyCheck {
     attempt: CheckFn,
 }
 
-type CheckFn = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
+type CheckFn = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>> + Send + Sync>;
 
 impl ReadyCheck {
     /// Creates a check from a short `description` and a function that makes one attempt in bounded time.
     pub fn new<F, A>(description: impl Into<String>, attempt: A) -> Self
     where
-        F: Future<Output = Result<(), String>> + Send + 'static,
+        F: Future<Output = Result<(), BoxError>> + Send + 'static,
         A: Fn() -> F + Send + Sync + 'static,
     {
         Self {
@@ -125,7 +125,7 @@ impl ReadyCheck {
     ///
     /// # Errors
     /// Returns why the node is not ready, such as `status 503`.
-    pub async fn attempt(&self) -> Result<(), String> {
+    pub async fn attempt(&self) -> Result<(), BoxError> {
         (self.attempt)().await
     }
 }

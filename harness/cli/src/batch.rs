@@ -11,6 +11,8 @@ use firedrill_report as report;
 use firedrill_report::Readings;
 use serde_json::{Value, json};
 
+use crate::error::FileError;
+
 /// A run to execute.
 #[derive(Clone, Debug)]
 pub(crate) struct Job {
@@ -41,6 +43,18 @@ const SUMMARY_SCHEMA: &str = "firedrill.summary/v1";
 /// Number of directory names to try before giving up.
 const BATCHES_MAX: u32 = 10_000;
 
+/// Why an output directory could not be created.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OutputDirError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(
+    "{} already has {BATCHES_MAX} directories named {prefix}-N; remove some, or choose a directory with --out",
+    .runs.display()
+)]
+    Full { runs: PathBuf, prefix: String },
+}
+
 /// Returns the first job whose scenario and seed repeat an earlier job's. The two would share a directory.
 pub(crate) fn find_duplicate(jobs: &[Job]) -> Option<&Job> {
     let mut seen = BTreeSet::new();
@@ -54,7 +68,7 @@ pub(crate) fn find_duplicate(jobs: &[Job]) -> Option<&Job> {
 ///
 /// # Errors
 /// Fails if the batch directory cannot be created.
-pub(crate) fn assign_dirs(jobs: &mut [Job], named: Option<&Path>) -> Result<Option<PathBuf>, String> {
+pub(crate) fn assign_dirs(jobs: &mut [Job], named: Option<&Path>) -> Result<Option<PathBuf>, OutputDirError> {
     if let [job] = jobs {
         job.dir = named.map(Path::to_owned);
         return Ok(None);
@@ -73,21 +87,20 @@ pub(crate) fn assign_dirs(jobs: &mut [Job], named: Option<&Path>) -> Result<Opti
 ///
 /// # Errors
 /// Fails on an I/O error, or if all numbers are in use.
-pub(crate) fn create_numbered_dir(runs: &Path, prefix: &str) -> Result<PathBuf, String> {
-    let failed = |dir: &Path, error: &io::Error| format!("failed to create {}: {error}", dir.display());
-    fs::create_dir_all(runs).map_err(|error| failed(runs, &error))?;
+pub(crate) fn create_numbered_dir(runs: &Path, prefix: &str) -> Result<PathBuf, OutputDirError> {
+    fs::create_dir_all(runs).map_err(FileError::of("create", runs))?;
     for number in 1..=BATCHES_MAX {
         let dir = runs.join(format!("{prefix}-{number}"));
         match fs::create_dir(&dir) {
             Ok(()) => return Ok(dir),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(failed(&dir, &error)),
+            Err(error) => return Err(FileError::of("create", &dir)(error).into()),
         }
     }
-    Err(format!(
-        "{} already has {BATCHES_MAX} directories named {prefix}-N; remove some, or choose a directory with --out",
-        runs.display()
-    ))
+    Err(OutputDirError::Full {
+        runs: runs.to_owned(),
+        prefix: prefix.to_owned(),
+    })
 }
 
 /// Formats the results of a batch for the terminal.
@@ -157,11 +170,11 @@ pub(crate) fn has_foreign_summary(batch_dir: &Path) -> bool {
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub(crate) fn write(summary: &Value, batch_dir: &Path) -> Result<(), String> {
+pub(crate) fn write(summary: &Value, batch_dir: &Path) -> Result<(), FileError> {
     let path = batch_dir.join("summary.json");
     fs::create_dir_all(batch_dir)
         .and_then(|()| fs::write(&path, format!("{summary:#}\n")))
-        .map_err(|error| format!("failed to write {}: {error}", path.display()))
+        .map_err(FileError::of("write", &path))
 }
 
 /// Returns the output of `--format json`: run.json for a single run, or the summary with each run.json embedded.
@@ -194,13 +207,13 @@ mod tests {
     fn assigns_each_run_its_own_directory() {
         let out = Path::new("out");
         let mut one = [job(1)];
-        assert_eq!(assign_dirs(&mut one, Some(out)), Ok(None));
+        assert_eq!(assign_dirs(&mut one, Some(out)).unwrap(), None);
         assert_eq!(one[0].dir.as_deref(), Some(out));
         let mut two = [job(1), job(2)];
-        assert_eq!(assign_dirs(&mut two, Some(out)), Ok(Some(out.to_owned())));
+        assert_eq!(assign_dirs(&mut two, Some(out)).unwrap(), Some(out.to_owned()));
         assert_eq!(two[1].dir.as_deref(), Some(Path::new("out/x/2")));
         let mut unnamed = [job(1)];
-        assert_eq!(assign_dirs(&mut unnamed, None), Ok(None));
+        assert_eq!(assign_dirs(&mut unnamed, None).unwrap(), None);
         assert_eq!(unnamed[0].dir, None);
     }
 

@@ -9,7 +9,10 @@ use firedrill_core::{base::Exit, history::FILE_NAME};
 use firedrill_report as report;
 use firedrill_report::RunAnalysis;
 
-use crate::output::{Format, github, note, out, out_json};
+use crate::{
+    error::FileError,
+    output::{Format, github, note, out, out_json},
+};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -105,15 +108,21 @@ fn annotations(run: &Path, analysis: &RunAnalysis) -> String {
     github(level, &path, 0, 0, &message)
 }
 
+/// Why no runs were found.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FindRunsError {
+    #[error(transparent)]
+    Search(#[from] FileError),
+    #[error("no run found in {}: a run directory contains {FILE_NAME}", .0.display())]
+    NoRuns(PathBuf),
+}
+
 /// Returns the directories at or below `dir` that contain a history, sorted by name.
-pub(crate) fn find_runs(dir: &Path) -> Result<Vec<PathBuf>, String> {
+pub(crate) fn find_runs(dir: &Path) -> Result<Vec<PathBuf>, FindRunsError> {
     let mut found = Vec::new();
-    collect(dir, DEPTH_MAX, &mut found).map_err(|e| format!("failed to search {}: {e}", dir.display()))?;
+    collect(dir, DEPTH_MAX, &mut found).map_err(FileError::of("search", dir))?;
     if found.is_empty() {
-        return Err(format!(
-            "no run found in {}: a run directory contains {FILE_NAME}",
-            dir.display()
-        ));
+        return Err(FindRunsError::NoRuns(dir.to_owned()));
     }
     Ok(found)
 }
@@ -161,7 +170,7 @@ mod tests {
             fs::create_dir_all(root.path().join(dir)).unwrap();
             fs::write(root.path().join(dir).join(FILE_NAME), "").unwrap();
         }
-        let error = find_runs(root.path()).unwrap_err();
+        let error = find_runs(root.path()).unwrap_err().to_string();
         assert!(error.contains("deep is beyond the limit"), "{error}");
     }
 

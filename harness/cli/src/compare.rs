@@ -3,12 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use firedrill_core::base::{Exit, did_you_mean};
+use firedrill_core::{
+    base::{Exit, did_you_mean},
+    history::HistoryError,
+};
 use firedrill_report as report;
 use firedrill_report::{METRICS, Readings};
 
 use crate::{
-    check::find_runs,
+    check::{FindRunsError, find_runs},
     output::{note, out, out_json},
 };
 
@@ -113,8 +116,21 @@ pub(crate) fn main(args: &Args) -> Exit {
     }
 }
 
+/// Why the runs to compare could not be loaded.
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    #[error(transparent)]
+    Find(#[from] FindRunsError),
+    #[error("failed to analyze {}: {source}", .run.display())]
+    Analyze { run: PathBuf, source: HistoryError },
+    #[error(transparent)]
+    Serialize(#[from] serde_json::Error),
+    #[error(transparent)]
+    Relabel(#[from] report::RelabelError),
+}
+
 /// Loads both sets of runs. With `--mitigation`, each set must be of a single scenario.
-fn both(args: &Args) -> Result<(Readings, Readings), String> {
+fn both(args: &Args) -> Result<(Readings, Readings), LoadError> {
     let (a, b) = (readings(&args.a)?, readings(&args.b)?);
     let b = if args.mitigation { b.relabel_as(&a)? } else { b };
     Ok((a, b))
@@ -122,12 +138,11 @@ fn both(args: &Args) -> Result<(Readings, Readings), String> {
 
 /// Analyzes every run at or below `dir` again, so that a change in the analysis does not show up as a change in the
 /// system.
-fn readings(dir: &Path) -> Result<Readings, String> {
+fn readings(dir: &Path) -> Result<Readings, LoadError> {
     let mut readings = Readings::default();
     for run in find_runs(dir)? {
-        let analysis =
-            report::analyze(&run).map_err(|error| format!("failed to analyze {}: {error}", run.display()))?;
-        let document = serde_json::to_value(report::document(&analysis)).map_err(|error| error.to_string())?;
+        let analysis = report::analyze(&run).map_err(|source| LoadError::Analyze { run, source })?;
+        let document = serde_json::to_value(report::document(&analysis))?;
         readings.add_run(&document);
     }
     Ok(readings)

@@ -288,7 +288,7 @@ fn compose() -> Check {
 fn fuse() -> Check {
     match disk::available() {
         Ok(()) => check("FUSE", Status::Ok, "per-node disks can be mounted"),
-        Err(why) => check("FUSE", Status::Optional, why)
+        Err(why) => check("FUSE", Status::Optional, why.to_string())
             .remedy("required for `disk:` in a command system, which simulates power loss for an external system"),
     }
 }

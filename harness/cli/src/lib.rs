@@ -11,6 +11,7 @@ mod compare;
 mod completions;
 mod convert;
 mod doctor;
+mod error;
 mod explain;
 mod github;
 mod heal;

@@ -23,7 +23,7 @@ pub(crate) fn out(text: &str) {
 }
 
 /// Writes a line to standard error.
-pub(crate) fn note(text: &str) {
+pub(crate) fn note(text: &(impl std::fmt::Display + ?Sized)) {
     let mut stderr = std::io::stderr().lock();
     let _ = writeln!(stderr, "{text}");
 }

@@ -123,7 +123,7 @@ fn locate_scenario(path: &str, directory: &Path, run: &Path) -> PathBuf {
 }
 
 fn yaml(plan: &Plan) -> Result<String, (Exit, String)> {
-    plan.to_yaml().map_err(|error| (Exit::Internal, error))
+    plan.to_yaml().map_err(|error| (Exit::Internal, error.to_string()))
 }
 
 #[cfg(test)]

@@ -210,17 +210,32 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
     Ok(Batch { jobs, batch_dir })
 }
 
+/// Why a finished run cannot be reused.
+#[derive(Debug, thiserror::Error)]
+enum ResumeError {
+    #[error(transparent)]
+    History(#[from] history::HistoryError),
+    #[error(transparent)]
+    OldPlan(#[from] serde_json::Error),
+    #[error(transparent)]
+    NewPlan(#[from] plan::PlanError),
+    #[error(transparent)]
+    Yaml(#[from] plan::YamlError),
+    #[error("it holds a run of a different plan:\n{changes}")]
+    DifferentPlan { changes: String },
+}
+
 /// Checks that the run in `dir` followed the plan that `loaded` resolves to now. The error lists the differences.
-fn same_plan(dir: &Path, loaded: &LoadedScenario, seed: u64, backend: &str) -> Result<(), String> {
-    let header = history::read_header(&dir.join(history::FILE_NAME)).map_err(|error| error.to_string())?;
-    let old: Plan = serde_json::from_value(header.plan).map_err(|error| error.to_string())?;
-    let mut new = plan::plan(loaded, Some(seed), backend).map_err(|error| error.to_string())?;
+fn same_plan(dir: &Path, loaded: &LoadedScenario, seed: u64, backend: &str) -> Result<(), ResumeError> {
+    let header = history::read_header(&dir.join(history::FILE_NAME))?;
+    let old: Plan = serde_json::from_value(header.plan)?;
+    let mut new = plan::plan(loaded, Some(seed), backend)?;
     new.path.clone_from(&old.path);
     if new == old {
         return Ok(());
     }
     let changes = differences(&old.to_yaml()?, &new.to_yaml()?);
-    Err(format!("it holds a run of a different plan:\n{changes}"))
+    Err(ResumeError::DifferentPlan { changes })
 }
 
 fn is_non_empty(dir: &Path) -> bool {
@@ -269,9 +284,9 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
     };
     let (mut client, embedded) = match connect_controller(args.controller.as_deref()).await {
         Ok(connection) => connection,
-        Err((exit, error)) => {
+        Err(error) => {
             note(&error);
-            return exit;
+            return error.exit();
         }
     };
     let several = jobs.len() > 1;
@@ -303,9 +318,9 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
         let (dir, ended) = match run_job(args, &mut client, &job, &mut signals).await {
             Ok(ended) => ended,
             Err(status) => {
-                let why = format!("failed to run {} seed {}: {}", job.path, job.seed, status.message());
-                note(&why);
-                stopped = Some((exit_for_rejection(&status), why));
+                let error = JobError::rejected(&job, status);
+                note(&error);
+                stopped = Some((error.exit(), error.to_string()));
                 break;
             }
         };
@@ -358,18 +373,48 @@ fn exit_for_rejection(status: &tonic::Status) -> Exit {
     }
 }
 
+/// Why a job could not be run.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JobError {
+    #[error(transparent)]
+    Connect(#[from] grpc::ConnectError),
+    #[error("failed to start the controller: {0}")]
+    Embed(#[source] firedrill_backend::BoxError),
+    #[error("failed to run {path} seed {seed}: {}", .source.message())]
+    Rejected {
+        path: String,
+        seed: u64,
+        source: tonic::Status,
+    },
+}
+
+impl JobError {
+    fn rejected(job: &Job, source: tonic::Status) -> Self {
+        Self::Rejected {
+            path: job.path.clone(),
+            seed: job.seed,
+            source,
+        }
+    }
+
+    fn exit(&self) -> Exit {
+        match self {
+            Self::Connect(_) => Exit::Usage,
+            Self::Embed(_) => Exit::Internal,
+            Self::Rejected { source, .. } => exit_for_rejection(source),
+        }
+    }
+}
+
 /// Connects to the controller at `url`. Without a URL, starts an embedded controller and returns it too.
-async fn connect_controller(
-    url: Option<&str>,
-) -> Result<(ControllerClient<Channel>, Option<Controller>), (Exit, String)> {
+async fn connect_controller(url: Option<&str>) -> Result<(ControllerClient<Channel>, Option<Controller>), JobError> {
     if let Some(url) = url {
-        let client = grpc::connect(url).await;
-        return client.map(|client| (client, None)).map_err(|why| (Exit::Usage, why));
+        return Ok((grpc::connect(url).await?, None));
     }
     let controller = Controller::new();
     match grpc::embed(controller.clone()).await {
         Ok((client, _served)) => Ok((client, Some(controller))),
-        Err(error) => Err((Exit::Internal, format!("failed to start the controller: {error}"))),
+        Err(error) => Err(JobError::Embed(error.into())),
     }
 }
 
@@ -416,15 +461,18 @@ impl Signals {
 ///
 /// # Errors
 /// Fails if the run cannot be started or its event stream ends early.
-pub(crate) async fn run_silently(job: &Job, backend: &str, signals: &mut Signals) -> Result<(Exit, RunEnded), String> {
+pub(crate) async fn run_silently(
+    job: &Job,
+    backend: &str,
+    signals: &mut Signals,
+) -> Result<(Exit, RunEnded), JobError> {
     let args = Args::single(job.path.clone(), job.seed, backend.to_owned(), None, Format::Json);
-    let (mut client, embedded) = connect_controller(None).await.map_err(|(_, why)| why)?;
+    let (mut client, embedded) = connect_controller(None).await?;
     let ended = run_job(&args, &mut client, job, signals).await;
     if let Some(embedded) = embedded {
         embedded.shut_down().await;
     }
-    let (_, ended) =
-        ended.map_err(|status| format!("failed to run {} seed {}: {}", job.path, job.seed, status.message()))?;
+    let (_, ended) = ended.map_err(|status| JobError::rejected(job, status))?;
     Ok((exit_of(&ended), ended))
 }
 

@@ -53,7 +53,8 @@ pub use network::partition::{Partition, PartitionShape};
 pub use network::until_repaired::{OperatorAccess, Repair, UntilRepaired};
 pub use operation::{
     BatchSize, ExpectedOutcome, Health, HealthGate, Interrupt, InterruptAction, KillTarget, OnFailure, OperationPlan,
-    PartitionSides, ReleaseChange, Rollout, RolloutThrottle, Trigger, interrupt_id,
+    ParseBatchSizeError, ParseTriggerError, PartitionSides, ReleaseChange, Rollout, RolloutThrottle, Trigger,
+    interrupt_id,
 };
 pub use process::cold_start::ColdStart;
 pub use process::freeze::Freeze;

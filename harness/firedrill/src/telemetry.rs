@@ -14,7 +14,7 @@ use opentelemetry::{
     metrics::{Gauge, MeterProvider as _},
     trace::{Event as OtelEvent, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState},
 };
-use opentelemetry_otlp::{MetricExporter, SpanExporter, WithExportConfig as _};
+use opentelemetry_otlp::{ExporterBuildError, MetricExporter, SpanExporter, WithExportConfig as _};
 use opentelemetry_sdk::{
     Resource,
     metrics::SdkMeterProvider,
@@ -35,6 +35,11 @@ pub fn is_enabled() -> bool {
     !disabled && (set("OTEL_EXPORTER_OTLP_ENDPOINT") || set("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"))
 }
 
+/// The OTLP exporter could not be set up.
+#[derive(Debug, thiserror::Error)]
+#[error("set up the OTLP exporter from the OTEL_* variables: {0}")]
+pub struct ExporterError(#[source] ExporterBuildError);
+
 /// Exports the spans and metrics of one run.
 #[derive(Debug)]
 pub struct RunExporter {
@@ -54,7 +59,7 @@ impl RunExporter {
     ///
     /// # Errors
     /// Fails if the `OTEL_*` variables are invalid.
-    pub fn from_env(header: &Header, origin: SystemTime) -> Result<Option<Self>, String> {
+    pub fn from_env(header: &Header, origin: SystemTime) -> Result<Option<Self>, ExporterError> {
         if is_enabled() {
             Self::start(header, origin, None).map(Some)
         } else {
@@ -67,9 +72,7 @@ impl RunExporter {
     ///
     /// # Errors
     /// Fails if the OTLP exporter cannot be built.
-    pub fn start(header: &Header, origin: SystemTime, collector: Option<&str>) -> Result<Self, String> {
-        let setup_error =
-            |error: &dyn std::fmt::Display| format!("set up the OTLP exporter from the OTEL_* variables: {error}");
+    pub fn start(header: &Header, origin: SystemTime, collector: Option<&str>) -> Result<Self, ExporterError> {
         let resource = Resource::builder().with_service_name(service_name()).build();
         let (mut spans, mut metrics) = (
             SpanExporter::builder().with_tonic(),
@@ -79,9 +82,9 @@ impl RunExporter {
             spans = spans.with_endpoint(collector);
             metrics = metrics.with_endpoint(collector);
         }
-        let mut spans = spans.build().map_err(|e| setup_error(&e))?;
+        let mut spans = spans.build().map_err(ExporterError)?;
         spans.set_resource(&resource);
-        let metrics = metrics.build().map_err(|e| setup_error(&e))?;
+        let metrics = metrics.build().map_err(ExporterError)?;
         let metrics = SdkMeterProvider::builder()
             .with_periodic_exporter(metrics)
             .with_resource(resource)

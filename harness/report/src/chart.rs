@@ -16,6 +16,7 @@ use crate::{
     milestones::milestones,
     operations::operations,
     output::Output,
+    render_error::RenderError,
     series::{Bucket, series},
 };
 
@@ -48,7 +49,7 @@ impl Output for Chart {
         "the run as a standalone image"
     }
 
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, String> {
+    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         let history = &analysis.history;
         let time = TimeAxis::of(history);
         let mut y = HEADER_HEIGHT;
@@ -63,24 +64,21 @@ impl Output for Chart {
         y += rows_height(operation_rows.len());
         let mut environment = Environment::new();
         environment.set_auto_escape_callback(|_| AutoEscape::Html);
-        let svg = environment
-            .template_from_str(TEMPLATE)
-            .and_then(|template| {
-                template.render(context! {
-                    width => WIDTH,
-                    height => y,
-                    left => LEFT,
-                    right => WIDTH - RIGHT,
-                    title => history.facts.scenario.as_str(),
-                    verdict => analysis.verdict().as_str(),
-                    seed => history.facts.seed,
-                    k => history.facts.time_scale,
-                    panels => Value::from(Serde(panels)),
-                    documented => Value::from(Serde(documented)),
-                    begun => Value::from(Serde(operation_rows)),
-                })
+        let svg = environment.template_from_str(TEMPLATE).and_then(|template| {
+            template.render(context! {
+                width => WIDTH,
+                height => y,
+                left => LEFT,
+                right => WIDTH - RIGHT,
+                title => history.facts.scenario.as_str(),
+                verdict => analysis.verdict().as_str(),
+                seed => history.facts.seed,
+                k => history.facts.time_scale,
+                panels => Value::from(Serde(panels)),
+                documented => Value::from(Serde(documented)),
+                begun => Value::from(Serde(operation_rows)),
             })
-            .map_err(|e| e.to_string())?;
+        })?;
         Ok(svg.into_bytes())
     }
 }

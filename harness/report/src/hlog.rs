@@ -15,7 +15,7 @@ use hdrhistogram::{
     },
 };
 
-use crate::{analysis::RunAnalysis, output::Output};
+use crate::{analysis::RunAnalysis, output::Output, render_error::RenderError};
 
 /// Largest recordable latency. The precision is three significant digits.
 const HIGHEST_US: u64 = 3_600_000_000;
@@ -34,7 +34,7 @@ impl Output for LatencyLog {
         "latency per second and class, as an HdrHistogram interval log"
     }
 
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, String> {
+    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         let mut log = Vec::new();
         let mut serializer = V2DeflateSerializer::new();
         let mut writer = IntervalLogWriterBuilder::new()
@@ -43,8 +43,7 @@ impl Output for LatencyLog {
             )
             .with_base_time(std::time::UNIX_EPOCH)
             .with_max_value_divisor(1000.0)
-            .begin_log_with(&mut log, &mut serializer)
-            .map_err(|e| e.to_string())?;
+            .begin_log_with(&mut log, &mut serializer)?;
         for ((second, class), histogram) in histograms(&analysis.history)? {
             writer
                 .write_histogram(
@@ -53,20 +52,20 @@ impl Output for LatencyLog {
                     Duration::from_secs(1),
                     Tag::new(class.name()),
                 )
-                .map_err(|e| format!("{e:?}"))?;
+                .map_err(std::io::Error::other)?;
         }
         Ok(log)
     }
 }
 
-fn histograms(history: &History) -> Result<BTreeMap<(u64, Class), Histogram<u64>>, String> {
+fn histograms(history: &History) -> Result<BTreeMap<(u64, Class), Histogram<u64>>, RenderError> {
     let mut histograms = BTreeMap::new();
-    let mut record = |class: Class, intended: Nanos, done: Nanos| -> Result<(), String> {
+    let mut record = |class: Class, intended: Nanos, done: Nanos| -> Result<(), RenderError> {
         let second = intended.since(Nanos(0)).as_secs().min(SECONDS_MAX);
         let known = match histograms.entry((second, class)) {
             std::collections::btree_map::Entry::Occupied(known) => known.into_mut(),
             std::collections::btree_map::Entry::Vacant(new) => {
-                new.insert(Histogram::<u64>::new_with_bounds(1, HIGHEST_US, 3).map_err(|e| e.to_string())?)
+                new.insert(Histogram::<u64>::new_with_bounds(1, HIGHEST_US, 3)?)
             }
         };
         let us = u64::try_from(done.since(intended).as_micros()).unwrap_or(u64::MAX);

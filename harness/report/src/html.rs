@@ -11,6 +11,7 @@ use crate::{
     milestones::milestones,
     operations::{OperationMetrics, operations},
     output::Output,
+    render_error::RenderError,
     run_json,
     series::{Bucket, series},
 };
@@ -29,44 +30,39 @@ impl Output for Html {
         "the run as one self-contained page"
     }
 
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, String> {
+    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         let mut environment = Environment::new();
         environment.set_auto_escape_callback(|_| AutoEscape::Html);
-        environment
-            .add_template("report", TEMPLATE)
-            .map_err(|e| e.to_string())?;
+        environment.add_template("report", TEMPLATE)?;
         let facts = &analysis.history.facts;
-        let page = environment
-            .get_template("report")
-            .and_then(|template| {
-                template.render(context! {
-                    title => facts.scenario.as_str(),
-                    about => facts.description.as_str(),
-                    verdict => analysis.verdict().as_str(),
-                    exit => analysis.exit().code(),
-                    exit_about => analysis.exit().description(),
-                    reasons => Value::from(Serde(&analysis.reasons)),
-                    errors => Value::from(Serde(crate::errors::lines(analysis))),
-                    nodes => Value::from(Serde(crate::nodes::rows(&analysis.history))),
-                    results => Value::from(Serde(crate::headline::results(analysis))),
-                    seed => facts.seed,
-                    backend => facts.backend.as_str(),
-                    started => analysis.history.header.started.as_str(),
-                    versions => Value::from(Serde(&analysis.history.header.versions)),
-                    reproduce => analysis.reproduce(),
-                    load => Value::from(Serde(run_json::document(analysis).load_cells())),
-                    rows => Value::from(Serde(table_rows(analysis))),
-                    repeated => Value::from(Serde(distributions(analysis))),
-                    checks => Value::from(Serde(check_cells(analysis))),
-                    budgets => Value::from(Serde(budgets(analysis))),
-                    faults => Value::from(Serde(faults(analysis))),
-                    operations => Value::from(Serde(operation_rows(analysis))),
-                    ratios => Value::from(Serde(tabular(&facts.ratios))),
-                    provenance => Value::from(Serde(tabular(&facts.provenance))),
-                    data => data(analysis)?,
-                })
+        let page = environment.get_template("report").and_then(|template| {
+            template.render(context! {
+                title => facts.scenario.as_str(),
+                about => facts.description.as_str(),
+                verdict => analysis.verdict().as_str(),
+                exit => analysis.exit().code(),
+                exit_about => analysis.exit().description(),
+                reasons => Value::from(Serde(&analysis.reasons)),
+                errors => Value::from(Serde(crate::errors::lines(analysis))),
+                nodes => Value::from(Serde(crate::nodes::rows(&analysis.history))),
+                results => Value::from(Serde(crate::headline::results(analysis))),
+                seed => facts.seed,
+                backend => facts.backend.as_str(),
+                started => analysis.history.header.started.as_str(),
+                versions => Value::from(Serde(&analysis.history.header.versions)),
+                reproduce => analysis.reproduce(),
+                load => Value::from(Serde(run_json::document(analysis).load_cells())),
+                rows => Value::from(Serde(table_rows(analysis))),
+                repeated => Value::from(Serde(distributions(analysis))),
+                checks => Value::from(Serde(check_cells(analysis))),
+                budgets => Value::from(Serde(budgets(analysis))),
+                faults => Value::from(Serde(faults(analysis))),
+                operations => Value::from(Serde(operation_rows(analysis))),
+                ratios => Value::from(Serde(tabular(&facts.ratios))),
+                provenance => Value::from(Serde(tabular(&facts.provenance))),
+                data => data(analysis)?,
             })
-            .map_err(|e| e.to_string())?;
+        })?;
         Ok(page.into_bytes())
     }
 }

@@ -6,7 +6,7 @@ use firedrill_check::Verdict;
 use firedrill_core::base::Nanos;
 use quick_junit::{NonSuccessKind, Report, TestCase, TestCaseStatus, TestSuite};
 
-use crate::{analysis::RunAnalysis, budget::BudgetVerdict, output::Output};
+use crate::{analysis::RunAnalysis, budget::BudgetVerdict, output::Output, render_error::RenderError};
 
 /// Writes junit.xml.
 pub(crate) struct Junit;
@@ -20,7 +20,7 @@ impl Output for Junit {
         "the run as a test suite, for CI"
     }
 
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, String> {
+    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         let facts = &analysis.history.facts;
         let mut suite = TestSuite::new(format!("{} seed {}", facts.scenario, facts.seed));
         suite.set_time(duration(analysis));
@@ -48,7 +48,7 @@ impl Output for Junit {
         }
         let mut report = Report::new("firedrill");
         report.add_test_suite(suite);
-        report.to_string().map(String::into_bytes).map_err(|e| e.to_string())
+        Ok(report.to_string()?.into_bytes())
     }
 }
 

@@ -12,7 +12,7 @@ use firedrill_core::{
 };
 use serde::Serialize;
 
-use crate::{analysis::RunAnalysis, output::Output};
+use crate::{analysis::RunAnalysis, output::Output, render_error::RenderError};
 
 /// `SPAN_KIND_INTERNAL`.
 const KIND_INTERNAL: u8 = 1;
@@ -33,7 +33,7 @@ impl Output for TraceJson {
         "the run as an OTLP/JSON trace, with a span for each phase and fault"
     }
 
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, String> {
+    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         let history = &analysis.history;
         let origin = origin(&history.header)?;
         let trace = format!("{:032x}", history.trace.ids().trace);
@@ -55,19 +55,17 @@ impl Output for TraceJson {
                 }],
             }],
         };
-        let mut bytes = serde_json::to_vec_pretty(&document).map_err(|e| e.to_string())?;
+        let mut bytes = serde_json::to_vec_pretty(&document)?;
         bytes.push(b'\n');
         Ok(bytes)
     }
 }
 
 /// Returns the wall-clock start of the run, in nanoseconds since the Unix epoch.
-fn origin(header: &Header) -> Result<i128, String> {
-    let started: jiff::Timestamp = header.started.parse().map_err(|error| {
-        format!(
-            "invalid `started` timestamp `{}` in the history header: {error}",
-            header.started
-        )
+fn origin(header: &Header) -> Result<i128, RenderError> {
+    let started: jiff::Timestamp = header.started.parse().map_err(|source| RenderError::StartTime {
+        started: header.started.clone(),
+        source,
     })?;
     Ok(started.as_nanosecond())
 }

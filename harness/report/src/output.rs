@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path};
 
-use crate::{analysis::RunAnalysis, chart, hlog, html, junit, otlp, run_json, series};
+use crate::{analysis::RunAnalysis, chart, hlog, html, junit, otlp, render_error::RenderError, run_json, series};
 
 /// A report file in the run directory.
 pub trait Output: Sync {
@@ -14,7 +14,7 @@ pub trait Output: Sync {
     ///
     /// # Errors
     /// Returns a message if rendering fails.
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, String>;
+    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError>;
 }
 
 /// All report files.
@@ -36,11 +36,11 @@ pub const ALL: &[&dyn Output] = &[
 pub fn write_all(analysis: &RunAnalysis, dir: &Path) -> io::Result<()> {
     for output in ALL {
         let path = dir.join(output.file_name());
-        let with_path = |e: String| io::Error::other(format!("{}: {e}", path.display()));
-        let content = output.render(analysis).map_err(&with_path)?;
+        let with_path = |e: RenderError| io::Error::other(format!("{}: {e}", path.display()));
+        let content = output.render(analysis).map_err(with_path)?;
         let temporary = dir.join(format!(".{}.partial", output.file_name()));
-        fs::write(&temporary, content).map_err(|e| with_path(e.to_string()))?;
-        fs::rename(&temporary, &path).map_err(|e| with_path(e.to_string()))?;
+        fs::write(&temporary, content).map_err(|e| with_path(e.into()))?;
+        fs::rename(&temporary, &path).map_err(|e| with_path(e.into()))?;
     }
     Ok(())
 }

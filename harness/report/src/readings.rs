@@ -139,6 +139,17 @@ pub struct Readings {
     pub versions: BTreeMap<String, BTreeSet<String>>,
 }
 
+/// A set of runs does not have exactly one scenario.
+#[derive(Debug, thiserror::Error)]
+pub enum RelabelError {
+    /// It is empty.
+    #[error("no usable runs found")]
+    NoRuns,
+    /// It has runs of at least these two scenarios.
+    #[error("found runs of both {0} and {1}; each directory must contain runs of a single scenario")]
+    SeveralScenarios(String, String),
+}
+
 impl Readings {
     /// Adds a run from its run.json.
     pub fn add_run(&mut self, run: &Value) {
@@ -187,7 +198,7 @@ impl Readings {
     ///
     /// # Errors
     /// Fails unless each set has runs of exactly one scenario.
-    pub fn relabel_as(self, others: &Self) -> Result<Self, String> {
+    pub fn relabel_as(self, others: &Self) -> Result<Self, RelabelError> {
         let scenario = others.only_scenario()?.to_owned();
         self.only_scenario()?;
         let metrics = self.metrics.into_iter().map(|(key, readings)| {
@@ -201,14 +212,12 @@ impl Readings {
         })
     }
 
-    fn only_scenario(&self) -> Result<&str, String> {
+    fn only_scenario(&self) -> Result<&str, RelabelError> {
         let mut names = self.runs.keys().map(String::as_str);
         match (names.next(), names.next()) {
             (Some(one), None) => Ok(one),
-            (None, _) => Err("no usable runs found".to_owned()),
-            (Some(one), Some(other)) => Err(format!(
-                "found runs of both {one} and {other}; each directory must contain runs of a single scenario"
-            )),
+            (None, _) => Err(RelabelError::NoRuns),
+            (Some(one), Some(other)) => Err(RelabelError::SeveralScenarios(one.to_owned(), other.to_owned())),
         }
     }
 
@@ -361,7 +370,7 @@ pub(crate) mod tests {
             (vec![100.0], 1)
         );
         mitigation.add_run(&of("other"));
-        let why = mitigation.relabel_as(&outage).expect_err("two scenarios");
+        let why = mitigation.relabel_as(&outage).expect_err("two scenarios").to_string();
         assert!(why.contains("gate and other"), "{why}");
     }
 

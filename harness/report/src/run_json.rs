@@ -14,6 +14,7 @@ use crate::{
     operations::{OperationMetrics, operations},
     output::Output,
     registry::{RegistryMetrics, registry_metrics},
+    render_error::RenderError,
     repeated::FaultDistribution,
 };
 
@@ -32,8 +33,8 @@ impl Output for RunJson {
         "verdict, faults, recovery metrics, checks and budgets as JSON"
     }
 
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, String> {
-        let mut text = serde_json::to_vec_pretty(&document(analysis)).map_err(|e| e.to_string())?;
+    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
+        let mut text = serde_json::to_vec_pretty(&document(analysis))?;
         text.push(b'\n');
         Ok(text)
     }

@@ -8,7 +8,7 @@ use firedrill_core::{
 };
 use firedrill_recovery::{pending_series, sessions_series};
 
-use crate::{analysis::RunAnalysis, output::Output};
+use crate::{analysis::RunAnalysis, output::Output, render_error::RenderError};
 
 /// Maximum number of buckets. This bounds the chart's resolution and the file size.
 const BUCKETS_MAX: u64 = 600;
@@ -165,7 +165,7 @@ impl Output for SeriesCsv {
         "the run over time: one row for each bucket and class"
     }
 
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, String> {
+    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         let mut csv = String::from(
             "t_ms,system,class,offered,done_ok,failed,unknown,shed,p50_ms,p99_ms,sessions,owed_deliveries\n",
         );
@@ -191,8 +191,7 @@ impl Output for SeriesCsv {
                         cell(b.p99_ms),
                         series.sessions.get(at).copied().unwrap_or(0),
                         series.pending.get(at).copied().unwrap_or(0),
-                    )
-                    .map_err(|e| e.to_string())?;
+                    )?;
                 }
             }
         }

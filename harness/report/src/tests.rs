@@ -970,7 +970,7 @@ fn trace_rejects_invalid_start_time() {
     header.started = "yesterday".to_owned();
     let analysis = analyze_events(header, script.events(), None);
     let otlp = OUTPUTS.iter().find(|o| o.file_name() == "trace.otlp.json").unwrap();
-    assert!(otlp.render(&analysis).unwrap_err().contains("yesterday"));
+    assert!(otlp.render(&analysis).unwrap_err().to_string().contains("yesterday"));
 }
 
 #[test]

@@ -12,6 +12,8 @@ use firedrill_core::{history::ProgressCounts, target::NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::SystemError;
+
 /// Rate limit for writing or reading a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -113,13 +115,13 @@ pub trait BackupApi: Send + Sync {
     ///
     /// # Errors
     /// Fails if the writers do not cover all groups, or one rejects the request.
-    async fn begin(&self, backup: &Backup) -> Result<AppliedIndexes, String>;
+    async fn begin(&self, backup: &Backup) -> Result<AppliedIndexes, SystemError>;
 
     /// Tells every writer to finish once it has everything applied so far on any replica.
     ///
     /// # Errors
     /// Fails if a writer is unreachable.
-    async fn finish(&self, backup: &Backup) -> Result<(), String>;
+    async fn finish(&self, backup: &Backup) -> Result<(), SystemError>;
 
     /// Aborts the backup on every reachable writer. A writer that has already finished keeps its files.
     async fn abort(&self, backup: &Backup);
@@ -131,20 +133,25 @@ pub trait BackupApi: Send + Sync {
     ///
     /// # Errors
     /// Fails if there is no such finished backup.
-    async fn find(&self, id: Option<&str>) -> Result<Backup, String>;
+    async fn find(&self, id: Option<&str>) -> Result<Backup, SystemError>;
 
     /// Wipes the data directory of a stopped node and, if it is an initial member, restores it from `backup`. Other
     /// nodes are left empty. `bytes_read` is updated during the restore.
     ///
     /// # Errors
     /// Fails if the directory is left in a state that a node cannot start from.
-    async fn restore(&self, node: &str, backup: &Backup, bytes_read: Arc<AtomicU64>) -> Result<RestoreSummary, String>;
+    async fn restore(
+        &self,
+        node: &str,
+        backup: &Backup,
+        bytes_read: Arc<AtomicU64>,
+    ) -> Result<RestoreSummary, SystemError>;
 
     /// Reads the whole backup and compares every file with its manifest, without contacting any node.
     ///
     /// # Errors
     /// Fails if the backup is incomplete or corrupt.
-    async fn verify(&self, backup: &Backup) -> Result<VerifiedBackup, String>;
+    async fn verify(&self, backup: &Backup) -> Result<VerifiedBackup, SystemError>;
 }
 
 /// Returns the name of the backup that a cluster move leaves for the successor cluster.

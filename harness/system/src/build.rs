@@ -53,7 +53,7 @@ fn build_messaging(
     _seed: u64,
     _program: Option<PathBuf>,
 ) -> Result<Box<dyn System>, SystemError> {
-    Err(SystemError(format!(
+    Err(SystemError::Invalid(format!(
         "system {name} is of kind `messaging`, which this build does not include: rebuild with the feature \
          `messaging`"
     )))

@@ -27,29 +27,6 @@ pub fn capabilities(system: &dyn System) -> BTreeSet<Capability> {
     supported.chain(system.extra_capabilities()).collect()
 }
 
-/// A system lacks an optional interface.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("system `{system}` does not support {feature}")]
-pub struct Unsupported {
-    system: String,
-    feature: &'static str,
-}
-
-impl Unsupported {
-    pub(crate) fn new(system: &str, feature: &'static str) -> Self {
-        Self {
-            system: system.to_owned(),
-            feature,
-        }
-    }
-}
-
-impl From<Unsupported> for String {
-    fn from(error: Unsupported) -> Self {
-        error.to_string()
-    }
-}
-
 /// Moves the leadership of a replica group on request.
 #[async_trait]
 pub trait Leadership: Send + Sync {
@@ -57,7 +34,7 @@ pub trait Leadership: Send + Sync {
     ///
     /// # Errors
     /// Fails if the system rejects the request or is unreachable.
-    async fn transfer_leader(&self, group: &str, to: &str) -> Result<(), String>;
+    async fn transfer_leader(&self, group: &str, to: &str) -> Result<(), SystemError>;
 }
 
 /// Moves replicas and adds or removes nodes on request.
@@ -68,14 +45,14 @@ pub trait Membership: Send + Sync {
     ///
     /// # Errors
     /// Fails if no node accepts it.
-    async fn start_operation(&self, request: &AdminOperation) -> Result<AcceptedOperation, String>;
+    async fn start_operation(&self, request: &AdminOperation) -> Result<AcceptedOperation, SystemError>;
 
     /// Aborts a running operation, which ends with nothing moved or with what has moved so far. Returns a description
     /// of the node that accepted the abort and the current phase.
     ///
     /// # Errors
     /// Fails if it is too late to abort or no node knows the operation.
-    async fn abort_operation(&self, operation: u64) -> Result<String, String>;
+    async fn abort_operation(&self, operation: u64) -> Result<String, SystemError>;
 
     /// Returns the progress of an operation, or `None` if no node knows it.
     async fn operation_status(&self, operation: u64) -> Option<OperationProgress>;
@@ -84,8 +61,10 @@ pub trait Membership: Send + Sync {
     ///
     /// # Errors
     /// Fails if the wipe could not be attempted.
-    async fn wipe(&self, node: &str) -> Result<WipeOutcome, String> {
-        Err(format!("this system cannot wipe the data directory of {node}"))
+    async fn wipe(&self, node: &str) -> Result<WipeOutcome, SystemError> {
+        Err(SystemError::Rejected(format!(
+            "this system cannot wipe the data directory of {node}"
+        )))
     }
 }
 
@@ -130,7 +109,7 @@ pub trait OperatorTools: Send + Sync {
     ///
     /// # Errors
     /// Fails if no node is reachable or the system has no such path.
-    async fn probe_in_band_access(&self) -> Result<String, String>;
+    async fn probe_in_band_access(&self) -> Result<String, SystemError>;
 }
 
 /// Has components in front of its nodes: gateways, a discovery service and a status page.

@@ -7,7 +7,7 @@ use firedrill_core::{
     target::NodeName,
 };
 
-use crate::System;
+use crate::{System, SystemError};
 
 /// Interval between health checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -21,14 +21,14 @@ pub async fn wait_until_healthy(
     clock: RunClock,
     running: &[NodeName],
     timeout: Duration,
-) -> Result<Nanos, String> {
+) -> Result<Nanos, SystemError> {
     let deadline = clock.now().plus(timeout);
     loop {
         let Some(reason) = system.health_check(running).await else {
             return Ok(clock.now());
         };
         if clock.now() >= deadline {
-            return Err(reason);
+            return Err(SystemError::Unavailable(reason));
         }
         clock.sleep(POLL_INTERVAL).await;
     }

@@ -12,6 +12,7 @@ mod build;
 mod capabilities;
 pub mod clients;
 mod command;
+mod error;
 mod health;
 #[cfg(feature = "messaging")]
 mod messaging;
@@ -32,10 +33,9 @@ pub use backup::{
     VERIFYING, VerifiedBackup, WriterProgress, WriterState, cluster_move_backup_id,
 };
 pub use build::{build, build_with_program};
-pub use capabilities::{
-    AppFaults, Backups, Edge, Leadership, Membership, OperatorTools, Releases, Unsupported, capabilities,
-};
+pub use capabilities::{AppFaults, Backups, Edge, Leadership, Membership, OperatorTools, Releases, capabilities};
 pub use command::{Command, missing};
+pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;
 #[cfg(feature = "messaging")]
 pub use messaging::{Messaging, NODE_COMMAND, run_node, runs_nodes};
@@ -51,11 +51,6 @@ use firedrill_core::{
     target::{NodeName, Observations, Topology},
 };
 use firedrill_workload::{LoadSpec, Workload};
-
-/// An error from a system. The message states what failed, the values and the remedy.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct SystemError(pub String);
 
 /// The recorder, clock and RNG given to a workload.
 #[derive(Clone, Debug)]
@@ -114,7 +109,7 @@ pub trait System: Send + Sync {
     ///
     /// # Errors
     /// Fails if that state is not reached.
-    async fn apply_initial_placement(&self, _clock: RunClock) -> Result<(), String> {
+    async fn apply_initial_placement(&self, _clock: RunClock) -> Result<(), SystemError> {
         Ok(())
     }
 

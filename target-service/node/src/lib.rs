@@ -41,7 +41,7 @@ pub use chat_state::injected_bug::{InjectedBug, InjectedBugs};
 pub use config::{
     Bounds, CATCH_UP_BYTES_MAX, ConfigError, NodeConfig, Retention, Timing, Verification, WHOLE_STATE_BYTES_MAX,
 };
-pub use run::{NodeDeps, NodeError, Observer, run};
+pub use run::{BackupDirError, NodeDeps, NodeError, Observer, run};
 pub use serving::api::{Answer, Call, ClientApi, Reason, Refusal, Subscription};
 pub use serving::handle::{NodeHandle, channel};
 pub use serving::inbox::Inbox;

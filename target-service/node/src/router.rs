@@ -81,6 +81,17 @@ struct Map {
     stale: bool,
 }
 
+/// Why a shard map cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidMap {
+    /// The map of this epoch has no nodes for this shard.
+    #[error("the shard map of epoch {0} has no nodes for shard {1}")]
+    NoNodes(u64, u32),
+    /// The map of this epoch is empty.
+    #[error("the shard map of epoch {0} has no shards")]
+    NoShards(u64),
+}
+
 /// The client's view of the shard map. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Router {
@@ -103,17 +114,12 @@ impl Router {
     ///
     /// # Errors
     /// Fails if the map has no shards, or a shard is missing or has no nodes.
-    pub fn install(&self, routes: &RoutesResponse) -> Result<(), String> {
+    pub fn install(&self, routes: &RoutesResponse) -> Result<(), InvalidMap> {
         let mut shards = Vec::new();
         for number in 0..routes.shards {
             let route = routes.routes.iter().find(|route| route.shard == number);
             let route = route.filter(|route| !route.nodes.is_empty());
-            let route = route.ok_or_else(|| {
-                format!(
-                    "the shard map of epoch {} has no nodes for shard {number}",
-                    routes.epoch
-                )
-            })?;
+            let route = route.ok_or(InvalidMap::NoNodes(routes.epoch, number))?;
             shards.push(Shard {
                 members: route.nodes.clone(),
                 leader: (route.leader != 0).then_some(route.leader),
@@ -121,7 +127,7 @@ impl Router {
             });
         }
         if shards.is_empty() {
-            return Err(format!("the shard map of epoch {} has no shards", routes.epoch));
+            return Err(InvalidMap::NoShards(routes.epoch));
         }
         let mut map = self.map();
         if routes.epoch < map.epoch {
@@ -426,7 +432,13 @@ mod tests {
     fn rejects_incomplete_map() {
         let mut incomplete = routes(1, 3);
         incomplete.routes.remove(1);
-        assert!(Router::new().install(&incomplete).unwrap_err().contains("shard 1"));
+        assert!(
+            Router::new()
+                .install(&incomplete)
+                .unwrap_err()
+                .to_string()
+                .contains("shard 1")
+        );
         assert!(Router::new().install(&RoutesResponse::default()).is_err());
     }
 

@@ -147,6 +147,11 @@ pub trait Observer: Send + Sync + 'static {
     fn applied(&self, node: u64, shard: u32, index: u64, term: u64, data: &[u8]);
 }
 
+/// A node's backup directory cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[error("its backup_dir is unusable: {0}")]
+pub struct BackupDirError(#[source] pub Box<dyn std::error::Error + Send + Sync>);
+
 /// The external dependencies of a node.
 pub struct NodeDeps {
     /// The clock. Must be the one passed to [`crate::channel`].
@@ -154,7 +159,7 @@ pub struct NodeDeps {
     /// The node's disk.
     pub disk: Arc<dyn Disk>,
     /// The backup disk if one is configured, or why it cannot be used. The node serves either way.
-    pub backups: Result<Option<Arc<dyn Disk>>, String>,
+    pub backups: Result<Option<Arc<dyn Disk>>, BackupDirError>,
     /// The transport to peers.
     pub transport: Arc<dyn Transport>,
     /// An optional observer.
@@ -173,7 +178,7 @@ pub(crate) struct Node {
     pub(crate) observer: Option<Arc<dyn Observer>>,
     pub(crate) log: Log,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) backup_disk: Result<Option<Arc<dyn Disk>>, String>,
+    pub(crate) backup_disk: Result<Option<Arc<dyn Disk>>, BackupDirError>,
     pub(crate) backups: Backups,
     /// Random source for generation numbers.
     generations: ChaCha8Rng,

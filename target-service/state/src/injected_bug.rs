@@ -176,16 +176,23 @@ impl From<Option<InjectedBug>> for InjectedBugs {
     }
 }
 
-impl FromStr for InjectedBugs {
-    type Err = String;
+/// No injected bug has the given name.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "unknown injected bug `{name}`; expected one of: {}",
+    InjectedBug::ALL.iter().map(|bug| bug.as_str()).collect::<Vec<_>>().join(", ")
+)]
+pub struct UnknownBug {
+    name: String,
+}
 
-    fn from_str(names: &str) -> Result<Self, String> {
+impl FromStr for InjectedBugs {
+    type Err = UnknownBug;
+
+    fn from_str(names: &str) -> Result<Self, UnknownBug> {
         let mut plants = Self::default();
         for name in names.split('+').filter(|name| !name.is_empty()) {
-            let plant = InjectedBug::from_name(name).ok_or_else(|| {
-                let known: Vec<_> = InjectedBug::ALL.iter().map(|plant| plant.as_str()).collect();
-                format!("unknown injected bug `{name}`; expected one of: {}", known.join(", "))
-            })?;
+            let plant = InjectedBug::from_name(name).ok_or_else(|| UnknownBug { name: name.to_owned() })?;
             plants.0 |= plant.bit();
         }
         Ok(plants)
@@ -193,9 +200,9 @@ impl FromStr for InjectedBugs {
 }
 
 impl TryFrom<String> for InjectedBugs {
-    type Error = String;
+    type Error = UnknownBug;
 
-    fn try_from(names: String) -> Result<Self, String> {
+    fn try_from(names: String) -> Result<Self, UnknownBug> {
         names.parse()
     }
 }
@@ -244,7 +251,7 @@ mod tests {
         assert_eq!(two.to_string().parse(), Ok(two));
         assert_eq!(serde_json::to_value(two).unwrap(), "reorder+dup-store");
         assert!("".parse::<InjectedBugs>().unwrap().is_empty());
-        let error = "reorder+re-order".parse::<InjectedBugs>().unwrap_err();
+        let error = "reorder+re-order".parse::<InjectedBugs>().unwrap_err().to_string();
         assert!(
             error.starts_with("unknown injected bug `re-order`; expected one of: ack-"),
             "{error}"

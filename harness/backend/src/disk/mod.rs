@@ -65,6 +65,6 @@ mod serve {
 mod tests;
 mod volatile;
 
-pub use mount::{DiskSpec, MountedDisk, available, mounted_by, unmount};
+pub use mount::{DiskSpec, FuseUnavailable, MountedDisk, available, mounted_by, unmount};
 pub use power::{Disk, PowerLoss};
 pub use volatile::Unsynced;

@@ -192,45 +192,50 @@ fn unescape(text: &str) -> Vec<u8> {
     out
 }
 
+/// Why disks cannot be mounted on this machine.
+#[derive(Debug, thiserror::Error)]
+pub enum FuseUnavailable {
+    /// The `fuse` feature is off.
+    #[error("this build has no volatile disks; enable the `fuse` feature")]
+    NotBuilt,
+    /// The FUSE device does not exist.
+    #[error("{FUSE_DEVICE} does not exist: load the `fuse` kernel module, or pass the device to the container")]
+    NoDevice,
+    /// The FUSE device cannot be opened.
+    #[error("cannot open {FUSE_DEVICE} ({0}): make it readable and writable by all users")]
+    Open(#[source] io::Error),
+    /// The mount helper is not installed.
+    #[error("non-root users need `fusermount3` to mount: on Debian and Ubuntu, run `apt-get install fuse3`")]
+    NoHelper,
+    /// A trial mount failed.
+    #[error("the kernel refuses to mount a FUSE file system ({0}): in a container, allow SYS_ADMIN and {FUSE_DEVICE}")]
+    Mount(#[source] nix::errno::Errno),
+}
+
 /// Checks that disks can be mounted on this machine, without leaving a mount behind.
 ///
 /// # Errors
 /// Returns what is missing and how to fix it.
-pub fn available() -> Result<(), String> {
+pub fn available() -> Result<(), FuseUnavailable> {
     if !cfg!(feature = "fuse") {
-        return Err("this build has no volatile disks; enable the `fuse` feature".to_owned());
+        return Err(FuseUnavailable::NotBuilt);
     }
     if !Path::new(FUSE_DEVICE).exists() {
-        return Err(format!(
-            "{FUSE_DEVICE} does not exist: load the `fuse` kernel module, or pass the device to the container"
-        ));
+        return Err(FuseUnavailable::NoDevice);
     }
     if !unistd::geteuid().is_root() {
         let device = fs::OpenOptions::new().read(true).write(true).open(FUSE_DEVICE);
-        device.map_err(|error| {
-            format!("cannot open {FUSE_DEVICE} ({error}): make it readable and writable by all users")
-        })?;
+        device.map_err(FuseUnavailable::Open)?;
         let found = std::env::var_os("PATH").is_some_and(|path| {
             std::env::split_paths(&path).any(|dir| HELPERS.iter().any(|helper| dir.join(helper).is_file()))
         });
-        return if found {
-            Ok(())
-        } else {
-            Err(
-                "non-root users need `fusermount3` to mount: on Debian and Ubuntu, run `apt-get install fuse3`"
-                    .to_owned(),
-            )
-        };
+        return if found { Ok(()) } else { Err(FuseUnavailable::NoHelper) };
     }
     // Use a thread with a private mount namespace, so that the test mount is invisible elsewhere.
     std::thread::spawn(try_private_mount)
         .join()
         .unwrap_or(Err(nix::errno::Errno::EIO))
-        .map_err(|errno| {
-            format!(
-                "the kernel refuses to mount a FUSE file system ({errno}): in a container, allow SYS_ADMIN and {FUSE_DEVICE}"
-            )
-        })
+        .map_err(FuseUnavailable::Mount)
 }
 
 fn try_private_mount() -> nix::Result<()> {

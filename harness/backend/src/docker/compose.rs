@@ -13,10 +13,11 @@ use super::{
     compose_isolation::{entries, overrides},
     container::os_error,
     engine,
+    error::{CommandError, Requirement},
     guard::{self, Guard},
 };
 use crate::{
-    BackendConfig, BackendError,
+    BackendConfig, BackendError, BoxError,
     journal::{Journal, JournalAction},
     procfs::MARKER,
 };
@@ -59,13 +60,10 @@ impl Project {
     ) -> Result<Self, BackendError> {
         // A later sweep may run in another working directory.
         let file = std::path::absolute(file).map_err(os_error("find the compose file"))?;
-        let compose = find()
-            .await
-            .map_err(|why| BackendError::Limit(format!("this needs {why}")))?;
+        let compose = find().await?;
         let run = config.journal.run();
         let name = project_name(run, &config.system);
-        let isolated = isolate(compose, &name, &file, &[], use_existing).await;
-        let isolated = isolated.map_err(|why| BackendError::Limit(format!("this needs {why}")))?;
+        let isolated = isolate(compose, &name, &file, &[], use_existing).await?;
         let overrides = config.logs.join("compose.override.json");
         std::fs::create_dir_all(&config.logs)
             .and_then(|()| std::fs::write(&overrides, format!("{isolated:#}\n")))
@@ -108,7 +106,9 @@ impl Project {
     /// Returns the end of a service's log, which is unavailable once the project is removed.
     pub(super) async fn log(&self, service: &str) -> String {
         let args = ["logs", "--no-color", "--tail", "20", service];
-        self.call(None, &args, QUERY_TIMEOUT).await.unwrap_or_else(|why| why)
+        self.call(None, &args, QUERY_TIMEOUT)
+            .await
+            .unwrap_or_else(|error| error.to_string())
     }
 
     /// Stops and removes the project. Returns what could not be removed.
@@ -128,7 +128,7 @@ impl Project {
         left
     }
 
-    async fn call(&self, run: Option<&str>, args: &[&str], timeout: Duration) -> Result<String, String> {
+    async fn call(&self, run: Option<&str>, args: &[&str], timeout: Duration) -> Result<String, CommandError> {
         let project = [
             "--project-name",
             &self.name,
@@ -162,6 +162,7 @@ pub fn compose_lacks(file: &Path, services: &[&str], use_existing: &[String]) ->
             .map(drop)
     })
     .err()
+    .map(|requirement| requirement.to_string())
 }
 
 /// Resolves `file`, checks that it has `services`, and returns the override file for `project`.
@@ -172,20 +173,24 @@ async fn isolate(
     file: &Path,
     services: &[&str],
     use_existing: &[String],
-) -> Result<Value, String> {
+) -> Result<Value, Requirement> {
     let path = file.display().to_string();
-    let invalid = |why: String| format!("a valid compose file; correct {path}: {why}");
+    let invalid = |source: BoxError| Requirement::ValidFile {
+        path: path.clone(),
+        source,
+    };
     let args = ["--project-name", project, "--file", &path, "config"];
-    let resolved = call(compose, None, &args, QUERY_TIMEOUT).await.map_err(invalid)?;
-    let config: Value = serde_saphyr::from_str(&resolved).map_err(|error| invalid(error.to_string()))?;
+    let resolved = call(compose, None, &args, QUERY_TIMEOUT)
+        .await
+        .map_err(|error| invalid(error.into()))?;
+    let config: Value = serde_saphyr::from_str(&resolved).map_err(|error| invalid(error.into()))?;
     let known: Vec<&str> = entries(&config["services"]).map(|(name, _)| name).collect();
-    if let Some(why) = unknown(&known, services) {
-        return Err(format!("{why} in {path}"));
+    if let Some(missing) = unknown(&known, services) {
+        return Err(Requirement::Service { missing, path });
     }
-    let mut dir = std::path::absolute(file).map_err(|error| invalid(error.to_string()))?;
+    let mut dir = std::path::absolute(file).map_err(|error| invalid(error.into()))?;
     dir.pop();
-    overrides(&config, project, &dir, use_existing)
-        .map_err(|problems| format!("permission for what {path} uses outside the run:\n{problems}"))
+    overrides(&config, project, &dir, use_existing).map_err(|source| Requirement::Permission { path, source })
 }
 
 /// Describes the first of `services` that is not in `known`. Node names use dashes in place of underscores.
@@ -196,18 +201,23 @@ fn unknown(known: &[&str], services: &[&str]) -> Option<String> {
 }
 
 /// Detects how Compose is invoked on this machine.
-async fn find() -> Result<Invocation, String> {
+async fn find() -> Result<Invocation, Requirement> {
     for compose in INVOCATIONS {
         if call(compose, None, &["version"], QUERY_TIMEOUT).await.is_ok() {
             return Ok(compose);
         }
     }
-    Err("Docker Compose; install `docker-compose` or the `docker compose` plugin".to_owned())
+    Err(Requirement::Compose)
 }
 
 /// Runs Compose and returns its output, or the end of its error output. If `run` is given, the process carries its
 /// marker so that a sweep can kill it.
-async fn call(compose: Invocation, run: Option<&str>, args: &[&str], timeout: Duration) -> Result<String, String> {
+async fn call(
+    compose: Invocation,
+    run: Option<&str>,
+    args: &[&str],
+    timeout: Duration,
+) -> Result<String, CommandError> {
     let (program, first) = compose;
     let mut command = Command::new(program);
     command
@@ -219,10 +229,18 @@ async fn call(compose: Invocation, run: Option<&str>, args: &[&str], timeout: Du
         .stdin(Stdio::null())
         .kill_on_drop(true);
     match tokio::time::timeout(timeout, command.output()).await {
-        Err(_) => Err(format!("`{}` timed out after {timeout:?}", command_line(compose))),
-        Ok(Err(error)) => Err(format!("`{}`: {error}", command_line(compose))),
+        Err(_) => Err(CommandError::TimedOut {
+            command: command_line(compose),
+            timeout,
+        }),
+        Ok(Err(source)) => Err(CommandError::Spawn {
+            command: command_line(compose),
+            source,
+        }),
         Ok(Ok(done)) if done.status.success() => Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
-        Ok(Ok(done)) => Err(tail(&String::from_utf8_lossy(&done.stderr))),
+        Ok(Ok(done)) => Err(CommandError::Failed {
+            stderr: tail(&String::from_utf8_lossy(&done.stderr)),
+        }),
     }
 }
 
@@ -267,9 +285,9 @@ mod tests {
         let shell =
             |script: &'static str| async move { call(("sh", &["-c"]), None, &[script], Duration::from_secs(20)).await };
         assert_eq!(shell("echo web").await.unwrap(), "web\n");
-        let message = shell("seq 100 >&2; exit 1").await.unwrap_err();
+        let message = shell("seq 100 >&2; exit 1").await.unwrap_err().to_string();
         assert!(message.starts_with("89\n") && message.ends_with("\n100"), "{message}");
         let late = call(("sleep", &[]), None, &["60"], Duration::from_millis(50)).await;
-        assert!(late.unwrap_err().contains("timed out"));
+        assert!(late.unwrap_err().to_string().contains("timed out"));
     }
 }

@@ -7,12 +7,19 @@ use std::{collections::BTreeMap, path::Path};
 
 use serde_json::{Value, json};
 
+use super::error::IsolationError;
+
 /// Returns the override file that confines `config`, the output of `compose config`, to `project`.
 /// Relative paths in `use_existing` start at `dir`.
 ///
 /// # Errors
 /// Names every outside resource that `use_existing` does not list, and every entry that matches nothing.
-pub(super) fn overrides(config: &Value, project: &str, dir: &Path, use_existing: &[String]) -> Result<Value, String> {
+pub(super) fn overrides(
+    config: &Value,
+    project: &str,
+    dir: &Path,
+    use_existing: &[String],
+) -> Result<Value, IsolationError> {
     let mut access = Access {
         dir,
         allowed: use_existing,
@@ -23,9 +30,7 @@ pub(super) fn overrides(config: &Value, project: &str, dir: &Path, use_existing:
     if let Some(version) = config.get("version") {
         if version == "1" {
             // Its named volumes are global and undeclared, so no override can rename them.
-            return Err(
-                "Compose file format 1 cannot be isolated; move the services under a `services` key".to_owned(),
-            );
+            return Err(IsolationError::Format1);
         }
         overrides["version"] = version.clone();
     }
@@ -72,7 +77,7 @@ pub(super) fn overrides(config: &Value, project: &str, dir: &Path, use_existing:
     if access.problems.is_empty() {
         Ok(overrides)
     } else {
-        Err(access.problems.join("\n"))
+        Err(IsolationError::Access(access.problems))
     }
 }
 
@@ -232,6 +237,7 @@ mod tests {
             Path::new("/app"),
             &allowed,
         )
+        .map_err(|error| error.to_string())
     }
 
     #[test]

@@ -14,7 +14,10 @@ use bollard::{
 use firedrill_core::base::RunClock;
 use tokio::task::JoinSet;
 
-use super::image::{self, IMAGE};
+use super::{
+    error::Requirement,
+    image::{self, IMAGE},
+};
 use crate::BackendError;
 
 /// Images that can be built locally, with the command that builds each.
@@ -99,16 +102,15 @@ pub(super) fn missing_for_existing() -> Option<String> {
 
 /// Returns what is missing if there is no usable engine with these images.
 fn lacks(images: &[&str]) -> Option<String> {
-    block_on_thread(|| check(images)).err()
+    block_on_thread(|| check(images))
+        .err()
+        .map(|requirement| requirement.to_string())
 }
 
-async fn check(images: &[&str]) -> Result<(), String> {
-    let docker = connect(PING_TIMEOUT).await.map_err(|error| {
-        format!(
-            "a Docker engine, but none is reachable ({error}); install and start Docker, or set DOCKER_HOST to \
-             its socket"
-        )
-    })?;
+async fn check(images: &[&str]) -> Result<(), Requirement> {
+    let docker = connect(PING_TIMEOUT)
+        .await
+        .map_err(|error| Requirement::Engine(error.into()))?;
     if let Some(why) = unreachable_reason(&docker).await {
         return Err(why);
     }
@@ -122,13 +124,10 @@ async fn check(images: &[&str]) -> Result<(), String> {
 
 /// Returns the unmet requirement if this machine cannot reach the engine's containers by IP address, which links need.
 /// Returns `None` if it can, or if that is unknown.
-pub(super) async fn unreachable_reason(docker: &Docker) -> Option<String> {
+pub(super) async fn unreachable_reason(docker: &Docker) -> Option<Requirement> {
     let info = docker.info().await.ok()?;
     let place = remote_location(&info)?;
-    Some(format!(
-        "containers that this machine can reach by IP address, but this engine runs them in {place}; start an \
-         engine as root on this machine and set DOCKER_HOST to its socket, such as unix:///var/run/docker.sock"
-    ))
+    Some(Requirement::ReachableContainers { place })
 }
 
 /// Describes where an engine runs its containers, or returns `None` if they are on this machine's network.
@@ -143,18 +142,18 @@ fn remote_location(info: &SystemInfo) -> Option<&'static str> {
 
 /// Runs an async check to completion on a new thread. The caller may be inside a runtime, where blocking on another
 /// runtime is not allowed.
-pub(super) fn block_on_thread<F>(check: impl FnOnce() -> F + Send) -> Result<(), String>
+pub(super) fn block_on_thread<F>(check: impl FnOnce() -> F + Send) -> Result<(), Requirement>
 where
-    F: Future<Output = Result<(), String>>,
+    F: Future<Output = Result<(), Requirement>>,
 {
     let result = std::thread::scope(|scope| {
-        let check = || -> Result<(), String> {
+        let check = || -> Result<(), Requirement> {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.map_err(|error| error.to_string())?.block_on(check())
+            runtime.map_err(Requirement::Runtime)?.block_on(check())
         };
         scope.spawn(check).join()
     });
-    result.unwrap_or_else(|_| Err("a working Docker client, but it panicked".to_owned()))
+    result.unwrap_or(Err(Requirement::WorkingClient))
 }
 
 /// Returns the label filter for the resources of a Compose project.
@@ -186,12 +185,12 @@ pub(super) async fn service_container(service: &str, own: Option<&str>) -> Resul
     Ok(found.pop().and_then(|container| container.id))
 }
 
-fn missing_image(image: &str) -> String {
-    let make = match LOCAL_IMAGES.iter().find(|(name, _)| *name == image) {
-        Some((_, how)) => format!(", or build it with {how}"),
-        None => String::new(),
-    };
-    format!("the image {image}, which is not on this machine: run `docker pull {image}`{make}")
+fn missing_image(image: &str) -> Requirement {
+    let local = LOCAL_IMAGES.iter().find(|(name, _)| *name == image);
+    Requirement::Image {
+        image: image.to_owned(),
+        build: local.map(|(_, how)| *how),
+    }
 }
 
 /// Returns a function that wraps a Docker error as "failed to `what`".
@@ -199,7 +198,7 @@ pub(super) fn failed(what: impl Into<String>) -> impl FnOnce(Error) -> BackendEr
     let what = what.into();
     move |error| BackendError::Os {
         what,
-        source: std::io::Error::other(error.to_string()),
+        source: std::io::Error::other(error),
     }
 }
 

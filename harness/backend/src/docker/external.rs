@@ -187,7 +187,7 @@ impl ExternalContainer {
 
     /// Returns the unmet requirement if this machine cannot reach the engine's containers by IP address.
     pub async fn unreachable_reason(&self) -> Option<String> {
-        engine::unreachable_reason(&self.docker).await
+        Some(engine::unreachable_reason(&self.docker).await?.to_string())
     }
 
     /// Kills, stops or freezes the container, and returns once that is confirmed.

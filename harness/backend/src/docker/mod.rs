@@ -18,6 +18,7 @@ mod compose;
 mod compose_isolation;
 mod container;
 mod engine;
+mod error;
 mod existing;
 mod external;
 mod external_limits;

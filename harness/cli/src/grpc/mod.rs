@@ -10,5 +10,5 @@ mod server;
 
 pub use convert::{CAPABILITY_MISSING, DOMAIN, INVALID_SCENARIO};
 pub use embedded::embed;
-pub use remote::connect;
+pub use remote::{ConnectError, connect};
 pub use server::{ControllerService, ListenScope, ServeError, serve};

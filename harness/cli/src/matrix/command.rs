@@ -18,7 +18,8 @@ use super::{
     table::{document, line, table},
 };
 use crate::{
-    batch::{self, Job},
+    batch::{self, Job, OutputDirError},
+    error::FileError,
     output::{Format, github, note, out, out_json},
     run::{self, Signals},
     runtime,
@@ -118,33 +119,39 @@ pub(crate) fn main(args: &Args) -> Exit {
 }
 
 /// Creates the directory for cells. It is always new, because files in it are overwritten and removed.
-fn create_output_dir(out: Option<&Path>) -> Result<PathBuf, String> {
+fn create_output_dir(out: Option<&Path>) -> Result<PathBuf, OutputDirError> {
     match out {
         Some(out) if !out.exists() => fs::create_dir_all(out)
             .map(|()| out.to_owned())
-            .map_err(|error| format!("failed to create {}: {error}", out.display())),
+            .map_err(|error| FileError::of("create", out)(error).into()),
         _ => batch::create_numbered_dir(out.unwrap_or(Path::new("runs")), "matrix"),
     }
 }
 
-fn fail(why: &str, exit: Exit) -> Exit {
+fn fail(why: &dyn std::fmt::Display, exit: Exit) -> Exit {
     note(why);
     exit
 }
 
-fn choose(args: &Args) -> Result<Vec<Cell>, String> {
+/// No cell matches `--only`.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "no cell has {} in its name; a name consists of an operation ({}), a phase and an interrupt ({}); see --list",
+    .words.join(" and "),
+    operations::ALL.iter().map(|it| it.name).collect::<Vec<_>>().join(", "),
+    InterruptKind::ALL.iter().map(|it| it.name()).collect::<Vec<_>>().join(", ")
+)]
+struct NoSuchCell {
+    words: Vec<String>,
+}
+
+fn choose(args: &Args) -> Result<Vec<Cell>, NoSuchCell> {
     let mut found = cells();
     found.retain(|cell| args.only.iter().all(|word| cell.name().contains(word.as_str())));
     if found.is_empty() {
-        let operations: Vec<&str> = operations::ALL.iter().map(|it| it.name).collect();
-        let interrupts: Vec<&str> = InterruptKind::ALL.iter().map(|it| it.name()).collect();
-        return Err(format!(
-            "no cell has {} in its name; a name consists of an operation ({}), a phase and an interrupt ({}); \
-             see --list",
-            args.only.join(" and "),
-            operations.join(", "),
-            interrupts.join(", ")
-        ));
+        return Err(NoSuchCell {
+            words: args.only.clone(),
+        });
     }
     Ok(match args.cells {
         Some(count) => sample(found, count as usize, args.seed),
@@ -202,7 +209,7 @@ impl Matrix<'_> {
                     let written = self.state.as_mut().map_or(Ok(()), |state| state.add(&outcome));
                     self.done.push(outcome);
                     if let Err(why) = written {
-                        stopped = Some((Exit::Internal, why));
+                        stopped = Some((Exit::Internal, why.to_string()));
                     }
                 }
                 Err(why) => stopped = Some(why),
@@ -225,11 +232,8 @@ impl Matrix<'_> {
         let clock = RunClock::start();
         let name = cell.name();
         let file = self.output_dir.join(format!("{name}.yaml"));
-        let internal = |why: String| (Exit::Internal, why);
-        let failed = |what: &str, path: &Path, error: &std::io::Error| {
-            (Exit::Internal, format!("failed to {what} {}: {error}", path.display()))
-        };
-        fs::write(&file, yaml(cell, self.args.seed)).map_err(|error| failed("write", &file, &error))?;
+        let failed = |what, path: &Path, error| (Exit::Internal, FileError::of(what, path)(error).to_string());
+        fs::write(&file, yaml(cell, self.args.seed)).map_err(|error| failed("write", &file, error))?;
         let mut tries = 0;
         let mut outcome = loop {
             let seed = self.args.seed.wrapping_add(u64::from(tries));
@@ -243,7 +247,7 @@ impl Matrix<'_> {
             };
             let (exit, ended) = run::run_silently(&job, &self.args.backend, signals)
                 .await
-                .map_err(internal)?;
+                .map_err(|error| (Exit::Internal, error.to_string()))?;
             if exit == Exit::Interrupted || signals.any_received() {
                 return Err((Exit::Interrupted, format!("interrupted in {name}")));
             }
@@ -261,8 +265,8 @@ impl Matrix<'_> {
         outcome.seconds = clock.now().as_millis_f64() / 1e3;
         if outcome.exit() == Exit::Pass && !self.args.keep {
             let dir = self.output_dir.join(&name);
-            fs::remove_dir_all(&dir).map_err(|error| failed("remove", &dir, &error))?;
-            fs::remove_file(&file).map_err(|error| failed("remove", &file, &error))?;
+            fs::remove_dir_all(&dir).map_err(|error| failed("remove", &dir, error))?;
+            fs::remove_file(&file).map_err(|error| failed("remove", &file, error))?;
         }
         Ok(outcome)
     }
@@ -310,7 +314,7 @@ mod tests {
         let both = names(&["--only", "drain-node", "--only", "catch-up"]);
         assert_eq!(both.len(), InterruptKind::ALL.len(), "{both:?}");
         assert_eq!(names(&["--only", "drain", "--cells", "3"]).len(), 3);
-        let why = choose(&args(&["--only", "drian"])).unwrap_err();
+        let why = choose(&args(&["--only", "drian"])).unwrap_err().to_string();
         assert!(
             why.contains("drian") && why.contains("drain-node") && why.contains("kill-source"),
             "{why}"

@@ -12,6 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::outcome::Outcome;
+use crate::error::FileError;
 
 /// The first line of the file.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -32,6 +33,36 @@ impl Header {
     }
 }
 
+/// Why a state file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StateError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(
+    "{}:{line}: invalid line in matrix state file ({source}); name another file, or remove this one",
+    .path.display()
+)]
+    InvalidLine {
+        path: PathBuf,
+        line: usize,
+        source: serde_json::Error,
+    },
+    #[error(
+    "{} was written by firedrill {version} with seed {file_seed}, but this is {} with seed {seed}; name another \
+     file, or remove this one",
+    .path.display(),
+    env!("CARGO_PKG_VERSION")
+)]
+    Mismatch {
+        path: PathBuf,
+        version: String,
+        file_seed: u64,
+        seed: u64,
+    },
+    #[error("{} is not a matrix state file; name another file", .0.display())]
+    Foreign(PathBuf),
+}
+
 /// A state file, open for appending.
 #[derive(Debug)]
 pub(super) struct State {
@@ -44,53 +75,45 @@ impl State {
     ///
     /// # Errors
     /// Fails on an I/O error, or if the file is not a state file for this version and seed.
-    pub(super) fn open(path: &Path, seed: u64) -> Result<(Self, BTreeMap<String, Outcome>), String> {
-        let failed = |what: &str, error: &std::io::Error| format!("failed to {what} {}: {error}", path.display());
+    pub(super) fn open(path: &Path, seed: u64) -> Result<(Self, BTreeMap<String, Outcome>), StateError> {
         let mut options = OpenOptions::new();
         let file = options.read(true).append(true).create(true).open(path);
-        let mut file = file.map_err(|error| failed("open", &error))?;
+        let mut file = file.map_err(FileError::of("open", path))?;
         let mut text = String::new();
-        file.read_to_string(&mut text).map_err(|error| failed("read", &error))?;
+        file.read_to_string(&mut text).map_err(FileError::of("read", path))?;
         let whole = text.rfind('\n').map_or(0, |end| end + 1);
         let mut lines = text[..whole].lines().enumerate();
-        let wrong = |line: usize, error: &serde_json::Error| {
-            format!(
-                "{}:{}: invalid line in matrix state file ({error}); name another file, or remove this one",
-                path.display(),
-                line + 1
-            )
+        let wrong = |line: usize, source| StateError::InvalidLine {
+            path: path.to_owned(),
+            line: line + 1,
+            source,
         };
         let expected = Header::of(seed);
         match lines.next() {
             Some((at, line)) => {
-                let head: Header = serde_json::from_str(line).map_err(|error| wrong(at, &error))?;
+                let head: Header = serde_json::from_str(line).map_err(|error| wrong(at, error))?;
                 if head != expected {
-                    return Err(format!(
-                        "{} was written by firedrill {} with seed {}, but this is {} with seed {seed}; name \
-                         another file, or remove this one",
-                        path.display(),
-                        head.version,
-                        head.seed,
-                        expected.version
-                    ));
+                    return Err(StateError::Mismatch {
+                        path: path.to_owned(),
+                        version: head.version,
+                        file_seed: head.seed,
+                        seed,
+                    });
                 }
             }
             None if !text.is_empty() => {
-                return Err(format!(
-                    "{} is not a matrix state file; name another file",
-                    path.display()
-                ));
+                return Err(StateError::Foreign(path.to_owned()));
             }
-            None => append(&mut file, &expected).map_err(|error| failed("write", &error))?,
+            None => append(&mut file, &expected).map_err(FileError::of("write", path))?,
         }
         let mut done = BTreeMap::new();
         for (at, line) in lines {
-            let outcome: Outcome = serde_json::from_str(line).map_err(|error| wrong(at, &error))?;
+            let outcome: Outcome = serde_json::from_str(line).map_err(|error| wrong(at, error))?;
             done.insert(outcome.cell.clone(), outcome);
         }
         // Drop a torn last line only now that the file is known to be a state file.
         if whole < text.len() {
-            file.set_len(whole as u64).map_err(|error| failed("truncate", &error))?;
+            file.set_len(whole as u64).map_err(FileError::of("truncate", path))?;
         }
         let path = path.to_owned();
         Ok((Self { path, file }, done))
@@ -100,9 +123,8 @@ impl State {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub(super) fn add(&mut self, outcome: &Outcome) -> Result<(), String> {
-        let added = append(&mut self.file, outcome);
-        added.map_err(|error| format!("failed to write {}: {error}", self.path.display()))
+    pub(super) fn add(&mut self, outcome: &Outcome) -> Result<(), FileError> {
+        append(&mut self.file, outcome).map_err(FileError::of("write", &self.path))
     }
 }
 
@@ -146,11 +168,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("matrix.state");
         drop(State::open(&path, 7).unwrap());
-        let other = State::open(&path, 8).unwrap_err();
+        let other = State::open(&path, 8).unwrap_err().to_string();
         assert!(other.contains("seed 7") && other.contains("name another"), "{other}");
         let head = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, format!("{head}nonsense\n")).unwrap();
-        let wrong = State::open(&path, 7).unwrap_err();
+        let wrong = State::open(&path, 7).unwrap_err().to_string();
         assert!(wrong.contains("matrix.state:2:"), "{wrong}");
         assert!(State::open(&dir.path().join("no/where"), 7).is_err());
     }

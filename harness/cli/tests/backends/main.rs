@@ -118,7 +118,7 @@ fn main() -> ExitCode {
 fn host_trials() -> Vec<Trial> {
     let process = backend::find("process").unwrap();
     let (no_etcd, no_redis) = (missing_program("etcd"), missing_program("redis-server"));
-    let no_fuse = backend::disk::available().err();
+    let no_fuse = backend::disk::available().err().map(|error| error.to_string());
     let no_etcd_or_fuse = no_etcd.as_ref().or(no_fuse.as_ref());
     macro_rules! named {
         ($missing:expr, $test:path) => {

@@ -154,7 +154,7 @@ impl System for EchoSystem {
         self.specs
             .get(node)
             .cloned()
-            .ok_or_else(|| SystemError(format!("no node {node}")))
+            .ok_or_else(|| SystemError::Invalid(format!("no node {node}")))
     }
 
     async fn observe(&self, node: &str) -> Option<NodeStatus> {
@@ -173,7 +173,7 @@ impl System for EchoSystem {
     }
 
     fn workload(&self, _: &[LoadSpec], _: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
-        Err(SystemError("it has no clients".into()))
+        Err(SystemError::other("it has no clients"))
     }
 
     fn leadership(&self) -> Result<&dyn Leadership, Unsupported> {
@@ -187,7 +187,7 @@ impl System for EchoSystem {
 
 #[async_trait]
 impl Leadership for EchoSystem {
-    async fn transfer_leader(&self, _: &str, to: &str) -> Result<(), String> {
+    async fn transfer_leader(&self, _: &str, to: &str) -> Result<(), SystemError> {
         let mut leader = self.leader.lock().unwrap();
         *leader = (to.to_owned(), leader.1 + 1);
         Ok(())
@@ -196,13 +196,13 @@ impl Leadership for EchoSystem {
 
 #[async_trait]
 impl OperatorTools for EchoSystem {
-    async fn probe_in_band_access(&self) -> Result<String, String> {
+    async fn probe_in_band_access(&self) -> Result<String, SystemError> {
         let mut fail = self.tool_failures.lock().unwrap();
         if *fail == 0 {
             return Ok("n1 as users do".to_owned());
         }
         *fail -= 1;
-        Err("no gateway is listed".to_owned())
+        Err(SystemError::other("no gateway is listed"))
     }
 }
 

@@ -7,7 +7,7 @@ use firedrill_core::{
     history::NodeStatus,
     target::{Observations, leader_of},
 };
-use firedrill_system::System;
+use firedrill_system::{System, SystemError};
 use tokio::task::JoinSet;
 
 use crate::evidence::Evidence;
@@ -24,6 +24,20 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between polls of the new leader, which bounds the error of the recorded time.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// The new leader was not observed in time.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{to} did not become leader of {group} within {TIMEOUT:?} ({requests} requests){}{}",
+    if .refusals.is_empty() { "" } else { "; rejected: " },
+    .refusals.join(", ")
+)]
+pub(crate) struct HandoffError {
+    to: String,
+    group: String,
+    requests: u32,
+    refusals: Vec<String>,
+}
+
 /// One leader transfer.
 pub(crate) struct LeaderHandoff<'a> {
     pub(crate) system: &'a Arc<dyn System>,
@@ -38,7 +52,7 @@ impl LeaderHandoff<'_> {
     ///
     /// # Errors
     /// Fails if the transfer is not observed in time. It may still have happened.
-    pub(crate) async fn confirm(&self, before: &Observations) -> Result<Evidence, String> {
+    pub(crate) async fn confirm(&self, before: &Observations) -> Result<Evidence, HandoffError> {
         let term = term_of_leader(self.group, before);
         let began = self.clock.now();
         let (mut requests, mut refusals) = (0, Vec::new());
@@ -51,7 +65,7 @@ impl LeaderHandoff<'_> {
             while let Some(answer) = pending.try_join_next() {
                 match answer {
                     Ok(Ok(())) => {}
-                    Ok(Err(refusal)) => refusals.push(refusal),
+                    Ok(Err(refusal)) => refusals.push(refusal.to_string()),
                     Err(error) => refusals.push(error.to_string()),
                 }
             }
@@ -67,15 +81,12 @@ impl LeaderHandoff<'_> {
             self.clock.sleep(POLL_INTERVAL).await;
         }
         refusals.dedup();
-        let refused = if refusals.is_empty() {
-            String::new()
-        } else {
-            format!("; rejected: {}", refusals.join(", "))
-        };
-        Err(format!(
-            "{} did not become leader of {} within {TIMEOUT:?} ({requests} requests){refused}",
-            self.to, self.group
-        ))
+        Err(HandoffError {
+            to: self.to.to_owned(),
+            group: self.group.to_owned(),
+            requests,
+            refusals,
+        })
     }
 
     /// Returns the status of the new leader, or `None` if it does not answer before the transfer times out.
@@ -87,14 +98,14 @@ impl LeaderHandoff<'_> {
         }
     }
 
-    fn send_request(&self, pending: &mut JoinSet<Result<(), String>>) {
+    fn send_request(&self, pending: &mut JoinSet<Result<(), SystemError>>) {
         let (system, clock) = (Arc::clone(self.system), self.clock);
         let (group, to) = (self.group.to_owned(), self.to.to_owned());
         pending.spawn(async move {
             tokio::select! {
                 biased;
                 answer = async { system.leadership()?.transfer_leader(&group, &to).await } => answer,
-                () = clock.sleep(REQUEST_TIMEOUT) => Err(format!("no answer within {REQUEST_TIMEOUT:?}")),
+                () = clock.sleep(REQUEST_TIMEOUT) => Err(SystemError::TimedOut(REQUEST_TIMEOUT)),
             }
         });
     }
@@ -133,7 +144,7 @@ mod tests {
     use async_trait::async_trait;
     use firedrill_backend::{Backend, NodeSpec};
     use firedrill_core::{history::GroupStatus, target::Topology};
-    use firedrill_system::{Leadership, SystemError, Unsupported, WorkloadContext};
+    use firedrill_system::{Leadership, Unsupported, WorkloadContext};
     use firedrill_workload::{LoadSpec, Workload};
 
     use super::*;
@@ -177,7 +188,7 @@ mod tests {
             Ok(())
         }
         fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
-            Err(SystemError(format!("no node {node}")))
+            Err(SystemError::Invalid(format!("no node {node}")))
         }
         async fn observe(&self, node: &str) -> Option<NodeStatus> {
             if !self.answers {
@@ -186,7 +197,7 @@ mod tests {
             Some(status(node, *self.leader.lock().unwrap()))
         }
         fn workload(&self, _: &[LoadSpec], _: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
-            Err(SystemError("no clients".to_owned()))
+            Err(SystemError::other("no clients"))
         }
 
         fn leadership(&self) -> Result<&dyn Leadership, Unsupported> {
@@ -196,7 +207,7 @@ mod tests {
 
     #[async_trait]
     impl Leadership for ScriptedSystem {
-        async fn transfer_leader(&self, _: &str, to: &str) -> Result<(), String> {
+        async fn transfer_leader(&self, _: &str, to: &str) -> Result<(), SystemError> {
             let script = {
                 let mut requests = self.requests.lock().unwrap();
                 *requests += 1;
@@ -211,7 +222,7 @@ mod tests {
                 Behaviour::Transfers => elect("n1"),
                 Behaviour::TransfersElsewhere => elect("n3"),
                 Behaviour::Ignores => {}
-                Behaviour::Rejects => return Err("not the leader".to_owned()),
+                Behaviour::Rejects => return Err(SystemError::other("not the leader")),
                 Behaviour::TransfersWithoutReply => {
                     elect("n1");
                     return std::future::pending().await;
@@ -234,7 +245,7 @@ mod tests {
     }
 
     /// Runs a transfer from n2, the leader in term 4. Returns the result, the end time and the number of requests.
-    async fn run_transfer(script: &[Behaviour], answers: bool) -> (Result<Evidence, String>, Nanos, usize) {
+    async fn run_transfer(script: &[Behaviour], answers: bool) -> (Result<Evidence, HandoffError>, Nanos, usize) {
         let scripted = Arc::new(ScriptedSystem {
             topology: Topology::default(),
             script: script.to_vec(),
@@ -292,7 +303,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn acknowledgement_alone_does_not_confirm_transfer() {
         let (confirm, at, requests) = run_transfer(&[Behaviour::Ignores], true).await;
-        let reason = confirm.expect_err("the transfer never happens");
+        let reason = confirm.expect_err("the transfer never happens").to_string();
         assert!(
             reason.contains("n1 did not become leader of shard:0 within 10s (4 requests)"),
             "{reason}"
@@ -307,7 +318,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn transfer_to_wrong_node_fails() {
         let script = [Behaviour::TransfersElsewhere, Behaviour::Rejects];
-        let reason = run_transfer(&script, true).await.0.expect_err("n3 leads");
+        let reason = run_transfer(&script, true).await.0.expect_err("n3 leads").to_string();
         assert!(reason.ends_with("rejected: not the leader"), "{reason}");
     }
 

@@ -1,18 +1,18 @@
 //! `wipe`: permanently erases a node's data if the other nodes keep a quorum.
 
-use firedrill_backend::{Capability, NodeSignal};
+use firedrill_backend::{BackendError, Capability, NodeSignal};
 use firedrill_core::{
     base::Nanos,
     target::{NodeName, Target, Topology},
 };
-use firedrill_system::WipeOutcome;
+use firedrill_system::{SystemError, WipeOutcome};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     evidence::Evidence,
     operation::check_node_target,
-    process::nodes::Nodes,
+    process::nodes::{HealError, Nodes},
     resolve::{Action, ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
 };
@@ -74,16 +74,30 @@ impl FaultKind for Wipe {
     }
 }
 
+/// Why a wipe did not end as the scenario expects.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WipeError {
+    #[error(transparent)]
+    Stop(#[from] BackendError),
+    #[error(transparent)]
+    System(#[from] SystemError),
+    #[error(transparent)]
+    Restart(#[from] HealError),
+    #[error("{node} was killed, but the wipe was refused: {reason}")]
+    Refused { node: NodeName, reason: String },
+    #[error("expected the wipe to be refused, but it succeeded: {0}")]
+    NotRefused(String),
+}
+
 impl Nodes {
     /// Stops `node` and wipes its data, or expects a refusal if `refused` is set. Returns the evidence for the start
     /// and the end.
     ///
     /// # Errors
     /// Fails if the result is not the expected one.
-    pub(crate) async fn wipe(&self, node: &NodeName, refused: bool) -> Result<(Evidence, Evidence), String> {
+    pub(crate) async fn wipe(&self, node: &NodeName, refused: bool) -> Result<(Evidence, Evidence), WipeError> {
         let signal = if refused { NodeSignal::Term } else { NodeSignal::Kill };
-        let began = self.signal(std::slice::from_ref(node), signal).await;
-        let began = began.map_err(|error| error.to_string())?;
+        let began = self.signal(std::slice::from_ref(node), signal).await?;
         let deadline = self.clock.now().plus(WIPE_TIMEOUT);
         match (self.wipe_result(node, refused, deadline).await?, refused) {
             (WipeOutcome::Done(text), false) => {
@@ -91,24 +105,23 @@ impl Nodes {
                 Ok((began, Evidence { at, text }))
             }
             (WipeOutcome::Refused(reason), true) => {
-                let restarted = self.start(std::slice::from_ref(node)).await.map_err(String::from)?;
+                let restarted = self.start(std::slice::from_ref(node)).await?;
                 let began = Evidence {
                     text: format!("{}; the wipe was refused: {reason}", began.text),
                     ..began
                 };
                 Ok((began, restarted))
             }
-            (WipeOutcome::Refused(reason), false) => {
-                Err(format!("{node} was killed, but the wipe was refused: {reason}"))
-            }
-            (WipeOutcome::Done(text), true) => {
-                Err(format!("expected the wipe to be refused, but it succeeded: {text}"))
-            }
+            (WipeOutcome::Refused(reason), false) => Err(WipeError::Refused {
+                node: node.clone(),
+                reason,
+            }),
+            (WipeOutcome::Done(text), true) => Err(WipeError::NotRefused(text)),
         }
     }
 
     /// Retries the wipe until it succeeds or `deadline` passes. An expected refusal is not retried.
-    async fn wipe_result(&self, node: &str, refused: bool, deadline: Nanos) -> Result<WipeOutcome, String> {
+    async fn wipe_result(&self, node: &str, refused: bool, deadline: Nanos) -> Result<WipeOutcome, SystemError> {
         loop {
             let wipe_result = self.system.membership()?.wipe(node).await?;
             if refused || matches!(wipe_result, WipeOutcome::Done(_)) || self.clock.now() >= deadline {

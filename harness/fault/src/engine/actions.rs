@@ -9,6 +9,7 @@ use firedrill_workload::WorkloadControl;
 use super::{Shared, active::ActiveFault};
 use crate::{
     evidence::Evidence,
+    network::error::LinkError,
     process::{freeze_tracker::FreezeTracker, limit_tracker::LimitTracker, nodes::HealError},
     resolve::{Action, LinkRules},
 };
@@ -24,9 +25,17 @@ pub(super) enum InjectionOutcome {
     Unverified(String),
 }
 
+/// A client fault was applied to a system without a workload.
+#[derive(Debug, thiserror::Error)]
+#[error("there are no clients to apply the fault to")]
+pub(super) struct NoClients;
+
+fn unverified(error: impl std::fmt::Display) -> InjectionOutcome {
+    InjectionOutcome::Unverified(error.to_string())
+}
+
 impl Shared {
     pub(super) async fn apply(&self, fault: &ActiveFault) -> InjectionOutcome {
-        let unverified = |error: BackendError| InjectionOutcome::Unverified(error.to_string());
         match &fault.resolved.action {
             Action::Kill(nodes) => self
                 .nodes
@@ -71,14 +80,12 @@ impl Shared {
                 Err(error) => unverified(error),
                 Ok(began) => match self.nodes.start(nodes).await {
                     Ok(ended) => InjectionOutcome::Finished { began, ended },
-                    Err(error) => {
-                        InjectionOutcome::Unverified(format!("{}; then: {}", began.text, String::from(error)))
-                    }
+                    Err(error) => InjectionOutcome::Unverified(format!("{}; then: {error}", began.text)),
                 },
             },
             Action::LinkRules(rules) => match self.apply_rules(&fault.id, rules, fault.expires).await {
                 Ok(evidence) => InjectionOutcome::Active(evidence),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::LimitConnections { rules, max } => match self
                 .network
@@ -86,15 +93,15 @@ impl Shared {
                 .await
             {
                 Ok(evidence) => InjectionOutcome::Active(evidence),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::TransferLeader { group, to } => match self.nodes.transfer(group, to).await {
                 Ok((began, ended)) => InjectionOutcome::Finished { began, ended },
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::Wipe { node, refused } => match self.nodes.wipe(node, *refused).await {
                 Ok((began, ended)) => InjectionOutcome::Finished { began, ended },
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::Load { factor, ramp } => match self.control() {
                 Ok(control) => {
@@ -105,7 +112,7 @@ impl Shared {
                     };
                     into_evidence(evidence).map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active)
                 }
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::Disconnect { share, reconnect } => match self.control() {
                 Ok(control) => into_evidence(
@@ -115,7 +122,7 @@ impl Shared {
                         .await,
                 )
                 .map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::AppFault(app_fault) => match self.nodes.app_fault(app_fault, true).await {
                 Ok(evidence) => InjectionOutcome::Active(evidence),
@@ -124,7 +131,7 @@ impl Shared {
             Action::PauseClients { share } => match self.control() {
                 Ok(control) => into_evidence(control.pause().hold(&fault.id, *share, self.clock).await)
                     .map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::RestartClients { share } => match self.control() {
                 Ok(control) => match into_evidence(control.restart(*share, self.clock).await) {
@@ -132,9 +139,9 @@ impl Shared {
                         ended: self.nodes.nothing_to_undo(began.at),
                         began,
                     },
-                    Err(reason) => InjectionOutcome::Unverified(reason),
+                    Err(error) => unverified(error),
                 },
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             // `fire` handles these separately.
             Action::Flap { .. } => InjectionOutcome::Unverified("a flap must be applied burst by burst".to_owned()),
@@ -147,7 +154,7 @@ impl Shared {
         }
     }
 
-    pub(super) async fn apply_rules(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Evidence, String> {
+    pub(super) async fn apply_rules(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Evidence, LinkError> {
         let since = self.network.apply(id, rules, expires).await?;
         self.network.verify(rules, since).await
     }
@@ -160,7 +167,7 @@ impl Shared {
             Action::StopAll(start) => self.nodes.start_in_order(start).await,
             Action::Freeze(nodes) => {
                 let (free, held) = self.frozen().release(&fault.id, nodes);
-                let mut evidence = self.nodes.resume(&free).await.map_err(HealError::Dirty)?;
+                let mut evidence = self.nodes.resume(&free).await.map_err(HealError::dirty)?;
                 if !held.is_empty() {
                     evidence.text = format!("{}; {} still frozen by another fault", evidence.text, held.join(", "));
                 }
@@ -169,29 +176,29 @@ impl Shared {
             Action::Limit { nodes, .. } => {
                 self.limited().release(&fault.id, nodes);
                 let lifted = self.limit(nodes).await;
-                lifted.map_err(|error| HealError::Dirty(error.to_string()))
+                lifted.map_err(HealError::dirty)
             }
             Action::LinkRules(rules) | Action::Flap { rules, .. } | Action::UntilRepaired { rules, .. } => {
-                self.network.lift(&fault.id, rules).await.map_err(HealError::Dirty)
+                self.network.lift(&fault.id, rules).await.map_err(HealError::dirty)
             }
             Action::LimitConnections { rules, max } => {
                 let lifted = self.network.unlimit_connections(&fault.id, rules, *max).await;
-                lifted.map_err(HealError::Dirty)
+                lifted.map_err(HealError::dirty)
             }
             // If the workload has already ended, there is no rate to restore or verify.
             Action::Load { .. } => {
-                let control = self.control().map_err(HealError::Dirty)?;
+                let control = self.control().map_err(HealError::dirty)?;
                 let evidence = into_evidence(control.release(&fault.id, self.clock).await);
                 Ok(evidence.unwrap_or_else(|_| self.nodes.nothing_to_undo(self.clock.now())))
             }
             Action::AppFault(app_fault) => self.nodes.app_fault(app_fault, false).await.map_err(HealError::Dirty),
             Action::PauseClients { .. } => {
-                let control = self.control().map_err(HealError::Dirty)?;
+                let control = self.control().map_err(HealError::dirty)?;
                 let (at, text) = control.pause().release(&fault.id, self.clock).await;
                 Ok(Evidence { at, text })
             }
             Action::Disconnect { .. } => {
-                let control = self.control().map_err(HealError::Dirty)?;
+                let control = self.control().map_err(HealError::dirty)?;
                 let (at, text) = control.disconnect().release(&fault.id, self.clock).await;
                 Ok(Evidence { at, text })
             }
@@ -220,9 +227,8 @@ impl Shared {
         self.frozen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn control(&self) -> Result<&Arc<WorkloadControl>, String> {
-        let none = || "there are no clients to apply the fault to".to_owned();
-        self.control.get().ok_or_else(none)
+    pub(super) fn control(&self) -> Result<&Arc<WorkloadControl>, NoClients> {
+        self.control.get().ok_or(NoClients)
     }
 }
 

@@ -77,7 +77,7 @@ impl ArmedFault {
                 let (tracked, lasts) = (Arc::clone(tracked), self.lasts);
                 // Spawned so that the result is recorded even if the caller is cancelled.
                 let fired = tokio::spawn(async move { shared.fire(&tracked, lasts).await });
-                fired.await.map_err(|error| FaultError::Engine(error.to_string()))
+                Ok(fired.await?)
             }
         }
     }

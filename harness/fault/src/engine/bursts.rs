@@ -49,18 +49,30 @@ impl Shared {
                     bursts.effective = bursts.effective.or(Some(evidence.at));
                     self.record_installed(fault, &id, &evidence);
                 }
-                Err(reason) => {
+                Err(error) => {
                     bursts.unverified = true;
-                    self.record_change(fault, &id, FaultChange::Indeterminate { reason });
+                    self.record_change(
+                        fault,
+                        &id,
+                        FaultChange::Indeterminate {
+                            reason: error.to_string(),
+                        },
+                    );
                 }
             }
             let cancelled = self.cancelled(&mut cancel, until).await;
             self.record_change(fault, &id, FaultChange::HealRequested);
             match self.network.lift(&fault.id, flap.rules).await {
                 Ok(evidence) => self.record_healed(fault, &id, evidence),
-                Err(reason) => {
+                Err(error) => {
                     bursts.failed = true;
-                    self.record_change(fault, &id, FaultChange::HealFailed { reason });
+                    self.record_change(
+                        fault,
+                        &id,
+                        FaultChange::HealFailed {
+                            reason: error.to_string(),
+                        },
+                    );
                 }
             }
             if cancelled {

@@ -53,9 +53,7 @@ impl Shared {
             },
         };
         let journal = self.journal.clone();
-        let seq = tokio::task::spawn_blocking(move || journal.begin(act))
-            .await
-            .map_err(|error| FaultError::Engine(error.to_string()))??;
+        let seq = tokio::task::spawn_blocking(move || journal.begin(act)).await??;
         let tracked = Arc::new(ActiveFault {
             id: id.clone(),
             kind,
@@ -125,7 +123,7 @@ impl Shared {
             return match repaired.began {
                 Ok(seen) if repaired.healed => injection("installed", lasts, Some(seen.at), seen.text),
                 Ok(seen) => injection("indeterminate", lasts, Some(seen.at), seen.text),
-                Err(reason) => injection("indeterminate", lasts, None, reason),
+                Err(error) => injection("indeterminate", lasts, None, error.to_string()),
             };
         }
         if let Action::Operation(plan) = &fault.resolved.action {
@@ -135,7 +133,7 @@ impl Shared {
             self.unregister(fault);
             return match done {
                 Ok(began) => injection("installed", false, Some(began.at), began.text),
-                Err(reason) => injection("indeterminate", false, None, reason),
+                Err(error) => injection("indeterminate", false, None, error.to_string()),
             };
         }
         self.record_change(fault, &fault.id, FaultChange::Requested);

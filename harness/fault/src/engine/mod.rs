@@ -18,7 +18,7 @@ use std::{
 use active::ActiveFault;
 pub use armed::ArmedFault;
 use firedrill_backend::{
-    Backend,
+    Backend, BackendError,
     journal::{Journal, JournalError},
 };
 use firedrill_core::{
@@ -78,7 +78,7 @@ pub enum FaultError {
     NotReady(String),
     /// An engine task panicked or was cancelled.
     #[error("the fault engine failed: {0}")]
-    Engine(String),
+    Engine(#[from] tokio::task::JoinError),
 }
 
 /// The result of injecting a fault.
@@ -155,7 +155,7 @@ impl Engine {
     ///
     /// # Errors
     /// Fails if the backend cannot apply the rules.
-    pub async fn set_base_latency(&self, rules: &LinkRules) -> Result<(), String> {
+    pub async fn set_base_latency(&self, rules: &LinkRules) -> Result<(), BackendError> {
         self.shared.network.set_base_latency(rules).await
     }
 
@@ -288,9 +288,7 @@ impl Engine {
             let _guard = guard;
             shared.register(id, kind, (resolved, resolved_at), needs, expires).await
         });
-        registered
-            .await
-            .map_err(|error| FaultError::Engine(error.to_string()))?
+        registered.await?
     }
 
     /// Returns the IDs of the active faults.
@@ -309,7 +307,7 @@ impl Engine {
         let shared = Arc::clone(&self.shared);
         // Spawned so that the heal continues if the caller is cancelled.
         let healed = tokio::spawn(async move { shared.heal(&active).await });
-        healed.await.map_err(|error| FaultError::Engine(error.to_string()))?
+        healed.await?
     }
 
     /// Heals all active faults, newest first.

@@ -7,7 +7,7 @@ use firedrill_core::history::FaultChange;
 use super::{Engine, LEASE, Shared, active::ActiveFault};
 use crate::{
     evidence::Evidence,
-    operation::{OperationContext, OperationPlan, OperationRunner},
+    operation::{OperationContext, OperationError, OperationPlan, OperationRunner},
 };
 
 impl Shared {
@@ -16,7 +16,7 @@ impl Shared {
         self: &Arc<Self>,
         fault: &ActiveFault,
         plan: &OperationPlan,
-    ) -> Result<Evidence, String> {
+    ) -> Result<Evidence, OperationError> {
         self.record_change(fault, &fault.id, FaultChange::Requested);
         let context = OperationContext {
             engine: Engine {
@@ -42,15 +42,21 @@ impl Shared {
         };
         let ended = runner.run(fault.cancel.subscribe(), &on_start).await;
         self.record_skipped_targets(fault);
-        let reason = match (ended.and_then(|ended| ended.evidence()), began.into_inner()) {
+        let error = match (ended.and_then(|ended| ended.evidence()), began.into_inner()) {
             (Ok(ended), Some(began)) => {
                 self.record_healed(fault, &fault.id, ended);
                 return Ok(began);
             }
-            (Ok(ended), None) => format!("the operation was never observed to start: {}", ended.text),
-            (Err(reason), _) => reason,
+            (Ok(ended), None) => OperationError::NeverStarted(ended.text),
+            (Err(error), _) => error,
         };
-        self.record_change(fault, &fault.id, FaultChange::Indeterminate { reason: reason.clone() });
-        Err(reason)
+        self.record_change(
+            fault,
+            &fault.id,
+            FaultChange::Indeterminate {
+                reason: error.to_string(),
+            },
+        );
+        Err(error)
     }
 }

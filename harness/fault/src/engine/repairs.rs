@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use firedrill_core::{base::Nanos, history::FaultChange};
+use firedrill_system::SystemError;
 use tokio::sync::watch;
 
 use super::{Shared, active::ActiveFault};
 use crate::{
     evidence::Evidence,
-    network::until_repaired::{OperatorAccess, Repair},
+    network::{
+        error::LinkError,
+        until_repaired::{OperatorAccess, Repair},
+    },
     resolve::LinkRules,
 };
 
@@ -17,7 +21,7 @@ const MARGIN: Duration = Duration::from_secs(5);
 
 /// The result of an `until_repaired` fault.
 pub(super) struct RepairResult {
-    pub(super) began: Result<Evidence, String>,
+    pub(super) began: Result<Evidence, LinkError>,
     /// Whether the links were restored.
     pub(super) healed: bool,
 }
@@ -39,7 +43,13 @@ impl Shared {
         let observed = self.apply_rules(&fault.id, rules, on_site.plus(MARGIN)).await;
         match &observed {
             Ok(observed) => self.record_installed(fault, &fault.id, observed),
-            Err(reason) => self.record_change(fault, &fault.id, FaultChange::Indeterminate { reason: reason.clone() }),
+            Err(error) => self.record_change(
+                fault,
+                &fault.id,
+                FaultChange::Indeterminate {
+                    reason: error.to_string(),
+                },
+            ),
         }
         let (method, attempts, last_error) = self.await_repair(&mut cancel, began, repair).await;
         self.record_change(fault, &fault.id, FaultChange::HealRequested);
@@ -65,7 +75,8 @@ impl Shared {
                 self.record_healed(fault, &fault.id, observed);
                 true
             }
-            Err(reason) => {
+            Err(error) => {
+                let reason = error.to_string();
                 self.record_change(fault, &fault.id, FaultChange::HealFailed { reason });
                 false
             }
@@ -83,7 +94,7 @@ impl Shared {
         cancel: &mut watch::Receiver<bool>,
         began: Nanos,
         repair: Repair,
-    ) -> (RepairMethod, u32, Option<String>) {
+    ) -> (RepairMethod, u32, Option<SystemError>) {
         let on_site = began.plus(repair.on_site_after);
         let (mut next, mut failed, mut last_error) = (began.plus(repair.noticed_after), 0, None);
         loop {
@@ -101,7 +112,7 @@ impl Shared {
                 _ = cancel.wait_for(|cancelled| *cancelled) => return (RepairMethod::Cancelled, failed, last_error),
                 () = self.clock.sleep_until(on_site) => return (RepairMethod::OnSite, failed, last_error),
                 attempt = self.nodes.reach(repair.tools) => attempt,
-                () = self.clock.sleep(repair.try_every) => Err(format!("no answer within {:?}", repair.try_every)),
+                () = self.clock.sleep(repair.try_every) => Err(SystemError::TimedOut(repair.try_every)),
             };
             match attempt {
                 Ok(reached) => return (RepairMethod::ByTools(reached), failed, last_error),
@@ -114,12 +125,13 @@ impl Shared {
 
 impl crate::process::nodes::Nodes {
     /// Tries to reach any node with the operator tools.
-    async fn reach(&self, tools: OperatorAccess) -> Result<String, String> {
+    async fn reach(&self, tools: OperatorAccess) -> Result<String, SystemError> {
         match tools {
             OperatorAccess::InBand => self.system.operator_tools()?.probe_in_band_access().await,
             OperatorAccess::OutOfBand => {
                 let observed = self.observe().await;
-                let first = observed.keys().next().ok_or("no node answers on its direct address")?;
+                let silent = || SystemError::Unavailable("no node answers on its direct address".to_owned());
+                let first = observed.keys().next().ok_or_else(silent)?;
                 Ok(format!("{first} on its direct address"))
             }
         }

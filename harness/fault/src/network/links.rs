@@ -7,9 +7,10 @@ use std::{
     time::Duration,
 };
 
-use firedrill_backend::{Backend, Direction, LinkId, LinkRule, PROBE_BYTES_MAX, ProbeResult};
+use firedrill_backend::{Backend, BackendError, Direction, LinkId, LinkRule, PROBE_BYTES_MAX, ProbeResult};
 use firedrill_core::base::{Nanos, RunClock, millis};
 
+use super::error::LinkError;
 use crate::{evidence::Evidence, resolve::LinkRules};
 
 /// How long a probe byte must be missing, while one on an open path arrives, to count as blocked.
@@ -56,7 +57,7 @@ impl Network {
 
     /// Applies `rules` for fault `id` until `expires` and returns the start time. [`Network::verify`] confirms the
     /// effect.
-    pub(crate) async fn apply(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Nanos, String> {
+    pub(crate) async fn apply(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Nanos, LinkError> {
         let merged: Vec<_> = {
             let mut active = self.active();
             for (half, rule) in rules {
@@ -70,15 +71,12 @@ impl Network {
         };
         // Kernel rules are installed node by node, so the first is in force before the call returns.
         let at = self.clock.now();
-        self.backend
-            .set_rules(&merged)
-            .await
-            .map_err(|error| error.to_string())?;
+        self.backend.set_rules(&merged).await?;
         Ok(at)
     }
 
     /// Applies `rules` as baseline latency for the rest of the run, in addition to any faults.
-    pub(crate) async fn set_base_latency(&self, rules: &LinkRules) -> Result<(), String> {
+    pub(crate) async fn set_base_latency(&self, rules: &LinkRules) -> Result<(), BackendError> {
         let merged: Vec<_> = {
             let mut active = self.active();
             for (half, rule) in rules {
@@ -89,8 +87,7 @@ impl Network {
             }
             merged(&active, rules.keys())
         };
-        let result = self.backend.set_rules(&merged).await;
-        result.map(drop).map_err(|error| error.to_string())
+        self.backend.set_rules(&merged).await.map(drop)
     }
 
     /// Returns the largest delay plus jitter on any link direction.
@@ -101,7 +98,7 @@ impl Network {
     }
 
     /// Verifies that `rules`, applied at `since`, took effect: probes are blocked, delayed or throttled as requested.
-    pub(crate) async fn verify(&self, rules: &LinkRules, since: Nanos) -> Result<Evidence, String> {
+    pub(crate) async fn verify(&self, rules: &LinkRules, since: Nanos) -> Result<Evidence, LinkError> {
         if rules.values().any(|rule| rule.loss_percent > 0) {
             return self.verify_loss(rules, since).await;
         }
@@ -122,27 +119,31 @@ impl Network {
             let half = results[link].half(*direction);
             match half.arrived {
                 Some(arrived) if rule.cut => {
-                    return Err(format!(
-                        "{link} {direction:?}: the link is cut, but a probe byte arrived after {:.1} ms",
-                        millis(arrived.since(half.sent))
-                    ));
+                    return Err(LinkError::NotCut {
+                        link: link.clone(),
+                        direction: *direction,
+                        took: arrived.since(half.sent),
+                    });
                 }
                 Some(arrived) if arrived.since(half.sent) < rule.min_transit_time(bytes) => {
-                    return Err(format!(
-                        "{link} {direction:?}: a probe of {bytes} bytes took {:.1} ms, less than the required \
-                         {:.1} ms",
-                        millis(arrived.since(half.sent)),
-                        millis(rule.min_transit_time(bytes))
-                    ));
+                    return Err(LinkError::TooFast {
+                        link: link.clone(),
+                        direction: *direction,
+                        bytes,
+                        took: arrived.since(half.sent),
+                        required: rule.min_transit_time(bytes),
+                    });
                 }
                 Some(arrived) => slowest = slowest.max(Some(arrived.since(half.sent))),
                 None if rule.cut => {}
                 None => {
-                    return Err(format!(
-                        "{link} {direction:?}: a probe of {bytes} bytes did not arrive within {timeout:?}, \
-                         although the expected delay is only {:.1} ms",
-                        millis(rule.min_transit_time(bytes))
-                    ));
+                    return Err(LinkError::ProbeLost {
+                        link: link.clone(),
+                        direction: *direction,
+                        bytes,
+                        timeout,
+                        expected: rule.min_transit_time(bytes),
+                    });
                 }
             }
         }
@@ -172,7 +173,7 @@ impl Network {
     }
 
     /// Verifies packet loss by probing until one byte is delayed by a retransmission.
-    async fn verify_loss(&self, rules: &LinkRules, since: Nanos) -> Result<Evidence, String> {
+    async fn verify_loss(&self, rules: &LinkRules, since: Nanos) -> Result<Evidence, LinkError> {
         let links = links_of(rules.keys());
         // The threshold is per direction, because links have different latencies.
         let loss_threshold: BTreeMap<&Half, Duration> = {
@@ -195,7 +196,9 @@ impl Network {
                 });
             }
         }
-        Err(format!("none of {} probe bytes was lost", ROUNDS_MAX * rules.len()))
+        Err(LinkError::NoLoss {
+            sent: ROUNDS_MAX * rules.len(),
+        })
     }
 
     /// Applies `rules`, which limit each link to `max` connections, closes existing connections, and verifies the
@@ -206,22 +209,20 @@ impl Network {
         rules: &LinkRules,
         max: u32,
         expires: Nanos,
-    ) -> Result<Evidence, String> {
+    ) -> Result<Evidence, LinkError> {
         let at = self.apply(id, rules, expires).await?;
         let (mut closed, links) = (0, links_of(rules.keys()));
         for link in &links {
-            closed += self.backend.reset_link(link).await.map_err(|error| error.to_string())?;
+            closed += self.backend.reset_link(link).await?;
         }
         for link in &links {
-            let accepted = self
-                .backend
-                .probe_connections(link, max + 1)
-                .await
-                .map_err(|error| error.to_string())?;
+            let accepted = self.backend.probe_connections(link, max + 1).await?;
             if accepted > max {
-                return Err(format!(
-                    "{link}: {accepted} concurrent connections were accepted, but the limit is {max}"
-                ));
+                return Err(LinkError::NotLimited {
+                    link: link.clone(),
+                    accepted,
+                    max,
+                });
             }
         }
         Ok(Evidence {
@@ -236,7 +237,12 @@ impl Network {
 
     /// Undoes [`Network::limit_connections`] and verifies that links without another fault accept more than `max`
     /// connections.
-    pub(crate) async fn unlimit_connections(&self, id: &str, rules: &LinkRules, max: u32) -> Result<Evidence, String> {
+    pub(crate) async fn unlimit_connections(
+        &self,
+        id: &str,
+        rules: &LinkRules,
+        max: u32,
+    ) -> Result<Evidence, LinkError> {
         let lifted = self.lift(id, rules).await?;
         let held = |half: &Half| {
             let active = self.active();
@@ -245,16 +251,13 @@ impl Network {
         };
         let free: Vec<&Half> = rules.keys().filter(|half| !held(half)).collect();
         for (link, _) in &free {
-            let accepted = self
-                .backend
-                .probe_connections(link, max + 1)
-                .await
-                .map_err(|error| error.to_string())?;
+            let accepted = self.backend.probe_connections(link, max + 1).await?;
             if accepted <= max {
-                return Err(format!(
-                    "{link}: only {accepted} of {} connections were accepted after the heal",
-                    max + 1
-                ));
+                return Err(LinkError::StillLimited {
+                    link: link.clone(),
+                    accepted,
+                    tried: max + 1,
+                });
             }
         }
         Ok(Evidence {
@@ -269,7 +272,7 @@ impl Network {
     }
 
     /// Removes the rules of fault `id` and waits until probes pass in every direction that no other fault cuts.
-    pub(crate) async fn lift(&self, id: &str, rules: &LinkRules) -> Result<Evidence, String> {
+    pub(crate) async fn lift(&self, id: &str, rules: &LinkRules) -> Result<Evidence, LinkError> {
         let (merged, free) = {
             let mut active = self.active();
             for half in rules.keys() {
@@ -288,11 +291,7 @@ impl Network {
             .map(|(_, _, rule)| rule.delay + rule.jitter)
             .max()
             .unwrap_or_default();
-        let lifted = self
-            .backend
-            .set_rules(&merged)
-            .await
-            .map_err(|error| error.to_string())?;
+        let lifted = self.backend.set_rules(&merged).await?;
         let held = rules.len() - free.len();
         let suffix = match held {
             0 => String::new(),
@@ -352,7 +351,7 @@ impl Network {
             }
             if self.clock.now() >= deadline {
                 let names: Vec<String> = missing.iter().map(|(link, half)| format!("{link} {half:?}")).collect();
-                return Err(format!("no probe passed on {} after the heal", names.join(", ")));
+                return Err(LinkError::StillBlocked { directions: names });
             }
         }
     }
@@ -362,12 +361,8 @@ impl Network {
         links: &[LinkId],
         bytes: usize,
         timeout: Duration,
-    ) -> Result<BTreeMap<LinkId, ProbeResult>, String> {
-        let results = self
-            .backend
-            .probe_links(links, bytes, timeout)
-            .await
-            .map_err(|error| error.to_string())?;
+    ) -> Result<BTreeMap<LinkId, ProbeResult>, LinkError> {
+        let results = self.backend.probe_links(links, bytes, timeout).await?;
         Ok(links.iter().cloned().zip(results).collect())
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod bandwidth;
 pub(crate) mod connections;
 pub(crate) mod delay;
+pub(crate) mod error;
 pub(crate) mod flap;
 pub(crate) mod isolate;
 pub(crate) mod links;

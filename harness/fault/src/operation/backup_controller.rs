@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    ABORT_REASON,
     checkpoint::{Checkpoint, CheckpointStore},
+    error::{ABORT_REASON, CheckpointError, OperationError},
     progress::ObservedProgress,
     recorder::OperationRecorder,
     runner::OperationOutcome,
@@ -87,7 +87,7 @@ impl BackupController {
     ///
     /// # Errors
     /// Fails if the backup never starts or a checkpoint cannot be written.
-    pub(super) async fn run(mut self) -> Result<OperationOutcome, String> {
+    pub(super) async fn run(mut self) -> Result<OperationOutcome, OperationError> {
         let begun = match self.state.begun.clone() {
             Some(begun) => begun,
             None => self.begin().await?,
@@ -142,7 +142,7 @@ impl BackupController {
     }
 
     /// Starts all writers, retrying until the deadline.
-    async fn begin(&mut self) -> Result<(Nanos, AppliedIndexes), String> {
+    async fn begin(&mut self) -> Result<(Nanos, AppliedIndexes), OperationError> {
         loop {
             let requested_at = self.clock.now();
             match self.backups.begin(&self.state.backup).await {
@@ -159,7 +159,7 @@ impl BackupController {
                 }
                 Err(reason) if self.clock.now() >= self.deadline => {
                     self.backups.abort(&self.state.backup).await;
-                    return Err(format!("the backup did not start in time: {reason}"));
+                    return Err(OperationError::BackupNotStarted(reason));
                 }
                 Err(_) => self.clock.sleep(RETRY_INTERVAL).await,
             }
@@ -167,7 +167,7 @@ impl BackupController {
     }
 
     /// Evaluates one poll, and tells the writers to finish when the follow period is over.
-    async fn next(&mut self, status: &BackupProgress, at: Nanos) -> Result<PollDecision, String> {
+    async fn next(&mut self, status: &BackupProgress, at: Nanos) -> Result<PollDecision, OperationError> {
         let shares = &status.by_writer;
         for (node, share) in shares {
             match &share.state {
@@ -248,7 +248,7 @@ impl BackupController {
         }
     }
 
-    async fn save(&self) -> Result<(), String> {
+    async fn save(&self) -> Result<(), CheckpointError> {
         self.checkpoints
             .write(&Checkpoint::Keeping(Box::new(self.state.clone())))
             .await

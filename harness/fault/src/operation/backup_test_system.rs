@@ -51,7 +51,7 @@ impl System for BackupSystem {
         })
     }
     fn workload(&self, _: &[LoadSpec], _: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
-        Err(SystemError("no clients".to_owned()))
+        Err(SystemError::other("no clients"))
     }
 
     fn backups(&self) -> Result<&dyn Backups, Unsupported> {

@@ -13,7 +13,8 @@ use firedrill_core::{
     history::{MigrationEnd, ProgressCounts},
 };
 use firedrill_system::{
-    AppliedIndexes, Backup, BackupApi, BackupProgress, RestoreSummary, VerifiedBackup, WriterProgress, WriterState,
+    AppliedIndexes, Backup, BackupApi, BackupProgress, RestoreSummary, SystemError, VerifiedBackup, WriterProgress,
+    WriterState,
 };
 
 use super::{
@@ -51,11 +52,11 @@ impl ScriptedBackups {
 
 #[async_trait]
 impl BackupApi for ScriptedBackups {
-    async fn begin(&self, _: &Backup) -> Result<AppliedIndexes, String> {
+    async fn begin(&self, _: &Backup) -> Result<AppliedIndexes, SystemError> {
         self.begun.lock().unwrap().push(self.clock.now());
         Ok(self.points())
     }
-    async fn finish(&self, _: &Backup) -> Result<(), String> {
+    async fn finish(&self, _: &Backup) -> Result<(), SystemError> {
         self.finished.lock().unwrap().get_or_insert(self.clock.now());
         Ok(())
     }
@@ -89,17 +90,18 @@ impl BackupApi for ScriptedBackups {
             applied_indexes: Some(self.points()),
         }
     }
-    async fn find(&self, _: Option<&str>) -> Result<Backup, String> {
-        Err("there is no finished backup".to_owned())
+    async fn find(&self, _: Option<&str>) -> Result<Backup, SystemError> {
+        Err(SystemError::other("there is no finished backup"))
     }
-    async fn restore(&self, node: &str, _: &Backup, _: Arc<AtomicU64>) -> Result<RestoreSummary, String> {
-        Err(format!("cannot restore {node}"))
+    async fn restore(&self, node: &str, _: &Backup, _: Arc<AtomicU64>) -> Result<RestoreSummary, SystemError> {
+        Err(SystemError::other(format!("cannot restore {node}")))
     }
-    async fn verify(&self, _: &Backup) -> Result<VerifiedBackup, String> {
+    async fn verify(&self, _: &Backup) -> Result<VerifiedBackup, SystemError> {
         if let Some(reason) = self.damaged {
-            return Err(reason.to_owned());
+            return Err(SystemError::other(reason));
         }
-        let finished = (*self.finished.lock().unwrap()).ok_or("there is no manifest.json")?;
+        let finished =
+            (*self.finished.lock().unwrap()).ok_or_else(|| SystemError::other("there is no manifest.json"))?;
         let end = finished.0 / 1_000_000;
         Ok(VerifiedBackup {
             files: 4,

@@ -8,7 +8,8 @@ use firedrill_system::AdminOperation;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    backup_controller::BackupCheckpoint, restore_controller::RestoreCheckpoint, rollout_controller::RolloutCheckpoint,
+    backup_controller::BackupCheckpoint, error::CheckpointError, restore_controller::RestoreCheckpoint,
+    rollout_controller::RolloutCheckpoint,
 };
 
 /// The persisted state of an operation. The latest checkpoint wins.
@@ -56,10 +57,10 @@ impl CheckpointStore {
     ///
     /// # Errors
     /// Fails if the write fails. The caller must then not act on the checkpoint.
-    pub(super) async fn write(&self, checkpoint: &Checkpoint) -> Result<(), String> {
+    pub(super) async fn write(&self, checkpoint: &Checkpoint) -> Result<(), CheckpointError> {
         let act = JournalAction::Operation {
             id: self.id.clone(),
-            note: serde_json::to_value(checkpoint).map_err(|error| error.to_string())?,
+            note: serde_json::to_value(checkpoint).map_err(CheckpointError::Serialize)?,
         };
         let journal = self.journal.clone();
         let mut last = Arc::clone(&self.last).lock_owned().await;
@@ -71,30 +72,26 @@ impl CheckpointStore {
             }
             Ok::<_, JournalError>(())
         });
-        written
-            .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string())
+        Ok(written.await??)
     }
 
     /// Reads the latest checkpoint from disk.
     ///
     /// # Errors
     /// Fails if there is no readable checkpoint.
-    pub(super) async fn read(&self) -> Result<Checkpoint, String> {
+    pub(super) async fn read(&self) -> Result<Checkpoint, CheckpointError> {
         let _written = self.last.lock().await;
         let journal = self.journal.clone();
-        let read = tokio::task::spawn_blocking(move || journal.on_disk()).await;
-        let replay = read
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string())?;
+        let replay = tokio::task::spawn_blocking(move || journal.on_disk()).await??;
         let own = replay.outstanding.into_iter().rev().find_map(|act| match act {
             JournalAction::Operation { id, note: checkpoint } if id == self.id => Some(checkpoint),
             _ => None,
         });
-        let checkpoint = own.ok_or_else(|| format!("the journal has no checkpoint for {}", self.id))?;
-        serde_json::from_value(checkpoint)
-            .map_err(|error| format!("failed to parse the checkpoint of {}: {error}", self.id))
+        let checkpoint = own.ok_or_else(|| CheckpointError::Missing { id: self.id.clone() })?;
+        serde_json::from_value(checkpoint).map_err(|source| CheckpointError::Parse {
+            id: self.id.clone(),
+            source,
+        })
     }
 
     /// Discards the checkpoint of an operation that has ended.
@@ -131,7 +128,7 @@ mod tests {
         let state = StateDir::at(&dir.path().join("state"));
         let journal = Journal::create(dir.path(), "r1", &state).unwrap();
         let store = CheckpointStore::new(journal.clone(), "1-move_replica".to_owned());
-        assert!(store.read().await.unwrap_err().contains("no checkpoint"));
+        assert!(store.read().await.unwrap_err().to_string().contains("no checkpoint"));
         store.write(&checkpoint(None)).await.unwrap();
         store.write(&checkpoint(Some(7))).await.unwrap();
         let others = CheckpointStore::new(journal.clone(), "2-move_replica".to_owned());

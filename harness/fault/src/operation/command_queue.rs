@@ -10,7 +10,7 @@ use firedrill_core::target::NodeName;
 use firedrill_system::{Backup, BackupApi, RestoreSummary};
 use tokio::sync::watch;
 
-use super::progress::ObservedProgress;
+use super::{error::CommandError, progress::ObservedProgress};
 use crate::{evidence::Evidence, process::nodes::Nodes};
 
 /// Runs an operation's node commands one at a time. Clones share the queue.
@@ -35,14 +35,13 @@ impl NodeCommandQueue {
     ///
     /// # Errors
     /// Fails if the exit is not observed.
-    pub(super) async fn stop(&self, node: &str) -> Result<(), String> {
+    pub(super) async fn stop(&self, node: &str) -> Result<(), CommandError> {
         let progress = self.progress.clone();
         let command = |nodes: Nodes, node: String| async move {
             if !nodes.backend.running().contains(&node) {
                 return Ok(());
             }
-            let ended = nodes.signal(&[node], NodeSignal::Term).await;
-            let ended = ended.map_err(|error| error.to_string())?;
+            let ended = nodes.signal(&[node], NodeSignal::Term).await?;
             progress.send_modify(|current| {
                 current.began.get_or_insert(ended);
             });
@@ -55,8 +54,9 @@ impl NodeCommandQueue {
     ///
     /// # Errors
     /// Fails if the node does not become ready.
-    pub(super) async fn start(&self, node: &str) -> Result<Evidence, String> {
-        let command = |nodes: Nodes, node: String| async move { nodes.start(&[node]).await.map_err(String::from) };
+    pub(super) async fn start(&self, node: &str) -> Result<Evidence, CommandError> {
+        let command =
+            |nodes: Nodes, node: String| async move { nodes.start(&[node]).await.map_err(CommandError::Start) };
         self.run(command, node).await
     }
 
@@ -64,17 +64,14 @@ impl NodeCommandQueue {
     ///
     /// # Errors
     /// Fails if an exit is not observed.
-    pub(super) async fn kill_all(&self, nodes: &[NodeName]) -> Result<(), String> {
+    pub(super) async fn kill_all(&self, nodes: &[NodeName]) -> Result<(), CommandError> {
         let (progress, named) = (self.progress.clone(), nodes.to_vec());
         let command = |nodes: Nodes, _: String| async move {
             let running = nodes.backend.running();
             let named: Vec<NodeName> = named.into_iter().filter(|node| running.contains(node)).collect();
             let ended = match named.is_empty() {
                 true => nodes.nothing_to_undo(nodes.clock.now()),
-                false => {
-                    let ended = nodes.signal(&named, NodeSignal::Kill).await;
-                    ended.map_err(|error| error.to_string())?
-                }
+                false => nodes.signal(&named, NodeSignal::Kill).await?,
             };
             progress.send_modify(|current| {
                 current.began.get_or_insert(ended);
@@ -88,9 +85,9 @@ impl NodeCommandQueue {
     ///
     /// # Errors
     /// Fails if a node does not become ready.
-    pub(super) async fn start_all(&self, nodes: &[NodeName]) -> Result<Evidence, String> {
+    pub(super) async fn start_all(&self, nodes: &[NodeName]) -> Result<Evidence, CommandError> {
         let named = nodes.to_vec();
-        let command = |nodes: Nodes, _: String| async move { nodes.start(&named).await.map_err(String::from) };
+        let command = |nodes: Nodes, _: String| async move { nodes.start(&named).await.map_err(CommandError::Start) };
         self.run(command, "").await
     }
 
@@ -104,20 +101,20 @@ impl NodeCommandQueue {
         node: &str,
         backup: &Backup,
         bytes_read: &Arc<AtomicU64>,
-    ) -> Result<RestoreSummary, String> {
+    ) -> Result<RestoreSummary, CommandError> {
         let (backups, backup, bytes_read) = (Arc::clone(backups), backup.clone(), Arc::clone(bytes_read));
         let command = |nodes: Nodes, node: String| async move {
             if nodes.backend.running().contains(&node) {
-                return Err(format!("{node} is still running"));
+                return Err(CommandError::StillRunning(node));
             }
-            backups.restore(&node, &backup, bytes_read).await
+            Ok(backups.restore(&node, &backup, bytes_read).await?)
         };
         self.run(command, node).await
     }
 
-    async fn run<F, T>(&self, command: impl FnOnce(Nodes, String) -> F, node: &str) -> Result<T, String>
+    async fn run<F, T>(&self, command: impl FnOnce(Nodes, String) -> F, node: &str) -> Result<T, CommandError>
     where
-        F: Future<Output = Result<T, String>> + Send + 'static,
+        F: Future<Output = Result<T, CommandError>> + Send + 'static,
         T: Send + 'static,
     {
         let guard = Arc::clone(&self.busy).lock_owned().await;
@@ -126,6 +123,6 @@ impl NodeCommandQueue {
             let _guard = guard;
             command.await
         });
-        task.await.map_err(|error| error.to_string())?
+        task.await?
     }
 }

@@ -8,6 +8,7 @@ use firedrill_workload::{WorkloadStats, steady};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::error::HealthGateError;
 use crate::spec::SpecError;
 
 /// Interval between evaluations.
@@ -89,7 +90,7 @@ pub(super) async fn wait_until_healthy(
     stats: &WorkloadStats,
     clock: RunClock,
     deadline: Nanos,
-) -> Result<(), String> {
+) -> Result<(), HealthGateError> {
     let began = clock.now();
     clock.sleep(steady::WINDOW).await;
     let mut since: Option<Nanos> = None;
@@ -104,11 +105,10 @@ pub(super) async fn wait_until_healthy(
         if now >= fail_at {
             let waited = now.since(began);
             let reason = since.map(|since| format!("the conditions had held for only {:?}", now.since(since)));
-            return Err(format!(
-                "the health gate failed after {:.1} s: {}",
-                waited.as_secs_f64(),
-                reason.unwrap_or_else(|| unmet.join("; "))
-            ));
+            return Err(HealthGateError {
+                waited,
+                unmet: reason.unwrap_or_else(|| unmet.join("; ")),
+            });
         }
         clock.sleep(POLL_INTERVAL).await;
     }
@@ -182,7 +182,7 @@ mod tests {
             passed = wait_until_healthy(health.health().unwrap(), &stats, clock, deadline) => passed,
             () = async { loop { record(Outcome::Failed).await } } => unreachable!(),
         };
-        let reason = passed.unwrap_err();
+        let reason = passed.unwrap_err().to_string();
         assert!(reason.contains("send.success"), "{reason}");
     }
 }

@@ -45,25 +45,34 @@ pub enum Trigger {
     Percent(u8),
 }
 
-impl TryFrom<String> for Trigger {
-    type Error = String;
+/// The text is not a [`Trigger`].
+#[derive(Debug, thiserror::Error)]
+pub enum ParseTriggerError {
+    /// It ends in `%`, but is not a percentage in range.
+    #[error("`{0}` is not a valid percentage; use 1% to 100%")]
+    Percent(String),
+    /// It is not a valid phase name.
+    #[error("expected a phase such as `catch_up`, or a percentage such as `50%`")]
+    Phase,
+}
 
-    fn try_from(text: String) -> Result<Self, String> {
+impl TryFrom<String> for Trigger {
+    type Error = ParseTriggerError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
         if let Some(number) = text.strip_suffix('%') {
             let percent = number
                 .trim_end()
                 .parse()
                 .ok()
                 .filter(|percent| (1..=100).contains(percent));
-            return percent
-                .map(Self::Percent)
-                .ok_or_else(|| format!("`{text}` is not a valid percentage; use 1% to 100%"));
+            return percent.map(Self::Percent).ok_or(ParseTriggerError::Percent(text));
         }
         let valid = !text.is_empty() && text.len() <= 64 && text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
         if valid {
             return Ok(Self::Phase(text));
         }
-        Err("expected a phase such as `catch_up`, or a percentage such as `50%`".to_owned())
+        Err(ParseTriggerError::Phase)
     }
 }
 
@@ -114,6 +123,15 @@ pub enum KillTarget {
 pub enum PartitionSides {
     /// The source and the target cannot reach each other.
     SourceFromTarget,
+}
+
+/// Why an interrupt has no target yet.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum RoleError {
+    #[error("no node is the {0}")]
+    Vacant(&'static str),
+    #[error("{0} is both source and target, and cannot be partitioned from itself")]
+    SameNode(String),
 }
 
 impl Interrupt {
@@ -187,9 +205,8 @@ impl Interrupt {
     ///
     /// # Errors
     /// Fails if no node has the required role, or a partition's source and target are the same node.
-    pub(super) fn fault(&self, progress: &ObservedProgress) -> Result<Option<FaultSpec>, String> {
-        let first =
-            |nodes: &[String], role: &str| nodes.first().cloned().ok_or_else(|| format!("no node is the {role}"));
+    pub(super) fn fault(&self, progress: &ObservedProgress) -> Result<Option<FaultSpec>, RoleError> {
+        let first = |nodes: &[String], role| nodes.first().cloned().ok_or(RoleError::Vacant(role));
         let one = self.matching_move(progress);
         let source = || one.map_or_else(|| first(&progress.source, "source"), |one| Ok(one.from.clone()));
         let target = || one.map_or_else(|| first(&progress.target, "target"), |one| Ok(one.to.clone()));
@@ -203,10 +220,7 @@ impl Interrupt {
             InterruptAction::Partition(PartitionSides::SourceFromTarget) => {
                 let sides = [source()?, target()?];
                 if sides[0] == sides[1] {
-                    return Err(format!(
-                        "{} is both source and target, and cannot be partitioned from itself",
-                        sides[0]
-                    ));
+                    return Err(RoleError::SameNode(sides[0].clone()));
                 }
                 return Ok(Some(FaultSpec::Partition(Partition {
                     groups: Some(sides.map(Target::Node).into()),
@@ -360,7 +374,7 @@ mod tests {
             with: InterruptAction::Kill(KillTarget::Target),
             ..interrupt("50%")
         };
-        assert!(target.fault(&entered(&[])).unwrap_err().contains("target"));
+        assert!(target.fault(&entered(&[])).unwrap_err().to_string().contains("target"));
         let controller = Interrupt {
             with: InterruptAction::Kill(KillTarget::Controller),
             ..interrupt("50%")

@@ -5,7 +5,10 @@ use std::time::Duration;
 use firedrill_core::base::{Nanos, RunClock};
 use tokio::sync::watch;
 
-use crate::{FaultSpec, engine::Engine};
+use crate::{
+    FaultSpec,
+    engine::{Engine, FaultError},
+};
 
 /// An interrupt that has been triggered.
 pub(super) struct InterruptFault {
@@ -25,22 +28,20 @@ impl InterruptFault {
     ///
     /// # Errors
     /// Fails if the engine returns an error. The fault's own result is recorded in the history.
-    pub(super) async fn run(mut self) -> Result<Option<Nanos>, String> {
-        let armed = self.engine.arm(&self.id, &self.fault).await;
-        let armed = armed.map_err(|error| error.to_string())?;
+    pub(super) async fn run(mut self) -> Result<Option<Nanos>, FaultError> {
+        let armed = self.engine.arm(&self.id, &self.fault).await?;
         // Arming can wait on an unresponsive node. If `heal_all` ran in the meantime, it would miss this fault.
         if *self.cancel.borrow() {
             return Ok(None);
         }
-        let injection = armed.fire().await.map_err(|error| error.to_string())?;
+        let injection = armed.fire().await?;
         if injection.lasts {
             tokio::select! {
                 biased;
                 () = cancelled(&mut self.cancel) => {}
                 () = self.clock.sleep(self.heal_after) => {}
             }
-            let healed = self.engine.heal(&self.id).await;
-            healed.map_err(|error| error.to_string())?;
+            self.engine.heal(&self.id).await?;
         }
         Ok(injection.effective)
     }

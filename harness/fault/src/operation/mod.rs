@@ -27,6 +27,7 @@ mod backup_test_system;
 mod backup_tests;
 mod checkpoint;
 mod command_queue;
+mod error;
 mod goal_options;
 mod health_gate;
 mod interrupt;
@@ -49,15 +50,13 @@ mod runner;
 mod tests;
 mod watcher;
 
+pub(crate) use error::OperationError;
 pub(crate) use goal_options::{GoalOptions, check_node_list, check_node_target, groups_held_by};
 pub use health_gate::{Health, HealthGate};
-pub use interrupt::{Interrupt, InterruptAction, KillTarget, PartitionSides, Trigger, interrupt_id};
+pub use interrupt::{Interrupt, InterruptAction, KillTarget, ParseTriggerError, PartitionSides, Trigger, interrupt_id};
 pub(crate) use plan::OperationKind;
 pub use plan::{ExpectedOutcome, OperationPlan};
 pub(crate) use plan::{check_timeout, timeout};
-pub use rollout::{BatchSize, OnFailure, ReleaseChange, Rollout, RolloutThrottle};
+pub use rollout::{BatchSize, OnFailure, ParseBatchSizeError, ReleaseChange, Rollout, RolloutThrottle};
 pub(crate) use rollout_options::RolloutOptions;
 pub(crate) use runner::{OperationContext, OperationRunner};
-
-/// The reason recorded when an operation that the harness drives is aborted.
-const ABORT_REASON: &str = "an operator requested the abort";

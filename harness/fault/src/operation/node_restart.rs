@@ -14,7 +14,10 @@ use firedrill_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::rollout_controller::RolloutController;
+use super::{
+    error::{OperationError, RolloutError, StatusError},
+    rollout_controller::RolloutController,
+};
 
 /// Timeout for determining a node's roles.
 const ROLES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,7 +45,11 @@ pub(super) struct NodeRoles {
 impl RolloutController {
     /// Stops and starts `node`, waits for it to catch up, and returns its leaders. The inner error is the reason why it
     /// did not recover.
-    pub(super) async fn restart(&mut self, node: &str, until: Nanos) -> Result<Result<(), String>, String> {
+    pub(super) async fn restart(
+        &mut self,
+        node: &str,
+        until: Nanos,
+    ) -> Result<Result<(), RolloutError>, OperationError> {
         let is_rollback = self.state.red.is_some();
         let name = |phase: &str| {
             if is_rollback {
@@ -69,8 +76,8 @@ impl RolloutController {
         });
         if !self.state.turn.as_ref().is_some_and(|restart| restart.ended) {
             self.enter(&name("stop"));
-            if let Err(reason) = self.commands.stop(node).await {
-                return Ok(Err(reason));
+            if let Err(error) = self.commands.stop(node).await {
+                return Ok(Err(error.into()));
             }
             if let Some(restart) = &mut self.state.turn {
                 restart.ended = true;
@@ -82,10 +89,14 @@ impl RolloutController {
         if let Some(release) = &release
             && let Err(error) = self.nodes.system.releases()?.set_release(node, release)
         {
-            return Ok(Err(format!("failed to set release {release} on {node}: {error}")));
+            return Ok(Err(RolloutError::SetRelease {
+                node: node.to_owned(),
+                release: release.clone(),
+                source: error.into(),
+            }));
         }
-        if let Err(reason) = self.commands.start(node).await {
-            return Ok(Err(reason));
+        if let Err(error) = self.commands.start(node).await {
+            return Ok(Err(error.into()));
         }
         self.enter(&name("catch_up"));
         match self
@@ -110,7 +121,7 @@ impl RolloutController {
     }
 
     /// Returns the roles of `node` before its first restart, polling until it and its groups' leaders have answered.
-    async fn initial_roles(&self, node: &str, until: Nanos) -> Result<NodeRoles, String> {
+    async fn initial_roles(&self, node: &str, until: Nanos) -> Result<NodeRoles, RolloutError> {
         if let Some(roles) = self.state.parts.get(node) {
             return Ok(roles.clone());
         }
@@ -121,7 +132,10 @@ impl RolloutController {
                 Err(missing) => missing,
             };
             if self.clock.now() >= deadline {
-                return Err(format!("cannot determine the roles of {node}: {missing}"));
+                return Err(RolloutError::UnknownRoles {
+                    node: node.to_owned(),
+                    source: missing,
+                });
             }
             self.clock.sleep(POLL_INTERVAL).await;
         }
@@ -135,7 +149,7 @@ impl RolloutController {
         release: Option<&str>,
         held: &[String],
         until: Nanos,
-    ) -> Result<Nanos, String> {
+    ) -> Result<Nanos, RolloutError> {
         let began = self.clock.now();
         let deadline = began.plus(CATCH_UP_TIMEOUT).min(until);
         let mut previous_poll = began;
@@ -144,13 +158,14 @@ impl RolloutController {
             let requested_at = self.clock.now();
             let statuses = self.nodes.observe().await;
             let missing = match statuses.get(node) {
-                None => format!("{node} did not answer"),
+                None => StatusError::NoAnswer(node.to_owned()),
                 Some(own) => {
                     if let Some(release) = release.filter(|release| own.release != **release) {
-                        return Err(format!(
-                            "{node} was started on release {release} but reports {}",
-                            own.release
-                        ));
+                        return Err(RolloutError::WrongRelease {
+                            node: node.to_owned(),
+                            expected: release.to_owned(),
+                            reported: own.release.clone(),
+                        });
                     }
                     let known = match goals.take() {
                         Some(goals) => Ok(goals),
@@ -160,7 +175,10 @@ impl RolloutController {
                         Ok((None, _)) => return Ok(previous_poll),
                         Ok((Some(group), known)) => {
                             goals = Some(known);
-                            format!("{node} is behind in {group}")
+                            StatusError::Behind {
+                                node: node.to_owned(),
+                                group,
+                            }
                         }
                         Err(missing) => missing,
                     }
@@ -168,10 +186,11 @@ impl RolloutController {
             };
             if self.clock.now() >= deadline {
                 let waited = self.clock.now().since(began);
-                return Err(format!(
-                    "{node} did not catch up within {:.1} s: {missing}",
-                    waited.as_secs_f64()
-                ));
+                return Err(RolloutError::CatchUp {
+                    node: node.to_owned(),
+                    waited,
+                    source: missing,
+                });
             }
             previous_poll = requested_at;
             self.clock.sleep(POLL_INTERVAL).await;
@@ -182,7 +201,7 @@ impl RolloutController {
     ///
     /// # Errors
     /// Fails if `led` is not empty and every transfer fails.
-    async fn restore_leadership(&self, node: &str, led: &[String]) -> Result<(), String> {
+    async fn restore_leadership(&self, node: &str, led: &[String]) -> Result<(), RolloutError> {
         let statuses = self.nodes.observe().await;
         let mut errors = Vec::new();
         for group in led {
@@ -190,22 +209,27 @@ impl RolloutController {
                 continue;
             }
             if let Err(reason) = self.nodes.transfer(group, node).await {
-                errors.push(reason);
+                errors.push(reason.to_string());
             }
         }
         if led.is_empty() || errors.len() < led.len() {
             return Ok(());
         }
-        Err(format!("{node} regained none of its leaders: {}", errors.join("; ")))
+        Err(RolloutError::Leadership {
+            node: node.to_owned(),
+            failures: errors,
+        })
     }
 }
 
 /// Returns the roles of `node` according to `statuses`, or which status is missing.
-fn roles(node: &str, statuses: &Observations) -> Result<NodeRoles, String> {
-    let own = statuses.get(node).ok_or_else(|| format!("{node} did not answer"))?;
+fn roles(node: &str, statuses: &Observations) -> Result<NodeRoles, StatusError> {
+    let own = statuses
+        .get(node)
+        .ok_or_else(|| StatusError::NoAnswer(node.to_owned()))?;
     let (mut led, mut held) = (Vec::new(), Vec::new());
     for group in own.groups.iter().map(|it| it.group.clone()) {
-        let leader = leader_of(&group, statuses).ok_or_else(|| format!("no node reports leading {group}"))?;
+        let leader = leader_of(&group, statuses).ok_or_else(|| StatusError::NoLeader(group.to_owned()))?;
         if leader == node {
             led.push(group.clone());
         }
@@ -215,12 +239,12 @@ fn roles(node: &str, statuses: &Observations) -> Result<NodeRoles, String> {
 }
 
 /// Returns the commit index of `group` as reported by its leader.
-fn commit_index(group: &str, statuses: &Observations) -> Result<u64, String> {
+fn commit_index(group: &str, statuses: &Observations) -> Result<u64, StatusError> {
     let leader = leader_of(group, statuses).and_then(|leader| statuses.get(&leader));
     let status = leader.and_then(|status| status.groups.iter().find(|it| it.group == group));
     status
         .map(|status| status.commit)
-        .ok_or_else(|| format!("no node reports leading {group}"))
+        .ok_or_else(|| StatusError::NoLeader(group.to_owned()))
 }
 
 /// Returns the first group in `held` whose applied index is below its goal.

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use super::{
     checkpoint::{Checkpoint, CheckpointStore},
     command_queue::NodeCommandQueue,
+    error::{CheckpointError, CommandError, OperationError},
     progress::ObservedProgress,
     recorder::OperationRecorder,
     runner::OperationOutcome,
@@ -111,7 +112,7 @@ impl RestoreController {
     ///
     /// # Errors
     /// Fails if the restore never starts or a checkpoint cannot be written.
-    pub(super) async fn run(mut self) -> Result<OperationOutcome, String> {
+    pub(super) async fn run(mut self) -> Result<OperationOutcome, OperationError> {
         if self.state.backup.is_none() {
             let found = self.backups.find(self.state.from.as_deref()).await?;
             let change = MigrationChange::BeginsFrom {
@@ -128,13 +129,13 @@ impl RestoreController {
             self.save().await?;
         }
         let Some(backup) = self.state.backup.clone() else {
-            return Err("there is no backup".to_owned());
+            return Err(OperationError::NoBackup);
         };
         // Once a node has been restored, all nodes have already been stopped.
         if self.state.filled.is_empty() {
             self.enter("stop");
-            if let Err(reason) = self.commands.kill_all(&self.state.nodes).await {
-                return Ok(self.outcome(MigrationEnd::Unknown, None, reason));
+            if let Err(error) = self.commands.kill_all(&self.state.nodes).await {
+                return Ok(self.outcome(MigrationEnd::Unknown, None, error.to_string()));
             }
         }
         for node in self.state.nodes.clone() {
@@ -164,18 +165,18 @@ impl RestoreController {
             backup.id
         );
         self.enter("start");
-        if let Err(reason) = self.commands.start_all(&self.state.nodes).await {
-            return Ok(self.outcome(MigrationEnd::Unknown, None, reason));
+        if let Err(error) = self.commands.start_all(&self.state.nodes).await {
+            return Ok(self.outcome(MigrationEnd::Unknown, None, error.to_string()));
         }
         self.enter("lead");
         Ok(match self.wait_for_leaders().await {
             Ok(previous_poll) => self.outcome(MigrationEnd::Completed, Some(previous_poll), text),
-            Err(reason) => self.outcome(MigrationEnd::Unknown, None, reason),
+            Err(error) => self.outcome(MigrationEnd::Unknown, None, error.to_string()),
         })
     }
 
     /// Restores one node's data directory and records the progress.
-    async fn restore_node(&self, node: &str, backup: &Backup) -> Result<RestoreSummary, String> {
+    async fn restore_node(&self, node: &str, backup: &Backup) -> Result<RestoreSummary, CommandError> {
         let bytes_read = Arc::new(AtomicU64::new(0));
         let restoring = self.commands.restore(&self.backups, node, backup, &bytes_read);
         tokio::pin!(restoring);
@@ -193,7 +194,7 @@ impl RestoreController {
     }
 
     /// Waits until every group reports a leader. Returns the last time at which one had none.
-    async fn wait_for_leaders(&self) -> Result<Nanos, String> {
+    async fn wait_for_leaders(&self) -> Result<Nanos, OperationError> {
         let mut previous_poll = self.clock.now();
         loop {
             let requested_at = self.clock.now();
@@ -203,14 +204,14 @@ impl RestoreController {
                 return Ok(previous_poll);
             };
             if self.clock.now() >= self.deadline {
-                return Err(format!("no node reported leading {missing} in time"));
+                return Err(OperationError::NoLeader { group: missing.clone() });
             }
             previous_poll = requested_at;
             self.clock.sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn save(&self) -> Result<(), String> {
+    async fn save(&self) -> Result<(), CheckpointError> {
         self.checkpoints
             .write(&Checkpoint::Restoring(Box::new(self.state.clone())))
             .await

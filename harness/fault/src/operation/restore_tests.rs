@@ -12,7 +12,9 @@ use std::{
 use async_trait::async_trait;
 use firedrill_backend::Backend as _;
 use firedrill_core::{base::RunClock, history::MigrationEnd};
-use firedrill_system::{AppliedIndexes, Backup, BackupApi, BackupProgress, RestoreSummary, VerifiedBackup};
+use firedrill_system::{
+    AppliedIndexes, Backup, BackupApi, BackupProgress, RestoreSummary, SystemError, VerifiedBackup,
+};
 
 use super::{
     backup_test_system::BackupSystem,
@@ -38,23 +40,23 @@ struct ScriptedBackups {
 
 #[async_trait]
 impl BackupApi for ScriptedBackups {
-    async fn begin(&self, _: &Backup) -> Result<AppliedIndexes, String> {
-        Err("not used in these tests".to_owned())
+    async fn begin(&self, _: &Backup) -> Result<AppliedIndexes, SystemError> {
+        Err(SystemError::other("not used in these tests"))
     }
-    async fn finish(&self, _: &Backup) -> Result<(), String> {
-        Err("not used in these tests".to_owned())
+    async fn finish(&self, _: &Backup) -> Result<(), SystemError> {
+        Err(SystemError::other("not used in these tests"))
     }
     async fn abort(&self, _: &Backup) {}
     async fn status(&self, _: &Backup) -> BackupProgress {
         BackupProgress::default()
     }
-    async fn find(&self, id: Option<&str>) -> Result<Backup, String> {
+    async fn find(&self, id: Option<&str>) -> Result<Backup, SystemError> {
         let found = self
             .available
             .iter()
             .rev()
             .find(|available| id.is_none_or(|id| id == **available));
-        let id = found.ok_or("there is no finished backup")?;
+        let id = found.ok_or_else(|| SystemError::other("there is no finished backup"))?;
         Ok(Backup {
             id: (*id).to_owned(),
             writers: vec!["n1".to_owned()],
@@ -62,13 +64,13 @@ impl BackupApi for ScriptedBackups {
             held: false,
         })
     }
-    async fn restore(&self, node: &str, backup: &Backup, read: Arc<AtomicU64>) -> Result<RestoreSummary, String> {
+    async fn restore(&self, node: &str, backup: &Backup, read: Arc<AtomicU64>) -> Result<RestoreSummary, SystemError> {
         self.clock.sleep(RESTORE_TIME / 2).await;
         read.store(40, Ordering::Relaxed);
         self.clock.sleep(RESTORE_TIME / 2).await;
         *self.rate.lock().unwrap() = backup.bytes_per_second;
         if self.fails == Some(node) {
-            return Err("shard-0000.tail is damaged".to_owned());
+            return Err(SystemError::other("shard-0000.tail is damaged"));
         }
         self.restored.lock().unwrap().push(node.to_owned());
         let end = 70 + u64::from(self.divergent == Some(node));
@@ -82,8 +84,8 @@ impl BackupApi for ScriptedBackups {
             replayed: 7,
         })
     }
-    async fn verify(&self, _: &Backup) -> Result<VerifiedBackup, String> {
-        Err("not used in these tests".to_owned())
+    async fn verify(&self, _: &Backup) -> Result<VerifiedBackup, SystemError> {
+        Err(SystemError::other("not used in these tests"))
     }
 }
 

@@ -22,10 +22,17 @@ pub enum BatchSize {
     Zone,
 }
 
-impl TryFrom<String> for BatchSize {
-    type Error = String;
+/// The text is not a [`BatchSize`].
+#[derive(Debug, thiserror::Error)]
+#[error("`{text}` is not a batch size; use a percentage such as 25%, or `zone`")]
+pub struct ParseBatchSizeError {
+    text: String,
+}
 
-    fn try_from(text: String) -> Result<Self, String> {
+impl TryFrom<String> for BatchSize {
+    type Error = ParseBatchSizeError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
         if text == "zone" {
             return Ok(Self::Zone);
         }
@@ -33,7 +40,7 @@ impl TryFrom<String> for BatchSize {
         percent
             .filter(|percent| (1..=100).contains(percent))
             .map(Self::Percent)
-            .ok_or_else(|| format!("`{text}` is not a batch size; use a percentage such as 25%, or `zone`"))
+            .ok_or(ParseBatchSizeError { text })
     }
 }
 

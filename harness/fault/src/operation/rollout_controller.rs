@@ -17,9 +17,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    ABORT_REASON,
     checkpoint::{Checkpoint, CheckpointStore},
     command_queue::NodeCommandQueue,
+    error::{CheckpointError, OperationError, RolloutError},
     health_gate,
     node_restart::{NodeRestart, NodeRoles},
     progress::ObservedProgress,
@@ -115,7 +115,7 @@ impl RolloutController {
     ///
     /// # Errors
     /// Fails if a checkpoint cannot be written.
-    pub(super) async fn run(mut self) -> Result<OperationOutcome, String> {
+    pub(super) async fn run(mut self) -> Result<OperationOutcome, OperationError> {
         if self.state.red.is_none() {
             let abort = self.abort.clone();
             // `forward` is safe to cancel: a running node command completes, and the next one waits for it.
@@ -124,7 +124,7 @@ impl RolloutController {
                 () = abort.cancelled() => {
                     // An abort always rolls back, whatever `on_failure` is.
                     self.state.rollout.on_red = OnFailure::Rollback;
-                    Err(ABORT_REASON.to_owned())
+                    Err(RolloutError::Aborted)
                 }
                 result = self.forward() => result?,
             };
@@ -134,7 +134,7 @@ impl RolloutController {
                     self.finish_tracking(true).await;
                     return Ok(outcome);
                 }
-                Err(why) => self.mark_failed(why).await?,
+                Err(why) => self.mark_failed(why.to_string()).await?,
             }
         }
         let red = self.state.red.clone().map(|red| red.why).unwrap_or_default();
@@ -165,7 +165,7 @@ impl RolloutController {
     }
 
     /// Runs all batches and health gates. The inner error is the reason why the rollout failed.
-    async fn forward(&mut self) -> Result<Result<(), String>, String> {
+    async fn forward(&mut self) -> Result<Result<(), RolloutError>, OperationError> {
         let steps = self.state.rollout.steps.clone();
         if self.state.operation.is_none() && self.state.turn.is_none() && self.state.done.is_empty() {
             self.start_tracking(steps.clone(), false).await?;
@@ -177,10 +177,10 @@ impl RolloutController {
                 }
                 self.pause_between_nodes().await;
                 if self.clock.now() >= self.deadline {
-                    return Ok(Err(format!(
-                        "timed out after {:?}, before restarting {node}",
-                        self.timeout
-                    )));
+                    return Ok(Err(RolloutError::TimedOut {
+                        node: node.clone(),
+                        timeout: self.timeout,
+                    }));
                 }
                 if let Err(red) = self.restart(node, self.deadline).await? {
                     return Ok(Err(red));
@@ -197,10 +197,13 @@ impl RolloutController {
             if let Some(health) = self.state.rollout.gate.clone() {
                 self.enter(&format!("gate {}", number + 1));
                 let Some(stats) = self.stats.clone() else {
-                    return Ok(Err("there is no workload to evaluate the health gate on".to_owned()));
+                    return Ok(Err(RolloutError::NoWorkload));
                 };
-                if let Err(red) = health_gate::wait_until_healthy(&health, &stats, self.clock, self.deadline).await {
-                    return Ok(Err(format!("after batch {}: {red}", number + 1)));
+                if let Err(source) = health_gate::wait_until_healthy(&health, &stats, self.clock, self.deadline).await {
+                    return Ok(Err(RolloutError::HealthGate {
+                        batch: number + 1,
+                        source,
+                    }));
                 }
             }
             self.state.gates = number + 1;
@@ -221,7 +224,7 @@ impl RolloutController {
     }
 
     /// Marks the rollout as failed, so that no further node is rolled forward.
-    async fn mark_failed(&mut self, why: String) -> Result<(), String> {
+    async fn mark_failed(&mut self, why: String) -> Result<(), OperationError> {
         let until = self.clock.now().plus(self.timeout);
         self.state.red = Some(RolloutFailure { why, until });
         if let Some(turn) = &mut self.state.turn {
@@ -236,7 +239,7 @@ impl RolloutController {
     }
 
     /// Rolls back all touched nodes in reverse order, continuing past nodes that fail.
-    async fn roll_back(&mut self) -> Result<(), String> {
+    async fn roll_back(&mut self) -> Result<(), OperationError> {
         let until = self.state.red.as_ref().map_or(self.deadline, |red| red.until);
         let touched: Vec<NodeName> = self.state.touched().into_iter().rev().collect();
         let begins = self.state.operation.is_none() && self.state.back.is_empty() && self.state.lost.is_empty();
@@ -248,17 +251,17 @@ impl RolloutController {
                 continue;
             }
             let result = if self.clock.now() >= until {
-                Err(format!(
-                    "timed out before rolling back {node} (timeout {:?})",
-                    self.timeout
-                ))
+                Err(RolloutError::RollbackTimedOut {
+                    node: node.clone(),
+                    timeout: self.timeout,
+                })
             } else {
                 self.enter(&format!("back {node}"));
                 self.restart(node, until).await?
             };
             match result {
                 Ok(()) => self.state.back.push(node.clone()),
-                Err(why) => drop(self.state.lost.insert(node.clone(), why)),
+                Err(why) => drop(self.state.lost.insert(node.clone(), why.to_string())),
             }
             self.state.turn = None;
             self.save().await?;
@@ -266,7 +269,7 @@ impl RolloutController {
         Ok(())
     }
 
-    pub(super) async fn save(&self) -> Result<(), String> {
+    pub(super) async fn save(&self) -> Result<(), CheckpointError> {
         self.checkpoints
             .write(&Checkpoint::Rolling(Box::new(self.state.clone())))
             .await

@@ -162,7 +162,7 @@ impl System for Fleet {
         })
     }
     fn workload(&self, _: &[LoadSpec], _: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
-        Err(SystemError("no clients".to_owned()))
+        Err(SystemError::other("no clients"))
     }
 
     fn leadership(&self) -> Result<&dyn Leadership, Unsupported> {
@@ -180,12 +180,14 @@ impl System for Fleet {
 
 #[async_trait]
 impl Leadership for Fleet {
-    async fn transfer_leader(&self, group: &str, to: &str) -> Result<(), String> {
+    async fn transfer_leader(&self, group: &str, to: &str) -> Result<(), SystemError> {
         if self.quirks.rejects_leadership == Some(to) {
-            return Err("transfer rejected".to_owned());
+            return Err(SystemError::other("transfer rejected"));
         }
         let mut leaders = self.leaders.lock().unwrap();
-        let (leader, term) = leaders.get_mut(group).ok_or("no such group")?;
+        let (leader, term) = leaders
+            .get_mut(group)
+            .ok_or_else(|| SystemError::other("no such group"))?;
         (*leader, *term) = (to.to_owned(), *term + 1);
         Ok(())
     }
@@ -193,16 +195,16 @@ impl Leadership for Fleet {
 
 #[async_trait]
 impl Membership for Fleet {
-    async fn start_operation(&self, request: &AdminOperation) -> Result<AcceptedOperation, String> {
+    async fn start_operation(&self, request: &AdminOperation) -> Result<AcceptedOperation, SystemError> {
         let AdminOperation::Migration {
             goal: Goal::RollOut { stages, to },
             ..
         } = request
         else {
-            return Err("only rollouts are supported".to_owned());
+            return Err(SystemError::other("only rollouts are supported"));
         };
         if self.quirks.cancel_delay.is_none() {
-            return Err("rollouts are not tracked".to_owned());
+            return Err(SystemError::other("rollouts are not tracked"));
         }
         let mut tracking_log = self.tracking_log.lock().unwrap();
         tracking_log.push(format!("{stages:?} as {to}"));
@@ -212,7 +214,7 @@ impl Membership for Fleet {
         })
     }
 
-    async fn abort_operation(&self, operation: u64) -> Result<String, String> {
+    async fn abort_operation(&self, operation: u64) -> Result<String, SystemError> {
         self.clock.sleep(self.quirks.cancel_delay.unwrap_or_default()).await;
         self.tracking_log.lock().unwrap().push(format!("not {operation}"));
         Ok(String::new())

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use firedrill_core::target::NodeName;
-use firedrill_system::{AdminOperation, Goal, Throttle};
+use firedrill_system::{AdminOperation, Goal, SystemError, Throttle};
 
-use super::rollout_controller::RolloutController;
+use super::{error::CheckpointError, rollout_controller::RolloutController};
 
 /// Timeout for registering, finishing or cancelling the tracked rollout.
 const TRACKING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,7 +21,11 @@ impl RolloutController {
     ///
     /// # Errors
     /// Fails if the operation ID cannot be checkpointed.
-    pub(super) async fn start_tracking(&mut self, stages: Vec<Vec<NodeName>>, is_rollback: bool) -> Result<(), String> {
+    pub(super) async fn start_tracking(
+        &mut self,
+        stages: Vec<Vec<NodeName>>,
+        is_rollback: bool,
+    ) -> Result<(), CheckpointError> {
         let mut releases = stages
             .iter()
             .flatten()
@@ -42,7 +46,9 @@ impl RolloutController {
         let accepted = tokio::select! {
             biased;
             accepted = async { self.nodes.system.membership()?.start_operation(&request).await } => accepted,
-            () = self.clock.sleep(timeout) => Err(format!("the request was not accepted within {timeout:?}")),
+            () = self.clock.sleep(timeout) => {
+                Err(SystemError::Unavailable(format!("the request was not accepted within {timeout:?}")))
+            }
         };
         match accepted {
             Ok(accepted) => {

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use firedrill_backend::journal::Journal;
+use firedrill_backend::{BoxError, journal::Journal};
 use firedrill_core::{
     base::{Nanos, RunClock},
     history::{FaultChange, MigrationChange, MigrationEnd, ProgressCounts, Recorder},
 };
-use firedrill_system::{AdminOperation, BACKUP_PHASES, Backup, BackupApi, RESTORE_PHASES, cluster_move_backup_id};
+use firedrill_system::{
+    AdminOperation, BACKUP_PHASES, Backup, BackupApi, RESTORE_PHASES, SystemError, cluster_move_backup_id,
+};
 use firedrill_workload::WorkloadStats;
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -16,6 +18,7 @@ use super::{
     backup_controller::{BackupCheckpoint, BackupController},
     checkpoint::{Checkpoint, CheckpointStore},
     command_queue::NodeCommandQueue,
+    error::OperationError,
     interrupt::{Interrupt, InterruptAction, interrupt_id},
     interrupt_fault::{InterruptFault, cancelled},
     plan::{OperationKind, OperationPlan},
@@ -66,9 +69,9 @@ impl OperationOutcome {
     }
 
     /// Returns evidence of the end, or an error if the outcome is unknown.
-    pub(crate) fn evidence(&self) -> Result<Evidence, String> {
+    pub(crate) fn evidence(&self) -> Result<Evidence, OperationError> {
         match self.end {
-            MigrationEnd::Unknown => Err(self.text.clone()),
+            MigrationEnd::Unknown => Err(OperationError::Indeterminate(self.text.clone())),
             end => Ok(Evidence {
                 at: self.at,
                 text: format!("{}: {}", end.as_str(), self.text),
@@ -77,10 +80,10 @@ impl OperationOutcome {
     }
 }
 
-type Controller = JoinHandle<Result<OperationOutcome, String>>;
+type Controller = JoinHandle<Result<OperationOutcome, OperationError>>;
 
 /// The interrupt's task. Returns when the interrupt took effect, if known.
-type InterruptTask = JoinHandle<Result<Option<Nanos>, String>>;
+type InterruptTask = JoinHandle<Result<Option<Nanos>, BoxError>>;
 
 /// State shared by the successive controllers of one operation.
 struct SharedState {
@@ -94,7 +97,7 @@ struct SharedState {
 
 /// The result of supervising an operation, before it is evaluated.
 struct Supervision {
-    ended: Result<OperationOutcome, String>,
+    ended: Result<OperationOutcome, OperationError>,
     /// The interrupt's task if it was triggered. `missed` is set if it never was.
     interrupt_task: Option<InterruptTask>,
     missed: bool,
@@ -109,7 +112,7 @@ impl OperationRunner<'_> {
         &self,
         cancel: watch::Receiver<bool>,
         began: &(dyn Fn(&Evidence) + Send + Sync),
-    ) -> Result<OperationOutcome, String> {
+    ) -> Result<OperationOutcome, OperationError> {
         let progress = watch::Sender::new(ObservedProgress::default());
         let shared = SharedState {
             checkpoints: Arc::new(CheckpointStore::new(self.context.journal.clone(), self.id.to_owned())),
@@ -191,7 +194,7 @@ impl OperationRunner<'_> {
                 began(evidence);
             }
             if let Some(ended) = ended {
-                break ended.unwrap_or_else(|error| Err(format!("the operation's controller failed: {error}")));
+                break ended.unwrap_or_else(|error| Err(OperationError::ControllerFailed(error)));
             }
             let due = interrupt.filter(|it| it.is_due(&now, self.plan.work.phase_order()));
             // A phase can be reported before the nodes' roles are known, so wait for those.
@@ -204,7 +207,7 @@ impl OperationRunner<'_> {
                 (None, InterruptAction::Abort) => interrupt_task = Some(self.abort_operation(shared)),
                 (None, _) => match self.replace(controller, shared).await {
                     Ok(next) => controller = next,
-                    Err(error) => break Err(format!("failed to start a replacement controller: {error}")),
+                    Err(error) => break Err(OperationError::Replace(error.into())),
                 },
             }
         };
@@ -218,7 +221,7 @@ impl OperationRunner<'_> {
     /// Marks the run inconclusive if the interrupt never fired, or may have taken effect after the operation ended.
     async fn check_interrupt(
         &self,
-        ended: &Result<OperationOutcome, String>,
+        ended: &Result<OperationOutcome, OperationError>,
         missed: bool,
         interrupt_task: Option<InterruptTask>,
     ) {
@@ -234,7 +237,7 @@ impl OperationRunner<'_> {
         }
         let Some(interrupt_task) = interrupt_task else { return };
         // The task heals the interrupt after its duration, or immediately on cancellation.
-        let effective = interrupt_task.await.unwrap_or_else(|error| Err(error.to_string()));
+        let effective = interrupt_task.await.unwrap_or_else(|error| Err(error.into()));
         match (effective, ended) {
             (Err(error), _) => self
                 .recorder()
@@ -268,7 +271,7 @@ impl OperationRunner<'_> {
     ///
     /// # Errors
     /// Fails if the system does not support the operation.
-    fn controller(&self, checkpoint: Checkpoint, shared: &SharedState) -> Result<Controller, String> {
+    fn controller(&self, checkpoint: Checkpoint, shared: &SharedState) -> Result<Controller, OperationError> {
         Ok(match checkpoint {
             Checkpoint::Asked {
                 what: request,
@@ -345,7 +348,11 @@ impl OperationRunner<'_> {
         })
     }
 
-    fn restore_controller(&self, state: RestoreCheckpoint, shared: &SharedState) -> Result<RestoreController, String> {
+    fn restore_controller(
+        &self,
+        state: RestoreCheckpoint,
+        shared: &SharedState,
+    ) -> Result<RestoreController, OperationError> {
         Ok(RestoreController {
             backups: self.backups()?,
             nodes: self.context.nodes.clone(),
@@ -359,16 +366,16 @@ impl OperationRunner<'_> {
         })
     }
 
-    fn backups(&self) -> Result<Arc<dyn BackupApi>, String> {
+    fn backups(&self) -> Result<Arc<dyn BackupApi>, OperationError> {
         let system = &self.context.nodes.system;
         system
             .backups()?
             .api()
-            .ok_or_else(|| "the system is not laid out yet".to_owned())
+            .ok_or_else(|| SystemError::NotLaidOut(system.name().to_owned()).into())
     }
 
     /// Kills the controller and starts a replacement from the journal.
-    async fn replace(&self, controller: Controller, shared: &SharedState) -> Result<Controller, String> {
+    async fn replace(&self, controller: Controller, shared: &SharedState) -> Result<Controller, OperationError> {
         let recorder = self.recorder();
         let record = |change| recorder.record_interrupt(("kill", "controller"), change);
         record(FaultChange::Requested);
@@ -382,7 +389,7 @@ impl OperationRunner<'_> {
                 });
                 return match ended {
                     Ok(ended) => Ok(tokio::spawn(async move { ended })),
-                    Err(error) => Err(format!("the controller had already failed: {error}")),
+                    Err(error) => Err(OperationError::ControllerAlreadyFailed(error)),
                 };
             }
         }
@@ -415,7 +422,7 @@ impl OperationRunner<'_> {
             heal_after: interrupt.heal_after(),
             cancel: shared.cancel.clone(),
         };
-        tokio::spawn(inject_interrupt.run())
+        tokio::spawn(async move { Ok(inject_interrupt.run().await?) })
     }
 
     /// Aborts the operation, through the system or through the controller.
@@ -429,18 +436,24 @@ impl OperationRunner<'_> {
                 Checkpoint::Asked {
                     operation: Some(operation),
                     ..
-                } => system.membership()?.abort_operation(operation).await,
+                } => system
+                    .membership()?
+                    .abort_operation(operation)
+                    .await
+                    .map_err(OperationError::System),
                 Checkpoint::Rolling(_) | Checkpoint::Keeping(_) => {
                     abort.cancel();
                     Ok("the controller was told to abort".to_owned())
                 }
-                _ => Err("the operation has no ID to abort it by".to_owned()),
+                _ => Err(OperationError::NoId),
             };
             let evidence = match result {
                 Ok(evidence) => evidence,
-                Err(reason) => {
-                    record(FaultChange::Skipped { reason: reason.clone() });
-                    return Err(reason);
+                Err(error) => {
+                    record(FaultChange::Skipped {
+                        reason: error.to_string(),
+                    });
+                    return Err(error.into());
                 }
             };
             let at = clock.now();

@@ -180,7 +180,7 @@ impl System for ScriptedSystem {
         })
     }
     fn workload(&self, _: &[LoadSpec], _: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
-        Err(SystemError("no clients".to_owned()))
+        Err(SystemError::other("no clients"))
     }
 
     fn membership(&self) -> Result<&dyn Membership, Unsupported> {
@@ -190,7 +190,7 @@ impl System for ScriptedSystem {
 
 #[async_trait]
 impl Membership for ScriptedSystem {
-    async fn start_operation(&self, request: &AdminOperation) -> Result<AcceptedOperation, String> {
+    async fn start_operation(&self, request: &AdminOperation) -> Result<AcceptedOperation, SystemError> {
         *self.asked.lock().unwrap() += 1;
         *self.request.lock().unwrap() = Some(request.clone());
         self.began.lock().unwrap().get_or_insert(self.clock.now());
@@ -200,10 +200,10 @@ impl Membership for ScriptedSystem {
         })
     }
 
-    async fn abort_operation(&self, operation: u64) -> Result<String, String> {
+    async fn abort_operation(&self, operation: u64) -> Result<String, SystemError> {
         assert_eq!(operation, 7, "the ID that the system assigned");
         if let Some(reason) = self.abort_error {
-            return Err(reason.to_owned());
+            return Err(SystemError::other(reason));
         }
         self.aborted_at.lock().unwrap().get_or_insert(self.clock.now());
         Ok("n2 reports that operation 7 is aborting".to_owned())

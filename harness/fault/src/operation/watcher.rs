@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::{
     checkpoint::{Checkpoint, CheckpointStore},
+    error::{CheckpointError, OperationError},
     progress::ObservedProgress,
     recorder::OperationRecorder,
     runner::OperationOutcome,
@@ -44,7 +45,7 @@ impl OperationWatcher {
         request: AdminOperation,
         operation: Option<u64>,
         version: u64,
-    ) -> Result<OperationOutcome, String> {
+    ) -> Result<OperationOutcome, OperationError> {
         let started_at = self.clock.now();
         let operation = match operation {
             Some(operation) => operation,
@@ -52,7 +53,7 @@ impl OperationWatcher {
                 tokio::select! {
                     biased;
                     requested = self.start(&request) => requested?,
-                    () = self.clock.sleep_until(self.deadline) => return Err("the system did not accept the operation in time".to_owned()),
+                    () = self.clock.sleep_until(self.deadline) => return Err(OperationError::NotAccepted),
                 }
             }
         };
@@ -134,7 +135,7 @@ impl OperationWatcher {
         }
     }
 
-    async fn start(&self, request: &AdminOperation) -> Result<u64, String> {
+    async fn start(&self, request: &AdminOperation) -> Result<u64, OperationError> {
         let at = self.clock.now();
         let accepted = self.system.membership()?.start_operation(request).await?;
         let began = Evidence {
@@ -146,7 +147,7 @@ impl OperationWatcher {
         Ok(accepted.operation)
     }
 
-    async fn save(&self, request: &AdminOperation, operation: u64, version: u64) -> Result<(), String> {
+    async fn save(&self, request: &AdminOperation, operation: u64, version: u64) -> Result<(), CheckpointError> {
         let update = Checkpoint::Asked {
             what: request.clone(),
             operation: Some(operation),

@@ -11,22 +11,26 @@ use firedrill_core::{
 use firedrill_system::System;
 use tokio::task::JoinSet;
 
-use crate::{admin::leader_handoff::LeaderHandoff, evidence::Evidence};
+use crate::{
+    admin::leader_handoff::{HandoffError, LeaderHandoff},
+    evidence::Evidence,
+};
 
 /// Why a heal failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum HealError {
     /// The fault could not be undone, so the host is left dirty.
+    #[error("{0}")]
     Dirty(String),
     /// The fault was undone, but a node did not become ready.
+    #[error("{0}")]
     NotReady(String),
 }
 
-impl From<HealError> for String {
-    fn from(error: HealError) -> Self {
-        match error {
-            HealError::Dirty(reason) | HealError::NotReady(reason) => reason,
-        }
+impl HealError {
+    /// Returns a [`Dirty`](Self::Dirty) error with the message of `cause`.
+    pub(crate) fn dirty(cause: impl std::fmt::Display) -> Self {
+        Self::Dirty(cause.to_string())
     }
 }
 
@@ -94,7 +98,7 @@ impl Nodes {
     }
 
     /// Resumes `nodes`. A node that has exited counts as resumed.
-    pub(crate) async fn resume(&self, nodes: &[NodeName]) -> Result<Evidence, String> {
+    pub(crate) async fn resume(&self, nodes: &[NodeName]) -> Result<Evidence, BackendError> {
         let mut parts = Vec::new();
         for node in nodes {
             match self.signal(std::slice::from_ref(node), NodeSignal::Cont).await {
@@ -103,7 +107,7 @@ impl Nodes {
                     at: self.clock.now(),
                     text: format!("{node}: process has exited ({how})"),
                 }),
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error),
             }
         }
         Ok(Evidence::combine(parts, self.clock.now()))
@@ -151,10 +155,7 @@ impl Nodes {
     }
 
     async fn start_one(&self, node: &str) -> Result<Evidence, HealError> {
-        let spec = self
-            .system
-            .node_spec(node)
-            .map_err(|error| HealError::Dirty(error.to_string()))?;
+        let spec = self.system.node_spec(node).map_err(HealError::dirty)?;
         match self.backend.start(&spec).await {
             Ok(started) => Ok(Evidence {
                 at: started.ready,
@@ -168,13 +169,13 @@ impl Nodes {
                 self.record_timeout(&error);
                 Err(HealError::NotReady(error.to_string()))
             }
-            Err(error) => Err(HealError::Dirty(error.to_string())),
+            Err(error) => Err(HealError::dirty(error)),
         }
     }
 
     /// Transfers leadership of `group` to `to` and waits until `to` reports that it leads in a later term. Returns the
     /// evidence for the start, dated at the request because writes may stall from then on, and for the end.
-    pub(crate) async fn transfer(&self, group: &str, to: &str) -> Result<(Evidence, Evidence), String> {
+    pub(crate) async fn transfer(&self, group: &str, to: &str) -> Result<(Evidence, Evidence), HandoffError> {
         let before = self.observe().await;
         let handoff = LeaderHandoff {
             system: &self.system,

@@ -44,6 +44,18 @@ pub(super) struct RunContext {
     pub(super) spillover: SpilloverRoutes,
 }
 
+/// A deployment was not removed completely.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TearDownError {
+    #[error("left behind on `{system}`: {}", .left.join("; "))]
+    LeftBehind { system: String, left: Vec<String> },
+    #[error("failed to tear down `{system}`: {source}")]
+    Failed {
+        system: String,
+        source: backend::BackendError,
+    },
+}
+
 /// A system with its backend, fault engine, workload and status pollers.
 pub(super) struct Deployment {
     pub(super) name: String,
@@ -239,7 +251,7 @@ impl Deployment {
     }
 
     /// Stops the workload, the pollers and the nodes, in that order. Returns an error that lists anything left behind.
-    pub(super) async fn close(&mut self) -> Result<(), String> {
+    pub(super) async fn close(&mut self) -> Result<(), TearDownError> {
         self.workload.shut_down().await;
         self.stop_observing.send_replace(true);
         while self.observers.join_next().await.is_some() {}
@@ -260,8 +272,14 @@ impl Deployment {
         self.processes.abort();
         match teardown {
             Ok(report) if report.left.is_empty() => Ok(()),
-            Ok(report) => Err(format!("left behind on `{}`: {}", self.name, report.left.join("; "))),
-            Err(error) => Err(format!("failed to tear down `{}`: {error}", self.name)),
+            Ok(report) => Err(TearDownError::LeftBehind {
+                system: self.name.clone(),
+                left: report.left,
+            }),
+            Err(source) => Err(TearDownError::Failed {
+                system: self.name.clone(),
+                source,
+            }),
         }
     }
 }

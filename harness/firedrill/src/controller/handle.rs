@@ -114,7 +114,8 @@ impl RunHandle {
             return Err(RunError::CapabilityMissing(missing));
         }
         let state = StateDir::of_user().map_err(|error| RunError::Failure(error.to_string()))?;
-        let dir = run_dir::create(Some(dir), &plan.scenario, plan.seed).map_err(RunError::Failure)?;
+        let dir = run_dir::create(Some(dir), &plan.scenario, plan.seed)
+            .map_err(|error| RunError::Failure(error.to_string()))?;
         let (actions, action) = mpsc::channel(QUEUE_MAX);
         let (commands, inbox) = mpsc::channel(QUEUE_MAX);
         let (up_tx, up) = watch::channel(None);
@@ -295,7 +296,7 @@ pub(super) async fn manual_sequence(run: &mut Run, context: &RunContext, mut dri
             other => other.reject("no workload is running; start one first"),
         }
     };
-    run.freeze(context).map_err(Halt::Failed)?;
+    run.freeze(context)?;
     for deployment in &mut run.deployments {
         deployment.create_workload(&run.plan)?;
     }

@@ -1,6 +1,11 @@
 //! The lifecycle of a run: setup, the phase sequence, and the cleanup and analysis that follow however it ends.
 
-use std::{path::Path, pin::Pin, time::SystemTime};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    pin::Pin,
+    time::SystemTime,
+};
 
 use tokio::task::JoinSet;
 
@@ -11,13 +16,13 @@ use super::{
     live::RunOutcome,
     sequence::{Halt, Launch, Run, RunChannels, sequence},
 };
-use crate::plan::Plan;
+use crate::plan::{Plan, YamlError};
 #[cfg(feature = "otlp")]
 use crate::telemetry::{finish_mirror, mirror};
 use firedrill_backend as backend;
 use firedrill_backend::{
     SweepReport, clean_up_run,
-    journal::{Journal, StateDir, unique_run},
+    journal::{Journal, JournalError, StateDir, unique_run},
     sweep,
 };
 use firedrill_core::{
@@ -30,6 +35,31 @@ use firedrill_workload::{SpilloverRoutes, StallWatch};
 /// The body of a run, executed between setup and cleanup.
 type RunBody = for<'a> fn(&'a mut Run, &'a RunContext) -> RunFuture<'a>;
 pub(super) type RunFuture<'a> = Pin<Box<dyn Future<Output = Result<(), Halt>> + Send + 'a>>;
+
+/// Why a file of the run directory could not be written.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RunFileError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    History(#[from] history::HistoryError),
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error(transparent)]
+    PlanYaml(#[from] YamlError),
+    #[error("failed to serialize the plan as JSON: {0}")]
+    PlanJson(#[source] serde_json::Error),
+    #[error(transparent)]
+    RunJson(serde_json::Error),
+    #[error("failed to write {}: {source}", .path.display())]
+    Write { path: PathBuf, source: io::Error },
+    #[error("the system clock is out of range: {0}")]
+    Clock(#[source] jiff::Error),
+    #[error("uname failed: {0}")]
+    Uname(#[source] nix::Error),
+    #[error("failed to get the working directory: {0}")]
+    WorkingDirectory(#[source] io::Error),
+}
 
 /// Starts a run in its own task. `launch.ended` is always set, even after a panic.
 pub(super) fn spawn(launch: Launch) {
@@ -111,7 +141,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
     if run.driver.is_none()
         && let Err(error) = run.freeze(&context)
     {
-        return failed(Exit::Internal, error);
+        return failed(Exit::Internal, error.to_string());
     }
     for text in swept {
         run.note(HarnessKind::Note, text);
@@ -134,7 +164,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
     run.deployments.clear();
     run.close_journal(&context.journal).await;
     if let Err(error) = run.freeze(&context) {
-        return failed(Exit::Internal, error);
+        return failed(Exit::Internal, error.to_string());
     }
     #[cfg(feature = "otlp")]
     let mirror = run.mirror.take();
@@ -163,7 +193,7 @@ async fn open(dir: &Path, plan: &Plan, state: &StateDir) -> Result<(Recorder, Jo
     if let Some(dirty) = dirty(&swept) {
         return Err((Exit::HealFailed, dirty));
     }
-    let (recorder, journal) = create_files(dir, plan, state).map_err(|error| (Exit::Internal, error))?;
+    let (recorder, journal) = create_files(dir, plan, state).map_err(|error| (Exit::Internal, error.to_string()))?;
     let swept = swept.iter().filter(|run| !run.owned).map(|run| {
         format!(
             "cleaned up after run {}: {} processes killed, {} actions undone",
@@ -190,25 +220,25 @@ pub(super) fn dirty(swept: &[SweepReport]) -> Option<String> {
     })
 }
 
-fn create_files(dir: &Path, plan: &Plan, state: &StateDir) -> Result<(Recorder, Journal), String> {
+fn create_files(dir: &Path, plan: &Plan, state: &StateDir) -> Result<(Recorder, Journal), RunFileError> {
     let history = dir.join(history::FILE_NAME);
-    let recorder = Recorder::create_deferred(&history, RecorderLimits::default()).map_err(|error| error.to_string())?;
-    let journal = Journal::create(dir, &unique_run(&plan.scenario), state).map_err(|error| error.to_string())?;
+    let recorder = Recorder::create_deferred(&history, RecorderLimits::default())?;
+    let journal = Journal::create(dir, &unique_run(&plan.scenario), state)?;
     Ok((recorder, journal))
 }
 
 impl Run {
     /// Finalizes the plan: writes it to the run directory and the history header, and starts the telemetry export.
     /// Idempotent.
-    pub(super) fn freeze(&mut self, context: &RunContext) -> Result<(), String> {
+    pub(super) fn freeze(&mut self, context: &RunContext) -> Result<(), RunFileError> {
         if self.recorder.header().is_some() {
             return Ok(());
         }
         let resolved = context.dir.join("scenario.resolved.yaml");
         std::fs::write(&resolved, self.plan.to_yaml()?)
-            .map_err(|error| format!("failed to write {}: {error}", resolved.display()))?;
+            .map_err(|source| RunFileError::Write { path: resolved, source })?;
         let header = header(&self.plan, context.origin)?;
-        self.recorder.begin(header.clone()).map_err(|error| error.to_string())?;
+        self.recorder.begin(header.clone())?;
         #[cfg(feature = "otlp")]
         {
             self.mirror = mirror(&header, context.origin, self.recorder.subscribe(0));
@@ -246,7 +276,7 @@ impl Run {
         self.enter(Phase::TearDown);
         for index in 0..self.deployments.len() {
             if let Err(left) = self.deployments[index].close().await {
-                self.note(HarnessKind::Dirty, left);
+                self.note(HarnessKind::Dirty, left.to_string());
             }
         }
         self.deployments.clear();
@@ -288,12 +318,12 @@ async fn analyze(dir: &Path, recorder: &Recorder) -> RunOutcome {
     let result = tokio::task::spawn_blocking(move || conclude(&recorder, &dir)).await;
     match result {
         Ok(Ok(ended)) => ended,
-        Ok(Err(error)) => failed(Exit::Internal, error),
+        Ok(Err(error)) => failed(Exit::Internal, error.to_string()),
         Err(error) => failed(Exit::Internal, format!("analysis failed: {error}")),
     }
 }
 
-fn conclude(recorder: &Recorder, dir: &Path) -> Result<RunOutcome, String> {
+fn conclude(recorder: &Recorder, dir: &Path) -> Result<RunOutcome, RunFileError> {
     let unfinished = recorder.finish().err();
     let mut recorded = recorder.recorded();
     // The history is still in memory. Analyze it, and record that the file is incomplete.
@@ -307,7 +337,7 @@ fn conclude(recorder: &Recorder, dir: &Path) -> Result<RunOutcome, String> {
         }));
     }
     let analysis = report::analyze_events(recorded.header, recorded.events, None);
-    report::write_all(&analysis, dir).map_err(|error| error.to_string())?;
+    report::write_all(&analysis, dir)?;
     let document = report::document(&analysis);
     Ok(RunOutcome {
         verdict: analysis.verdict().as_str().to_owned(),
@@ -315,16 +345,15 @@ fn conclude(recorder: &Recorder, dir: &Path) -> Result<RunOutcome, String> {
         reasons: analysis.reasons.clone(),
         summary: report::summary(&analysis, false),
         summary_coloured: report::summary(&analysis, true),
-        run_json: serde_json::to_string_pretty(&document).map_err(|error| error.to_string())?,
+        run_json: serde_json::to_string_pretty(&document).map_err(RunFileError::RunJson)?,
         ..RunOutcome::default()
     })
 }
 
-fn header(plan: &Plan, origin: SystemTime) -> Result<Header, String> {
-    let started =
-        jiff::Timestamp::try_from(origin).map_err(|error| format!("the system clock is out of range: {error}"))?;
-    let uname = nix::sys::utsname::uname().map_err(|error| format!("uname failed: {error}"))?;
-    let directory = std::env::current_dir().map_err(|error| format!("failed to get the working directory: {error}"))?;
+fn header(plan: &Plan, origin: SystemTime) -> Result<Header, RunFileError> {
+    let started = jiff::Timestamp::try_from(origin).map_err(RunFileError::Clock)?;
+    let uname = nix::sys::utsname::uname().map_err(RunFileError::Uname)?;
+    let directory = std::env::current_dir().map_err(RunFileError::WorkingDirectory)?;
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let versions = [
         ("firedrill", env!("CARGO_PKG_VERSION").to_owned()),
@@ -340,7 +369,7 @@ fn header(plan: &Plan, origin: SystemTime) -> Result<Header, String> {
     ];
     Ok(Header {
         format: FORMAT.to_owned(),
-        plan: serde_json::to_value(plan).map_err(|error| format!("failed to serialize the plan as JSON: {error}"))?,
+        plan: serde_json::to_value(plan).map_err(RunFileError::PlanJson)?,
         started: started.to_string(),
         versions: versions
             .into_iter()

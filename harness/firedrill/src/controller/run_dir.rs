@@ -10,27 +10,40 @@ const NUMBERS_MAX: u32 = 10_000;
 /// Maximum number of run directories kept for one test.
 const KEPT_MAX: u32 = 1000;
 
+/// Why the directory of a run could not be created.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RunDirError {
+    #[error("failed to create the run directory {}: {source}", .dir.display())]
+    Create { dir: PathBuf, source: io::Error },
+    #[error("{} is not empty and earlier runs are never overwritten; choose a new directory", .0.display())]
+    NotEmpty(PathBuf),
+    #[error(
+        "{} already holds {NUMBERS_MAX} runs of this seed; remove some, or choose a directory with --out",
+        .0.display()
+    )]
+    Full(PathBuf),
+}
+
 /// Creates the run directory: `requested` if given, otherwise `runs/<scenario>/<seed>`, with a numeric suffix if that
 /// exists.
 ///
 /// # Errors
 /// Fails if the directory cannot be created, or if `requested` is not empty: earlier runs are never overwritten.
-pub(super) fn create(requested: Option<PathBuf>, scenario: &str, seed: u64) -> Result<PathBuf, String> {
-    let failed =
-        |dir: &Path, error: &io::Error| format!("failed to create the run directory {}: {error}", dir.display());
+pub(super) fn create(requested: Option<PathBuf>, scenario: &str, seed: u64) -> Result<PathBuf, RunDirError> {
+    let failed = |dir: &Path, source| RunDirError::Create {
+        dir: dir.to_owned(),
+        source,
+    };
     if let Some(dir) = requested {
-        fs::create_dir_all(&dir).map_err(|error| failed(&dir, &error))?;
-        let mut entries = fs::read_dir(&dir).map_err(|error| failed(&dir, &error))?;
+        fs::create_dir_all(&dir).map_err(|error| failed(&dir, error))?;
+        let mut entries = fs::read_dir(&dir).map_err(|error| failed(&dir, error))?;
         if entries.next().is_some() {
-            return Err(format!(
-                "{} is not empty and earlier runs are never overwritten; choose a new directory",
-                dir.display()
-            ));
+            return Err(RunDirError::NotEmpty(dir));
         }
-        return dir.canonicalize().map_err(|error| failed(&dir, &error));
+        return dir.canonicalize().map_err(|error| failed(&dir, error));
     }
     let parent = Path::new("runs").join(scenario);
-    fs::create_dir_all(&parent).map_err(|error| failed(&parent, &error))?;
+    fs::create_dir_all(&parent).map_err(|error| failed(&parent, error))?;
     for number in 1..=NUMBERS_MAX {
         let name = if number == 1 {
             seed.to_string()
@@ -39,15 +52,12 @@ pub(super) fn create(requested: Option<PathBuf>, scenario: &str, seed: u64) -> R
         };
         let dir = parent.join(name);
         match fs::create_dir(&dir) {
-            Ok(()) => return dir.canonicalize().map_err(|error| failed(&dir, &error)),
+            Ok(()) => return dir.canonicalize().map_err(|error| failed(&dir, error)),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(failed(&dir, &error)),
+            Err(error) => return Err(failed(&dir, error)),
         }
     }
-    Err(format!(
-        "{} already holds {NUMBERS_MAX} runs of this seed; remove some, or choose a directory with --out",
-        parent.display()
-    ))
+    Err(RunDirError::Full(parent))
 }
 
 /// Creates a directory for a test run under `firedrill/<name>` in Cargo's target directory, or next to the executable
@@ -85,7 +95,7 @@ mod tests {
         let fresh = top.path().join("a/b");
         assert!(create(Some(fresh.clone()), "x", 1).is_ok());
         fs::write(fresh.join("run.json"), "{}").expect("the directory exists");
-        let refused = create(Some(fresh), "x", 1).expect_err("not empty");
+        let refused = create(Some(fresh), "x", 1).expect_err("not empty").to_string();
         assert!(refused.contains("not empty"), "{refused}");
     }
 }

@@ -168,7 +168,8 @@ impl Controller {
             runs.pop_first();
         }
         let state = StateDir::of_user().map_err(|error| RunError::Failure(error.to_string()))?;
-        let dir = super::run_dir::create(dir, &plan.scenario, plan.seed).map_err(RunError::Failure)?;
+        let dir = super::run_dir::create(dir, &plan.scenario, plan.seed)
+            .map_err(|error| RunError::Failure(error.to_string()))?;
         let (recorder_tx, recorder) = watch::channel(None::<Recorder>);
         let (progress_tx, progress) = watch::channel(Tick::default());
         let (ended_tx, ended) = watch::channel(None::<RunOutcome>);

@@ -83,7 +83,11 @@ impl<E: std::error::Error> From<E> for Halt {
         let mut text = error.to_string();
         let mut source = error.source();
         while let Some(cause) = source {
-            text = format!("{text}: {cause}");
+            // Most messages already include their cause.
+            let message = cause.to_string();
+            if !text.contains(&message) {
+                text = format!("{text}: {message}");
+            }
             source = cause.source();
         }
         Self::Failed(text)

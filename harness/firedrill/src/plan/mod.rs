@@ -15,7 +15,7 @@ mod table;
 pub use error::PlanError;
 pub use model::{
     ClaimsPlan, DocumentedPlan, ExpectPlan, LimitsPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA,
-    SettlePlan, Start, SteadyPlan, StepPlan,
+    SettlePlan, Start, SteadyPlan, StepPlan, YamlError,
 };
 pub use planner::plan;
 pub use requirements::missing;

@@ -239,6 +239,11 @@ pub struct ProvenancePlan {
     pub note: String,
 }
 
+/// A plan cannot be serialized as YAML.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to serialize the plan as YAML: {0}")]
+pub struct YamlError(#[source] serde_saphyr::SerializeError);
+
 impl Plan {
     /// Returns the run's random number streams.
     #[must_use]
@@ -265,8 +270,8 @@ impl Plan {
     ///
     /// # Errors
     /// Fails if a value cannot be serialized.
-    pub fn to_yaml(&self) -> Result<String, String> {
-        serde_saphyr::to_string(self).map_err(|error| format!("failed to serialize the plan as YAML: {error}"))
+    pub fn to_yaml(&self) -> Result<String, YamlError> {
+        serde_saphyr::to_string(self).map_err(YamlError)
     }
 }
 

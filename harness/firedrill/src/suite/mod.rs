@@ -20,6 +20,7 @@
 //! failed runs never are. If a run does not pass, its directory is kept under `target/firedrill/` and the command to
 //! reproduce it is printed.
 
+mod error;
 mod runner;
 
 use std::{
@@ -30,12 +31,11 @@ use std::{
 use firedrill_backend as backend;
 use libtest_mimic::{Arguments, Failed, Trial};
 
+use self::error::{SuiteError, TRIES_VARIABLE};
 use crate::{plan, scenario};
 
 /// Default maximum number of attempts while a run is inconclusive.
 const TRIES: u32 = 3;
-/// Environment variable that overrides the number of attempts.
-const TRIES_VARIABLE: &str = "FIREDRILL_TRIES";
 
 /// Runs the scenario files under `directory` as tests, according to the command-line arguments, and returns the exit
 /// code. Use [`Suite`] to set options.
@@ -94,12 +94,14 @@ impl Suite {
         libtest_mimic::run(&arguments, trials).exit_code()
     }
 
-    fn trials(&self) -> Result<Vec<Trial>, String> {
-        let directory = self.directory.display();
-        let files = scenario::files(&self.directory)
-            .map_err(|error| format!("failed to look for scenarios in {directory}: {error}"))?;
+    fn trials(&self) -> Result<Vec<Trial>, SuiteError> {
+        let directory = &self.directory;
+        let files = scenario::files(directory).map_err(|source| SuiteError::Search {
+            directory: directory.clone(),
+            source,
+        })?;
         if files.is_empty() {
-            return Err(format!("no scenarios found in {directory}; add .yaml files there"));
+            return Err(SuiteError::Empty(directory.clone()));
         }
         let tries = match std::env::var(TRIES_VARIABLE) {
             Ok(text) => parse_tries(&text)?,
@@ -124,9 +126,9 @@ impl Suite {
 }
 
 /// Parses the value of `FIREDRILL_TRIES`.
-fn parse_tries(text: &str) -> Result<u32, String> {
+fn parse_tries(text: &str) -> Result<u32, SuiteError> {
     let tries = text.parse::<u32>().ok().filter(|tries| *tries > 0);
-    tries.ok_or_else(|| format!("{TRIES_VARIABLE}={text} is invalid; use an integer of at least 1"))
+    tries.ok_or_else(|| SuiteError::Tries(text.to_owned()))
 }
 
 /// Returns the test name: the file's relative path without its extension.
@@ -163,16 +165,16 @@ mod tests {
     fn directory_without_scenarios_fails() {
         let empty = tempfile::tempdir().expect("a temporary directory");
         let trials = |directory: &Path| Suite::of(directory).trials();
-        assert!(trials(empty.path()).is_err_and(|reason| reason.contains("no scenario")));
+        assert!(trials(empty.path()).is_err_and(|error| error.to_string().contains("no scenario")));
         assert!(trials(&empty.path().join("nowhere")).is_err());
     }
 
     #[test]
     fn invalid_tries_value_is_rejected() {
-        assert_eq!(parse_tries("5"), Ok(5));
+        assert_eq!(parse_tries("5").unwrap(), 5);
         for text in ["0", "", "-1", "often"] {
             assert!(
-                parse_tries(text).is_err_and(|reason| reason.contains("FIREDRILL_TRIES=")),
+                parse_tries(text).is_err_and(|error| error.to_string().contains("FIREDRILL_TRIES=")),
                 "{text}"
             );
         }

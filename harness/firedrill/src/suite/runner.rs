@@ -7,6 +7,7 @@ use std::{
 
 use firedrill_core::base::Exit;
 
+use super::error::SuiteError;
 use crate::{
     controller::{Controller, LiveEvent, RunOutcome, StartRequest, create_test_run_dir},
     plan, scenario,
@@ -24,18 +25,20 @@ struct Run {
 
 /// Runs every seed of a scenario, each up to `tries` times while it is inconclusive. The error holds the reasons and
 /// summary of the first run that does not pass.
-pub(super) fn run_scenario(name: &str, file: &Path, backend: &str, tries: u32) -> Result<(), String> {
-    let loaded = scenario::load(file).map_err(|error| error.render(false))?;
-    let plan = plan::plan(&loaded, None, backend).map_err(|error| format!("{}: {error}", file.display()))?;
+pub(super) fn run_scenario(name: &str, file: &Path, backend: &str, tries: u32) -> Result<(), SuiteError> {
+    let loaded = scenario::load(file).map_err(|error| SuiteError::Scenario(error.into()))?;
+    let plan = plan::plan(&loaded, None, backend).map_err(|error| SuiteError::Plan {
+        file: file.to_owned(),
+        source: error.into(),
+    })?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .enable_all()
         .build()
-        .map_err(|error| format!("failed to start a runtime: {error}"))?;
+        .map_err(SuiteError::Runtime)?;
     for offset in 0..u64::from(plan.repeat) {
-        let run_once = || -> Result<Run, String> {
-            let dir =
-                create_test_run_dir(name).map_err(|error| format!("failed to create the run directory: {error}"))?;
+        let run_once = || -> Result<Run, SuiteError> {
+            let dir = create_test_run_dir(name).map_err(SuiteError::RunDir)?;
             let request = StartRequest {
                 yaml: loaded.text.clone(),
                 path: file.display().to_string(),
@@ -50,7 +53,7 @@ pub(super) fn run_scenario(name: &str, file: &Path, backend: &str, tries: u32) -
         let log = |message: String| eprintln!("\n{name}: {message}");
         let run = run_until_conclusive(tries, run_once, log)?;
         if !run.ended_with(Exit::Pass) {
-            return Err(run.report());
+            return Err(SuiteError::NotPassed { report: run.report() });
         }
         // The files of a passing run are not needed.
         run.remove_dir(log);
@@ -58,26 +61,26 @@ pub(super) fn run_scenario(name: &str, file: &Path, backend: &str, tries: u32) -
     Ok(())
 }
 
-async fn run(request: StartRequest) -> Result<RunOutcome, String> {
+async fn run(request: StartRequest) -> Result<RunOutcome, SuiteError> {
     let controller = Controller::new();
-    let run = controller.start(request).map_err(|error| error.to_string())?;
-    let mut events = controller.feed(&run.id).map_err(|error| error.to_string())?.follow();
+    let run = controller.start(request)?;
+    let mut events = controller.feed(&run.id)?.follow();
     while let Some(event) = events.recv().await {
         if let LiveEvent::RunOutcome(ended) = event {
             controller.shut_down().await;
             return Ok(ended);
         }
     }
-    Err("the run's events ended before the run did".to_owned())
+    Err(SuiteError::EventsEnded)
 }
 
 /// Calls `run_once` until a run is conclusive, at most `tries` times, and returns the last run. Logs the reasons for
 /// each retry and removes the directories of the earlier runs.
 fn run_until_conclusive(
     tries: u32,
-    mut run_once: impl FnMut() -> Result<Run, String>,
+    mut run_once: impl FnMut() -> Result<Run, SuiteError>,
     mut log: impl FnMut(String),
-) -> Result<Run, String> {
+) -> Result<Run, SuiteError> {
     for number in 1..tries {
         let run = run_once()?;
         if !run.ended_with(Exit::Inconclusive) {

@@ -466,7 +466,12 @@ async fn https_verifies_the_issuer_and_the_server_name() {
             server_name: name.to_owned(),
         })
     };
-    assert!(load("shop.test").unwrap_err().contains("has no certificates"));
+    assert!(
+        load("shop.test")
+            .unwrap_err()
+            .to_string()
+            .contains("has no certificates")
+    );
     for (trusted, name, ok) in [
         (&own, "shop.test", true),
         (&own, "other.test", false),

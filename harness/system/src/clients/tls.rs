@@ -9,12 +9,15 @@ use tokio_rustls::{
     client::TlsStream,
     rustls::{
         self, ClientConfig, RootCertStore,
-        pki_types::{CertificateDer, ServerName, pem::PemObject as _},
+        pki_types::{
+            CertificateDer, ServerName,
+            pem::{self, PemObject as _},
+        },
     },
 };
 
 use super::http1::not_connected;
-use crate::TlsSpec;
+use crate::{SystemError, TlsSpec};
 
 /// The trusted roots and the name that a node's certificate must have. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -25,16 +28,16 @@ pub struct Tls {
 
 impl Tls {
     /// Loads the roots. Fails if there are none, or if the server name is invalid.
-    pub(crate) fn load(spec: &TlsSpec) -> Result<Self, String> {
+    pub(crate) fn load(spec: &TlsSpec) -> Result<Self, SystemError> {
         let server_name = ServerName::try_from(spec.server_name.clone()).map_err(|_| {
-            format!(
+            SystemError::Invalid(format!(
                 "`tls.server_name: {}` is invalid; write a DNS name or an IP address",
                 spec.server_name
-            )
+            ))
         })?;
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
-            .map_err(|error| format!("failed to set up TLS: {error}"))?
+            .map_err(|error| SystemError::failed("set up TLS", error))?
             .with_root_certificates(roots(spec.ca.as_deref())?)
             .with_no_client_auth();
         Ok(Self {
@@ -64,20 +67,24 @@ pub(super) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn roots(ca: Option<&Path>) -> Result<RootCertStore, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("{0}; set `tls.ca` to a PEM file")]
+struct NotPem(#[source] pem::Error);
+
+fn roots(ca: Option<&Path>) -> Result<RootCertStore, SystemError> {
     let certificates: Vec<CertificateDer<'static>> = match ca {
         Some(path) => CertificateDer::pem_file_iter(path)
             .and_then(Iterator::collect)
-            .map_err(|error| format!("failed to read {}: {error}; set `tls.ca` to a PEM file", path.display()))?,
+            .map_err(|error| SystemError::failed(format!("read {}", path.display()), NotPem(error)))?,
         None => rustls_native_certs::load_native_certs().certs,
     };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates);
     if roots.is_empty() {
         let source = ca.map_or_else(|| "the system's trust store".into(), Path::to_string_lossy);
-        return Err(format!(
+        return Err(SystemError::Invalid(format!(
             "{source} has no certificates; set `tls.ca` to a PEM file of CA certificates"
-        ));
+        )));
     }
     Ok(roots)
 }

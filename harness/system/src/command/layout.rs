@@ -12,7 +12,7 @@ use std::{
 
 use firedrill_backend as backend;
 use firedrill_backend::{
-    Backend, Image, LinkId, NodeSpec, Plane, Ready, ReadyCheck, START_TIMEOUT, StopPolicy, disk::DiskSpec,
+    Backend, BoxError, Image, LinkId, NodeSpec, Plane, Ready, ReadyCheck, START_TIMEOUT, StopPolicy, disk::DiskSpec,
 };
 use firedrill_core::{
     base::{Field, Template},
@@ -83,15 +83,15 @@ impl Placeholders<'_> {
 }
 
 fn fill(text: &str, placeholders: &Placeholders<'_>, peers: Option<&str>) -> Result<String, SystemError> {
-    let template = Template::parse(text).map_err(|e| SystemError(e.to_string()))?;
+    let template = Template::parse(text).map_err(SystemError::other)?;
     template
         .fill(|field| placeholders.fill(field, peers))
-        .map_err(|field| SystemError(format!("unknown placeholder `{field}` in `{text}`")))
+        .map_err(|field| SystemError::Invalid(format!("unknown placeholder `{field}` in `{text}`")))
 }
 
 /// Validates `spec` by expanding all templates for a dummy node, before any resources are allocated.
 pub(super) fn check(name: &str, spec: &CommandSpec) -> Result<(), SystemError> {
-    let invalid = |what: String| SystemError(format!("system {name}: {what}"));
+    let invalid = |what: String| SystemError::Invalid(what).in_system(name);
     let started = !spec.command.is_empty() || spec.image.is_some();
     if spec.nodes.is_empty() || started != spec.attach.is_empty() {
         return Err(invalid(
@@ -116,15 +116,15 @@ pub(super) fn check(name: &str, spec: &CommandSpec) -> Result<(), SystemError> {
         listens: spec.ports.iter().map(|port| (port.as_str(), dummy_address)).collect(),
         addresses: spec.ports.iter().map(|port| (port.as_str(), dummy_address)).collect(),
     };
-    tls(spec).map_err(|e| invalid(e.0))?;
-    fill(&spec.peers, &placeholders, None).map_err(|e| invalid(e.0))?;
+    tls(spec).map_err(|e| e.in_system(name))?;
+    fill(&spec.peers, &placeholders, None).map_err(|e| e.in_system(name))?;
     let volumes = spec.volumes.values();
     for text in spec.command.iter().chain(spec.env.values()).chain(volumes) {
-        fill(text, &placeholders, Some("")).map_err(|e| invalid(e.0))?;
+        fill(text, &placeholders, Some("")).map_err(|e| e.in_system(name))?;
     }
     ready(spec, &placeholders, dummy_address)
         .map(|_| ())
-        .map_err(|e| invalid(e.0))
+        .map_err(|e| e.in_system(name))
 }
 
 pub(super) async fn lay_out(
@@ -134,14 +134,13 @@ pub(super) async fn lay_out(
     backend: &dyn Backend,
     dir: &Path,
 ) -> Result<Layout, SystemError> {
-    let failed_to =
-        |what: &str, e: &dyn std::fmt::Display| SystemError(format!("system {system}: failed to {what}: {e}"));
+    let failed_to = |what: &str, e: BoxError| SystemError::failed(what, e).in_system(system);
     if !spec.attach.is_empty() {
         let attached = attach(spec, topology, backend, dir).await;
-        return attached.map_err(|e| failed_to("attach to containers", &e));
+        return attached.map_err(|e| failed_to("attach to containers", e.into()));
     }
     // Nodes have their own working directories, so the path must be absolute.
-    let dir = std::path::absolute(dir).map_err(|e| failed_to("resolve the run directory", &e))?;
+    let dir = std::path::absolute(dir).map_err(|e| failed_to("resolve the run directory", e.into()))?;
     // The load port is on the client plane; all other ports are on the peer plane.
     let plane = |port: &String| if port == CLIENT { Plane::Client } else { Plane::Peer };
     let planes: Vec<Plane> = spec.ports.iter().map(plane).collect();
@@ -151,7 +150,7 @@ pub(super) async fn lay_out(
     let mut all = Vec::new();
     for (position, node) in topology.nodes.iter().enumerate() {
         let local = backend.reserve(&node.name, &planes).await;
-        let local = local.map_err(|e| failed_to("reserve addresses", &e))?;
+        let local = local.map_err(|e| failed_to("reserve addresses", e.into()))?;
         let mut listens: BTreeMap<&str, SocketAddr> = spec.ports.iter().map(String::as_str).zip(local).collect();
         // Each container has its own network namespace, so fixed ports cannot conflict.
         for (name, port) in spec.listens.iter().filter(|_| images) {
@@ -162,7 +161,7 @@ pub(super) async fn lay_out(
         let mut addresses = BTreeMap::new();
         for (name, local) in &listens {
             let proxy = backend.open_shared_proxy(&node.name, *local).await;
-            addresses.insert(*name, proxy.map_err(|e| failed_to("open a shared proxy", &e))?);
+            addresses.insert(*name, proxy.map_err(|e| failed_to("open a shared proxy", e.into()))?);
         }
         let client = listens[CLIENT];
         for other in topology.nodes.iter().filter(|other| other.name != node.name) {
@@ -170,7 +169,7 @@ pub(super) async fn lay_out(
             backend
                 .open_link(link, client)
                 .await
-                .map_err(|e| failed_to("open a link", &e))?;
+                .map_err(|e| failed_to("open a link", e.into()))?;
         }
         all.push(Placeholders {
             node,
@@ -194,10 +193,11 @@ pub(super) async fn lay_out(
     for placeholders in &all {
         let name = &placeholders.node.name;
         std::fs::create_dir_all(placeholders.dir)
-            .map_err(|e| failed_to(&format!("create {}", placeholders.dir.display()), &e))?;
+            .map_err(|e| failed_to(&format!("create {}", placeholders.dir.display()), e.into()))?;
         let client_listen = placeholders.listens[CLIENT];
         let node = NodeLayout {
-            spec: node_spec(spec, placeholders, &peers, images).map_err(|e| failed_to("build a node's command", &e))?,
+            spec: node_spec(spec, placeholders, &peers, images)
+                .map_err(|e| failed_to("build a node's command", e.into()))?,
             client_listen,
             client_address: placeholders.addresses[CLIENT],
         };
@@ -206,7 +206,7 @@ pub(super) async fn lay_out(
         let dial = backend.open_link(link, client_listen).await;
         layout
             .client_links
-            .insert(name.clone(), dial.map_err(|e| failed_to("open a link", &e))?);
+            .insert(name.clone(), dial.map_err(|e| failed_to("open a link", e.into()))?);
     }
     Ok(layout)
 }
@@ -218,7 +218,6 @@ async fn attach(
     backend: &dyn Backend,
     dir: &Path,
 ) -> Result<Layout, SystemError> {
-    let failed = |e: &dyn std::fmt::Display| SystemError(e.to_string());
     let dummy_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let mut layout = Layout {
         nodes: BTreeMap::new(),
@@ -226,13 +225,13 @@ async fn attach(
     };
     for (position, node) in topology.nodes.iter().enumerate() {
         let local = backend.reserve(&node.name, &[Plane::Client]).await;
-        let local = local.map_err(|e| failed(&e))?.first().copied().unwrap_or(dummy_address);
+        let local = local?.first().copied().unwrap_or(dummy_address);
         // Readiness checks go through the link, which follows the node if its address changes on restart.
         let (mut address, mut dial, mut readiness) = (dummy_address, dummy_address, Ready::Started);
         if let Some(port) = spec.attach.get(&node.name) {
             address = SocketAddr::new(local.ip(), *port);
             let link = LinkId::clients(ALL_CLIENTS, &node.name);
-            dial = backend.open_link(link, address).await.map_err(|e| failed(&e))?;
+            dial = backend.open_link(link, address).await?;
             layout.client_links.insert(node.name.clone(), dial);
             let placeholders = Placeholders {
                 node,
@@ -292,11 +291,11 @@ fn node_spec(
     let found = match (argv.first(), &image) {
         (Some(program), Some(_)) => PathBuf::from(program),
         (Some(program), None) => {
-            program::find(program).ok_or_else(|| SystemError(format!("program `{program}` was not found")))?
+            program::find(program).ok_or_else(|| SystemError::Invalid(format!("program `{program}` was not found")))?
         }
         // The image has a default command.
         (None, Some(_)) => PathBuf::new(),
-        (None, None) => return Err(SystemError("the command is empty".to_owned())),
+        (None, None) => return Err(SystemError::Invalid("the command is empty".to_owned())),
     };
     let env = spec
         .env
@@ -330,7 +329,7 @@ fn image(name: &str, spec: &CommandSpec, placeholders: &Placeholders<'_>, peers:
     for (container_path, host_path) in &spec.volumes {
         let opted_in = spec.use_existing.contains(host_path);
         let host_path = fill(host_path, placeholders, Some(peers))?;
-        let failed = |e: std::io::Error| SystemError(format!("failed to create {host_path} for {container_path}: {e}"));
+        let failed = |e: std::io::Error| SystemError::failed(format!("create {host_path} for {container_path}"), e);
         let path = std::path::absolute(&host_path).map_err(failed)?;
         if !path.exists() {
             std::fs::create_dir_all(&path).map_err(failed)?;
@@ -352,7 +351,7 @@ fn image(name: &str, spec: &CommandSpec, placeholders: &Placeholders<'_>, peers:
 fn ready(spec: &CommandSpec, placeholders: &Placeholders<'_>, client_listen: SocketAddr) -> Result<Ready, SystemError> {
     let readiness = &spec.ready;
     let unknown = || {
-        SystemError(format!(
+        SystemError::Invalid(format!(
             "invalid readiness check `{readiness}`; write tcp:PORT, http:PATH or grpc:SERVICE"
         ))
     };
@@ -391,7 +390,7 @@ fn request_check(
             .to_owned(),
         ..RequestSpec::default()
     };
-    let none = || SystemError(format!("unknown client `{client}`"));
+    let none = || SystemError::Invalid(format!("unknown client `{client}`"));
     let client = clients::find(client).ok_or_else(none)?;
     let client = (client.open)(vec![node], &options);
     Ok(Ready::Check(ReadyCheck::new(
@@ -401,7 +400,7 @@ fn request_check(
             async move {
                 let request_check = tokio::time::timeout(READY_CHECK_TIMEOUT, client.request(&Route::default())).await;
                 let answered = request_check.map_err(|_| format!("no response within {READY_CHECK_TIMEOUT:?}"))?;
-                answered.result.map_err(|failure| failure.reason)
+                answered.result.map_err(|failure| BoxError::from(failure.reason))
             }
         },
     )))
@@ -409,5 +408,5 @@ fn request_check(
 
 /// Loads the TLS settings of the client port, if it has any.
 pub(super) fn tls(spec: &CommandSpec) -> Result<Option<Tls>, SystemError> {
-    spec.tls.as_ref().map(Tls::load).transpose().map_err(SystemError)
+    spec.tls.as_ref().map(Tls::load).transpose()
 }

@@ -58,7 +58,7 @@ impl Command {
         let client = clients::find(&spec.client).ok_or_else(|| {
             let known: Vec<&str> = clients::ALL.iter().map(|client| client.name).collect();
             let (client, known) = (&spec.client, known.join(", "));
-            SystemError(format!(
+            SystemError::Invalid(format!(
                 "system {name}: unknown client `{client}`; the clients are {known}"
             ))
         })?;
@@ -82,7 +82,7 @@ impl Command {
     }
 
     fn layout_state(&self) -> Result<&Layout, SystemError> {
-        let missing = || SystemError(format!("system {} is not laid out yet", self.name));
+        let missing = || SystemError::NotLaidOut(self.name.clone());
         self.layout_state.as_ref().ok_or_else(missing)
     }
 
@@ -135,7 +135,7 @@ impl System for Command {
                 .start_timeout_ms
                 .map_or(START_TIMEOUT, Duration::from_millis);
             let started = backend.compose(file, &self.spec.use_existing, timeout).await;
-            started.map_err(|error| SystemError(format!("system `{}`: {error}", self.name)))?;
+            started.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         }
         let layout_state = layout::lay_out(&self.name, &self.spec, &self.topology, backend, dir).await?;
         self.layout_state = Some(layout_state);
@@ -149,7 +149,7 @@ impl System for Command {
             .get(node)
             .map(|layout_state| layout_state.spec.clone());
         spec.map(|spec| self.lifecycle.apply(spec))
-            .ok_or_else(|| SystemError(format!("unknown node {node} in system {}", self.name)))
+            .ok_or_else(|| SystemError::unknown_node(node, &self.name))
     }
 
     async fn observe(&self, node: &str) -> Option<NodeStatus> {
@@ -180,7 +180,7 @@ impl System for Command {
             .collect();
         let requested: Vec<RequestSpec> = loads.iter().filter_map(|load| load.request.clone()).collect();
         if requested.windows(2).any(|pair| pair[0] != pair[1]) {
-            return Err(SystemError(format!(
+            return Err(SystemError::Invalid(format!(
                 "the loads on system {} define different requests, but its client supports only one; make them \
                  equal",
                 self.name
@@ -197,7 +197,7 @@ impl System for Command {
             clock: context.clock,
             streams: context.streams,
         });
-        Ok(Box::new(workload.map_err(|e| SystemError(e.0))?))
+        Ok(Box::new(workload?))
     }
 
     fn extra_capabilities(&self) -> Vec<Capability> {

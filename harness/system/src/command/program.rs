@@ -30,7 +30,7 @@ pub fn missing(spec: &SystemSpec) -> Option<String> {
         return None;
     };
     if let Err(error) = super::layout::tls(command) {
-        return Some(format!("system `{}`: {}", spec.name, error.0));
+        return Some(format!("system `{}`: {error}", spec.name));
     }
     #[cfg(feature = "docker")]
     if let Some(file) = &command.compose {

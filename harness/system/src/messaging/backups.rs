@@ -11,6 +11,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use firedrill_backend::BoxError;
 use firedrill_core::{
     history::ProgressCounts,
     target::{NodeName, group_of},
@@ -26,7 +27,8 @@ use tokio::task::JoinSet;
 
 use super::layout::node_id;
 use crate::{
-    AppliedIndexes, Backup, BackupApi, BackupProgress, RestoreSummary, VerifiedBackup, WriterProgress, WriterState,
+    AppliedIndexes, Backup, BackupApi, BackupProgress, RestoreSummary, SystemError, VerifiedBackup, WriterProgress,
+    WriterState,
 };
 
 /// Timeout for a start, finish or abort request.
@@ -53,9 +55,12 @@ impl MessagingBackups {
     }
 
     /// Returns each writer's directory for `backup`.
-    fn shares(&self, backup: &Backup) -> Result<Vec<PathBuf>, String> {
+    fn shares(&self, backup: &Backup) -> Result<Vec<PathBuf>, SystemError> {
         let dir = |writer: &NodeName| {
-            let dir = self.dirs.get(writer).ok_or_else(|| format!("unknown node {writer}"))?;
+            let dir = self
+                .dirs
+                .get(writer)
+                .ok_or_else(|| SystemError::Invalid(format!("unknown node {writer}")))?;
             Ok(dir.join(&backup.id))
         };
         backup.writers.iter().map(dir).collect()
@@ -80,15 +85,15 @@ impl MessagingBackups {
     }
 
     /// Returns the applied index of every shard. Fails unless the writers cover all shards and every leader responds.
-    async fn points(&self, writers: &[u64]) -> Result<Vec<BackupPoint>, String> {
+    async fn points(&self, writers: &[u64]) -> Result<Vec<BackupPoint>, SystemError> {
         let reports = self.statuses(writers).await;
         if let Some(silent) = writers
             .iter()
             .find(|it| reports.iter().all(|status| status.node != **it))
         {
-            return Err(format!("n{silent} does not respond"));
+            return Err(SystemError::Unavailable(format!("n{silent} does not respond")));
         }
-        backup_covers(&reports, writers.len())?;
+        backup_covers(&reports, writers.len()).map_err(SystemError::other)?;
         Ok(backup_points(&reports))
     }
 
@@ -98,7 +103,7 @@ impl MessagingBackups {
         node: u64,
         action: BackupAction,
         at_least: &[BackupPoint],
-    ) -> Result<(), String> {
+    ) -> Result<(), SystemError> {
         let request = BackupRequest {
             action: action.into(),
             id: backup.id.clone(),
@@ -109,13 +114,15 @@ impl MessagingBackups {
         };
         let direct = self.direct.with_timeout(REQUEST_TIMEOUT);
         let answer = direct.backup(node, request).await;
-        answer.map(drop).map_err(|error| format!("n{node}: {error}"))
+        answer
+            .map(drop)
+            .map_err(|error| SystemError::context(format!("n{node}"), error))
     }
 }
 
 #[async_trait]
 impl BackupApi for MessagingBackups {
-    async fn begin(&self, backup: &Backup) -> Result<AppliedIndexes, String> {
+    async fn begin(&self, backup: &Backup) -> Result<AppliedIndexes, SystemError> {
         let writers = ids(&backup.writers)?;
         let at_least = self.points(&writers).await?;
         for node in writers {
@@ -125,7 +132,7 @@ impl BackupApi for MessagingBackups {
         Ok(by_group(&at_least))
     }
 
-    async fn finish(&self, backup: &Backup) -> Result<(), String> {
+    async fn finish(&self, backup: &Backup) -> Result<(), SystemError> {
         let writers = ids(&backup.writers)?;
         let at_least = self.points(&writers).await?;
         for node in writers {
@@ -160,35 +167,35 @@ impl BackupApi for MessagingBackups {
         }
     }
 
-    async fn find(&self, id: Option<&str>) -> Result<Backup, String> {
+    async fn find(&self, id: Option<&str>) -> Result<Backup, SystemError> {
         let (dirs, id) = (self.dirs.clone(), id.map(str::to_owned));
         let found = tokio::task::spawn_blocking(move || latest(&dirs, id.as_deref()));
-        found.await.map_err(|error| error.to_string())?
+        found.await.map_err(SystemError::other)?
     }
 
-    async fn restore(&self, node: &str, backup: &Backup, read: Arc<AtomicU64>) -> Result<RestoreSummary, String> {
+    async fn restore(&self, node: &str, backup: &Backup, read: Arc<AtomicU64>) -> Result<RestoreSummary, SystemError> {
         let file = self
             .configs
             .get(node)
-            .ok_or_else(|| format!("unknown node {node}"))?
+            .ok_or_else(|| SystemError::Invalid(format!("unknown node {node}")))?
             .clone();
         let (shares, rate) = (self.shares(backup)?, backup.bytes_per_second);
         // Replaying entries is slow, so use a blocking thread.
         let done = tokio::task::spawn_blocking(move || restore_node(&file, &shares, rate, &read));
-        done.await.map_err(|error| error.to_string())?
+        done.await.map_err(SystemError::other)?
     }
 
-    async fn verify(&self, backup: &Backup) -> Result<VerifiedBackup, String> {
+    async fn verify(&self, backup: &Backup) -> Result<VerifiedBackup, SystemError> {
         let dirs = self.shares(backup)?;
         let read = tokio::task::spawn_blocking(move || {
             let mut disks = Vec::new();
             for dir in &dirs {
-                disks.push(RealDisk::existing(dir).map_err(|error| error.to_string())?);
+                disks.push(RealDisk::existing(dir).map_err(SystemError::other)?);
             }
             let shares: Vec<(&dyn Disk, &str)> = disks.iter().map(|disk| (disk as &dyn Disk, "")).collect();
-            backup::check(&shares)
+            backup::check(&shares).map_err(SystemError::other)
         });
-        let checked = read.await.map_err(|error| error.to_string())??;
+        let checked = read.await.map_err(SystemError::other)??;
         Ok(VerifiedBackup {
             files: checked.files,
             bytes: checked.bytes,
@@ -202,7 +209,7 @@ impl BackupApi for MessagingBackups {
 }
 
 /// Returns the finished backup named `id`, or the most recently finished one, with all of its writers.
-fn latest(dirs: &BTreeMap<NodeName, PathBuf>, id: Option<&str>) -> Result<Backup, String> {
+fn latest(dirs: &BTreeMap<NodeName, PathBuf>, id: Option<&str>) -> Result<Backup, SystemError> {
     let mut found: BTreeMap<String, (u64, Vec<NodeName>)> = BTreeMap::new();
     for (node, dir) in dirs {
         // A node that never took a backup has no directory.
@@ -225,8 +232,8 @@ fn latest(dirs: &BTreeMap<NodeName, PathBuf>, id: Option<&str>) -> Result<Backup
     let wanted = found.into_iter().filter(|(name, _)| id.is_none_or(|id| id == name));
     let latest = wanted.max_by_key(|(_, (ended, _))| *ended);
     let (id, (_, writers)) = latest.ok_or_else(|| match id {
-        Some(id) => format!("there is no finished backup {id}"),
-        None => "there is no finished backup".to_owned(),
+        Some(id) => SystemError::Invalid(format!("there is no finished backup {id}")),
+        None => SystemError::Invalid("there is no finished backup".to_owned()),
     })?;
     Ok(Backup {
         id,
@@ -242,34 +249,34 @@ fn restore_node(
     shares: &[PathBuf],
     rate: Option<u64>,
     read: &AtomicU64,
-) -> Result<RestoreSummary, String> {
-    let failed_to = |what: &str, error: &dyn std::fmt::Display| format!("failed to {what} {}: {error}", file.display());
-    let text = std::fs::read_to_string(file).map_err(|error| failed_to("read", &error))?;
-    let mut config = NodeConfig::parse(&text).map_err(|error| failed_to("parse", &error))?;
+) -> Result<RestoreSummary, SystemError> {
+    let failed_to = |what: &str, error: BoxError| SystemError::failed(format!("{what} {}", file.display()), error);
+    let text = std::fs::read_to_string(file).map_err(|error| failed_to("read", error.into()))?;
+    let mut config = NodeConfig::parse(&text).map_err(|error| failed_to("parse", error.into()))?;
     let mut from: Vec<Arc<dyn Disk>> = Vec::new();
     for share in shares {
-        from.push(Arc::new(RealDisk::existing(share).map_err(|error| error.to_string())?));
+        from.push(Arc::new(RealDisk::existing(share).map_err(SystemError::other)?));
     }
     // The backup of a cluster move belongs to the successor cluster, so switch the node's configuration to it.
     let first = from.first().and_then(|disk| Manifest::read(&**disk, "").ok());
     if let Some(successor) = first.and_then(|manifest| manifest.successor) {
         config.peers.retain(|node, _| successor.founders.contains(node));
         (config.cluster, config.founders) = (successor.cluster, successor.founders);
-        let text = config.to_toml().map_err(|error| failed_to("write", &error))?;
-        std::fs::write(file, text).map_err(|error| failed_to("write", &error))?;
+        let text = config.to_toml().map_err(|error| failed_to("write", error.into()))?;
+        std::fs::write(file, text).map_err(|error| failed_to("write", error.into()))?;
     }
     match std::fs::remove_dir_all(&config.data_dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(failed_to("wipe the data directory of", &error));
+            return Err(failed_to("wipe the data directory of", error.into()));
         }
         _ => {}
     }
     if !config.initial_members().contains(&config.node) {
         return Ok(RestoreSummary::default());
     }
-    let disk = RealDisk::open(&config.data_dir).map_err(|error| error.to_string())?;
+    let disk = RealDisk::open(&config.data_dir).map_err(SystemError::other)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| failed_to("create a runtime for", &error))?;
+    let runtime = runtime.map_err(|error| failed_to("create a runtime for", error.into()))?;
     let mut bytes = 0;
     let mut on_progress = |progress: Progress| {
         bytes = progress.bytes;
@@ -280,7 +287,7 @@ fn restore_node(
         let clock = Clock::system();
         restore(&from, &config, Arc::new(disk), &clock, rate, &mut on_progress).await
     });
-    let done = done.map_err(|error| error.to_string())?;
+    let done = done.map_err(SystemError::other)?;
     Ok(RestoreSummary {
         ends: done.ends.iter().map(|(shard, end)| (group_of(*shard), *end)).collect(),
         bytes,
@@ -288,8 +295,8 @@ fn restore_node(
     })
 }
 
-fn ids(nodes: &[NodeName]) -> Result<Vec<u64>, String> {
-    let id = |node: &NodeName| node_id(node).ok_or_else(|| format!("unknown node {node}"));
+fn ids(nodes: &[NodeName]) -> Result<Vec<u64>, SystemError> {
+    let id = |node: &NodeName| node_id(node).ok_or_else(|| SystemError::Invalid(format!("unknown node {node}")));
     nodes.iter().map(id).collect()
 }
 

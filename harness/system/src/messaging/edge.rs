@@ -11,12 +11,12 @@ use std::{
     time::Duration,
 };
 
-use firedrill_backend::{Backend, Endpoint, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy};
+use firedrill_backend::{Backend, BoxError, Endpoint, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy};
 use firedrill_core::target::{NodeName, gateway_names};
 use target_service::{
     client::{ChannelOptions, DiscoveryServiceClient, GatewayPool},
     discovery::ResolverOptions,
-    edge::{DiscoveryConfig, GatewayConfig},
+    edge::{ConfigError, DiscoveryConfig, GatewayConfig},
     env::Clock,
 };
 
@@ -71,14 +71,14 @@ impl EdgeLayout {
 pub(super) fn check(spec: &MessagingSpec) -> Result<(), SystemError> {
     let Some(gateways) = &spec.gateways else {
         if spec.status_page.is_some() {
-            return Err(SystemError(
+            return Err(SystemError::Invalid(
                 "a status page counts gateway sessions, but there are no gateways: add gateways".to_owned(),
             ));
         }
         return Ok(());
     };
     if gateways.per_zone == 0 {
-        return Err(SystemError(
+        return Err(SystemError::Invalid(
             "gateways is 0: omit it, or set it to at least 1".to_owned(),
         ));
     }
@@ -104,15 +104,14 @@ pub(super) async fn lay_out(
     nodes: &BTreeMap<u64, (NodeName, SocketAddr)>,
     backend: &dyn Backend,
 ) -> Result<EdgeLayout, SystemError> {
-    let failed_to =
-        |what: &str, e: &dyn std::fmt::Display| SystemError(format!("system {}: failed to {what}: {e}", site.system));
+    let failed_to = |what: &str, e: BoxError| SystemError::failed(what, e).in_system(site.system);
     let names = gateway_names(&spec.zones, gateways.per_zone);
     let mut processes = BTreeMap::new();
     let (directory, service) = if let Some(host) = &gateways.hosted_by {
         let missing = || {
             failed_to(
                 "find its discovery service",
-                &format!("{host} was laid out without one"),
+                format!("{host} was laid out without one").into(),
             )
         };
         (site.host_discovery.ok_or_else(missing)?, site.system)
@@ -138,17 +137,12 @@ pub(super) async fn lay_out(
         backend
             .open_link(link, to)
             .await
-            .map_err(|e| failed_to("open a link", &e))
+            .map_err(|e| failed_to("open a link", e.into()))
     };
 
     let mut page = None;
     if let Some(page_spec) = spec.status_page {
-        let data_dir = std::path::absolute(site.dir).map_err(|e| {
-            SystemError(format!(
-                "system {}: failed to resolve the run directory: {e}",
-                site.system
-            ))
-        })?;
+        let data_dir = std::path::absolute(site.dir).map_err(|e| failed_to("resolve the run directory", e.into()))?;
         let page_inputs = PageInputs {
             data_dir: data_dir.join(PAGE).join("data"),
             listen: page_listens,
@@ -227,13 +221,12 @@ fn process(
     text: &str,
     listens: Vec<SocketAddr>,
 ) -> Result<NodeSpec, SystemError> {
-    let failed_to =
-        |what: &str, e: &std::io::Error| SystemError(format!("system {}: failed to {what}: {e}", site.system));
-    let dir = std::path::absolute(site.dir).map_err(|e| failed_to("resolve the run directory", &e))?;
+    let failed_to = |what: &str, e: BoxError| SystemError::failed(what, e).in_system(site.system);
+    let dir = std::path::absolute(site.dir).map_err(|e| failed_to("resolve the run directory", e.into()))?;
     let dir = dir.join(name);
-    std::fs::create_dir_all(&dir).map_err(|e| failed_to(&format!("create {}", dir.display()), &e))?;
+    std::fs::create_dir_all(&dir).map_err(|e| failed_to(&format!("create {}", dir.display()), e.into()))?;
     let file = dir.join(format!("{role}.toml"));
-    std::fs::write(&file, text).map_err(|e| failed_to(&format!("write {}", file.display()), &e))?;
+    std::fs::write(&file, text).map_err(|e| failed_to(&format!("write {}", file.display()), e.into()))?;
     Ok(NodeSpec {
         name: name.to_owned(),
         zone: zone.to_owned(),
@@ -256,8 +249,8 @@ fn arguments(role: &str, file: &Path) -> Vec<String> {
     args.chain([file.display().to_string()]).collect()
 }
 
-fn invalid_config(error: &str) -> SystemError {
-    SystemError(format!("invalid gateway configuration: {error}"))
+fn invalid_config(error: ConfigError) -> SystemError {
+    SystemError::context("invalid gateway configuration", error)
 }
 
 fn discovery_config(gateways: &GatewaysSpec, listen: SocketAddr) -> Result<String, SystemError> {
@@ -270,7 +263,7 @@ fn discovery_config(gateways: &GatewaysSpec, listen: SocketAddr) -> Result<Strin
         let (name, ttl, negative) = (&guest.name, guest.ttl_ms, guest.negative_ttl_ms);
         let _ = writeln!(text, "[guests.{name}]\nttl_ms = {ttl}\nnegative_ttl_ms = {negative}");
     }
-    DiscoveryConfig::parse(&text).map_err(|e| invalid_config(&e))?;
+    DiscoveryConfig::parse(&text).map_err(invalid_config)?;
     Ok(text)
 }
 
@@ -310,7 +303,7 @@ fn gateway_config(
             let _ = writeln!(text, "\"{key}\" = \"{address}\"");
         }
     }
-    GatewayConfig::parse(&text).map_err(|e| invalid_config(&e))?;
+    GatewayConfig::parse(&text).map_err(invalid_config)?;
     Ok(text)
 }
 
@@ -354,13 +347,13 @@ mod tests {
     #[test]
     fn invalid_gateway_spec_is_rejected() {
         assert!(check(&spec(&["a"], "fail_static")).is_ok());
-        let error = check(&spec(&["a"], "nonsense")).expect_err("refused").0;
+        let error = check(&spec(&["a"], "nonsense")).expect_err("refused").to_string();
         assert!(error.contains("fail_static"), "{error}");
         let mut crowded = spec(&["a"], "on");
         if let Some(gateways) = &mut crowded.gateways {
             gateways.registry_members = Some(65);
         }
-        let error = check(&crowded).expect_err("refused").0;
+        let error = check(&crowded).expect_err("refused").to_string();
         assert!(error.contains("registry.members is 65"), "{error}");
         let mut none = spec(&["a"], "on");
         if let Some(gateways) = &mut none.gateways {

@@ -17,7 +17,8 @@ impl GatewayStatusClient {
     pub(super) fn new(addresses: &BTreeMap<NodeName, SocketAddr>) -> Result<Self, SystemError> {
         let client = |(name, address): (&NodeName, &SocketAddr)| {
             let endpoint = Endpoint::from_shared(format!("http://{address}"));
-            let endpoint = endpoint.map_err(|e| SystemError(format!("invalid address {address} of {name}: {e}")))?;
+            let endpoint =
+                endpoint.map_err(|e| SystemError::context(format!("invalid address {address} of {name}"), e))?;
             let channel = endpoint
                 .connect_timeout(OBSERVE_TIMEOUT)
                 .tcp_nodelay(true)

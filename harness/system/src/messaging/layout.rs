@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use firedrill_backend::{Backend, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy};
+use firedrill_backend::{Backend, BoxError, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, gateway_names, group_of, placement_members_of};
 use target_service::node::{InjectedBugs, NodeConfig};
 
@@ -73,7 +73,7 @@ pub(super) fn check(spec: &MessagingSpec) -> Result<(), SystemError> {
     let ids = 1..=u64::from(spec.nodes) + u64::from(spec.spares);
     let peers: BTreeMap<u64, SocketAddr> = ids.map(|id| (id, loopback)).collect();
     let text = config(spec, 0, 1, &peers, loopback, loopback, Path::new("data"))?;
-    NodeConfig::parse(&text).map_err(|e| SystemError(e.to_string()))?;
+    NodeConfig::parse(&text).map_err(SystemError::other)?;
     edge::check(spec)
 }
 
@@ -129,11 +129,9 @@ pub(super) async fn lay_out(
     topology: &Topology,
     backend: &dyn Backend,
 ) -> Result<Layout, SystemError> {
-    let failed_to = |what: &str, e: &dyn std::fmt::Display| {
-        SystemError(format!("system {}: failed to {what}: {e}", context.system))
-    };
+    let failed_to = |what: &str, e: BoxError| SystemError::failed(what, e).in_system(context.system);
     // Nodes have their own working directories, so the path must be absolute.
-    let dir = std::path::absolute(context.dir).map_err(|e| failed_to("resolve the run directory", &e))?;
+    let dir = std::path::absolute(context.dir).map_err(|e| failed_to("resolve the run directory", e.into()))?;
     let mut addresses: BTreeMap<NodeName, (SocketAddr, SocketAddr)> = BTreeMap::new();
     for node in &topology.nodes {
         addresses.insert(
@@ -155,12 +153,13 @@ pub(super) async fn lay_out(
                 backend
                     .open_link(link, reserved)
                     .await
-                    .map_err(|e| failed_to("open a link", &e))?
+                    .map_err(|e| failed_to("open a link", e.into()))?
             };
             peers.insert(peer, address);
         }
         let node_dir = dir.join(&node.name);
-        std::fs::create_dir_all(&node_dir).map_err(|e| failed_to(&format!("create {}", node_dir.display()), &e))?;
+        std::fs::create_dir_all(&node_dir)
+            .map_err(|e| failed_to(&format!("create {}", node_dir.display()), e.into()))?;
         let text = config(
             spec,
             context.seed,
@@ -174,10 +173,10 @@ pub(super) async fn lay_out(
         // none.
         if number <= u64::from(spec.nodes) {
             let permit = node_dir.join(PERMIT);
-            std::fs::write(&permit, "").map_err(|e| failed_to(&format!("write {}", permit.display()), &e))?;
+            std::fs::write(&permit, "").map_err(|e| failed_to(&format!("write {}", permit.display()), e.into()))?;
         }
         let file = node_dir.join("node.toml");
-        std::fs::write(&file, text).map_err(|e| failed_to(&format!("write {}", file.display()), &e))?;
+        std::fs::write(&file, text).map_err(|e| failed_to(&format!("write {}", file.display()), e.into()))?;
         let backups = node_dir.join(BACKUPS).join(format!("node-{number}"));
         let node_layout = NodeLayout {
             backups,
@@ -206,7 +205,7 @@ pub(super) async fn lay_out(
         for (name, node) in &nodes {
             let link = LinkId::clients(&group, name);
             let dial = backend.open_link(link, node.client_listen).await;
-            let dial = dial.map_err(|e| failed_to("open a link", &e))?;
+            let dial = dial.map_err(|e| failed_to("open a link", e.into()))?;
             let links = client_links.entry(group.clone()).or_default();
             links.insert(node.id, dial.to_string());
         }
@@ -225,11 +224,10 @@ pub(super) async fn reserve_addresses(
     backend: &dyn Backend,
 ) -> Result<(SocketAddr, SocketAddr), SystemError> {
     let reserved = backend.reserve(node, &[Plane::Client, Plane::Peer]).await;
-    let failed_to =
-        |e: &dyn std::fmt::Display| SystemError(format!("system {system}: failed to reserve addresses: {e}"));
-    match reserved.map_err(|e| failed_to(&e))?[..] {
+    let failed_to = |e: BoxError| SystemError::failed("reserve addresses", e).in_system(system);
+    match reserved.map_err(|e| failed_to(e.into()))?[..] {
         [clients, peers] => Ok((clients, peers)),
-        _ => Err(failed_to(&"the backend returned the wrong number of addresses")),
+        _ => Err(failed_to("the backend returned the wrong number of addresses".into())),
     }
 }
 
@@ -274,12 +272,12 @@ fn config(
     peer_listen: SocketAddr,
     data_dir: &Path,
 ) -> Result<String, SystemError> {
-    let invalid = |e: &dyn std::fmt::Display| SystemError(format!("invalid node configuration: {e}"));
+    let invalid = |e: BoxError| SystemError::context("invalid node configuration", e);
     let bug_names = spec.plant.iter().flat_map(|names| names.split('+'));
     let node_bugs: Vec<&str> = bug_names
         .filter(|name| Some(*name) != status_page::injected_bug(spec))
         .collect();
-    let plant: InjectedBugs = node_bugs.join("+").parse().map_err(SystemError)?;
+    let plant: InjectedBugs = node_bugs.join("+").parse().map_err(SystemError::other)?;
     let mut zones = spec.zones.iter().cycle().skip(usize::try_from(node - 1).unwrap_or(0));
     let config = NodeConfig {
         node,
@@ -320,7 +318,7 @@ fn config(
         protections: target_service::node::Protections::default(),
         versions: target_service::node::Versions::default(),
     };
-    let mut config = serde_json::to_value(config).map_err(|e| invalid(&e))?;
+    let mut config = serde_json::to_value(config).map_err(|e| invalid(e.into()))?;
     if let Some(verification) = spec.verification {
         config["verification"]["required"] = true.into();
         config["verification"]["delay_ms"] = verification.delay_ms.into();
@@ -342,8 +340,8 @@ fn config(
     if let Some(capacity) = spec.capacity_by_zone.get(zone) {
         config["capacity"]["per_second"] = (*capacity).into();
     }
-    let config: NodeConfig = serde_json::from_value(config).map_err(|e| invalid(&e))?;
-    config.to_toml().map_err(|e| invalid(&e))
+    let config: NodeConfig = serde_json::from_value(config).map_err(|e| invalid(e.into()))?;
+    config.to_toml().map_err(|e| invalid(e.into()))
 }
 
 /// Returns one node's share of a service-wide limit. The share is at least 1, because 0 means unlimited.
@@ -387,14 +385,14 @@ fn set(config: &mut serde_json::Value, key: &str, value: serde_json::Value) -> R
     ];
     let first = key.split('.').next().unwrap_or(key);
     if RESERVED_KEYS.contains(&first) {
-        return Err(SystemError(format!(
+        return Err(SystemError::Invalid(format!(
             "the setting {key} is managed by the harness: remove it"
         )));
     }
     let mut target = config;
     for part in key.split('.') {
         let Some(fields) = target.as_object_mut() else {
-            return Err(SystemError(format!(
+            return Err(SystemError::Invalid(format!(
                 "the setting {key} is nested under a value that has no fields"
             )));
         };
@@ -517,7 +515,7 @@ pub(super) mod tests {
             ("nonsense.deep", 5.into(), "no fields"),
             ("data_dir", "/".into(), "managed by the harness"),
         ] {
-            let error = with(key, value).expect_err("refused").0;
+            let error = with(key, value).expect_err("refused").to_string();
             assert!(error.contains(expected), "{key}: {error}");
         }
     }
@@ -531,7 +529,7 @@ pub(super) mod tests {
         ] {
             let mut spec = spec();
             change(&mut spec);
-            let error = check(&spec).expect_err("refused").0;
+            let error = check(&spec).expect_err("refused").to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -178,8 +178,11 @@ impl Messaging {
     }
 
     fn layout_state(&self) -> Result<&Layout, SystemError> {
-        let missing = || SystemError(format!("system {} is not laid out yet", self.name));
-        self.layout_state.as_ref().ok_or_else(missing)
+        self.layout_state.as_ref().ok_or_else(|| self.not_laid_out())
+    }
+
+    fn not_laid_out(&self) -> SystemError {
+        SystemError::NotLaidOut(self.name.clone())
     }
 
     /// Creates a client with an empty leader cache.
@@ -327,7 +330,7 @@ impl System for Messaging {
 
     async fn layout(&mut self, backend: &dyn Backend, dir: &Path) -> Result<(), SystemError> {
         let program = self.program.clone().map_or_else(std::env::current_exe, Ok);
-        let program = program.map_err(|e| SystemError(format!("failed to find this binary: {e}")))?;
+        let program = program.map_err(|e| SystemError::failed("find this binary", e))?;
         let site = layout::LayoutContext {
             system: &self.name,
             program: &program,
@@ -365,7 +368,7 @@ impl System for Messaging {
             .map(|layout_state| layout_state.spec.clone())
             .or_else(auxiliary);
         spec.map(|spec| self.lifecycle.apply(spec))
-            .ok_or_else(|| SystemError(format!("unknown node {node} in system {}", self.name)))
+            .ok_or_else(|| SystemError::unknown_node(node, &self.name))
     }
 
     fn auxiliary_processes(&self) -> Vec<NodeName> {
@@ -385,7 +388,7 @@ impl System for Messaging {
         gateways.map(|gateway| gateway.name.clone()).collect()
     }
 
-    async fn apply_initial_placement(&self, clock: RunClock) -> Result<(), String> {
+    async fn apply_initial_placement(&self, clock: RunClock) -> Result<(), SystemError> {
         if !self.spec.home_in_zone {
             return Ok(());
         }
@@ -437,10 +440,11 @@ impl System for Messaging {
         let direct = self
             .direct
             .as_ref()
-            .ok_or_else(|| SystemError("no direct client for the nodes".to_owned()))?;
+            .ok_or_else(|| SystemError::Invalid("no direct client for the nodes".to_owned()))?;
         let header = context.recorder.header();
-        let header = header
-            .ok_or_else(|| SystemError("the history has no header yet, so trace IDs cannot be derived".into()))?;
+        let header = header.ok_or_else(|| {
+            SystemError::Invalid("the history has no header yet, so trace IDs cannot be derived".into())
+        })?;
         let trace = TraceIds::of(header);
         let stale_reader = self.stale_reader(layout_state, direct, trace);
         let (groups, reader) = self.clients(layout_state, direct, trace);
@@ -449,14 +453,14 @@ impl System for Messaging {
             number: context.number,
             loads: loads.to_vec(),
             groups,
-            reader: reader.ok_or_else(|| SystemError("no client has a link to the nodes".to_owned()))?,
+            reader: reader.ok_or_else(|| SystemError::Invalid("no client has a link to the nodes".to_owned()))?,
             stale_reader,
             login_per_s: self.spec.login_per_s,
             recorder: context.recorder,
             clock: context.clock,
             streams: context.streams,
         });
-        Ok(Box::new(workload.map_err(|e| SystemError(e.0))?))
+        Ok(Box::new(workload?))
     }
 
     fn leadership(&self) -> Result<&dyn Leadership, Unsupported> {
@@ -501,27 +505,27 @@ impl System for Messaging {
 
 #[async_trait]
 impl Leadership for Messaging {
-    async fn transfer_leader(&self, group: &str, to: &str) -> Result<(), String> {
-        let direct = self.direct.as_ref().ok_or("the system is not laid out yet")?;
+    async fn transfer_leader(&self, group: &str, to: &str) -> Result<(), SystemError> {
+        let direct = self.direct.as_ref().ok_or_else(|| self.not_laid_out())?;
         let shard = group.strip_prefix("shard:").and_then(|shard| shard.parse().ok());
-        let shard: u32 = shard.ok_or_else(|| format!("unknown group {group}"))?;
-        let to = layout::node_id(to).ok_or_else(|| format!("unknown node {to}"))?;
+        let shard: u32 = shard.ok_or_else(|| SystemError::Invalid(format!("unknown group {group}")))?;
+        let to = layout::node_id(to).ok_or_else(|| SystemError::Invalid(format!("unknown node {to}")))?;
         // Refresh the shard map to learn the current leader.
-        direct.refresh_routes().await.map_err(|e| e.to_string())?;
+        direct.refresh_routes().await.map_err(SystemError::other)?;
         let asked = direct.transfer_leader(shard, to).await;
-        asked.outcome.map(|_| ()).map_err(|e| e.to_string())
+        asked.outcome.map(|_| ()).map_err(SystemError::other)
     }
 }
 
 #[async_trait]
 impl Membership for Messaging {
-    async fn start_operation(&self, request: &AdminOperation) -> Result<AcceptedOperation, String> {
-        let direct = self.direct.as_ref().ok_or("the system is not laid out yet")?;
+    async fn start_operation(&self, request: &AdminOperation) -> Result<AcceptedOperation, SystemError> {
+        let direct = self.direct.as_ref().ok_or_else(|| self.not_laid_out())?;
         operations::start(direct, request).await
     }
 
-    async fn abort_operation(&self, operation: u64) -> Result<String, String> {
-        let direct = self.direct.as_ref().ok_or("the system is not laid out yet")?;
+    async fn abort_operation(&self, operation: u64) -> Result<String, SystemError> {
+        let direct = self.direct.as_ref().ok_or_else(|| self.not_laid_out())?;
         operations::abort(direct, operation).await
     }
 
@@ -529,10 +533,10 @@ impl Membership for Messaging {
         progress::operation_progress(self.direct.as_ref()?, &self.shard_map, operation).await
     }
 
-    async fn wipe(&self, node: &str) -> Result<WipeOutcome, String> {
-        let direct = self.direct.as_ref().ok_or("the system is not laid out yet")?;
-        let layout_state = self.layout_state().map_err(|error| error.0)?.nodes.get(node);
-        let layout_state = layout_state.ok_or_else(|| format!("unknown node {node} in system {}", self.name))?;
+    async fn wipe(&self, node: &str) -> Result<WipeOutcome, SystemError> {
+        let direct = self.direct.as_ref().ok_or_else(|| self.not_laid_out())?;
+        let layout_state = self.layout_state()?.nodes.get(node);
+        let layout_state = layout_state.ok_or_else(|| SystemError::unknown_node(node, &self.name))?;
         wipe::wipe(direct, layout_state.config.clone()).await
     }
 }
@@ -540,8 +544,7 @@ impl Membership for Messaging {
 impl Releases for Messaging {
     fn set_release(&self, node: &str, release: &str) -> Result<(), SystemError> {
         let layout_state = self.layout_state()?.nodes.get(node);
-        let layout_state =
-            layout_state.ok_or_else(|| SystemError(format!("unknown node {node} in system {}", self.name)))?;
+        let layout_state = layout_state.ok_or_else(|| SystemError::unknown_node(node, &self.name))?;
         releases::set(&layout_state.config, release)
     }
 }
@@ -587,8 +590,8 @@ impl AppFaults for Messaging {
 
 #[async_trait]
 impl OperatorTools for Messaging {
-    async fn probe_in_band_access(&self) -> Result<String, String> {
-        let tools = self.tools.as_ref().ok_or("the system is not laid out yet")?;
+    async fn probe_in_band_access(&self) -> Result<String, SystemError> {
+        let tools = self.tools.as_ref().ok_or_else(|| self.not_laid_out())?;
         tools.reach().await
     }
 }

@@ -14,7 +14,7 @@ use target_service::{
 };
 
 use super::layout::{node_id, node_name};
-use crate::{AcceptedOperation, AdminOperation, Goal, Throttle};
+use crate::{AcceptedOperation, AdminOperation, Goal, SystemError, Throttle};
 
 /// Timeout for finding a placement leader that accepts the request.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Tries the nodes in turn until the placement leader accepts the operation. Repeating the request while it is in
 /// progress returns the same operation.
-pub(super) async fn start(direct: &Client, admin_operation: &AdminOperation) -> Result<AcceptedOperation, String> {
+pub(super) async fn start(direct: &Client, admin_operation: &AdminOperation) -> Result<AcceptedOperation, SystemError> {
     let clock = RunClock::start();
     let deadline = clock.now().plus(ACCEPT_TIMEOUT);
     let direct = direct.with_timeout(Duration::from_secs(2));
@@ -43,14 +43,17 @@ pub(super) async fn start(direct: &Client, admin_operation: &AdminOperation) -> 
             }
         }
         if clock.now() >= deadline {
-            return Err(format!("no node accepted the operation: {}", refusals.join("; ")));
+            return Err(SystemError::Rejected(format!(
+                "no node accepted the operation: {}",
+                refusals.join("; ")
+            )));
         }
         clock.sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Tries the nodes in turn until the placement leader accepts or rejects the abort.
-pub(super) async fn abort(direct: &Client, operation: u64) -> Result<String, String> {
+pub(super) async fn abort(direct: &Client, operation: u64) -> Result<String, SystemError> {
     let clock = RunClock::start();
     let deadline = clock.now().plus(ACCEPT_TIMEOUT);
     let direct = direct.with_timeout(Duration::from_secs(2));
@@ -67,18 +70,23 @@ pub(super) async fn abort(direct: &Client, operation: u64) -> Result<String, Str
                     ));
                 }
                 // The leader rejected the abort, so retrying cannot help.
-                Err(CallError::Refused(refusal)) if refusal.reason == Reason::Invalid => return Err(refusal.message),
+                Err(CallError::Refused(refusal)) if refusal.reason == Reason::Invalid => {
+                    return Err(SystemError::Rejected(refusal.message));
+                }
                 Err(error) => refusals.push(format!("{}: {error}", node_name(*node))),
             }
         }
         if clock.now() >= deadline {
-            return Err(format!("no node accepted the abort: {}", refusals.join("; ")));
+            return Err(SystemError::Rejected(format!(
+                "no node accepted the abort: {}",
+                refusals.join("; ")
+            )));
         }
         clock.sleep(RETRY_INTERVAL).await;
     }
 }
 
-fn request(admin_operation: &AdminOperation, channels: &Channels) -> Result<StartOperationRequest, String> {
+fn request(admin_operation: &AdminOperation, channels: &Channels) -> Result<StartOperationRequest, SystemError> {
     let rate_limit = |bytes_per_second: &Option<u64>| {
         bytes_per_second.map(|bytes_per_second| Limits {
             bytes_per_second,
@@ -124,8 +132,8 @@ fn request(admin_operation: &AdminOperation, channels: &Channels) -> Result<Star
                 let node = id(name)?;
                 let address = channels
                     .address(node)
-                    .ok_or_else(|| format!("the address of {name} is unknown"))?;
-                Ok::<_, String>(NodeAddress { node, address })
+                    .ok_or_else(|| SystemError::Invalid(format!("the address of {name} is unknown")))?;
+                Ok::<_, SystemError>(NodeAddress { node, address })
             };
             let moved = MoveCluster {
                 cluster: format!("of-{}", to.join("-")),
@@ -146,7 +154,7 @@ fn request(admin_operation: &AdminOperation, channels: &Channels) -> Result<Star
     })
 }
 
-fn encoded(goal: &Goal) -> Result<Asked, String> {
+fn encoded(goal: &Goal) -> Result<Asked, SystemError> {
     Ok(match goal {
         Goal::MoveShards { groups, from, to } => Asked::MoveShards(MoveShards {
             shards: groups.iter().map(|group| shard(group)).collect::<Result<_, _>>()?,
@@ -178,7 +186,7 @@ fn encoded(goal: &Goal) -> Result<Asked, String> {
             to: id(to)?,
         }),
         Goal::RollOut { stages, to } => {
-            let stage = |nodes: &Vec<NodeName>| Ok::<_, String>(RollOutStage { nodes: ids(nodes)? });
+            let stage = |nodes: &Vec<NodeName>| Ok::<_, SystemError>(RollOutStage { nodes: ids(nodes)? });
             Asked::RollOut(RollOut {
                 stages: stages.iter().map(stage).collect::<Result<_, _>>()?,
                 to: to.clone(),
@@ -195,23 +203,23 @@ fn limits(throttle: Throttle) -> Limits {
     }
 }
 
-fn place(nodes: &[NodeName]) -> Result<Place, String> {
+fn place(nodes: &[NodeName]) -> Result<Place, SystemError> {
     Ok(Place {
         nodes: ids(nodes)?,
         zone: String::new(),
     })
 }
 
-fn shard(group: &str) -> Result<u32, String> {
+fn shard(group: &str) -> Result<u32, SystemError> {
     let shard = group.strip_prefix("shard:").and_then(|shard| shard.parse().ok());
-    shard.ok_or_else(|| format!("unknown group {group}"))
+    shard.ok_or_else(|| SystemError::Invalid(format!("unknown group {group}")))
 }
 
-fn id(node: &str) -> Result<u64, String> {
-    node_id(node).ok_or_else(|| format!("unknown node {node}"))
+fn id(node: &str) -> Result<u64, SystemError> {
+    node_id(node).ok_or_else(|| SystemError::Invalid(format!("unknown node {node}")))
 }
 
-fn ids(nodes: &[NodeName]) -> Result<Vec<u64>, String> {
+fn ids(nodes: &[NodeName]) -> Result<Vec<u64>, SystemError> {
     nodes.iter().map(|node| id(node)).collect()
 }
 
@@ -240,7 +248,12 @@ mod tests {
         };
         assert_eq!((it.cluster.as_str(), it.nodes[1].address.as_str()), ("of-n4-n5", "h:5"));
         assert_eq!(encoded.throttle.unwrap().bytes_per_second, 4096);
-        assert!(request(&admin_operation(&[6]), &channels).unwrap_err().contains("n6"));
+        assert!(
+            request(&admin_operation(&[6]), &channels)
+                .unwrap_err()
+                .to_string()
+                .contains("n6")
+        );
     }
 
     fn names(ids: &[u64]) -> Vec<NodeName> {
@@ -402,7 +415,7 @@ mod tests {
         };
         let limits = moved("shard:1", "n4").unwrap().throttle.unwrap();
         assert_eq!((limits.bytes_per_second, limits.moves_max), (4096, 0));
-        assert!(moved("shard:x", "n4").unwrap_err().contains("shard:x"));
-        assert!(moved("shard:1", "gw-1").unwrap_err().contains("gw-1"));
+        assert!(moved("shard:x", "n4").unwrap_err().to_string().contains("shard:x"));
+        assert!(moved("shard:1", "gw-1").unwrap_err().to_string().contains("gw-1"));
     }
 }

@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use firedrill_backend::BoxError;
 use firedrill_proto::chat::v1::StatusResponse;
 use target_service::node::{Build, NodeConfig};
 
@@ -26,23 +27,23 @@ pub(super) fn settings(release: &str) -> Result<(u32, Build), SystemError> {
         "1" => Ok((1, Build::Good)),
         "2" => Ok((2, Build::Good)),
         "2-bad" => Ok((2, Build::SecondBad)),
-        other => Err(SystemError(format!("unknown release {other} of the messaging service"))),
+        other => Err(SystemError::Invalid(format!(
+            "unknown release {other} of the messaging service"
+        ))),
     }
 }
 
 /// Rewrites a node's configuration file so that it runs `release` from its next start.
 pub(super) fn set(file: &Path, release: &str) -> Result<(), SystemError> {
-    let failed_to = |what: &str, error: &dyn std::fmt::Display| {
-        SystemError(format!("failed to {what} {}: {error}", file.display()))
-    };
-    let text = std::fs::read_to_string(file).map_err(|error| failed_to("read", &error))?;
-    let mut config = NodeConfig::parse(&text).map_err(|error| failed_to("parse", &error))?;
+    let failed_to = |what: &str, error: BoxError| SystemError::failed(format!("{what} {}", file.display()), error);
+    let text = std::fs::read_to_string(file).map_err(|error| failed_to("read", error.into()))?;
+    let mut config = NodeConfig::parse(&text).map_err(|error| failed_to("parse", error.into()))?;
     (config.versions.protocol, config.versions.build) = settings(release)?;
-    let text = config.to_toml().map_err(|error| failed_to("write", &error))?;
+    let text = config.to_toml().map_err(|error| failed_to("write", error.into()))?;
     // Replace the file atomically, because the node may start at any time.
     let temporary = file.with_extension("toml.new");
-    std::fs::write(&temporary, text).map_err(|error| failed_to("write a temporary file next to", &error))?;
-    std::fs::rename(&temporary, file).map_err(|error| failed_to("replace", &error))
+    std::fs::write(&temporary, text).map_err(|error| failed_to("write a temporary file next to", error.into()))?;
+    std::fs::rename(&temporary, file).map_err(|error| failed_to("replace", error.into()))
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ pub(super) fn text(spec: &MessagingSpec, page: StatusPageSpec, inputs: &PageInpu
             let _ = writeln!(text, "\"{key}\" = \"{address}\"");
         }
     }
-    PageConfig::parse(&text).map_err(|e| SystemError(format!("invalid status page configuration: {e}")))?;
+    PageConfig::parse(&text).map_err(|e| SystemError::context("invalid status page configuration", e))?;
     Ok(text)
 }
 
@@ -66,7 +66,8 @@ impl StatusPagePoller {
     /// Creates a lazy connection that reconnects after a failure. Must be called within a runtime.
     pub(super) fn new(address: SocketAddr) -> Result<Self, SystemError> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"));
-        let endpoint = endpoint.map_err(|e| SystemError(format!("invalid status page address {address}: {e}")))?;
+        let endpoint =
+            endpoint.map_err(|e| SystemError::context(format!("invalid status page address {address}"), e))?;
         let channel = endpoint
             .connect_timeout(REQUEST_TIMEOUT)
             .tcp_nodelay(true)

@@ -5,6 +5,7 @@ use std::time::Duration;
 use target_service::client::{ChannelOptions, Channels, Client, GatewayPool};
 
 use super::layout::Layout;
+use crate::SystemError;
 
 /// Timeout for one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,15 +34,15 @@ impl InBandTools {
     }
 
     /// Checks that a node is reachable by fetching the shard map, which only nodes have.
-    pub(super) async fn reach(&self) -> Result<String, String> {
+    pub(super) async fn reach(&self) -> Result<String, SystemError> {
         let (client, path) = match self {
             Self::Nodes(client) => (client.clone(), "a node over the clients' network".to_owned()),
             Self::Gateways(gateways) => {
-                let gateway = gateways.endpoint(0).await.map_err(|error| error.to_string())?;
+                let gateway = gateways.endpoint(0).await.map_err(SystemError::other)?;
                 (gateway.client, format!("a node through {}", gateway.endpoint.name))
             }
         };
         let mapped = client.with_timeout(ATTEMPT_TIMEOUT).refresh_routes().await;
-        mapped.map(|()| path).map_err(|error| error.to_string())
+        mapped.map(|()| path).map_err(SystemError::other)
     }
 }

@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use firedrill_backend::BoxError;
 use firedrill_proto::chat::v1::StatusResponse;
 use target_service::{
     client::Client,
@@ -13,11 +14,11 @@ use target_service::{
 };
 use tokio::task::JoinSet;
 
-use crate::WipeOutcome;
+use crate::{SystemError, WipeOutcome};
 
 /// Queries all nodes and wipes the stopped node's data directory if the cluster can do without it. Nodes that do not
 /// respond count as lost.
-pub(super) async fn wipe(direct: &Client, config: PathBuf) -> Result<WipeOutcome, String> {
+pub(super) async fn wipe(direct: &Client, config: PathBuf) -> Result<WipeOutcome, SystemError> {
     let mut requests = JoinSet::new();
     for node in direct.channels().nodes() {
         let direct = direct.clone();
@@ -30,15 +31,15 @@ pub(super) async fn wipe(direct: &Client, config: PathBuf) -> Result<WipeOutcome
         }
     }
     let done = tokio::task::spawn_blocking(move || wipe_data_dir(&config, &others));
-    done.await.map_err(|error| error.to_string())?
+    done.await.map_err(SystemError::other)?
 }
 
-fn wipe_data_dir(file: &Path, others: &[StatusResponse]) -> Result<WipeOutcome, String> {
-    let failed_to = |what: &str, error: &dyn std::fmt::Display| format!("failed to {what} {}: {error}", file.display());
-    let text = std::fs::read_to_string(file).map_err(|error| failed_to("read", &error))?;
-    let config = NodeConfig::parse(&text).map_err(|error| failed_to("parse", &error))?;
+fn wipe_data_dir(file: &Path, others: &[StatusResponse]) -> Result<WipeOutcome, SystemError> {
+    let failed_to = |what: &str, error: BoxError| SystemError::failed(format!("{what} {}", file.display()), error);
+    let text = std::fs::read_to_string(file).map_err(|error| failed_to("read", error.into()))?;
+    let config = NodeConfig::parse(&text).map_err(|error| failed_to("parse", error.into()))?;
     // The disk stays locked until the wipe is done, so the node cannot start meanwhile.
-    let disk = RealDisk::open(&config.data_dir).map_err(|error| error.to_string())?;
+    let disk = RealDisk::open(&config.data_dir).map_err(SystemError::other)?;
     let disk: Arc<dyn Disk> = Arc::new(disk);
     match empty(&config, &disk, others) {
         Ok(()) => {
@@ -52,6 +53,6 @@ fn wipe_data_dir(file: &Path, others: &[StatusResponse]) -> Result<WipeOutcome, 
         Err(refusal @ (WipeError::Quorum { .. } | WipeError::Unknown(_))) => {
             Ok(WipeOutcome::Refused(refusal.to_string()))
         }
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(SystemError::other(error)),
     }
 }

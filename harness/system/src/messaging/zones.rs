@@ -9,7 +9,7 @@ use firedrill_core::{
 };
 
 use super::{MessagingSpec, layout::node_name};
-use crate::System;
+use crate::{System, SystemError};
 
 /// Timeout for moving all leaders into place.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,7 +42,7 @@ pub(super) async fn move_leaders_home(
     system: &dyn System,
     spec: &MessagingSpec,
     clock: RunClock,
-) -> Result<(), String> {
+) -> Result<(), SystemError> {
     let mut pending: Vec<(String, NodeName)> = (0..spec.shards)
         .map(|shard| (group_of(shard), node_name(u64::from(initial_leader(spec, shard)))))
         .collect();
@@ -59,13 +59,13 @@ pub(super) async fn move_leaders_home(
             return Ok(());
         };
         if clock.now() >= deadline {
-            return Err(format!(
+            return Err(SystemError::Unavailable(format!(
                 "{group} is not led by {node} after {TRANSFER_TIMEOUT:?}: {last_error}"
-            ));
+            )));
         }
         for (group, node) in &pending {
             if let Err(error) = system.leadership()?.transfer_leader(group, node).await {
-                last_error = error;
+                last_error = error.to_string();
             }
         }
         clock.sleep(RETRY_INTERVAL).await;

@@ -74,7 +74,7 @@ impl System for Scripted {
     }
 
     fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
-        Err(SystemError(format!(
+        Err(SystemError::Invalid(format!(
             "unknown node {node}: the scripted system {} has no nodes",
             self.name
         )))
@@ -113,7 +113,7 @@ impl Scripted {
             streams: context.streams,
         });
         Ok(ScriptedWorkload {
-            inner: inner.map_err(|e| SystemError(e.0))?,
+            inner: inner?,
             client,
             outage_recorder,
             reaction_recorder,

@@ -53,7 +53,7 @@ pub fn run_scripted(scripted_run: &ScriptedRun) -> Result<ScriptedRunOutput, Sys
         .enable_time()
         .start_paused(true)
         .build()
-        .map_err(|e| SystemError(format!("failed to start a runtime: {e}")))?;
+        .map_err(|e| SystemError::failed("start a runtime", e))?;
     runtime.block_on(run(scripted_run))
 }
 
@@ -81,14 +81,13 @@ async fn run(scripted_run: &ScriptedRun) -> Result<ScriptedRunOutput, SystemErro
         streams: RngStreams::new(scripted_run.seed),
         number: 0,
     };
-    let failed = |e: firedrill_workload::WorkloadError| SystemError(e.0);
     let mut workload = system.scripted_workload(std::slice::from_ref(&scripted_run.load), context)?;
     let client = std::sync::Arc::clone(&workload.client);
     phase(Phase::Prepare);
-    workload.prepare().await.map_err(failed)?;
+    workload.prepare().await?;
     phase(Phase::WarmUp);
     let begin = clock.now();
-    workload.start().await.map_err(failed)?;
+    workload.start().await?;
     for (at, duration) in scripted_run.stalls.iter().copied() {
         tokio::spawn(async move {
             clock.sleep_until(begin.plus(at)).await;
@@ -111,7 +110,7 @@ async fn run(scripted_run: &ScriptedRun) -> Result<ScriptedRunOutput, SystemErro
     phase(Phase::Drain);
     workload.drain(Duration::from_secs(1)).await;
     phase(Phase::Fence);
-    workload.fence().await.map_err(failed)?;
+    workload.fence().await?;
     phase(Phase::ReadBack);
     workload.read_back().await;
     phase(Phase::TearDown);

@@ -44,7 +44,7 @@ pub(super) fn check(spec: &ScriptedSpec) -> Result<(), SystemError> {
                 continue;
             }
         };
-        return Err(SystemError(format!("scripted outage {number} {problem}")));
+        return Err(SystemError::Invalid(format!("scripted outage {number} {problem}")));
     }
     Ok(())
 }

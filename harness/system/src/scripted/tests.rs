@@ -246,7 +246,7 @@ fn invalid_scripts_are_rejected() {
         ),
     ] {
         let spec = ScriptedSpec { service_us: 1, outages };
-        let error = Scripted::new("main", &spec).err().expect("refused").0;
+        let error = Scripted::new("main", &spec).err().expect("refused").to_string();
         assert!(error.contains(expected), "{error}");
     }
 }

@@ -138,7 +138,12 @@ impl Node {
             protocol_most: self.config.versions.speaks().most(),
             build: self.config.versions.build.as_str().to_owned(),
             backup: self.backups.status(),
-            backup_refused: self.backup_disk.as_ref().err().cloned().unwrap_or_default(),
+            backup_refused: self
+                .backup_disk
+                .as_ref()
+                .err()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             quarantined: self.quarantined.values().map(Quarantined::status).collect(),
         }
     }

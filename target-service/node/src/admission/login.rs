@@ -43,6 +43,19 @@ pub(crate) struct LoginLimit {
     rejected: u64,
 }
 
+/// Why a ramp request is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RampError {
+    #[error("`configured` cannot be combined with a ramp ({from} to {to} per second over {over:?})")]
+    WithConfigured { from: u32, to: u32, over: Duration },
+    #[error("invalid ramp from {from} to {to} per second: each rate must be at most {RATE_MAX}")]
+    Rate { from: u32, to: u32 },
+    #[error("invalid ramp over {0:?}: the duration must be at most {RAMP_MAX:?}")]
+    TooLong(Duration),
+    #[error("cannot ramp from {from} per second over {over:?} to 0, which means no limit")]
+    ToUnlimited { from: u32, over: Duration },
+}
+
 impl LoginLimit {
     /// Creates a limiter. A `per_second` of 0 means unlimited.
     pub(crate) fn new(per_second: u32, burst: u32) -> Self {
@@ -66,32 +79,24 @@ impl LoginLimit {
     ///
     /// # Errors
     /// Returns a description of the invalid value and leaves the limit unchanged.
-    pub(crate) fn apply_request(&mut self, request: &RampLoginsRequest, now: Duration) -> Result<(), String> {
+    pub(crate) fn apply_request(&mut self, request: &RampLoginsRequest, now: Duration) -> Result<(), RampError> {
         let (from, to) = (request.from_per_second, request.to_per_second);
         let over = Duration::from_millis(request.over_ms);
         if request.configured {
             if (from, to, request.over_ms) != (0, 0, 0) {
-                return Err(format!(
-                    "`configured` cannot be combined with a ramp ({from} to {to} per second over {over:?})"
-                ));
+                return Err(RampError::WithConfigured { from, to, over });
             }
             self.restore(now);
             return Ok(());
         }
         if from > RATE_MAX || to > RATE_MAX {
-            return Err(format!(
-                "invalid ramp from {from} to {to} per second: each rate must be at most {RATE_MAX}"
-            ));
+            return Err(RampError::Rate { from, to });
         }
         if over > RAMP_MAX {
-            return Err(format!(
-                "invalid ramp over {over:?}: the duration must be at most {RAMP_MAX:?}"
-            ));
+            return Err(RampError::TooLong(over));
         }
         if to == 0 && (from, request.over_ms) != (0, 0) {
-            return Err(format!(
-                "cannot ramp from {from} per second over {over:?} to 0, which means no limit"
-            ));
+            return Err(RampError::ToUnlimited { from, over });
         }
         self.ramp((from, to), over, now);
         self.by_operator = true;
@@ -339,7 +344,7 @@ mod tests {
                 "cannot be combined",
             ),
         ] {
-            let refused = limit.apply_request(&request, at(5)).expect_err("refused");
+            let refused = limit.apply_request(&request, at(5)).expect_err("refused").to_string();
             assert!(refused.contains(expected), "{request:?}: {refused}");
         }
         assert_eq!(limit.status(at(6)), LoginLimit::new(100, 1).status(at(6)));

@@ -130,7 +130,7 @@ impl Node {
         let now = self.clock.now();
         let per_second = self.logins.rate(now);
         let done = self.logins.apply_request(request, now);
-        done.map_err(|message| Refusal::new(Reason::Invalid, message))?;
+        done.map_err(|error| Refusal::new(Reason::Invalid, error.to_string()))?;
         tracing::info!(
             request.from_per_second,
             request.to_per_second,

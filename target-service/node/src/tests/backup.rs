@@ -656,7 +656,7 @@ async fn node_serves_without_backup_disk_and_reports_why() {
     });
     assert_eq!(
         node_status.await.backup_refused,
-        "backup_dir is unusable: it does not exist"
+        "its backup_dir is unusable: it does not exist"
     );
     let refused = request_backup(&cluster, 2, BackupAction::BackupStart, "one", false)
         .await

@@ -166,11 +166,11 @@ impl Cluster {
     }
 
     /// Returns a node's backup disk, or an error if it has none.
-    fn backup_disk(&self, node: u64) -> Result<Option<Arc<dyn chat_state::env::Disk>>, String> {
+    fn backup_disk(&self, node: u64) -> Result<Option<Arc<dyn chat_state::env::Disk>>, crate::BackupDirError> {
         let disk = self
             .backups
             .get(&node)
-            .ok_or("backup_dir is unusable: it does not exist")?;
+            .ok_or_else(|| crate::BackupDirError("it does not exist".into()))?;
         Ok(Some(Arc::new(disk.attach())))
     }
 

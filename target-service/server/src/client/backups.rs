@@ -16,12 +16,26 @@ pub fn backup_points(statuses: &[StatusResponse]) -> Vec<BackupPoint> {
     points.map(|(shard, index)| BackupPoint { shard, index }).collect()
 }
 
+/// Why the chosen nodes cannot take a complete backup.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CoverageError {
+    /// No writer holds these shards.
+    #[error("no node in --at holds shards {0:?}; add nodes that hold them")]
+    MissingShards(Vec<u32>),
+    /// This shard has no leader.
+    #[error("shard {0} has no known leader; retry once it has one")]
+    NoLeader(u32),
+    /// This node leads this shard, but its status is missing.
+    #[error("node {0} leads shard {1} but was not queried; add it with --ask or --at")]
+    LeaderNotQueried(u64, u32),
+}
+
 /// Checks that the first `writers` nodes together hold every shard, and that each shard's leader is in `statuses`. Only
 /// the leader knows everything that was acknowledged.
 ///
 /// # Errors
 /// Names the shards that no writer holds, or a shard whose leader is unknown or was not queried.
-pub fn backup_covers(statuses: &[StatusResponse], writers: usize) -> Result<(), String> {
+pub fn backup_covers(statuses: &[StatusResponse], writers: usize) -> Result<(), CoverageError> {
     let queried: BTreeSet<u64> = statuses.iter().map(|status| status.node).collect();
     let copied: BTreeSet<u32> = statuses
         .iter()
@@ -35,9 +49,7 @@ pub fn backup_covers(statuses: &[StatusResponse], writers: usize) -> Result<(), 
         .unwrap_or_default();
     let missing: Vec<u32> = (0..shards).filter(|shard| !copied.contains(shard)).collect();
     if !missing.is_empty() {
-        return Err(format!(
-            "no node in --at holds shards {missing:?}; add nodes that hold them"
-        ));
+        return Err(CoverageError::MissingShards(missing));
     }
     for number in 0..shards {
         let reports = statuses.iter().flat_map(|status| &status.shards);
@@ -46,12 +58,10 @@ pub fn backup_covers(statuses: &[StatusResponse], writers: usize) -> Result<(), 
             .max_by_key(|it| (it.term, it.leader != 0));
         match latest.map_or(0, |it| it.leader) {
             0 => {
-                return Err(format!("shard {number} has no known leader; retry once it has one"));
+                return Err(CoverageError::NoLeader(number));
             }
             leader if !queried.contains(&leader) => {
-                return Err(format!(
-                    "node {leader} leads shard {number} but was not queried; add it with --ask or --at"
-                ));
+                return Err(CoverageError::LeaderNotQueried(leader, number));
             }
             _ => {}
         }
@@ -90,14 +100,14 @@ mod tests {
         assert_eq!(backup_covers(&both, 1), Ok(()));
         let ends = backup_points(&both).into_iter().map(|it| (it.shard, it.index));
         assert_eq!(ends.collect::<Vec<_>>(), [(0, 9), (1, 7)]);
-        let alone = backup_covers(&both[..1], 1).unwrap_err();
+        let alone = backup_covers(&both[..1], 1).unwrap_err().to_string();
         assert!(alone.contains("node 2 leads shard 1 but was not queried"), "{alone}");
         let half = [
             node_status(1, &[(0, 2, 1, 9)]),
             node_status(2, &[(0, 2, 1, 8), (1, 2, 2, 7)]),
         ];
         assert_eq!(backup_covers(&half, 2), Ok(()));
-        let missing = backup_covers(&half, 1).unwrap_err();
+        let missing = backup_covers(&half, 1).unwrap_err().to_string();
         assert!(missing.contains("no node in --at holds shards [1]"), "{missing}");
         // A partitioned node still considers itself leader, but another node reports a later term.
         let partitioned = [
@@ -107,12 +117,14 @@ mod tests {
         assert!(
             backup_covers(&partitioned, 1)
                 .unwrap_err()
+                .to_string()
                 .contains("node 3 leads shard 0")
         );
         let leaderless = [node_status(1, &[(0, 2, 1, 9), (1, 4, 0, 5)])];
         assert!(
             backup_covers(&leaderless, 1)
                 .unwrap_err()
+                .to_string()
                 .contains("shard 1 has no known leader")
         );
     }

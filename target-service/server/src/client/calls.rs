@@ -149,7 +149,7 @@ impl Client {
                         self.follow_successor(&routes.successor).await;
                         return Ok(());
                     }
-                    Err(why) => last_error = CallError::Refused(Refusal::new(Reason::Invalid, why)),
+                    Err(why) => last_error = CallError::Refused(Refusal::new(Reason::Invalid, why.to_string())),
                 },
                 Err(error) => last_error = error,
             }

@@ -20,7 +20,7 @@ mod placement;
 mod retry;
 mod subscription;
 
-pub use backups::{backup_covers, backup_points};
+pub use backups::{CoverageError, backup_covers, backup_points};
 pub use calls::{Attempt, Client};
 pub use channels::{ChannelOptions, Channels};
 pub use chat_node::router::{Router, Target};

@@ -39,12 +39,19 @@ impl fmt::Display for HealthRule {
     }
 }
 
-impl FromStr for HealthRule {
-    type Err = String;
+/// The text is not a [`HealthRule`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid health rule {name:?}; expected on, off or fail_static")]
+pub struct ParseHealthRuleError {
+    name: String,
+}
 
-    fn from_str(announcement: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|rule| rule.as_str() == announcement);
-        found.ok_or_else(|| format!("invalid health rule {announcement:?}; expected on, off or fail_static"))
+impl FromStr for HealthRule {
+    type Err = ParseHealthRuleError;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        let found = Self::ALL.into_iter().find(|rule| rule.as_str() == name);
+        found.ok_or_else(|| ParseHealthRuleError { name: name.to_owned() })
     }
 }
 

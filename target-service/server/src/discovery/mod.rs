@@ -21,7 +21,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use health::{Announcement, HealthRule, Publisher, PublisherOptions};
+pub use health::{Announcement, HealthRule, ParseHealthRuleError, Publisher, PublisherOptions};
 pub use queue::QueryQueue;
 pub use readmission::Readmission;
 pub use resolver::{Lookup, Resolver, ResolverOptions};

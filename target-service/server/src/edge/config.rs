@@ -15,30 +15,71 @@ const MEMBERS_MAX: u32 = 64;
 /// Maximum value of any duration setting, in milliseconds (one day).
 const MS_MAX: u64 = 24 * 3600 * 1000;
 
+/// Why the configuration of a gateway, discovery service or status page is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The text cannot be parsed.
+    #[error(transparent)]
+    Syntax(#[from] toml::de::Error),
+    /// This key has this duration, which is out of range.
+    #[error("{0} is {1}, but must be from 1 to {MS_MAX} milliseconds")]
+    Duration(String, u64),
+    /// This key is 0.
+    #[error("{0} is 0, but must be at least 1")]
+    Zero(&'static str),
+    /// A gateway has no name.
+    #[error("name is empty; every gateway needs a unique name")]
+    NoName,
+    /// A gateway has no nodes.
+    #[error("nodes is empty; list at least one node")]
+    NoNodes,
+    /// A gateway is missing from its own list of gateways.
+    #[error("gateways does not contain {0}; it must list all gateways, including this one")]
+    NotListed(String),
+    /// The number of registry members is out of range.
+    #[error("registry.members is {0}, but must be from 1 to {MEMBERS_MAX}")]
+    Members(u32),
+    /// A guest of the discovery service has no name.
+    #[error("a guest has an empty name, which is reserved for the primary service; give it a name")]
+    UnnamedGuest,
+    /// `fresh_ms` is too short for `ask_ms`.
+    #[error(
+        "fresh_ms is {0} and ask_ms is {1}, but fresh_ms must be more than twice ask_ms so that observations outlast \
+     a round"
+    )]
+    Freshness(u64, u64),
+    /// The status page does not have this injected bug.
+    #[error("plant is {0:?}, but the status page supports only {PAGE_INJECTED_BUG}")]
+    InjectedBug(String),
+    /// The number of nodes or of shards is 0.
+    #[error("{0} nodes and {1} shards are configured, but the status page needs at least one of each")]
+    NothingToMonitor(usize, u32),
+}
+
 /// A configuration that can be parsed and validated.
 pub(crate) trait Configuration: DeserializeOwned {
     /// Validates the configuration.
     ///
     /// # Errors
     /// Names the invalid key, its value and the remedy.
-    fn check(&self) -> Result<(), String>;
+    fn check(&self) -> Result<(), ConfigError>;
 
     /// Parses and validates TOML text.
     ///
     /// # Errors
     /// Describes the syntax error or the invalid setting.
-    fn parse(text: &str) -> Result<Self, String> {
-        let config: Self = toml::from_str(text).map_err(|error| error.to_string())?;
+    fn parse(text: &str) -> Result<Self, ConfigError> {
+        let config: Self = toml::from_str(text)?;
         config.check()?;
         Ok(config)
     }
 }
 
 /// Checks that each duration setting is in range.
-fn check_durations(settings: &[(&str, u64)]) -> Result<(), String> {
+fn check_durations(settings: &[(&str, u64)]) -> Result<(), ConfigError> {
     for (key, ms) in settings {
         if *ms == 0 || *ms > MS_MAX {
-            return Err(format!("{key} is {ms}, but must be from 1 to {MS_MAX} milliseconds"));
+            return Err(ConfigError::Duration((*key).to_owned(), *ms));
         }
     }
     Ok(())
@@ -148,7 +189,7 @@ const fn silence_ms_max() -> u64 {
 }
 
 impl Configuration for GatewayConfig {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), ConfigError> {
         check_durations(&[
             ("lease_ms", self.lease_ms),
             ("probe_ms", self.probe_ms),
@@ -159,31 +200,26 @@ impl Configuration for GatewayConfig {
             ("admit_over_ms", self.admit_over_ms.max(1)),
         ])?;
         if self.name.is_empty() {
-            return Err("name is empty; every gateway needs a unique name".to_owned());
+            return Err(ConfigError::NoName);
         }
         if self.nodes.is_empty() {
-            return Err("nodes is empty; list at least one node".to_owned());
+            return Err(ConfigError::NoNodes);
         }
         if !self.gateways.is_empty() && !self.gateways.contains_key(&self.name) {
-            return Err(format!(
-                "gateways does not contain {}; it must list all gateways, including this one",
-                self.name
-            ));
+            return Err(ConfigError::NotListed(self.name.clone()));
         }
         let members = self.registry.members;
         if members == 0 || members > MEMBERS_MAX {
-            return Err(format!(
-                "registry.members is {members}, but must be from 1 to {MEMBERS_MAX}"
-            ));
+            return Err(ConfigError::Members(members));
         }
         if self.registry.queue == 0 {
-            return Err("registry.queue is 0, but must be at least 1".to_owned());
+            return Err(ConfigError::Zero("registry.queue"));
         }
         if self.registry.copies == 0 {
-            return Err("registry.copies is 0, but must be at least 1".to_owned());
+            return Err(ConfigError::Zero("registry.copies"));
         }
         if self.sessions_max == 0 {
-            return Err("sessions_max is 0, but must be at least 1".to_owned());
+            return Err(ConfigError::Zero("sessions_max"));
         }
         Ok(())
     }
@@ -194,7 +230,7 @@ impl GatewayConfig {
     ///
     /// # Errors
     /// Describes the syntax error or the invalid setting.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ConfigError> {
         Configuration::parse(text)
     }
 
@@ -273,15 +309,15 @@ const fn negative_ttl_ms() -> u64 {
 }
 
 impl Configuration for DiscoveryConfig {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), ConfigError> {
         for (name, guest) in &self.guests {
             if name.is_empty() {
-                return Err(
-                    "a guest has an empty name, which is reserved for the primary service; give it a name".to_owned(),
-                );
+                return Err(ConfigError::UnnamedGuest);
             }
-            check_durations(&[("ttl_ms", guest.ttl_ms), ("negative_ttl_ms", guest.negative_ttl_ms)])
-                .map_err(|error| format!("guests.{name}.{error}"))?;
+            check_durations(&[
+                (&format!("guests.{name}.ttl_ms"), guest.ttl_ms),
+                (&format!("guests.{name}.negative_ttl_ms"), guest.negative_ttl_ms),
+            ])?;
         }
         check_durations(&[
             ("ttl_ms", self.ttl_ms),
@@ -296,7 +332,7 @@ impl DiscoveryConfig {
     ///
     /// # Errors
     /// Describes the syntax error or the invalid setting.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ConfigError> {
         Configuration::parse(text)
     }
 
@@ -379,32 +415,22 @@ const fn backlog_calm() -> u64 {
 }
 
 impl Configuration for PageConfig {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), ConfigError> {
         check_durations(&[
             ("ask_ms", self.ask_ms),
             ("fresh_ms", self.fresh_ms),
             ("hold_ms", self.hold_ms),
         ])?;
         if self.fresh_ms <= 2 * self.ask_ms {
-            return Err(format!(
-                "fresh_ms is {} and ask_ms is {}, but fresh_ms must be more than twice ask_ms so that \
-                 observations outlast a round",
-                self.fresh_ms, self.ask_ms
-            ));
+            return Err(ConfigError::Freshness(self.fresh_ms, self.ask_ms));
         }
         if let Some(plant) = &self.plant
             && plant != PAGE_INJECTED_BUG
         {
-            return Err(format!(
-                "plant is {plant:?}, but the status page supports only {PAGE_INJECTED_BUG}"
-            ));
+            return Err(ConfigError::InjectedBug(plant.clone()));
         }
         if self.nodes.is_empty() || self.shards == 0 {
-            return Err(format!(
-                "{} nodes and {} shards are configured, but the status page needs at least one of each",
-                self.nodes.len(),
-                self.shards
-            ));
+            return Err(ConfigError::NothingToMonitor(self.nodes.len(), self.shards));
         }
         Ok(())
     }
@@ -415,7 +441,7 @@ impl PageConfig {
     ///
     /// # Errors
     /// Describes the syntax error or the invalid setting.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ConfigError> {
         Configuration::parse(text)
     }
 

@@ -20,7 +20,9 @@ mod publish;
 mod registry;
 mod registry_wire;
 
-pub use config::{DiscoveryConfig, GatewayConfig, GuestConfig, PAGE_INJECTED_BUG, PageConfig, RegistryConfig};
+pub use config::{
+    ConfigError, DiscoveryConfig, GatewayConfig, GuestConfig, PAGE_INJECTED_BUG, PageConfig, RegistryConfig,
+};
 pub use discovery::serve_discovery;
 pub use gateway::serve_gateway;
 pub use page::serve_page;

@@ -19,7 +19,7 @@ use crate::{
     client::{Attempt, CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient, GatewayPool, Router},
     discovery::{GatewayEndpoint, ResolverOptions},
     grpc::Connector,
-    statuspage::StatusBoard,
+    statuspage::{PollError, StatusBoard},
 };
 
 /// Device id of the canary account.
@@ -169,9 +169,7 @@ impl Monitor {
             if let Ok(status) = &answer {
                 self.epoch = self.epoch.max(status.map_epoch);
             }
-            let observation = answer
-                .map(|status| backlog_of(&status))
-                .map_err(|error| error.to_string());
+            let observation = answer.map(|status| backlog_of(&status)).map_err(PollError::Call);
             lock(&self.board).record_node(&node_name(id), observation, self.clock.now());
         }
     }
@@ -184,8 +182,8 @@ impl Monitor {
                 let answer = tokio::time::timeout(timeout, gateway.gateway_status(GatewayStatusRequest {})).await;
                 let observation = match answer {
                     Ok(Ok(status)) => Ok(status.into_inner().sessions),
-                    Ok(Err(status)) => Err(format!("{:?}: {}", status.code(), status.message())),
-                    Err(_) => Err(format!("no answer within {} ms", timeout.as_millis())),
+                    Ok(Err(status)) => Err(PollError::Status(status)),
+                    Err(_) => Err(PollError::TimedOut(timeout)),
                 };
                 (name, observation)
             });
@@ -201,7 +199,7 @@ impl Monitor {
             Ok(user_path) => user_path,
             Err(error) => {
                 for shard in 0..self.shards {
-                    self.record_probe(shard, Err(error.to_string()));
+                    self.record_probe(shard, Err(error.clone().into()));
                 }
                 return;
             }
@@ -214,7 +212,7 @@ impl Monitor {
             if let (Some(endpoint), Some(gateway_pool)) = (&endpoint, &self.gateway_pool) {
                 gateway_pool.record_outcome(endpoint, &served);
             }
-            self.record_probe(shard, served.map_err(|error| error.to_string()));
+            self.record_probe(shard, served.map_err(PollError::Call));
         }
         if let Some(canary) = &mut self.canary
             && let Err(error) = canary.acknowledge_all(&client).await
@@ -223,7 +221,7 @@ impl Monitor {
         }
     }
 
-    fn record_probe(&self, shard: u32, served: Result<(), String>) {
+    fn record_probe(&self, shard: u32, served: Result<(), PollError>) {
         lock(&self.board).record_probe(&shard_name(shard), served, self.clock.now());
     }
 

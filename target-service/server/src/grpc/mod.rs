@@ -20,7 +20,7 @@ pub(crate) use dial::Connector;
 pub use dial::{DialError, dial};
 pub use peer_plane::serve_peers;
 pub use peer_transport::{FRAME_BYTES_MAX, PeerCounts, PeerOptions, PeerSink, PeerTransport};
-pub(crate) use peer_validator::PeerValidator;
+pub(crate) use peer_validator::{PeerFileError, PeerValidator};
 pub use serve::{ClientPlaneOptions, ServeError, serve_clients};
 pub use status::{DOMAIN, from_status, to_status};
 pub use trace::inject;

@@ -71,6 +71,7 @@ impl<S: PeerSink> PeerPlane<S> {
         identity
             .and_then(|()| validator.check_protocol(from, text(PROTOCOL_HEADER)))
             .and_then(|()| validator.check_settings(from, text(AGREED_HEADER).unwrap_or_default()))
+            .map_err(|rejection| rejection.to_string())
             .inspect_err(|why| tracing::warn!(from, why, "rejected a peer"))
             .map_err(Status::failed_precondition)
     }

@@ -40,6 +40,46 @@ pub(crate) enum PeerFileError {
     Unreadable(String),
 }
 
+/// Why a peer's connection is rejected.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerRejection {
+    #[error(
+        "{key} is {theirs} at node {peer} and {ours} at node {node}, but must be the same on every node or replicas \
+     diverge; set both to the value that the cluster was started with"
+    )]
+    Setting {
+        key: String,
+        theirs: String,
+        peer: u64,
+        ours: String,
+        node: u64,
+    },
+    #[error("{PROTOCOL_HEADER} of node {peer} is {text:?}; expected a version such as `2` or a range such as `1-2`")]
+    InvalidProtocol { peer: u64, text: String },
+    #[error(
+        "node {peer} supports protocol version {theirs} and node {node} version {ours}, with none in common; upgrade \
+     the older node first"
+    )]
+    NoCommonProtocol {
+        peer: u64,
+        theirs: Protocols,
+        node: u64,
+        ours: Protocols,
+    },
+    #[error("node {peer} belongs to cluster {theirs:?}, but this is cluster {ours:?}")]
+    Cluster { peer: u64, theirs: String, ours: String },
+    #[error(
+        "node {peer} returned with a different data directory and has lost its votes and acknowledgements; restore \
+     its directory, or give it a new node id"
+    )]
+    NewIncarnation { peer: u64 },
+    #[error("failed to persist the incarnation of node {peer}: {source}")]
+    Persist {
+        peer: u64,
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+}
+
 impl PeerValidator {
     /// Loads the known peers from `disk`, if there are any.
     pub(crate) fn open(
@@ -84,16 +124,18 @@ impl PeerValidator {
 
     /// Compares a peer's [`PeerValidator::agreed`] settings with this node's. Keys that only one side has are ignored,
     /// because the versions may differ.
-    pub(crate) fn check_settings(&self, peer: u64, reported: &str) -> Result<(), String> {
+    pub(crate) fn check_settings(&self, peer: u64, reported: &str) -> Result<(), PeerRejection> {
         for (key, theirs) in reported.split(' ').filter_map(|pair| pair.split_once('=')) {
             match self.agreed.get(key) {
                 Some(ours) if ours != theirs => {
                     let node = self.own.node;
-                    return Err(format!(
-                        "{key} is {theirs} at node {peer} and {ours} at node {node}, but must be the same on \
-                         every node or replicas diverge; set both to the value that the cluster was started \
-                         with"
-                    ));
+                    return Err(PeerRejection::Setting {
+                        key: key.to_owned(),
+                        theirs: theirs.to_owned(),
+                        peer,
+                        ours: ours.clone(),
+                        node,
+                    });
                 }
                 _ => {}
             }
@@ -107,35 +149,35 @@ impl PeerValidator {
     }
 
     /// Checks that `peer` has a protocol version in common with this node. A missing header means the first version.
-    pub(crate) fn check_protocol(&self, peer: u64, reported: Option<&str>) -> Result<(), String> {
+    pub(crate) fn check_protocol(&self, peer: u64, reported: Option<&str>) -> Result<(), PeerRejection> {
         let ours = self.protocols;
         let theirs = match reported {
             None => Protocols::FIRST,
-            Some(text) => Protocols::parse(text).ok_or_else(|| {
-                format!(
-                    "{PROTOCOL_HEADER} of node {peer} is {text:?}; expected a version such as `2` or a range such \
-                 as `1-2`"
-                )
+            Some(text) => Protocols::parse(text).ok_or_else(|| PeerRejection::InvalidProtocol {
+                peer,
+                text: text.to_owned(),
             })?,
         };
         match ours.shared(theirs) {
             Some(_) => Ok(()),
-            None => Err(format!(
-                "node {peer} supports protocol version {theirs} and node {} version {ours}, with none in \
-                 common; upgrade the older node first",
-                self.own.node
-            )),
+            None => Err(PeerRejection::NoCommonProtocol {
+                peer,
+                theirs,
+                node: self.own.node,
+                ours,
+            }),
         }
     }
 
     /// Checks that `peer` belongs to this cluster and has the incarnation first recorded for it. An unknown peer is
     /// persisted before it is accepted.
-    pub(crate) async fn check(&self, peer: u64, cluster: &str, incarnation: u64) -> Result<(), String> {
+    pub(crate) async fn check(&self, peer: u64, cluster: &str, incarnation: u64) -> Result<(), PeerRejection> {
         if cluster != self.own.cluster {
-            let ours = &self.own.cluster;
-            return Err(format!(
-                "node {peer} belongs to cluster {cluster:?}, but this is cluster {ours:?}"
-            ));
+            return Err(PeerRejection::Cluster {
+                peer,
+                theirs: cluster.to_owned(),
+                ours: self.own.cluster.clone(),
+            });
         }
         if let Some(result) = self.check_known(peer, incarnation) {
             return result;
@@ -151,10 +193,10 @@ impl PeerValidator {
             .iter()
             .map(|(node, incarnation)| format!("{node} {incarnation}\n"));
         let (text, disk) = (lines.collect::<String>(), Arc::clone(&self.disk));
-        let failed = |why: &dyn std::fmt::Display| format!("failed to persist the incarnation of node {peer}: {why}");
+        let failed = |source| PeerRejection::Persist { peer, source };
         let written = tokio::task::spawn_blocking(move || replace(&*disk, FILE, text.as_bytes()));
-        let written = written.await.map_err(|error| failed(&error))?;
-        written.map_err(|error| failed(&error))?;
+        let written = written.await.map_err(|error| failed(error.into()))?;
+        written.map_err(|error| failed(error.into()))?;
         *self.known() = updated;
         Ok(())
     }
@@ -165,15 +207,12 @@ impl PeerValidator {
     }
 
     /// Checks the incarnation of a known peer. Returns `None` for an unknown one.
-    fn check_known(&self, peer: u64, incarnation: u64) -> Option<Result<(), String>> {
+    fn check_known(&self, peer: u64, incarnation: u64) -> Option<Result<(), PeerRejection>> {
         let first = *self.known().get(&peer)?;
         if first == incarnation {
             return Some(Ok(()));
         }
-        Some(Err(format!(
-            "node {peer} returned with a different data directory and has lost its votes and acknowledgements; \
-             restore its directory, or give it a new node id"
-        )))
+        Some(Err(PeerRejection::NewIncarnation { peer }))
     }
 }
 
@@ -198,18 +237,15 @@ mod tests {
     #[test]
     fn setting_mismatch_names_key_and_both_values() {
         let validator = validator(&SimDisk::new());
-        assert_eq!(validator.check_settings(2, &validator.agreed()), Ok(()));
-        assert_eq!(
-            validator.check_settings(2, "shards=4 state.invented=9"),
-            Ok(()),
-            "a newer version has an extra key"
-        );
-        assert_eq!(
-            validator.check_settings(2, ""),
-            Ok(()),
-            "an older version sends no keys"
-        );
-        let refused = validator.check_settings(2, "shards=4 state.outbox_max=10").unwrap_err();
+        validator.check_settings(2, &validator.agreed()).unwrap();
+        validator
+            .check_settings(2, "shards=4 state.invented=9")
+            .expect("a newer version has an extra key");
+        validator.check_settings(2, "").expect("an older version sends no keys");
+        let refused = validator
+            .check_settings(2, "shards=4 state.outbox_max=10")
+            .unwrap_err()
+            .to_string();
         assert!(
             refused.contains("state.outbox_max is 10 at node 2 and 1000 at node 1"),
             "{refused}"
@@ -220,9 +256,9 @@ mod tests {
     fn rejects_peer_without_common_protocol() {
         let validator = validator(&SimDisk::new());
         for reported in [None, Some("1"), Some("2"), Some("1-2"), Some("2-3")] {
-            assert_eq!(validator.check_protocol(2, reported), Ok(()), "{reported:?}");
+            assert!(validator.check_protocol(2, reported).is_ok(), "{reported:?}");
         }
-        let refused = validator.check_protocol(2, Some("3-4")).unwrap_err();
+        let refused = validator.check_protocol(2, Some("3-4")).unwrap_err().to_string();
         assert!(
             refused.contains("node 2 supports protocol version 3-4") && refused.contains("node 1 version 1-2"),
             "{refused}"
@@ -240,7 +276,7 @@ mod tests {
             checks.spawn(async move { validator.check(peer, "c", 10 * peer).await });
         }
         while let Some(checked) = checks.join_next().await {
-            assert_eq!(checked.unwrap(), Ok(()));
+            checked.unwrap().unwrap();
         }
         disk.power_loss(&mut Streams::new(1).stream("power"));
         let reopened = self::validator(&disk);
@@ -253,20 +289,28 @@ mod tests {
     async fn first_incarnation_survives_power_loss() {
         let disk = SimDisk::new();
         let first = validator(&disk);
-        assert_eq!(first.check(2, "c", 20).await, Ok(()));
-        assert_eq!(first.check(3, "c", 30).await, Ok(()));
+        first.check(2, "c", 20).await.unwrap();
+        first.check(3, "c", 30).await.unwrap();
         assert!(first.check(2, "c", 21).await.is_err());
         disk.power_loss(&mut Streams::new(1).stream("power"));
         let reopened = validator(&disk);
-        assert_eq!(reopened.check(2, "c", 20).await, Ok(()));
+        reopened.check(2, "c", 20).await.unwrap();
         assert!(
             reopened
                 .check(3, "c", 31)
                 .await
                 .unwrap_err()
+                .to_string()
                 .contains("different data directory")
         );
-        assert!(reopened.check(2, "d", 20).await.unwrap_err().contains("cluster \"d\""));
+        assert!(
+            reopened
+                .check(2, "d", 20)
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("cluster \"d\"")
+        );
     }
 
     #[tokio::test]
@@ -275,6 +319,6 @@ mod tests {
         let validator = validator(&disk);
         disk.fail_next_sync("peers");
         assert!(validator.check(2, "c", 20).await.is_err());
-        assert_eq!(validator.check(2, "c", 21).await, Ok(()), "nothing was recorded");
+        validator.check(2, "c", 21).await.expect("nothing was recorded");
     }
 }

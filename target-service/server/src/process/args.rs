@@ -1,12 +1,6 @@
 //! Parses a node's command line and applies it to the configuration file.
 
-use std::{
-    ffi::OsString,
-    fs,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    process::ExitCode,
-};
+use std::{ffi::OsString, net::SocketAddr, path::PathBuf, process::ExitCode};
 
 use chat_node::NodeConfig;
 use clap::Parser;
@@ -14,6 +8,7 @@ use clap::Parser;
 use super::{
     edge::{self, Edge},
     lifecycle::{USAGE, run},
+    setup::{SetupError, load_config},
 };
 
 /// Arguments of a node. Can be embedded in another program's command line.
@@ -50,10 +45,8 @@ impl Args {
     ///
     /// # Errors
     /// Names the file, the invalid key, its value and the remedy.
-    pub fn node_config(&self) -> Result<NodeConfig, String> {
-        let file = self.config.display();
-        let text = read(&self.config)?;
-        let mut config = NodeConfig::parse(&text).map_err(|error| format!("{file}: {error}"))?;
+    pub fn node_config(&self) -> Result<NodeConfig, SetupError> {
+        let mut config = load_config(&self.config, NodeConfig::parse)?;
         if let Some(node) = self.node {
             config.node = node;
         }
@@ -72,23 +65,9 @@ impl Args {
         config.bootstrap = self.bootstrap;
         config
             .check()
-            .map_err(|error| format!("{file}, with command-line overrides: {error}"))?;
+            .map_err(|error| SetupError::Overrides(self.config.clone(), error))?;
         Ok(config)
     }
-}
-
-/// Maximum size of a configuration file, in bytes.
-const CONFIG_BYTES_MAX: u64 = 1 << 20;
-
-fn read(file: &Path) -> Result<String, String> {
-    let name = file.display();
-    let bytes = fs::metadata(file).map_err(|error| format!("{name}: {error}"))?.len();
-    if bytes > CONFIG_BYTES_MAX {
-        return Err(format!(
-            "{name}: the file has {bytes} bytes, but the limit is {CONFIG_BYTES_MAX}"
-        ));
-    }
-    fs::read_to_string(file).map_err(|error| format!("{name}: {error}"))
 }
 
 /// Help for the admin subcommands, which are dispatched before these arguments are parsed.
@@ -144,6 +123,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    use std::{fs, path::Path};
+
     use super::*;
 
     const TEXT: &str = r#"
@@ -191,12 +172,15 @@ shards = 2
             ("shards = 2", &[], "node.toml"),
             (&TEXT.replace("shards = 2", "shards = 0"), &[], "shards is 0"),
         ] {
-            let error = args(dir.path(), text, extra_args).node_config().unwrap_err();
+            let error = args(dir.path(), text, extra_args)
+                .node_config()
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(expected) && error.contains("node.toml"), "{error}");
         }
         let mut absent = args(dir.path(), TEXT, &[]);
         absent.config = dir.path().join("absent.toml");
-        assert!(absent.node_config().unwrap_err().contains("absent.toml"));
+        assert!(absent.node_config().unwrap_err().to_string().contains("absent.toml"));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::{
     lifecycle::{USAGE, fail},
     status::parse_args,
 };
-use crate::client::{ChannelOptions, Channels, Client, backup_covers, backup_points};
+use crate::client::{CallError, ChannelOptions, Channels, Client, CoverageError, backup_covers, backup_points};
 
 /// Exit code for a node that did not answer or whose backup failed.
 const FAILED: u8 = 69;
@@ -72,8 +72,25 @@ pub(super) fn run(args: Vec<OsString>) -> ExitCode {
     }
 }
 
+/// Why a backup did not complete.
+#[derive(Debug, thiserror::Error)]
+enum BackupError {
+    #[error(transparent)]
+    Coverage(#[from] CoverageError),
+    #[error("{address}: {source}")]
+    Call { address: String, source: Box<CallError> },
+    #[error("{address}: the backup failed: {reason}")]
+    Failed { address: String, reason: String },
+    #[error("{address}: timed out after {seconds} s in phase {phase:?}")]
+    TimedOut {
+        address: String,
+        seconds: u64,
+        phase: BackupPhase,
+    },
+}
+
 /// Takes the backup, or only checks it with `dry_run`. Returns the text to print.
-async fn take_backup(it: &Backup) -> Result<String, String> {
+async fn take_backup(it: &Backup) -> Result<String, BackupError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(it.within_s);
     let addresses: BTreeMap<u64, String> = (0..).zip(it.at.iter().chain(&it.ask).cloned()).collect();
@@ -81,14 +98,17 @@ async fn take_backup(it: &Backup) -> Result<String, String> {
     let client = Client::new(Channels::new(addresses.clone(), ChannelOptions::default()));
     // The start time identifies the attempt. Two attempts in the same millisecond are not distinguished.
     let attempt = clock.wall_ms();
-    let failed = |at: &u64, error: &dyn std::fmt::Display| format!("{}: {error}", addresses[at]);
+    let failed = |at: &u64, source| BackupError::Call {
+        address: addresses[at].clone(),
+        source: Box::new(source),
+    };
     // Every write acknowledged so far has been applied by the node that acknowledged it.
     let fetch_statuses = async || {
         let mut statuses = Vec::new();
         for at in addresses.keys() {
-            statuses.push(client.status(*at).await.map_err(|error| failed(at, &error))?);
+            statuses.push(client.status(*at).await.map_err(|error| failed(at, error))?);
         }
-        Ok::<_, String>(statuses)
+        Ok::<_, BackupError>(statuses)
     };
     let initial = fetch_statuses().await?;
     backup_covers(&initial, it.at.len())?;
@@ -101,8 +121,8 @@ async fn take_backup(it: &Backup) -> Result<String, String> {
             attempt,
             bytes_per_second: it.bytes_per_second,
         };
-        let answer = client.backup(at, request).await.map_err(|error| failed(&at, &error))?;
-        Ok::<BackupStatus, String>(answer.status.unwrap_or_default())
+        let answer = client.backup(at, request).await.map_err(|error| failed(&at, error))?;
+        Ok::<BackupStatus, BackupError>(answer.status.unwrap_or_default())
     };
     if it.dry_run {
         let mut output = format!("dry run of backup {}; nothing was started:", it.id);
@@ -137,9 +157,9 @@ async fn take_backup(it: &Backup) -> Result<String, String> {
         }
         let mut last_sent = clock.now();
         let backup_status = async |at: u64| {
-            let status = client.status(at).await.map_err(|error| failed(&at, &error))?;
+            let status = client.status(at).await.map_err(|error| failed(&at, error))?;
             let ours = |status: &BackupStatus| status.id == it.id && status.attempt == attempt;
-            Ok::<_, String>(status.backup.filter(ours).unwrap_or_default())
+            Ok::<_, BackupError>(status.backup.filter(ours).unwrap_or_default())
         };
         let keep_alive = async |at: u64| ask(at, BackupAction::BackupStart, &[]).await.map(drop);
         for at in writers.clone() {
@@ -147,17 +167,21 @@ async fn take_backup(it: &Backup) -> Result<String, String> {
                 let status = backup_status(at).await?;
                 let phase = status.phase();
                 if phase == BackupPhase::Failed || phase == BackupPhase::Unspecified {
-                    return Err(failed(&at, &format!("the backup failed: {}", status.error)));
+                    return Err(BackupError::Failed {
+                        address: addresses[&at].clone(),
+                        reason: status.error,
+                    });
                 }
                 if phase == stage || phase == BackupPhase::Finished {
                     bytes += status.bytes;
                     break;
                 }
                 if clock.now() > deadline {
-                    return Err(failed(
-                        &at,
-                        &format!("timed out after {} s in phase {phase:?}", it.within_s),
-                    ));
+                    return Err(BackupError::TimedOut {
+                        address: addresses[&at].clone(),
+                        seconds: it.within_s,
+                        phase,
+                    });
                 }
                 if stage == BackupPhase::Following {
                     send_keep_alives(
@@ -182,9 +206,9 @@ async fn send_keep_alives(
     last_sent: &mut Duration,
     now: Duration,
     writers: Range<u64>,
-    backup_status: impl AsyncFn(u64) -> Result<BackupStatus, String>,
-    keep_alive: impl AsyncFn(u64) -> Result<(), String>,
-) -> Result<(), String> {
+    backup_status: impl AsyncFn(u64) -> Result<BackupStatus, BackupError>,
+    keep_alive: impl AsyncFn(u64) -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
     if now <= *last_sent + KEEP_ALIVE_INTERVAL {
         return Ok(());
     }
@@ -209,7 +233,7 @@ mod tests {
         let phases = [BackupPhase::Copying, BackupPhase::Following, BackupPhase::Failed];
         let backup_status = async |at: u64| {
             let phase = phases[usize::try_from(at).unwrap()].into();
-            Ok::<_, String>(BackupStatus {
+            Ok::<_, BackupError>(BackupStatus {
                 phase,
                 ..BackupStatus::default()
             })
@@ -218,7 +242,7 @@ mod tests {
         let keep_alive = async |at: u64| {
             assert_eq!(at, 1, "only the waiting node gets keep-alives");
             keep_alives.set(keep_alives.get() + 1);
-            Ok::<_, String>(())
+            Ok::<_, BackupError>(())
         };
         let mut last_sent = Duration::ZERO;
         // Cover a node's five-minute timeout.

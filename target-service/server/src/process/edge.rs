@@ -1,7 +1,6 @@
 //! Entry points of the edge processes: configuration, listeners, signals and exit codes.
 
 use std::{
-    fs,
     io::{self, Write as _},
     net::{SocketAddr, TcpListener as StdListener},
     path::PathBuf,
@@ -21,6 +20,7 @@ use super::{
     lifecycle::{USAGE, die_with, fail},
     logs,
     running::grpc_runtime,
+    setup::{SetupError, load_config},
 };
 use crate::{
     edge::{DiscoveryConfig, GatewayConfig, PageConfig, serve_discovery, serve_gateway, serve_page},
@@ -29,8 +29,6 @@ use crate::{
 
 /// Exit code for a listener that failed while serving.
 const LISTENER_FAILED: u8 = 70;
-/// Maximum size of a configuration file, in bytes.
-const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// Arguments of an edge process.
 #[derive(Clone, Debug, clap::Args)]
@@ -96,33 +94,24 @@ fn start(edge: &Edge) -> Result<(), Failure> {
     result
 }
 
-fn prepare(edge: &Edge, args: &EdgeArgs) -> Result<Prepared, String> {
-    let name = args.config.display();
-    let with_path = |error: &dyn std::fmt::Display| format!("{name}: {error}");
-    let bytes = fs::metadata(&args.config).map_err(|error| with_path(&error))?.len();
-    if bytes > CONFIG_BYTES_MAX {
-        return Err(with_path(&format!(
-            "the file has {bytes} bytes, but the limit is {CONFIG_BYTES_MAX}"
-        )));
-    }
-    let text = fs::read_to_string(&args.config).map_err(|error| with_path(&error))?;
+fn prepare(edge: &Edge, args: &EdgeArgs) -> Result<Prepared, SetupError> {
     Ok(match edge {
         Edge::Gateway(_) => {
-            let config = GatewayConfig::parse(&text).map_err(|error| with_path(&error))?;
+            let config = load_config(&args.config, GatewayConfig::parse)?;
             let clients = listen("client_listen", config.client_listen)?;
             let peers = listen("peer_listen", config.peer_listen)?;
             Prepared::Gateway(Box::new(config), [clients, peers])
         }
         Edge::Directory(_) => {
-            let config = DiscoveryConfig::parse(&text).map_err(|error| with_path(&error))?;
+            let config = load_config(&args.config, DiscoveryConfig::parse)?;
             let listener = listen("listen", config.listen)?;
             Prepared::Directory(config, listener)
         }
         Edge::StatusPage(_) => {
-            let config = PageConfig::parse(&text).map_err(|error| with_path(&error))?;
+            let config = load_config(&args.config, PageConfig::parse)?;
             let disk = config.data_dir.as_ref().map(|dir| {
-                let disk = RealDisk::open(dir);
-                disk.map_err(|error| with_path(&format!("data_dir is {}: {error}", dir.display())))
+                let disk = RealDisk::open(dir).map_err(|error| SetupError::DataDir(dir.clone(), error.into()));
+                disk.map_err(|error| SetupError::Config(args.config.clone(), error.into()))
             });
             let disk = disk.transpose()?.map(|disk| Arc::new(disk) as Arc<dyn Disk>);
             let listener = listen("listen", config.listen)?;
@@ -131,8 +120,8 @@ fn prepare(edge: &Edge, args: &EdgeArgs) -> Result<Prepared, String> {
     })
 }
 
-fn listen(key: &str, address: SocketAddr) -> Result<StdListener, String> {
-    let listen_error = |error: io::Error| format!("{key} is {address}: {error}; choose a free address on this machine");
+fn listen(key: &'static str, address: SocketAddr) -> Result<StdListener, SetupError> {
+    let listen_error = |error| SetupError::Listen(key, address, error);
     let listener = StdListener::bind(address).map_err(listen_error)?;
     listener.set_nonblocking(true).map_err(listen_error)?;
     Ok(listener)

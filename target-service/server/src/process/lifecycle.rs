@@ -12,6 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::{
     args::Args,
     running::{Ended, RunningNode, StartError, grpc_runtime, real_disk},
+    setup::SetupError,
     telemetry::Telemetry,
 };
 
@@ -112,15 +113,15 @@ pub(super) fn fail(code: u8, why: &dyn std::fmt::Display) -> ExitCode {
 
 /// Asks the kernel to kill this process when its parent dies, and checks that the parent is still alive.
 #[cfg(target_os = "linux")]
-pub(super) fn die_with(parent: i32) -> Result<(), String> {
+pub(super) fn die_with(parent: i32) -> Result<(), SetupError> {
     nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)
-        .map_err(|error| format!("--die-with-parent {parent}: {error}"))?;
+        .map_err(|error| SetupError::WatchParent(parent, error.into()))?;
     still_child_of(parent)
 }
 
 /// Polls the parent from a thread, because this platform has no parent-death signal.
 #[cfg(not(target_os = "linux"))]
-pub(super) fn die_with(parent: i32) -> Result<(), String> {
+pub(super) fn die_with(parent: i32) -> Result<(), SetupError> {
     use std::{process, sync::mpsc, thread, time::Duration};
     still_child_of(parent)?;
     let watch = move || {
@@ -135,17 +136,14 @@ pub(super) fn die_with(parent: i32) -> Result<(), String> {
     let started = thread::Builder::new().name("parent".to_owned()).spawn(watch);
     started
         .map(drop)
-        .map_err(|error| format!("--die-with-parent {parent}: {error}"))
+        .map_err(|error| SetupError::WatchParent(parent, error.into()))
 }
 
-fn still_child_of(parent: i32) -> Result<(), String> {
+fn still_child_of(parent: i32) -> Result<(), SetupError> {
     let now = getppid().as_raw();
     if now == parent {
         Ok(())
     } else {
-        Err(format!(
-            "--die-with-parent {parent}: the parent process is {now}; the given process has died or is not the \
-             parent"
-        ))
+        Err(SetupError::WrongParent(parent, now))
     }
 }

@@ -5,6 +5,8 @@ use std::{env, io};
 use tracing::Subscriber;
 use tracing_subscriber::{EnvFilter, Layer, fmt, registry::LookupSpan};
 
+use super::setup::SetupError;
+
 /// Environment variable that selects the log format.
 const FORMAT: &str = "LOG_FORMAT";
 
@@ -17,7 +19,7 @@ pub(super) fn filter() -> EnvFilter {
 ///
 /// # Errors
 /// Fails on any other value.
-pub(super) fn layer<S>() -> Result<Box<dyn Layer<S> + Send + Sync>, String>
+pub(super) fn layer<S>() -> Result<Box<dyn Layer<S> + Send + Sync>, SetupError>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
@@ -25,6 +27,6 @@ where
     match env::var(FORMAT).as_deref().unwrap_or("text") {
         "text" | "" => Ok(plain.boxed()),
         "json" => Ok(plain.json().boxed()),
-        other => Err(format!("invalid {FORMAT}={other}; expected `text` or `json`")),
+        other => Err(SetupError::LogFormat(other.to_owned())),
     }
 }

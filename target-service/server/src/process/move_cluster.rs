@@ -61,10 +61,30 @@ struct Move {
     abort: bool,
 }
 
-fn parse_member(text: &str) -> Result<(u64, String), String> {
+/// Why a cluster move did not complete.
+#[derive(Debug, thiserror::Error)]
+enum MoveError {
+    #[error("invalid member {0:?}; expected ID=HOST:PORT")]
+    InvalidMember(String),
+    #[error("{address}: {message}")]
+    Invalid { address: String, message: String },
+    #[error("{address}: {source}")]
+    Call { address: String, source: Box<CallError> },
+    #[error("no node knows of a move to {0:?}")]
+    Unknown(String),
+    #[error("aborted; this cluster keeps serving: {0}")]
+    Aborted(String),
+    #[error(
+        "no status received for {RESPONSE_TIMEOUT:?}; the move continues on its own, so run this command again to \
+     follow it"
+    )]
+    NoStatus,
+}
+
+fn parse_member(text: &str) -> Result<(u64, String), MoveError> {
     let parts = text.split_once('=');
     let known = parts.and_then(|(id, address)| Some((id.parse().ok()?, address.to_owned())));
-    known.ok_or_else(|| format!("invalid member {text:?}; expected ID=HOST:PORT"))
+    known.ok_or_else(|| MoveError::InvalidMember(text.to_owned()))
 }
 
 /// Runs the subcommand. `args` starts with its name.
@@ -95,17 +115,25 @@ struct Cluster {
 
 impl Cluster {
     /// Tries the nodes in turn until the placement leader accepts or rejects the request.
-    async fn call_leader<T>(&self, ask: impl AsyncFn(u64) -> Result<T, CallError>) -> Result<T, String> {
+    async fn call_leader<T>(&self, ask: impl AsyncFn(u64) -> Result<T, CallError>) -> Result<T, MoveError> {
         let deadline = self.clock.now() + RESPONSE_TIMEOUT;
         loop {
-            let mut last = String::new();
+            let mut last = MoveError::NoStatus;
             for (node, address) in &self.addresses {
                 match ask(*node).await {
                     Ok(answer) => return Ok(answer),
                     Err(CallError::Refused(refusal)) if refusal.reason == Reason::Invalid => {
-                        return Err(format!("{address}: {}", refusal.message));
+                        return Err(MoveError::Invalid {
+                            address: address.clone(),
+                            message: refusal.message,
+                        });
                     }
-                    Err(error) => last = format!("{address}: {error}"),
+                    Err(error) => {
+                        last = MoveError::Call {
+                            address: address.clone(),
+                            source: Box::new(error),
+                        }
+                    }
                 }
             }
             if self.clock.now() >= deadline {
@@ -128,7 +156,7 @@ impl Cluster {
     }
 }
 
-async fn execute(it: &Move) -> Result<String, String> {
+async fn execute(it: &Move) -> Result<String, MoveError> {
     let addresses: BTreeMap<u64, String> = (0..).zip(it.ask.iter().cloned()).collect();
     let cluster = Cluster {
         client: Client::new(Channels::new(addresses.clone(), ChannelOptions::default())),
@@ -137,7 +165,7 @@ async fn execute(it: &Move) -> Result<String, String> {
     };
     if it.abort {
         let known = cluster.current_move().await.filter(|known| known.cluster == it.to);
-        let known = known.ok_or_else(|| format!("no node knows of a move to {:?}", it.to))?;
+        let known = known.ok_or_else(|| MoveError::Unknown(it.to.clone()))?;
         cluster
             .call_leader(async |node| cluster.client.abort_operation(node, known.id).await)
             .await?;
@@ -179,16 +207,13 @@ async fn execute(it: &Move) -> Result<String, String> {
                 OperationPhase::Done => return Ok(how_to_open(&known)),
                 OperationPhase::Aborted if it.abort => return Ok("aborted; this cluster keeps serving".to_owned()),
                 OperationPhase::Aborted => {
-                    return Err(format!("aborted; this cluster keeps serving: {}", known.reason));
+                    return Err(MoveError::Aborted(known.reason));
                 }
                 _ => {}
             }
         }
         if now.saturating_sub(last_seen) >= RESPONSE_TIMEOUT {
-            return Err(format!(
-                "no status received for {RESPONSE_TIMEOUT:?}; the move continues on its own, so run this command again \
-                 to follow it"
-            ));
+            return Err(MoveError::NoStatus);
         }
         cluster.clock.sleep(POLL_INTERVAL).await;
     }
@@ -235,9 +260,15 @@ mod tests {
 
     #[test]
     fn parses_member_id_and_address() {
-        assert_eq!(parse_member("4=10.0.1.1:7001"), Ok((4, "10.0.1.1:7001".to_owned())));
+        assert_eq!(
+            parse_member("4=10.0.1.1:7001").unwrap(),
+            (4, "10.0.1.1:7001".to_owned())
+        );
         for bad in ["4", "=a:1", "x=a:1"] {
-            assert!(parse_member(bad).unwrap_err().contains("ID=HOST:PORT"), "{bad}");
+            assert!(
+                parse_member(bad).unwrap_err().to_string().contains("ID=HOST:PORT"),
+                "{bad}"
+            );
         }
     }
 

@@ -303,6 +303,16 @@ fn print_line(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
+/// No node reported the placement.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "no node answered ({}); pass the client addresses (`client_listen`) of running nodes with --at",
+    .errors.join("; ")
+)]
+struct NoAnswer {
+    errors: Vec<String>,
+}
+
 /// The nodes given with `--at`.
 struct Nodes {
     client: Client,
@@ -328,7 +338,7 @@ impl Nodes {
 
     /// Returns the most authoritative placement status: the leader's, or else the newest. Also returns that node's
     /// index and whether it leads.
-    async fn best(&self) -> Result<(u64, bool, PlacementStatus), String> {
+    async fn best(&self) -> Result<(u64, bool, PlacementStatus), NoAnswer> {
         let mut best: Option<((bool, u64, u64), u64, PlacementStatus)> = None;
         let (mut errors, mut asked) = (Vec::new(), Vec::new());
         for (&at, address) in &self.addresses {
@@ -347,10 +357,7 @@ impl Nodes {
         }
         match best {
             Some(((leads, ..), at, placement)) => Ok((at, leads, placement)),
-            None => Err(format!(
-                "no node answered ({}); pass the client addresses (`client_listen`) of running nodes with --at",
-                errors.join("; ")
-            )),
+            None => Err(NoAnswer { errors }),
         }
     }
 
@@ -377,7 +384,7 @@ impl Nodes {
                     }
                 },
                 Ok((_, false, placement)) => (UNREACHABLE, explain_missing_leader(&placement, &self.addresses)),
-                Err(why) => (UNREACHABLE, why),
+                Err(why) => (UNREACHABLE, why.to_string()),
             };
             if self.clock.now() >= deadline {
                 return Err(failed);
@@ -405,7 +412,7 @@ impl Nodes {
                      operations"
                         .to_owned(),
                 )),
-                (None, Err(why)) => Some((UNREACHABLE, why)),
+                (None, Err(why)) => Some((UNREACHABLE, why.to_string())),
             };
             if let Some(summary) = found {
                 let changed = last_printed.as_ref().is_none_or(|(before, at)| {

@@ -5,14 +5,15 @@ use std::{
     fmt, fs, io,
     net::{SocketAddr, TcpListener as StdListener},
     panic::{AssertUnwindSafe, catch_unwind},
+    path::PathBuf,
     sync::Arc,
     thread,
     time::Duration,
 };
 
 use chat_node as node;
-use chat_node::{Call, ClientApi as _, Identity, NodeConfig, NodeDeps, NodeHandle};
-use chat_state::env::{Clock, Disk, RealDisk, Streams, VolatileDisk};
+use chat_node::{BackupDirError, Call, ClientApi as _, Identity, NodeConfig, NodeDeps, NodeHandle};
+use chat_state::env::{Clock, Disk, DiskError, RealDisk, Streams, VolatileDisk};
 use firedrill_proto::chat::v1::StatusRequest;
 use tokio::{
     net::TcpListener,
@@ -21,7 +22,9 @@ use tokio::{
     task::JoinHandle,
 };
 
-use crate::grpc::{ClientPlaneOptions, PeerOptions, PeerTransport, PeerValidator, serve_clients, serve_peers};
+use crate::grpc::{
+    ClientPlaneOptions, PeerFileError, PeerOptions, PeerTransport, PeerValidator, serve_clients, serve_peers,
+};
 
 /// Number of gRPC worker threads.
 const GRPC_THREADS: usize = 2;
@@ -73,6 +76,29 @@ pub enum StartError {
     Ended(Ended),
 }
 
+/// Why a node's thread failed.
+#[derive(Debug, thiserror::Error)]
+enum LoopError {
+    #[error(transparent)]
+    Runtime(io::Error),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error(transparent)]
+    Identity(#[from] node::IdentityError),
+    #[error(transparent)]
+    Peers(#[from] PeerFileError),
+    #[error(transparent)]
+    Node(node::NodeError),
+    #[error("bootstrap_permit {}: {source}", .permit.display())]
+    ReadPermit { permit: PathBuf, source: io::Error },
+    #[error(
+    "failed to remove bootstrap_permit {}: {source}; while it exists, losing the data directory would bootstrap \
+     a new cluster",
+    .permit.display()
+)]
+    RemovePermit { permit: PathBuf, source: io::Error },
+}
+
 /// A node that serves on its own threads. Dropping it simulates a crash: its connections break and its loop stops
 /// immediately.
 #[derive(Debug)]
@@ -103,25 +129,25 @@ pub(super) fn grpc_runtime() -> Result<Runtime, StartError> {
 }
 
 /// Returns a function that opens the data directory, behind a volatile write cache if one is configured.
-pub(super) fn real_disk(config: &NodeConfig) -> impl FnOnce() -> Result<Arc<dyn Disk>, String> + Send + use<> {
+pub(super) fn real_disk(config: &NodeConfig) -> impl FnOnce() -> Result<Arc<dyn Disk>, DiskError> + Send + use<> {
     let (data_dir, volatile) = (config.data_dir.clone(), config.volatile_write_cache);
     move || {
-        let disk = Arc::new(RealDisk::open(data_dir).map_err(|error| error.to_string())?);
+        let disk = Arc::new(RealDisk::open(data_dir)?);
         if !volatile {
             return Ok(disk);
         }
-        let disk = VolatileDisk::open(disk).map_err(|error| error.to_string())?;
+        let disk = VolatileDisk::open(disk)?;
         Ok(Arc::new(disk))
     }
 }
 
 /// Opens the node's own subdirectory of `backup_dir`, so that nodes can share the parent. An error disables backups but
 /// does not stop the node.
-fn backup_disk(config: &NodeConfig) -> Result<Option<Arc<dyn Disk>>, String> {
+fn backup_disk(config: &NodeConfig) -> Result<Option<Arc<dyn Disk>>, BackupDirError> {
     let Some(dir) = &config.backup_dir else { return Ok(None) };
     let disk = RealDisk::open(dir.join(format!("node-{}", config.node)));
     let disk = disk.map_err(|error| {
-        let why = format!("its backup_dir is unusable: {error}");
+        let why = BackupDirError(error.into());
         tracing::warn!(%why, "backups are disabled on this node");
         why
     })?;
@@ -161,7 +187,7 @@ impl RunningNode {
         config: NodeConfig,
         clients: StdListener,
         peers: StdListener,
-        disk: impl FnOnce() -> Result<Arc<dyn Disk>, String> + Send + 'static,
+        disk: impl FnOnce() -> Result<Arc<dyn Disk>, DiskError> + Send + 'static,
         grpc: Runtime,
     ) -> Result<Self, StartError> {
         let (clients, client_address) = listener(&grpc, clients, "client_listen", config.client_listen)?;
@@ -180,12 +206,12 @@ impl RunningNode {
                 let runtime = Builder::new_current_thread()
                     .enable_all()
                     .build()
-                    .map_err(|error| error.to_string())?;
+                    .map_err(LoopError::Runtime)?;
                 runtime.block_on(async move {
                     let disk = disk()?;
                     let mut config = config;
                     config.bootstrap |= has_bootstrap_permit(&config)?;
-                    let own = Identity::open(&config, &*disk, &clock).map_err(|error| error.to_string())?;
+                    let own = Identity::open(&config, &*disk, &clock)?;
                     consume_permit(&config)?;
                     let mut agreed = config.cluster_wide_settings();
                     if !own.origin.is_empty() {
@@ -193,8 +219,7 @@ impl RunningNode {
                         agreed.insert("origin".to_owned(), own.origin.clone());
                     }
                     let backups = backup_disk(&config);
-                    let validator = PeerValidator::open(own, agreed, config.versions.speaks(), Arc::clone(&disk))
-                        .map_err(|error| error.to_string())?;
+                    let validator = PeerValidator::open(own, agreed, config.versions.speaks(), Arc::clone(&disk))?;
                     transport.set_validator(validator);
                     let parts = NodeDeps {
                         clock,
@@ -208,7 +233,7 @@ impl RunningNode {
                     tokio::select! {
                         biased;
                         _ = killed => Ok(()),
-                        outcome = run => outcome.map_err(|error| error.to_string()),
+                        outcome = run => outcome.map_err(LoopError::Node),
                     }
                 })
             }
@@ -218,7 +243,7 @@ impl RunningNode {
             .spawn(move || {
                 let outcome = match catch_unwind(AssertUnwindSafe(run_loop)) {
                     Ok(Ok(())) => Ended::Stopped,
-                    Ok(Err(why)) => Ended::Failed(why),
+                    Ok(Err(error)) => Ended::Failed(error.to_string()),
                     Err(panic) => Ended::Panicked(panic_message(panic.as_ref())),
                 };
                 exit_sender.send_replace(Some(outcome));
@@ -372,27 +397,27 @@ impl Drop for RunningNode {
 }
 
 /// Returns whether the bootstrap permit file exists.
-fn has_bootstrap_permit(config: &NodeConfig) -> Result<bool, String> {
+fn has_bootstrap_permit(config: &NodeConfig) -> Result<bool, LoopError> {
     let Some(permit) = &config.bootstrap_permit else {
         return Ok(false);
     };
-    permit
-        .try_exists()
-        .map_err(|error| format!("bootstrap_permit {}: {error}", permit.display()))
+    permit.try_exists().map_err(|source| LoopError::ReadPermit {
+        permit: permit.clone(),
+        source,
+    })
 }
 
 /// Removes the bootstrap permit once the node's identity is durable, so that a lost data directory cannot bootstrap a
 /// second cluster.
-fn consume_permit(config: &NodeConfig) -> Result<(), String> {
+fn consume_permit(config: &NodeConfig) -> Result<(), LoopError> {
     let Some(permit) = config.bootstrap_permit.as_ref().filter(|_| config.bootstrap) else {
         return Ok(());
     };
     match fs::remove_file(permit) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(format!(
-            "failed to remove bootstrap_permit {}: {error}; while it exists, losing the data directory would \
-             bootstrap a new cluster",
-            permit.display()
-        )),
+        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(LoopError::RemovePermit {
+            permit: permit.clone(),
+            source,
+        }),
         _ => Ok(()),
     }
 }

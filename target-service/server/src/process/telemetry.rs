@@ -20,7 +20,7 @@ use opentelemetry_sdk::{
 };
 use tracing_subscriber::{layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
-use super::{logs, sampler::CallSampler};
+use super::{logs, sampler::CallSampler, setup::SetupError};
 
 /// Timeout of the final flush on shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,7 +60,7 @@ impl Telemetry {
     ///
     /// # Errors
     /// Fails if the environment variables are invalid.
-    pub(super) fn start(config: &NodeConfig) -> Result<Self, String> {
+    pub(super) fn start(config: &NodeConfig) -> Result<Self, SetupError> {
         let sampler =
             (wants_spans() && env::var_os("OTEL_TRACES_SAMPLER").is_none()).then(|| CallSampler::new(Clock::system()));
         let spans = match wants_spans() {
@@ -125,12 +125,8 @@ fn resource(config: &NodeConfig) -> Resource {
     resource.build()
 }
 
-fn setup_error(error: impl std::fmt::Display) -> String {
-    format!("failed to set up the OTLP exporter from the OTEL_* variables: {error}")
-}
-
-fn meters(config: &NodeConfig) -> Result<SdkMeterProvider, String> {
-    let exporter = MetricExporter::builder().with_tonic().build().map_err(setup_error)?;
+fn meters(config: &NodeConfig) -> Result<SdkMeterProvider, SetupError> {
+    let exporter = MetricExporter::builder().with_tonic().build()?;
     let mut reader = PeriodicReader::builder(exporter);
     if env::var_os("OTEL_METRIC_EXPORT_INTERVAL").is_none() {
         reader = reader.with_interval(METRIC_EXPORT_INTERVAL);
@@ -139,8 +135,8 @@ fn meters(config: &NodeConfig) -> Result<SdkMeterProvider, String> {
     Ok(provider.with_reader(reader.build()).build())
 }
 
-fn provider(config: &NodeConfig, sampler: Option<CallSampler>) -> Result<SdkTracerProvider, String> {
-    let exporter = SpanExporter::builder().with_tonic().build().map_err(setup_error)?;
+fn provider(config: &NodeConfig, sampler: Option<CallSampler>) -> Result<SdkTracerProvider, SetupError> {
+    let exporter = SpanExporter::builder().with_tonic().build()?;
     let mut batch = BatchConfigBuilder::default();
     if env::var_os("OTEL_BSP_SCHEDULE_DELAY").is_none() {
         batch = batch.with_scheduled_delay(SPAN_EXPORT_INTERVAL);

@@ -59,12 +59,19 @@ impl fmt::Display for Mode {
     }
 }
 
-impl FromStr for Mode {
-    type Err = String;
+/// The text is not a [`Mode`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid registry mode {name:?}; expected digests or naive")]
+pub struct ParseModeError {
+    name: String,
+}
 
-    fn from_str(name: &str) -> Result<Self, String> {
+impl FromStr for Mode {
+    type Err = ParseModeError;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
         let found = Self::ALL.into_iter().find(|mode| mode.as_str() == name);
-        found.ok_or_else(|| format!("invalid registry mode {name:?}; expected digests or naive"))
+        found.ok_or_else(|| ParseModeError { name: name.to_owned() })
     }
 }
 

@@ -25,7 +25,7 @@ mod session_set;
 mod tests;
 
 pub use host::{Cost, Host, HostStatus};
-pub use member::{Member, MemberOptions, Mode};
+pub use member::{Member, MemberOptions, Mode, ParseModeError};
 pub use message::{Body, Envelope, Stamp, Update};
 
 /// Identifies a member of the registry.

@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use crate::client::CallError;
+
 /// The overall status that the page reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ServiceStatus {
@@ -42,12 +44,19 @@ impl fmt::Display for ServiceStatus {
     }
 }
 
-impl FromStr for ServiceStatus {
-    type Err = String;
+/// The text is not a [`ServiceStatus`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown status {name:?}")]
+pub struct ParseStatusError {
+    name: String,
+}
 
-    fn from_str(name: &str) -> Result<Self, String> {
+impl FromStr for ServiceStatus {
+    type Err = ParseStatusError;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
         let found = Self::ALL.into_iter().find(|status| status.as_str() == name);
-        found.ok_or_else(|| format!("unknown status {name:?}"))
+        found.ok_or_else(|| ParseStatusError { name: name.to_owned() })
     }
 }
 
@@ -112,8 +121,22 @@ const BASELINE_DECAY_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of reasons listed; the rest are counted.
 const REASONS_MAX: usize = 16;
 
+/// Why a node, gateway or shard failed a poll.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum PollError {
+    /// A call to a node or shard failed.
+    #[error(transparent)]
+    Call(#[from] CallError),
+    /// A gateway answered with an error.
+    #[error("{:?}: {}", .0.code(), .0.message())]
+    Status(#[from] tonic::Status),
+    /// No answer arrived within this time.
+    #[error("no answer within {} ms", .0.as_millis())]
+    TimedOut(Duration),
+}
+
 /// The latest observation of each component, with its time.
-type Observations<T> = BTreeMap<String, Option<(Duration, Result<T, String>)>>;
+type Observations<T> = BTreeMap<String, Option<(Duration, Result<T, PollError>)>>;
 
 /// The latest observations of all components of the service.
 #[derive(Clone, Debug)]
@@ -167,17 +190,17 @@ impl StatusBoard {
     }
 
     /// Records a node's backlog, or the error from polling it.
-    pub fn record_node(&mut self, name: &str, backlog: Result<u64, String>, now: Duration) {
+    pub fn record_node(&mut self, name: &str, backlog: Result<u64, PollError>, now: Duration) {
         record(&mut self.nodes, name, backlog, now);
     }
 
     /// Records a gateway's session count, or the error from polling it.
-    pub fn record_gateway(&mut self, name: &str, sessions: Result<u64, String>, now: Duration) {
+    pub fn record_gateway(&mut self, name: &str, sessions: Result<u64, PollError>, now: Duration) {
         record(&mut self.gateways, name, sessions, now);
     }
 
     /// Records the result of probing a shard through the user path.
-    pub fn record_probe(&mut self, shard: &str, served: Result<(), String>, now: Duration) {
+    pub fn record_probe(&mut self, shard: &str, served: Result<(), PollError>, now: Duration) {
         record(&mut self.probes, shard, served, now);
     }
 
@@ -316,7 +339,7 @@ impl StatusBoard {
 
     /// Returns whether a recent probe failed for every shard.
     fn all_probes_fail(&self, now: Duration) -> bool {
-        let fails = |observed: &Option<(Duration, Result<(), String>)>| {
+        let fails = |observed: &Option<(Duration, Result<(), PollError>)>| {
             observed
                 .as_ref()
                 .is_some_and(|(at, served)| self.fresh(*at, now) && served.is_err())
@@ -346,7 +369,7 @@ impl StatusBoard {
     }
 }
 
-fn record<T>(observed: &mut Observations<T>, name: &str, result: Result<T, String>, now: Duration) {
+fn record<T>(observed: &mut Observations<T>, name: &str, result: Result<T, PollError>, now: Duration) {
     // Ignore unknown names, so that the board cannot grow.
     if let Some(observed) = observed.get_mut(name) {
         *observed = Some((now, result));

@@ -13,5 +13,5 @@ mod checker;
 #[cfg(test)]
 mod tests;
 
-pub use board::{BoardOptions, Rule, ServiceStatus, StatusBoard, StatusReport};
+pub use board::{BoardOptions, ParseStatusError, PollError, Rule, ServiceStatus, StatusBoard, StatusReport};
 pub use checker::{ActualState, PageSample, Violation, false_all_clear};

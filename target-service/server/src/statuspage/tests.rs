@@ -23,11 +23,11 @@ fn board(rule: Rule) -> StatusBoard {
     StatusBoard::new(names("n", 3), names("gw", 2), names("shard", 2), options)
 }
 
-fn answers<T: Clone>(is: bool, value: T) -> Result<T, String> {
+fn answers<T: Clone>(is: bool, value: T) -> Result<T, PollError> {
     if is {
         Ok(value)
     } else {
-        Err("no answer within 300 ms".to_owned())
+        Err(PollError::TimedOut(Duration::from_millis(300)))
     }
 }
 
@@ -168,7 +168,7 @@ fn old_observations_become_unknown() {
     assert_eq!((blind.status, blind.as_of), (ServiceStatus::Unknown, Some(at(4000))));
     assert_eq!((blind.sessions, blind.backlog), (None, None));
     // A known failure takes precedence over missing information.
-    board.record_probe("shard1", Err("x".to_owned()), at(7002));
+    board.record_probe("shard1", answers(false, ()), at(7002));
     assert_eq!(board.evaluate(at(7003)).status, ServiceStatus::Degraded);
 }
 

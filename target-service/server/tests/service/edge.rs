@@ -533,7 +533,9 @@ fn discovery_services_share_only_the_queue() {
         let (_stops, stop) = watch::channel(false);
         let text = format!("listen = \"{at}\"\nanswers_per_second = 5\n[guests.shop]\nttl_ms = 70\n");
         let config = DiscoveryConfig::parse(&text).unwrap();
-        let invalid = DiscoveryConfig::parse(&text.replace("= 70", "= 0")).unwrap_err();
+        let invalid = DiscoveryConfig::parse(&text.replace("= 70", "= 0"))
+            .unwrap_err()
+            .to_string();
         assert!(invalid.contains("guests.shop.ttl_ms is 0"), "{invalid}");
         tokio::spawn(async move {
             serve_discovery(server_socket, &config, Clock::system(), stop)

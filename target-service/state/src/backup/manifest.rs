@@ -116,7 +116,36 @@ pub enum ManifestError {
     Missing,
     /// The manifest is corrupt.
     #[error("{FILE} is corrupt: {0}")]
-    Corrupt(String),
+    Corrupt(#[from] ManifestDefect),
+}
+
+/// What is wrong with a corrupt manifest.
+#[derive(Debug, thiserror::Error)]
+pub enum ManifestDefect {
+    /// The file has this many bytes, which exceeds the limit.
+    #[error("it has {0} bytes, the limit is {BYTES_MAX}")]
+    TooLarge(u64),
+    /// The file is not text.
+    #[error(transparent)]
+    Utf8(std::string::FromUtf8Error),
+    /// The last line is missing.
+    #[error("its checksum is missing")]
+    NoChecksum,
+    /// The checksum is wrong.
+    #[error("the checksum does not match")]
+    Checksum,
+    /// The body is not a manifest.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// It has another format version.
+    #[error("unsupported format {0}, expected {FORMAT}")]
+    Format(u32),
+    /// The listed shards repeat, or exceed the number of shards.
+    #[error("invalid shard list {0:?} for {1} shards")]
+    Shards(BTreeSet<u32>, u32),
+    /// This shard's tail ends before its snapshot.
+    #[error("shard {0} ends before it begins")]
+    Range(u32),
 }
 
 /// Joins a directory and a file name. An empty `dir` is the disk's root.
@@ -138,7 +167,7 @@ impl Manifest {
 
     /// Writes the manifest to `dir` atomically.
     pub(super) fn write(&self, disk: &dyn Disk, dir: &str) -> Result<(), ManifestError> {
-        let text = self.to_text().map_err(ManifestError::Corrupt)?;
+        let text = self.to_text()?;
         Ok(replace(disk, &join_path(dir, FILE), text.as_bytes())?)
     }
 
@@ -154,36 +183,34 @@ impl Manifest {
         let file = disk.open(&name)?;
         let bytes = file.len()?;
         if bytes > BYTES_MAX {
-            return Err(ManifestError::Corrupt(format!(
-                "it has {bytes} bytes, the limit is {BYTES_MAX}"
-            )));
+            return Err(ManifestDefect::TooLarge(bytes).into());
         }
-        let text = String::from_utf8(read_all(&*file)?).map_err(|error| ManifestError::Corrupt(error.to_string()))?;
+        let text = String::from_utf8(read_all(&*file)?).map_err(ManifestDefect::Utf8)?;
         Self::parse(&text).map_err(ManifestError::Corrupt)
     }
 
-    fn to_text(&self) -> Result<String, String> {
-        let body = serde_json::to_string_pretty(self).map_err(|error| error.to_string())?;
+    fn to_text(&self) -> Result<String, ManifestDefect> {
+        let body = serde_json::to_string_pretty(self)?;
         let checksum = crc32c::crc32c(body.as_bytes());
         Ok(format!("{body}\ncrc32c {checksum:08x}\n"))
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, ManifestDefect> {
         let ended = text.strip_suffix('\n').and_then(|text| text.rsplit_once('\n'));
-        let (body, last) = ended.ok_or("its checksum is missing")?;
+        let (body, last) = ended.ok_or(ManifestDefect::NoChecksum)?;
         if last != format!("crc32c {:08x}", crc32c::crc32c(body.as_bytes())) {
-            return Err("the checksum does not match".to_owned());
+            return Err(ManifestDefect::Checksum);
         }
-        let manifest: Self = serde_json::from_str(body).map_err(|error| error.to_string())?;
+        let manifest: Self = serde_json::from_str(body)?;
         if manifest.format != FORMAT {
-            return Err(format!("unsupported format {}, expected {FORMAT}", manifest.format));
+            return Err(ManifestDefect::Format(manifest.format));
         }
         let shards: BTreeSet<u32> = manifest.parts.iter().map(|part| part.shard).collect();
         if shards.len() != manifest.parts.len() || shards.last().is_some_and(|last| *last >= manifest.shards) {
-            return Err(format!("invalid shard list {shards:?} for {} shards", manifest.shards));
+            return Err(ManifestDefect::Shards(shards, manifest.shards));
         }
         match manifest.parts.iter().find(|part| part.last_index < part.index) {
-            Some(part) => Err(format!("shard {} ends before it begins", part.shard)),
+            Some(part) => Err(ManifestDefect::Range(part.shard)),
             None => Ok(manifest),
         }
     }
@@ -245,7 +272,7 @@ mod tests {
             let mut bytes = it.to_text().unwrap().into_bytes();
             let at = flip.index(bytes.len());
             bytes[at] ^= 1 << bit;
-            let damaged = String::from_utf8(bytes).map_err(|error| error.to_string());
+            let damaged = String::from_utf8(bytes).map_err(ManifestDefect::Utf8);
             prop_assert!(damaged.and_then(|text| Manifest::parse(&text)).is_err());
         }
 

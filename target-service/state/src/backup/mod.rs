@@ -21,7 +21,7 @@ mod manifest;
 pub mod tail;
 mod writer;
 
-pub use check::{VerifiedBackup, check};
-pub use manifest::{Manifest, ManifestError, ShardBackup, Successor};
+pub use check::{CheckError, FileError, VerifiedBackup, check};
+pub use manifest::{Manifest, ManifestDefect, ManifestError, ShardBackup, Successor};
 pub use tail::{Batch, OutboxPositions};
 pub use writer::{Phase, Writer, WriterError};

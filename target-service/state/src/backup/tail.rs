@@ -6,7 +6,7 @@
 use firedrill_proto::chat::v1::LogEntry;
 use prost::Message;
 
-use crate::env::DiskFile;
+use crate::env::{DiskError, DiskFile};
 
 const HEADER: usize = 8;
 
@@ -54,6 +54,45 @@ impl Batch {
     }
 }
 
+/// Why a tail file cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum TailError {
+    /// It has no records.
+    #[error("the tail is empty")]
+    Empty,
+    /// A record is invalid.
+    #[error("byte {at}: {source}")]
+    Record {
+        /// The offset of the record.
+        at: u64,
+        /// What is wrong with it.
+        source: RecordDefect,
+    },
+}
+
+/// What is wrong with a record of a tail file.
+#[derive(Debug, thiserror::Error)]
+pub enum RecordDefect {
+    /// The disk failed.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The file ends within the header.
+    #[error("truncated record header")]
+    TruncatedHeader,
+    /// The file ends within the payload.
+    #[error("a record extends beyond the end of the file")]
+    TruncatedPayload,
+    /// The payload is corrupt.
+    #[error("the checksum does not match")]
+    Checksum,
+    /// The payload is not a batch.
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+    /// The batch does not continue the log.
+    #[error("the batch does not follow the previous one")]
+    OutOfOrder,
+}
+
 /// Reads a tail file one batch at a time.
 pub struct Reader<'a> {
     file: &'a dyn DiskFile,
@@ -89,36 +128,34 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// Returns the offset and a description of the problem.
-    pub fn next_batch(&mut self) -> Result<Option<Batch>, String> {
+    pub fn next_batch(&mut self) -> Result<Option<Batch>, TailError> {
         let at = self.at;
-        let bad = |what: &str| format!("byte {at}: {what}");
+        let bad = |defect| TailError::Record { at, source: defect };
         if at == self.len {
             return match self.last {
                 Some(_) => Ok(None),
-                None => Err("the tail is empty".to_owned()),
+                None => Err(TailError::Empty),
             };
         }
         let mut header = [0; HEADER];
         if self.len - at < HEADER as u64 {
-            return Err(bad("truncated record header"));
+            return Err(bad(RecordDefect::TruncatedHeader));
         }
-        self.file
-            .read_at(at, &mut header)
-            .map_err(|error| bad(&error.to_string()))?;
+        self.file.read_at(at, &mut header).map_err(|error| bad(error.into()))?;
         let [a, b, c, d, e, f, g, h] = header;
         let (len, checksum) = (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]));
         let start = at + HEADER as u64;
         if u64::from(len) > self.len - start {
-            return Err(bad("a record extends beyond the end of the file"));
+            return Err(bad(RecordDefect::TruncatedPayload));
         }
         let mut payload = vec![0; len as usize];
         self.file
             .read_at(start, &mut payload)
-            .map_err(|error| bad(&error.to_string()))?;
+            .map_err(|error| bad(error.into()))?;
         if crc32c::crc32c(&payload) != checksum {
-            return Err(bad("the checksum does not match"));
+            return Err(bad(RecordDefect::Checksum));
         }
-        let batch = Batch::decode(payload.as_slice()).map_err(|error| bad(&error.to_string()))?;
+        let batch = Batch::decode(payload.as_slice()).map_err(|error| bad(error.into()))?;
         let follows = match (self.last, batch.entries.first(), batch.entries.last()) {
             (None, None, None) => true,
             (Some(last), Some(first), Some(end)) => {
@@ -130,7 +167,7 @@ impl<'a> Reader<'a> {
             _ => false,
         };
         if !follows {
-            return Err(bad("the batch does not follow the previous one"));
+            return Err(bad(RecordDefect::OutOfOrder));
         }
         self.last = Some(batch.end);
         self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, &header), &payload);
@@ -146,7 +183,7 @@ mod tests {
     use super::*;
     use crate::env::{Disk as _, SimDisk};
 
-    fn read(bytes: &[u8]) -> Result<Vec<Batch>, String> {
+    fn read(bytes: &[u8]) -> Result<Vec<Batch>, TailError> {
         let disk = SimDisk::new();
         let file = disk.create("tail").unwrap();
         file.append(bytes).unwrap();
@@ -204,7 +241,7 @@ mod tests {
         ) {
             let all = batches(&sizes);
             let mut bytes = written(&all);
-            prop_assert_eq!(read(&bytes), Ok(all));
+            prop_assert_eq!(read(&bytes).unwrap(), all);
             let at = flip.index(bytes.len());
             bytes[at] ^= 1 << bit;
             prop_assert!(read(&bytes).is_err());
@@ -215,9 +252,14 @@ mod tests {
     fn gaps_and_torn_end_are_rejected() {
         let all = batches(&[2, 2]);
         let bytes = written(&all);
-        assert!(read(&bytes[..bytes.len() - 1]).unwrap_err().contains("beyond the end"));
+        assert!(
+            read(&bytes[..bytes.len() - 1])
+                .unwrap_err()
+                .to_string()
+                .contains("beyond the end")
+        );
         let gap = written(&[all[0].clone(), all[2].clone()]);
-        assert!(read(&gap).unwrap_err().contains("does not follow"));
+        assert!(read(&gap).unwrap_err().to_string().contains("does not follow"));
         assert!(read(&[]).is_err());
     }
 }

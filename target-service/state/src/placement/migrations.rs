@@ -132,8 +132,23 @@ const fn next_phase(goal: &Goal, phase: OperationPhase) -> Option<OperationPhase
     }
 }
 
+/// Why a goal does not apply to the nodes that it names.
+#[derive(Debug, thiserror::Error)]
+enum NodesError {
+    #[error("zone {0:?} has no known node that is not already drained")]
+    NothingToDrain(String),
+    #[error("zone {0:?} has no known drained node")]
+    NothingDrained(String),
+    #[error("the migration names no node")]
+    Empty,
+    #[error("node {0} was removed: its id cannot be reused")]
+    Removed(u64),
+    #[error("node {node} is {}", .state.as_str_name().to_ascii_lowercase())]
+    WrongState { node: u64, state: NodeState },
+}
+
 /// Returns the nodes whose state `goal` changes, or why it cannot change them.
-fn affected_nodes(map: &PlacementMap, goal: &Goal) -> Result<Vec<u64>, String> {
+fn affected_nodes(map: &PlacementMap, goal: &Goal) -> Result<Vec<u64>, NodesError> {
     let mut nodes = match goal {
         Goal::DrainNodes(it) => it.nodes.clone(),
         Goal::RemoveNodes(it) => it.nodes.clone(),
@@ -154,9 +169,9 @@ fn affected_nodes(map: &PlacementMap, goal: &Goal) -> Result<Vec<u64>, String> {
     nodes.dedup();
     if nodes.is_empty() {
         return Err(match goal {
-            Goal::DrainZone(it) => format!("zone {:?} has no known node that is not already drained", it.zone),
-            Goal::ReturnZone(it) => format!("zone {:?} has no known drained node", it.zone),
-            _ => "the migration names no node".to_owned(),
+            Goal::DrainZone(it) => NodesError::NothingToDrain(it.zone.clone()),
+            Goal::ReturnZone(it) => NodesError::NothingDrained(it.zone.clone()),
+            _ => NodesError::Empty,
         });
     }
     for &node in &nodes {
@@ -168,10 +183,9 @@ fn affected_nodes(map: &PlacementMap, goal: &Goal) -> Result<Vec<u64>, String> {
             _ => true,
         };
         if node == 0 || !fits {
-            let node_state = node_state.as_str_name().to_ascii_lowercase();
-            return Err(match node_state.as_str() {
-                "removed" => format!("node {node} was removed: its id cannot be reused"),
-                _ => format!("node {node} is {node_state}"),
+            return Err(match node_state {
+                NodeState::Removed => NodesError::Removed(node),
+                state => NodesError::WrongState { node, state },
             });
         }
     }
@@ -238,10 +252,12 @@ impl Machine {
                     return Err(Reply::Invalid(message));
                 }
             }
-            Goal::RollOut(it) => roll_out::check(it).map_err(Reply::Invalid)?,
+            Goal::RollOut(it) => roll_out::check(it).map_err(|error| Reply::Invalid(error.to_string()))?,
             _ => {}
         }
-        affected_nodes(map, wanted).map(Err).map_err(Reply::Invalid)
+        affected_nodes(map, wanted)
+            .map(Err)
+            .map_err(|error| Reply::Invalid(error.to_string()))
     }
 
     pub(super) fn begin_migration(&mut self, begin: BeginMigration, index: u64) -> Reply {

@@ -16,20 +16,29 @@ use super::{
 /// Maximum size of a release name.
 const RELEASE_MAX: usize = 64;
 
+/// Why a rollout request is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RollOutError {
+    #[error("a rollout needs 1 to {STAGES_MAX} stages, each with at least one node")]
+    Stages,
+    #[error("node {0} is listed twice")]
+    DuplicateNode(u64),
+    #[error("{0:?} is not a valid release name")]
+    Release(String),
+}
+
 /// Validates a rollout request.
-pub(super) fn check(request: &RollOut) -> Result<(), String> {
+pub(super) fn check(request: &RollOut) -> Result<(), RollOutError> {
     let (stages, to) = (&request.stages, &request.to);
     if !(1..=STAGES_MAX as usize).contains(&stages.len()) || stages.iter().any(|stage| stage.nodes.is_empty()) {
-        return Err(format!(
-            "a rollout needs 1 to {STAGES_MAX} stages, each with at least one node"
-        ));
+        return Err(RollOutError::Stages);
     }
     let mut seen = BTreeSet::new();
     if let Some(twice) = stages.iter().flat_map(|it| &it.nodes).find(|node| !seen.insert(**node)) {
-        return Err(format!("node {twice} is listed twice"));
+        return Err(RollOutError::DuplicateNode(*twice));
     }
     if to.len() > RELEASE_MAX || !to.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(format!("{to:?} is not a valid release name"));
+        return Err(RollOutError::Release(to.clone()));
     }
     Ok(())
 }

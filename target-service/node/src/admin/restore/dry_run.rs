@@ -23,7 +23,7 @@ pub fn dry_run_restore(
     let (_, held) = held(config)?;
     disk.map_or(Ok(()), check_empty)?;
     let directories: Vec<(&dyn Disk, &str)> = from.iter().map(|disk| (&**disk, "")).collect();
-    let checked = backup::check(&directories).map_err(RestoreError::Incompatible)?;
+    let checked = backup::check(&directories)?;
     let tail_entries = |shard: &u32| checked.ends.get(shard)?.checked_sub(parts.get(shard)?.1.index);
     Ok(RestoreSummary {
         id: shares

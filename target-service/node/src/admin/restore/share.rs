@@ -127,7 +127,7 @@ pub(super) async fn scan_tail(
     let file = open(share, &name, part.tail_bytes)?;
     let (mut timeline, mut reader) = (Timeline::default(), Reader::new(&*file, part.tail_bytes));
     let (mut first, mut last, mut read) = (None, None, 0);
-    while let Some(batch) = reader.next_batch().map_err(damaged)? {
+    while let Some(batch) = reader.next_batch().map_err(|error| damaged(error.to_string()))? {
         meter.read(reader.at() - read).await;
         read = reader.at();
         timeline.push(batch.end, &batch.marks);
@@ -156,7 +156,10 @@ pub(super) async fn replay_to(
     let name = ShardBackup::tail_file(part.shard);
     let file = open(share, &name, part.tail_bytes)?;
     let (mut reader, mut read) = (Reader::new(&*file, part.tail_bytes), 0);
-    while let Some(batch) = reader.next_batch().map_err(|what| share.damaged(&name, what))? {
+    while let Some(batch) = reader
+        .next_batch()
+        .map_err(|error| share.damaged(&name, error.to_string()))?
+    {
         if batch.end > end {
             break;
         }

@@ -27,6 +27,19 @@ pub(super) enum Record {
     Forgotten,
 }
 
+/// Why a frame's payload is not a valid record.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RecordError {
+    #[error("a record of kind {kind} does not parse: {source}")]
+    Decode { kind: u8, source: prost::DecodeError },
+    #[error("a record of kind {kind} has {bytes} bytes")]
+    Length { kind: u8, bytes: usize },
+    #[error("entry {0} is out of order")]
+    OutOfOrder(u64),
+    #[error("records of kind {0} are not known to this version")]
+    UnknownKind(u8),
+}
+
 impl Record {
     const fn kind(&self) -> u8 {
         match self {
@@ -65,13 +78,16 @@ impl Record {
     }
 
     /// Decodes a record. Its checksum is valid, but another version may have written it.
-    pub(super) fn read(kind: u8, payload: &[u8]) -> Result<Self, String> {
-        let decode = |e: prost::DecodeError| format!("a record of kind {kind} does not parse: {e}");
+    pub(super) fn read(kind: u8, payload: &[u8]) -> Result<Self, RecordError> {
+        let decode = |source| RecordError::Decode { kind, source };
         let pair = || {
             let (index, term) = payload.split_first_chunk::<8>()?;
             Some((u64::from_le_bytes(*index), u64::from_le_bytes(term.try_into().ok()?)))
         };
-        let bad_length = || format!("a record of kind {kind} has {} bytes", payload.len());
+        let bad_length = || RecordError::Length {
+            kind,
+            bytes: payload.len(),
+        };
         Ok(match kind {
             1 => Self::HardState(HardState::decode(payload).map_err(decode)?),
             2 => Self::ConfState(ConfState::decode(payload).map_err(decode)?),
@@ -85,7 +101,7 @@ impl Record {
                             .last()
                             .is_some_and(|last| last.index.checked_add(1) != Some(entry.index))
                     {
-                        return Err(format!("entry {} is out of order", entry.index));
+                        return Err(RecordError::OutOfOrder(entry.index));
                     }
                     entries.push(entry);
                 }
@@ -99,7 +115,7 @@ impl Record {
                 .ok_or_else(bad_length)?,
             6 if payload.is_empty() => Self::Forgotten,
             6 => return Err(bad_length()),
-            _ => return Err(format!("records of kind {kind} are not known to this version")),
+            _ => return Err(RecordError::UnknownKind(kind)),
         })
     }
 }

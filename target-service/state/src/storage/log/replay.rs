@@ -23,6 +23,15 @@ struct ShardReplay {
     entries: BTreeMap<u64, LogEntry>,
 }
 
+/// A shard's replayed log has a gap.
+#[derive(Debug, thiserror::Error)]
+#[error("shard {shard} lacks the entries from {first} to {last}")]
+pub(super) struct MissingEntries {
+    shard: u32,
+    first: u64,
+    last: u64,
+}
+
 impl Replay {
     /// Applies the next record.
     pub(super) fn apply(&mut self, shard: u32, record: Record) {
@@ -60,7 +69,7 @@ impl Replay {
     }
 
     /// Returns the shards' logs, or a description of the missing entries.
-    pub(super) fn finish(self) -> Result<BTreeMap<u32, ShardLog>, String> {
+    pub(super) fn finish(self) -> Result<BTreeMap<u32, ShardLog>, MissingEntries> {
         let mut shards = BTreeMap::new();
         for (shard, mut state) in self.shards {
             let mut entries = VecDeque::with_capacity(state.entries.len());
@@ -69,11 +78,11 @@ impl Replay {
             let live = state.entries.split_off(&last.saturating_add(1));
             for (index, entry) in live {
                 if last.checked_add(1) != Some(index) {
-                    return Err(format!(
-                        "shard {shard} lacks the entries from {} to {}",
-                        last + 1,
-                        index - 1
-                    ));
+                    return Err(MissingEntries {
+                        shard,
+                        first: last + 1,
+                        last: index - 1,
+                    });
                 }
                 last = index;
                 entries.push_back(entry);

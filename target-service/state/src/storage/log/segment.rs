@@ -1,6 +1,9 @@
 //! Segment file names, headers and scanning.
 
-use super::frame::{self, Frame};
+use super::{
+    frame::{self, Frame},
+    record::RecordError,
+};
 use crate::storage::StorageError;
 
 /// Bytes of a segment before its prelude.
@@ -37,6 +40,19 @@ pub(super) struct Header {
     pub(super) prelude_len: u32,
 }
 
+/// Why a segment header is invalid.
+#[derive(Debug, thiserror::Error)]
+enum HeaderError {
+    #[error("truncated header")]
+    Truncated,
+    #[error("not a log segment")]
+    Magic,
+    #[error("the header's checksum is wrong")]
+    Checksum,
+    #[error("format version {0}, but this program reads version {VERSION}")]
+    Version(u32),
+}
+
 impl Header {
     pub(super) fn to_bytes(&self) -> [u8; HEADER] {
         let mut out = [0; HEADER];
@@ -50,20 +66,17 @@ impl Header {
         out
     }
 
-    fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
-        let header: &[u8; HEADER] = bytes.first_chunk().ok_or("truncated header")?;
+    fn from_bytes(bytes: &[u8]) -> Result<Self, HeaderError> {
+        let header: &[u8; HEADER] = bytes.first_chunk().ok_or(HeaderError::Truncated)?;
         let word = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         if header[..8] != MAGIC {
-            return Err("not a log segment".to_owned());
+            return Err(HeaderError::Magic);
         }
         if crc32c::crc32c(&header[..28]) != word(28) {
-            return Err("the header's checksum is wrong".to_owned());
+            return Err(HeaderError::Checksum);
         }
         if word(8) != VERSION {
-            return Err(format!(
-                "format version {}, but this program reads version {VERSION}",
-                word(8)
-            ));
+            return Err(HeaderError::Version(word(8)));
         }
         Ok(Self {
             sequence: u64::from(word(12)) | u64::from(word(16)) << 32,
@@ -88,20 +101,20 @@ pub(super) fn scan(
     file: &str,
     bytes: &[u8],
     last: bool,
-    mut each: impl FnMut(&Frame<'_>) -> Result<(), String>,
+    mut each: impl FnMut(&Frame<'_>) -> Result<(), RecordError>,
 ) -> Result<Scanned, StorageError> {
     let corrupt = |offset: usize, what: String| StorageError::Corrupt {
         file: file.to_owned(),
         offset: offset as u64,
         what,
     };
-    let header = Header::from_bytes(bytes).map_err(|what| corrupt(0, what))?;
+    let header = Header::from_bytes(bytes).map_err(|error| corrupt(0, error.to_string()))?;
     let prelude_end = HEADER + header.prelude_len as usize;
     let mut at = HEADER;
     while at < bytes.len() {
         match frame::read(&bytes[at..]) {
             Ok(frame) => {
-                each(&frame).map_err(|what| corrupt(at, what))?;
+                each(&frame).map_err(|error| corrupt(at, error.to_string()))?;
                 at += frame.len;
             }
             Err(what) if !last || at < prelude_end => return Err(corrupt(at, what.to_owned())),

@@ -52,6 +52,15 @@ impl State {
     }
 }
 
+/// An appended entry does not continue the log.
+#[derive(Debug, thiserror::Error)]
+#[error("entry {index} does not follow the log, which holds {first} to {last}")]
+pub(super) struct NotContiguous {
+    index: u64,
+    first: u64,
+    last: u64,
+}
+
 impl ShardLog {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -137,16 +146,17 @@ impl ShardLog {
     }
 
     /// Checks that `entries` extend the log or replace its tail.
-    pub(super) fn check(&self, base: u64, last: u64, entries: &[LogEntry]) -> Result<(), String> {
+    pub(super) fn check(&self, base: u64, last: u64, entries: &[LogEntry]) -> Result<(), NotContiguous> {
         let mut expected = None;
         for entry in entries {
             let index = entry.index;
             let fits = expected.map_or(index > base && index <= last + 1, |expected| index == expected);
             if !fits {
-                return Err(format!(
-                    "entry {index} does not follow the log, which holds {} to {last}",
-                    base + 1
-                ));
+                return Err(NotContiguous {
+                    index,
+                    first: base + 1,
+                    last,
+                });
             }
             expected = Some(index + 1);
         }

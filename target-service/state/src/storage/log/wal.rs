@@ -144,7 +144,10 @@ impl Log {
                 None => (log.base().0, log.last_index()),
             };
             log.check(base, last, &writes.entries)
-                .map_err(|what| StorageError::Misuse { shard, what })?;
+                .map_err(|error| StorageError::Misuse {
+                    shard,
+                    what: error.to_string(),
+                })?;
             if let Some(entry) = writes.entries.iter().find(|entry| !Record::fits(entry)) {
                 let what = format!("entry {} is too large: {} bytes", entry.index, entry.encoded_len());
                 return Err(StorageError::Misuse { shard, what });
@@ -443,10 +446,10 @@ fn read_segments(disk: &dyn Disk, dir: &str, sequences: &[u64]) -> Result<Recove
             highest,
         });
     }
-    let shards = replay.finish().map_err(|what| StorageError::Corrupt {
+    let shards = replay.finish().map_err(|error| StorageError::Corrupt {
         file: end.0,
         offset: end.1,
-        what,
+        what: error.to_string(),
     })?;
     Ok((segments, shards))
 }
