@@ -20,6 +20,7 @@ use nix::{
     sys::stat::Mode,
     unistd,
 };
+use procfs::process::MountInfo;
 
 use super::{
     power::Disk,
@@ -165,14 +166,12 @@ fn mounts() -> io::Result<Vec<Mount>> {
 
 /// Parses one line in the format of proc_pid_mountinfo(5). Returns `None` for non-FUSE mounts.
 fn parse(line: &str) -> Option<Mount> {
-    let (place, rest) = line.split_once(" - ")?;
-    let at = place.split(' ').nth(4)?;
-    let mut rest = rest.split(' ');
-    let kind = rest.next()?;
-    let source = rest.next()?;
-    (kind == "fuse" || kind.starts_with("fuse.")).then(|| Mount {
+    let mount = MountInfo::from_line(line).ok()?;
+    let (at, source) = (mount.mount_point.to_str()?, mount.mount_source.unwrap_or_default());
+    // procfs leaves the kernel's escapes in place.
+    (mount.fs_type == "fuse" || mount.fs_type.starts_with("fuse.")).then(|| Mount {
         at: OsString::from_vec(unescape(at)).into(),
-        source: String::from_utf8_lossy(&unescape(source)).into_owned(),
+        source: String::from_utf8_lossy(&unescape(&source)).into_owned(),
     })
 }
 
