@@ -20,6 +20,7 @@ mod nodes;
 #[cfg(test)]
 mod operation_tests;
 mod operations;
+#[cfg(feature = "otlp")]
 mod otlp;
 mod output;
 mod readings;

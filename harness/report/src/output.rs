@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path};
 
-use crate::{analysis::RunAnalysis, chart, hlog, html, junit, otlp, render_error::RenderError, run_json, series};
+use crate::{analysis::RunAnalysis, chart, hlog, html, junit, render_error::RenderError, run_json, series};
 
 /// A report file in the run directory.
 pub trait Output: Sync {
@@ -25,7 +25,8 @@ pub const ALL: &[&dyn Output] = &[
     &chart::Chart,
     &series::SeriesCsv,
     &hlog::LatencyLog,
-    &otlp::TraceJson,
+    #[cfg(feature = "otlp")]
+    &crate::otlp::TraceJson,
 ];
 
 /// Writes all report files into the existing directory `dir`. Each is written to a temporary file and renamed, so it is

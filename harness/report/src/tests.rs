@@ -897,6 +897,7 @@ fn renders_empty_and_partial_histories() {
     }
 }
 
+#[cfg(feature = "otlp")]
 #[test]
 fn trace_is_valid_otlp_with_nested_spans() {
     let analysis = analyze_script(&script());
@@ -916,7 +917,7 @@ fn trace_is_valid_otlp_with_nested_spans() {
     let nanos = |span: &Value, key: &str| text_of(span, key).parse::<u64>().unwrap();
     let by_id: std::collections::BTreeMap<String, &Value> = spans.iter().map(|s| (text_of(s, "spanId"), s)).collect();
     assert_eq!(by_id.len(), spans.len(), "no id twice");
-    let roots: Vec<&Value> = spans.iter().filter(|s| s.get("parentSpanId").is_none()).collect();
+    let roots: Vec<&Value> = spans.iter().filter(|s| s["parentSpanId"] == "").collect();
     assert_eq!(roots.len(), 1);
     assert_eq!(text_of(roots[0], "name"), "firedrill.run");
     // The start time comes from the script's header.
@@ -930,7 +931,7 @@ fn trace_is_valid_otlp_with_nested_spans() {
         assert_eq!(span["kind"], 1);
         let (start, end) = (nanos(span, "startTimeUnixNano"), nanos(span, "endTimeUnixNano"));
         assert!(start <= end, "{span}");
-        if span.get("parentSpanId").is_some() {
+        if span["parentSpanId"] != "" {
             let parent = by_id[&text_of(span, "parentSpanId")];
             assert!(nanos(parent, "startTimeUnixNano") <= start && end <= nanos(parent, "endTimeUnixNano"));
         }
@@ -951,7 +952,7 @@ fn trace_is_valid_otlp_with_nested_spans() {
             .iter()
             .all(|e| nanos(e, "timeUnixNano") > 0)
     );
-    assert_eq!(fault["status"], json!({"code": 1}));
+    assert_eq!(fault["status"], json!({"code": 1, "message": ""}));
     // The root span of a failed run has an error status.
     let failed = analyze_script(&with_plan(
         script(),
@@ -963,6 +964,7 @@ fn trace_is_valid_otlp_with_nested_spans() {
     assert_eq!(spans.last().unwrap()["status"], json!({"code": 2, "message": "fail"}));
 }
 
+#[cfg(feature = "otlp")]
 #[test]
 fn trace_rejects_invalid_start_time() {
     let script = script();
@@ -1038,6 +1040,7 @@ fn every_output_counts_time_from_the_start_of_the_run() {
     assert!(summary(&analysis, false).contains("at   6.00 s"));
     assert!(output(&analysis, "run.json").contains("\"effective_ms\": 6000.0"));
     assert!(output(&analysis, "report.html").contains("6.000 s"));
+    #[cfg(feature = "otlp")]
     assert!(output(&analysis, "trace.otlp.json").contains("\"1767225606000000000\""));
     let chart = output(&analysis, "chart.svg");
     let x_of = |marker: &str| {
