@@ -223,8 +223,8 @@ pub struct NodeConfig {
     pub peers: BTreeMap<u64, SocketAddr>,
     /// The cluster's initial members. Must never change. Defaults to all of `peers`. A node added later is listed only
     /// in `peers`, and holds nothing until replicas are moved to it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub founders: Vec<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty", alias = "founders")]
+    pub initial_members: Vec<u64>,
     /// Whether an initial member with an empty data directory may bootstrap a new cluster. This cannot be set in the
     /// file, where it would still apply after a disk loss. Request it for a single start with `--bootstrap` or
     /// `bootstrap_permit`.
@@ -266,8 +266,8 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub session_key: String,
     /// Injected bugs, joined by `+`.
-    #[serde(default, skip_serializing_if = "InjectedBugs::is_empty")]
-    pub plant: InjectedBugs,
+    #[serde(default, skip_serializing_if = "InjectedBugs::is_empty", alias = "plant")]
+    pub inject_bug: InjectedBugs,
     /// Keeps unsynced writes in process memory, so that a crash loses them as a power loss would.
     #[serde(default)]
     pub volatile_write_cache: bool,
@@ -398,9 +398,9 @@ impl NodeConfig {
         if self.peers.len() > 64 {
             return bad("peers", self.peers.len().to_string(), "at most 64 nodes");
         }
-        if let Some(unknown) = self.founders.iter().find(|id| !self.peers.contains_key(id)) {
+        if let Some(unknown) = self.initial_members.iter().find(|id| !self.peers.contains_key(id)) {
             return bad(
-                "founders",
+                "initial_members",
                 unknown.to_string(),
                 "peers must list every initial member, including those that were removed",
             );
@@ -535,7 +535,8 @@ impl NodeConfig {
             ("state.dead_letters_max", dead_letters_max),
         ];
         let numbers = numbers.map(|(key, value)| (key.to_owned(), value.to_string()));
-        let founders = ("founders".to_owned(), initial_members.join(","));
+        // Peers and backup manifests know this setting by its former name.
+        let members = ("founders".to_owned(), initial_members.join(","));
         // Shard leaders handle sign-ups, so one node that requires no code would bypass verification for the cluster.
         let codes = (
             "verification.required".to_owned(),
@@ -545,17 +546,17 @@ impl NodeConfig {
             "session_key".to_owned(),
             format!("{:016x}", sessions::fingerprint(self)),
         );
-        numbers.into_iter().chain([founders, codes, key]).collect()
+        numbers.into_iter().chain([members, codes, key]).collect()
     }
 
     /// Returns the cluster's initial members, sorted by id.
     #[must_use]
     pub fn initial_members(&self) -> Vec<u64> {
-        if self.founders.is_empty() {
+        if self.initial_members.is_empty() {
             return self.peers.keys().copied().collect();
         }
-        let founders: BTreeSet<u64> = self.founders.iter().copied().collect();
-        founders.into_iter().collect()
+        let initial_members: BTreeSet<u64> = self.initial_members.iter().copied().collect();
+        initial_members.into_iter().collect()
     }
 
     /// Returns the ids of the other nodes.
@@ -640,7 +641,7 @@ shards = 4
             ("shards = 4", "shards = 0", "between 1 and 1024"),
             ("shards = 4", "shards = 4\nshrads = 1", "shrads"),
             ("1 = ", "one = ", "not a node id"),
-            ("shards = 4", "shards = 4\nfounders = [1, 9]", "founders is 9"),
+            ("shards = 4", "shards = 4\nfounders = [1, 9]", "initial_members is 9"),
             (
                 "shards = 4",
                 "shards = 4\nbootstrap = true",
@@ -680,12 +681,21 @@ shards = 4
 
     #[test]
     fn injected_bugs_are_off_unless_configured() {
-        let text = TEXT.replace("shards = 4", "shards = 4\nplant = \"ack-before-durable\"");
+        let text = TEXT.replace("shards = 4", "shards = 4\ninject_bug = \"ack-before-durable\"");
         let read = NodeConfig::parse(&text);
         assert_eq!(
-            read.unwrap().plant,
+            read.unwrap().inject_bug,
             chat_state::injected_bug::InjectedBug::AckBeforeDurable.into()
         );
-        assert!(NodeConfig::parse(TEXT).unwrap().plant.is_empty());
+        assert!(NodeConfig::parse(TEXT).unwrap().inject_bug.is_empty());
+    }
+
+    #[test]
+    fn former_keys_are_aliases() {
+        let parse =
+            |keys: &str| NodeConfig::parse(&TEXT.replace("shards = 4", &format!("shards = 4\n{keys}"))).unwrap();
+        let config = parse("founders = [1]\nplant = \"stale\"");
+        assert_eq!(config.initial_members, [1]);
+        assert_eq!(config, parse("initial_members = [1]\ninject_bug = \"stale\""));
     }
 }

@@ -1,4 +1,4 @@
-//! Injected bugs in the node itself. They are off unless the configuration sets `plant`.
+//! Injected bugs in the node itself. They are off unless the configuration sets `inject_bug`.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ const IN_USE: u64 = 20;
 impl Node {
     /// Returns whether `stay-down` or `drag-along` makes a shard reject messages. Other shards keep accepting them.
     pub(crate) fn stays_down(&self, shard: u32) -> bool {
-        let bugs = self.config.plant;
+        let bugs = self.config.inject_bug;
         let (first, dragged) = (shard == 0, self.first_shard_leader.is_some_and(|(_, lost)| lost));
         bugs.has(InjectedBug::StayDown) && first && self.restarted
             || bugs.has(InjectedBug::DragAlong) && !first && dragged
@@ -42,7 +42,7 @@ impl Node {
 
     /// Runs the time-based bugs: `end-by-itself` exits, and `drag-along` tracks the leader of shard 0.
     pub(crate) fn tick_injected_bugs(&mut self) -> Result<(), NodeError> {
-        let bugs = self.config.plant;
+        let bugs = self.config.inject_bug;
         let ticks = u32::try_from(self.ticks()).unwrap_or(u32::MAX);
         let uptime = self.config.timing.tick().saturating_mul(ticks);
         let is_victim = bugs.has(InjectedBug::EndByItself) && self.config.node == 1;
@@ -62,7 +62,7 @@ impl Node {
 
     /// `ack-before-durable`: acknowledges a send before it is proposed, with its predicted position.
     pub(crate) fn answer_early(&mut self, shard: u32, conversation: u64, waiter: Waiter) -> Waiter {
-        if !self.config.plant.has(InjectedBug::AckBeforeDurable) {
+        if !self.config.inject_bug.has(InjectedBug::AckBeforeDurable) {
             return waiter;
         }
         let (Some(shard), Waiter::Send(to)) = (self.shards.get_mut(&shard), waiter) else {
@@ -90,7 +90,7 @@ impl Node {
         to: To<HistoryResponse>,
     ) -> Option<(HistoryRequest, To<HistoryResponse>)> {
         let owner = self.routes.home(request.conversation).0;
-        let bugs = self.config.plant;
+        let bugs = self.config.inject_bug;
         let answers = bugs.has(InjectedBug::Stale)
             || bugs.has(InjectedBug::ServeAfterRemoval)
                 && !chat_state::placement::holds(&self.map, owner, self.config.node);

@@ -3,7 +3,7 @@
 //! `cargo run --release --example seeds -- --seeds 5000 --state seeds.txt`
 //!
 //! The state file has one line per completed seed. A failing seed is printed with a command that reproduces it and sets
-//! the exit code to 7; the remaining seeds still run. With an injected bug (`--plant NAME`), failures are expected and
+//! the exit code to 7; the remaining seeds still run. With an injected bug (`--inject-bug NAME`), failures are expected and
 //! serve as a positive control.
 
 use std::{
@@ -43,8 +43,8 @@ struct Args {
     #[arg(long)]
     operations: bool,
     /// Bug to inject; requires a build with injected bugs
-    #[arg(long)]
-    plant: Option<String>,
+    #[arg(long, alias = "plant")]
+    inject_bug: Option<String>,
 }
 
 /// Exit code for a violated check.
@@ -121,16 +121,12 @@ fn resume(path: &PathBuf) -> io::Result<(BTreeSet<u64>, File)> {
 }
 
 /// Formats a seed's violations and the command that reproduces them.
-fn describe_failure(seed: u64, plant: Option<InjectedBug>, outcome: &Outcome) -> String {
+fn describe_failure(seed: u64, bug: Option<InjectedBug>, outcome: &Outcome) -> String {
     let mut text = format!("seed {seed} has {} violations:", outcome.violations.len());
     for violation in &outcome.violations {
         let _ = write!(text, "\n  {violation}");
     }
-    let _ = write!(
-        text,
-        "\n  reproduce: {}",
-        reproduce_command(seed, suite(outcome), plant)
-    );
+    let _ = write!(text, "\n  reproduce: {}", reproduce_command(seed, suite(outcome), bug));
     text
 }
 
@@ -143,8 +139,8 @@ const fn suite(outcome: &Outcome) -> &'static str {
 }
 
 /// Returns the command that reruns one seed.
-fn reproduce_command(seed: u64, suite: &str, plant: Option<InjectedBug>) -> String {
-    let bug_env = plant.map_or_else(String::new, |plant| format!("SIM_PLANT={} ", plant.as_str()));
+fn reproduce_command(seed: u64, suite: &str, bug: Option<InjectedBug>) -> String {
+    let bug_env = bug.map_or_else(String::new, |bug| format!("SIM_INJECT_BUG={} ", bug.as_str()));
     let test = format!("--test {suite}chosen_seeds -- --nocapture");
     format!("{bug_env}SIM_SEED={seed} cargo test {test}")
 }
@@ -155,10 +151,14 @@ fn main() -> ExitCode {
         eprintln!("failed to start: {why}");
         ExitCode::from(EXIT_USAGE)
     };
-    let plant = match args.plant.as_deref().map(|name| (name, InjectedBug::from_name(name))) {
+    let bug = match args
+        .inject_bug
+        .as_deref()
+        .map(|name| (name, InjectedBug::from_name(name)))
+    {
         None => None,
-        Some((_, Some(plant))) => Some(plant),
-        Some((name, None)) => return usage(format!("--plant {name}: unknown injected bug")),
+        Some((_, Some(bug))) => Some(bug),
+        Some((name, None)) => return usage(format!("--inject-bug {name}: unknown injected bug")),
     };
     let (done, state) = match args.state.as_ref().map(resume).transpose() {
         Ok(found) => found.map_or_else(Default::default, |(done, file)| (done, Some(Mutex::new(file)))),
@@ -182,12 +182,12 @@ fn main() -> ExitCode {
                 true => SimOptions::matrix_cell(seed),
                 false => SimOptions::from_seed(seed),
             };
-            options.injected_bug = plant;
+            options.injected_bug = bug;
             let outcome = simulate(&options)?;
             let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
             total.add(seed, &outcome);
             if !outcome.violations.is_empty() {
-                println!("{}", describe_failure(seed, plant, &outcome));
+                println!("{}", describe_failure(seed, bug, &outcome));
             }
             if total.seeds.is_multiple_of(PROGRESS_EVERY) {
                 println!("{total}");
@@ -221,7 +221,7 @@ fn main() -> ExitCode {
     }
     println!("failed seeds: {:?}", total.failed.keys().collect::<Vec<_>>());
     if let Some((first, suite)) = total.failed.first_key_value() {
-        println!("reproduce the first: {}", reproduce_command(*first, suite, plant));
+        println!("reproduce the first: {}", reproduce_command(*first, suite, bug));
     }
     ExitCode::from(EXIT_VIOLATION)
 }

@@ -65,7 +65,7 @@ pub(crate) fn clock(start: Instant, offset_ms: u64) -> Clock {
 
 /// Returns the initial placement map, as the nodes compute it.
 pub(crate) fn initial_map(options: &SimOptions) -> PlacementMap {
-    let nodes: Vec<u64> = founders(options).collect();
+    let nodes: Vec<u64> = initial_members(options).collect();
     let members = (0..options.shards as usize).map(|shard| {
         let held = if options.spread { 3 } else { nodes.len() };
         let mut members: Vec<u64> = (0..held).map(|i| nodes[(shard + i) % nodes.len()]).collect();
@@ -76,7 +76,7 @@ pub(crate) fn initial_map(options: &SimOptions) -> PlacementMap {
 }
 
 /// Returns the initial members: all nodes except the spare of a matrix run.
-fn founders(options: &SimOptions) -> impl Iterator<Item = u64> + use<> {
+fn initial_members(options: &SimOptions) -> impl Iterator<Item = u64> + use<> {
     match options.cell {
         Some(_) => 1..=operation_matrix::INITIAL_MEMBERS,
         None => 1..=options.nodes,
@@ -216,7 +216,7 @@ impl Cluster {
                 None => format!("zone-{id}"),
             },
             peers: (1..=self.options.nodes).map(|id| (id, address)).collect(),
-            founders: founders(&self.options).collect(),
+            initial_members: initial_members(&self.options).collect(),
             bootstrap: true,
             bootstrap_permit: None,
             backup_dir: None,
@@ -231,7 +231,7 @@ impl Cluster {
             // Each boot gets different random timeouts.
             seed: self.options.seed ^ boot.rotate_left(32),
             session_key: String::new(),
-            plant: self.options.injected_bug.into(),
+            inject_bug: self.options.injected_bug.into(),
             timing: Timing::default(),
             bounds: Bounds {
                 group_members: self.options.group_max,

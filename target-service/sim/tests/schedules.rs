@@ -1,7 +1,7 @@
 //! Runs 200 random fault schedules, and tests that the simulation is deterministic and detects injected bugs.
 //!
 //! For a longer, resumable run: `cargo run --release --example seeds -- --seeds 5000`.
-//! To inject a bug, in a build that supports it: `SIM_PLANT=serve-after-removal`.
+//! To inject a bug, in a build that supports it: `SIM_INJECT_BUG=serve-after-removal`.
 //! To run one seed and write its trace to a file:
 //! `SIM_SEED=17 SIM_TRACE=trace.txt cargo test --test schedules chosen_seeds -- --nocapture`
 
@@ -105,8 +105,9 @@ fn chosen_seeds() {
     let trace = env::var_os("SIM_TRACE");
     for seed in seeds_from_env() {
         let mut options = SimOptions::from_seed(seed);
-        options.thread_rng = env::var("SIM_PLANT").is_ok_and(|bug| bug == "thread-rng");
-        options.injected_bug = env::var("SIM_PLANT")
+        let bug = env::var("SIM_INJECT_BUG").or_else(|_| env::var("SIM_PLANT"));
+        options.thread_rng = bug.as_ref().is_ok_and(|bug| bug == "thread-rng");
+        options.injected_bug = bug
             .ok()
             .and_then(|bug| target_service::node::InjectedBug::from_name(&bug));
         options.keep_lines = trace.is_some();
@@ -138,9 +139,10 @@ fn trace_of(seed: u64, bug: Option<&str>, file: &Path) -> Vec<String> {
         .args(["--exact", "chosen_seeds"])
         .env("SIM_SEED", seed.to_string())
         .env("SIM_TRACE", file)
+        .env_remove("SIM_INJECT_BUG")
         .env_remove("SIM_PLANT");
     if let Some(bug) = bug {
-        command.env("SIM_PLANT", bug);
+        command.env("SIM_INJECT_BUG", bug);
     }
     let output = command.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));

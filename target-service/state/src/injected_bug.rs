@@ -1,6 +1,6 @@
 //! The list of injected bugs: deliberately wrong behaviours that the harness's checks must detect.
 //!
-//! All are off by default; the configuration key `plant` enables them. Some are implemented in the node, most in the
+//! All are off by default; the configuration key `bug` enables them. Some are implemented in the node, most in the
 //! chat state machine.
 
 use std::{fmt, str::FromStr};
@@ -8,26 +8,26 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 macro_rules! injected_bugs {
-    ($($(#[doc = $about:literal])+ $plant:ident = $name:literal,)+) => {
+    ($($(#[doc = $about:literal])+ $bug:ident = $name:literal,)+) => {
         /// A deliberately injected bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum InjectedBug {
             $(
                 $(#[doc = $about])+
                 #[serde(rename = $name)]
-                $plant,
+                $bug,
             )+
         }
 
         impl InjectedBug {
             /// All injected bugs.
-            pub const ALL: &[Self] = &[$(Self::$plant),+];
+            pub const ALL: &[Self] = &[$(Self::$bug),+];
 
             /// Returns the name used in configuration and status output.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self {
-                    $(Self::$plant => $name,)+
+                    $(Self::$bug => $name,)+
                 }
             }
         }
@@ -124,7 +124,7 @@ impl InjectedBug {
     /// Looks up an injected bug by name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|plant| plant.as_str() == name)
+        Self::ALL.iter().copied().find(|bug| bug.as_str() == name)
     }
 
     const fn bit(self) -> u64 {
@@ -141,20 +141,20 @@ pub struct InjectedBugs(u64);
 impl InjectedBugs {
     /// Returns whether the set contains the given bug.
     #[must_use]
-    pub const fn has(self, plant: InjectedBug) -> bool {
-        self.0 & plant.bit() != 0
+    pub const fn has(self, bug: InjectedBug) -> bool {
+        self.0 & bug.bit() != 0
     }
 
     /// Returns whether the set contains any of the given bugs.
     #[must_use]
-    pub fn has_any(self, plants: &[InjectedBug]) -> bool {
-        plants.iter().any(|plant| self.has(*plant))
+    pub fn has_any(self, bugs: &[InjectedBug]) -> bool {
+        bugs.iter().any(|bug| self.has(*bug))
     }
 
     /// Returns the set with the given bug added.
     #[must_use]
-    pub const fn with(self, plant: InjectedBug) -> Self {
-        Self(self.0 | plant.bit())
+    pub const fn with(self, bug: InjectedBug) -> Self {
+        Self(self.0 | bug.bit())
     }
 
     /// Returns whether the set is empty.
@@ -165,14 +165,14 @@ impl InjectedBugs {
 }
 
 impl From<InjectedBug> for InjectedBugs {
-    fn from(plant: InjectedBug) -> Self {
-        Self(plant.bit())
+    fn from(bug: InjectedBug) -> Self {
+        Self(bug.bit())
     }
 }
 
 impl From<Option<InjectedBug>> for InjectedBugs {
-    fn from(plant: Option<InjectedBug>) -> Self {
-        plant.map_or_else(Self::default, Self::from)
+    fn from(bug: Option<InjectedBug>) -> Self {
+        bug.map_or_else(Self::default, Self::from)
     }
 }
 
@@ -190,12 +190,12 @@ impl FromStr for InjectedBugs {
     type Err = UnknownBug;
 
     fn from_str(names: &str) -> Result<Self, UnknownBug> {
-        let mut plants = Self::default();
+        let mut bugs = Self::default();
         for name in names.split('+').filter(|name| !name.is_empty()) {
-            let plant = InjectedBug::from_name(name).ok_or_else(|| UnknownBug { name: name.to_owned() })?;
-            plants.0 |= plant.bit();
+            let bug = InjectedBug::from_name(name).ok_or_else(|| UnknownBug { name: name.to_owned() })?;
+            bugs.0 |= bug.bit();
         }
-        Ok(plants)
+        Ok(bugs)
     }
 }
 
@@ -208,22 +208,22 @@ impl TryFrom<String> for InjectedBugs {
 }
 
 impl From<InjectedBugs> for String {
-    fn from(plants: InjectedBugs) -> Self {
-        plants.to_string()
+    fn from(bugs: InjectedBugs) -> Self {
+        bugs.to_string()
     }
 }
 
 impl fmt::Display for InjectedBugs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let enabled = InjectedBug::ALL.iter().filter(|plant| self.has(**plant));
-        let names: Vec<_> = enabled.map(|plant| plant.as_str()).collect();
+        let enabled = InjectedBug::ALL.iter().filter(|bug| self.has(**bug));
+        let names: Vec<_> = enabled.map(|bug| bug.as_str()).collect();
         f.write_str(&names.join("+"))
     }
 }
 
 impl fmt::Debug for InjectedBugs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Plants({self})")
+        write!(f, "InjectedBugs({self})")
     }
 }
 
@@ -235,11 +235,11 @@ mod tests {
 
     #[test]
     fn names_are_unique_and_match_serde() {
-        for plant in InjectedBug::ALL {
-            assert_eq!(InjectedBug::from_name(plant.as_str()), Some(*plant));
-            assert_eq!(serde_json::to_value(plant).unwrap(), plant.as_str());
+        for bug in InjectedBug::ALL {
+            assert_eq!(InjectedBug::from_name(bug.as_str()), Some(*bug));
+            assert_eq!(serde_json::to_value(bug).unwrap(), bug.as_str());
         }
-        let names: BTreeSet<_> = InjectedBug::ALL.iter().map(|plant| plant.as_str()).collect();
+        let names: BTreeSet<_> = InjectedBug::ALL.iter().map(|bug| bug.as_str()).collect();
         assert_eq!(names.len(), InjectedBug::ALL.len());
         assert_eq!(InjectedBug::from_name("re-deliver"), None);
     }
@@ -256,7 +256,7 @@ mod tests {
             error.starts_with("unknown injected bug `re-order`; expected one of: ack-"),
             "{error}"
         );
-        let all: Vec<_> = InjectedBug::ALL.iter().map(|plant| plant.as_str()).collect();
+        let all: Vec<_> = InjectedBug::ALL.iter().map(|bug| bug.as_str()).collect();
         assert_eq!(
             all.join("+").parse::<InjectedBugs>().unwrap().to_string(),
             all.join("+"),

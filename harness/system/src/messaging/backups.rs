@@ -260,8 +260,8 @@ fn restore_node(
     // The backup of a cluster move belongs to the successor cluster, so switch the node's configuration to it.
     let first = from.first().and_then(|disk| Manifest::read(&**disk, "").ok());
     if let Some(successor) = first.and_then(|manifest| manifest.successor) {
-        config.peers.retain(|node, _| successor.founders.contains(node));
-        (config.cluster, config.founders) = (successor.cluster, successor.founders);
+        config.peers.retain(|node, _| successor.initial_members.contains(node));
+        (config.cluster, config.initial_members) = (successor.cluster, successor.initial_members);
         let text = config.to_toml().map_err(|error| failed_to("write", error.into()))?;
         std::fs::write(file, text).map_err(|error| failed_to("write", error.into()))?;
     }

@@ -277,14 +277,14 @@ fn config(
     let node_bugs: Vec<&str> = bug_names
         .filter(|name| Some(*name) != status_page::injected_bug(spec))
         .collect();
-    let plant: InjectedBugs = node_bugs.join("+").parse().map_err(SystemError::other)?;
+    let inject_bug: InjectedBugs = node_bugs.join("+").parse().map_err(SystemError::other)?;
     let mut zones = spec.zones.iter().cycle().skip(usize::try_from(node - 1).unwrap_or(0));
     let config = NodeConfig {
         node,
         cluster: "firedrill".to_owned(),
         zone: zones.next().cloned().unwrap_or_default(),
         peers: peers.clone(),
-        founders: match spec.spares {
+        initial_members: match spec.spares {
             0 => Vec::new(),
             _ => initial_members(spec).collect(),
         },
@@ -306,7 +306,7 @@ fn config(
         epoch: 1,
         seed,
         session_key: format!("{seed:016x}{:016x}", !seed),
-        plant,
+        inject_bug,
         volatile_write_cache: true,
         timing: target_service::node::Timing::default(),
         bounds: target_service::node::Bounds::default(),
@@ -372,15 +372,17 @@ impl MessagingSpec {
 /// Sets a dotted `key`, such as `timing.election_ms_min`. Unknown keys are rejected later, when the configuration is
 /// parsed.
 fn set(config: &mut serde_json::Value, key: &str, value: serde_json::Value) -> Result<(), SystemError> {
-    const RESERVED_KEYS: [&str; 9] = [
+    const RESERVED_KEYS: [&str; 11] = [
         "backup_dir",
         "node",
         "peers",
+        "initial_members",
         "founders",
         "bootstrap_permit",
         "client_listen",
         "peer_listen",
         "data_dir",
+        "inject_bug",
         "plant",
     ];
     let first = key.split('.').next().unwrap_or(key);

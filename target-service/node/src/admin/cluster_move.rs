@@ -48,7 +48,7 @@ pub(crate) fn successor(it: &ClusterMove) -> Successor {
     Successor {
         operation: it.id,
         cluster: it.cluster.clone(),
-        founders: initial_members,
+        initial_members,
         digests: it.sums.iter().map(|sum| (sum.shard, sum.digest)).collect(),
     }
 }
@@ -95,7 +95,7 @@ impl Node {
     pub(crate) fn moved(&self) -> Option<&ClusterMove> {
         if self
             .config
-            .plant
+            .inject_bug
             .has(chat_state::injected_bug::InjectedBug::ServeAfterMove)
         {
             return None;
@@ -144,7 +144,7 @@ impl Node {
             OperationPhase::Done
                 if self
                     .config
-                    .plant
+                    .inject_bug
                     .has(chat_state::injected_bug::InjectedBug::ServeAfterMove) =>
             {
                 Some(false)

@@ -109,7 +109,7 @@ impl Node {
             shards_total: self.config.shards,
             zone: self.config.zone.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            plant: self.config.plant.to_string(),
+            injected_bugs: self.config.inject_bug.to_string(),
             map_epoch: self.routes.epoch(),
             placement: Some(self.placement_status()),
             shards: self.shards.values().map(Shard::status).collect(),

@@ -59,7 +59,11 @@ impl Node {
 
     /// Returns the routes that this node derives from a map.
     pub(crate) fn routes_of(config: &NodeConfig, map: &PlacementMap) -> Routes {
-        if config.plant.has(chat_state::injected_bug::InjectedBug::ServeBothSides) && config.node % 2 == 1 {
+        if config
+            .inject_bug
+            .has(chat_state::injected_bug::InjectedBug::ServeBothSides)
+            && config.node % 2 == 1
+        {
             return Routes::from_map(map).without_slots();
         }
         let _ = config;
@@ -78,7 +82,7 @@ impl Node {
     fn remove_shard(&mut self, id: u32) -> Result<(), NodeError> {
         if self
             .config
-            .plant
+            .inject_bug
             .has(chat_state::injected_bug::InjectedBug::ServeAfterRemoval)
         {
             return Ok(());

@@ -122,7 +122,10 @@ pub async fn restore(
             None => machine.mark_restored().map_err(chat)?,
         }
         let (index, term) = machine.applied();
-        let voters = map.shards.get(shard as usize).map(|placed| placed.founders.clone());
+        let voters = map
+            .shards
+            .get(shard as usize)
+            .map(|placed| placed.initial_members.clone());
         let members = ConfState {
             voters: voters.unwrap_or_default(),
             ..ConfState::default()
@@ -293,11 +296,11 @@ fn parts<'a>(
     }
     if let Some(successor) = &first.manifest.successor {
         let ours = (&config.cluster, &config.initial_members());
-        if (&successor.cluster, &successor.founders) != ours {
+        if (&successor.cluster, &successor.initial_members) != ours {
             return incompatible(format!(
                 "cluster {:?} was permanently moved to {:?} with initial members {:?}, but the configuration \
                  is for {:?} with initial members {:?}",
-                first.manifest.cluster, successor.cluster, successor.founders, ours.0, ours.1
+                first.manifest.cluster, successor.cluster, successor.initial_members, ours.0, ours.1
             ));
         }
     } else if first.manifest.cluster != config.cluster {

@@ -153,7 +153,7 @@ impl Node {
     }
 
     fn sync(&mut self) -> Result<(), NodeError> {
-        if crate::injected_bugs::never_syncs(self.config.plant) {
+        if crate::injected_bugs::never_syncs(self.config.inject_bug) {
             return Ok(());
         }
         Ok(self.log.sync()?)

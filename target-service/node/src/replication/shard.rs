@@ -157,7 +157,7 @@ impl Shard {
         let resend = Duration::from_millis(config.timing.outbox_resend_ms);
         let presence = Duration::from_millis(config.timing.presence_ms);
         let streams = Streams::new(config.bounds.stream_queue, heartbeat, presence, rng);
-        let streams = streams.with_bugs(config.plant);
+        let streams = streams.with_bugs(config.inject_bug);
         Self {
             id,
             checkpointed: machine.applied().0,

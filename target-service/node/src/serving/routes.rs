@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn added_nodes_do_not_change_initial_routes() {
         let mut grown = config(1, 4, 4);
-        grown.founders = vec![3, 1, 2];
+        grown.initial_members = vec![3, 1, 2];
         assert_eq!(Routes::new(&grown), Routes::new(&config(1, 3, 4)));
         assert_eq!(placement_nodes(&grown), [1, 2, 3]);
     }

@@ -52,7 +52,7 @@ pub enum IdentityError {
     #[error(
         "the data directory is empty, and node {0} is an initial member of cluster {1:?}: for a new cluster, \
          start each initial member once with --bootstrap; if the directory was lost, restore it, or leave node \
-         {0} down, add a node under an id that was never used (in `peers`, not in `founders`) and move the \
+         {0} down, add a node under an id that was never used (in `peers`, not in `initial_members`) and move the \
          replicas there"
     )]
     BootstrapRequired(u64, String),
@@ -199,7 +199,7 @@ mod tests {
             Ok(bootstrapped),
             "an initialized directory needs no bootstrap flag"
         );
-        config.founders = vec![2, 3];
+        config.initial_members = vec![2, 3];
         assert_eq!(open(&config, &SimDisk::new(), 2000).map(|it| it.node), Ok(1));
     }
 

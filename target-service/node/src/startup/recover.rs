@@ -59,13 +59,13 @@ pub(crate) fn open_map(config: &NodeConfig, disk: &dyn Disk, log: &mut Log) -> R
     let stored = stored(disk, MAP_FILE, initial.shards.len())?.map(|stored| stored.map().clone());
     if let Some(map) = &stored {
         for (shard, (stored, configured_shard)) in (0..).zip(map.shards.iter().zip(&initial.shards)) {
-            agree(shard, &stored.founders, &configured_shard.founders)?;
+            agree(shard, &stored.initial_members, &configured_shard.initial_members)?;
         }
     } else {
         for (shard, configured_shard) in (0..).zip(&initial.shards) {
             let (_, logged) = log.shard(shard).initial_state();
             if !logged.voters.is_empty() {
-                agree(shard, &logged.voters, &configured_shard.founders)?;
+                agree(shard, &logged.voters, &configured_shard.initial_members)?;
             }
         }
     }
@@ -192,7 +192,10 @@ pub(crate) fn open_shard(
     log: &mut Log,
     verify: bool,
 ) -> Result<Shard, NodeError> {
-    let initial_members = map.shards.get(id as usize).map_or(&[][..], |placed| &placed.founders);
+    let initial_members = map
+        .shards
+        .get(id as usize)
+        .map_or(&[][..], |placed| &placed.initial_members);
     let joins = (map.version > 0).then_some(config.node);
     let unknown = log.shard(id).initial_state().1.voters.is_empty();
     if joins.is_some() && unknown {
@@ -238,7 +241,7 @@ pub(crate) fn open_machine(
         catch_corruption(&file, || Ok(Machine::open_with(database, id, config.shards, settings)))?.map_err(chat)?;
     let machine = {
         let mut machine = machine;
-        let bugs = config.plant;
+        let bugs = config.inject_bug;
         let diverges = bugs.has(chat_state::injected_bug::InjectedBug::Diverge) && config.node == 1;
         machine.set_injected_bugs(if diverges {
             bugs.with(chat_state::injected_bug::InjectedBug::DropDelivery)

@@ -246,10 +246,10 @@ async fn presence_requires_a_valid_session() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_device_stays_online_only_with_injected_bug() {
-    for (plant, online) in [(None, false), (Some(crate::InjectedBug::GhostOnline), true)] {
+    for (bug, online) in [(None, false), (Some(crate::InjectedBug::GhostOnline), true)] {
         let cluster = Cluster::start(3, 1, |config| {
             config.timing.presence_ms = 2000;
-            config.plant = plant.into();
+            config.inject_bug = bug.into();
         });
         let a = cluster.new_user("15550001").await;
         let request = a.subscribe(1, 0);
@@ -257,7 +257,7 @@ async fn silent_device_stays_online_only_with_injected_bug() {
             .call(async |node| node.subscribe(request, default_call()).await)
             .await;
         cluster.clock.sleep(Duration::from_millis(2500)).await;
-        assert_eq!(presence(&cluster, &a).await[0].1, online, "{plant:?}");
+        assert_eq!(presence(&cluster, &a).await[0].1, online, "{bug:?}");
         drop(stream);
     }
 }

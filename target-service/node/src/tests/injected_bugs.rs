@@ -11,7 +11,7 @@ use crate::{ClientApi as _, InjectedBug};
 
 #[tokio::test(start_paused = true)]
 async fn ack_before_durable_loses_write_on_isolated_leader() {
-    let cluster = Cluster::start(3, 1, |config| config.plant = InjectedBug::AckBeforeDurable.into());
+    let cluster = Cluster::start(3, 1, |config| config.inject_bug = InjectedBug::AckBeforeDurable.into());
     let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
     assert_eq!(cluster.send(&a, &b, 1).await.position, 1);
     let leader = cluster.leader(0).await;
@@ -20,7 +20,7 @@ async fn ack_before_durable_loses_write_on_isolated_leader() {
         .status(StatusRequest {}, default_call())
         .await
         .unwrap();
-    assert_eq!(status.plant, "ack-before-durable");
+    assert_eq!(status.injected_bugs, "ack-before-durable");
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
     cluster.isolate(leader, &others);
     let early = cluster
@@ -57,7 +57,7 @@ async fn ack_before_durable_loses_write_on_isolated_leader() {
 async fn diverged_replica_is_never_promoted() {
     let cluster = Cluster::start(4, 1, |config| {
         compacting(config);
-        config.plant = InjectedBug::ForgetDedup.into();
+        config.inject_bug = InjectedBug::ForgetDedup.into();
     });
     let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
     for id in 1..=30 {
@@ -71,7 +71,9 @@ async fn diverged_replica_is_never_promoted() {
 
 #[tokio::test(start_paused = true)]
 async fn unsynced_writes_are_lost_on_power_loss() {
-    let mut cluster = Cluster::start(3, 1, |config| config.plant = InjectedBug::ForgetAfterPowerLoss.into());
+    let mut cluster = Cluster::start(3, 1, |config| {
+        config.inject_bug = InjectedBug::ForgetAfterPowerLoss.into()
+    });
     let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
     for id in 1..=10 {
         cluster.send(&a, &b, id).await;
@@ -88,8 +90,8 @@ async fn unsynced_writes_are_lost_on_power_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn stale_bug_serves_old_reads_on_isolated_leader() {
-    for (plant, answers) in [(None, false), (Some(InjectedBug::Stale), true)] {
-        let cluster = Cluster::start(3, 1, |config| config.plant = plant.into());
+    for (bug, answers) in [(None, false), (Some(InjectedBug::Stale), true)] {
+        let cluster = Cluster::start(3, 1, |config| config.inject_bug = bug.into());
         let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
         assert_eq!(cluster.send(&a, &b, 1).await.position, 1);
         let old = cluster.leader(0).await;
@@ -117,7 +119,7 @@ async fn stale_bug_serves_old_reads_on_isolated_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn state_machine_bugs_are_enabled_by_config() {
-    let cluster = Cluster::start(3, 2, |config| config.plant = InjectedBug::Redeliver.into());
+    let cluster = Cluster::start(3, 2, |config| config.inject_bug = InjectedBug::Redeliver.into());
     let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
     for id in 1..=120 {
         cluster.send(&a, &b, id).await;
@@ -133,10 +135,10 @@ async fn state_machine_bugs_are_enabled_by_config() {
 
 #[tokio::test(start_paused = true)]
 async fn serve_after_removal_bug_answers_for_moved_shard() {
-    for (plant, answers) in [(None, false), (Some(InjectedBug::ServeAfterRemoval), true)] {
+    for (bug, answers) in [(None, false), (Some(InjectedBug::ServeAfterRemoval), true)] {
         let cluster = Cluster::start(4, 1, |config| {
             config.everywhere_up_to = 0;
-            config.plant = plant.into();
+            config.inject_bug = bug.into();
         });
         let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
         cluster.send(&a, &b, 1).await;

@@ -23,7 +23,7 @@ pub(super) fn zoned(config: &mut NodeConfig) {
 /// Like [`zoned`], with nodes 1 to 3 as initial members and the others as spares.
 fn with_spares(config: &mut NodeConfig) {
     zoned(config);
-    config.founders = vec![1, 2, 3];
+    config.initial_members = vec![1, 2, 3];
     config.bootstrap = config.node <= 3;
 }
 
@@ -330,7 +330,7 @@ async fn zone_is_drained_and_returns_in_stages() {
 /// Three initial members and a spare, without zones.
 fn without_zones(config: &mut NodeConfig) {
     config.everywhere_up_to = 0;
-    config.founders = vec![1, 2, 3];
+    config.initial_members = vec![1, 2, 3];
     config.bootstrap = config.node <= 3;
 }
 

@@ -26,7 +26,7 @@ async fn statuses(cluster: &Cluster, nodes: &[u64]) -> Vec<StatusResponse> {
 
 #[tokio::test(start_paused = true)]
 async fn lost_node_is_rebuilt_under_new_id_and_blocks_wipes() {
-    let mut cluster = Cluster::start(4, 1, |config| config.founders = vec![1, 2, 3]);
+    let mut cluster = Cluster::start(4, 1, |config| config.initial_members = vec![1, 2, 3]);
     let (mut a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
     for id in 1..=20 {
         cluster.send(&a, &b, id).await;

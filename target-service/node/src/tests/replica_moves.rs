@@ -468,7 +468,7 @@ async fn invalid_move_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn wiped_initial_members_form_no_empty_majority() {
     let mut cluster = Cluster::start(4, 1, |config| {
-        config.founders = vec![1, 2, 3];
+        config.initial_members = vec![1, 2, 3];
         config.bootstrap = config.node < 4;
     });
     let (a, b) = pair_on_shard_0(&cluster, 1).await;

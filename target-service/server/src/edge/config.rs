@@ -49,7 +49,7 @@ pub enum ConfigError {
     )]
     Freshness(u64, u64),
     /// The status page does not have this injected bug.
-    #[error("plant is {0:?}, but the status page supports only {PAGE_INJECTED_BUG}")]
+    #[error("inject_bug is {0:?}, but the status page supports only {PAGE_INJECTED_BUG}")]
     InjectedBug(String),
     /// The number of nodes or of shards is 0.
     #[error("{0} nodes and {1} shards are configured, but the status page needs at least one of each")]
@@ -394,8 +394,8 @@ pub struct PageConfig {
     pub data_dir: Option<std::path::PathBuf>,
     /// Injected bug. With `false-all-clear`, the page reports an all-clear as soon as every process answers. Requires a
     /// build with injected bugs.
-    #[serde(default)]
-    pub plant: Option<String>,
+    #[serde(default, alias = "plant")]
+    pub inject_bug: Option<String>,
 }
 
 /// Name of the status page's injected bug, which reports an all-clear as soon as every process answers.
@@ -424,10 +424,10 @@ impl Configuration for PageConfig {
         if self.fresh_ms <= 2 * self.ask_ms {
             return Err(ConfigError::Freshness(self.fresh_ms, self.ask_ms));
         }
-        if let Some(plant) = &self.plant
-            && plant != PAGE_INJECTED_BUG
+        if let Some(bug) = &self.inject_bug
+            && bug != PAGE_INJECTED_BUG
         {
-            return Err(ConfigError::InjectedBug(plant.clone()));
+            return Err(ConfigError::InjectedBug(bug.clone()));
         }
         if self.nodes.is_empty() || self.shards == 0 {
             return Err(ConfigError::NothingToMonitor(self.nodes.len(), self.shards));
@@ -446,7 +446,7 @@ impl PageConfig {
     }
 
     fn rule(&self) -> Rule {
-        if self.plant.is_some() {
+        if self.inject_bug.is_some() {
             return Rule::ProcessesOnly;
         }
         Rule::Full

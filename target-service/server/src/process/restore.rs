@@ -1,4 +1,4 @@
-//! `target-service restore --from FOLDER --config FILE`: restores an initial member's empty data directory from a
+//! `target-service restore --from DIR --config FILE`: restores an initial member's empty data directory from a
 //! backup.
 //!
 //! The restore is offline and per node, because a running node must not replace the state that it votes for. Members
@@ -36,7 +36,7 @@ struct Restore {
     #[command(flatten)]
     node: Args,
     /// Backup directory, BACKUP_DIR/node-N/ID; repeat it if several nodes wrote the backup
-    #[arg(long, value_name = "FOLDER", required = true)]
+    #[arg(long, value_name = "DIR", required = true)]
     from: Vec<PathBuf>,
     /// Only read the backup and show what would be restored
     #[arg(long)]

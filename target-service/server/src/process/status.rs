@@ -119,10 +119,10 @@ fn page(status: &StatusResponse) -> String {
         status.protocol_most,
         status.map_epoch,
         status.uptime_ms as f64 / 1000.0,
-        if status.plant.is_empty() {
+        if status.injected_bugs.is_empty() {
             String::new()
         } else {
-            format!(" INJECTED BUG {}", status.plant)
+            format!(" INJECTED BUG {}", status.injected_bugs)
         }
     );
     if let Some(queues) = &status.queues {

@@ -100,7 +100,7 @@ pub(super) fn run(args: Vec<OsString>) -> ExitCode {
             let _ = writeln!(
                 io::stdout(),
                 "node {node} is wiped. Never start it under this id again: add a node with a new id (to every \
-                 node's `peers`, but not to `founders`), and move the replicas of node {node} to it"
+                 node's `peers`, but not to `initial_members`), and move the replicas of node {node} to it"
             );
             ExitCode::SUCCESS
         }

@@ -107,7 +107,7 @@ fn invalid_config_exits_2_and_names_key_and_file() {
         ("status-page", page.to_owned(), "fresh_ms is 600"),
         (
             "status-page",
-            format!("plant = \"x\"\n{}", page.replace("600", "3000")),
+            format!("inject_bug = \"x\"\n{}", page.replace("600", "3000")),
             "supports only false-all-clear",
         ),
     ] {

@@ -111,7 +111,8 @@ fn chosen_seeds() {
     };
     for seed in seeds {
         let mut options = SimOptions::matrix_cell(seed);
-        options.injected_bug = env::var("SIM_PLANT")
+        options.injected_bug = env::var("SIM_INJECT_BUG")
+            .or_else(|_| env::var("SIM_PLANT"))
             .ok()
             .and_then(|bug| target_service::node::InjectedBug::from_name(&bug));
         options.keep_lines = env::var_os("SIM_TRACE").is_some();

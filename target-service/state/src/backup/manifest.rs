@@ -59,7 +59,8 @@ pub struct Successor {
     /// The new cluster's name.
     pub cluster: String,
     /// The new cluster's initial members, in id order. Clients are redirected to them.
-    pub founders: Vec<u64>,
+    #[serde(alias = "founders")]
+    pub initial_members: Vec<u64>,
     /// The digest of each shard after it stopped.
     pub digests: BTreeMap<u32, u64>,
 }
@@ -256,7 +257,7 @@ mod tests {
             successor: (numbers[0] % 2 == 0).then(|| Successor {
                 operation: numbers[1],
                 cluster: "other".to_owned(),
-                founders: vec![4, numbers[2]],
+                initial_members: vec![4, numbers[2]],
                 digests: BTreeMap::from([(0, numbers[3])]),
             }),
         })

@@ -94,8 +94,8 @@ impl Applier<'_> {
         if !bugs.has_any(relevant) {
             return self.append(user, account, Event::Delivery(delivery));
         }
-        self.meta.plant_deliveries += 1;
-        let n = self.meta.plant_deliveries;
+        self.meta.bug_deliveries += 1;
+        let n = self.meta.bug_deliveries;
         if own {
             return match n.is_multiple_of(SHORT_INTERVAL) {
                 true => Ok(()),

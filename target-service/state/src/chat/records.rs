@@ -47,7 +47,7 @@ pub(super) struct Meta {
     pub(super) delivered: u64,
     /// Deliveries counted by injected bugs; 0 if there are none.
     #[prost(uint64, tag = "15")]
-    pub(super) plant_deliveries: u64,
+    pub(super) bug_deliveries: u64,
     /// The protocol version that the log has activated; 0 means version 1.
     #[prost(uint32, tag = "16")]
     pub(super) version: u32,

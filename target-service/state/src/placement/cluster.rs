@@ -191,7 +191,7 @@ impl Machine {
         let mut used_nodes = map
             .shards
             .iter()
-            .flat_map(|placed| placed.members.iter().chain(&placed.founders));
+            .flat_map(|placed| placed.members.iter().chain(&placed.initial_members));
         if let Some(node) = used_nodes.find(|node| nodes.contains(node)) {
             return invalid(format!(
                 "node {node} holds or held a shard of this cluster: use other nodes as the initial members of \

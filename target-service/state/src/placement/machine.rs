@@ -60,7 +60,7 @@ pub fn initial_map(epoch: u64, initial_members: &[u64], members: impl IntoIterat
         state: NodeState::Placeable.into(),
     };
     let placed = |members: Vec<u64>| ShardPlacement {
-        founders: members.clone(),
+        initial_members: members.clone(),
         members,
         since_epoch: epoch,
         former: Vec::new(),

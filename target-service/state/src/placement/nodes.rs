@@ -31,7 +31,7 @@ pub fn is_leaving(map: &PlacementMap, node: u64) -> bool {
 pub(super) fn was_sole_initial_member(map: &PlacementMap, shard: u32, node: u64) -> bool {
     map.shards
         .get(shard as usize)
-        .is_some_and(|placed| placed.founders == [node])
+        .is_some_and(|placed| placed.initial_members == [node])
 }
 
 /// Returns a node's zone; empty if unknown.

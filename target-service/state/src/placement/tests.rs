@@ -172,7 +172,7 @@ fn move_routes_to_new_node_before_removing_old() {
     );
     let placed = &machine.map().shards[0];
     assert_eq!((&placed.members[..], placed.since_epoch), (&[1, 2, 4][..], 6));
-    assert_eq!(placed.founders, [1, 2, 3]);
+    assert_eq!(placed.initial_members, [1, 2, 3]);
     assert_eq!((placed.former[0].node, placed.former[0].term), (3, 5));
     assert_eq!(
         machine.map().shards[1].since_epoch,

@@ -43,8 +43,8 @@ impl Applier<'_> {
         if !self.bugs.has(crate::chat::InjectedBug::MiscountUnread) {
             return true;
         }
-        self.meta.plant_deliveries += 1;
-        !self.meta.plant_deliveries.is_multiple_of(10)
+        self.meta.bug_deliveries += 1;
+        !self.meta.bug_deliveries.is_multiple_of(10)
     }
 
     /// Marks a message as unread. At the cap the oldest mark is dropped, so the count means "at least this many".
