@@ -52,7 +52,7 @@ impl Baseline {
         latencies.sort_unstable();
         #[expect(clippy::cast_precision_loss, reason = "operation counts are far below 2^52")]
         let success = latencies.len() as f64 / operations as f64;
-        let p99 = latencies[(latencies.len() * 99).div_ceil(100) - 1];
+        let p99 = firedrill_core::base::stats::percentile(&latencies, 99)?;
         let configured = configured(history, system, class, group);
         Some(Self {
             success_min: configured.0.unwrap_or_else(|| success.min(SUCCESS_MIN)),

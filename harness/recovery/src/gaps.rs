@@ -63,13 +63,13 @@ pub(crate) fn client_gaps(episode: &Episode, samples: &[Sample], late: &HarnessL
         .filter_map(|(wait, _)| Measurement::millis(millis(wait), bound).value())
         .collect();
     all_ms.sort_by(f64::total_cmp);
-    let rank = |percent: usize| all_ms[(all_ms.len() * percent).div_ceil(100).max(1) - 1];
+    let rank = |percent| firedrill_core::base::stats::percentile(&all_ms, percent);
     Some(ClientGaps {
         clients: all_ms.len(),
-        p50_ms: rank(50),
-        p90_ms: rank(90),
-        p99_ms: rank(99),
-        max_ms: rank(100),
+        p50_ms: rank(50)?,
+        p90_ms: rank(90)?,
+        p99_ms: rank(99)?,
+        max_ms: rank(100)?,
         bound_ms: Measurement::millis(0.0, bound).bound().unwrap_or(bound),
         all_ms,
     })

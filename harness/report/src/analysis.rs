@@ -306,8 +306,7 @@ fn load(history: &History) -> LoadSummary {
         }
     }
     lags.sort_unstable();
-    if !lags.is_empty() {
-        let p99 = lags[(lags.len() * 99).div_ceil(100) - 1];
+    if let Some(p99) = firedrill_core::base::stats::percentile(&lags, 99) {
         load.lag_p99_ms = (firedrill_core::base::millis(p99) * 1000.0).round() / 1000.0;
     }
     load

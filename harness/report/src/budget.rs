@@ -327,10 +327,8 @@ fn refused_p99(history: &History, system: &SystemView, class: Class, group: &str
     });
     let mut latencies: Vec<Duration> = refused.map(|it| it.done.since(it.sent)).collect();
     latencies.sort_unstable();
-    let rank = (latencies.len() * 99).div_ceil(100).max(1) - 1;
-    latencies.get(rank).map_or(Measurement::Unresolved, |latencies| {
-        Measurement::millis(millis(*latencies), 0.0)
-    })
+    firedrill_core::base::stats::percentile(&latencies, 99)
+        .map_or(Measurement::Unresolved, |p99| Measurement::millis(millis(p99), 0.0))
 }
 
 const CLASSES: &[Class] = &[

@@ -179,7 +179,7 @@ fn compute_metrics(history: &History, system: &SystemView, it: &Migration) -> Op
             .collect::<Vec<_>>(),
     );
     let copying = latencies(&requests, &copies);
-    let extra = |q: f64| Some(quantile(&copying, q)? - quantile(&baseline, q)?);
+    let extra = |percent| Some(percentile(&copying, percent)? - percentile(&baseline, percent)?);
     let catching_up: Vec<_> = it
         .phases
         .iter()
@@ -238,8 +238,8 @@ fn compute_metrics(history: &History, system: &SystemView, it: &Migration) -> Op
         cut_over_gap_bound_ms: gap.map_or(0.0, |gap| ms(gap.bound)),
         cut_over_gap_open: gap.is_some_and(|gap| gap.open),
         cut_over_p99_ms: p99(affected, &cut_overs),
-        copy_extra_p50_ms: extra(0.5).map(round),
-        copy_extra_p99_ms: extra(0.99).map(round),
+        copy_extra_p50_ms: extra(50).map(round),
+        copy_extra_p99_ms: extra(99).map(round),
         catch_up_ms: (!catching_up.is_empty()).then(|| ms(catching_up.iter().map(|phase| phase.duration(ended)).sum())),
         catch_up_bound_ms: ns(catching_up.iter().map(|phase| phase.bound_ns()).sum()),
         reduced_redundancy_ms: reduced.map(|it| ms(it.duration)),
@@ -348,23 +348,16 @@ fn p99(requests: &[&Operation], phase_windows: &[(Nanos, Nanos)]) -> Measurement
         scheduled_in(requests, phase_windows).filter(counts).count(),
         f64::INFINITY,
     );
-    match quantile(&times, 0.99) {
+    match percentile(&times, 99) {
         Some(ms) if ms.is_finite() => Measurement::millis(ms, 0.0),
         Some(_) => Measurement::Never,
         None => Measurement::None,
     }
 }
 
-/// Returns a quantile of sorted values, or `None` if there are fewer than five.
-fn quantile(sorted: &[f64], q: f64) -> Option<f64> {
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        clippy::cast_precision_loss,
-        reason = "a fraction of a small count"
-    )]
-    let place = (sorted.len() as f64 * q).ceil() as usize;
-    (sorted.len() >= 5).then(|| sorted[place.clamp(1, sorted.len()) - 1])
+/// Returns a percentile of sorted values, or `None` if there are fewer than five.
+fn percentile(sorted: &[f64], percent: usize) -> Option<f64> {
+    firedrill_core::base::stats::percentile(sorted, percent).filter(|_| sorted.len() >= 5)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts and bytes far below 2^52")]

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
 use firedrill_core::{
-    base::{Nanos, millis},
+    base::{Nanos, millis, stats::percentile},
     history::{Class, Delivery, History, Outcome, SystemView},
 };
 use firedrill_recovery::{pending_series, sessions_series};
@@ -128,12 +128,7 @@ fn bucket_of(at: Nanos, width: Duration) -> usize {
 fn with_percentiles(mut list: Vec<Bucket>, latencies: Vec<Vec<f64>>) -> Vec<Bucket> {
     for (bucket, mut latencies) in list.iter_mut().zip(latencies) {
         latencies.sort_by(f64::total_cmp);
-        let rank = |percent: usize| {
-            latencies
-                .get((latencies.len() * percent).div_ceil(100).max(1) - 1)
-                .copied()
-        };
-        (bucket.p50_ms, bucket.p99_ms) = (rank(50), rank(99));
+        (bucket.p50_ms, bucket.p99_ms) = (percentile(&latencies, 50), percentile(&latencies, 99));
     }
     list
 }

@@ -34,6 +34,14 @@ pub fn quantile(sorted: &[f64], q: f64) -> Option<f64> {
     sorted.get(rank.min(sorted.len()).checked_sub(1)?).copied()
 }
 
+/// Returns the nearest-rank percentile of any ordered type, or `None` for an empty sample.
+///
+/// `sorted` must be in ascending order.
+#[must_use]
+pub fn percentile<T: Copy>(sorted: &[T], percent: usize) -> Option<T> {
+    sorted.get((sorted.len() * percent).div_ceil(100).max(1) - 1).copied()
+}
+
 /// Returns the middle value, or the mean of the two middle values.
 #[must_use]
 pub fn median(sorted: &[f64]) -> Option<f64> {
