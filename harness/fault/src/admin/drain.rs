@@ -1,54 +1,27 @@
 //! `drain`: moves all leaders and replicas off some nodes or a zone.
 
 use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
-use firedrill_system::{DRAIN_PHASES, Goal, Throttle};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_core::target::{Target, Topology};
+use firedrill_system::{DRAIN_PHASES, Goal};
 
 use crate::{
-    operation::{ExpectedOutcome, GoalOptions, Interrupt, check_node_target, groups_held_by},
+    operation::{Interrupt, check_node_target, goal_step, groups_held_by},
     resolve::{ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
 };
 
-/// Drains nodes. Their leaders are transferred first, then their replicas move to eligible nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Drain {
-    /// Nodes or zone to drain.
-    pub on: Target,
-    /// Allows the drain even if it puts all replicas of a shard in one zone. Defaults to false.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub any_zone: bool,
-    /// Rate limits for the operation's moves.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<Throttle>,
+goal_step! {
+    /// Drains nodes. Their leaders are transferred first, then their replicas move to eligible nodes.
+    pub struct Drain {
+        /// Nodes or zone to drain.
+        pub on: Target,
+        /// Allows the drain even if it puts all replicas of a shard in one zone. Defaults to false.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub any_zone: bool,
+    }
     /// Fault to inject mid-operation. The trigger is a phase (`hand_over`, `move_replicas`, `aborting`), a phase of one
     /// of its replica moves (see `move_replica`), or a percentage of moves completed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-    /// `any` otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
-}
-
-impl Drain {
-    const fn options(&self) -> GoalOptions<'_> {
-        GoalOptions {
-            throttle: self.throttle,
-            interrupt: self.interrupt.as_ref(),
-            expected_outcome: self.expect_outcome,
-            timeout: self.timeout,
-        }
-    }
+    interrupt
 }
 
 impl FaultKind for Drain {

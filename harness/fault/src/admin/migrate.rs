@@ -3,56 +3,31 @@
 use std::{borrow::Cow, fmt};
 
 use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{self, ShardRef, Target, Topology},
-};
-use firedrill_system::{Goal, REPLICAS_PHASES, Throttle};
+use firedrill_core::target::{self, ShardRef, Target, Topology};
+use firedrill_system::{Goal, REPLICAS_PHASES};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::{
-    operation::{ExpectedOutcome, GoalOptions, Interrupt, check_node_target, groups_held_by},
+    operation::{Interrupt, check_node_target, goal_step, groups_held_by},
     resolve::{ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
 };
 
-/// Moves shards between nodes. Replicas move one at a time, and each shard keeps serving.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Migrate {
-    /// Shards to move: a list of numbers, or `all`.
-    pub shards: Shards,
-    /// Source nodes. Only replicas on these nodes move. Defaults to every node that is not in `to`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub from: Option<Target>,
-    /// Destination nodes. There must be at least as many as a shard has replicas.
-    pub to: Target,
-    /// Rate limits for the operation's moves.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<Throttle>,
+goal_step! {
+    /// Moves shards between nodes. Replicas move one at a time, and each shard keeps serving.
+    pub struct Migrate {
+        /// Shards to move: a list of numbers, or `all`.
+        pub shards: Shards,
+        /// Source nodes. Only replicas on these nodes move. Defaults to every node that is not in `to`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub from: Option<Target>,
+        /// Destination nodes. There must be at least as many as a shard has replicas.
+        pub to: Target,
+    }
     /// Fault to inject mid-operation. The trigger is a phase (`move_replicas`, `aborting`), a phase of one of its
     /// replica moves (see `move_replica`), or a percentage of moves completed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-    /// `any` otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
-}
-
-impl Migrate {
-    const fn options(&self) -> GoalOptions<'_> {
-        GoalOptions {
-            throttle: self.throttle,
-            interrupt: self.interrupt.as_ref(),
-            expected_outcome: self.expect_outcome,
-            timeout: self.timeout,
-        }
-    }
+    interrupt
 }
 
 impl FaultKind for Migrate {

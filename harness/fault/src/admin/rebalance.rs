@@ -1,49 +1,22 @@
 //! `rebalance`: spreads replicas evenly across nodes.
 
 use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
-use firedrill_system::{Goal, REPLICAS_PHASES, Throttle};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_core::target::{Target, Topology};
+use firedrill_system::{Goal, REPLICAS_PHASES};
 
 use crate::{
-    operation::{ExpectedOutcome, GoalOptions, Interrupt},
+    operation::{Interrupt, goal_step},
     resolve::{ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
 };
 
-/// Spreads replicas evenly across nodes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Rebalance {
-    /// Rate limits for the operation's moves.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<Throttle>,
+goal_step! {
+    /// Spreads replicas evenly across nodes.
+    #[derive(Default)]
+    pub struct Rebalance {}
     /// Fault to inject mid-operation. The trigger is a phase (`move_replicas`, `aborting`), a phase of one of its
     /// replica moves (see `move_replica`), or a percentage of moves completed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-    /// `any` otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
-}
-
-impl Rebalance {
-    const fn options(&self) -> GoalOptions<'_> {
-        GoalOptions {
-            throttle: self.throttle,
-            interrupt: self.interrupt.as_ref(),
-            expected_outcome: self.expect_outcome,
-            timeout: self.timeout,
-        }
-    }
+    interrupt
 }
 
 impl FaultKind for Rebalance {

@@ -1,54 +1,27 @@
 //! `remove_nodes`: drains nodes and removes them from the cluster permanently.
 
 use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{NodeName, Target, Topology},
-};
-use firedrill_system::{DRAIN_PHASES, Goal, Throttle};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_core::target::{NodeName, Target, Topology};
+use firedrill_system::{DRAIN_PHASES, Goal};
 
 use crate::{
-    operation::{ExpectedOutcome, GoalOptions, Interrupt, check_node_list, groups_held_by},
+    operation::{Interrupt, check_node_list, goal_step, groups_held_by},
     resolve::{ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
 };
 
-/// Drains nodes and makes them permanently ineligible for replicas. Their processes keep running.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RemoveNodes {
-    /// Names of the nodes to remove. The first five non-spare nodes form the placement group and cannot be removed.
-    pub nodes: Vec<NodeName>,
-    /// Allows the removal even if it puts all replicas of a shard in one zone. Defaults to false.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub any_zone: bool,
-    /// Rate limits for the operation's moves.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<Throttle>,
+goal_step! {
+    /// Drains nodes and makes them permanently ineligible for replicas. Their processes keep running.
+    pub struct RemoveNodes {
+        /// Names of the nodes to remove. The first five non-spare nodes form the placement group and cannot be removed.
+        pub nodes: Vec<NodeName>,
+        /// Allows the removal even if it puts all replicas of a shard in one zone. Defaults to false.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub any_zone: bool,
+    }
     /// Fault to inject mid-operation. The trigger is a phase (`hand_over`, `move_replicas`, `aborting`), a phase of one
     /// of its replica moves (see `move_replica`), or a percentage of moves completed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-    /// `any` otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
-}
-
-impl RemoveNodes {
-    const fn options(&self) -> GoalOptions<'_> {
-        GoalOptions {
-            throttle: self.throttle,
-            interrupt: self.interrupt.as_ref(),
-            expected_outcome: self.expect_outcome,
-            timeout: self.timeout,
-        }
-    }
+    interrupt
 }
 
 impl FaultKind for RemoveNodes {

@@ -1,49 +1,22 @@
 //! `spread_leaders`: spreads shard leaders evenly across zones and nodes.
 
 use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
-use firedrill_system::{Goal, LEADERS_PHASES, Throttle};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_core::target::{Target, Topology};
+use firedrill_system::{Goal, LEADERS_PHASES};
 
 use crate::{
-    operation::{ExpectedOutcome, GoalOptions, Interrupt},
+    operation::{Interrupt, goal_step},
     resolve::{ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
 };
 
-/// Spreads shard leaders evenly across zones, then across the nodes of each zone.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SpreadLeaders {
-    /// Rate limits for the operation's moves.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<Throttle>,
+goal_step! {
+    /// Spreads shard leaders evenly across zones, then across the nodes of each zone.
+    #[derive(Default)]
+    pub struct SpreadLeaders {}
     /// Fault to inject mid-operation. The trigger is a phase (`move_leaders`, `aborting`) or a percentage of moves
     /// completed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-    /// `any` otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
-}
-
-impl SpreadLeaders {
-    const fn options(&self) -> GoalOptions<'_> {
-        GoalOptions {
-            throttle: self.throttle,
-            interrupt: self.interrupt.as_ref(),
-            expected_outcome: self.expect_outcome,
-            timeout: self.timeout,
-        }
-    }
+    interrupt
 }
 
 impl FaultKind for SpreadLeaders {

@@ -5,12 +5,10 @@ use firedrill_core::{
     base::HumanDuration,
     target::{self, Target, Topology},
 };
-use firedrill_system::{FILL_PHASES, Goal, Throttle};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_system::{FILL_PHASES, Goal};
 
 use crate::{
-    operation::{ExpectedOutcome, GoalOptions, Interrupt},
+    operation::{Interrupt, goal_step},
     resolve::{ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
 };
@@ -18,43 +16,21 @@ use crate::{
 /// Maximum number of stages.
 const STAGES_MAX: u32 = 100;
 
-/// Returns a drained zone to service. Replicas move first, in stages, then leaders.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct UndrainZone {
-    /// Name of the zone.
-    pub zone: String,
-    /// Number of stages, at most 100. Defaults to 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stages: Option<u32>,
-    /// Pause between stages. Defaults to none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pause: Option<HumanDuration>,
-    /// Rate limits for the operation's moves.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<Throttle>,
+goal_step! {
+    /// Returns a drained zone to service. Replicas move first, in stages, then leaders.
+    pub struct UndrainZone {
+        /// Name of the zone.
+        pub zone: String,
+        /// Number of stages, at most 100. Defaults to 1.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub stages: Option<u32>,
+        /// Pause between stages. Defaults to none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub pause: Option<HumanDuration>,
+    }
     /// Fault to inject mid-operation. The trigger is a phase (`move_replicas`, `move_leaders`, `aborting`), a phase of
     /// one of its replica moves (see `move_replica`), or a percentage of moves completed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-    /// `any` otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
-}
-
-impl UndrainZone {
-    const fn options(&self) -> GoalOptions<'_> {
-        GoalOptions {
-            throttle: self.throttle,
-            interrupt: self.interrupt.as_ref(),
-            expected_outcome: self.expect_outcome,
-            timeout: self.timeout,
-        }
-    }
+    interrupt
 }
 
 impl FaultKind for UndrainZone {

@@ -26,6 +26,51 @@ pub(crate) struct GoalOptions<'a> {
     pub(crate) timeout: Option<HumanDuration>,
 }
 
+/// Defines a step's struct with its own fields followed by the shared ones, and an `options` method that returns the
+/// latter. The doc comment before `interrupt` documents that field.
+///
+/// `#[serde(flatten)]` is not an option: it does not work with `deny_unknown_fields`.
+macro_rules! goal_step {
+    (
+        $(#[$meta:meta])*
+        pub struct $name:ident { $($fields:tt)* }
+        $(#[$interrupt:meta])*
+        interrupt
+    ) => {
+        $(#[$meta])*
+        #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+        #[serde(deny_unknown_fields)]
+        pub struct $name {
+            $($fields)*
+            /// Rate limits for the operation's moves.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub throttle: Option<firedrill_system::Throttle>,
+            $(#[$interrupt])*
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub interrupt: Option<$crate::operation::Interrupt>,
+            /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
+            /// `any` otherwise.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub expect_outcome: Option<$crate::operation::ExpectedOutcome>,
+            /// Timeout for the operation. Defaults to 60s.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub timeout: Option<firedrill_core::base::HumanDuration>,
+        }
+
+        impl $name {
+            const fn options(&self) -> $crate::operation::GoalOptions<'_> {
+                $crate::operation::GoalOptions {
+                    throttle: self.throttle,
+                    interrupt: self.interrupt.as_ref(),
+                    expected_outcome: self.expect_outcome,
+                    timeout: self.timeout,
+                }
+            }
+        }
+    };
+}
+pub(crate) use goal_step;
+
 impl GoalOptions<'_> {
     /// Validates the options for a goal with `phases`. If replicas move, the phases of a single move are also valid
     /// triggers.

@@ -51,7 +51,7 @@ mod tests;
 mod watcher;
 
 pub(crate) use error::OperationError;
-pub(crate) use goal_options::{GoalOptions, check_node_list, check_node_target, groups_held_by};
+pub(crate) use goal_options::{GoalOptions, check_node_list, check_node_target, goal_step, groups_held_by};
 pub use health_gate::{Health, HealthGate};
 pub use interrupt::{Interrupt, InterruptAction, KillTarget, ParseTriggerError, PartitionSides, Trigger, interrupt_id};
 pub(crate) use plan::OperationKind;
