@@ -641,7 +641,11 @@ shards = 4
             ("shards = 4", "shards = 0", "between 1 and 1024"),
             ("shards = 4", "shards = 4\nshrads = 1", "shrads"),
             ("1 = ", "one = ", "not a node id"),
-            ("shards = 4", "shards = 4\nfounders = [1, 9]", "initial_members is 9"),
+            (
+                "shards = 4",
+                "shards = 4\ninitial_members = [1, 9]",
+                "initial_members is 9",
+            ),
             (
                 "shards = 4",
                 "shards = 4\nbootstrap = true",

@@ -3,8 +3,8 @@
 //! `cargo run --release --example seeds -- --seeds 5000 --state seeds.txt`
 //!
 //! The state file has one line per completed seed. A failing seed is printed with a command that reproduces it and sets
-//! the exit code to 7; the remaining seeds still run. With an injected bug (`--inject-bug NAME`), failures are expected and
-//! serve as a positive control.
+//! the exit code to 7; the remaining seeds still run. With an injected bug (`--inject-bug NAME`), failures are
+//! expected and serve as a positive control.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,6 @@
 //! The list of injected bugs: deliberately wrong behaviours that the harness's checks must detect.
 //!
-//! All are off by default; the configuration key `bug` enables them. Some are implemented in the node, most in the
+//! All are off by default; the configuration key `inject_bug` enables them. Some are implemented in the node, most in the
 //! chat state machine.
 
 use std::{fmt, str::FromStr};

@@ -47,7 +47,7 @@ pub(super) fn text(spec: &MessagingSpec, page: StatusPageSpec, inputs: &PageInpu
         inputs.data_dir.display()
     );
     if let Some(injected_bug) = injected_bug(spec) {
-        let _ = writeln!(text, "inject_bug =  \"{injected_bug}\"");
+        let _ = writeln!(text, "inject_bug = \"{injected_bug}\"");
     }
     for (table, entries) in [("nodes", &inputs.nodes), ("gateways", &inputs.gateways)] {
         let _ = writeln!(text, "[{table}]");

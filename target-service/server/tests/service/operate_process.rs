@@ -53,7 +53,7 @@ fn config(dir: &Path, node: usize, client: &str, peers: &[String; 3]) -> String 
     let [one, two, three] = peers;
     let listen = &peers[node - 1];
     let text = format!(
-        "node = {node}\nclient_listen = {client:?}\npeer_listen = {listen:?}\ndata_dir = {data:?}\nshards = 2\nfounders = [1]\n\
+        "node = {node}\nclient_listen = {client:?}\npeer_listen = {listen:?}\ndata_dir = {data:?}\nshards = 2\ninitial_members = [1]\n\
          [peers]\n1 = {one:?}\n2 = {two:?}\n3 = {three:?}\n"
     );
     fs::write(&file, text).unwrap();
