@@ -1,8 +1,5 @@
 //! Generates trace.otlp.json: the run's spans in OTLP/JSON, which collectors and trace viewers can import directly. The
 //! file depends only on the history, so regenerating it gives the same bytes.
-//!
-//! OTLP/JSON is the protobuf JSON mapping with these rules: ids are hexadecimal rather than base64, 64-bit integers are
-//! strings, enums are numbers, and empty fields are omitted.
 
 use firedrill_core::{
     base::Nanos,
