@@ -10,6 +10,7 @@ mod connect;
 pub mod disk;
 #[cfg(feature = "docker")]
 pub mod docker;
+mod info;
 pub mod journal;
 mod link;
 pub mod link_net;
@@ -30,14 +31,15 @@ use tokio::sync::broadcast;
 
 pub use capability::Capability;
 pub use config::BackendConfig;
+pub use info::{BackendInfo, CleanupReport};
 pub use link::SLICES_PER_S;
 pub use link::{Direction, Endpoint, HalfProbe, LinkId, LinkRule, Plane, ProbeResult};
 pub use node::{
     Image, NodeLimits, NodeSignal, NodeSpec, Ready, ReadyCheck, START_TIMEOUT, SignalEvidence, Started, StopPolicy,
     TearDownReport,
 };
-pub use registry::{ALL, BackendInfo, find};
-pub use sweep::{CleanupReport, SweepReport, clean_up_run, sweep};
+pub use registry::{ALL, find};
+pub use sweep::{SweepReport, clean_up_run, sweep};
 
 use firedrill_core::history::ProcessEvent;
 

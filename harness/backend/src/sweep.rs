@@ -6,6 +6,7 @@
 use firedrill_core::base::RunClock;
 
 use crate::{
+    info::CleanupReport,
     journal::{self, JournalAction, JournalError, Pointer, StateDir, Undo},
     registry,
 };
@@ -22,15 +23,6 @@ pub struct SweepReport {
     /// Descriptions of the outstanding actions that the sweep undid.
     pub undone: Vec<String>,
     /// What could not be cleaned up. If this is not empty, the host is dirty.
-    pub left: Vec<String>,
-}
-
-/// The result of cleaning up a run's resources on the backends.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CleanupReport {
-    /// Pids of the processes that were killed.
-    pub killed: Vec<u32>,
-    /// What could not be cleaned up.
     pub left: Vec<String>,
 }
 

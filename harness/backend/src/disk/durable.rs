@@ -24,6 +24,7 @@ use nix::{errno::Errno, fcntl, unistd};
 
 use super::{
     content::Content,
+    errno::ToErrno as _,
     inode::{Attr, Inode, Kind},
     namespace::{self, Change, Dentry, Ino, ROOT},
     volatile::{DIRTY_BYTES_MAX, Volatile},
@@ -33,17 +34,6 @@ use super::{
 const NODES_MAX: usize = 1_000_000;
 
 type FsResult<T> = Result<T, Errno>;
-
-/// Converts an I/O error from the backing directory to an errno.
-pub(super) trait ToErrno<T> {
-    fn errno(self) -> FsResult<T>;
-}
-
-impl<T> ToErrno<T> for io::Result<T> {
-    fn errno(self) -> FsResult<T> {
-        self.map_err(|error| error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
-    }
-}
 
 impl Volatile {
     /// Populates an empty disk from the backing directory.

@@ -38,6 +38,7 @@
 
 mod content;
 mod durable;
+mod errno;
 mod inode;
 mod mount;
 mod namespace;

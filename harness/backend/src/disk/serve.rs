@@ -26,7 +26,7 @@ use nix::{
 };
 
 use super::{
-    durable::ToErrno as _,
+    errno::ToErrno as _,
     inode::Kind,
     namespace::Ino,
     power::Disk,

@@ -13,7 +13,7 @@ use nix::errno::Errno;
 
 use super::{
     content::Content,
-    durable::ToErrno as _,
+    errno::ToErrno as _,
     inode::{Attr, Inode, Kind},
     namespace::{Change, Ino, ROOT},
 };

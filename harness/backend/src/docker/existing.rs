@@ -33,8 +33,8 @@ use super::{
 };
 use crate::{
     Backend, BackendConfig, BackendError, Capability, Direction, LinkId, LinkRule, NodeLimits, NodeSignal, NodeSpec,
-    Plane, ProbeResult, SignalEvidence, Started, TearDownReport, journal::JournalAction, link_net::LinkNet,
-    ready::until_ready, sweep::CleanupReport,
+    Plane, ProbeResult, SignalEvidence, Started, TearDownReport, info::CleanupReport, journal::JournalAction,
+    link_net::LinkNet, ready::until_ready,
 };
 
 /// Listen address of client links.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use bollard::models::{ContainerUpdateBody, HostConfig};
+use bollard::models::HostConfig;
 
-use super::{cgroup::read_cgroup_file, container::Container, engine::failed};
+use super::cgroup::read_cgroup_file;
 use crate::{BackendError, NodeLimits};
 
 /// The CFS scheduling period, in microseconds.
@@ -34,32 +34,6 @@ pub(super) fn with_limits(limits: NodeLimits, host: HostConfig) -> HostConfig {
         // This is memory plus swap, so an equal value disables swap.
         memory_swap: set_memory.then(|| memory(limits)),
         ..host
-    }
-}
-
-impl Container {
-    /// Changes the container's limits from `before` to `limits`. Returns the evidence text.
-    pub(super) async fn limit(&self, before: NodeLimits, limits: NodeLimits) -> Result<String, BackendError> {
-        let set_cpu = before.cpu_percent != limits.cpu_percent;
-        let set_memory = before.memory_bytes != limits.memory_bytes;
-        let body = ContainerUpdateBody {
-            cpu_period: set_cpu.then_some(PERIOD_US),
-            cpu_quota: set_cpu.then(|| quota_us(limits)),
-            memory: set_memory.then(|| memory(limits)),
-            // This must be at least the memory limit, and Docker ignores -1.
-            memory_swap: set_memory.then(|| memory(limits)),
-            ..ContainerUpdateBody::default()
-        };
-        let what = format!("limit the resources of node `{}`", self.node);
-        if set_cpu || set_memory {
-            let updated = self.docker.update_container(&self.id, body).await;
-            updated.map_err(failed(&*what))?;
-        }
-        let enforced = cgroup_limits(self.pid);
-        if enforced == Some(limits) {
-            return Ok(format!("the kernel limits its container to {limits}"));
-        }
-        Err(unconfirmed(&what, enforced))
     }
 }
 

@@ -17,6 +17,7 @@ mod cgroup;
 mod compose;
 mod compose_isolation;
 mod container;
+mod container_limits;
 mod engine;
 mod error;
 mod existing;
@@ -40,7 +41,7 @@ pub use existing::ExistingBackend;
 pub use external::{AppliedSignal, ExternalContainer};
 pub use external_limits::AppliedLimits;
 
-use crate::{Backend, BackendInfo, Capability, journal::JournalAction, sweep::CleanupReport};
+use crate::{Backend, BackendInfo, Capability, info::CleanupReport, journal::JournalAction};
 
 /// Registry entry of the `docker` backend.
 pub(crate) const INFO: BackendInfo = BackendInfo {

@@ -11,6 +11,7 @@ use std::{
 use firedrill_core::base::RunClock;
 
 use crate::journal::{
+    error::JournalError,
     pointer::{Pointer, StateDir},
     record::{JournalAction, Record},
 };
@@ -19,18 +20,6 @@ use crate::journal::{
 const FILE: &str = "undo.journal";
 /// Maximum bytes read from a journal. A day-long run with one fault per second writes a tenth of this.
 const BYTES_MAX: u64 = 256 << 20;
-
-/// The journal could not be written or read. The host was not changed.
-#[derive(Debug, thiserror::Error)]
-#[error("failed to {what} {}: {source}", path.display())]
-pub struct JournalError {
-    /// The attempted operation.
-    pub what: &'static str,
-    /// The file involved.
-    pub path: PathBuf,
-    /// The underlying error.
-    pub source: io::Error,
-}
 
 /// A run's undo journal. Cheap to clone.
 #[derive(Clone, Debug)]

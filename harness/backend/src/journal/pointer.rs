@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    journal::file::JournalError,
+    journal::error::JournalError,
     procfs::{self, ProcessId},
 };
 

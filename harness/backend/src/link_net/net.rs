@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     link::{CONNECTIONS_MAX, Link, listen, lock, os_error},
-    shared_proxy::{PeerResolver, SharedProxy},
+    shared_proxy::{Links, PeerResolver, SharedProxy},
 };
 use crate::{BackendError, Direction, LinkId, LinkRule, ProbeResult};
 
@@ -24,9 +24,6 @@ use crate::{BackendError, Direction, LinkId, LinkRule, ProbeResult};
 const LINKS_MAX: usize = 4096;
 /// Timeout for a probe of the fault-free control link.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Links by id, shared with the shared proxies.
-pub(super) type Links = Arc<Mutex<BTreeMap<LinkId, Arc<Link>>>>;
 
 /// The links of a backend.
 pub struct LinkNet {

@@ -5,8 +5,9 @@
 //! is let through.
 
 use std::{
+    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, Mutex},
 };
 
 use firedrill_core::base::{RngStreams, RunClock};
@@ -19,9 +20,11 @@ use super::{
     connection::{self, Context},
     half::Half,
     link::{CONNECTIONS_MAX, Link, lock},
-    net::Links,
 };
 use crate::LinkId;
+
+/// Links by id, shared with the shared proxies.
+pub(super) type Links = Arc<Mutex<BTreeMap<LinkId, Arc<Link>>>>;
 
 /// Identifies the node that made a connection, given the peer and local addresses. May block.
 pub type PeerResolver = Arc<dyn Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync>;

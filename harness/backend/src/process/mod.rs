@@ -21,7 +21,7 @@ pub use backend::ProcessBackend;
 
 use std::sync::Arc;
 
-use crate::{Backend, BackendInfo, sweep::CleanupReport};
+use crate::{Backend, BackendInfo, info::CleanupReport};
 
 /// Registry entry of the `process` backend.
 pub(crate) const INFO: BackendInfo = BackendInfo {

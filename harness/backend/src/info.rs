@@ -1,0 +1,58 @@
+//! A backend's description and entry points.
+
+use std::{pin::Pin, sync::Arc};
+
+use firedrill_core::base::RunClock;
+
+use crate::{Backend, BackendConfig, BackendError, Capability, journal::JournalAction};
+
+/// A boxed future.
+pub(crate) type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Future that resolves to a started backend.
+pub(crate) type StartFuture = BoxedFuture<Result<Arc<dyn Backend>, BackendError>>;
+
+/// The result of cleaning up a run's resources on the backends.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CleanupReport {
+    /// Pids of the processes that were killed.
+    pub killed: Vec<u32>,
+    /// What could not be cleaned up.
+    pub left: Vec<String>,
+}
+
+/// A backend's description and entry points.
+#[derive(Clone, Copy, Debug)]
+pub struct BackendInfo {
+    /// The name used with `--backend`.
+    pub name: &'static str,
+    /// One-line description.
+    pub about: &'static str,
+    /// Its capabilities.
+    pub capabilities: &'static [Capability],
+    /// Returns what this machine lacks to run nodes with the given images, and the remedy. May block briefly.
+    pub missing: fn(&[&str]) -> Option<String>,
+    /// Returns what this machine additionally lacks for network faults between nodes.
+    pub missing_for_links: fn() -> Option<String>,
+    /// Starts the backend for one system.
+    pub(crate) start: fn(BackendConfig) -> StartFuture,
+    /// Whether nodes can have volatile disks.
+    pub disks: bool,
+    /// Whether nodes run from the container images that systems name, rather than as host programs.
+    pub images: bool,
+    /// Whether nodes are existing containers named by the system. Such a backend cannot create nodes.
+    pub existing: bool,
+    /// Cleans up what a run left on this backend, given the run id. The outstanding journal actions indicate whether
+    /// there can be anything; they are `None` if unknown.
+    pub(crate) clean_up_run: fn(String, Option<Vec<JournalAction>>, RunClock) -> BoxedFuture<CleanupReport>,
+}
+
+impl BackendInfo {
+    /// Starts the backend for one system.
+    ///
+    /// # Errors
+    /// Fails if a resource that the backend needs is unavailable.
+    pub async fn start(&self, config: BackendConfig) -> Result<Arc<dyn Backend>, BackendError> {
+        (self.start)(config).await
+    }
+}
