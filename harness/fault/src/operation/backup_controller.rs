@@ -10,16 +10,16 @@ use firedrill_core::{
     history::{MigrationChange, MigrationEnd, ProgressCounts},
 };
 use firedrill_system::{ABORTING, AppliedIndexes, Backup, BackupApi, BackupProgress, VerifiedBackup, WriterState};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     checkpoint::{Checkpoint, CheckpointStore},
     error::{ABORT_REASON, CheckpointError, OperationError},
+    outcome::OperationOutcome,
     progress::ObservedProgress,
     recorder::OperationRecorder,
-    runner::OperationOutcome,
+    state::BackupCheckpoint,
 };
 use crate::evidence::Evidence;
 
@@ -33,32 +33,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of samples. Beyond it, every second sample is dropped.
 const SAMPLES_MAX: usize = 4096;
-
-/// The persisted state of a backup.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct BackupCheckpoint {
-    pub(super) backup: Backup,
-    /// Minimum time for which log entries are appended after the snapshots.
-    pub(super) follow: Duration,
-    /// When the writers were started, and the groups' log positions at that time. `None` before the start.
-    pub(super) begun: Option<(Nanos, AppliedIndexes)>,
-    /// When all snapshots had been written.
-    pub(super) following: Option<Nanos>,
-    /// Whether the writers were told to finish.
-    pub(super) ending: bool,
-}
-
-impl BackupCheckpoint {
-    pub(super) const fn new(backup: Backup, follow: Duration) -> Self {
-        Self {
-            backup,
-            follow,
-            begun: None,
-            following: None,
-            ending: false,
-        }
-    }
-}
 
 /// Drives one backup. Its only input from an earlier controller is the checkpoint.
 pub(super) struct BackupController {

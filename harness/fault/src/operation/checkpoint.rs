@@ -8,8 +8,8 @@ use firedrill_system::AdminOperation;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    backup_controller::BackupCheckpoint, error::CheckpointError, restore_controller::RestoreCheckpoint,
-    rollout_controller::RolloutCheckpoint,
+    error::CheckpointError,
+    state::{BackupCheckpoint, RestoreCheckpoint, RolloutCheckpoint},
 };
 
 /// The persisted state of an operation. The latest checkpoint wins.

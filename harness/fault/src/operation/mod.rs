@@ -33,6 +33,7 @@ mod health_gate;
 mod interrupt;
 mod interrupt_fault;
 mod node_restart;
+mod outcome;
 mod plan;
 mod progress;
 mod recorder;
@@ -46,6 +47,7 @@ mod rollout_options;
 mod rollout_tests;
 mod rollout_tracking;
 mod runner;
+mod state;
 #[cfg(test)]
 mod tests;
 mod watcher;

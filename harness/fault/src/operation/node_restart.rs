@@ -10,13 +10,13 @@ use std::time::Duration;
 use firedrill_core::{
     base::Nanos,
     history::NodeStatus,
-    target::{NodeName, Observations, leader_of},
+    target::{Observations, leader_of},
 };
-use serde::{Deserialize, Serialize};
 
 use super::{
     error::{OperationError, RolloutError, StatusError},
     rollout_controller::RolloutController,
+    state::{NodeRestart, NodeRoles},
 };
 
 /// Timeout for determining a node's roles.
@@ -25,22 +25,6 @@ const ROLES_TIMEOUT: Duration = Duration::from_secs(10);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The restart in progress.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct NodeRestart {
-    pub(super) node: NodeName,
-    /// Whether the node has stopped and is waiting to be started.
-    pub(super) ended: bool,
-}
-
-/// The replica groups of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct NodeRoles {
-    /// The groups that it leads (`led`), and all groups of which it has a replica (`held`).
-    led: Vec<String>,
-    held: Vec<String>,
-}
 
 impl RolloutController {
     /// Stops and starts `node`, waits for it to catch up, and returns its leaders. The inner error is the reason why it

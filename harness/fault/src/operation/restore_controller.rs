@@ -15,19 +15,19 @@ use std::{
 use firedrill_core::{
     base::{Nanos, RunClock},
     history::{MigrationChange, MigrationEnd, ProgressCounts},
-    target::{NodeName, leader_of},
+    target::leader_of,
 };
 use firedrill_system::{Backup, BackupApi, RestoreSummary};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{
     checkpoint::{Checkpoint, CheckpointStore},
     command_queue::NodeCommandQueue,
     error::{CheckpointError, CommandError, OperationError},
+    outcome::OperationOutcome,
     progress::ObservedProgress,
     recorder::OperationRecorder,
-    runner::OperationOutcome,
+    state::RestoreCheckpoint,
 };
 use crate::process::nodes::Nodes;
 
@@ -35,63 +35,6 @@ use crate::process::nodes::Nodes;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between polls for leaders.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The persisted state of a restore.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct RestoreCheckpoint {
-    pub(super) nodes: Vec<NodeName>,
-    pub(super) from: Option<String>,
-    pub(super) bytes_per_second: Option<u64>,
-    /// The backup, once it has been found. From then on, nodes may be down.
-    pub(super) backup: Option<Backup>,
-    /// The nodes restored so far, in order, with their results.
-    pub(super) filled: Vec<(NodeName, RestoreSummary)>,
-    /// Whether these nodes replace a cluster that has stopped permanently, so that no acknowledged write is lost.
-    #[serde(default)]
-    pub(super) successors: bool,
-}
-
-impl RestoreCheckpoint {
-    pub(super) const fn new(nodes: Vec<NodeName>, from: Option<String>, bytes_per_second: Option<u64>) -> Self {
-        Self {
-            nodes,
-            from,
-            bytes_per_second,
-            backup: None,
-            filled: Vec::new(),
-            successors: false,
-        }
-    }
-
-    /// Creates the state for nodes that replace a stopped cluster, using its copy `from`.
-    pub(super) const fn for_successors(nodes: Vec<NodeName>, from: String, bytes_per_second: Option<u64>) -> Self {
-        Self {
-            nodes,
-            from: Some(from),
-            bytes_per_second,
-            backup: None,
-            filled: Vec::new(),
-            successors: true,
-        }
-    }
-
-    /// Returns whether all nodes are restored to the same entries.
-    pub(super) fn can_start(&self) -> bool {
-        self.nodes.iter().all(|node| self.is_restored(node)) && self.find_mismatch().is_none()
-    }
-
-    /// Returns two initial members that restored different entries, if any.
-    fn find_mismatch(&self) -> Option<(&NodeName, &NodeName)> {
-        let mut initial_members = self.filled.iter().filter(|(_, it)| !it.ends.is_empty());
-        let (first, restored) = initial_members.next()?;
-        let (other, _) = initial_members.find(|(_, it)| it.ends != restored.ends)?;
-        Some((first, other))
-    }
-
-    fn is_restored(&self, node: &str) -> bool {
-        self.filled.iter().any(|(filled, _)| filled == node)
-    }
-}
 
 /// Drives one restore. Its only input from an earlier controller is the checkpoint.
 pub(super) struct RestoreController {

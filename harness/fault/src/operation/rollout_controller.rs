@@ -4,7 +4,7 @@
 //! step is checkpointed first. A replacement controller repeats that step, which is safe because starting and stopping
 //! a node are idempotent.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, RunClock},
@@ -12,7 +12,6 @@ use firedrill_core::{
     target::NodeName,
 };
 use firedrill_workload::WorkloadStats;
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -21,76 +20,13 @@ use super::{
     command_queue::NodeCommandQueue,
     error::{CheckpointError, OperationError, RolloutError},
     health_gate,
-    node_restart::{NodeRestart, NodeRoles},
+    outcome::OperationOutcome,
     progress::ObservedProgress,
     recorder::OperationRecorder,
-    rollout::{OnFailure, Rollout},
-    runner::OperationOutcome,
+    rollout::OnFailure,
+    state::{RolloutCheckpoint, RolloutFailure},
 };
 use crate::{evidence::Evidence, process::nodes::Nodes};
-
-/// The persisted state of a rollout.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct RolloutCheckpoint {
-    pub(super) rollout: Rollout,
-    /// The roles of each node before its first restart.
-    pub(super) parts: BTreeMap<NodeName, NodeRoles>,
-    /// Nodes restarted so far, in order.
-    pub(super) done: Vec<NodeName>,
-    /// Number of health gates passed.
-    pub(super) gates: usize,
-    /// The restart in progress.
-    pub(super) turn: Option<NodeRestart>,
-    /// Set once the rollout has failed.
-    pub(super) red: Option<RolloutFailure>,
-    /// Nodes rolled back since the failure.
-    pub(super) back: Vec<NodeName>,
-    /// Nodes that could not be rolled back, with the reason.
-    pub(super) lost: BTreeMap<NodeName, String>,
-    /// The ID under which the system tracks the rollout or its rollback, if it does.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) operation: Option<u64>,
-}
-
-/// Why a rollout failed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RolloutFailure {
-    why: String,
-    /// Deadline for the rollback, which gets its own timeout of the same length as the rollout's.
-    until: Nanos,
-}
-
-impl RolloutCheckpoint {
-    pub(super) const fn new(rollout: Rollout) -> Self {
-        Self {
-            rollout,
-            parts: BTreeMap::new(),
-            done: Vec::new(),
-            gates: 0,
-            turn: None,
-            red: None,
-            back: Vec::new(),
-            lost: BTreeMap::new(),
-            operation: None,
-        }
-    }
-
-    /// Returns the nodes whose restart has begun or finished, in rollout order.
-    fn touched(&self) -> Vec<NodeName> {
-        let all_nodes = self.rollout.steps.iter().flatten();
-        let touched = all_nodes.filter(|node| {
-            let begun = self.turn.as_ref().is_some_and(|turn| turn.node == **node);
-            begun || self.done.contains(node) || self.back.contains(node) || self.lost.contains_key(*node)
-        });
-        touched.cloned().collect()
-    }
-
-    /// Returns the nodes that may have been stopped and not restarted.
-    pub(super) fn may_be_down(&self) -> Vec<NodeName> {
-        let turn = self.turn.iter().map(|turn| turn.node.clone());
-        turn.chain(self.lost.keys().cloned()).collect()
-    }
-}
 
 /// Drives one rollout. Its only input from an earlier controller is the checkpoint.
 pub(super) struct RolloutController {

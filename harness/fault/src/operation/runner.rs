@@ -5,7 +5,7 @@ use std::sync::Arc;
 use firedrill_backend::{BoxError, journal::Journal};
 use firedrill_core::{
     base::{Nanos, RunClock},
-    history::{FaultChange, MigrationChange, MigrationEnd, ProgressCounts, Recorder},
+    history::{FaultChange, MigrationChange, MigrationEnd, Recorder},
 };
 use firedrill_system::{
     AdminOperation, BACKUP_PHASES, Backup, BackupApi, RESTORE_PHASES, SystemError, cluster_move_backup_id,
@@ -15,17 +15,19 @@ use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    backup_controller::{BackupCheckpoint, BackupController},
+    backup_controller::BackupController,
     checkpoint::{Checkpoint, CheckpointStore},
     command_queue::NodeCommandQueue,
     error::OperationError,
     interrupt::{Interrupt, InterruptAction, interrupt_id},
     interrupt_fault::{InterruptFault, cancelled},
+    outcome::OperationOutcome,
     plan::{OperationKind, OperationPlan},
     progress::ObservedProgress,
     recorder::OperationRecorder,
-    restore_controller::{RestoreCheckpoint, RestoreController},
-    rollout_controller::{RolloutCheckpoint, RolloutController},
+    restore_controller::RestoreController,
+    rollout_controller::RolloutController,
+    state::{BackupCheckpoint, RestoreCheckpoint, RolloutCheckpoint},
     watcher::OperationWatcher,
 };
 use crate::{FaultSpec, engine::Engine, evidence::Evidence, process::nodes::Nodes};
@@ -48,36 +50,6 @@ pub(crate) struct OperationRunner<'a> {
     pub(crate) id: &'a str,
     pub(crate) kind: &'static str,
     pub(crate) plan: &'a OperationPlan,
-}
-
-/// How an operation ended.
-#[derive(Clone, Debug)]
-pub(crate) struct OperationOutcome {
-    pub(super) end: MigrationEnd,
-    /// When the end was observed (`at`), and the last time the operation was known not to have ended (`since`).
-    pub(super) at: Nanos,
-    pub(super) since: Nanos,
-    pub(super) operation: Option<u64>,
-    pub(super) done: ProgressCounts,
-    pub(super) text: String,
-}
-
-impl OperationOutcome {
-    /// Returns whether the operation completed or was fully rolled back.
-    fn is_completed_or_aborted(&self) -> bool {
-        matches!(self.end, MigrationEnd::Completed | MigrationEnd::Aborted)
-    }
-
-    /// Returns evidence of the end, or an error if the outcome is unknown.
-    pub(crate) fn evidence(&self) -> Result<Evidence, OperationError> {
-        match self.end {
-            MigrationEnd::Unknown => Err(OperationError::Indeterminate(self.text.clone())),
-            end => Ok(Evidence {
-                at: self.at,
-                text: format!("{}: {}", end.as_str(), self.text),
-            }),
-        }
-    }
 }
 
 type Controller = JoinHandle<Result<OperationOutcome, OperationError>>;

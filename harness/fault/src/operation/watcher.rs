@@ -12,9 +12,9 @@ use tokio::sync::watch;
 use super::{
     checkpoint::{Checkpoint, CheckpointStore},
     error::{CheckpointError, OperationError},
+    outcome::OperationOutcome,
     progress::ObservedProgress,
     recorder::OperationRecorder,
-    runner::OperationOutcome,
 };
 use crate::evidence::Evidence;
 
