@@ -1,15 +1,10 @@
 //! Parses a node's command line and applies it to the configuration file.
 
-use std::{ffi::OsString, net::SocketAddr, path::PathBuf, process::ExitCode};
+use std::{net::SocketAddr, path::PathBuf};
 
 use chat_node::NodeConfig;
-use clap::Parser;
 
-use super::{
-    edge::{self, Edge},
-    lifecycle::{USAGE, run},
-    setup::{SetupError, load_config},
-};
+use super::setup::{SetupError, load_config};
 
 /// Arguments of a node. Can be embedded in another program's command line.
 #[derive(Clone, Debug, clap::Args)]
@@ -67,127 +62,5 @@ impl Args {
             .check()
             .map_err(|error| SetupError::Overrides(self.config.clone(), error))?;
         Ok(config)
-    }
-}
-
-/// Help for the admin subcommands, which are dispatched before these arguments are parsed.
-pub(super) const ADMIN_HELP: &str = "\
-Admin commands, each with its own --help:
-  target-service status        show a node's status and the active operations
-  target-service start         start an operation that moves shards, replicas or leaders; --dry-run shows its plan
-  target-service watch         follow an operation until it ends
-  target-service abort         abort an operation, leaving the source serving
-  target-service backup        back up a running cluster
-  target-service restore       restore an initial member from a backup
-  target-service move-cluster  replace a running cluster with a new one
-  target-service wipe          erase the data directory of a node that the cluster no longer needs";
-
-/// Runs a node of a replicated messaging service, or one of its edge processes.
-#[derive(Debug, Parser)]
-#[command(
-    name = "target-service",
-    version,
-    args_conflicts_with_subcommands = true,
-    arg_required_else_help = true,
-    after_help = ADMIN_HELP
-)]
-struct Command {
-    #[command(flatten)]
-    args: Option<Args>,
-    #[command(subcommand)]
-    edge: Option<Edge>,
-}
-
-/// Runs a node, or the edge process that `args` select, until it stops or fails. `args` starts with the program name.
-/// Must be called from the main thread, outside any runtime.
-pub fn run_from_args<I>(args: I) -> ExitCode
-where
-    I: IntoIterator,
-    I::Item: Into<OsString> + Clone,
-{
-    match Command::try_parse_from(args) {
-        Ok(Command { edge: Some(edge), .. }) => edge::run(&edge),
-        Ok(Command { args: Some(args), .. }) => run(&args),
-        Ok(_) => ExitCode::from(USAGE),
-        Err(error) => {
-            // Ignore a closed terminal.
-            let _ = error.print();
-            if error.use_stderr() {
-                ExitCode::from(USAGE)
-            } else {
-                ExitCode::SUCCESS
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{fs, path::Path};
-
-    use super::*;
-
-    const TEXT: &str = r#"
-node = 1
-client_listen = "127.0.0.1:7001"
-peer_listen = "127.0.0.1:7101"
-data_dir = "data/1"
-shards = 2
-[peers]
-1 = "127.0.0.1:7101"
-2 = "127.0.0.1:7102"
-"#;
-
-    fn args(dir: &Path, text: &str, extra_args: &[&str]) -> Args {
-        let file = dir.join("node.toml");
-        fs::write(&file, text).unwrap();
-        let mut line = vec!["target-service", "--config", file.to_str().unwrap()];
-        line.extend(extra_args);
-        Command::try_parse_from(line).unwrap().args.unwrap()
-    }
-
-    #[test]
-    fn arguments_override_the_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let extra_args = [
-            "--node",
-            "2",
-            "--data-dir",
-            "elsewhere",
-            "--client-listen",
-            "127.0.0.1:1",
-        ];
-        let config = args(dir.path(), TEXT, &extra_args).node_config().unwrap();
-        assert_eq!(config.node, 2);
-        assert_eq!(config.data_dir, Path::new("elsewhere"));
-        assert_eq!(config.client_listen.port(), 1);
-        assert_eq!(config.peer_listen.port(), 7101);
-    }
-
-    #[test]
-    fn errors_name_the_file_and_the_value() {
-        let dir = tempfile::tempdir().unwrap();
-        for (text, extra_args, expected) in [
-            (TEXT, &["--node", "9"][..], "9"),
-            ("shards = 2", &[], "node.toml"),
-            (&TEXT.replace("shards = 2", "shards = 0"), &[], "shards is 0"),
-        ] {
-            let error = args(dir.path(), text, extra_args)
-                .node_config()
-                .unwrap_err()
-                .to_string();
-            assert!(error.contains(expected) && error.contains("node.toml"), "{error}");
-        }
-        let mut absent = args(dir.path(), TEXT, &[]);
-        absent.config = dir.path().join("absent.toml");
-        assert!(absent.node_config().unwrap_err().to_string().contains("absent.toml"));
-    }
-
-    #[test]
-    fn usage_errors_are_2() {
-        assert_eq!(
-            format!("{:?}", run_from_args(["target-service"])),
-            format!("{:?}", ExitCode::from(2))
-        );
     }
 }

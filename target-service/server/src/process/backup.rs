@@ -16,10 +16,7 @@ use clap::Parser;
 use firedrill_proto::chat::v1::{BackupAction, BackupPhase, BackupPoint, BackupRequest, BackupStatus};
 use tokio::runtime::Builder;
 
-use super::{
-    lifecycle::{USAGE, fail},
-    status::parse_args,
-};
+use super::exit::{USAGE, fail, parse_args};
 use crate::client::{CallError, ChannelOptions, Channels, Client, CoverageError, backup_covers, backup_points};
 
 /// Exit code for a node that did not answer or whose backup failed.

@@ -17,7 +17,8 @@ use tokio::{
 use tracing_subscriber::{layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use super::{
-    lifecycle::{USAGE, die_with, fail},
+    exit::{USAGE, fail},
+    lifecycle::die_with,
     logs,
     running::grpc_runtime,
     setup::{SetupError, load_config},

@@ -11,13 +11,12 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     args::Args,
+    exit::{USAGE, fail},
     running::{Ended, RunningNode, StartError, grpc_runtime, real_disk},
     setup::SetupError,
     telemetry::Telemetry,
 };
 
-/// Exit code for an invalid argument, configuration or listen address.
-pub(super) const USAGE: u8 = 2;
 /// Exit code for a storage failure.
 const STORAGE: u8 = 70;
 /// Exit code for a panic of the event loop, the same as Rust's own.
@@ -103,12 +102,6 @@ fn finish(ended: &Ended) -> ExitCode {
         Ended::Failed(_) => fail(STORAGE, ended),
         Ended::Panicked(_) => fail(PANIC, ended),
     }
-}
-
-pub(super) fn fail(code: u8, why: &dyn std::fmt::Display) -> ExitCode {
-    // Ignore a closed standard error.
-    let _ = writeln!(io::stderr(), "target-service: {why}");
-    ExitCode::from(code)
 }
 
 /// Asks the kernel to kill this process when its parent dies, and checks that the parent is still alive.

@@ -10,6 +10,7 @@
 mod args;
 mod backup;
 mod edge;
+mod exit;
 mod lifecycle;
 mod logs;
 mod move_cluster;
@@ -18,14 +19,16 @@ mod operation_summary;
 mod restore;
 mod running;
 mod sampler;
+mod serve;
 mod setup;
 mod status;
 mod telemetry;
 mod wipe;
 
-pub use args::{Args, run_from_args};
+pub use args::Args;
 pub use edge::{Edge, EdgeArgs};
 pub use lifecycle::run;
 pub use running::{Ended, RunningNode, StartError};
+pub use serve::run_from_args;
 pub use setup::SetupError;
 pub use status::main_from_args;

@@ -20,10 +20,7 @@ use firedrill_proto::chat::v1::{
 };
 use tokio::runtime::Builder;
 
-use super::{
-    lifecycle::{USAGE, fail},
-    status::parse_args,
-};
+use super::exit::{USAGE, fail, parse_args};
 use crate::client::{CallError, ChannelOptions, Channels, Client};
 
 /// Exit code for a move that was not accepted or was aborted.

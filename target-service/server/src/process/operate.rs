@@ -21,9 +21,8 @@ use firedrill_proto::chat::v1::{
 use tokio::runtime::Builder;
 
 use super::{
-    lifecycle::{USAGE, fail},
+    exit::{USAGE, fail, parse_args},
     operation_summary::OperationSummary,
-    status::parse_args,
 };
 use crate::client::{CallError, ChannelOptions, Channels, Client};
 

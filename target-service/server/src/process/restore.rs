@@ -19,8 +19,7 @@ use tokio::runtime::Builder;
 
 use super::{
     args::Args,
-    lifecycle::{USAGE, fail},
-    status::parse_args,
+    exit::{USAGE, fail, parse_args},
 };
 
 /// Exit code for an unusable backup or disk.

@@ -14,10 +14,11 @@ use firedrill_proto::chat::v1::StatusResponse;
 use tokio::runtime::Builder;
 
 use super::{
-    args::run_from_args,
     backup,
-    lifecycle::{USAGE, fail},
-    move_cluster, operate, operation_summary, restore, wipe,
+    exit::{USAGE, fail, parse_args},
+    move_cluster, operate, operation_summary, restore,
+    serve::run_from_args,
+    wipe,
 };
 use crate::client::{ChannelOptions, Channels, Client};
 
@@ -63,18 +64,6 @@ where
         Some((_, run)) => run(args.into_iter().skip(1).collect()),
         None => run_from_args(args),
     }
-}
-
-/// Parses a subcommand's arguments. On an error or `--help`, prints the message and returns the exit code.
-pub(super) fn parse_args<C: Parser>(args: Vec<OsString>) -> Result<C, ExitCode> {
-    C::try_parse_from(args).map_err(|error| {
-        // Ignore a closed terminal.
-        let _ = error.print();
-        match error.use_stderr() {
-            true => ExitCode::from(USAGE),
-            false => ExitCode::SUCCESS,
-        }
-    })
 }
 
 /// Runs `status`. `args` starts with its name.
@@ -222,7 +211,7 @@ mod tests {
     use firedrill_proto::chat::v1::{QuarantinedReplica, Role, ShardStatus};
 
     use super::*;
-    use crate::process::args::ADMIN_HELP;
+    use crate::process::serve::ADMIN_HELP;
 
     #[test]
     fn help_lists_every_subcommand() {

@@ -16,8 +16,7 @@ use tokio::runtime::Builder;
 
 use super::{
     args::Args,
-    lifecycle::{USAGE, fail},
-    status::parse_args,
+    exit::{USAGE, fail, parse_args},
 };
 use crate::client::{ChannelOptions, Channels, Client};
 
