@@ -1,7 +1,7 @@
 //! The list of injected bugs: deliberately wrong behaviours that the harness's checks must detect.
 //!
-//! All are off by default; the configuration key `inject_bug` enables them. Some are implemented in the node, most in the
-//! chat state machine.
+//! All are off by default; the configuration key `inject_bug` enables them. Some are implemented in the node, most in
+//! the chat state machine.
 
 use std::{fmt, str::FromStr};
 
