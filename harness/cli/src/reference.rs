@@ -2,14 +2,17 @@
 
 use std::fmt::Write as _;
 
-use firedrill::scenario::{INJECTED_BUGS, schema};
+use firedrill::scenario::schema;
 use firedrill_core::base::{
     Exit,
     expr::{METRICS, Scope, Unit},
 };
 use serde_json::Value;
 
-use crate::list::{self, Category};
+use crate::{
+    injected_bugs,
+    list::{self, Category},
+};
 
 const INTRODUCTION: &str = "\
 # Scenario files
@@ -69,7 +72,7 @@ pub(crate) fn markdown() -> String {
      `deliver[zone:europe].drained < 5s`. Metrics of admin operations use the class `operation`: \
      `operation[fault:1-rolling_restart].failed < 1`.\n";
     table(&mut out, "Metrics", ["name", "unit; used in", "description"], &metrics);
-    let injected_bugs: Vec<[String; 3]> = INJECTED_BUGS
+    let injected_bugs: Vec<[String; 3]> = injected_bugs()
         .iter()
         .map(|(name, about)| [code(name), String::new(), (*about).to_owned()])
         .collect();

@@ -126,9 +126,3 @@ impl Unsupported {
         }
     }
 }
-
-impl From<Unsupported> for String {
-    fn from(error: Unsupported) -> Self {
-        error.to_string()
-    }
-}

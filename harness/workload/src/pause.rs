@@ -1,13 +1,14 @@
 //! Pauses a fraction of the devices. They stay connected but stop reading, acknowledging and reconnecting, like a
 //! frozen or unreachable phone.
 
+use crate::error::WorkloadError;
 use firedrill_core::base::{Nanos, RunClock};
 use tokio::sync::watch;
 
 use crate::broadcast::{ClientBroadcast, DeviceCounts, Directives, millionths};
 
 /// The fraction of devices to pause, in millionths, by fault ID.
-pub(crate) type PauseShares = Directives<u64>;
+pub type PauseShares = Directives<u64>;
 
 /// Pauses devices and resumes them.
 #[derive(Debug, Default)]
@@ -18,11 +19,11 @@ impl PauseControl {
     ///
     /// # Errors
     /// Fails if no device paused.
-    pub async fn hold(&self, id: &str, share: f64, clock: RunClock) -> Result<(Nanos, String), String> {
+    pub async fn hold(&self, id: &str, share: f64, clock: RunClock) -> Result<(Nanos, String), WorkloadError> {
         let at = clock.now();
         let DeviceCounts { devices, affected, .. } = self.0.set(clock, id, Some(millionths(share))).await;
         if affected == 0 {
-            return Err(format!("none of {devices} devices paused"));
+            return Err(WorkloadError::NoEffect(format!("none of {devices} devices paused")));
         }
         Ok((
             at,
@@ -37,12 +38,12 @@ impl PauseControl {
     }
 
     /// Registers a device and returns its receiver for directives.
-    pub(crate) fn register(&self) -> watch::Receiver<PauseShares> {
+    pub fn register(&self) -> watch::Receiver<PauseShares> {
         self.0.register()
     }
 
     /// Acknowledges a change for one device, with whether it was and is now paused.
-    pub(crate) fn acknowledged(&self, was: bool, is: bool) {
+    pub fn acknowledged(&self, was: bool, is: bool) {
         self.0.acknowledged(was, is);
     }
 }

@@ -30,6 +30,14 @@ macro_rules! injected_bugs {
                     $(Self::$bug => $name,)+
                 }
             }
+
+            /// Returns a description of the wrong behaviour.
+            #[must_use]
+            pub const fn description(self) -> &'static str {
+                match self {
+                    $(Self::$bug => concat!($($about),+).trim_ascii(),)+
+                }
+            }
         }
     };
 }

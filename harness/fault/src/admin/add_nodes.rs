@@ -21,6 +21,8 @@ goal_step! {
     interrupt
 }
 
+crate::register_fault!(AddNodes);
+
 impl FaultKind for AddNodes {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "add_nodes",

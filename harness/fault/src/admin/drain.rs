@@ -24,6 +24,8 @@ goal_step! {
     interrupt
 }
 
+crate::register_fault!(Drain);
+
 impl FaultKind for Drain {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "drain",

@@ -30,6 +30,8 @@ goal_step! {
     interrupt
 }
 
+crate::register_fault!(Migrate);
+
 impl FaultKind for Migrate {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "migrate",

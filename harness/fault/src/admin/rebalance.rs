@@ -19,6 +19,8 @@ goal_step! {
     interrupt
 }
 
+crate::register_fault!(Rebalance);
+
 impl FaultKind for Rebalance {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "rebalance",

@@ -24,6 +24,8 @@ goal_step! {
     interrupt
 }
 
+crate::register_fault!(RemoveNodes);
+
 impl FaultKind for RemoveNodes {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "remove_nodes",

@@ -19,6 +19,8 @@ goal_step! {
     interrupt
 }
 
+crate::register_fault!(SpreadLeaders);
+
 impl FaultKind for SpreadLeaders {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "spread_leaders",

@@ -33,6 +33,8 @@ goal_step! {
     interrupt
 }
 
+crate::register_fault!(UndrainZone);
+
 impl FaultKind for UndrainZone {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "undrain_zone",

@@ -4,13 +4,15 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 
 use firedrill_backend::{BackendError, NodeSignal};
 use firedrill_core::{base::Nanos, target::NodeName};
-use firedrill_workload::WorkloadControl;
+use firedrill_workload::{WorkloadControl, WorkloadError};
 
 use super::{Shared, active::ActiveFault};
 use crate::{
     evidence::Evidence,
+    injector::InjectorContext,
     network::error::LinkError,
     process::{freeze_tracker::FreezeTracker, limit_tracker::LimitTracker, nodes::HealError},
+    registry,
     resolve::{Action, LinkRules},
 };
 
@@ -110,7 +112,7 @@ impl Shared {
                     } else {
                         control.ramp(&fault.id, *factor, *ramp, self.clock).await
                     };
-                    into_evidence(evidence).map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active)
+                    into_evidence(evidence).map_or_else(unverified, InjectionOutcome::Active)
                 }
                 Err(error) => unverified(error),
             },
@@ -121,16 +123,20 @@ impl Shared {
                         .hold(&fault.id, *share, *reconnect, self.clock)
                         .await,
                 )
-                .map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active),
+                .map_or_else(unverified, InjectionOutcome::Active),
                 Err(error) => unverified(error),
             },
-            Action::AppFault(app_fault) => match self.nodes.app_fault(app_fault, true).await {
-                Ok(evidence) => InjectionOutcome::Active(evidence),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+            Action::Custom(action) => match action.run(self.injector_context(), true).await {
+                Ok(evidence) if heals(fault) => InjectionOutcome::Active(evidence),
+                Ok(began) => InjectionOutcome::Finished {
+                    ended: self.nodes.nothing_to_undo(self.clock.now()),
+                    began,
+                },
+                Err(error) => InjectionOutcome::Unverified(error.to_string()),
             },
             Action::PauseClients { share } => match self.control() {
                 Ok(control) => into_evidence(control.pause().hold(&fault.id, *share, self.clock).await)
-                    .map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active),
+                    .map_or_else(unverified, InjectionOutcome::Active),
                 Err(error) => unverified(error),
             },
             Action::RestartClients { share } => match self.control() {
@@ -191,7 +197,10 @@ impl Shared {
                 let evidence = into_evidence(control.release(&fault.id, self.clock).await);
                 Ok(evidence.unwrap_or_else(|_| self.nodes.nothing_to_undo(self.clock.now())))
             }
-            Action::AppFault(app_fault) => self.nodes.app_fault(app_fault, false).await.map_err(HealError::Dirty),
+            Action::Custom(action) if heals(fault) => {
+                let healed = action.run(self.injector_context(), false).await;
+                healed.map_err(HealError::dirty)
+            }
             Action::PauseClients { .. } => {
                 let control = self.control().map_err(HealError::dirty)?;
                 let (at, text) = control.pause().release(&fault.id, self.clock).await;
@@ -205,6 +214,7 @@ impl Shared {
             Action::TransferLeader { .. }
             | Action::RestartClients { .. }
             | Action::Wipe { .. }
+            | Action::Custom(_)
             | Action::Operation(_) => Ok(self.nodes.nothing_to_undo(self.clock.now())),
         }
     }
@@ -217,6 +227,14 @@ impl Shared {
             evidence.push(Evidence::from(self.nodes.backend.limit(node, limits).await?));
         }
         Ok(Evidence::combine(evidence, self.clock.now()))
+    }
+
+    fn injector_context(&self) -> InjectorContext<'_> {
+        InjectorContext {
+            system: self.nodes.system.as_ref(),
+            backend: self.nodes.backend.as_ref(),
+            clock: self.clock,
+        }
     }
 
     fn limited(&self) -> MutexGuard<'_, LimitTracker> {
@@ -232,6 +250,11 @@ impl Shared {
     }
 }
 
-fn into_evidence(evidence: Result<(Nanos, String), String>) -> Result<Evidence, String> {
+/// Returns whether the fault lasts until it is healed.
+fn heals(fault: &ActiveFault) -> bool {
+    registry::find(fault.kind).is_none_or(|kind| kind.heals)
+}
+
+fn into_evidence(evidence: Result<(Nanos, String), WorkloadError>) -> Result<Evidence, WorkloadError> {
     evidence.map(|(at, text)| Evidence { at, text })
 }
