@@ -33,6 +33,7 @@ mod watch;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use firedrill_core::base::Exit;
+pub use include_dir::Dir;
 
 const LONG_ABOUT: &str = "\
 firedrill reproduces the outages of large messaging services on your own replicated service. It measures recovery \
@@ -121,7 +122,7 @@ const INJECTED_BUGS: &[(&str, &str)] = &[];
 
 /// Parses the process's arguments and runs the subcommand. `built_in` holds the shipped scenarios.
 #[must_use]
-pub fn main(built_in: &'static include_dir::Dir<'static>) -> std::process::ExitCode {
+pub fn main(built_in: &'static Dir<'static>) -> std::process::ExitCode {
     scenarios::BUILT_IN.get_or_init(|| built_in);
     // This binary also runs the chat service's nodes, so a run needs only one executable.
     if let Some(exit_code) = firedrill::run_node() {

@@ -13,7 +13,7 @@ pub mod telemetry;
 pub use embedded::run_node;
 pub use firedrill_backend as backend;
 pub use firedrill_check as check;
-pub use firedrill_core::{base, history, registry, target};
+pub use firedrill_core::{base, history, register_class, registry, target};
 pub use firedrill_fault as fault;
 pub use firedrill_recovery as recovery;
 pub use firedrill_report as report;

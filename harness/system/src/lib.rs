@@ -14,7 +14,7 @@ mod health;
 pub mod scripted;
 mod spec;
 
-use std::{any::Any, path::Path, time::Duration};
+use std::{any::Any, net::SocketAddr, path::Path, time::Duration};
 
 pub use admin_operation::{
     ABORTED, ABORTING, AcceptedOperation, AdminOperation, DONE, DRAIN_PHASES, FILL_PHASES, Goal, LEADERS_PHASES,
@@ -106,6 +106,12 @@ pub trait System: Any + Send + Sync {
     /// Fails if that state is not reached.
     async fn apply_initial_placement(&self, _clock: RunClock) -> Result<(), String> {
         Ok(())
+    }
+
+    /// Returns the address of `node`'s client port that bypasses the links, so that network faults do not affect it.
+    /// Returns `None` if the node is unknown or the system does not provide addresses, which is the default.
+    fn direct_address(&self, _node: &str) -> Option<SocketAddr> {
+        None
     }
 
     /// Queries `node` directly, bypassing the links. Returns `None` if it does not respond within 300 ms.

@@ -97,14 +97,21 @@ pub struct Put {
 }
 
 /// A client of a system that stores items or serves requests, and does not push them to subscribers.
+///
+/// Implement either `put` and `read`, or `request`; by default they fail. A client without `put` has nothing to fence,
+/// so its `fence` just succeeds.
 #[async_trait]
 pub trait OpClient: Send + Sync + 'static {
     /// Returns the shards to probe, named as in [`firedrill_core::history::Operation::needs`]. If empty, one probe
     /// covers the whole system.
-    fn shards(&self) -> Vec<String>;
+    fn shards(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Returns the shard that holds `log`, or an empty string if unknown.
-    fn shard_of(&self, log: &str) -> String;
+    fn shard_of(&self, _log: &str) -> String {
+        String::new()
+    }
 
     /// Returns the accounts that receive every item; normally none.
     fn recipients(&self) -> Vec<u64> {
@@ -123,14 +130,27 @@ pub trait OpClient: Send + Sync + 'static {
     }
 
     /// Appends an item and returns its position in the log, if the system reports one.
-    async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>>;
+    async fn put(&self, _put: &Put, _route: &Route) -> AttemptResult<Option<u64>> {
+        unsupported("put")
+    }
 
     /// Sends a generic request.
-    async fn request(&self, route: &Route) -> AttemptResult<()>;
+    async fn request(&self, _route: &Route) -> AttemptResult<()> {
+        unsupported("request")
+    }
 
     /// Ensures that no earlier put can still take effect.
     async fn fence(&self, timeout: Duration) -> AttemptResult<()>;
 
     /// Reads a whole log, linearizably.
-    async fn read(&self, log: &str, timeout: Duration) -> AttemptResult<Vec<ReadItem>>;
+    async fn read(&self, _log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
+        unsupported("read")
+    }
+}
+
+fn unsupported<T>(method: &str) -> AttemptResult<T> {
+    AttemptResult::failed(CallFailure {
+        retryable: false,
+        ..CallFailure::refused(format!("the client does not implement `{method}`"))
+    })
 }

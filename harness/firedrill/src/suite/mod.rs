@@ -16,6 +16,9 @@
 //! Append `-- leader` to filter by path, or `-- --list` to list them. cargo-nextest also works; put the tests in a
 //! single-threaded test group, as described in docs/test-suites.md.
 //!
+//! A scenario with `expect.exit` or `expect.violates` is a negative control: its test passes only if the run ends that
+//! way.
+//!
 //! A scenario that this machine cannot run is skipped, with the reason. Inconclusive runs are retried a few times;
 //! failed runs never are. If a run does not pass, its directory is kept under `target/firedrill/` and the command to
 //! reproduce it is printed.
@@ -53,6 +56,7 @@ pub struct Suite {
     directory: PathBuf,
     backend: String,
     tries: u32,
+    allow_skips: bool,
 }
 
 impl Suite {
@@ -62,6 +66,7 @@ impl Suite {
             directory: directory.as_ref().to_owned(),
             backend: backend::ALL[0].name.to_owned(),
             tries: TRIES,
+            allow_skips: true,
         }
     }
 
@@ -75,6 +80,13 @@ impl Suite {
     /// Defaults to 3. `FIREDRILL_TRIES` overrides it.
     pub const fn tries(mut self, tries: u32) -> Self {
         self.tries = tries;
+        self
+    }
+
+    /// Sets whether a scenario that this machine cannot run is skipped, which is the default, or fails. Turn it off in
+    /// CI, where a skipped test is easily mistaken for a pass.
+    pub const fn allow_skips(mut self, allow: bool) -> Self {
+        self.allow_skips = allow;
         self
     }
 
@@ -116,6 +128,7 @@ impl Suite {
             runner::run_scenario(&name, &file, &backend, tries).map_err(Failed::from)
         });
         match missing {
+            Some(missing) if !self.allow_skips => Trial::test(test.name(), move || Err(Failed::from(missing))),
             Some(missing) => test.with_kind(format!("skipped: {missing}")).with_ignored_flag(true),
             None => test,
         }
@@ -164,6 +177,23 @@ mod tests {
         let trials = |directory: &Path| Suite::of(directory).trials();
         assert!(trials(empty.path()).is_err_and(|reason| reason.contains("no scenario")));
         assert!(trials(&empty.path().join("nowhere")).is_err());
+    }
+
+    #[test]
+    fn missing_program_is_skipped_only_if_allowed() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let scenario = r#"
+version: 2
+name: absent
+description: Needs a program that is not installed.
+system: { kind: command, nodes: 1, command: [no-such-program, "{port:client}"], ready: { tcp: client }, client: tcp }
+load: [{ request: {}, rate: 50/s }]
+"#;
+        std::fs::write(dir.path().join("absent.yaml"), scenario).expect("a file");
+        for allow in [true, false] {
+            let trials = Suite::of(dir.path()).allow_skips(allow).trials().expect("one scenario");
+            assert_eq!(trials[0].has_ignored_flag(), allow);
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::{
 };
 
 use firedrill_core::base::Exit;
+use serde_json::Value;
 
 use crate::{
     controller::{Controller, LiveEvent, RunOutcome, StartRequest, create_test_run_dir},
@@ -23,7 +24,7 @@ struct Run {
 }
 
 /// Runs every seed of a scenario, each up to `tries` times while it is inconclusive. The error holds the reasons and
-/// summary of the first run that does not pass.
+/// summary of the first run that does not end as the scenario expects.
 pub(super) fn run_scenario(name: &str, file: &Path, backend: &str, tries: u32) -> Result<(), String> {
     let loaded = scenario::load(file).map_err(|error| error.render(false))?;
     let plan = plan::plan(&loaded, None, backend).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -49,10 +50,7 @@ pub(super) fn run_scenario(name: &str, file: &Path, backend: &str, tries: u32) -
         // The test runner has not ended the line with the test's name yet.
         let log = |message: String| eprintln!("\n{name}: {message}");
         let run = run_until_conclusive(tries, run_once, log)?;
-        if !run.ended_with(Exit::Pass) {
-            return Err(run.report());
-        }
-        // The files of a passing run are not needed.
+        run.check(plan.expect.exit, &plan.expect.breaks)?;
         run.remove_dir(log);
     }
     Ok(())
@@ -93,6 +91,22 @@ fn run_until_conclusive(
 impl Run {
     fn ended_with(&self, exit: Exit) -> bool {
         self.ended.exit_code == i32::from(exit.code())
+    }
+
+    /// Fails unless the run ended with `exit`, by default 0, and violated every check in `violates`.
+    fn check(&self, exit: Option<u8>, violates: &[String]) -> Result<(), String> {
+        if self.ended.exit_code != i32::from(exit.unwrap_or(Exit::Pass.code())) {
+            let expected = exit.map(|code| format!("expected exit {code}, but got: "));
+            return Err(expected.unwrap_or_default() + &self.report());
+        }
+        // An unreadable document shows no violation, so it cannot make a negative control pass.
+        let document: Value = serde_json::from_str(&self.ended.run_json).unwrap_or_default();
+        let checks = document["checks"].as_array().map_or(&[][..], Vec::as_slice);
+        let violated = |name: &str| checks.iter().any(|it| it["name"] == name && it["verdict"] == "fail");
+        match violates.iter().find(|name| !violated(name)) {
+            Some(name) => Err(format!("expected a violation of {name}, but got: {}", self.report())),
+            None => Ok(()),
+        }
     }
 
     /// Removes the run directory. A failure is only logged, since it does not reflect on the system: for example, a
@@ -159,6 +173,23 @@ mod tests {
             assert!(last.dir.is_dir());
             assert_eq!(fs::read_dir(top.path()).unwrap().count(), 1);
         }
+    }
+
+    #[test]
+    fn negative_control_must_fail_as_expected() {
+        let run = |exit_code| Run {
+            ended: RunOutcome {
+                exit_code,
+                run_json: r#"{"checks": [{"name": "a", "verdict": "fail"}, {"name": "b", "verdict": "pass"}]}"#.into(),
+                ..RunOutcome::default()
+            },
+            dir: PathBuf::new(),
+        };
+        assert!(run(0).check(None, &[]).is_ok());
+        assert!(run(7).check(None, &[]).is_err());
+        assert!(run(0).check(Some(7), &[]).is_err());
+        assert!(run(7).check(Some(7), &["a".into()]).is_ok());
+        assert!(run(7).check(Some(7), &["a".into(), "b".into()]).is_err());
     }
 
     #[test]

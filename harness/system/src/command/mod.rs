@@ -146,9 +146,13 @@ impl System for Command {
             .ok_or_else(|| SystemError(format!("unknown node {node} in system {}", self.name)))
     }
 
+    fn direct_address(&self, node: &str) -> Option<SocketAddr> {
+        Some(self.layout_state.as_ref()?.nodes.get(node)?.client_listen)
+    }
+
     async fn observe(&self, node: &str) -> Option<NodeStatus> {
         let probe = self.status_probe.as_ref()?;
-        let address: SocketAddr = self.layout_state.as_ref()?.nodes.get(node)?.client_listen;
+        let address = self.direct_address(node)?;
         let requested = tokio::time::timeout(OBSERVE_TIMEOUT, probe.status(address));
         requested.await.ok().flatten()
     }
