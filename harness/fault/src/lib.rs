@@ -4,7 +4,7 @@
 //! When a fault is due, its kind resolves the targets against a [`ResolveContext`] and returns an [`Action`], which the
 //! [`Engine`] applies. Faults are idempotent, have a lease, and are synced to the undo journal before they are applied.
 //! Injection and healing are both verified independently of the mechanism that applies them. Overlapping faults do not
-//! undo each other.
+//! undo each other; see [`Injector`] for the limits of custom faults.
 
 mod amount;
 mod engine;

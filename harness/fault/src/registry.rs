@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::{
     operation::Interrupt,
-    resolve::{ResolveContext, ResolvedFault},
+    resolve::{Action, ResolveContext, ResolvedFault},
     spec::{FaultKind, FaultKindInfo, SpecError},
 };
 
@@ -174,7 +174,11 @@ impl FaultSpec {
     }
 
     pub(crate) fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        self.fault.resolve(context)
+        let mut resolved = self.fault.resolve(context)?;
+        if let Action::Custom(action) = &mut resolved.action {
+            action.heals = self.info.heals;
+        }
+        Ok(resolved)
     }
 
     /// Returns the targets that the parameters refer to.

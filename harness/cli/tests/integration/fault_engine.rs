@@ -21,10 +21,13 @@ use firedrill::{
         process::ProcessBackend,
     },
     base::{Nanos, RngStreams, RunClock},
-    fault::{Engine, EngineParts, FaultError, FaultSpec, Injection},
+    fault::{
+        Engine, EngineParts, FaultError, FaultGroup, FaultKind, FaultKindInfo, FaultSpec, Injection, Injector,
+        InjectorContext, InjectorError, ResolveContext, ResolvedFault, SpecError,
+    },
     history::{Event, FORMAT, FaultChange, GroupStatus, HarnessKind, Header, NodeStatus, ProcessEvent, Recorder},
     system::{Leadership, OperatorTools, System, SystemError, Unsupported, WorkloadContext},
-    target::{Topology, TopologyNode},
+    target::{Target, Topology, TopologyNode},
     workload::{LoadSpec, Workload},
 };
 use tokio::{
@@ -371,7 +374,11 @@ impl Rig {
     }
 
     async fn inject(&self, id: &str, yaml: &str) -> Injection {
-        with_timeout(self.engine.inject(id, &spec(yaml))).await.unwrap()
+        self.inject_spec(id, &spec(yaml)).await
+    }
+
+    async fn inject_spec(&self, id: &str, fault: &FaultSpec) -> Injection {
+        with_timeout(self.engine.inject(id, fault)).await.unwrap()
     }
 
     async fn heal(&self, id: &str) {
@@ -685,6 +692,69 @@ async fn overlapping_faults_heal_independently() {
     for id in ["1-isolate", "2-partition"] {
         assert_eq!(rig.changes(id), FULL_LIFECYCLE);
     }
+}
+
+/// A custom fault that stays on until it is healed, unless it is broken.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+struct Switch {
+    node: String,
+    broken: bool,
+    #[serde(skip)]
+    on: Arc<AtomicBool>,
+}
+
+impl FaultKind for Switch {
+    const INFO: FaultKindInfo = FaultKindInfo {
+        name: "switch",
+        group: FaultGroup::Dependency,
+        summary: "",
+        evidence: "",
+        example: "",
+        needs: &[],
+        heals: true,
+    };
+
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
+        Ok(())
+    }
+
+    fn targets(&self) -> Vec<&Target> {
+        Vec::new()
+    }
+
+    fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        Ok(ResolvedFault::custom(self.clone(), vec![self.node.clone()]))
+    }
+}
+
+#[async_trait]
+impl Injector for Switch {
+    async fn set(&self, _: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
+        self.on.store(active && !self.broken, Ordering::Relaxed);
+        Ok("set".to_owned())
+    }
+
+    async fn verify(&self, _: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
+        let as_set = self.on.load(Ordering::Relaxed) == active;
+        Ok(as_set.then_some("seen").ok_or("no effect")?.to_owned())
+    }
+}
+
+#[tokio::test]
+async fn custom_fault_is_indeterminate_without_effect_or_when_it_overlaps() {
+    let rig = Rig::new("e7c").await;
+    for (id, node, broken, outcome) in [
+        ("1-switch", "n1", false, "installed"),
+        ("2-switch", "n2", false, "installed"),
+        ("3-switch", "n1", false, "indeterminate"),
+        ("4-switch", "n3", true, "indeterminate"),
+    ] {
+        let (node, on) = (node.to_owned(), Arc::default());
+        let injection = rig.inject_spec(id, &Switch { node, broken, on }.into()).await;
+        assert_eq!(injection.outcome, outcome, "{id}");
+    }
+    rig.heal("2-switch").await;
+    assert_eq!(rig.changes("2-switch"), FULL_LIFECYCLE);
 }
 
 #[tokio::test]

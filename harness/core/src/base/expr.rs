@@ -218,7 +218,9 @@ fn class(cursor: &mut Cursor<'_>) -> Result<String, ExprError> {
         return Err(cursor.error(at, format!("an operation class expected; {SYNTAX_HINT}")));
     }
     if class != OPERATION {
-        class.parse::<Class>().map_err(|message| cursor.error(at, message))?;
+        class
+            .parse::<Class>()
+            .map_err(|error| cursor.error(at, error.to_string()))?;
     }
     Ok(class.to_owned())
 }
@@ -318,7 +320,9 @@ fn value(cursor: &mut Cursor<'_>, metric: &MetricDef) -> Result<f64, ExprError> 
             ratio.filter(|ratio| *ratio <= max).ok_or_else(|| invalid(remedy))
         }
         Unit::Millis => {
-            let duration: HumanDuration = written.parse().map_err(|error: String| invalid(&error))?;
+            let duration: HumanDuration = written
+                .parse::<HumanDuration>()
+                .map_err(|error| invalid(&error.to_string()))?;
             Ok(crate::base::millis(duration.get()))
         }
         Unit::Count => number(written).ok_or_else(|| invalid("write a number without a unit, such as 3")),

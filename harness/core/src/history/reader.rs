@@ -244,7 +244,7 @@ pub fn fuzz_read(bytes: &[u8]) {
     let recorded = match read {
         Ok(recorded) => recorded,
         Err(problem) => {
-            assert!(!problem.is_empty(), "empty error message");
+            assert!(!problem.to_string().is_empty(), "empty error message");
             return;
         }
     };

@@ -236,9 +236,9 @@ impl Recorder {
                 path: path.clone(),
                 source,
             }),
-            (None, Some(path)) if !joined => Err(HistoryError::Malformed {
+            (None, Some(path)) if !joined => Err(HistoryError::Io {
                 path: path.clone(),
-                problem: "the writer thread panicked, so the file is incomplete".to_owned(),
+                source: std::io::Error::other("the writer thread panicked, so the file is incomplete"),
             }),
             _ => Ok(()),
         }

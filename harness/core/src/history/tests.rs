@@ -340,7 +340,7 @@ proptest! {
                 prop_assert!(found.torn.is_some());
                 prop_assert_eq!(&found.events[..], &events[..found.events.len()]);
             }
-            Err(error) => prop_assert!(error.contains("header") || error.contains("zstd"), "{}", error),
+            Err(error) => prop_assert!(["header", "zstd"].iter().any(|word| error.to_string().contains(word)), "{}", error),
         }
     }
 
@@ -387,7 +387,12 @@ fn errors_name_bad_versions_and_records() {
         &compressed(&[&head, "{\"type\":\"op\"}\n", "{}\n"])[..],
         ReadLimits::default(),
     );
-    assert!(error.expect_err("refused").starts_with("record 2: not an event"));
+    assert!(
+        error
+            .expect_err("refused")
+            .to_string()
+            .starts_with("record 2: not an event")
+    );
     let error = read_from(&compressed(&[])[..], ReadLimits::default())
         .expect_err("refused")
         .to_string();

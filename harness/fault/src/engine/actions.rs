@@ -6,13 +6,15 @@ use firedrill_backend::{BackendError, NodeSignal};
 use firedrill_core::{base::Nanos, target::NodeName};
 use firedrill_workload::{WorkloadControl, WorkloadError};
 
-use super::{Shared, active::ActiveFault};
+use super::{
+    Shared,
+    active::{ActiveFault, Stage},
+};
 use crate::{
     evidence::Evidence,
     injector::InjectorContext,
     network::error::LinkError,
     process::{freeze_tracker::FreezeTracker, limit_tracker::LimitTracker, nodes::HealError},
-    registry,
     resolve::{Action, LinkRules},
 };
 
@@ -126,8 +128,11 @@ impl Shared {
                 .map_or_else(unverified, InjectionOutcome::Active),
                 Err(error) => unverified(error),
             },
+            Action::Custom(_) if self.overlaps_same_kind(fault) => {
+                InjectionOutcome::Unverified(format!("another `{}` is still active on the same target", fault.kind))
+            }
             Action::Custom(action) => match action.run(self.injector_context(), true).await {
-                Ok(evidence) if heals(fault) => InjectionOutcome::Active(evidence),
+                Ok(evidence) if action.heals => InjectionOutcome::Active(evidence),
                 Ok(began) => InjectionOutcome::Finished {
                     ended: self.nodes.nothing_to_undo(self.clock.now()),
                     began,
@@ -197,7 +202,7 @@ impl Shared {
                 let evidence = into_evidence(control.release(&fault.id, self.clock).await);
                 Ok(evidence.unwrap_or_else(|_| self.nodes.nothing_to_undo(self.clock.now())))
             }
-            Action::Custom(action) if heals(fault) => {
+            Action::Custom(action) if action.heals => {
                 let healed = action.run(self.injector_context(), false).await;
                 healed.map_err(HealError::dirty)
             }
@@ -229,6 +234,19 @@ impl Shared {
         Ok(Evidence::combine(evidence, self.clock.now()))
     }
 
+    fn overlaps_same_kind(&self, fault: &ActiveFault) -> bool {
+        self.active().values().any(|other| {
+            // A locked stage means that the fault is being applied or undone.
+            (other.id != fault.id && other.kind == fault.kind)
+                && other.stage.try_lock().map_or(true, |stage| *stage == Stage::Applied)
+                && other
+                    .resolved
+                    .targets
+                    .iter()
+                    .any(|it| fault.resolved.targets.contains(it))
+        })
+    }
+
     fn injector_context(&self) -> InjectorContext<'_> {
         InjectorContext {
             system: self.nodes.system.as_ref(),
@@ -248,11 +266,6 @@ impl Shared {
     pub(super) fn control(&self) -> Result<&Arc<WorkloadControl>, NoClients> {
         self.control.get().ok_or(NoClients)
     }
-}
-
-/// Returns whether the fault lasts until it is healed.
-fn heals(fault: &ActiveFault) -> bool {
-    registry::find(fault.kind).is_none_or(|kind| kind.heals)
 }
 
 fn into_evidence(evidence: Result<(Nanos, String), WorkloadError>) -> Result<Evidence, WorkloadError> {

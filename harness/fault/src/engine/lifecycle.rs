@@ -139,6 +139,10 @@ impl Shared {
         self.record_change(fault, &fault.id, FaultChange::Requested);
         *stage = Stage::Applied;
         let applied = self.apply(fault).await;
+        if matches!(applied, InjectionOutcome::Finished { .. }) {
+            // Otherwise a waiting heal would undo and record it a second time.
+            *stage = Stage::Undone;
+        }
         drop(stage);
         self.record_skipped_targets(fault);
         let done = match applied {

@@ -23,10 +23,7 @@ use std::{
 pub use firedrill_core::registry::inventory;
 use firedrill_core::{history::NodeStatus, registry::merge};
 pub(crate) use firedrill_workload::RequestSpec as ClientOptions;
-use firedrill_workload::{
-    Balancer,
-    client::{CallFailure, OpClient},
-};
+use firedrill_workload::{Balancer, client::OpClient};
 
 /// The name of etcd's replica group.
 pub use etcd::GROUP as ETCD_GROUP;
@@ -144,12 +141,4 @@ impl StatusProbe for EtcdProbe {
 
 fn balancer(nodes: &[ClientNode]) -> Balancer {
     Balancer::new(nodes.iter().map(|node| node.name.clone()))
-}
-
-/// Returns the failure for an operation that the client does not support. Plan validation normally rejects such loads.
-fn unsupported(client: &str) -> CallFailure {
-    CallFailure {
-        retryable: false,
-        ..CallFailure::refused(format!("operation not supported by the `{client}` client"))
-    }
 }

@@ -253,14 +253,6 @@ fn classify(error: &str) -> CallFailure {
 
 #[async_trait]
 impl OpClient for Redis {
-    fn shards(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn shard_of(&self, _log: &str) -> String {
-        String::new()
-    }
-
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
         let positions = format!("{}/places", put.log);
         let item = put.item.to_string();
@@ -280,10 +272,6 @@ impl OpClient for Redis {
             result: place,
             answered_by,
         }
-    }
-
-    async fn request(&self, _route: &Route) -> AttemptResult<()> {
-        AttemptResult::failed(super::unsupported("redis"))
     }
 
     async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {

@@ -9,7 +9,7 @@ use target_service::node::InjectedBug;
 use firedrill::scenario::Name;
 
 /// The injected bug of the status page. All others are in the nodes.
-pub(super) const STATUS_PAGE_BUG: &str = "false-all-clear";
+pub(super) const STATUS_PAGE_BUG: &str = target_service::edge::PAGE_INJECTED_BUG;
 
 /// Returns the name and description of each injected bug. Each one should be detected by a check.
 #[must_use]

@@ -10,7 +10,7 @@ use crate::scenario::{Name, SCALED, model::Scenario, paths::value_at};
 pub(super) fn profiles(scenario: &Scenario, file: &Value, findings: &mut Findings<'_>) {
     for (name, profile) in &scenario.profiles {
         if let Err(error) = name.parse::<Name>() {
-            findings.add("profiles", error);
+            findings.add("profiles", error.to_string());
             continue;
         }
         let path = format!("profiles.{name}");
