@@ -5,7 +5,7 @@ use std::time::Duration;
 use target_service::client::{ChannelOptions, Channels, Client, GatewayPool};
 
 use super::layout::Layout;
-use crate::SystemError;
+use firedrill_system::SystemError;
 
 /// Timeout for one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);

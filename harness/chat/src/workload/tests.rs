@@ -1030,7 +1030,7 @@ async fn invalid_loads_are_rejected() {
             clock: RunClock::start(),
             streams: RngStreams::new(1),
         };
-        let refused = ChatWorkload::new(config).err().expect("refused").0;
+        let refused = ChatWorkload::new(config).err().expect("refused").to_string();
         assert!(refused.contains(expected), "{refused}");
     }
 }
