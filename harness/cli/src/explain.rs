@@ -18,7 +18,7 @@ use firedrill_core::{
 use firedrill_fault as fault;
 
 use crate::{
-    INJECTED_BUGS,
+    injected_bugs,
     list::{self, Category},
     output::{note, out},
     scenarios,
@@ -78,7 +78,7 @@ pub(crate) fn names() -> Vec<String> {
     let listed = lists.into_iter().flat_map(list::rows).map(|(name, ..)| name);
     let metrics = METRICS.iter().map(|metric| metric.name.to_owned());
     let classes = Class::all().iter().map(|class| class.name().to_owned());
-    let injected_bugs = INJECTED_BUGS.iter().map(|(name, _)| (*name).to_owned());
+    let injected_bugs = injected_bugs().into_iter().map(|(name, _)| name.to_owned());
     let codes = Exit::ALL.iter().map(|exit| exit.code().to_string());
     listed
         .chain(metrics)
@@ -211,7 +211,7 @@ fn class_text(name: &str) -> Option<String> {
 }
 
 fn injected_bug_text(name: &str) -> Option<String> {
-    let (name, about) = INJECTED_BUGS.iter().find(|(known, _)| *known == name)?;
+    let (name, about) = injected_bugs().into_iter().find(|(known, _)| *known == name)?;
     Some(format!(
         "{name} is an injected bug: a deliberate defect in the service, used to test that the checks detect \
          it\n  {about}\n  syntax    system: {{ kind: messaging, inject_bug: {name}, ... }}\n"

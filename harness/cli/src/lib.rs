@@ -11,6 +11,7 @@ mod compare;
 mod completions;
 mod convert;
 mod doctor;
+mod error;
 mod explain;
 mod github;
 mod heal;
@@ -33,6 +34,7 @@ mod watch;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use firedrill_core::base::Exit;
+pub use include_dir::Dir;
 
 const LONG_ABOUT: &str = "\
 firedrill reproduces the outages of large messaging services on your own replicated service. It measures recovery \
@@ -115,13 +117,15 @@ pub(crate) fn command() -> clap::Command {
 }
 
 #[cfg(feature = "messaging")]
-use firedrill_chat::system::INJECTED_BUGS;
+use firedrill_chat::system::injected_bugs;
 #[cfg(not(feature = "messaging"))]
-const INJECTED_BUGS: &[(&str, &str)] = &[];
+fn injected_bugs() -> Vec<(&'static str, &'static str)> {
+    Vec::new()
+}
 
 /// Parses the process's arguments and runs the subcommand. `built_in` holds the shipped scenarios.
 #[must_use]
-pub fn main(built_in: &'static include_dir::Dir<'static>) -> std::process::ExitCode {
+pub fn main(built_in: &'static Dir<'static>) -> std::process::ExitCode {
     scenarios::BUILT_IN.get_or_init(|| built_in);
     // This binary also runs the chat service's nodes, so a run needs only one executable.
     if let Some(exit_code) = firedrill::run_node() {

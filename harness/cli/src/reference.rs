@@ -10,7 +10,7 @@ use firedrill_core::base::{
 use serde_json::Value;
 
 use crate::{
-    INJECTED_BUGS,
+    injected_bugs,
     list::{self, Category},
 };
 
@@ -72,7 +72,7 @@ pub(crate) fn markdown() -> String {
      `deliver[zone:europe].drained < 5s`. Metrics of admin operations use the class `operation`: \
      `operation[fault:1-rolling_restart].failed < 1`.\n";
     table(&mut out, "Metrics", ["name", "unit; used in", "description"], &metrics);
-    let injected_bugs: Vec<[String; 3]> = INJECTED_BUGS
+    let injected_bugs: Vec<[String; 3]> = injected_bugs()
         .iter()
         .map(|(name, about)| [code(name), String::new(), (*about).to_owned()])
         .collect();

@@ -28,6 +28,8 @@ pub struct InjectorContext<'a> {
 /// heal. If injection fails, the run is inconclusive; if healing fails, so does its cleanup. A fault whose
 /// [`heals`](crate::FaultKindInfo::heals) is false is only injected.
 ///
+/// Faults of one kind cannot overlap on a target, because healing one would end both. The run is then inconclusive.
+///
 /// If the harness dies, cleanup only ends the nodes that the run started. An injector must not change anything that
 /// outlives them.
 #[async_trait::async_trait]
@@ -51,11 +53,15 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// An [`Injector`] in an [`Action`](crate::Action). Two are equal only if they are clones.
 #[derive(Clone, Debug)]
-pub struct CustomAction(pub(crate) Arc<dyn Injector>);
+pub struct CustomAction {
+    pub(crate) injector: Arc<dyn Injector>,
+    /// Whether the fault lasts until it is healed.
+    pub(crate) heals: bool,
+}
 
 impl PartialEq for CustomAction {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.injector, &other.injector)
     }
 }
 
@@ -64,9 +70,9 @@ impl CustomAction {
     pub(crate) async fn run(&self, context: InjectorContext<'_>, active: bool) -> Result<Evidence, InjectorError> {
         let set_and_verify = async {
             let requested = context.clock.now();
-            let acknowledgement = self.0.set(context, active).await?;
+            let acknowledgement = self.injector.set(context, active).await?;
             let at = if active { requested } else { context.clock.now() };
-            let verification = self.0.verify(context, active).await?;
+            let verification = self.injector.verify(context, active).await?;
             Ok::<_, InjectorError>(Evidence {
                 at,
                 text: format!("{acknowledgement}; {verification}"),

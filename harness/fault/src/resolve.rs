@@ -56,7 +56,10 @@ impl ResolvedFault {
     pub fn custom(injector: impl Injector + 'static, targets: Vec<String>) -> Self {
         Self {
             targets,
-            ..Self::for_clients(Action::Custom(CustomAction(Arc::new(injector))))
+            ..Self::for_clients(Action::Custom(CustomAction {
+                injector: Arc::new(injector),
+                heals: true,
+            }))
         }
     }
 

@@ -20,10 +20,12 @@ mod nodes;
 #[cfg(test)]
 mod operation_tests;
 mod operations;
+#[cfg(feature = "otlp")]
 mod otlp;
 mod output;
 mod readings;
 mod redundancy;
+mod render_error;
 mod repeated;
 mod run_json;
 mod series;
@@ -41,7 +43,8 @@ pub use extension::{Registered, ReportExtension, Section};
 #[doc(hidden)]
 pub use firedrill_core::registry::inventory;
 pub use output::{ALL as OUTPUTS, Output, write_all};
-pub use readings::{Key, METRICS, Reading, Readings, Unit};
+pub use readings::{Key, METRICS, Reading, Readings, RelabelError, Unit};
+pub use render_error::RenderError;
 pub use repeated::FaultDistribution;
 pub use run_json::{RunDocument, SCHEMA, document};
 pub use series::{Bucket, Series, series};

@@ -12,6 +12,7 @@ use crate::{
     extension, nodes,
     operations::{OperationMetrics, operations},
     output::Output,
+    render_error::RenderError,
     repeated::FaultDistribution,
 };
 
@@ -30,8 +31,8 @@ impl Output for RunJson {
         "verdict, faults, recovery metrics, checks and budgets as JSON"
     }
 
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, String> {
-        let mut text = serde_json::to_vec_pretty(&document(analysis)).map_err(|e| e.to_string())?;
+    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
+        let mut text = serde_json::to_vec_pretty(&document(analysis))?;
         text.push(b'\n');
         Ok(text)
     }

@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
 use firedrill_core::{
-    base::{Nanos, millis},
+    base::{Nanos, millis, stats::percentile},
     history::{Class, Delivery, History, Outcome, SystemView},
 };
 use firedrill_recovery::{pending_series, sessions_series};
 
-use crate::{analysis::RunAnalysis, output::Output};
+use crate::{analysis::RunAnalysis, output::Output, render_error::RenderError};
 
 /// Maximum number of buckets. This bounds the chart's resolution and the file size.
 const BUCKETS_MAX: u64 = 600;
@@ -128,12 +128,7 @@ fn bucket_of(at: Nanos, width: Duration) -> usize {
 fn with_percentiles(mut list: Vec<Bucket>, latencies: Vec<Vec<f64>>) -> Vec<Bucket> {
     for (bucket, mut latencies) in list.iter_mut().zip(latencies) {
         latencies.sort_by(f64::total_cmp);
-        let rank = |percent: usize| {
-            latencies
-                .get((latencies.len() * percent).div_ceil(100).max(1) - 1)
-                .copied()
-        };
-        (bucket.p50_ms, bucket.p99_ms) = (rank(50), rank(99));
+        (bucket.p50_ms, bucket.p99_ms) = (percentile(&latencies, 50), percentile(&latencies, 99));
     }
     list
 }
@@ -165,7 +160,7 @@ impl Output for SeriesCsv {
         "the run over time: one row for each bucket and class"
     }
 
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, String> {
+    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         let mut csv = String::from(
             "t_ms,system,class,offered,done_ok,failed,unknown,shed,p50_ms,p99_ms,sessions,owed_deliveries\n",
         );
@@ -191,8 +186,7 @@ impl Output for SeriesCsv {
                         cell(b.p99_ms),
                         series.sessions.get(at).copied().unwrap_or(0),
                         series.pending.get(at).copied().unwrap_or(0),
-                    )
-                    .map_err(|e| e.to_string())?;
+                    )?;
                 }
             }
         }

@@ -10,11 +10,12 @@ mod backup;
 mod capabilities;
 pub mod clients;
 mod command;
+mod error;
 mod health;
 pub mod scripted;
 mod spec;
 
-use std::{any::Any, path::Path, time::Duration};
+use std::{any::Any, net::SocketAddr, path::Path, time::Duration};
 
 pub use admin_operation::{
     ABORTED, ABORTING, AcceptedOperation, AdminOperation, DONE, DRAIN_PHASES, FILL_PHASES, Goal, LEADERS_PHASES,
@@ -26,8 +27,9 @@ pub use backup::{
     AppliedIndexes, BACKUP_PHASES, Backup, BackupApi, BackupProgress, ByteRate, RESTORE_PHASES, RestoreSummary,
     VERIFYING, VerifiedBackup, WriterProgress, WriterState, cluster_move_backup_id,
 };
-pub use capabilities::{Backups, Leadership, Membership, OperatorTools, Releases, Unsupported, capabilities};
+pub use capabilities::{Backups, Leadership, Membership, OperatorTools, Releases, capabilities};
 pub use command::{Command, missing};
+pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;
 pub use spec::{
     CommandSpec, DiskKind, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage, ScriptedReaction, ScriptedSpec,
@@ -41,11 +43,6 @@ use firedrill_core::{
     target::{NodeName, Observations, Topology},
 };
 use firedrill_workload::{LoadSpec, Workload};
-
-/// An error from a system. The message states what failed, the values and the remedy.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct SystemError(pub String);
 
 /// The recorder, clock and RNG given to a workload.
 #[derive(Clone, Debug)]
@@ -104,8 +101,14 @@ pub trait System: Any + Send + Sync {
     ///
     /// # Errors
     /// Fails if that state is not reached.
-    async fn apply_initial_placement(&self, _clock: RunClock) -> Result<(), String> {
+    async fn apply_initial_placement(&self, _clock: RunClock) -> Result<(), SystemError> {
         Ok(())
+    }
+
+    /// Returns the address of `node`'s client port that bypasses the links, so that network faults do not affect it.
+    /// Returns `None` if the node is unknown or the system does not provide addresses, which is the default.
+    fn direct_address(&self, _node: &str) -> Option<SocketAddr> {
+        None
     }
 
     /// Queries `node` directly, bypassing the links. Returns `None` if it does not respond within 300 ms.

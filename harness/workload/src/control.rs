@@ -15,7 +15,7 @@ use std::{
 use firedrill_core::base::{Nanos, RunClock, lock};
 use tokio::sync::watch;
 
-use crate::{DisconnectControl, PauseControl};
+use crate::{DisconnectControl, PauseControl, error::WorkloadError};
 
 /// Timeout for the dispatcher to apply a new rate.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -108,7 +108,7 @@ impl WorkloadControl {
     ///
     /// # Errors
     /// Fails if no operations are being dispatched.
-    pub async fn hold(&self, id: &str, factor: f64, clock: RunClock) -> Result<Confirmation, String> {
+    pub async fn hold(&self, id: &str, factor: f64, clock: RunClock) -> Result<Confirmation, WorkloadError> {
         self.insert_factor(id, factor, Duration::ZERO, clock);
         self.apply_factors(clock).await
     }
@@ -123,7 +123,7 @@ impl WorkloadControl {
         factor: f64,
         over: Duration,
         clock: RunClock,
-    ) -> Result<Confirmation, String> {
+    ) -> Result<Confirmation, WorkloadError> {
         let before = *self.requested_factor.borrow();
         let inserted = self.insert_factor(id, factor, over, clock);
         let (control, id) = (Arc::clone(self), id.to_owned());
@@ -159,12 +159,12 @@ impl WorkloadControl {
     ///
     /// # Errors
     /// Fails if no operations are being dispatched.
-    pub async fn release(&self, id: &str, clock: RunClock) -> Result<Confirmation, String> {
+    pub async fn release(&self, id: &str, clock: RunClock) -> Result<Confirmation, WorkloadError> {
         lock(&self.factors).remove(id);
         self.apply_factors(clock).await
     }
 
-    async fn apply_factors(&self, clock: RunClock) -> Result<Confirmation, String> {
+    async fn apply_factors(&self, clock: RunClock) -> Result<Confirmation, WorkloadError> {
         let factor = {
             let factors = lock(&self.factors);
             let factor = product(&factors, clock.now());
@@ -195,7 +195,7 @@ impl WorkloadControl {
         &self,
         clock: RunClock,
         is_expected: impl Fn(f64) -> bool,
-    ) -> Result<(Nanos, Duration), String> {
+    ) -> Result<(Nanos, Duration), WorkloadError> {
         let mut applied_factor = self.applied_factor.subscribe();
         let wait_applied =
             applied_factor.wait_for(|applied_factor| applied_factor.is_some_and(|(pace, _)| is_expected(pace)));
@@ -204,14 +204,16 @@ impl WorkloadControl {
             applied_factor = wait_applied => applied_factor.ok().and_then(|applied_factor| applied_factor.map(|(_, since)| since)),
             () = clock.sleep(APPLY_TIMEOUT) => None,
         };
-        let since = since.ok_or_else(|| "the load did not change its rate because it is not running".to_owned())?;
+        let since = since.ok_or_else(|| {
+            WorkloadError::NoEffect("the load did not change its rate because it is not running".to_owned())
+        })?;
         let mut dispatched = self.dispatched.subscribe();
         let enough = *dispatched.borrow() + CONFIRM_OPERATIONS;
         tokio::select! {
             biased;
             _ = dispatched.wait_for(|count| *count >= enough) => {}
             () = clock.sleep(CONFIRM_TIMEOUT) => {
-                return Err(format!("fewer than {CONFIRM_OPERATIONS} operations were dispatched within {CONFIRM_TIMEOUT:?}"));
+                return Err(WorkloadError::NoEffect(format!("fewer than {CONFIRM_OPERATIONS} operations were dispatched within {CONFIRM_TIMEOUT:?}")));
             }
         }
         Ok((since, clock.now().since(since)))
@@ -222,7 +224,7 @@ impl WorkloadControl {
     ///
     /// # Errors
     /// Fails if no device dropped its session.
-    pub async fn restart(&self, share: f64, clock: RunClock) -> Result<Confirmation, String> {
+    pub async fn restart(&self, share: f64, clock: RunClock) -> Result<Confirmation, WorkloadError> {
         let at = clock.now();
         self.dropped.store(0, Ordering::Relaxed);
         self.acknowledged.send_replace(0);
@@ -245,7 +247,7 @@ impl WorkloadControl {
             () = clock.sleep(RESTART_TIMEOUT) => {}
         }
         match self.dropped.load(Ordering::Relaxed) {
-            0 => Err("no device dropped its session".to_owned()),
+            0 => Err(WorkloadError::NoEffect("no device dropped its session".to_owned())),
             dropped => Ok((
                 at,
                 format!("{dropped} of {all} devices dropped their sessions and are logging in again"),

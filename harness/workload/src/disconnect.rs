@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::error::WorkloadError;
 use firedrill_core::base::{Nanos, RunClock};
 use rand::{Rng as _, RngExt as _};
 use rand_chacha::ChaCha8Rng;
@@ -61,7 +62,7 @@ impl DisconnectControl {
         share: f64,
         reconnect: Option<(f64, Duration)>,
         clock: RunClock,
-    ) -> Result<(Nanos, String), String> {
+    ) -> Result<(Nanos, String), WorkloadError> {
         let directive = DisconnectDirective {
             share: millionths(share),
             since: clock.now(),
@@ -69,7 +70,9 @@ impl DisconnectControl {
         };
         let DeviceCounts { devices, affected, .. } = self.0.set(clock, id, Some(directive)).await;
         if affected == 0 {
-            return Err(format!("none of {devices} devices disconnected"));
+            return Err(WorkloadError::NoEffect(format!(
+                "none of {devices} devices disconnected"
+            )));
         }
         Ok((
             directive.since,

@@ -68,7 +68,7 @@ impl Executor {
             })
             .enable_all()
             .build()
-            .map_err(|e| WorkloadError(format!("failed to start the {name} threads: {e}")))?;
+            .map_err(|e| WorkloadError::context(format!("failed to start the {name} threads"), e))?;
         Ok(Self {
             handle: runtime.handle().clone(),
             owned: Some(runtime),
@@ -89,7 +89,7 @@ impl Executor {
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, WorkloadError> {
         let ended = self.handle.spawn(work).await;
-        ended.map_err(|e| WorkloadError(format!("a workload task ended early: {e}")))
+        ended.map_err(|e| WorkloadError::context("a workload task ended early", e))
     }
 }
 
@@ -157,7 +157,7 @@ impl Dispatcher {
                 set_realtime_priority();
                 dispatch(clock, &mut schedules, &mut paced, &stopped, &mut submit);
             })
-            .map_err(|e| WorkloadError(format!("failed to start the dispatcher thread: {e}")))?;
+            .map_err(|e| WorkloadError::context("failed to start the dispatcher thread", e))?;
         Ok(Self {
             stop,
             thread: Some(thread),

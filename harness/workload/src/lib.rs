@@ -15,6 +15,7 @@ mod control;
 mod disconnect;
 pub mod dispatcher;
 pub mod engine;
+mod error;
 pub mod items;
 mod meter;
 mod noop;
@@ -38,6 +39,7 @@ pub use balancer::{Balancer, Route};
 pub use broadcast::is_selected;
 pub use control::{ClientRestart, WorkloadControl};
 pub use disconnect::{DisconnectControl, DisconnectDirective, DisconnectDirectives, DisconnectedUntil};
+pub use error::WorkloadError;
 pub use noop::NoopWorkload;
 pub use pause::{PauseControl, PauseShares};
 pub use retry::{RetryBudget, back_off};
@@ -48,11 +50,6 @@ pub use stats::WorkloadStats;
 pub use user_tracker::{UserTracker, UserTrackers};
 
 use firedrill_core::history::Class;
-
-/// An error from a workload. The message states what failed, the values and the remedy.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct WorkloadError(pub String);
 
 /// All loads on one system. The controller calls the methods in the order in which they are declared.
 ///

@@ -17,7 +17,7 @@ impl Workload for NoopWorkload {
     }
 
     async fn start(&mut self) -> Result<(), WorkloadError> {
-        Err(WorkloadError(
+        Err(WorkloadError::Invalid(
             "cannot start sending: the system has no clients".to_owned(),
         ))
     }

@@ -1,6 +1,7 @@
 //! Pauses a fraction of the devices. They stay connected but stop reading, acknowledging and reconnecting, like a
 //! frozen or unreachable phone.
 
+use crate::error::WorkloadError;
 use firedrill_core::base::{Nanos, RunClock};
 use tokio::sync::watch;
 
@@ -18,11 +19,11 @@ impl PauseControl {
     ///
     /// # Errors
     /// Fails if no device paused.
-    pub async fn hold(&self, id: &str, share: f64, clock: RunClock) -> Result<(Nanos, String), String> {
+    pub async fn hold(&self, id: &str, share: f64, clock: RunClock) -> Result<(Nanos, String), WorkloadError> {
         let at = clock.now();
         let DeviceCounts { devices, affected, .. } = self.0.set(clock, id, Some(millionths(share))).await;
         if affected == 0 {
-            return Err(format!("none of {devices} devices paused"));
+            return Err(WorkloadError::NoEffect(format!("none of {devices} devices paused")));
         }
         Ok((
             at,

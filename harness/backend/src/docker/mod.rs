@@ -17,7 +17,9 @@ mod cgroup;
 mod compose;
 mod compose_isolation;
 mod container;
+mod container_limits;
 mod engine;
+mod error;
 mod existing;
 mod external;
 mod external_limits;
@@ -39,7 +41,7 @@ pub use existing::ExistingBackend;
 pub use external::{AppliedSignal, ExternalContainer};
 pub use external_limits::AppliedLimits;
 
-use crate::{Backend, BackendInfo, Capability, journal::JournalAction, sweep::CleanupReport};
+use crate::{Backend, BackendInfo, Capability, info::CleanupReport, journal::JournalAction};
 
 /// Registry entry of the `docker` backend.
 pub(crate) const INFO: BackendInfo = BackendInfo {

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use firedrill_core::base::RunClock;
 use firedrill_proto::chat::v1::{DistortRequest, DistortionKind};
+use firedrill_system::SystemError;
 use target_service::{client::DiscoveryServiceClient, discovery::Answer};
 
 use super::app_fault::DiscoveryOverride;
@@ -23,7 +24,7 @@ const DEAD_ADDRESS: &str = "127.0.0.1:1";
 pub(super) async fn set(
     discovery: &DiscoveryServiceClient,
     response_override: Option<&DiscoveryOverride>,
-) -> Result<String, String> {
+) -> Result<String, SystemError> {
     let mut request = DistortRequest {
         for_ms: u64::try_from(FAULT_DURATION_MAX.as_millis()).unwrap_or(u64::MAX),
         ..DistortRequest::default()
@@ -47,7 +48,7 @@ pub(super) async fn set(
     };
     request.kind = kind.into();
     let result = discovery.distort(request).await;
-    result.map_err(|error| format!("the discovery service rejected the request: {error}"))?;
+    result.map_err(|error| SystemError::context("the discovery service rejected the request", error))?;
     Ok(format!("the discovery service was set to {}", kind.as_str_name()))
 }
 
@@ -55,7 +56,7 @@ pub(super) async fn set(
 pub(super) async fn verify(
     discovery: &DiscoveryServiceClient,
     response_override: Option<&DiscoveryOverride>,
-) -> Result<String, String> {
+) -> Result<String, SystemError> {
     let clock = RunClock::start();
     let deadline = clock.now().plus(VERIFY_TIMEOUT);
     loop {
@@ -70,7 +71,7 @@ pub(super) async fn verify(
             (Err(error), _) | (_, Err(error)) => format!("the discovery service did not respond: {error}"),
         };
         if clock.now() >= deadline {
-            return Err(observed);
+            return Err(SystemError::Rejected(observed));
         }
         clock.sleep(POLL_INTERVAL).await;
     }

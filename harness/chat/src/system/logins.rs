@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use firedrill_core::base::RunClock;
 use firedrill_proto::chat::v1::{LoginLimitStatus, RampLoginsRequest};
+use firedrill_system::SystemError;
 use target_service::client::{CallError, Client};
 
 use super::app_fault::LoginRamp;
@@ -35,7 +36,7 @@ fn request(nodes: u32, ramp: Option<&LoginRamp>) -> RampLoginsRequest {
 }
 
 /// Sends the request to every node. A node that is down is skipped; it restarts with its configured limit.
-pub(super) async fn set(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>) -> Result<String, String> {
+pub(super) async fn set(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>) -> Result<String, SystemError> {
     let direct = direct.with_timeout(REQUEST_TIMEOUT);
     let ids: Vec<u64> = direct.channels().nodes().collect();
     let mut updated = Vec::new();
@@ -43,17 +44,22 @@ pub(super) async fn set(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>) -
         match direct.ramp_logins(node, request(nodes, ramp)).await {
             Ok(before) => updated.push(format!("{} (before: {})", node_name(node), rate(before.per_second))),
             Err(CallError::NotSent(_)) => {}
-            Err(error) => return Err(format!("{} rejected the login limit: {error}", node_name(node))),
+            Err(error) => {
+                return Err(SystemError::context(
+                    format!("{} rejected the login limit", node_name(node)),
+                    error,
+                ));
+            }
         }
     }
     if updated.is_empty() {
-        return Err("no node is reachable".to_owned());
+        return Err(SystemError::Unavailable("no node is reachable".to_owned()));
     }
     Ok(format!("applied on {}", updated.join(", ")))
 }
 
 /// Polls node status until every running node reports the requested limit.
-pub(super) async fn verify(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>) -> Result<String, String> {
+pub(super) async fn verify(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>) -> Result<String, SystemError> {
     let clock = RunClock::start();
     let direct = direct.with_timeout(REQUEST_TIMEOUT);
     let deadline = clock.now().plus(VERIFY_TIMEOUT);
@@ -88,7 +94,9 @@ pub(super) async fn verify(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>
             } else {
                 mismatched.join(", ")
             };
-            return Err(format!("the requested login limit is not in effect: {observed}"));
+            return Err(SystemError::Rejected(format!(
+                "the requested login limit is not in effect: {observed}"
+            )));
         }
         clock.sleep(POLL_INTERVAL).await;
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use firedrill_core::base::{RunClock, millis};
 use firedrill_proto::chat::v1::SetVerificationRequest;
+use firedrill_system::SystemError;
 use target_service::client::{CallError, Client};
 
 use super::layout::node_name;
@@ -27,7 +28,7 @@ pub(super) struct ProviderSettings {
 }
 
 /// Sends the settings to every node. A node that is down is skipped; it restarts with its configured settings.
-pub(super) async fn set(direct: &Client, settings: ProviderSettings) -> Result<String, String> {
+pub(super) async fn set(direct: &Client, settings: ProviderSettings) -> Result<String, SystemError> {
     let direct = direct.with_timeout(REQUEST_TIMEOUT);
     let nodes: Vec<u64> = direct.channels().nodes().collect();
     let mut updated = Vec::new();
@@ -45,21 +46,21 @@ pub(super) async fn set(direct: &Client, settings: ProviderSettings) -> Result<S
             )),
             Err(CallError::NotSent(_)) => {}
             Err(error) => {
-                return Err(format!(
-                    "{} rejected the verification settings: {error}",
-                    node_name(node)
+                return Err(SystemError::context(
+                    format!("{} rejected the verification settings", node_name(node)),
+                    error,
                 ));
             }
         }
     }
     if updated.is_empty() {
-        return Err("no node is reachable".to_owned());
+        return Err(SystemError::Unavailable("no node is reachable".to_owned()));
     }
     Ok(format!("applied on {}", updated.join(", ")))
 }
 
 /// Requests codes as a new user would, until the response matches `settings`.
-pub(super) async fn verify(direct: &Client, settings: ProviderSettings) -> Result<String, String> {
+pub(super) async fn verify(direct: &Client, settings: ProviderSettings) -> Result<String, SystemError> {
     let clock = RunClock::start();
     let direct = direct.with_timeout(settings.delay.saturating_add(VERIFY_TIMEOUT));
     let deadline = clock.now().plus(settings.delay.saturating_add(VERIFY_TIMEOUT));
@@ -83,7 +84,7 @@ pub(super) async fn verify(direct: &Client, settings: ProviderSettings) -> Resul
             return Ok(observed);
         }
         if clock.now() >= deadline {
-            return Err(observed);
+            return Err(SystemError::Rejected(observed));
         }
         clock.sleep(POLL_INTERVAL).await;
     }

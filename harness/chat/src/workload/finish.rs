@@ -146,7 +146,7 @@ pub(super) async fn fence(chat: Arc<ChatState>) -> Result<(), WorkloadError> {
                 let call = || client.fence(&shard, batch, CALL_TIMEOUT);
                 let fenced = chat.retry_until(&format!("fence {shard}"), deadline, call).await;
                 fenced.map_err(|e| {
-                    WorkloadError(format!(
+                    WorkloadError::Incomplete(format!(
                         "{shard} did not confirm the fence within {} s: {}",
                         FENCE_TIMEOUT.as_secs(),
                         e.reason
@@ -158,7 +158,7 @@ pub(super) async fn fence(chat: Arc<ChatState>) -> Result<(), WorkloadError> {
     }
     let mut outcome = Ok(());
     while let Some(ended) = tasks.join_next().await {
-        let ended = ended.unwrap_or_else(|e| Err(WorkloadError(format!("a fence task ended early: {e}"))));
+        let ended = ended.unwrap_or_else(|e| Err(WorkloadError::context("a fence task ended early", e)));
         outcome = outcome.and(ended);
     }
     outcome?;

@@ -460,7 +460,7 @@ pub(super) async fn prepare(chat: &Arc<ChatState>) -> Result<(), WorkloadError> 
             let intent = context.new_intent(chat, &action, chat.plan.engine.clock.now());
             let created = context.change(chat, &intent, change, &users).await;
             created.map_err(|e| {
-                WorkloadError(format!(
+                WorkloadError::Incomplete(format!(
                     "failed to create group {number}: {}; check that the service is up",
                     e.reason
                 ))

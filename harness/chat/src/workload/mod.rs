@@ -194,14 +194,14 @@ impl ChatWorkload {
     /// started.
     pub fn new(config: ChatConfig) -> Result<Self, WorkloadError> {
         if config.loads.is_empty() || config.groups.is_empty() {
-            return Err(WorkloadError(
+            return Err(WorkloadError::Invalid(
                 "a messaging workload needs at least one load and one client group".to_owned(),
             ));
         }
         let settings = config.loads.iter().map(check).collect::<Result<_, _>>()?;
         let needs_users = config.loads.iter().any(|load| user_pool::reuses_users(load.class));
         if needs_users && !config.loads.iter().any(|load| user_pool::creates_users(load.class)) {
-            return Err(WorkloadError(
+            return Err(WorkloadError::Invalid(
                 "`open`, `receipt` and `presence` loads reuse the users of other loads: add a `send` or \
                  `group` load"
                     .to_owned(),
@@ -238,7 +238,7 @@ impl ChatWorkload {
     }
 
     fn chat(&self) -> Result<&Arc<ChatState>, WorkloadError> {
-        let unprepared = || WorkloadError("the workload is not prepared: no users have signed up".to_owned());
+        let unprepared = || WorkloadError::Invalid("the workload is not prepared: no users have signed up".to_owned());
         self.chat.as_ref().ok_or_else(unprepared)
     }
 }
@@ -246,7 +246,7 @@ impl ChatWorkload {
 /// Validates `load` and returns its settings.
 fn check(load: &LoadSpec) -> Result<ChatSettings, WorkloadError> {
     let settings = ChatSettings::of(load).map_err(|error| {
-        WorkloadError(format!(
+        WorkloadError::Invalid(format!(
             "a load of `{}` has invalid settings: {error}",
             load.class.name()
         ))
@@ -278,7 +278,7 @@ fn check(load: &LoadSpec) -> Result<ChatSettings, WorkloadError> {
     } else {
         return Ok(settings);
     };
-    Err(WorkloadError(problem))
+    Err(WorkloadError::Invalid(problem))
 }
 
 #[async_trait::async_trait]

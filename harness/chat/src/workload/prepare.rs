@@ -74,7 +74,8 @@ pub(super) async fn sign_up_and_log_in(plan: Arc<ChatPlan>) -> Result<ChatState,
     };
     let chat = Arc::new(chat);
     log_in_all(&chat).await?;
-    Arc::into_inner(chat).ok_or_else(|| WorkloadError("a login task is still running after setup".to_owned()))
+    Arc::into_inner(chat)
+        .ok_or_else(|| WorkloadError::Incomplete("a login task is still running after setup".to_owned()))
 }
 
 /// Adds a user with a phone number that is unique within the run.
@@ -113,10 +114,10 @@ async fn sign_up(plan: &Arc<ChatPlan>, population: &mut Population, from: usize)
         let Some(ended) = tasks.join_next().await else {
             return Ok(());
         };
-        let (person, account) = ended.map_err(|e| WorkloadError(format!("a sign-up task ended early: {e}")))?;
+        let (person, account) = ended.map_err(|e| WorkloadError::context("a sign-up task ended early", e))?;
         let phone = &population.users[person].phone;
         let account = account.map_err(|e| {
-            WorkloadError(format!(
+            WorkloadError::Incomplete(format!(
                 "failed to sign up {phone}: {}; check that the service is up",
                 e.reason
             ))
@@ -157,7 +158,7 @@ async fn probes(plan: &Arc<ChatPlan>, population: &mut Population) -> Result<Vec
         .iter()
         .find(|shard| found.iter().all(|probe| probe.shard != **shard))
     {
-        return Err(WorkloadError(format!(
+        return Err(WorkloadError::Incomplete(format!(
             "cannot probe {shard}: it holds no conversation among {PROBERS_MAX} probe accounts"
         )));
     }
@@ -174,7 +175,7 @@ async fn log_in_all(chat: &Arc<ChatState>) -> Result<(), WorkloadError> {
         .map_or(LOG_INS_PER_S, |limit| limit * LOG_IN_SHARE);
     let spec = ScheduleSpec::Constant { per_s };
     let mut schedule = Schedule::new(&spec, engine.clock.now(), &engine.streams, "log-ins")
-        .map_err(|e| WorkloadError(format!("invalid login schedule: {e}")))?;
+        .map_err(|e| WorkloadError::context("invalid login schedule", e))?;
     let mut tasks = JoinSet::new();
     for slot in 0..chat.population.slots.len() {
         let at = schedule.next_instant();
@@ -183,10 +184,10 @@ async fn log_in_all(chat: &Arc<ChatState>) -> Result<(), WorkloadError> {
         tasks.spawn(async move { (slot, log_in(&chat, slot, at).await) });
     }
     while let Some(ended) = tasks.join_next().await {
-        let (slot, opened) = ended.map_err(|e| WorkloadError(format!("a login task ended early: {e}")))?;
+        let (slot, opened) = ended.map_err(|e| WorkloadError::context("a login task ended early", e))?;
         let phone = &chat.population.users[chat.population.slots[slot].person].phone;
         opened.map_err(|e| {
-            WorkloadError(format!(
+            WorkloadError::Incomplete(format!(
                 "failed to log in {phone}: {}; check that the service is up",
                 e.reason
             ))
@@ -210,7 +211,7 @@ pub(super) async fn all_connected(chat: Arc<ChatState>) -> Result<(), WorkloadEr
             biased;
             () = changed => {}
             () = clock.sleep_until(deadline) => {
-                return Err(WorkloadError(format!(
+                return Err(WorkloadError::Incomplete(format!(
                     "only {connected} of {total} devices have an open stream {} s after login; check that the \
                      service is up",
                     CONNECT_TIMEOUT.as_secs()

@@ -32,7 +32,7 @@ pub(super) fn start(chat: &Arc<ChatState>, executor: &Executor) -> Result<Dispat
     let mut schedules = MergedSchedules::default();
     let schedule = |spec: &ScheduleSpec, begin: Nanos, name: &str| {
         let schedule = Schedule::new(spec, begin, &engine.streams, name);
-        schedule.map_err(|e| WorkloadError(format!("{name}: {e}")))
+        schedule.map_err(|e| WorkloadError::context(name.to_string(), e))
     };
     for (number, load) in chat.plan.loads.iter().enumerate() {
         schedules.add_paced(schedule(&load.schedule, begin, &format!("load {number}"))?);

@@ -12,7 +12,7 @@ use firedrill::{
     plan::{self, PlanError},
     scenario::{self, LoadedScenario},
 };
-use firedrill_chat::system::{INJECTED_BUGS, MessagingEntry};
+use firedrill_chat::system::MessagingEntry;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -341,14 +341,4 @@ fn every_operation_has_a_migration_scenario() {
         .filter(|kind| !used.contains(kind))
         .collect();
     assert!(missing.is_empty(), "no scenario in migration/ has {missing:?}");
-}
-
-#[test]
-fn injected_bug_names_match_the_service() {
-    let status_page_bug = target_service::edge::PAGE_INJECTED_BUG;
-    for (name, _) in INJECTED_BUGS {
-        let known = target_service::node::InjectedBug::from_name(name).is_some() || *name == status_page_bug;
-        assert!(known, "{name}");
-    }
-    assert_eq!(INJECTED_BUGS.len(), target_service::node::InjectedBug::ALL.len() + 1);
 }

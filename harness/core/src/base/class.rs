@@ -174,13 +174,24 @@ impl PartialOrd for Class {
     }
 }
 
-impl std::str::FromStr for Class {
-    type Err = String;
+/// A class that this program does not include.
+#[derive(Debug, thiserror::Error)]
+#[error("unknown class `{name}`; {hint}")]
+pub struct UnknownClass {
+    name: String,
+    hint: String,
+}
 
-    fn from_str(name: &str) -> Result<Self, String> {
+impl std::str::FromStr for Class {
+    type Err = UnknownClass;
+
+    fn from_str(name: &str) -> Result<Self, UnknownClass> {
         Self::named(name).ok_or_else(|| {
             let hint = did_you_mean(name, Self::all().iter().map(|class| class.name()));
-            format!("unknown class `{name}`; {hint}")
+            UnknownClass {
+                name: name.to_owned(),
+                hint,
+            }
         })
     }
 }

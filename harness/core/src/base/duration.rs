@@ -1,5 +1,6 @@
 //! Human-readable durations for scenarios: `500ms`, `2s`, `1m 30s`.
 
+use super::text_value::InvalidValue;
 use std::{borrow::Cow, fmt, str::FromStr, time::Duration};
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -45,19 +46,25 @@ impl From<HumanDuration> for Duration {
 }
 
 impl FromStr for HumanDuration {
-    type Err = String;
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let duration = humantime::parse_duration(text.trim())
-            .map_err(|_| format!("`{text}` is not a duration: write a number and its unit, such as 500ms, 2s or 1m"))?;
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let duration = humantime::parse_duration(text.trim()).map_err(|_| {
+            InvalidValue::new(
+                text,
+                "is not a duration: write a number and its unit, such as 500ms, 2s or 1m",
+            )
+        })?;
         if duration > DURATION_MAX {
-            return Err(format!(
-                "`{text}` is longer than a day: compress the scenario to minutes"
+            return Err(InvalidValue::new(
+                text,
+                "is longer than a day: compress the scenario to minutes",
             ));
         }
         if !duration.subsec_nanos().is_multiple_of(1_000_000) {
-            return Err(format!(
-                "`{text}` is finer than a millisecond: write whole milliseconds"
+            return Err(InvalidValue::new(
+                text,
+                "is finer than a millisecond: write whole milliseconds",
             ));
         }
         Ok(Self(duration))
@@ -154,7 +161,7 @@ mod tests {
             ("10us", "whole milliseconds"),
             ("99999999999999999999s", "its unit"),
         ] {
-            let error = text.parse::<HumanDuration>().unwrap_err();
+            let error = text.parse::<HumanDuration>().unwrap_err().to_string();
             assert!(error.contains(remedy) && error.contains(text), "{error}");
         }
     }

@@ -23,7 +23,7 @@ pub mod v1_names;
 
 #[doc(hidden)]
 pub use crate::text_value;
-pub use class::{Class, ClassInfo, Trigger};
+pub use class::{Class, ClassInfo, Trigger, UnknownClass};
 pub use clock::{Nanos, RunClock, millis};
 pub use duration::{DURATION_MAX, HumanDuration, format_outage_offset};
 pub use exit::Exit;
@@ -37,3 +37,4 @@ pub use stop_signal::StopSignal;
 pub use suggest::{closest, did_you_mean};
 pub use sync_time::sync_times;
 pub use template::{Field, Template, TemplateError};
+pub use text_value::InvalidValue;

@@ -46,7 +46,7 @@ pub use migration::{
 };
 pub use nodes::{HealthCheck, NodeResult, NodeState, RequestCounts, node_results};
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
-pub use reader::{HistoryError, ReadLimits, RecordedHistory, fuzz_read, read, read_from, read_header};
+pub use reader::{FormatError, HistoryError, ReadLimits, RecordedHistory, fuzz_read, read, read_from, read_header};
 pub use recorder::{Recorder, RecorderLimits, Subscription};
 pub use spans::{EVENTS_MAX, SpanEvent, SpanRecord, SpanTracker, Trace, TraceIds, phase_name};
 pub use stream::Entry;

@@ -57,8 +57,33 @@ pub enum HistoryError {
         /// The file.
         path: PathBuf,
         /// The problem, its location and the remedy.
-        problem: String,
+        #[source]
+        problem: FormatError,
     },
+}
+
+/// Why bytes are not a readable history. Records are numbered from 1.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum FormatError {
+    #[error("not a zstd stream: {0}")]
+    NotCompressed(#[source] io::Error),
+    #[error("empty: expected a history header")]
+    Empty,
+    #[error("truncated inside the header ({0}): nothing can be analyzed")]
+    TornHeader(String),
+    #[error("record 1: not a history header: {0}")]
+    Header(#[source] serde_json::Error),
+    #[error("the format is `{0}`, but this build reads `{FORMAT}`: use the version of firedrill that wrote it")]
+    Version(String),
+    #[error("record {0}: not an event: {1}")]
+    Event(u64, #[source] serde_json::Error),
+    #[error("more than {0} events")]
+    TooManyEvents(usize),
+    #[error("record {}: exceeds the limit of {} bytes per record or {} bytes in total", .0, .1.record_bytes, .1.total_bytes)]
+    TooLarge(u64, ReadLimits),
+    #[error("after record {0}: corrupt: {1}")]
+    Corrupt(u64, #[source] io::Error),
 }
 
 /// Reads the history at `path`.
@@ -98,20 +123,19 @@ pub fn read_header(path: &Path) -> Result<Header, HistoryError> {
 /// Reads a history from compressed bytes.
 ///
 /// # Errors
-/// Returns a description of the problem in the same cases as [`read`].
-pub fn read_from(compressed: impl Read, limits: ReadLimits) -> Result<RecordedHistory, String> {
+/// Fails in the same cases as [`read`].
+pub fn read_from(compressed: impl Read, limits: ReadLimits) -> Result<RecordedHistory, FormatError> {
     let mut lines = Lines::open(compressed, limits)?;
     let header = lines.header()?;
     let mut events = Vec::new();
     let torn = loop {
         match lines.next()? {
             Line::Complete if events.len() >= limits.events => {
-                return Err(format!("more than {} events", limits.events));
+                return Err(FormatError::TooManyEvents(limits.events));
             }
-            Line::Complete => events.push(
-                serde_json::from_slice(&lines.line)
-                    .map_err(|e| format!("record {}: not an event: {e}", lines.number))?,
-            ),
+            Line::Complete => {
+                events.push(serde_json::from_slice(&lines.line).map_err(|e| FormatError::Event(lines.number, e))?)
+            }
             Line::End => break None,
             Line::Torn(reason) => {
                 break Some(format!(
@@ -125,19 +149,16 @@ pub fn read_from(compressed: impl Read, limits: ReadLimits) -> Result<RecordedHi
     Ok(RecordedHistory { header, events, torn })
 }
 
-fn parse_header(line: &[u8]) -> Result<Header, String> {
+fn parse_header(line: &[u8]) -> Result<Header, FormatError> {
     #[derive(serde::Deserialize)]
     struct Version {
         format: String,
     }
-    let version: Version = serde_json::from_slice(line).map_err(|e| format!("record 1: not a history header: {e}"))?;
+    let version: Version = serde_json::from_slice(line).map_err(FormatError::Header)?;
     if version.format != FORMAT {
-        return Err(format!(
-            "the format is `{}`, but this build reads `{FORMAT}`: use the version of firedrill that wrote it",
-            version.format
-        ));
+        return Err(FormatError::Version(version.format));
     }
-    serde_json::from_slice(line).map_err(|e| format!("record 1: not a history header: {e}"))
+    serde_json::from_slice(line).map_err(FormatError::Header)
 }
 
 enum Line {
@@ -158,8 +179,8 @@ struct Lines<R: io::Read> {
 type Decoded<R> = zstd::stream::read::Decoder<'static, BufReader<R>>;
 
 impl<R: io::Read> Lines<Decoded<R>> {
-    fn open(compressed: R, limits: ReadLimits) -> Result<Self, String> {
-        let decoder = zstd::stream::read::Decoder::new(compressed).map_err(|e| format!("not a zstd stream: {e}"))?;
+    fn open(compressed: R, limits: ReadLimits) -> Result<Self, FormatError> {
+        let decoder = zstd::stream::read::Decoder::new(compressed).map_err(FormatError::NotCompressed)?;
         Ok(Self {
             input: BufReader::with_capacity(256 * 1024, decoder),
             limits,
@@ -171,18 +192,16 @@ impl<R: io::Read> Lines<Decoded<R>> {
 }
 
 impl<R: io::Read> Lines<R> {
-    fn header(&mut self) -> Result<Header, String> {
+    fn header(&mut self) -> Result<Header, FormatError> {
         match self.next()? {
             Line::Complete => parse_header(&self.line),
-            Line::End => Err("empty: expected a history header".to_owned()),
-            Line::Torn(reason) => Err(format!(
-                "truncated inside the header ({reason}): nothing can be analyzed"
-            )),
+            Line::End => Err(FormatError::Empty),
+            Line::Torn(reason) => Err(FormatError::TornHeader(reason)),
         }
     }
 
     /// Reads the next line into `self.line`.
-    fn next(&mut self) -> Result<Line, String> {
+    fn next(&mut self) -> Result<Line, FormatError> {
         self.line.clear();
         let bound = self.limits.record_bytes.min(self.limits.total_bytes - self.bytes_read);
         let outcome = (&mut self.input)
@@ -190,12 +209,7 @@ impl<R: io::Read> Lines<R> {
             .read_until(b'\n', &mut self.line);
         let length = u64::try_from(self.line.len()).unwrap_or(u64::MAX);
         match outcome {
-            Ok(_) if length > bound => Err(format!(
-                "record {}: exceeds the limit of {} bytes per record or {} bytes in total",
-                self.number + 1,
-                self.limits.record_bytes,
-                self.limits.total_bytes
-            )),
+            Ok(_) if length > bound => Err(FormatError::TooLarge(self.number + 1, self.limits)),
             Ok(0) => Ok(Line::End),
             Ok(_) if self.line.last() == Some(&b'\n') => {
                 self.bytes_read += length;
@@ -206,7 +220,7 @@ impl<R: io::Read> Lines<R> {
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
                 Ok(Line::Torn("the compressed stream ends early".to_owned()))
             }
-            Err(e) => Err(format!("after record {}: corrupt: {e}", self.number)),
+            Err(e) => Err(FormatError::Corrupt(self.number, e)),
         }
     }
 }
@@ -230,7 +244,7 @@ pub fn fuzz_read(bytes: &[u8]) {
     let recorded = match read {
         Ok(recorded) => recorded,
         Err(problem) => {
-            assert!(!problem.is_empty(), "empty error message");
+            assert!(!problem.to_string().is_empty(), "empty error message");
             return;
         }
     };

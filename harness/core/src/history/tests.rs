@@ -340,7 +340,7 @@ proptest! {
                 prop_assert!(found.torn.is_some());
                 prop_assert_eq!(&found.events[..], &events[..found.events.len()]);
             }
-            Err(error) => prop_assert!(error.contains("header") || error.contains("zstd"), "{}", error),
+            Err(error) => prop_assert!(["header", "zstd"].iter().any(|word| error.to_string().contains(word)), "{}", error),
         }
     }
 
@@ -376,7 +376,9 @@ fn flushed_events_are_readable_before_finish() {
 fn errors_name_bad_versions_and_records() {
     let head = serde_json::to_string(&header()).expect("JSON") + "\n";
     let later = head.replace("/v1", "/v2");
-    let error = read_from(&compressed(&[&later])[..], ReadLimits::default()).expect_err("refused");
+    let error = read_from(&compressed(&[&later])[..], ReadLimits::default())
+        .expect_err("refused")
+        .to_string();
     assert!(
         error.contains("firedrill.history/v2") && error.contains(FORMAT),
         "{error}"
@@ -385,8 +387,15 @@ fn errors_name_bad_versions_and_records() {
         &compressed(&[&head, "{\"type\":\"op\"}\n", "{}\n"])[..],
         ReadLimits::default(),
     );
-    assert!(error.expect_err("refused").starts_with("record 2: not an event"));
-    let error = read_from(&compressed(&[])[..], ReadLimits::default()).expect_err("refused");
+    assert!(
+        error
+            .expect_err("refused")
+            .to_string()
+            .starts_with("record 2: not an event")
+    );
+    let error = read_from(&compressed(&[])[..], ReadLimits::default())
+        .expect_err("refused")
+        .to_string();
     assert!(error.contains("empty"), "{error}");
 }
 
@@ -458,10 +467,14 @@ fn limits_apply_to_decompressed_data() {
         total_bytes: 1 << 30,
         events: 10,
     };
-    let error = read_from(&compressed(&[&head, &long])[..], limits).expect_err("refused");
+    let error = read_from(&compressed(&[&head, &long])[..], limits)
+        .expect_err("refused")
+        .to_string();
     assert!(error.contains("4096"), "{error}");
     let line = serde_json::to_string(&note(1)).expect("JSON") + "\n";
-    let error = read_from(&compressed(&[&head, &line.repeat(11)])[..], limits).expect_err("refused");
+    let error = read_from(&compressed(&[&head, &line.repeat(11)])[..], limits)
+        .expect_err("refused")
+        .to_string();
     assert_eq!(error, "more than 10 events");
 }
 

@@ -4,14 +4,17 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 
 use firedrill_backend::{BackendError, NodeSignal};
 use firedrill_core::{base::Nanos, target::NodeName};
-use firedrill_workload::WorkloadControl;
+use firedrill_workload::{WorkloadControl, WorkloadError};
 
-use super::{Shared, active::ActiveFault};
+use super::{
+    Shared,
+    active::{ActiveFault, Stage},
+};
 use crate::{
     evidence::Evidence,
     injector::InjectorContext,
+    network::error::LinkError,
     process::{freeze_tracker::FreezeTracker, limit_tracker::LimitTracker, nodes::HealError},
-    registry,
     resolve::{Action, LinkRules},
 };
 
@@ -26,9 +29,17 @@ pub(super) enum InjectionOutcome {
     Unverified(String),
 }
 
+/// A client fault was applied to a system without a workload.
+#[derive(Debug, thiserror::Error)]
+#[error("there are no clients to apply the fault to")]
+pub(super) struct NoClients;
+
+fn unverified(error: impl std::fmt::Display) -> InjectionOutcome {
+    InjectionOutcome::Unverified(error.to_string())
+}
+
 impl Shared {
     pub(super) async fn apply(&self, fault: &ActiveFault) -> InjectionOutcome {
-        let unverified = |error: BackendError| InjectionOutcome::Unverified(error.to_string());
         match &fault.resolved.action {
             Action::Kill(nodes) => self
                 .nodes
@@ -73,14 +84,12 @@ impl Shared {
                 Err(error) => unverified(error),
                 Ok(began) => match self.nodes.start(nodes).await {
                     Ok(ended) => InjectionOutcome::Finished { began, ended },
-                    Err(error) => {
-                        InjectionOutcome::Unverified(format!("{}; then: {}", began.text, String::from(error)))
-                    }
+                    Err(error) => InjectionOutcome::Unverified(format!("{}; then: {error}", began.text)),
                 },
             },
             Action::LinkRules(rules) => match self.apply_rules(&fault.id, rules, fault.expires).await {
                 Ok(evidence) => InjectionOutcome::Active(evidence),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::LimitConnections { rules, max } => match self
                 .network
@@ -88,15 +97,15 @@ impl Shared {
                 .await
             {
                 Ok(evidence) => InjectionOutcome::Active(evidence),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::TransferLeader { group, to } => match self.nodes.transfer(group, to).await {
                 Ok((began, ended)) => InjectionOutcome::Finished { began, ended },
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::Wipe { node, refused } => match self.nodes.wipe(node, *refused).await {
                 Ok((began, ended)) => InjectionOutcome::Finished { began, ended },
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::Load { factor, ramp } => match self.control() {
                 Ok(control) => {
@@ -105,9 +114,9 @@ impl Shared {
                     } else {
                         control.ramp(&fault.id, *factor, *ramp, self.clock).await
                     };
-                    into_evidence(evidence).map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active)
+                    into_evidence(evidence).map_or_else(unverified, InjectionOutcome::Active)
                 }
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::Disconnect { share, reconnect } => match self.control() {
                 Ok(control) => into_evidence(
@@ -116,11 +125,14 @@ impl Shared {
                         .hold(&fault.id, *share, *reconnect, self.clock)
                         .await,
                 )
-                .map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                .map_or_else(unverified, InjectionOutcome::Active),
+                Err(error) => unverified(error),
             },
+            Action::Custom(_) if self.overlaps_same_kind(fault) => {
+                InjectionOutcome::Unverified(format!("another `{}` is still active on the same target", fault.kind))
+            }
             Action::Custom(action) => match action.run(self.injector_context(), true).await {
-                Ok(evidence) if heals(fault) => InjectionOutcome::Active(evidence),
+                Ok(evidence) if action.heals => InjectionOutcome::Active(evidence),
                 Ok(began) => InjectionOutcome::Finished {
                     ended: self.nodes.nothing_to_undo(self.clock.now()),
                     began,
@@ -129,8 +141,8 @@ impl Shared {
             },
             Action::PauseClients { share } => match self.control() {
                 Ok(control) => into_evidence(control.pause().hold(&fault.id, *share, self.clock).await)
-                    .map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                    .map_or_else(unverified, InjectionOutcome::Active),
+                Err(error) => unverified(error),
             },
             Action::RestartClients { share } => match self.control() {
                 Ok(control) => match into_evidence(control.restart(*share, self.clock).await) {
@@ -138,9 +150,9 @@ impl Shared {
                         ended: self.nodes.nothing_to_undo(began.at),
                         began,
                     },
-                    Err(reason) => InjectionOutcome::Unverified(reason),
+                    Err(error) => unverified(error),
                 },
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             // `fire` handles these separately.
             Action::Flap { .. } => InjectionOutcome::Unverified("a flap must be applied burst by burst".to_owned()),
@@ -153,7 +165,7 @@ impl Shared {
         }
     }
 
-    pub(super) async fn apply_rules(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Evidence, String> {
+    pub(super) async fn apply_rules(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Evidence, LinkError> {
         let since = self.network.apply(id, rules, expires).await?;
         self.network.verify(rules, since).await
     }
@@ -166,7 +178,7 @@ impl Shared {
             Action::StopAll(start) => self.nodes.start_in_order(start).await,
             Action::Freeze(nodes) => {
                 let (free, held) = self.frozen().release(&fault.id, nodes);
-                let mut evidence = self.nodes.resume(&free).await.map_err(HealError::Dirty)?;
+                let mut evidence = self.nodes.resume(&free).await.map_err(HealError::dirty)?;
                 if !held.is_empty() {
                     evidence.text = format!("{}; {} still frozen by another fault", evidence.text, held.join(", "));
                 }
@@ -175,32 +187,32 @@ impl Shared {
             Action::Limit { nodes, .. } => {
                 self.limited().release(&fault.id, nodes);
                 let lifted = self.limit(nodes).await;
-                lifted.map_err(|error| HealError::Dirty(error.to_string()))
+                lifted.map_err(HealError::dirty)
             }
             Action::LinkRules(rules) | Action::Flap { rules, .. } | Action::UntilRepaired { rules, .. } => {
-                self.network.lift(&fault.id, rules).await.map_err(HealError::Dirty)
+                self.network.lift(&fault.id, rules).await.map_err(HealError::dirty)
             }
             Action::LimitConnections { rules, max } => {
                 let lifted = self.network.unlimit_connections(&fault.id, rules, *max).await;
-                lifted.map_err(HealError::Dirty)
+                lifted.map_err(HealError::dirty)
             }
             // If the workload has already ended, there is no rate to restore or verify.
             Action::Load { .. } => {
-                let control = self.control().map_err(HealError::Dirty)?;
+                let control = self.control().map_err(HealError::dirty)?;
                 let evidence = into_evidence(control.release(&fault.id, self.clock).await);
                 Ok(evidence.unwrap_or_else(|_| self.nodes.nothing_to_undo(self.clock.now())))
             }
-            Action::Custom(action) if heals(fault) => {
+            Action::Custom(action) if action.heals => {
                 let healed = action.run(self.injector_context(), false).await;
-                healed.map_err(|error| HealError::Dirty(error.to_string()))
+                healed.map_err(HealError::dirty)
             }
             Action::PauseClients { .. } => {
-                let control = self.control().map_err(HealError::Dirty)?;
+                let control = self.control().map_err(HealError::dirty)?;
                 let (at, text) = control.pause().release(&fault.id, self.clock).await;
                 Ok(Evidence { at, text })
             }
             Action::Disconnect { .. } => {
-                let control = self.control().map_err(HealError::Dirty)?;
+                let control = self.control().map_err(HealError::dirty)?;
                 let (at, text) = control.disconnect().release(&fault.id, self.clock).await;
                 Ok(Evidence { at, text })
             }
@@ -222,6 +234,19 @@ impl Shared {
         Ok(Evidence::combine(evidence, self.clock.now()))
     }
 
+    fn overlaps_same_kind(&self, fault: &ActiveFault) -> bool {
+        self.active().values().any(|other| {
+            // A locked stage means that the fault is being applied or undone.
+            (other.id != fault.id && other.kind == fault.kind)
+                && other.stage.try_lock().map_or(true, |stage| *stage == Stage::Applied)
+                && other
+                    .resolved
+                    .targets
+                    .iter()
+                    .any(|it| fault.resolved.targets.contains(it))
+        })
+    }
+
     fn injector_context(&self) -> InjectorContext<'_> {
         InjectorContext {
             system: self.nodes.system.as_ref(),
@@ -238,17 +263,11 @@ impl Shared {
         self.frozen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn control(&self) -> Result<&Arc<WorkloadControl>, String> {
-        let none = || "there are no clients to apply the fault to".to_owned();
-        self.control.get().ok_or_else(none)
+    pub(super) fn control(&self) -> Result<&Arc<WorkloadControl>, NoClients> {
+        self.control.get().ok_or(NoClients)
     }
 }
 
-/// Returns whether the fault lasts until it is healed.
-fn heals(fault: &ActiveFault) -> bool {
-    registry::find(fault.kind).is_none_or(|kind| kind.heals)
-}
-
-fn into_evidence(evidence: Result<(Nanos, String), String>) -> Result<Evidence, String> {
+fn into_evidence(evidence: Result<(Nanos, String), WorkloadError>) -> Result<Evidence, WorkloadError> {
     evidence.map(|(at, text)| Evidence { at, text })
 }

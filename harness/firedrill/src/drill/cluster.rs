@@ -140,7 +140,9 @@ impl Cluster {
     /// See [`Cluster::inject`].
     pub async fn delay(&self, from: Target, to: Target, delay: Duration) -> Result<Fault<'_>> {
         let delay: HumanDuration = match text(delay) {
-            Value::String(text) => text.parse().map_err(Error::Invalid)?,
+            Value::String(text) => text
+                .parse::<HumanDuration>()
+                .map_err(|error| Error::Invalid(error.to_string()))?,
             _ => HumanDuration::default(),
         };
         self.inject(Delay {

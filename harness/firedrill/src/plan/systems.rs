@@ -29,7 +29,7 @@ pub fn build_system(spec: &SystemSpec, seed: u64, program: Option<PathBuf>) -> R
         SystemKind::Scripted(scripted) => Ok(Box::new(Scripted::new(&spec.name, scripted)?)),
         SystemKind::Registered(registered) => {
             let info = registered_info(registered).ok_or_else(|| {
-                SystemError(format!(
+                SystemError::Invalid(format!(
                     "system {} is of kind `{}`, which this program does not include; link the crate that registers it",
                     spec.name, registered.kind
                 ))

@@ -3,6 +3,7 @@
 //! Each is parsed by a visitor, so that errors point at the value itself. [`firedrill_core::base::Rate`] works the same
 //! way, but is also used outside scenario files.
 
+use firedrill_core::base::InvalidValue;
 use std::{fmt, str::FromStr};
 
 use firedrill_core::base::text_value;
@@ -26,9 +27,9 @@ impl fmt::Display for Name {
 }
 
 impl FromStr for Name {
-    type Err = String;
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
         let valid = text.len() <= 64
             && text.starts_with(|c: char| c.is_ascii_lowercase())
             && text
@@ -38,9 +39,10 @@ impl FromStr for Name {
             return Ok(Self(text.to_owned()));
         }
         let shown: String = text.chars().take(64).collect();
-        Err(format!(
-            "`{shown}` is not a valid name: use lower-case letters, digits and dashes, starting with a letter, \
-             at most 64 characters"
+        Err(InvalidValue::new(
+            &shown,
+            "is not a valid name: use lower-case letters, digits and dashes, starting with a letter, \
+             at most 64 characters",
         ))
     }
 }
@@ -80,11 +82,15 @@ impl fmt::Display for Size {
 }
 
 impl FromStr for Size {
-    type Err = String;
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let format_error =
-            || format!("`{text}` is not a size: write whole bytes with their unit, such as 256B, 4KiB or 1MiB");
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let format_error = || {
+            InvalidValue::new(
+                text,
+                "is not a size: write whole bytes with their unit, such as 256B, 4KiB or 1MiB",
+            )
+        };
         let (number, factor) = SIZES
             .iter()
             .find_map(|(unit, factor)| Some((text.trim().strip_suffix(unit)?.trim_end(), factor)))
@@ -122,10 +128,16 @@ mod tests {
     #[test]
     fn invalid_units_are_rejected_with_a_remedy() {
         for text in ["256", "B", "1.5KiB", "-1B", "99999999999999999999GiB"] {
-            assert!(text.parse::<Size>().unwrap_err().contains("write"), "{text}");
+            assert!(
+                text.parse::<Size>().unwrap_err().to_string().contains("write"),
+                "{text}"
+            );
         }
         for text in ["", "A", "1a", "a b", "ä", &"a".repeat(65)] {
-            assert!(text.parse::<Name>().unwrap_err().contains("use lower-case"), "{text}");
+            assert!(
+                text.parse::<Name>().unwrap_err().to_string().contains("use lower-case"),
+                "{text}"
+            );
         }
     }
 }

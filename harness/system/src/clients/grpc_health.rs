@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use firedrill_core::history::ReadItem;
 use firedrill_workload::{
     Balancer, Route,
-    client::{AttemptResult, CallFailure, OpClient, Put},
+    client::{AttemptResult, CallFailure, OpClient},
 };
 use tonic::{Code, Status};
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
@@ -36,20 +35,8 @@ impl GrpcHealth {
 
 #[async_trait]
 impl OpClient for GrpcHealth {
-    fn shards(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn shard_of(&self, _log: &str) -> String {
-        String::new()
-    }
-
     fn balancer(&self) -> Option<&Balancer> {
         Some(&self.balancer)
-    }
-
-    async fn put(&self, _put: &Put, _route: &Route) -> AttemptResult<Option<u64>> {
-        AttemptResult::failed(super::unsupported("grpc_health"))
     }
 
     async fn request(&self, route: &Route) -> AttemptResult<()> {
@@ -81,10 +68,6 @@ impl OpClient for GrpcHealth {
     async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
         // This client never writes.
         AttemptResult::ok((), None)
-    }
-
-    async fn read(&self, _log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
-        AttemptResult::failed(super::unsupported("grpc_health"))
     }
 }
 

@@ -6,10 +6,9 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use firedrill_core::history::ReadItem;
 use firedrill_workload::{
     Balancer, Route,
-    client::{AttemptResult, CallFailure, OpClient, Put},
+    client::{AttemptResult, CallFailure, OpClient},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -66,20 +65,8 @@ impl Tcp {
 
 #[async_trait]
 impl OpClient for Tcp {
-    fn shards(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn shard_of(&self, _log: &str) -> String {
-        String::new()
-    }
-
     fn balancer(&self) -> Option<&Balancer> {
         Some(&self.balancer)
-    }
-
-    async fn put(&self, _put: &Put, _route: &Route) -> AttemptResult<Option<u64>> {
-        AttemptResult::failed(super::unsupported("tcp"))
     }
 
     async fn request(&self, route: &Route) -> AttemptResult<()> {
@@ -100,9 +87,5 @@ impl OpClient for Tcp {
     async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
         // This client never writes.
         AttemptResult::ok((), None)
-    }
-
-    async fn read(&self, _log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
-        AttemptResult::failed(super::unsupported("tcp"))
     }
 }

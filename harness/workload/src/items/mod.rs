@@ -76,7 +76,9 @@ impl ItemWorkload {
     /// Fails if a load has an unsupported class or no keys, or if threads cannot be started.
     pub fn new(config: ItemConfig) -> Result<Self, WorkloadError> {
         if config.loads.is_empty() {
-            return Err(WorkloadError("the workload needs at least one load".to_owned()));
+            return Err(WorkloadError::Invalid(
+                "the workload needs at least one load".to_owned(),
+            ));
         }
         for load in &config.loads {
             check(load)?;
@@ -121,7 +123,7 @@ fn check(load: &LoadSpec) -> Result<(), WorkloadError> {
     } else {
         return Ok(());
     };
-    Err(WorkloadError(problem))
+    Err(WorkloadError::Invalid(problem))
 }
 
 #[async_trait::async_trait]
@@ -220,7 +222,7 @@ impl Shared {
                 Err(_) => "deadline".to_owned(),
             };
             if clock.now().plus(RETRY_INTERVAL) >= deadline {
-                return Err(WorkloadError(format!(
+                return Err(WorkloadError::Incomplete(format!(
                     "the fence was not confirmed within {} s: {reason}",
                     FINISH_TIMEOUT.as_secs()
                 )));

@@ -30,7 +30,7 @@ pub(crate) fn config(node: u64, nodes: u64, shards: u32) -> NodeConfig {
         cluster: String::new(),
         zone: String::new(),
         peers: (1..=nodes).map(|id| (id, at)).collect::<BTreeMap<_, _>>(),
-        founders: Vec::new(),
+        initial_members: Vec::new(),
         bootstrap: true,
         bootstrap_permit: None,
         backup_dir: None,
@@ -44,7 +44,7 @@ pub(crate) fn config(node: u64, nodes: u64, shards: u32) -> NodeConfig {
         epoch: 1,
         seed: 7,
         session_key: String::new(),
-        plant: None.into(),
+        inject_bug: None.into(),
         timing: Default::default(),
         bounds: Default::default(),
         volatile_write_cache: false,
@@ -166,11 +166,11 @@ impl Cluster {
     }
 
     /// Returns a node's backup disk, or an error if it has none.
-    fn backup_disk(&self, node: u64) -> Result<Option<Arc<dyn chat_state::env::Disk>>, String> {
+    fn backup_disk(&self, node: u64) -> Result<Option<Arc<dyn chat_state::env::Disk>>, crate::BackupDirError> {
         let disk = self
             .backups
             .get(&node)
-            .ok_or("backup_dir is unusable: it does not exist")?;
+            .ok_or_else(|| crate::BackupDirError("it does not exist".into()))?;
         Ok(Some(Arc::new(disk.attach())))
     }
 

@@ -4,129 +4,23 @@ use std::{borrow::Cow, fmt};
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use target_service::node::InjectedBug;
 
 use firedrill::scenario::Name;
 
-/// The name and description of each injected bug. Each one should be detected by a check.
-pub const INJECTED_BUGS: &[(&str, &str)] = &[
-    (
-        "ack-before-durable",
-        "acknowledges a send as soon as the leader proposes it, and never syncs the log",
-    ),
-    ("forget-after-power-loss", "reports successful syncs without syncing"),
-    ("redeliver", "delivers a message twice, with different sequence numbers"),
-    ("reorder", "swaps two deliveries of one conversation"),
-    ("drop-delivery", "never delivers some messages"),
-    ("corrupt", "flips a byte of some bodies"),
-    ("dup-store", "forgets client ids, so that a retry is stored again"),
-    (
-        "stale",
-        "serves reads from a replica's applied state without confirming leadership",
-    ),
-    ("no-limit", "lets groups exceed their member limit"),
-    (
-        "leak-membership",
-        "keeps delivering an open group's messages to a removed member",
-    ),
-    (
-        "leak-history",
-        "lets a new member read messages from before they joined",
-    ),
-    (
-        "miss-joined",
-        "does not deliver the first message after a join to the newest member",
-    ),
-    ("accept-strangers", "accepts group messages from non-members"),
-    (
-        "phantom-contact",
-        "adds a discovered contact to another user's list as well",
-    ),
-    ("miscount-unread", "does not count every 10th message as unread"),
-    ("early-receipt", "accepts receipts for messages that were not delivered"),
-    ("double-account", "creates another account on a repeated sign-up"),
-    ("cross-leak", "also delivers every 10th message to an unrelated user"),
-    (
-        "forget-own-devices",
-        "does not deliver every 10th message to the sender's own devices",
-    ),
-    (
-        "shrink-history",
-        "truncates the end of a user's conversations after a new login",
-    ),
-    ("ghost-online", "reports every device that ever logged in as online"),
-    (
-        "serve-after-removal",
-        "keeps serving reads of a shard after the node's replica was removed",
-    ),
-    (
-        "forget-dedup",
-        "omits used client ids from snapshots, so that a retry is stored again",
-    ),
-    (
-        "lose-cursors",
-        "omits device cursors from snapshots, so that streams resume past their pending entries",
-    ),
-    (
-        "serve-both-sides",
-        "keeps serving moved slots from their old shard too, on every second node",
-    ),
-    ("move-without-dedup", "omits used client ids from a slot handoff"),
-    (
-        "move-without-marks",
-        "omits members' read positions from a slot handoff",
-    ),
-    ("store-twice", "stores every 50th message at two positions"),
-    (
-        "refuse-stored",
-        "stores every 100th message but tells the sender that it was rejected",
-    ),
-    ("misattribute", "reports the wrong sender in every 50th delivery"),
-    (
-        "invent",
-        "delivers a message that was never sent before every 100th delivery",
-    ),
-    (
-        "take-back-receipts",
-        "reports nothing as delivered or read in every third receipt",
-    ),
-    ("rewind", "sends every 16th entry of a device's log twice on one stream"),
-    (
-        "skip-entry",
-        "skips every 16th entry of a device's log until the stream is reopened",
-    ),
-    (
-        "resume-late",
-        "skips the first entry after the device's cursor when a stream resumes",
-    ),
-    (
-        "call-current",
-        "reports a new stream as up to date before sending its pending entries",
-    ),
-    (
-        "stay-down",
-        "rejects all messages for the first shard on a node that was restarted",
-    ),
-    (
-        "end-by-itself",
-        "makes the first node exit shortly after it is restarted",
-    ),
-    (
-        "drag-along",
-        "rejects messages on all shards once the first shard has lost its leader",
-    ),
-    (
-        "diverge",
-        "omits every 100th delivery on the first node's replicas, so that they diverge",
-    ),
-    (
-        "serve-after-move",
-        "keeps serving from a cluster after another one has replaced it",
-    ),
-    (
-        "false-all-clear",
-        "makes the status page report healthy as soon as every process responds",
-    ),
-];
+/// The injected bug of the status page. All others are in the nodes.
+pub(super) const STATUS_PAGE_BUG: &str = target_service::edge::PAGE_INJECTED_BUG;
+
+/// Returns the name and description of each injected bug. Each one should be detected by a check.
+#[must_use]
+pub fn injected_bugs() -> Vec<(&'static str, &'static str)> {
+    let status_page = (
+        STATUS_PAGE_BUG,
+        "Makes the status page report healthy as soon as every process responds.",
+    );
+    let nodes = InjectedBug::ALL.iter().map(|bug| (bug.as_str(), bug.description()));
+    nodes.chain([status_page]).collect()
+}
 
 /// The bugs injected into one system: a name or a list of names. Listed bugs must not mask each other.
 #[derive(Clone, Debug, PartialEq, Eq)]

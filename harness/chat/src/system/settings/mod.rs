@@ -14,7 +14,7 @@ pub use entry::{
 };
 use firedrill::scenario::{Findings, NODES_MAX, Scenario, SystemEntry, SystemSettings};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
-pub use injected_bugs::{INJECTED_BUGS, InjectedBugs};
+pub use injected_bugs::{InjectedBugs, injected_bugs};
 pub use spec::{CohortSpec, GatewaysSpec, GuestSpec, MessagingSpec, RELEASES, StatusPageSpec, VerificationSpec};
 
 /// Maximum size of the placement group, which consists of the first initial members.

@@ -7,7 +7,7 @@ use firedrill_core::base::{HumanDuration, did_you_mean};
 
 use super::{
     entry::{MessagingEntry, SHARDS, messaging_systems},
-    injected_bugs::{INJECTED_BUGS, InjectedBugs},
+    injected_bugs::{InjectedBugs, STATUS_PAGE_BUG, injected_bugs},
     spec::RELEASES,
 };
 
@@ -18,8 +18,6 @@ const REGISTRY_MEMBERS_MAX: u32 = 64;
 const REGISTRY_QUEUE_MAX: u32 = 1_000_000;
 /// Maximum for `admit_over`.
 const ADMIT_OVER_MAX: HumanDuration = HumanDuration::from_secs(3600);
-/// The injected bug that requires a status page.
-const STATUS_PAGE_BUG: &str = "false-all-clear";
 /// Maximum replicas per shard.
 const REPLICAS_MAX: u32 = 7;
 /// Maximum latency between zones.
@@ -56,7 +54,7 @@ pub(super) fn validate(
     }
     let bugs = system.inject_bug.iter().flat_map(InjectedBugs::names);
     for bug in bugs.clone() {
-        let known = INJECTED_BUGS.iter().map(|(name, _)| *name);
+        let known = injected_bugs().into_iter().map(|(name, _)| name);
         findings.check(
             known.clone().any(|name| name == bug.as_str()),
             &format!("{path}.inject_bug"),

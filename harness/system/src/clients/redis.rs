@@ -7,10 +7,6 @@
 //! A put is an atomic script that appends the item to its log unless the item or the run's fence key exists. Its
 //! position is the resulting length of the log. Redis replicates after acknowledging, so positions can be assigned
 //! twice and acknowledged writes can be lost; this client exists to detect that.
-//!
-//! - `resp`: the wire protocol.
-
-mod resp;
 
 use std::{
     collections::BTreeMap,
@@ -29,12 +25,12 @@ use firedrill_workload::{
     client::{AttemptResult, CallFailure, OpClient, Put},
     payload,
 };
+use redis::Value;
 use tokio::{
-    io::{AsyncWriteExt as _, BufReader},
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
 
-use self::resp::Reply;
 use super::{ClientNode, http1::not_connected};
 
 /// Once this key exists, puts are rejected.
@@ -67,8 +63,8 @@ const REFUSALS: &[&str] = &[
     "MISCONF",
     "BUSY",
 ];
-
-type Connection = BufReader<TcpStream>;
+/// Maximum size of a reply, which must hold a page of the largest items.
+const REPLY_BYTES_MAX: u64 = 128 << 20;
 
 /// A client of one primary and its replicas.
 pub(super) struct Redis {
@@ -76,7 +72,7 @@ pub(super) struct Redis {
     clock: RunClock,
     /// The index of the current primary and when it was last looked up. Cleared by a failed attempt.
     primary: Mutex<Option<(usize, Nanos)>>,
-    kept: Mutex<BTreeMap<SocketAddr, Vec<Connection>>>,
+    kept: Mutex<BTreeMap<SocketAddr, Vec<TcpStream>>>,
 }
 
 /// An attempt on the primary. Dropping it before it succeeds, for example on timeout, clears the cached primary.
@@ -107,7 +103,7 @@ impl Redis {
     }
 
     /// Sends one command to the primary and returns its reply.
-    async fn call_primary(&self, route: &Route, args: &[&[u8]]) -> AttemptResult<Reply> {
+    async fn call_primary(&self, route: &Route, args: &[&[u8]]) -> AttemptResult<Value> {
         let Some(place) = self.primary().await else {
             return AttemptResult::failed(CallFailure::refused("no primary found"));
         };
@@ -119,7 +115,7 @@ impl Redis {
         let node = &self.nodes[place];
         route.set_node(&node.name);
         let result = match self.call(node.address, args).await {
-            Ok(Reply::Error(error)) => Err(classify(&error)),
+            Ok(Value::ServerError(error)) => Err(classify(error.code())),
             answered => answered,
         };
         // A non-retryable error is caused by the request, so it does not count against the primary.
@@ -151,14 +147,15 @@ impl Redis {
         let mut claimed_primary = None;
         for (place, node) in self.nodes.iter().enumerate() {
             match self.query(node, &[b"SENTINEL", b"MASTERS"]).await {
-                Some(Reply::List(primaries)) => {
+                Some(Value::Array(primaries)) => {
                     let named = primaries.first().and_then(address_of)?;
                     return self.nodes.iter().position(|node| node.peer_address == Some(named));
                 }
                 // Only sentinels know this command, so this is a data node.
                 Some(_) if claimed_primary.is_none() => {
                     let role = self.query(node, &[b"ROLE"]).await;
-                    let leads = matches!(&role, Some(Reply::List(role)) if role.first().and_then(Reply::text) == Some("master"));
+                    let leads =
+                        matches!(&role, Some(Value::Array(role)) if role.first().and_then(text) == Some("master"));
                     claimed_primary = leads.then_some(place);
                 }
                 _ => {}
@@ -167,12 +164,12 @@ impl Redis {
         claimed_primary
     }
 
-    async fn query(&self, node: &ClientNode, args: &[&[u8]]) -> Option<Reply> {
+    async fn query(&self, node: &ClientNode, args: &[&[u8]]) -> Option<Value> {
         let reply = tokio::time::timeout(LOOKUP_TIMEOUT, self.call(node.address, args)).await;
         reply.ok()?.ok()
     }
 
-    async fn call(&self, address: SocketAddr, args: &[&[u8]]) -> Result<Reply, CallFailure> {
+    async fn call(&self, address: SocketAddr, args: &[&[u8]]) -> Result<Value, CallFailure> {
         let mut connection = match self.kept(address) {
             Some(kept) => kept,
             None => {
@@ -180,12 +177,16 @@ impl Redis {
                 let stream = stream.map_err(|error| not_connected(&error))?;
                 // A socket error here shows up on the first write.
                 let _ = stream.set_nodelay(true);
-                BufReader::new(stream)
+                stream
             }
         };
-        let lost = |_| CallFailure::unknown("connection lost");
-        connection.write_all(&resp::request(args)).await.map_err(lost)?;
-        let reply = resp::read(&mut connection).await.map_err(lost)?;
+        let lost = || CallFailure::unknown("connection lost");
+        let request = redis::Cmd::new().arg(args).get_packed_command();
+        connection.write_all(&request).await.map_err(|_| lost())?;
+        let (mut decoder, mut input) = (combine::stream::Decoder::new(), (&mut connection).take(REPLY_BYTES_MAX));
+        let reply = redis::parse_redis_value_async(&mut decoder, &mut input)
+            .await
+            .map_err(|_| lost())?;
         let mut kept = lock(&self.kept);
         let idle = kept.entry(address).or_default();
         if idle.len() < IDLE_MAX {
@@ -195,12 +196,12 @@ impl Redis {
     }
 
     /// Takes an idle connection that is still open from the pool.
-    fn kept(&self, address: SocketAddr) -> Option<Connection> {
+    fn kept(&self, address: SocketAddr) -> Option<TcpStream> {
         let mut kept = lock(&self.kept);
         let idle = kept.get_mut(&address)?;
         while let Some(connection) = idle.pop() {
             // No reply is pending, so a readable connection has been closed.
-            let ended = connection.get_ref().try_read(&mut [0]);
+            let ended = connection.try_read(&mut [0]);
             if matches!(ended, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock) {
                 return Some(connection);
             }
@@ -213,12 +214,22 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+fn text(reply: &Value) -> Option<&str> {
+    match reply {
+        Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
+        Value::SimpleString(text) => Some(text),
+        _ => None,
+    }
+}
+
 /// Extracts the address from a sentinel's description of a primary, a list of alternating names and values.
-fn address_of(primary: &Reply) -> Option<SocketAddr> {
-    let Reply::List(fields) = primary else { return None };
+fn address_of(primary: &Value) -> Option<SocketAddr> {
+    let Value::Array(fields) = primary else { return None };
     let value = |name: &str| {
         let mut pairs = fields.chunks_exact(2);
-        pairs.find(|pair| pair[0].text() == Some(name))?[1].text()
+        pairs
+            .find(|pair| text(&pair[0]) == Some(name))
+            .and_then(|pair| text(&pair[1]))
     };
     Some(SocketAddr::new(
         value("ip")?.parse().ok()?,
@@ -242,14 +253,6 @@ fn classify(error: &str) -> CallFailure {
 
 #[async_trait]
 impl OpClient for Redis {
-    fn shards(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn shard_of(&self, _log: &str) -> String {
-        String::new()
-    }
-
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
         let positions = format!("{}/places", put.log);
         let item = put.item.to_string();
@@ -262,17 +265,13 @@ impl OpClient for Redis {
         .concat();
         let AttemptResult { result, answered_by } = self.call_primary(route, &args).await;
         let place = result.map(|reply| match reply {
-            Reply::Number(place) => u64::try_from(place).ok(),
+            Value::Int(place) => u64::try_from(place).ok(),
             _ => None,
         });
         AttemptResult {
             result: place,
             answered_by,
         }
-    }
-
-    async fn request(&self, _route: &Route) -> AttemptResult<()> {
-        AttemptResult::failed(super::unsupported("redis"))
     }
 
     async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
@@ -290,13 +289,13 @@ impl OpClient for Redis {
             let args: [&[u8]; 4] = [b"LRANGE", log.as_bytes(), from.as_bytes(), to.as_bytes()];
             let AttemptResult { result, answered_by } = self.call_primary(&Route::default(), &args).await;
             let page = match result {
-                Ok(Reply::List(page)) => page,
+                Ok(Value::Array(page)) => page,
                 Ok(_) => return AttemptResult::failed(CallFailure::refused("unexpected reply to LRANGE")),
                 Err(failure) => return AttemptResult::failed(failure),
             };
             let count = page.len();
             for (position, word) in (items.len() as u64 + 1..).zip(page) {
-                let Reply::Bytes(body) = word else {
+                let Value::BulkString(body) = word else {
                     return AttemptResult::failed(CallFailure::refused("unexpected reply to LRANGE"));
                 };
                 items.push(ReadItem {
@@ -344,10 +343,10 @@ mod tests {
     #[test]
     fn parses_primary_address_from_sentinel_reply() {
         let args = ["name", "main", "ip", "172.18.0.1", "port", "34001", "runid", "x"];
-        let args = args.map(|word| Reply::Bytes(word.into()));
-        let named = address_of(&Reply::List(args.to_vec()));
+        let args = args.map(|word| Value::BulkString(word.into()));
+        let named = address_of(&Value::Array(args.to_vec()));
         assert_eq!(named, Some(([172, 18, 0, 1], 34001).into()));
-        assert_eq!(address_of(&Reply::List(args[..4].to_vec())), None);
-        assert_eq!(address_of(&Reply::Nil), None);
+        assert_eq!(address_of(&Value::Array(args[..4].to_vec())), None);
+        assert_eq!(address_of(&Value::Nil), None);
     }
 }
