@@ -14,9 +14,10 @@ use chat_state::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    admin::versions::Versions,
     admission::{Capacity, LoginRamp, Protections},
-    serving::sessions,
+    config_error::ConfigError,
+    protocol::Versions,
+    serving::session_key,
 };
 
 /// Timeouts and intervals, in milliseconds.
@@ -340,24 +341,6 @@ mod peer_keys {
     }
 }
 
-/// An invalid configuration.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
-    /// The text cannot be parsed or serialized.
-    #[error("{0}")]
-    Syntax(String),
-    /// A value is invalid.
-    #[error("{key} is {value}: {remedy}")]
-    Value {
-        /// The key as written in the file.
-        key: &'static str,
-        /// The invalid value.
-        value: String,
-        /// How to fix it.
-        remedy: String,
-    },
-}
-
 impl NodeConfig {
     /// Parses and validates a configuration.
     ///
@@ -412,7 +395,7 @@ impl NodeConfig {
                 "at most 64 ASCII letters, digits and punctuation marks",
             );
         }
-        if !self.session_key.is_empty() && !sessions::is_key(&self.session_key) {
+        if !self.session_key.is_empty() && !session_key::is_key(&self.session_key) {
             let digits = self.session_key.len();
             return bad(
                 "session_key",
@@ -544,7 +527,7 @@ impl NodeConfig {
         );
         let key = (
             "session_key".to_owned(),
-            format!("{:016x}", sessions::fingerprint(self)),
+            format!("{:016x}", session_key::fingerprint(&self.session_key, &self.cluster)),
         );
         numbers.into_iter().chain([members, codes, key]).collect()
     }

@@ -9,12 +9,12 @@ use chat_state::{
 use firedrill_proto::chat::v1::{HistoryRequest, HistoryResponse, SendResponse};
 
 use crate::{
-    run::{Node, NodeError},
+    error::NodeError,
     serving::{
-        api::{Reason, Refusal},
-        inbox::Reply as To,
+        answer::{Reason, Refusal, Reply as To},
         waiters::Waiter,
     },
+    state::Node,
 };
 
 /// Returns whether log syncs are skipped (`ack-before-durable` and `forget-after-power-loss`).

@@ -22,29 +22,37 @@
 mod admin;
 mod admission;
 mod config;
+mod config_error;
+mod error;
 mod injected_bugs;
+mod protocol;
 mod replication;
 pub mod router;
 mod run;
 mod serving;
 mod snapshots;
 mod startup;
+mod state;
 mod telemetry;
 #[cfg(test)]
 mod tests;
 
 pub use admin::restore::{Progress, RestoreError, RestoreSummary, dry_run_restore, restore};
-pub use admin::versions::{Build, PROTOCOL_HEADER, Protocols, Versions};
 pub use admin::wipe::{WipeError, check_removable, check_wipe, wipe};
 pub use admission::{Capacity, Costs, LoginRamp, Protections};
 pub use chat_state::injected_bug::{InjectedBug, InjectedBugs};
-pub use config::{
-    Bounds, CATCH_UP_BYTES_MAX, ConfigError, NodeConfig, Retention, Timing, Verification, WHOLE_STATE_BYTES_MAX,
-};
-pub use run::{BackupDirError, NodeDeps, NodeError, Observer, run};
-pub use serving::api::{Answer, Call, ClientApi, Reason, Refusal, Subscription};
+pub use config::{Bounds, CATCH_UP_BYTES_MAX, NodeConfig, Retention, Timing, Verification, WHOLE_STATE_BYTES_MAX};
+pub use config_error::ConfigError;
+pub use error::NodeError;
+pub use protocol::{Build, PROTOCOL_HEADER, Protocols, Versions};
+pub use run::{NodeDeps, run};
 pub use serving::handle::{NodeHandle, channel};
 pub use serving::inbox::Inbox;
 pub use serving::routes::{PLACEMENT, Routes};
+pub use serving::{
+    answer::{Answer, Reason, Refusal},
+    api::{Call, ClientApi, Subscription},
+};
 pub use startup::identity::{Identity, IdentityError};
+pub use state::{BackupDirError, Observer};
 pub use telemetry::metrics::{Kind as MetricKind, METRICS, Metric, reference as metrics_reference};

@@ -7,44 +7,41 @@ use std::{
 };
 
 use chat_state::{
-    chat::ChatError,
-    consensus::{Replica, ReplicaError},
+    consensus::Replica,
     env::{Clock, Disk, Streams, Transport},
     placement,
-    storage::{StorageError, log::Log},
+    storage::StorageError,
 };
-use firedrill_proto::chat::v1::{
-    BeginGenerationCommand, Command, Goodbye, PlacementMap, command, peer_message::Message,
-};
+use firedrill_proto::chat::v1::{BeginGenerationCommand, Command, Goodbye, command, peer_message::Message};
 use rand::RngExt as _;
-use rand_chacha::ChaCha8Rng;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    admin::{
-        backup::Backups, placement_replica::PlacementReplica, replica_moves::REPORT_TICKS, versions::PeerVersions,
-    },
+    admin::{backup_state::Backups, replica_moves::REPORT_TICKS},
     admission::{AdmissionController, LoginLimit},
-    config::{ConfigError, NodeConfig},
+    config::NodeConfig,
+    error::NodeError,
+    protocol::PeerVersions,
     replication::{
         failover::{Failover, RaftView},
         net::Net,
         outbox::ShardLocator,
-        shard::{PendingRead, Shard},
+        shard::PendingRead,
     },
     serving::{
-        inbox::{Inbox, QueuedCall},
+        inbox::Inbox,
         routes::{PLACEMENT, Routes},
         stamper::ProposalStamper,
         verification::SmsProviderStub,
     },
-    snapshots::{Incoming, Outgoing, PartialSnapshot},
+    snapshots::{Incoming, Outgoing},
     startup::{
-        identity::{Identity, IdentityError},
-        quarantine::Quarantined,
+        identity::Identity,
+        quarantine_marker::Quarantined,
         recover,
         startup_check::{PanicGuard, StartupCheck},
     },
+    state::{BackupDirError, Node, Observer, Stopping},
     telemetry::{
         meters::{Histogram, TokenBucket},
         metrics::Instruments,
@@ -65,93 +62,6 @@ const HEARTBEAT_CHECK_TICKS: u64 = 5;
 /// Ticks between runs of periodic maintenance.
 const MAINTENANCE_TICKS: u64 = 64;
 
-/// Why a node exited.
-#[derive(Debug, thiserror::Error)]
-pub enum NodeError {
-    /// The configuration is invalid.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The data directory cannot be used by this node.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The log and the configuration name different members.
-    #[error(
-        "shard {shard} has members {logged:?} in the log, but `peers` and `replication_factor` give \
-         {configured:?}: use the configuration that the cluster was started with"
-    )]
-    Members {
-        /// The shard.
-        shard: u32,
-        /// The members according to the log.
-        logged: Vec<u64>,
-        /// The members according to the configuration.
-        configured: Vec<u64>,
-    },
-    /// The disk failed or is corrupt. The durable state is unknown, so the process must exit.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    /// A state machine failed.
-    #[error("shard {shard}: {source}")]
-    Chat {
-        /// The shard.
-        shard: u32,
-        /// The cause.
-        source: ChatError,
-    },
-    /// Raft installed a snapshot whose state has not been received.
-    #[error("shard {shard}: cannot install the snapshot at entry {index}: its state was not received")]
-    NoState {
-        /// The shard.
-        shard: u32,
-        /// The snapshot's index.
-        index: u64,
-    },
-    /// A snapshot of the placement group cannot be restored.
-    #[error("placement: {source}")]
-    Placement {
-        /// The cause.
-        source: placement::SnapshotError,
-    },
-    /// The shard uses a newer protocol version than this node supports.
-    #[error(
-        "shard {shard} was upgraded to protocol version {needs}, but this node supports only {speaks}: start \
-         it with versions.protocol = {needs}; a downgrade is possible only while versions.finalize is false on \
-         all nodes"
-    )]
-    Version {
-        /// The shard.
-        shard: u32,
-        /// The shard's version.
-        needs: u32,
-        /// The highest version that this node supports.
-        speaks: u32,
-    },
-    /// Raft failed.
-    #[error("shard {shard}: {source}")]
-    Replica {
-        /// The shard.
-        shard: u32,
-        /// The cause.
-        source: ReplicaError,
-    },
-    /// The injected bug `end-by-itself` stopped the node.
-    #[error("injected bug: the node exits by itself")]
-    InjectedExit,
-}
-
-/// Receives a node's Raft events, so that simulations can check them. Called on the event loop.
-pub trait Observer: Send + Sync + 'static {
-    /// Reports that `node` became leader of `shard` in `term`.
-    fn leads(&self, node: u64, shard: u32, term: u64);
-    /// Reports that `node` applied the entry at `index`, with payload `data`.
-    fn applied(&self, node: u64, shard: u32, index: u64, term: u64, data: &[u8]);
-}
-
-/// A node's backup directory cannot be opened.
-#[derive(Debug, thiserror::Error)]
-#[error("its backup_dir is unusable: {0}")]
-pub struct BackupDirError(#[source] pub Box<dyn std::error::Error + Send + Sync>);
-
 /// The external dependencies of a node.
 pub struct NodeDeps {
     /// The clock. Must be the one passed to [`crate::channel`].
@@ -166,67 +76,6 @@ pub struct NodeDeps {
     pub observer: Option<Arc<dyn Observer>>,
     /// Injected bug: sends votes and acknowledgements before the log is synced.
     pub ack_before_sync: bool,
-}
-
-/// The state owned by the event loop.
-pub(crate) struct Node {
-    pub(crate) config: NodeConfig,
-    pub(crate) clock: Clock,
-    /// Wall-clock start time, which identifies this run of the process.
-    pub(crate) started_ms: u64,
-    pub(crate) transport: Arc<dyn Transport>,
-    pub(crate) observer: Option<Arc<dyn Observer>>,
-    pub(crate) log: Log,
-    pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) backup_disk: Result<Option<Arc<dyn Disk>>, BackupDirError>,
-    pub(crate) backups: Backups,
-    /// Random source for generation numbers.
-    generations: ChaCha8Rng,
-    pub(crate) routes: Routes,
-    /// The placement map from which `routes` is derived.
-    pub(crate) map: PlacementMap,
-    pub(crate) shards: BTreeMap<u32, Shard>,
-    /// The placement replica, if this node is a member of the group.
-    pub(crate) placement: Option<PlacementReplica>,
-    /// The last node that pushed a map. It leads the placement group or knows the leader.
-    pub(crate) placement_hint: u64,
-    /// Selects the placement member to report to when no leader is known.
-    pub(crate) placement_rotation: usize,
-    /// Set when a caller had a newer map.
-    pub(crate) map_refresh_needed: std::cell::Cell<bool>,
-    /// Damaged replicas that are out of service.
-    pub(crate) quarantined: BTreeMap<u32, Quarantined>,
-    pub(crate) net: Net,
-    /// The protocol versions of the peers.
-    pub(crate) peers: PeerVersions,
-    pub(crate) outgoing: Outgoing,
-    pub(crate) incoming: Incoming<PartialSnapshot>,
-    pub(crate) stamper: ProposalStamper,
-    /// Queues and sheds client calls.
-    pub(crate) admission: AdmissionController<QueuedCall>,
-    pub(crate) logins: LoginLimit,
-    pub(crate) syncs: TokenBucket,
-    pub(crate) sms_provider: SmsProviderStub,
-    pub(crate) sync_times: Histogram,
-    pub(crate) instruments: Instruments,
-    pub(crate) refused: u64,
-    pub(crate) malformed: u64,
-    next_tick: Duration,
-    ticks: u64,
-    /// Peers that announced a shutdown, and when each announcement expires.
-    pub(crate) peers_stopping: BTreeMap<u64, Duration>,
-    stopping: Option<Stopping>,
-    pub(crate) ack_before_sync: bool,
-    /// Whether the node started with an existing log.
-    pub(crate) restarted: bool,
-    /// For the `drag-along` bug: the first stable leader of shard 0, and whether it has changed.
-    pub(crate) first_shard_leader: Option<(u64, bool)>,
-}
-
-struct Stopping {
-    until: Duration,
-    /// The transfer targets already tried for each shard.
-    tried: BTreeMap<u32, BTreeSet<u64>>,
 }
 
 /// Runs a node until it is stopped through its handle. No call is answered before recovery from disk is complete.

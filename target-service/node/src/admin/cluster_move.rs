@@ -17,15 +17,16 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     admin::{
-        migrations::WARM_UP,
+        cluster_monitor::WARM_UP,
         placement_replica::{PlacementReplica, PlacementWaiter as Decided},
         restore::epoch_after_restore,
     },
-    run::{Node, NodeError},
+    error::NodeError,
     serving::{
-        api::{Answer, Reason, Refusal},
+        answer::{Answer, Reason, Refusal},
         waiters::Waiter,
     },
+    state::Node,
 };
 
 /// Ticks between attempts to start a copy.

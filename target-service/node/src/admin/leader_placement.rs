@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use chat_state::{consensus::Replica, placement};
 
-use crate::run::Node;
+use crate::state::Node;
 
 /// Ticks between transfer attempts.
 const RETRY_TICKS: u64 = 5;

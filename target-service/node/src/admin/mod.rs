@@ -1,7 +1,11 @@
 //! Carries out admin operations: moves, migrations, rollouts, backups and restores.
 
 pub(crate) mod backup;
+pub(crate) mod backup_state;
+pub(crate) mod cluster_monitor;
 pub(crate) mod cluster_move;
+pub(crate) mod comparison_state;
+pub(crate) mod handoff_pacer;
 pub(crate) mod leader_placement;
 pub(crate) mod migrations;
 pub(crate) mod operators;

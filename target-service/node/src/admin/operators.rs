@@ -9,15 +9,15 @@ use firedrill_proto::chat::v1::{
 };
 
 use crate::{
-    replication::shard::{RETRY_BUSY, Shard},
-    run::Node,
+    replication::shard::Shard,
     serving::{
-        api::{Answer, Reason, Refusal},
+        answer::{Answer, RETRY_BUSY, Reason, Refusal},
         calls::CallTarget,
         inbox::Inbox,
         waiters::Waiter,
     },
-    startup::quarantine::Quarantined,
+    startup::quarantine_marker::Quarantined,
+    state::Node,
 };
 
 impl Node {

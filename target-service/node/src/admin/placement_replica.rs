@@ -18,12 +18,11 @@ use firedrill_proto::chat::v1::{
 use prost::Message as _;
 
 use crate::{
-    admin::migrations::ClusterMonitor,
+    admin::cluster_monitor::ClusterMonitor,
     config::NodeConfig,
-    replication::{failover::Failover, shard::RETRY_BUSY},
+    replication::failover::Failover,
     serving::{
-        api::{Answer, Reason, Refusal},
-        inbox::Reply as To,
+        answer::{Answer, RETRY_BUSY, Reason, Refusal, Reply as To},
         routes::{PLACEMENT, placement_nodes},
     },
 };

@@ -8,46 +8,19 @@
 //! If the new replica never applies the entry, because it was down or received a later snapshot, the leader appends
 //! another. Shards on protocol version 1 do not have this entry and move without a comparison.
 
-use chat_state::{
-    chat::{ChatError, DigestBuilder},
-    placement,
-};
+use chat_state::{chat::ChatError, placement};
 use firedrill_proto::chat::v1::{
     CompareCopyCommand, CopyReport, OperationPhase, PlacementMap, PlacementOperation, command,
 };
 
 use crate::{
+    admin::comparison_state::{Comparison, DigestProgress},
     replication::shard::{SNAPSHOT_STEP_BYTES, Shard},
-    run::Node,
+    state::Node,
 };
 
 /// First protocol version that has the comparison entry.
 const SINCE_VERSION: u32 = 2;
-
-/// One side of a comparison.
-#[derive(Debug)]
-pub(crate) struct Comparison {
-    operation: u64,
-    /// Index of the entry at which the states are compared.
-    index: u64,
-    progress: DigestProgress,
-}
-
-#[derive(Debug)]
-enum DigestProgress {
-    Running(Box<DigestBuilder>),
-    Done(u64),
-}
-
-impl Comparison {
-    /// Returns the index and digest if this comparison belongs to `operation` and is complete.
-    fn result(&self, operation: u64) -> Option<(u64, u64)> {
-        match self.progress {
-            DigestProgress::Done(digest) if self.operation == operation => Some((self.index, digest)),
-            _ => None,
-        }
-    }
-}
 
 /// Returns whether the new replica is not yet a voter, so that a comparison may still be needed.
 fn is_before_promotion(operation: &PlacementOperation) -> bool {

@@ -13,15 +13,15 @@ use firedrill_proto::chat::v1::{
 use crate::{
     admin::placement_replica::ReportAction,
     config::NodeConfig,
+    error::NodeError,
     replication::catch_up::CatchUp,
-    run::{Node, NodeError},
     serving::{
-        api::{Reason, Refusal},
-        inbox::Reply as To,
+        answer::{Reason, Refusal, Reply as To},
         routes::{PLACEMENT, Routes, placement_nodes},
         waiters::Waiter,
     },
     startup::recover,
+    state::Node,
 };
 
 /// Ticks between reports on moving shards, and between map pushes to a node that has not confirmed.

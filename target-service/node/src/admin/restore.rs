@@ -22,9 +22,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     config::NodeConfig,
-    run::NodeError,
+    error::NodeError,
     serving::routes::placement_nodes,
-    startup::{identity::Identity, recover},
+    startup::{data_dir, identity::Identity, recover},
 };
 
 pub use dry_run::dry_run_restore;
@@ -231,7 +231,7 @@ fn clear(disk: &dyn Disk) -> Result<(), RestoreError> {
         disk.remove(PEERS)?;
         disk.sync_dir("")?;
     }
-    for dir in recover::DIRS {
+    for dir in data_dir::DIRS {
         disk.create_dir(dir)?;
         for name in disk.list(dir)? {
             disk.remove(&format!("{dir}/{name}"))?;
@@ -250,7 +250,7 @@ fn check_empty(disk: &dyn Disk) -> Result<(), RestoreError> {
     if disk.exists(IN_PROGRESS_MARKER)? {
         return Ok(());
     }
-    for dir in recover::DIRS {
+    for dir in data_dir::DIRS {
         let names = match disk.list(dir) {
             Err(error) if error.source.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names?,

@@ -11,7 +11,7 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     admin::placement_replica::PlacementReplica,
-    serving::api::{Answer, Reason},
+    serving::answer::{Answer, Reason},
 };
 
 impl PlacementReplica {

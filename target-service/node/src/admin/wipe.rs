@@ -12,8 +12,8 @@ use crate::{
     config::NodeConfig,
     serving::routes::placement_nodes,
     startup::{
+        data_dir,
         identity::{Identity, IdentityError},
-        recover,
     },
 };
 
@@ -150,7 +150,7 @@ pub fn wipe(config: &NodeConfig, disk: &Arc<dyn Disk>, others: &[StatusResponse]
     check_wipe(config, &**disk, others)?;
     replace(&**disk, IN_PROGRESS_MARKER, b"")?;
     Identity::remove(&**disk)?;
-    for dir in recover::DIRS {
+    for dir in data_dir::DIRS {
         disk.create_dir(dir)?;
         for name in disk.list(dir)? {
             disk.remove(&format!("{dir}/{name}"))?;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::ConfigError;
+use crate::config_error::ConfigError;
 
 /// The cost of one call in each class, in percent of a send.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,34 +5,13 @@ use chat_state::chat::DigestBuilder;
 use firedrill_proto::chat::v1::{DigestRequest, DigestResponse};
 
 use crate::{
-    replication::shard::{RETRY_BUSY, SNAPSHOT_STEP_BYTES, Shard},
-    run::Node,
-    serving::{
-        api::{Answer, Reason, Refusal},
-        inbox::Reply as To,
-    },
+    replication::shard::{SNAPSHOT_STEP_BYTES, Shard},
+    serving::answer::{Answer, RETRY_BUSY, Reason, Refusal, Reply as To},
+    state::Node,
 };
 
 /// Maximum concurrent digests per shard. Each one pins a database snapshot.
 const PENDING_MAX: usize = 8;
-
-/// Pending digest requests, processed in order.
-#[derive(Debug, Default)]
-pub(crate) struct Digests(Vec<(Box<DigestBuilder>, To<DigestResponse>)>);
-
-impl Digests {
-    /// Fails all pending requests because the state is being replaced.
-    pub(crate) fn stop(&mut self) {
-        for (_, to) in self.0.drain(..) {
-            let replaced = Refusal::new(
-                Reason::Overloaded,
-                "the state was replaced while its digest was being computed",
-            );
-            // The caller may have gone away.
-            drop(to.send(Err(replaced.with_retry_after(RETRY_BUSY))));
-        }
-    }
-}
 
 impl Shard {
     /// Starts a digest of the current state.

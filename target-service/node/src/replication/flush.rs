@@ -11,11 +11,7 @@ use chat_state::{
 };
 use firedrill_proto::chat::v1::{LogEntry, PeerMessage};
 
-use crate::{
-    run::{Node, NodeError},
-    serving::routes::PLACEMENT,
-    startup::recover,
-};
+use crate::{error::NodeError, serving::routes::PLACEMENT, startup::recover, state::Node};
 
 /// Applied placement entries between checkpoints, and entries kept before a checkpoint.
 const CHECKPOINT_EVERY: u64 = 64;

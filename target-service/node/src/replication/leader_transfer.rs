@@ -4,14 +4,14 @@
 //! of being rejected without a leader hint. Earlier proposals reach the new leader through the log, and are answered
 //! when this replica, now a follower, sees them commit. A planned leader change therefore leaves no outcome unknown.
 
-use std::{collections::VecDeque, time::Duration};
+use std::time::Duration;
 
 use firedrill_proto::chat::v1::Command;
 use prost::Message as _;
 
 use crate::{
     replication::shard::Shard,
-    serving::{api::Reason, waiters::Waiter},
+    serving::{answer::Reason, waiters::Waiter},
 };
 
 /// Maximum number and total bytes of held calls. Further calls are rejected immediately.
@@ -23,36 +23,6 @@ const NEW_LEADER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Retry delay when no leader is known.
 const RETRY_NO_LEADER: Duration = Duration::from_millis(20);
-
-/// Leader transfer state of one shard.
-#[derive(Debug)]
-pub(crate) struct LeaderTransfer {
-    held: VecDeque<(Command, Waiter)>,
-    held_bytes: usize,
-    /// Whether a transfer was in progress at the last check.
-    in_progress: bool,
-    /// Deadline for the earlier proposals that are still awaited after stepping down.
-    pending_deadline: Option<Duration>,
-    commit_timeout: Duration,
-}
-
-impl LeaderTransfer {
-    /// Creates the state. The new leader gets `commit_timeout` to commit the old leader's proposals.
-    pub(crate) const fn new(commit_timeout: Duration) -> Self {
-        Self {
-            held: VecDeque::new(),
-            held_bytes: 0,
-            in_progress: false,
-            pending_deadline: None,
-            commit_timeout,
-        }
-    }
-
-    /// Returns whether any caller is still waiting because of a transfer.
-    pub(crate) fn has_waiters(&self) -> bool {
-        !self.held.is_empty() || self.pending_deadline.is_some()
-    }
-}
 
 impl Shard {
     /// Holds a call until the transfer ends. Returns the waiter if the call cannot be held.

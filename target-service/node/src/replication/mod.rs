@@ -1,6 +1,7 @@
 //! Drives the Raft group of each shard and exchanges messages with peers.
 
 pub(crate) mod catch_up;
+pub(crate) mod digest_queue;
 pub(crate) mod digests;
 pub(crate) mod failover;
 pub(crate) mod flush;
@@ -11,3 +12,4 @@ pub(crate) mod outbox;
 pub(crate) mod peers;
 pub(crate) mod retention;
 pub(crate) mod shard;
+pub(crate) mod transfer_state;

@@ -8,9 +8,10 @@ use prost::Message as _;
 
 use crate::{
     admin::placement_replica::PlacementReplica,
+    error::NodeError,
     replication::failover::RaftView,
-    run::{Node, NodeError},
     serving::{inbox::PeerEvent, routes::PLACEMENT},
+    state::Node,
 };
 
 /// Checks that the placement snapshot in a message, if any, can be restored. Raft accepts a snapshot without reading

@@ -4,11 +4,7 @@
 //! they follow a snapshot that is being sent. Each case has a byte limit, so a dead or slow follower cannot pin the
 //! log: it receives a snapshot instead. Followers apply the same rules to their own logs.
 
-use crate::{
-    run::{Node, NodeError},
-    serving::routes::PLACEMENT,
-    startup::recover,
-};
+use crate::{error::NodeError, serving::routes::PLACEMENT, startup::recover, state::Node};
 
 /// Number of log segments above which an idle shard is forced to release old ones.
 const SEGMENTS_MAX: usize = 8;

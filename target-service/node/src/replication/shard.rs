@@ -19,27 +19,24 @@ use prost::Message as _;
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
-    admin::{replica_comparison::Comparison, slots::HandoffPacer},
+    admin::{comparison_state::Comparison, handoff_pacer::HandoffPacer},
     config::NodeConfig,
     replication::{
         catch_up::CatchUp,
-        digests::Digests,
+        digest_queue::Digests,
         failover::Failover,
-        leader_transfer::LeaderTransfer,
         net::Net,
         outbox::{BatchAction, Intake, Outbox},
+        transfer_state::LeaderTransfer,
     },
     serving::{
-        api::{Reason, Refusal, Subscription},
-        inbox::Reply as To,
+        answer::{RETRY_BUSY, Reason, Refusal, Reply as To},
+        api::Subscription,
         streams::{DeviceKey, Streams},
         waiters::{Waiter, reason_of},
     },
     snapshots::{SnapshotStore, StagedSnapshot},
 };
-
-/// Retry delay for a busy shard.
-pub(crate) const RETRY_BUSY: Duration = Duration::from_millis(100);
 
 /// Bytes of state processed per tick. This takes a few milliseconds at most, and exceeds what is sent in one tick.
 pub(crate) const SNAPSHOT_STEP_BYTES: usize = 512 << 10;

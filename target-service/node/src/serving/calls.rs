@@ -12,17 +12,18 @@ use firedrill_proto::chat::v1::{
 };
 
 use crate::{
-    admin::{restore::is_restored_epoch, versions::Build},
-    replication::shard::{PendingRead, RETRY_BUSY, Shard},
-    run::Node,
+    admin::restore::is_restored_epoch,
+    protocol::Build,
+    replication::shard::{PendingRead, Shard},
     serving::{
-        api::{Answer, Reason, Refusal},
+        answer::{Answer, RETRY_BUSY, Reason, Refusal},
         inbox::{Inbox, QueuedCall},
         requests::Request,
         verification::CodeRequest,
         waiters::{Waiter, reason_of},
     },
     startup::recover::no_quorum_timeout,
+    state::Node,
 };
 
 /// The target shard, route epoch and deadline of a call.
@@ -293,7 +294,7 @@ impl Node {
         })
     }
 
-    pub(crate) fn answer<T>(&mut self, to: crate::serving::inbox::Reply<T>, answer: Answer<T>) {
+    pub(crate) fn answer<T>(&mut self, to: crate::serving::answer::Reply<T>, answer: Answer<T>) {
         self.refused += u64::from(answer.is_err());
         // The caller may have gone away.
         let _ = to.send(answer);

@@ -25,11 +25,12 @@ use firedrill_proto::chat::v1::{
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
-    admin::versions::Protocols,
     config::NodeConfig,
+    protocol::Protocols,
     serving::{
-        api::{Answer, Call, ClientApi, Reason, Refusal, Subscription},
-        inbox::{ByteBudget, Inbox, PeerEvent, QueuedCall, Reply},
+        answer::{Answer, Reason, Refusal, Reply},
+        api::{Call, ClientApi, Subscription},
+        inbox::{ByteBudget, Inbox, PeerEvent, QueuedCall},
         requests::Request,
         sessions::SessionSeal,
     },
@@ -129,12 +130,6 @@ impl NodeHandle {
     #[must_use]
     pub fn is_alive(&self) -> bool {
         !self.calls.is_closed()
-    }
-
-    /// Returns the number of peer batches dropped because the loop was behind.
-    #[must_use]
-    pub fn dropped(&self) -> u64 {
-        self.dropped.load(Ordering::Relaxed)
     }
 
     async fn submit<T>(&self, call: Call, request: impl FnOnce(Reply<T>) -> Request) -> Answer<T> {

@@ -10,12 +10,9 @@ use std::{
 };
 
 use firedrill_proto::chat::v1::PeerMessage;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-use crate::serving::{api::Answer, requests::Request};
-
-/// The reply channel of a call.
-pub(crate) type Reply<T> = oneshot::Sender<Answer<T>>;
+use crate::serving::requests::Request;
 
 /// A queued call.
 #[derive(Debug)]

@@ -7,12 +7,12 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     admission::{Dequeued, Shed, ShedReason},
-    run::Node,
     serving::{
-        api::{Answer, Reason, Refusal},
+        answer::{Answer, Reason, Refusal},
         inbox::{Inbox, QueuedCall},
         requests::Request,
     },
+    state::Node,
 };
 
 /// Maximum calls served at once, which bounds the size of one log sync.

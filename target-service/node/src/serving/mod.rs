@@ -1,5 +1,6 @@
 //! Handles client calls, from the handle that accepts them to the streams that deliver messages.
 
+pub(crate) mod answer;
 pub(crate) mod api;
 pub(crate) mod calls;
 pub(crate) mod handle;
@@ -7,6 +8,7 @@ pub(crate) mod inbox;
 pub(crate) mod ingress;
 pub(crate) mod requests;
 pub(crate) mod routes;
+pub(crate) mod session_key;
 pub(crate) mod sessions;
 pub(crate) mod stamper;
 pub(crate) mod streams;

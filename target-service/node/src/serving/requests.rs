@@ -19,8 +19,8 @@ use firedrill_proto::chat::v1::{
 use crate::{
     admission::Class,
     serving::{
-        api::{Refusal, Subscription},
-        inbox::Reply,
+        answer::{Refusal, Reply},
+        api::Subscription,
         routes::Routes,
     },
 };

@@ -10,23 +10,19 @@
 //!
 //! The MAC is SipHash-2-4. Of the 64 bits, 36 are the session number and 28 the tag, so a guess succeeds once in 2^28.
 
-use std::hash::Hasher as _;
-
-use chat_state::chat::ids;
+use chat_state::chat::{NO_SESSION, ids};
 use firedrill_proto::chat::v1::Caller;
-use siphasher::sip::SipHasher24;
 
 use crate::{
     config::NodeConfig,
-    serving::api::{Answer, Reason, Refusal},
+    serving::{
+        answer::{Answer, Reason, Refusal},
+        session_key::{Key, key_of, sip},
+    },
 };
 
 /// Bits of the session number. The remaining bits are the tag.
 const NUMBER_BITS: u32 = 36;
-
-/// A 128-bit key.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Key(u64, u64);
 
 /// Seals and unseals the session ids of one cluster.
 #[derive(Clone)]
@@ -79,10 +75,10 @@ impl SessionSeal {
         sip(self.key, &[0, user])
     }
 
-    /// Unseals a session id, or returns `ids::NO_SESSION` if it was not issued to this device. The call then goes
+    /// Unseals a session id, or returns `NO_SESSION` if it was not issued to this device. The call then goes
     /// through the usual validation, like one with an ended session.
     pub(crate) fn unsealed(&self, sealed: u64, user: u64, device: u32) -> u64 {
-        self.unseal(sealed, user, device).unwrap_or(ids::NO_SESSION)
+        self.unseal(sealed, user, device).unwrap_or(NO_SESSION)
     }
 
     /// Unseals the session of `caller` in place.
@@ -110,44 +106,12 @@ impl SessionSeal {
     }
 }
 
-/// Returns whether `text` is a valid key: 32 hexadecimal digits.
-pub(crate) fn is_key(text: &str) -> bool {
-    text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// Returns a fingerprint by which nodes compare keys without revealing them.
-pub(crate) fn fingerprint(config: &NodeConfig) -> u64 {
-    sip(key_of(&config.session_key, &config.cluster), &[u64::MAX])
-}
-
-/// Parses the configured key, or derives one from the cluster name. A derived key stops guessing by counting, but not
-/// an attacker who knows the name.
-fn key_of(text: &str, cluster: &str) -> Key {
-    let half = |at: std::ops::Range<usize>| text.get(at).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    match (half(0..16), half(16..32)) {
-        (Some(a), Some(b)) => Key(a, b),
-        _ => {
-            let mut words: Vec<u64> = cluster.bytes().map(u64::from).collect();
-            words.push(0x73_65_73_73);
-            Key(sip(Key(1, 2), &words), sip(Key(3, 4), &words))
-        }
-    }
-}
-
-/// Computes SipHash-2-4 over 64-bit words.
-fn sip(key: Key, words: &[u64]) -> u64 {
-    let mut hasher = SipHasher24::new_with_keys(key.0, key.1);
-    for word in words {
-        hasher.write(&word.to_le_bytes());
-    }
-    hasher.finish()
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::serving::session_key::is_key;
 
     const KEY: Key = Key(0x0706_0504_0302_0100, 0x0f0e_0d0c_0b0a_0908);
 

@@ -15,7 +15,10 @@ use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use tokio::sync::mpsc;
 
-use crate::serving::api::{Answer, Refusal, Subscription};
+use crate::serving::{
+    answer::{Answer, Refusal},
+    api::Subscription,
+};
 
 /// Deliveries read at once.
 const READ_MAX: usize = 32;

@@ -10,13 +10,12 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     replication::shard::PendingRead,
-    run::Node,
     serving::{
-        api::{Answer, Reason},
+        answer::{Answer, Reason, Reply},
         calls::CallTarget,
-        inbox::Reply,
         waiters::Waiter,
     },
+    state::Node,
 };
 
 /// How long `Open` waits for a linearizable read before it falls back to local state.

@@ -12,10 +12,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::{
     config::Verification,
-    serving::{
-        api::{Reason, Refusal},
-        inbox::Reply as To,
-    },
+    serving::answer::{Reason, Refusal, Reply as To},
 };
 
 /// Retry delay while the provider is down.
@@ -113,7 +110,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::serving::api::Answer;
+    use crate::serving::answer::Answer;
 
     fn provider(config: &Verification) -> SmsProviderStub {
         SmsProviderStub::new(config, Streams::new(1).stream("codes"))

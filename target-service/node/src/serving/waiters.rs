@@ -2,19 +2,13 @@
 
 use std::time::Duration;
 
-use chat_state::chat::{Refused, Reply, ids};
+use chat_state::chat::{NO_SESSION, Refused, Reply};
 use firedrill_proto::chat::v1::{
     AcknowledgeResponse, AcquitResponse, ChangeGroupResponse, FenceResponse, ImportContactsResponse,
     OpenSessionResponse, RequestCodeResponse, SendResponse, SignUpResponse,
 };
 
-use crate::{
-    replication::shard::RETRY_BUSY,
-    serving::{
-        api::{Reason, Refusal},
-        inbox::Reply as To,
-    },
-};
+use crate::serving::answer::{RETRY_BUSY, Reason, Refusal, Reply as To};
 
 /// Retry delay when a shard's state is full. It drains only as fast as devices acknowledge.
 const RETRY_STATE_FULL: Duration = Duration::from_secs(1);
@@ -241,9 +235,7 @@ pub(crate) const fn reason_of(refused: &Refused) -> Reason {
     match refused {
         Refused::NoSuchUser { .. } => Reason::NoSuchUser,
         Refused::NoSuchDevice { .. } => Reason::NoSuchDevice,
-        Refused::SessionEnded {
-            session: ids::NO_SESSION,
-        } => Reason::NoSuchSession,
+        Refused::SessionEnded { session: NO_SESSION } => Reason::NoSuchSession,
         Refused::SessionEnded { .. } => Reason::SessionEnded,
         Refused::WrongCode => Reason::WrongCode,
         Refused::NoSuchConversation { .. } => Reason::NoSuchConversation,

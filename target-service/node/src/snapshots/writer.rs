@@ -1,78 +1,24 @@
 //! Writes snapshots for followers incrementally to a file, so that memory use does not depend on the state's size. The
 //! file is unlinked, and disappears with its last reader or with the process.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use chat_state::{
-    chat::SnapshotBuilder,
-    env::{Disk, DiskError, DiskFile, DiskResult},
-};
-use firedrill_proto::chat::v1::ConfState;
+use chat_state::env::{Disk, DiskError, DiskFile, DiskResult};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::{DISK_ERROR_BACKOFF, Digest};
+use super::{
+    DISK_ERROR_BACKOFF, Digest,
+    store::{SnapshotFile, SnapshotInProgress},
+};
 use crate::{
-    config::WHOLE_STATE_BYTES_MAX,
+    error::NodeError,
     replication::shard::{SNAPSHOT_STEP_BYTES, Shard},
-    run::NodeError,
-    startup::recover::state_file,
+    startup::data_dir::state_file,
 };
 
 /// Snapshots kept per shard: the one on offer and its predecessor, which may have just been requested.
 const KEPT_MAX: usize = 2;
-
-/// A complete snapshot file. Any range can be read repeatedly for retransmission.
-#[derive(Debug)]
-pub(crate) struct SnapshotFile {
-    file: Box<dyn DiskFile>,
-    bytes: usize,
-    digest: u64,
-}
-
-impl SnapshotFile {
-    /// Returns the size in bytes.
-    pub(crate) const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Returns the digest that identifies the snapshot.
-    pub(crate) const fn digest(&self) -> u64 {
-        self.digest
-    }
-
-    pub(crate) fn read(&self, range: Range<usize>) -> DiskResult<Bytes> {
-        let mut part = vec![0; range.len()];
-        self.file.read_at(range.start as u64, &mut part)?;
-        Ok(part.into())
-    }
-
-    /// Reads the whole snapshot, or returns `None` if it does not fit in one message.
-    pub(super) fn whole(&self) -> DiskResult<Option<Bytes>> {
-        let fits = self.bytes <= WHOLE_STATE_BYTES_MAX;
-        fits.then(|| self.read(0..self.bytes)).transpose()
-    }
-}
-
-/// A snapshot that is being written.
-#[derive(Debug)]
-struct SnapshotInProgress {
-    build: SnapshotBuilder,
-    /// The membership when writing began.
-    members: ConfState,
-    whole: SnapshotFile,
-    hash: Digest,
-}
-
-/// The snapshots that one shard has written or is writing.
-#[derive(Debug, Default)]
-pub(crate) struct SnapshotStore {
-    writing: Option<SnapshotInProgress>,
-    /// Complete snapshots with their indices, newest last.
-    kept: Vec<(u64, Arc<SnapshotFile>)>,
-    /// No snapshot is started before this time, because the last one hit a disk error.
-    backoff_until: Duration,
-}
 
 /// Creates an unlinked temporary file.
 fn create_unlinked(disk: &dyn Disk, shard: u32) -> DiskResult<Box<dyn DiskFile>> {
@@ -174,44 +120,5 @@ impl Shard {
         self.frozen_hasher = None;
         self.cancel_comparison();
         self.digests.stop();
-    }
-}
-
-#[cfg(test)]
-impl super::Outgoing {
-    /// Starts sending the snapshot whose data is inline in `message`.
-    pub(super) fn start_inline(
-        &mut self,
-        shard: u32,
-        mut message: firedrill_proto::chat::v1::RaftMessage,
-        now: std::time::Duration,
-    ) {
-        let data = std::mem::take(&mut message.snapshot.as_mut().unwrap().data);
-        let file = chat_state::env::SimDisk::new().create("snapshot").unwrap();
-        file.append(&data).unwrap();
-        let kept = SnapshotFile {
-            file,
-            bytes: data.len(),
-            digest: xxhash_rust::xxh3::xxh3_64(&data),
-        };
-        self.start(shard, message, Arc::new(kept), now);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use chat_state::env::SimDisk;
-
-    use super::*;
-
-    #[test]
-    fn whole_read_is_limited_to_one_message() {
-        let kept = |bytes| {
-            let file = SimDisk::new().create("snapshot").unwrap();
-            file.append(b"state").unwrap();
-            SnapshotFile { file, bytes, digest: 0 }
-        };
-        assert_eq!(kept(5).whole().unwrap().as_deref(), Some(&b"state"[..]));
-        assert_eq!(kept(WHOLE_STATE_BYTES_MAX + 1).whole().unwrap(), None);
     }
 }

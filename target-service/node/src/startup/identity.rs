@@ -103,7 +103,7 @@ impl Identity {
     }
 
     fn first(config: &NodeConfig, disk: &dyn Disk, clock: &Clock) -> Result<Self, IdentityError> {
-        for dir in crate::startup::recover::DIRS {
+        for dir in crate::startup::data_dir::DIRS {
             disk.create_dir(dir)?;
             if let Some(name) = disk.list(dir)?.first() {
                 return Err(IdentityError::Missing(format!("{dir}/{name}")));

@@ -17,24 +17,15 @@ use firedrill_proto::chat::v1::{ConfState, PlacementMap};
 use crate::{
     admin::placement_replica::PlacementReplica,
     config::{NodeConfig, Timing},
+    error::NodeError,
     replication::shard::Shard,
-    run::NodeError,
     serving::routes::{PLACEMENT, Routes, placement_nodes},
+    startup::data_dir::{LOG_DIR, STATE_DIR, state_file},
 };
 
-/// Directories of the log and the state databases.
-const LOG_DIR: &str = "log";
-pub(crate) const STATE_DIR: &str = "state";
 /// Files of the newest known shard map and of the placement group's state.
 const MAP_FILE: &str = "state/placement-map";
 const PLACEMENT_FILE: &str = "state/placement";
-/// All data subdirectories.
-pub(crate) const DIRS: [&str; 2] = [LOG_DIR, STATE_DIR];
-
-/// Returns the path of a shard's state database.
-pub(crate) fn state_file(shard: u32) -> String {
-    format!("{STATE_DIR}/shard-{shard:04}.redb")
-}
 
 /// Opens the log.
 pub(crate) fn open_log(config: &NodeConfig, disk: Arc<dyn Disk>) -> Result<Log, NodeError> {
@@ -178,7 +169,7 @@ pub(crate) fn delete_shard(id: u32, disk: &dyn Disk, log: &mut Log) -> Result<bo
     }
     let stored = storage::remove(disk, &state_file(id))?;
     // Remove the marker last, so that it guards the damaged file for as long as that exists.
-    crate::startup::quarantine::remove_marker(disk, id)?;
+    crate::startup::quarantine_marker::remove_marker(disk, id)?;
     Ok(logged || stored)
 }
 

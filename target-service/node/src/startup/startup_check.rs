@@ -11,7 +11,7 @@ use std::{sync::Arc, thread};
 
 use chat_state::env::{Disk, DiskResult, replace};
 
-use crate::startup::recover::{STATE_DIR, state_file};
+use crate::startup::data_dir::{STATE_DIR, state_file};
 
 /// The panic marker file.
 const PANIC_MARKER: &str = "state/suspect";

@@ -2,3 +2,4 @@
 
 pub(crate) mod meters;
 pub(crate) mod metrics;
+pub(crate) mod sampling;

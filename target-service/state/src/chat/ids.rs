@@ -133,9 +133,6 @@ pub const fn session_shard(session: u64) -> u32 {
     (session >> BUCKET_SHIFT) as u32
 }
 
-/// A session id that is never issued. Used by clients that have no session.
-pub const NO_SESSION: u64 = u64::MAX;
-
 /// Returns the per-shard counter of `session`.
 #[must_use]
 pub const fn session_counter(session: u64) -> u64 {

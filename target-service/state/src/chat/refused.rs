@@ -142,7 +142,10 @@ pub enum Refused {
 
 fn ended(session: u64) -> String {
     match session {
-        super::ids::NO_SESSION => "this session was never issued to this device: open a new one".to_owned(),
+        NO_SESSION => "this session was never issued to this device: open a new one".to_owned(),
         session => format!("session {session} has ended: open a new one"),
     }
 }
+
+/// A session id that is never issued. Used by clients that have no session.
+pub const NO_SESSION: u64 = u64::MAX;

@@ -6,7 +6,7 @@ use chat_state::{
     env::DiskError,
 };
 
-use crate::{run::NodeError, startup::identity::IdentityError};
+use crate::{error::NodeError, startup::identity::IdentityError};
 
 /// Why a restore failed.
 #[derive(Debug, thiserror::Error)]

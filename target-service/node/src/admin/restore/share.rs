@@ -12,7 +12,7 @@ use chat_state::{
 
 use super::error::RestoreError;
 use crate::{
-    run::NodeError,
+    error::NodeError,
     snapshots::{PartialSnapshot, Sink, SnapshotRejection},
 };
 

@@ -20,10 +20,10 @@ use redb::Table;
 use super::{
     error::ChatError,
     keys::Key,
-    machine::Settings,
     records::{Meta, Present},
     refused::Refused,
     reply::{Applied, Committed, Outcome, Reply},
+    settings::Settings,
     store, validate,
 };
 

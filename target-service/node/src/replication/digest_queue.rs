@@ -1,0 +1,24 @@
+//! The digests that a shard is computing for operators.
+
+use chat_state::chat::DigestBuilder;
+use firedrill_proto::chat::v1::DigestResponse;
+
+use crate::serving::answer::{RETRY_BUSY, Reason, Refusal, Reply as To};
+
+/// Pending digest requests, processed in order.
+#[derive(Debug, Default)]
+pub(crate) struct Digests(pub(super) Vec<(Box<DigestBuilder>, To<DigestResponse>)>);
+
+impl Digests {
+    /// Fails all pending requests because the state is being replaced.
+    pub(crate) fn stop(&mut self) {
+        for (_, to) in self.0.drain(..) {
+            let replaced = Refusal::new(
+                Reason::Overloaded,
+                "the state was replaced while its digest was being computed",
+            );
+            // The caller may have gone away.
+            drop(to.send(Err(replaced.with_retry_after(RETRY_BUSY))));
+        }
+    }
+}
