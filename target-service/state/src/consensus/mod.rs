@@ -11,6 +11,7 @@ pub mod rig;
 
 mod logger;
 mod members;
+mod membership;
 mod replica;
 mod snapshots;
 mod store;

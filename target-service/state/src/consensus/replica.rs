@@ -23,7 +23,7 @@ use rand_chacha::ChaCha8Rng;
 use super::{
     convert::{self, Malformed},
     logger::logger,
-    members::Membership,
+    membership::Membership,
     store::Store,
 };
 use crate::storage::log::ShardLog;
@@ -582,6 +582,6 @@ impl Replica {
     }
 }
 
-pub(super) fn entries_to_wire(entries: &[eraftpb::Entry]) -> Result<Vec<LogEntry>, Malformed> {
+fn entries_to_wire(entries: &[eraftpb::Entry]) -> Result<Vec<LogEntry>, Malformed> {
     entries.iter().map(convert::entry_to_wire).collect()
 }

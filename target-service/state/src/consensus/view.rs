@@ -1,9 +1,9 @@
 //! Accessors for a replica's local view, which may be stale. Only a commit proves who the leader is.
 
-use firedrill_proto::chat::v1::{LogEntry, Role};
-use raft::{GetEntriesContext, StateRole, Storage as _};
+use firedrill_proto::chat::v1::Role;
+use raft::StateRole;
 
-use super::{Replica, ReplicaError, replica::entries_to_wire};
+use super::Replica;
 
 impl Replica {
     /// Returns whether this replica considers itself the leader.
@@ -103,21 +103,5 @@ impl Replica {
     #[must_use]
     pub fn transfer_target(&self) -> Option<u64> {
         self.raw.raft.lead_transferee
-    }
-
-    /// Returns the log entries in `low..high`. For tests and tools.
-    ///
-    /// # Errors
-    /// Fails if some of them are compacted or not written yet.
-    pub fn read_log(&self, low: u64, high: u64) -> Result<Vec<LogEntry>, ReplicaError> {
-        let entries = self
-            .raw
-            .store()
-            .entries(low, high, None, GetEntriesContext::empty(false));
-        let entries = entries.map_err(|cause| ReplicaError::Raft {
-            what: "a read of the log",
-            cause,
-        })?;
-        Ok(entries_to_wire(&entries)?)
     }
 }

@@ -39,7 +39,6 @@ struct State {
     power_cut: Option<(u64, ChaCha8Rng)>,
     ignore_fsync: Option<String>,
     syncs: u64,
-    written_bytes: u64,
 }
 
 type Inode = Arc<Mutex<Content>>;
@@ -217,12 +216,6 @@ impl SimDisk {
     #[must_use]
     pub fn syncs(&self) -> u64 {
         lock(&self.state).syncs
-    }
-
-    /// Returns the number of bytes written to files.
-    #[must_use]
-    pub fn written_bytes(&self) -> u64 {
-        lock(&self.state).written_bytes
     }
 
     fn lock_if_alive(&self, op: &'static str, name: &str) -> DiskResult<MutexGuard<'_, State>> {
@@ -456,7 +449,6 @@ impl SimFile {
             let source = io::Error::new(io::ErrorKind::StorageFull, "no space left on the disk");
             return Err(DiskError::new(op, &self.name, source));
         }
-        state.written_bytes += bytes.len() as u64;
         write_into(&mut content.live, offset, bytes);
         content.pending.push(Change::Write {
             offset,

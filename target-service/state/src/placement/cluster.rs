@@ -12,8 +12,8 @@ use firedrill_proto::chat::v1::{
 };
 
 use super::{
+    goals::migration_is_active,
     machine::{Machine, Reply},
-    migrations::migration_is_active,
     slots::moving_slots,
     step::is_active,
 };

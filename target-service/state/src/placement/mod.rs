@@ -11,6 +11,7 @@
 //! goal. A rollout works the same way, except that an external controller restarts the nodes ([`roll_out_blocker`]).
 
 mod cluster;
+mod goals;
 mod machine;
 mod migrations;
 mod nodes;
@@ -22,10 +23,9 @@ mod step;
 mod tests;
 
 pub use cluster::{ClusterNext, moved_cluster, moving_cluster, must_retire, next_for_cluster, writers};
+pub use goals::{bytes_per_second, goal, goal_name, migration_is_active, moves_max, stages};
 pub use machine::{Machine, OPERATIONS_MAX, Reply, SnapshotError, initial_map};
-pub use migrations::{
-    FAILURES_MAX, bytes_per_second, children, goal, goal_name, migration_is_active, moves_max, requested_leader, stages,
-};
+pub use migrations::{FAILURES_MAX, children, requested_leader};
 pub use nodes::{Layout, is_leaving, state, zone};
 pub use planner::{NextMove, Obstacle, Relocation, next_leader, next_relocation, plan_migration, will_leave};
 pub use roll_out::{can_spare, roll_out_blocker, turns};

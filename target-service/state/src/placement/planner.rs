@@ -11,7 +11,7 @@ use firedrill_proto::chat::v1::{
 };
 
 use super::{
-    migrations::{goal, migration_is_active},
+    goals::{goal, migration_is_active},
     nodes::{Layout, is_leaving, nodes_of_place, was_sole_initial_member, zone},
 };
 

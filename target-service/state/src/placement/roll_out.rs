@@ -8,8 +8,8 @@ use firedrill_proto::chat::v1::{
 };
 
 use super::{
+    goals::{STAGES_MAX, goal},
     machine::{Machine, Reply},
-    migrations::{STAGES_MAX, goal},
     planner::{IsUp, Obstacle},
 };
 
