@@ -10,12 +10,9 @@ use firedrill_proto::chat::v1::StoredMessage;
 use crate::{
     Violation,
     groups::{self, Memberships},
-    records::{MessageKey, Records, body, key_of, stored_key},
+    records::{Histories, MessageKey, Records, body, key_of, stored_key},
     report,
 };
-
-/// Final contents of each conversation, by id.
-pub type Histories = BTreeMap<u64, Vec<StoredMessage>>;
 
 /// Runs all client-level checks and returns the violations.
 #[must_use]

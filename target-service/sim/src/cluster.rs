@@ -29,8 +29,9 @@ use tokio::{
 use crate::{
     SimOptions,
     client::World,
+    matrix_cell,
     nemesis::{Action, Victim},
-    operation_matrix, raft_safety,
+    raft_safety,
 };
 
 /// A wall clock that follows virtual time with a constant offset.
@@ -78,7 +79,7 @@ pub(crate) fn initial_map(options: &SimOptions) -> PlacementMap {
 /// Returns the initial members: all nodes except the spare of a matrix run.
 fn initial_members(options: &SimOptions) -> impl Iterator<Item = u64> + use<> {
     match options.cell {
-        Some(_) => 1..=operation_matrix::INITIAL_MEMBERS,
+        Some(_) => 1..=matrix_cell::INITIAL_MEMBERS,
         None => 1..=options.nodes,
     }
 }
@@ -212,7 +213,7 @@ impl Cluster {
             node: id,
             cluster: String::new(),
             zone: match self.options.cell {
-                Some(_) => operation_matrix::zone(id).to_owned(),
+                Some(_) => matrix_cell::zone(id).to_owned(),
                 None => format!("zone-{id}"),
             },
             peers: (1..=self.options.nodes).map(|id| (id, address)).collect(),

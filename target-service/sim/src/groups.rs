@@ -6,8 +6,7 @@ use firedrill_proto::chat::v1::{GroupChangeKind, StoredMessage};
 
 use crate::{
     Violation,
-    checker::Histories,
-    records::{FinalLists, MessageKey, Records, stored_key},
+    records::{FinalLists, Histories, MessageKey, Records, stored_key},
     report,
 };
 

@@ -29,19 +29,24 @@ pub mod durability;
 mod group_workload;
 mod groups;
 mod login_workload;
+mod matrix_cell;
 mod nemesis;
 mod net;
+mod operation_control;
 mod operation_matrix;
+mod options;
 mod ownership;
 pub mod raft_safety;
 pub mod records;
 mod rolling_restart;
 mod run;
 mod trace;
+mod user;
 
+pub use matrix_cell::{Cell, CellResult, InterruptKind, OperationKind, cells};
 pub use nemesis::{Action, Step, Victim, schedule};
-pub use operation_matrix::{Cell, CellResult, InterruptKind, OperationKind, cells};
-pub use run::{Outcome, SimOptions, simulate};
+pub use options::SimOptions;
+pub use run::{Outcome, simulate};
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -523,6 +523,9 @@ pub fn key_of(delivery: &Delivery) -> MessageKey {
     }
 }
 
+/// Final contents of each conversation, by id.
+pub type Histories = BTreeMap<u64, Vec<StoredMessage>>;
+
 #[cfg(test)]
 mod tests {
     use super::*;

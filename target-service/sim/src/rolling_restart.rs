@@ -19,11 +19,9 @@ use tokio::{task::spawn_local, time::timeout};
 use crate::{
     client::World,
     cluster::Cluster,
+    matrix_cell::{Cell, CellResult, INITIAL_MEMBERS, InterruptKind, NODES},
     nemesis::{Action, Victim},
-    operation_matrix::{
-        ACCEPT_TIMEOUT, Cell, CellResult, END_TIMEOUT, INITIAL_MEMBERS, InterruptKind, NODES, PHASE_TIMEOUT,
-        POLL_INTERVAL, interrupt, start, until_ended,
-    },
+    operation_control::{ACCEPT_TIMEOUT, END_TIMEOUT, PHASE_TIMEOUT, POLL_INTERVAL, interrupt, start, until_ended},
 };
 
 /// The current node and its step: `HandOver` (transfer leadership and stop) or `CatchUp`.
