@@ -382,12 +382,6 @@ impl Member {
         self.rounds_left == 0 && self.unsent_since.is_none() && self.out.is_empty()
     }
 
-    /// Returns the stamp of each copy.
-    #[must_use]
-    pub fn stamps(&self) -> BTreeMap<MemberId, Stamp> {
-        self.copies.iter().map(|(id, copy)| (*id, copy.stamp())).collect()
-    }
-
     /// Returns a hash of all copies, which is equal for members with the same state.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {

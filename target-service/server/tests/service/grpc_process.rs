@@ -14,15 +14,7 @@ use nix::{
 };
 use target_service::client::{ChannelOptions, Channels, Client};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_target-service");
-
-fn free_address() -> String {
-    TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .to_string()
-}
+use crate::program::{PROGRAM, free_address};
 
 /// Writes the config of a single-node cluster and returns its path.
 fn config(dir: &Path, client: &str) -> String {

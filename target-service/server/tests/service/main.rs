@@ -11,3 +11,4 @@ mod grpc_process;
 mod migrations;
 mod operate_process;
 mod overload;
+mod program;
