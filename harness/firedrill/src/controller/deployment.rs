@@ -22,8 +22,8 @@ use tokio::{
 };
 
 use super::{
+    error::Halt,
     observer::{StatusCache, observe},
-    sequence::Halt,
 };
 use crate::plan::Plan;
 

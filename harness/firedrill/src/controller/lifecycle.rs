@@ -24,9 +24,11 @@ use tokio::task::JoinSet;
 use super::{
     catch_panic::catch_panic,
     deployment::{Deployment, RunContext},
-    handle::manual_sequence,
+    error::Halt,
     live::RunOutcome,
-    sequence::{Halt, Launch, Run, RunChannels, sequence},
+    manual::manual_sequence,
+    run::{Launch, Run, RunChannels},
+    sequence::sequence,
 };
 use crate::{
     plan::{Plan, YamlError},

@@ -3,9 +3,10 @@
 //!
 //! - `runs`: the registry of runs and its API.
 //! - `lifecycle`: setup, cleanup and analysis of one run.
+//! - `run`: the state of a run in progress; `requests`: what callers can ask of it; `error`: how either fails.
 //! - `sequence`: the phases of a run.
 //! - `steps`: the fault schedule.
-//! - `handle`: runs driven from test code.
+//! - `handle`: runs driven from test code; `manual`: their phases.
 //! - `deployment`: one system with its backend, fault engine and workload.
 //! - `observer`: status polling.
 //! - `live`: the event feed for watchers.
@@ -14,19 +15,25 @@
 
 mod catch_panic;
 mod deployment;
+mod error;
 mod handle;
 mod lifecycle;
 mod live;
+mod manual;
 mod observer;
+mod requests;
+mod run;
 mod run_dir;
 mod runs;
 mod sequence;
 mod steps;
 
-pub use handle::{Addresses, ManualRunRequest, RecoveryStatus, RunHandle, RunHandleError};
+pub use error::RunError;
+pub use handle::{ManualRunRequest, RunHandle, RunHandleError};
 pub use live::{Feed, LiveEvent, OperationUpdate, RunOutcome, Tick, describe_fault_change, describe_operation_change};
+pub use requests::{Addresses, InjectedFault, RecoveryStatus};
 pub use run_dir::create_test_run_dir;
-pub use runs::{Controller, InjectedFault, RunError, RunInfo, StartRequest};
+pub use runs::{Controller, RunInfo, StartRequest};
 
 #[cfg(test)]
 mod tests;

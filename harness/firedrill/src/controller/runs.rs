@@ -12,9 +12,11 @@ use firedrill_core::history::{Recorder, phase_name};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
+    error::RunError,
     lifecycle,
     live::{Feed, RunOutcome, Tick},
-    sequence::{Command, Launch},
+    requests::{Command, InjectedFault},
+    run::Launch,
 };
 use crate::{
     plan::{self, Plan, PlanError},
@@ -41,34 +43,6 @@ pub struct StartRequest {
     pub dir: Option<PathBuf>,
 }
 
-/// An error from a controller request.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum RunError {
-    /// The scenario or command is invalid.
-    #[error("{0}")]
-    Invalid(String),
-    /// The machine, backend or build lacks the named capability.
-    #[error("{0}")]
-    CapabilityMissing(String),
-    /// Another run is in progress.
-    #[error("{0}")]
-    Busy(String),
-    /// There is no such run.
-    #[error("unknown run `{0}`; ListRuns lists the known runs")]
-    NotFound(String),
-    /// The run has no active fault with this ID.
-    #[error(
-        "no active fault `{0}` in this run; fault IDs are in the run's events, and ListFaults lists the fault kinds"
-    )]
-    NoSuchFault(String),
-    /// The request is not valid in the run's current phase.
-    #[error("{0}")]
-    WrongPhase(String),
-    /// Any other failure.
-    #[error("{0}")]
-    Failure(String),
-}
-
 /// The status of a run.
 #[derive(Clone, Debug)]
 pub struct RunInfo {
@@ -86,19 +60,6 @@ pub struct RunInfo {
     pub exit_code: i32,
     /// The current or last phase.
     pub phase: String,
-}
-
-/// The result of a manual fault injection.
-#[derive(Clone, Debug)]
-pub struct InjectedFault {
-    /// The fault's ID.
-    pub id: String,
-    /// `installed`, `skipped` or `indeterminate`.
-    pub outcome: String,
-    /// The affected nodes or links.
-    pub targets: Vec<String>,
-    /// Evidence for the outcome.
-    pub evidence: String,
 }
 
 /// Starts and tracks runs. Cheap to clone.

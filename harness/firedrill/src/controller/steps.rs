@@ -5,17 +5,14 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::{
-    base::{Nanos, RunClock},
-    history::HarnessKind,
-};
-use firedrill_fault::{Engine, FaultError, FaultSpec, Injection};
+use firedrill_core::{base::Nanos, history::HarnessKind};
+use firedrill_fault::{FaultError, Injection};
 use firedrill_workload::steady;
 use tokio::task::JoinSet;
 
 use super::{
-    runs::{InjectedFault, RunError},
-    sequence::{Command, Halt, Run, TICK, stopped},
+    error::Halt,
+    run::{Run, TICK, stopped},
 };
 use crate::{
     plan::{Start, StepPlan},
@@ -260,131 +257,5 @@ impl Run {
             }
         }
         terms
-    }
-
-    /// Heals all active faults, including manual ones that are still being injected.
-    pub(super) async fn heal_all(&mut self) -> Result<(), Halt> {
-        // Two passes: the first cuts short any flap and so lets running commands end, but they may have armed another
-        // fault.
-        for first_pass in [true, false] {
-            for deployment in &self.deployments {
-                if let Err(error) = deployment.engine.heal_all().await {
-                    self.note(
-                        HarnessKind::Note,
-                        format!("failed to heal the active faults of `{}`: {error}", deployment.name),
-                    );
-                }
-            }
-            while first_pass && self.channels.running_commands.join_next().await.is_some() {}
-        }
-        Ok(())
-    }
-
-    /// Starts a command in its own task, so that scheduled steps do not wait for its confirmation.
-    pub(super) fn serve(&mut self, command: Command) {
-        // Reap finished tasks. At most one remains per waiting caller.
-        while self.channels.running_commands.try_join_next().is_some() {}
-        match command {
-            Command::Inject {
-                spec,
-                system,
-                lease,
-                reply,
-            } => match self.prepare_manual_fault(&spec, system.as_deref()) {
-                Ok((id, engine)) => {
-                    let clock = self.clock;
-                    self.channels.running_commands.spawn(async move {
-                        // The caller may have stopped waiting. The lease still ends the fault.
-                        let _ = reply.send(inject(clock, engine, id, &spec, lease).await);
-                    });
-                }
-                Err(error) => {
-                    let _ = reply.send(Err(error));
-                }
-            },
-            Command::Heal { fault, reply } => {
-                let engines: Vec<_> = self
-                    .deployments
-                    .iter()
-                    .map(|deployment| deployment.engine.clone())
-                    .collect();
-                self.channels.running_commands.spawn(async move {
-                    let _ = reply.send(heal(&engines, fault.as_deref()).await);
-                });
-            }
-        }
-    }
-
-    /// Validates a manual fault and returns its ID and the engine of its system.
-    fn prepare_manual_fault(&mut self, spec: &FaultSpec, system: Option<&str>) -> Result<(String, Engine), RunError> {
-        let names: Vec<&str> = self
-            .deployments
-            .iter()
-            .map(|deployment| deployment.name.as_str())
-            .collect();
-        let found = match (system, names.len()) {
-            (_, 0) => return Err(RunError::WrongPhase("the run has no system yet".to_owned())),
-            (None, 1) => Some(0),
-            (None, _) => None,
-            (Some(system), _) => names.iter().position(|name| *name == system),
-        };
-        let deployment = found.map(|index| &self.deployments[index]).ok_or_else(|| {
-            let requested = system.unwrap_or("(not specified)");
-            RunError::Invalid(format!(
-                "cannot select system `{requested}`; this run has {}",
-                names.join(", ")
-            ))
-        })?;
-        spec.check(deployment.system.topology())
-            .map_err(|error| RunError::Invalid(error.to_string()))?;
-        self.channels.injected += 1;
-        Ok((
-            format!("hand-{}-{}", self.channels.injected, spec.kind()),
-            deployment.engine.clone(),
-        ))
-    }
-}
-
-async fn inject(
-    clock: RunClock,
-    engine: Engine,
-    id: String,
-    spec: &FaultSpec,
-    lease: Duration,
-) -> Result<InjectedFault, RunError> {
-    let (lease_engine, lease_id) = (engine.clone(), id.clone());
-    // The lease ends the fault, even a flap in mid-burst. The engine ignores the heal if the fault has already ended.
-    tokio::spawn(async move {
-        clock.sleep(lease).await;
-        let _ = lease_engine.heal(&lease_id).await;
-    });
-    let injection = engine
-        .inject(&id, spec)
-        .await
-        .map_err(|error| RunError::Failure(error.to_string()))?;
-    Ok(InjectedFault {
-        id,
-        outcome: injection.outcome.to_owned(),
-        targets: injection.targets,
-        evidence: injection.evidence,
-    })
-}
-
-async fn heal(engines: &[Engine], fault: Option<&str>) -> Result<Vec<String>, RunError> {
-    let mut healed = Vec::new();
-    for engine in engines {
-        for id in engine.active() {
-            if fault.is_none_or(|fault| fault == id) {
-                engine
-                    .heal(&id)
-                    .await
-                    .map_err(|error| RunError::Failure(error.to_string()))?;
-                healed.push(id);
-            }
-        }
-    }
-    match fault {
-        Some(fault) if healed.is_empty() => Err(RunError::NoSuchFault(fault.to_owned())),
-        _ => Ok(healed),
     }
 }

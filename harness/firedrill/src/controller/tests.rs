@@ -12,9 +12,10 @@ use tokio::sync::{mpsc, watch};
 
 use super::{
     deployment::{RunContext, lease_of},
+    error::Halt,
     lifecycle::{RunFuture, dirty, spawn_with},
     live::{RunOutcome, Tick},
-    sequence::{Halt, Launch, Run},
+    run::{Launch, Run},
 };
 use crate::{
     plan::{self, Plan},

@@ -1,0 +1,58 @@
+//! Why a run ends early, and why a request to it fails.
+
+/// Why a run ended early.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Halt {
+    /// The run was asked to stop.
+    Interrupted,
+    /// Steady state was not reached, so there is no baseline.
+    NotSteady,
+    /// A node was not ready within the start timeout.
+    TimedOut(String),
+    /// The harness failed, or the system failed before any fault was injected.
+    Failed(String),
+}
+
+impl<E: std::error::Error> From<E> for Halt {
+    fn from(error: E) -> Self {
+        let mut text = error.to_string();
+        let mut source = error.source();
+        while let Some(cause) = source {
+            // Most messages already include their cause.
+            let message = cause.to_string();
+            if !text.contains(&message) {
+                text = format!("{text}: {message}");
+            }
+            source = cause.source();
+        }
+        Self::Failed(text)
+    }
+}
+
+/// An error from a controller request.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum RunError {
+    /// The scenario or command is invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// The machine, backend or build lacks the named capability.
+    #[error("{0}")]
+    CapabilityMissing(String),
+    /// Another run is in progress.
+    #[error("{0}")]
+    Busy(String),
+    /// There is no such run.
+    #[error("unknown run `{0}`; ListRuns lists the known runs")]
+    NotFound(String),
+    /// The run has no active fault with this ID.
+    #[error(
+        "no active fault `{0}` in this run; fault IDs are in the run's events, and ListFaults lists the fault kinds"
+    )]
+    NoSuchFault(String),
+    /// The request is not valid in the run's current phase.
+    #[error("{0}")]
+    WrongPhase(String),
+    /// Any other failure.
+    #[error("{0}")]
+    Failure(String),
+}

@@ -1,0 +1,238 @@
+//! The phases of a run that test code drives through a `RunHandle`.
+
+use std::time::Duration;
+
+use firedrill_core::{
+    base::{Expr, Nanos, RunClock},
+    history::{HarnessKind, History, Phase, Recorder},
+};
+use firedrill_recovery as recovery;
+use firedrill_recovery::{Measurement, Row};
+use firedrill_workload::{WorkloadStats, steady};
+use tokio::task::JoinSet;
+
+use super::{
+    deployment::{Deployment, RunContext},
+    error::{Halt, RunError},
+    requests::{Action, Addresses, Command, ManualDriver, RecoveryStatus},
+    run::{Run, TICK, stopped},
+};
+
+/// Maximum number of concurrent waits for recovery.
+const WATCHES_MAX: usize = 64;
+
+/// Interval between history analyses once the live statistics indicate recovery.
+const ANALYSIS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs the phases as the handle requests them. However it returns, the caller then heals, tears down and checks.
+pub(super) async fn manual_sequence(run: &mut Run, context: &RunContext, mut driver: ManualDriver) -> Result<(), Halt> {
+    for spec in &run.plan.systems.clone() {
+        let deployment =
+            Deployment::lay_out(run.systems(), spec, &run.plan, context.clone(), driver.program.take()).await?;
+        run.deployments.push(deployment);
+    }
+    run.enter(Phase::Prepare);
+    run.start_systems().await?;
+    driver.up.send_replace(Some(run.addresses()?));
+
+    let reply = loop {
+        match run.next_action(&mut driver).await? {
+            Action::Load { plan, reply } => {
+                run.plan = *plan;
+                break reply;
+            }
+            Action::Finish => return Err(run.never_steady("no workload was started")),
+            other => other.reject("no workload is running; start one first"),
+        }
+    };
+    run.freeze(context)?;
+    for deployment in &mut run.deployments {
+        deployment.create_workload(&run.plan)?;
+    }
+    run.prepare_load().await?;
+    run.enter(Phase::WarmUp);
+    run.start_load().await?;
+    let _ = reply.send(Ok(()));
+
+    let steady = loop {
+        match run.next_action(&mut driver).await? {
+            Action::Steady { duration, reply } => {
+                let steady = run.steady_for(duration).await?;
+                let _ = reply.send(Ok(()));
+                break steady;
+            }
+            Action::Finish => return Err(run.never_steady("`steady()` was not called")),
+            other => {
+                other.reject("steady state has not been confirmed, so there is no baseline; call `steady()` first")
+            }
+        }
+    };
+
+    run.disturb(&mut driver).await?;
+    run.finish(&steady).await
+}
+
+impl Run {
+    fn addresses(&self) -> Result<Addresses, Halt> {
+        let mut addresses = Addresses::new();
+        for deployment in &self.deployments {
+            for node in &deployment.system.topology().nodes {
+                let listens = deployment.system.node_spec(&node.name)?.listens;
+                addresses.insert(node.name.clone(), listens);
+            }
+        }
+        Ok(addresses)
+    }
+
+    /// Waits for the next action, serving commands in the meantime.
+    async fn next_action(&mut self, driver: &mut ManualDriver) -> Result<Action, Halt> {
+        loop {
+            tokio::select! {
+                biased;
+                () = stopped(&mut self.channels.stopped) => return Err(Halt::Interrupted),
+                next = driver.actions.recv() => return next.ok_or(Halt::Interrupted),
+                Some(command) = self.channels.commands.recv() => match command {
+                    Command::Inject { reply, .. } => {
+                        let reason = "cannot inject a fault before steady state, which provides the baseline; call \
+                         `steady()` first";
+                        let _ = reply.send(Err(RunError::WrongPhase(reason.to_owned())));
+                    }
+                    heal @ Command::Heal { .. } => self.serve(heal),
+                },
+                () = self.clock.sleep(TICK) => self.publish_if_due(),
+            }
+        }
+    }
+
+    fn never_steady(&self, reason: &str) -> Halt {
+        self.note(
+            HarnessKind::NotSteady,
+            format!("the run finished before steady state: {reason}"),
+        );
+        Halt::NotSteady
+    }
+
+    async fn steady_for(&mut self, duration: Duration) -> Result<Vec<steady::SystemProgress>, Halt> {
+        let requested_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        if requested_ms != self.plan.steady.for_ms {
+            self.note(
+                HarnessKind::Note,
+                format!("steady state must hold for {requested_ms} ms"),
+            );
+            self.plan.steady.for_ms = requested_ms;
+        }
+        self.await_steady().await
+    }
+
+    /// Serves commands and actions until `Finish`, then heals all faults. The disturb phase begins with the first
+    /// fault.
+    async fn disturb(&mut self, driver: &mut ManualDriver) -> Result<(), Halt> {
+        let mut disturbed = false;
+        let mut watches = JoinSet::new();
+        loop {
+            tokio::select! {
+                biased;
+                () = stopped(&mut self.channels.stopped) => return Err(Halt::Interrupted),
+                Some(command) = self.channels.commands.recv() => {
+                    if !disturbed && matches!(command, Command::Inject { .. }) {
+                        self.enter(Phase::Disturb);
+                        disturbed = true;
+                    }
+                    self.serve(command);
+                }
+                next = driver.actions.recv() => match next.ok_or(Halt::Interrupted)? {
+                    Action::Finish => break,
+                    Action::Recovered { fault, timeout, reply } if watches.len() < WATCHES_MAX => {
+                        let watch = RecoveryWatch::new(self, fault);
+                        watches.spawn(async move {
+                            // The caller may have stopped waiting.
+                            let _ = reply.send(watch.wait(timeout).await);
+                        });
+                    }
+                    other @ Action::Recovered { .. } => other.reject("too many concurrent waits for recovery"),
+                    other => other.reject("the workload has already started and reached steady state; `start()` and `steady()` can \
+                     each be called once per run"),
+                },
+                Some(_) = watches.join_next() => {}
+                () = self.clock.sleep(TICK) => {}
+            }
+            self.publish_if_due();
+        }
+        if !disturbed {
+            self.enter(Phase::Disturb);
+        }
+        self.heal_all().await
+    }
+}
+
+/// Polls for the workload's recovery from one fault.
+struct RecoveryWatch {
+    fault: String,
+    clock: RunClock,
+    pub(super) recorder: Recorder,
+    stats: Vec<(String, WorkloadStats)>,
+    require: Vec<Expr>,
+    hold: Duration,
+}
+
+impl RecoveryWatch {
+    pub(super) fn new(run: &Run, fault: String) -> Self {
+        let deployments = run.deployments.iter();
+        Self {
+            fault,
+            clock: run.clock,
+            recorder: run.recorder.clone(),
+            stats: deployments
+                .map(|deployment| (deployment.name.clone(), deployment.workload.stats()))
+                .collect(),
+            require: run.plan.steady.require.clone(),
+            hold: Duration::from_millis(run.plan.settle.hold_ms),
+        }
+    }
+
+    /// Uses the cheap live statistics to decide when to analyze the history, which is authoritative.
+    async fn wait(self, timeout: Duration) -> Result<RecoveryStatus, RunError> {
+        let deadline = self.clock.now().plus(timeout + self.hold + steady::WINDOW);
+        let mut since: Option<Nanos> = None;
+        let mut last_analysis: Option<Nanos> = None;
+        loop {
+            self.clock.sleep(TICK).await;
+            let now = self.clock.now();
+            let progress: Vec<_> = self
+                .stats
+                .iter()
+                .map(|(name, it)| (name.clone(), it.progress()))
+                .collect();
+            since = since
+                .or(Some(now))
+                .filter(|_| steady::unmet(&progress, &self.require).is_empty());
+            let held = since.is_some_and(|since| now.since(since) >= self.hold);
+            let due = last_analysis.is_none_or(|last_analysis| now.since(last_analysis) >= ANALYSIS_INTERVAL);
+            let timed_out = now > deadline;
+            let should_analyze = held && due;
+            if !timed_out && !should_analyze {
+                continue;
+            }
+            last_analysis = Some(now);
+            let (recorder, fault) = (self.recorder.clone(), self.fault.clone());
+            let status = tokio::task::spawn_blocking(move || recovery_so_far(&recorder, &fault)).await;
+            let status = status
+                .map_err(|error| RunError::Failure(format!("failed to compute the recovery metrics: {error}")))?;
+            if status.recovered || timed_out {
+                return Ok(status);
+            }
+        }
+    }
+}
+
+/// Computes a fault's metrics from the history so far, as the final analysis would if the workload stopped now.
+fn recovery_so_far(recorder: &Recorder, fault: &str) -> RecoveryStatus {
+    let recorded = recorder.recorded();
+    let history = History::new(recorded.header, recorded.events);
+    let rows = recovery::rows_of(&history, fault, recovery::rows(&history));
+    let recovered = |row: &Row| matches!(row.time_to_recover_ms, Measurement::Value { .. } | Measurement::None);
+    RecoveryStatus {
+        recovered: !rows.is_empty() && rows.iter().all(recovered),
+        rows,
+    }
+}

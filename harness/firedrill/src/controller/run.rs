@@ -1,0 +1,344 @@
+//! A run in progress: its state, the progress that it publishes and the commands that it serves.
+
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+
+use firedrill_backend::journal::StateDir;
+use firedrill_core::{
+    base::{Nanos, RunClock, millis},
+    history::{Event, HarnessEvent, HarnessKind, Phase, PhaseEvent, Recorder},
+};
+use firedrill_fault::{Engine, FaultSpec};
+use firedrill_system::System;
+use firedrill_workload::{Progress, steady};
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
+
+use super::{
+    deployment::Deployment,
+    error::{Halt, RunError},
+    live::{RunOutcome, Tick},
+    requests::{Command, InjectedFault, ManualDriver},
+};
+use crate::plan::Plan;
+
+/// Interval at which workload progress is sampled.
+pub(super) const TICK: Duration = Duration::from_millis(100);
+
+/// Interval at which progress is published to watchers.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Everything needed to start a run.
+pub(super) struct Launch {
+    pub(super) plan: Plan,
+    pub(super) dir: PathBuf,
+    /// Where the run registers itself, so that it can be cleaned up after a crash.
+    pub(super) state: StateDir,
+    pub(super) recorder: watch::Sender<Option<Recorder>>,
+    pub(super) progress: watch::Sender<Tick>,
+    pub(super) phase: watch::Sender<Option<Phase>>,
+    pub(super) ended: watch::Sender<Option<RunOutcome>>,
+    pub(super) stopped: watch::Receiver<bool>,
+    pub(super) commands: mpsc::Receiver<Command>,
+    /// Set if test code drives the run instead of the plan's steps.
+    pub(super) driver: Option<ManualDriver>,
+}
+
+/// The state of a run in progress.
+pub(super) struct Run {
+    pub(super) plan: Plan,
+    pub(super) clock: RunClock,
+    pub(super) recorder: Recorder,
+    pub(super) deployments: Vec<Deployment>,
+    pub(super) channels: RunChannels,
+    /// Set if test code drives the run. Taken when the sequence starts.
+    pub(super) driver: Option<ManualDriver>,
+    /// Exports the history to the telemetry collector. Set once the header is written.
+    #[cfg(feature = "otlp")]
+    pub(super) mirror: Option<crate::telemetry::MirrorTask>,
+}
+
+/// The channels of a run in progress and their bookkeeping.
+pub(super) struct RunChannels {
+    pub(super) progress: watch::Sender<Tick>,
+    pub(super) phase: watch::Sender<Option<Phase>>,
+    pub(super) stopped: watch::Receiver<bool>,
+    pub(super) commands: mpsc::Receiver<Command>,
+    pub(super) last_published: Nanos,
+    /// Number of faults injected manually so far.
+    pub(super) injected: u32,
+    /// Commands in progress.
+    pub(super) running_commands: JoinSet<()>,
+}
+
+impl Run {
+    pub(super) fn enter(&self, phase: Phase) {
+        self.recorder.record(Event::Phase(PhaseEvent {
+            at: self.clock.now(),
+            phase,
+            processor_ms: processor_ms(),
+            host_idle_ms: host_idle_ms(),
+        }));
+        self.channels.phase.send_replace(Some(phase));
+    }
+
+    pub(super) fn note(&self, kind: HarnessKind, text: impl Into<String>) {
+        self.recorder.record(Event::Harness(HarnessEvent {
+            at: self.clock.now(),
+            kind,
+            text: text.into(),
+        }));
+    }
+
+    /// Returns whether every replica has applied its group's committed entries, allowing for those in flight.
+    pub(super) fn replicas_caught_up(&self) -> bool {
+        self.deployments.iter().all(Deployment::replicas_caught_up)
+    }
+
+    /// Waits for one tick while serving commands and publishing progress.
+    pub(super) async fn tick(&mut self) -> Result<(), Halt> {
+        let until = self.clock.now().plus(TICK);
+        self.serve_until(until).await
+    }
+
+    /// Serves commands until `until`.
+    pub(super) async fn serve_until(&mut self, until: Nanos) -> Result<(), Halt> {
+        loop {
+            let command = tokio::select! {
+                biased;
+                () = stopped(&mut self.channels.stopped) => return Err(Halt::Interrupted),
+                Some(command) = self.channels.commands.recv() => command,
+                () = self.clock.sleep_until(until) => break,
+            };
+            self.serve(command);
+        }
+        self.publish_if_due();
+        Ok(())
+    }
+
+    pub(super) fn publish_if_due(&mut self) {
+        if self.clock.now().since(self.channels.last_published) >= PUBLISH_INTERVAL {
+            self.publish_progress();
+        }
+    }
+
+    /// Returns the systems laid out so far.
+    pub(super) fn systems(&self) -> Vec<Arc<dyn System>> {
+        self.deployments
+            .iter()
+            .map(|deployment| Arc::clone(&deployment.system))
+            .collect()
+    }
+
+    /// Returns the workload progress of each system.
+    pub(super) fn progress_by_system(&self) -> Vec<steady::SystemProgress> {
+        let deployments = self.deployments.iter();
+        deployments
+            .map(|deployment| (deployment.name.clone(), deployment.workload.progress()))
+            .collect()
+    }
+
+    /// Returns the combined progress of all systems, for display.
+    pub(super) fn progress(&self) -> Progress {
+        let mut all = Progress::default();
+        for deployment in &self.deployments {
+            merge(&mut all, deployment.workload.progress());
+        }
+        all
+    }
+
+    pub(super) fn publish_progress(&mut self) {
+        let at = self.clock.now();
+        self.channels.last_published = at;
+        let faults_active = self
+            .deployments
+            .iter()
+            .map(|deployment| deployment.engine.active().len())
+            .sum::<usize>();
+        let faults_active = u32::try_from(faults_active).unwrap_or(u32::MAX);
+        self.channels.progress.send_replace(Tick {
+            at,
+            progress: self.progress(),
+            faults_active,
+        });
+    }
+}
+
+impl RunChannels {
+    /// Runs `work` unless the run is asked to stop first. Commands stay queued in the meantime.
+    pub(super) async fn unless_stopped<T>(&mut self, work: impl Future<Output = Result<T, Halt>>) -> Result<T, Halt> {
+        tokio::select! {
+            biased;
+            () = stopped(&mut self.stopped) => Err(Halt::Interrupted),
+            done = work => done,
+        }
+    }
+}
+
+/// Completes when the run is asked to stop or its controller is dropped.
+pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// Returns the CPU time used by this process. It is only reported, never used for scheduling.
+fn processor_ms() -> Option<f64> {
+    let used = nix::time::clock_gettime(nix::time::ClockId::CLOCK_PROCESS_CPUTIME_ID).ok()?;
+    Some(millis(Duration::from(used)))
+}
+
+/// Returns the idle time of all processors since boot (proc_uptime(5)). Zero means that the kernel does not count it.
+fn host_idle_ms() -> Option<f64> {
+    let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
+    let seconds: f64 = uptime.split_whitespace().nth(1)?.parse().ok()?;
+    (seconds > 0.0).then_some(seconds * 1e3)
+}
+
+/// Adds `one` to `all`. For a class present in both, success rate and latency come from the busier system.
+fn merge(all: &mut Progress, one: Progress) {
+    let mut classes: BTreeMap<_, _> = std::mem::take(&mut all.classes);
+    for (class, more) in one.classes {
+        let sum = classes.entry(class).or_default();
+        if more.recent > sum.recent {
+            (sum.success, sum.p99_ms, sum.p50_ms) = (more.success, more.p99_ms, more.p50_ms);
+        }
+        sum.ok += more.ok;
+        sum.failed += more.failed;
+        sum.unknown += more.unknown;
+        sum.shed += more.shed;
+        sum.recent += more.recent;
+    }
+    all.classes = classes;
+    all.pending += one.pending;
+    all.sessions_connected += one.sessions_connected;
+    all.sessions_total += one.sessions_total;
+    all.lag_p99_ms = all.lag_p99_ms.max(one.lag_p99_ms);
+}
+
+impl Run {
+    /// Heals all active faults, including manual ones that are still being injected.
+    pub(super) async fn heal_all(&mut self) -> Result<(), Halt> {
+        // Two passes: the first cuts short any flap and so lets running commands end, but they may have armed another
+        // fault.
+        for first_pass in [true, false] {
+            for deployment in &self.deployments {
+                if let Err(error) = deployment.engine.heal_all().await {
+                    self.note(
+                        HarnessKind::Note,
+                        format!("failed to heal the active faults of `{}`: {error}", deployment.name),
+                    );
+                }
+            }
+            while first_pass && self.channels.running_commands.join_next().await.is_some() {}
+        }
+        Ok(())
+    }
+
+    /// Starts a command in its own task, so that scheduled steps do not wait for its confirmation.
+    pub(super) fn serve(&mut self, command: Command) {
+        // Reap finished tasks. At most one remains per waiting caller.
+        while self.channels.running_commands.try_join_next().is_some() {}
+        match command {
+            Command::Inject {
+                spec,
+                system,
+                lease,
+                reply,
+            } => match self.prepare_manual_fault(&spec, system.as_deref()) {
+                Ok((id, engine)) => {
+                    let clock = self.clock;
+                    self.channels.running_commands.spawn(async move {
+                        // The caller may have stopped waiting. The lease still ends the fault.
+                        let _ = reply.send(inject(clock, engine, id, &spec, lease).await);
+                    });
+                }
+                Err(error) => {
+                    let _ = reply.send(Err(error));
+                }
+            },
+            Command::Heal { fault, reply } => {
+                let engines: Vec<_> = self
+                    .deployments
+                    .iter()
+                    .map(|deployment| deployment.engine.clone())
+                    .collect();
+                self.channels.running_commands.spawn(async move {
+                    let _ = reply.send(heal(&engines, fault.as_deref()).await);
+                });
+            }
+        }
+    }
+
+    /// Validates a manual fault and returns its ID and the engine of its system.
+    fn prepare_manual_fault(&mut self, spec: &FaultSpec, system: Option<&str>) -> Result<(String, Engine), RunError> {
+        let names: Vec<&str> = self
+            .deployments
+            .iter()
+            .map(|deployment| deployment.name.as_str())
+            .collect();
+        let found = match (system, names.len()) {
+            (_, 0) => return Err(RunError::WrongPhase("the run has no system yet".to_owned())),
+            (None, 1) => Some(0),
+            (None, _) => None,
+            (Some(system), _) => names.iter().position(|name| *name == system),
+        };
+        let deployment = found.map(|index| &self.deployments[index]).ok_or_else(|| {
+            let requested = system.unwrap_or("(not specified)");
+            RunError::Invalid(format!(
+                "cannot select system `{requested}`; this run has {}",
+                names.join(", ")
+            ))
+        })?;
+        spec.check(deployment.system.topology())
+            .map_err(|error| RunError::Invalid(error.to_string()))?;
+        self.channels.injected += 1;
+        Ok((
+            format!("hand-{}-{}", self.channels.injected, spec.kind()),
+            deployment.engine.clone(),
+        ))
+    }
+}
+
+async fn inject(
+    clock: RunClock,
+    engine: Engine,
+    id: String,
+    spec: &FaultSpec,
+    lease: Duration,
+) -> Result<InjectedFault, RunError> {
+    let (lease_engine, lease_id) = (engine.clone(), id.clone());
+    // The lease ends the fault, even a flap in mid-burst. The engine ignores the heal if the fault has already ended.
+    tokio::spawn(async move {
+        clock.sleep(lease).await;
+        let _ = lease_engine.heal(&lease_id).await;
+    });
+    let injection = engine
+        .inject(&id, spec)
+        .await
+        .map_err(|error| RunError::Failure(error.to_string()))?;
+    Ok(InjectedFault {
+        id,
+        outcome: injection.outcome.to_owned(),
+        targets: injection.targets,
+        evidence: injection.evidence,
+    })
+}
+
+async fn heal(engines: &[Engine], fault: Option<&str>) -> Result<Vec<String>, RunError> {
+    let mut healed = Vec::new();
+    for engine in engines {
+        for id in engine.active() {
+            if fault.is_none_or(|fault| fault == id) {
+                engine
+                    .heal(&id)
+                    .await
+                    .map_err(|error| RunError::Failure(error.to_string()))?;
+                healed.push(id);
+            }
+        }
+    }
+    match fault {
+        Some(fault) if healed.is_empty() => Err(RunError::NoSuchFault(fault.to_owned())),
+        _ => Ok(healed),
+    }
+}
