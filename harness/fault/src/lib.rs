@@ -14,6 +14,7 @@ mod operation;
 mod registry;
 mod resolve;
 mod spec;
+mod spec_error;
 mod status_snapshot;
 
 pub use admin::add_nodes::AddNodes;
@@ -51,7 +52,10 @@ pub use network::flap::{Flap, TIMES_MAX};
 pub use network::isolate::Isolate;
 pub use network::loss::Loss;
 pub use network::partition::{Partition, PartitionShape};
-pub use network::until_repaired::{OperatorAccess, Repair, UntilRepaired};
+pub use network::{
+    repair::{OperatorAccess, Repair},
+    until_repaired::UntilRepaired,
+};
 pub use operation::{
     BatchSize, ExpectedOutcome, Health, HealthGate, Interrupt, InterruptAction, KillTarget, OnFailure, OperationPlan,
     ParseBatchSizeError, ParseTriggerError, PartitionSides, ReleaseChange, Rollout, RolloutThrottle, Trigger,
@@ -67,7 +71,8 @@ pub use process::stop::Stop;
 pub use process::stop_all::{StartStage, StopAll};
 pub use registry::{FaultSpec, RegisteredFault, all, find};
 pub use resolve::{Action, LinkRules, ResolveContext, ResolvedFault};
-pub use spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError};
+pub use spec::{FaultGroup, FaultKind, FaultKindInfo};
+pub use spec_error::SpecError;
 
 mod admin;
 mod client;

@@ -15,7 +15,8 @@ use serde_json::Value;
 use crate::{
     operation::Interrupt,
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Makes a [`FaultKind`] available to scenarios: `register_fault!(Kill);`.

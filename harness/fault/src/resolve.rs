@@ -12,10 +12,10 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::{
     injector::{CustomAction, Injector},
-    network::until_repaired::Repair,
+    network::repair::Repair,
     operation::OperationPlan,
     process::cold_start::ColdStart,
-    spec::SpecError,
+    spec_error::SpecError,
 };
 
 /// Link rules by link and direction.
@@ -239,6 +239,28 @@ impl ResolveContext<'_> {
             ..LinkRule::default()
         };
         self.rules(plane, cut, is_cut, affected)
+    }
+
+    /// Applies `rule` to the traffic on `plane` from the nodes and gateways of `from` to those of `to`. Clients match
+    /// both sides, so it also applies between them and the named nodes.
+    pub(crate) fn rules_between(
+        &mut self,
+        plane: Plane,
+        rule: LinkRule,
+        from: &Target,
+        to: &Target,
+    ) -> Result<ResolvedFault, SpecError> {
+        let (from, to) = (self.nodes_and_gateways(from)?, self.nodes_and_gateways(to)?);
+        let is_selected = |endpoint: &Endpoint, names: &[NodeName]| match endpoint {
+            Endpoint::Node(name) => names.contains(name),
+            Endpoint::Clients(_) => true,
+        };
+        self.rules(
+            plane,
+            rule,
+            |sender, receiver| is_selected(sender, &from) && is_selected(receiver, &to),
+            Vec::new(),
+        )
     }
 
     /// Applies `rule` to each link direction on `plane` for which `applies(from, to)` is true, whichever side

@@ -3,13 +3,14 @@
 use std::{collections::BTreeSet, fmt::Debug};
 
 use firedrill_backend::{Capability, Plane};
-use firedrill_core::target::{self, Target, TargetError, Topology};
+use firedrill_core::target::{self, Target, Topology};
 use schemars::JsonSchema;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     operation::Interrupt,
     resolve::{ResolveContext, ResolvedFault},
+    spec_error::SpecError,
 };
 
 /// The category under which a fault kind is listed.
@@ -70,33 +71,6 @@ pub struct FaultKindInfo {
     pub needs: &'static [Capability],
     /// Whether the fault lasts until it is healed. If not, it does not accept `heal_after`.
     pub heals: bool,
-}
-
-/// Why a fault cannot be applied.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SpecError {
-    /// The target is invalid or cannot be resolved.
-    #[error(transparent)]
-    Target(#[from] TargetError),
-    /// A parameter is invalid. The message includes the value and a remedy.
-    #[error("{0}")]
-    Invalid(String),
-    /// Nothing matches the fault in the current cluster state.
-    #[error("{0}")]
-    NoMatch(String),
-}
-
-impl SpecError {
-    /// Returns true for an error in the scenario, and false if only the current cluster state prevents the fault, which
-    /// is then skipped.
-    #[must_use]
-    pub const fn is_static(&self) -> bool {
-        match self {
-            Self::Target(error) => error.is_static(),
-            Self::Invalid(_) => true,
-            Self::NoMatch(_) => false,
-        }
-    }
 }
 
 /// A kind of fault, implemented by the type that holds its scenario parameters.

@@ -7,7 +7,8 @@ use firedrill_system::{FILL_PHASES, Goal};
 use crate::{
     operation::{Interrupt, check_node_list, goal_step},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 goal_step! {

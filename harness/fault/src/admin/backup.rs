@@ -17,7 +17,8 @@ use crate::{
         check_node_target, check_timeout, timeout,
     },
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum for `follow`. Nodes abandon a backup that is not finished within five minutes.

@@ -11,7 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use crate::{
     operation::{Interrupt, check_node_target, goal_step, groups_held_by},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 goal_step! {

@@ -16,7 +16,8 @@ use crate::{
         check_timeout, timeout,
     },
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Copies all data while the cluster serves, stops the cluster permanently, bootstraps a new one on spare nodes from

@@ -13,7 +13,8 @@ use crate::{
     admin::transfer_leader::{check_successor, successor},
     operation::{ExpectedOutcome, GoalOptions, Interrupt},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Moves a shard's leadership. Unlike `transfer_leader`, which only asks the current leader, the placement group

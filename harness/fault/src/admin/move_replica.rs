@@ -15,7 +15,8 @@ use crate::{
         ExpectedOutcome, Interrupt, InterruptAction, OperationKind, OperationPlan, Trigger, check_timeout, timeout,
     },
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Moves one replica of a shard to another node.

@@ -7,7 +7,8 @@ use firedrill_system::{Goal, REPLICAS_PHASES};
 use crate::{
     operation::{Interrupt, goal_step},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 goal_step! {

@@ -7,7 +7,8 @@ use firedrill_system::{DRAIN_PHASES, Goal};
 use crate::{
     operation::{Interrupt, check_node_list, goal_step, groups_held_by},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 goal_step! {

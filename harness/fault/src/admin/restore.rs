@@ -15,7 +15,8 @@ use crate::{
         ExpectedOutcome, Interrupt, InterruptAction, KillTarget, OperationKind, OperationPlan, check_timeout, timeout,
     },
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Kills all nodes at once, empties their data directories, restores each initial member from a backup of this run

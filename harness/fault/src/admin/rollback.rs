@@ -8,7 +8,8 @@ use crate::{
     admin::upgrade::Upgrade,
     operation::Interrupt,
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// A rolling downgrade. Takes the same fields as `upgrade`. Going back to an earlier protocol version requires

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     operation::{BatchSize, ExpectedOutcome, HealthGate, Interrupt, OnFailure, RolloutOptions, RolloutThrottle},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// A rolling restart. Each node transfers its leaders, stops, restarts, catches up and takes its leaders back.

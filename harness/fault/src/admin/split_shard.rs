@@ -13,7 +13,8 @@ use crate::{
     admin::backup::check_pace,
     operation::{ExpectedOutcome, Interrupt, OperationKind, OperationPlan, Trigger, check_timeout, timeout},
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Allowed range of `freeze_max`.

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Asks a shard's leader to transfer leadership to a follower.

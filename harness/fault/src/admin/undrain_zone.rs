@@ -10,7 +10,8 @@ use firedrill_system::{FILL_PHASES, Goal};
 use crate::{
     operation::{Interrupt, goal_step},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum number of stages.

@@ -14,7 +14,8 @@ use crate::{
     operation::check_node_target,
     process::nodes::{HealError, Nodes},
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum wait for the wipe to be allowed. Groups that the node led must first elect a new leader.

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     amount::Amount,
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum reconnect period.

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     amount::Amount,
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Devices stop reading and acknowledging, and open no new streams, while their connections stay open. This models

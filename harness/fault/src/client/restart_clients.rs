@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     amount::Amount,
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Devices drop their streams and sessions and log in again, as if all users opened the app at the same time.

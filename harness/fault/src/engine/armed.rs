@@ -7,7 +7,7 @@ use firedrill_core::{base::Nanos, history::FaultChange};
 use super::{Engine, FaultError, Injection, active::ActiveFault};
 use crate::{
     registry::FaultSpec,
-    spec::SpecError,
+    spec_error::SpecError,
     status_snapshot::{REFRESH_LEAD, StatusSnapshot},
 };
 

@@ -35,7 +35,7 @@ use crate::{
     process::{count_guard::CountGuard, freeze_tracker::FreezeTracker, limit_tracker::LimitTracker, nodes::Nodes},
     registry::FaultSpec,
     resolve::{Action, LinkRules, ResolveContext, ResolvedFault},
-    spec::SpecError,
+    spec_error::SpecError,
     status_snapshot::{REFRESH_LEAD, StatusSnapshot},
 };
 

@@ -11,7 +11,7 @@ use crate::{
     evidence::Evidence,
     network::{
         error::LinkError,
-        until_repaired::{OperatorAccess, Repair},
+        repair::{OperatorAccess, Repair},
     },
     resolve::LinkRules,
 };

@@ -1,13 +1,14 @@
 //! `bandwidth`: limits the throughput of links.
 
-use firedrill_backend::{Capability, Endpoint, LinkRule, Plane};
-use firedrill_core::target::{self, NodeName, Target, Topology};
+use firedrill_backend::{Capability, LinkRule, Plane};
+use firedrill_core::target::{self, Target, Topology};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Allowed limits per link direction. Less amounts to a partition, and more cannot be distinguished from no limit.
@@ -58,25 +59,11 @@ impl FaultKind for Bandwidth {
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let (from, to) = (
-            context.nodes_and_gateways(&self.from)?,
-            context.nodes_and_gateways(&self.to)?,
-        );
         let rule = LinkRule {
             bytes_per_s: Some(self.bytes_per_second),
             ..LinkRule::default()
         };
-        // Clients match both lists, so the limit applies between them and the named nodes.
-        let is_selected = |endpoint: &Endpoint, names: &[NodeName]| match endpoint {
-            Endpoint::Node(name) => names.contains(name),
-            Endpoint::Clients(_) => true,
-        };
-        context.rules(
-            self.plane,
-            rule,
-            |sender, receiver| is_selected(sender, &from) && is_selected(receiver, &to),
-            Vec::new(),
-        )
+        context.rules_between(self.plane, rule, &self.from, &self.to)
     }
 
     fn targets(&self) -> Vec<&Target> {

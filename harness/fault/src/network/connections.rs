@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Largest per-link limit that can be distinguished from no limit.

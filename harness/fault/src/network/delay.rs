@@ -1,16 +1,17 @@
 //! `delay`: adds latency to links without reordering data.
 
-use firedrill_backend::{Capability, Endpoint, LinkRule, Plane};
+use firedrill_backend::{Capability, LinkRule, Plane};
 use firedrill_core::{
     base::HumanDuration,
-    target::{self, NodeName, Target, Topology},
+    target::{self, Target, Topology},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Delays traffic in one direction. A round trip between `from` and `to` grows by `delay`, or by twice that if both
@@ -70,26 +71,12 @@ impl FaultKind for Delay {
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let (from, to) = (
-            context.nodes_and_gateways(&self.from)?,
-            context.nodes_and_gateways(&self.to)?,
-        );
         let rule = LinkRule {
             delay: self.delay.get(),
             jitter: self.jitter.get(),
             ..LinkRule::default()
         };
-        // Clients match both lists, so the delay applies between them and the named nodes.
-        let is_selected = |endpoint: &Endpoint, names: &[NodeName]| match endpoint {
-            Endpoint::Node(name) => names.contains(name),
-            Endpoint::Clients(_) => true,
-        };
-        context.rules(
-            self.plane,
-            rule,
-            |sender, receiver| is_selected(sender, &from) && is_selected(receiver, &to),
-            Vec::new(),
-        )
+        context.rules_between(self.plane, rule, &self.from, &self.to)
     }
 
     fn targets(&self) -> Vec<&Target> {

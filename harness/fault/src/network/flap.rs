@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     network::partition::Partition,
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum number of bursts in a flap.

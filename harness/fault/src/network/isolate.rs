@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Cuts the target off from everything else. Multiple nodes are also cut off from each other, except that the nodes and

@@ -1,13 +1,14 @@
 //! `loss`: packet loss, which shows up as retransmission delay.
 
-use firedrill_backend::{Endpoint, LinkRule, Plane};
-use firedrill_core::target::{self, NodeName, Target, Topology};
+use firedrill_backend::{LinkRule, Plane};
+use firedrill_core::target::{self, Target, Topology};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum loss rate. Higher rates block traffic for so long that they amount to a partition.
@@ -55,25 +56,11 @@ impl FaultKind for Loss {
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let (from, to) = (
-            context.nodes_and_gateways(&self.from)?,
-            context.nodes_and_gateways(&self.to)?,
-        );
         let rule = LinkRule {
             loss_percent: self.percent,
             ..LinkRule::default()
         };
-        // Clients match both lists, as in `delay`.
-        let is_selected = |endpoint: &Endpoint, names: &[NodeName]| match endpoint {
-            Endpoint::Node(name) => names.contains(name),
-            Endpoint::Clients(_) => true,
-        };
-        context.rules(
-            self.plane,
-            rule,
-            |sender, receiver| is_selected(sender, &from) && is_selected(receiver, &to),
-            Vec::new(),
-        )
+        context.rules_between(self.plane, rule, &self.from, &self.to)
     }
 
     fn targets(&self) -> Vec<&Target> {

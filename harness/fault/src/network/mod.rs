@@ -9,4 +9,5 @@ pub(crate) mod isolate;
 pub(crate) mod links;
 pub(crate) mod loss;
 pub(crate) mod partition;
+pub(crate) mod repair;
 pub(crate) mod until_repaired;

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// A network partition. Set exactly one of `groups`, `from` with `to`, and `all_nodes`.

@@ -1,7 +1,5 @@
 //! `until_repaired`: a partition that lasts until simulated operators can repair it.
 
-use std::time::Duration;
-
 use firedrill_backend::{Capability, Plane};
 use firedrill_core::{
     base::HumanDuration,
@@ -11,25 +9,19 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    network::partition::Partition,
+    network::{
+        partition::Partition,
+        repair::{OperatorAccess, Repair},
+    },
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum for `on_site_after`.
 const ON_SITE_MAX: HumanDuration = HumanDuration::from_secs(3600);
 /// Minimum for `try_every`, which is also the timeout of one attempt.
 const TRY_INTERVAL_MIN: HumanDuration = HumanDuration::from_millis(100);
-
-/// The network path that operator tools use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum OperatorAccess {
-    /// In band: through the same discovery service and network as users.
-    InBand,
-    /// Out of band: directly to the nodes' own addresses.
-    OutOfBand,
-}
 
 /// A partition that is repaired as soon as operator tools reach a node, or otherwise when an operator arrives on site.
 /// All times are measured from the start of the fault.
@@ -47,19 +39,6 @@ pub struct UntilRepaired {
     pub try_every: HumanDuration,
     /// When an operator arrives on site and repairs the fault manually.
     pub on_site_after: HumanDuration,
-}
-
-/// How and when operators repair a fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Repair {
-    /// The network path that operator tools use.
-    pub tools: OperatorAccess,
-    /// Time from the start of the fault to the first attempt.
-    pub noticed_after: Duration,
-    /// Interval between attempts.
-    pub try_every: Duration,
-    /// Time from the start of the fault until an operator is on site.
-    pub on_site_after: Duration,
 }
 
 impl UntilRepaired {

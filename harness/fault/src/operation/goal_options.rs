@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::SpecError,
+    spec_error::SpecError,
 };
 
 /// The parameters of such an operation, other than its goal.

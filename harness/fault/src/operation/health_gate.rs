@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::error::HealthGateError;
-use crate::spec::SpecError;
+use crate::spec_error::SpecError;
 
 /// Interval between evaluations.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

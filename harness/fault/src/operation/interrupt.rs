@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::progress::ObservedProgress;
-use crate::{FaultSpec, Kill, Partition, spec::SpecError};
+use crate::{FaultSpec, Kill, Partition, spec_error::SpecError};
 
 /// Default duration of an interrupt.
 const DEFAULT_HEAL_AFTER: HumanDuration = HumanDuration::from_secs(2);

@@ -11,7 +11,7 @@ use super::{
     interrupt::{Interrupt, InterruptAction},
     rollout::Rollout,
 };
-use crate::spec::SpecError;
+use crate::spec_error::SpecError;
 
 /// Default operation timeout.
 const DEFAULT_TIMEOUT: HumanDuration = HumanDuration::from_secs(60);

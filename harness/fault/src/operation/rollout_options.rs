@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::SpecError,
+    spec_error::SpecError,
 };
 
 /// The parameters of a rollout fault.

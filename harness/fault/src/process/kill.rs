@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Sends SIGKILL. The heal restarts the node.

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     process::cold_start::ColdStart,
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum pause between stages.
