@@ -8,17 +8,11 @@ use std::{
 };
 
 use async_trait::async_trait;
-use firedrill_core::{
-    history::{NodeStatus, ReadItem},
-    target::group_of,
-};
+use firedrill_core::{history::NodeStatus, target::group_of};
 use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, HistoryRequest, SendRequest, StoredMessage, SubscribeRequest, subscribe_event::Event,
+    AcknowledgeRequest, HistoryRequest, SendRequest, SubscribeRequest, subscribe_event::Event,
 };
-use firedrill_workload::{
-    client::{AttemptResult, CallFailure},
-    payload,
-};
+use firedrill_workload::client::{AttemptResult, CallFailure};
 use target_service::{
     chat::ids,
     client::{Attempt, CallError, ChannelOptions, Channels, Client, GatewayPool, StreamEnd, Subscription},
@@ -27,10 +21,10 @@ use target_service::{
 
 use super::{
     MessagingSpec,
-    group_chat::{notice, page, wire_caller},
     layout::node_name,
     shard_map::ConversationShards,
     status,
+    wire::{lane, notice, page, wire_caller},
 };
 use crate::workload::client::{
     Account, Caller, ChatClient, CommittedMessage, DeviceStream, OpenedSession, OutgoingMessage, Page, StreamCursor,
@@ -390,21 +384,6 @@ async fn with_digests(direct: &Client, node: u64, mut status: NodeStatus) -> Opt
         group.digest = digest.digest;
     }
     Some(status)
-}
-
-/// Returns the connection lane of a device. Each device stays on one connection, and devices are spread evenly.
-pub(super) const fn lane(user: u64, device: u32) -> u64 {
-    user.wrapping_mul(31).wrapping_add(device as u64)
-}
-
-/// Converts a stored message to a read item.
-pub(super) fn read_item(message: &StoredMessage) -> ReadItem {
-    ReadItem {
-        position: message.position,
-        author: message.sender,
-        item: payload::decode(&message.body),
-        hash: payload::hash(&message.body),
-    }
 }
 
 struct SubscriptionStream(Subscription);

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use firedrill_proto::chat::v1::{Contact as WireContact, ContactsRequest, ImportContactsRequest};
+use firedrill_proto::chat::v1::{ContactsRequest, ImportContactsRequest};
 use firedrill_workload::client::{AttemptResult, CallFailure};
 
 use super::{
     client::ChatOverGrpc,
-    group_chat::{lane_of, wire_caller},
+    wire::{contact, lane_of, wire_caller},
 };
 use crate::history::Contact;
 use crate::workload::client::{Caller, ContactsClient, ImportResult};
@@ -59,22 +59,12 @@ impl ContactsClient for ChatOverGrpc {
                         answered_by,
                     };
                 }
-                Ok(page) => contacts.extend(page.into_iter().map(translate)),
+                Ok(page) => contacts.extend(page.into_iter().map(contact)),
             }
         }
         AttemptResult::failed(CallFailure {
             retryable: false,
             ..CallFailure::refused(format!("the contact list has more than {PAGES_MAX} pages"))
         })
-    }
-}
-
-/// Converts a contact to its history type.
-pub(super) fn translate(contact: WireContact) -> Contact {
-    Contact {
-        phone: contact.phone,
-        user: contact.user,
-        imported: contact.imported,
-        matched: contact.matched,
     }
 }

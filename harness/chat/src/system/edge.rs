@@ -23,7 +23,7 @@ use target_service::{
 use super::settings::{GatewaysSpec, MessagingSpec, gateway_names};
 use super::{
     NODE_COMMAND, SystemError,
-    layout::{LayoutContext, reserve_addresses},
+    layout_context::{LayoutContext, reserve_addresses},
     status_page::{self, PAGE, PageInputs},
 };
 

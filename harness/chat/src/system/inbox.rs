@@ -8,7 +8,7 @@ use firedrill_workload::client::AttemptResult;
 
 use super::{
     client::ChatOverGrpc,
-    group_chat::{lane_of, log, wire_caller},
+    wire::{lane_of, log, wire_caller},
 };
 use crate::history::{Marks, OnlineStatus, Thread};
 use crate::workload::client::{Caller, ConversationList, InboxClient};

@@ -9,8 +9,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::settings::{RELEASES, gateway_names, placement_members_of};
-use firedrill_backend::{Backend, BoxError, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy};
+use super::{
+    layout_context::{LayoutContext, reserve_addresses},
+    settings::{RELEASES, gateway_names, placement_members_of},
+};
+use firedrill_backend::{Backend, BoxError, LinkId, NodeSpec, Ready, START_TIMEOUT, StopPolicy};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
 use target_service::node::{InjectedBugs, NodeConfig};
 
@@ -115,16 +118,6 @@ fn initial_members(spec: &MessagingSpec) -> impl Iterator<Item = u64> + use<> {
     1..=u64::from(spec.nodes)
 }
 
-/// The names, paths and seed that the layout needs.
-pub(super) struct LayoutContext<'a> {
-    pub(super) system: &'a str,
-    pub(super) program: &'a Path,
-    pub(super) dir: &'a Path,
-    pub(super) seed: u64,
-    /// The address of another system's discovery service, if this system uses it.
-    pub(super) host_discovery: Option<SocketAddr>,
-}
-
 pub(super) async fn lay_out(
     context: &LayoutContext<'_>,
     spec: &MessagingSpec,
@@ -217,20 +210,6 @@ pub(super) async fn lay_out(
         client_links,
         edge: None,
     })
-}
-
-/// Reserves a process's client and peer listen addresses.
-pub(super) async fn reserve_addresses(
-    system: &str,
-    node: &str,
-    backend: &dyn Backend,
-) -> Result<(SocketAddr, SocketAddr), SystemError> {
-    let reserved = backend.reserve(node, &[Plane::Client, Plane::Peer]).await;
-    let failed_to = |e: BoxError| SystemError::failed("reserve addresses", e).in_system(system);
-    match reserved.map_err(|e| failed_to(e.into()))?[..] {
-        [clients, peers] => Ok((clients, peers)),
-        _ => Err(failed_to("the backend returned the wrong number of addresses".into())),
-    }
 }
 
 /// Returns the client groups: one per zone, each with its own links to every node.

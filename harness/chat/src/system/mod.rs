@@ -7,7 +7,7 @@
 //! - `edge`: layout of the gateways and the discovery service.
 //! - `status_page`: layout and polling of the status page.
 //! - `samplers`: records the status of the edge throughout a run.
-//! - `client`: the workload's client; `cohorts`: its protocol versions.
+//! - `client`: the workload's client; `cohorts`: its protocol versions; `wire`: its conversions.
 //! - `group_chat`, `contacts`, `inbox`: client calls for groups, address books, and conversation lists, receipts and
 //!   presence.
 //! - `operations`: starts and aborts admin operations; `progress`: polls them.
@@ -31,6 +31,7 @@ mod gateways;
 mod group_chat;
 mod inbox;
 mod layout;
+mod layout_context;
 mod logins;
 mod operations;
 mod progress;
@@ -43,6 +44,7 @@ mod status_page;
 mod tools;
 mod verification;
 mod wipe;
+mod wire;
 mod zones;
 
 use std::{
@@ -351,7 +353,7 @@ impl System for Messaging {
     async fn layout(&mut self, backend: &dyn Backend, dir: &Path) -> Result<(), SystemError> {
         let program = self.program.clone().map_or_else(std::env::current_exe, Ok);
         let program = program.map_err(|e| SystemError::failed("find this binary", e))?;
-        let site = layout::LayoutContext {
+        let site = layout_context::LayoutContext {
             system: &self.name,
             program: &program,
             dir,

@@ -1,0 +1,176 @@
+//! Converts between the service's messages and the types of the workload and the history.
+
+use firedrill_core::history::ReadItem;
+use firedrill_proto::chat::v1::{
+    Caller as WireCaller, Contact as WireContact, GroupChange as WireChange, GroupChangeKind, Notice as WireNotice,
+    StoredMessage, notice::What,
+};
+use firedrill_workload::payload;
+
+use crate::{
+    history::{ChangeKind, Contact, GroupChange, Notice},
+    workload::client::{Caller, Page},
+};
+
+/// Returns the connection lane of a device. Each device stays on one connection, and devices are spread evenly.
+pub(super) const fn lane(user: u64, device: u32) -> u64 {
+    user.wrapping_mul(31).wrapping_add(device as u64)
+}
+
+/// Converts a stored message to a read item.
+pub(super) fn read_item(message: &StoredMessage) -> ReadItem {
+    ReadItem {
+        position: message.position,
+        author: message.sender,
+        item: payload::decode(&message.body),
+        hash: payload::hash(&message.body),
+    }
+}
+
+/// Converts a contact to its history type.
+pub(super) fn contact(contact: WireContact) -> Contact {
+    Contact {
+        phone: contact.phone,
+        user: contact.user,
+        imported: contact.imported,
+        matched: contact.matched,
+    }
+}
+
+pub(super) const fn lane_of(caller: Caller) -> u64 {
+    lane(caller.user, caller.device)
+}
+
+pub(super) const fn wire_caller(caller: Caller) -> WireCaller {
+    WireCaller {
+        user: caller.user,
+        device: caller.device,
+        session: caller.session,
+    }
+}
+
+pub(super) const fn wire_kind(change: ChangeKind) -> GroupChangeKind {
+    match change {
+        ChangeKind::Create => GroupChangeKind::GroupCreate,
+        ChangeKind::Add => GroupChangeKind::GroupAdd,
+        ChangeKind::Join => GroupChangeKind::GroupJoin,
+        ChangeKind::Leave => GroupChangeKind::GroupLeave,
+        ChangeKind::Remove => GroupChangeKind::GroupRemove,
+    }
+}
+
+/// Builds a page, separating messages from membership changes.
+pub(super) fn page(stored: &[StoredMessage], last_position: u64) -> Page {
+    let messages = stored.iter().filter(|message| message.change.is_none());
+    let changes = stored.iter().filter_map(|message| {
+        let change = translate(message.change.as_ref()?, message.client_id)?;
+        Some(GroupChange {
+            position: message.position,
+            ..change
+        })
+    });
+    Page {
+        items: messages.map(read_item).collect(),
+        changes: changes.collect(),
+        last_position,
+    }
+}
+
+/// Converts a membership change. Returns `None` for an unknown kind.
+fn translate(change: &WireChange, client_id: u64) -> Option<GroupChange> {
+    let kind = match change.kind() {
+        GroupChangeKind::GroupCreate => ChangeKind::Create,
+        GroupChangeKind::GroupAdd => ChangeKind::Add,
+        GroupChangeKind::GroupJoin => ChangeKind::Join,
+        GroupChangeKind::GroupLeave => ChangeKind::Leave,
+        GroupChangeKind::GroupRemove => ChangeKind::Remove,
+        GroupChangeKind::Unspecified => return None,
+    };
+    Some(GroupChange {
+        position: change.position,
+        kind,
+        actor: change.actor,
+        client_id,
+        users: change.users.clone(),
+    })
+}
+
+/// Converts a stream entry that is not a message.
+pub(super) fn notice(notice: WireNotice) -> Notice {
+    match notice.what {
+        Some(What::Change(change)) => translate(&change, 0).map_or(Notice::Other, |translated| Notice::Change {
+            log: log(change.conversation),
+            change: translated,
+        }),
+        Some(What::Receipt(receipt)) => Notice::Receipt {
+            log: log(receipt.conversation),
+            user: receipt.user,
+            delivered: receipt.delivered,
+            read: receipt.read,
+            unread: receipt.unread,
+        },
+        Some(What::Contact(it)) => Notice::Contact { contact: contact(it) },
+        None => Notice::Other,
+    }
+}
+
+pub(super) fn log(conversation: u64) -> String {
+    format!("c:{conversation}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stored(position: u64, change: Option<GroupChangeKind>) -> StoredMessage {
+        StoredMessage {
+            position,
+            client_id: 7,
+            change: change.map(|kind| WireChange {
+                conversation: 9,
+                position,
+                kind: kind.into(),
+                actor: 3,
+                users: vec![3, 4],
+                successor: 0,
+            }),
+            ..StoredMessage::default()
+        }
+    }
+
+    #[test]
+    fn page_separates_messages_from_changes() {
+        let page = page(
+            &[
+                stored(1, Some(GroupChangeKind::GroupCreate)),
+                stored(2, None),
+                stored(3, Some(GroupChangeKind::Unspecified)),
+            ],
+            3,
+        );
+        assert_eq!(page.items.iter().map(|it| it.position).collect::<Vec<_>>(), [2]);
+        let created = GroupChange {
+            position: 1,
+            kind: ChangeKind::Create,
+            actor: 3,
+            client_id: 7,
+            users: vec![3, 4],
+        };
+        assert_eq!(page.changes, [created], "unknown change kinds are skipped");
+    }
+
+    #[test]
+    fn change_kinds_round_trip() {
+        for kind in [
+            ChangeKind::Create,
+            ChangeKind::Add,
+            ChangeKind::Join,
+            ChangeKind::Leave,
+            ChangeKind::Remove,
+        ] {
+            let wire = stored(1, Some(wire_kind(kind))).change;
+            assert_eq!(wire.and_then(|it| translate(&it, 0)).map(|it| it.kind), Some(kind));
+        }
+        assert_eq!(notice(WireNotice::default()), Notice::Other);
+    }
+}
