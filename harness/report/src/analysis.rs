@@ -9,13 +9,14 @@ use firedrill_check as check;
 use firedrill_check::{Finding, Verdict};
 use firedrill_core::{
     base::Exit,
-    history::{Event, FILE_NAME, HarnessKind, Header, History, HistoryError, LogicalOp, Outcome},
+    history::{Event, FILE_NAME, HarnessKind, Header, History, HistoryError},
 };
 use firedrill_recovery as recovery;
 use firedrill_recovery::{Row, SystemRecovery};
 
 use crate::{
     budget::{BudgetResult, BudgetVerdict, evaluate_budgets},
+    load::{LoadSummary, load_summary},
     repeated::{FaultDistribution, repeated},
     validity::{problems, timed_out, unexplained_outage, why_metrics_invalid},
 };
@@ -42,27 +43,6 @@ pub struct RunAnalysis {
     pub reasons: Vec<String>,
     /// All exit codes that apply, in order of precedence.
     pub exits: Vec<Exit>,
-}
-
-/// Counts of the offered operations by outcome, and the load generator's health.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct LoadSummary {
-    /// Operations scheduled.
-    pub offered: u64,
-    /// Operations acknowledged.
-    pub ok: u64,
-    /// Operations that definitely failed.
-    pub failed: u64,
-    /// Operations that may or may not have taken effect.
-    pub unknown: u64,
-    /// Operations never sent because the generator was at capacity.
-    pub shed: u64,
-    /// The generator's p99 lag, in milliseconds.
-    pub lag_p99_ms: f64,
-    /// The average number of processors used by the harness process under load. `None` in old histories.
-    pub processors: Option<f64>,
-    /// The average number of idle processors on the host meanwhile. `None` in old histories.
-    pub idle_processors: Option<f64>,
 }
 
 impl RunAnalysis {
@@ -159,7 +139,7 @@ pub fn analyze_events(header: Header, events: Vec<Event>, torn: Option<&str>) ->
             finding.reason = Some(format!("{counterexample}; but {problem}"));
         }
     }
-    let load = load(&history);
+    let load = load_summary(&history);
     let mut budgets = evaluate_budgets(&history, &recovery);
     if let Some(why) = why_metrics_invalid(&history, &load) {
         for budget in budgets.iter_mut().filter(|it| it.verdict == BudgetVerdict::Fail) {
@@ -292,39 +272,4 @@ fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
              if other programs were running, repeat the run without them"
         ));
     }
-}
-
-/// Returns the operations that count as load, which excludes setup, reconnects and checks.
-pub(crate) fn load_operations(history: &History) -> impl Iterator<Item = &LogicalOp> {
-    history
-        .systems
-        .values()
-        .flat_map(|s| &s.operations)
-        .filter(|o| o.class.is_load(o.session))
-}
-
-fn load(history: &History) -> LoadSummary {
-    let mut load = LoadSummary {
-        processors: history.phases.processors().map(|it| (it * 1000.0).round() / 1000.0),
-        idle_processors: history.phases.idle_processors().map(|it| (it * 100.0).round() / 100.0),
-        ..LoadSummary::default()
-    };
-    let mut lags: Vec<std::time::Duration> = Vec::new();
-    for operation in load_operations(history) {
-        load.offered += 1;
-        match operation.outcome {
-            Outcome::Ok => load.ok += 1,
-            Outcome::Failed => load.failed += 1,
-            Outcome::Unknown => load.unknown += 1,
-            Outcome::Shed => load.shed += 1,
-        }
-        if operation.outcome != Outcome::Shed {
-            lags.push(operation.sent.since(operation.intended));
-        }
-    }
-    lags.sort_unstable();
-    if let Some(p99) = firedrill_core::base::stats::percentile(&lags, 99) {
-        load.lag_p99_ms = (firedrill_core::base::millis(p99) * 1000.0).round() / 1000.0;
-    }
-    load
 }

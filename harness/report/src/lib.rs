@@ -11,10 +11,12 @@ mod compare;
 mod cut_over;
 mod errors;
 mod extension;
+mod files;
 mod headline;
 mod hlog;
 mod html;
 mod junit;
+mod load;
 mod milestones;
 mod nodes;
 #[cfg(test)]
@@ -36,13 +38,15 @@ mod terminal;
 mod tests;
 mod validity;
 
-pub use analysis::{LoadSummary, RunAnalysis, analyze, analyze_events};
+pub use analysis::{RunAnalysis, analyze, analyze_events};
 pub use budget::{BudgetResult, BudgetVerdict};
 pub use compare::{Change, Comparison, MetricComparison, compare};
 pub use extension::{Registered, ReportExtension, Section};
+pub use files::{ALL as OUTPUTS, write_all};
 #[doc(hidden)]
 pub use firedrill_core::registry::inventory;
-pub use output::{ALL as OUTPUTS, Output, write_all};
+pub use load::LoadSummary;
+pub use output::Output;
 pub use readings::{Key, METRICS, Reading, Readings, RelabelError, Unit};
 pub use render_error::RenderError;
 pub use repeated::FaultDistribution;

@@ -9,7 +9,7 @@ use firedrill_core::{
 };
 use firedrill_recovery::{Measurement, SystemRecovery};
 
-use crate::analysis::LoadSummary;
+use crate::load::LoadSummary;
 
 /// An outage that no fault explains is a validity problem if it lasts at least this long.
 const UNEXPLAINED_MIN: Duration = Duration::from_millis(250);

@@ -1,0 +1,60 @@
+//! Totals of the load that a run offered.
+
+use firedrill_core::history::{History, LogicalOp, Outcome};
+
+/// Counts of the offered operations by outcome, and the load generator's health.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct LoadSummary {
+    /// Operations scheduled.
+    pub offered: u64,
+    /// Operations acknowledged.
+    pub ok: u64,
+    /// Operations that definitely failed.
+    pub failed: u64,
+    /// Operations that may or may not have taken effect.
+    pub unknown: u64,
+    /// Operations never sent because the generator was at capacity.
+    pub shed: u64,
+    /// The generator's p99 lag, in milliseconds.
+    pub lag_p99_ms: f64,
+    /// The average number of processors used by the harness process under load. `None` in old histories.
+    pub processors: Option<f64>,
+    /// The average number of idle processors on the host meanwhile. `None` in old histories.
+    pub idle_processors: Option<f64>,
+}
+
+/// Returns the operations that count as load, which excludes setup, reconnects and checks.
+pub(crate) fn load_operations(history: &History) -> impl Iterator<Item = &LogicalOp> {
+    history
+        .systems
+        .values()
+        .flat_map(|s| &s.operations)
+        .filter(|o| o.class.is_load(o.session))
+}
+
+/// Sums up the load of all systems.
+pub(crate) fn load_summary(history: &History) -> LoadSummary {
+    let mut load = LoadSummary {
+        processors: history.phases.processors().map(|it| (it * 1000.0).round() / 1000.0),
+        idle_processors: history.phases.idle_processors().map(|it| (it * 100.0).round() / 100.0),
+        ..LoadSummary::default()
+    };
+    let mut lags: Vec<std::time::Duration> = Vec::new();
+    for operation in load_operations(history) {
+        load.offered += 1;
+        match operation.outcome {
+            Outcome::Ok => load.ok += 1,
+            Outcome::Failed => load.failed += 1,
+            Outcome::Unknown => load.unknown += 1,
+            Outcome::Shed => load.shed += 1,
+        }
+        if operation.outcome != Outcome::Shed {
+            lags.push(operation.sent.since(operation.intended));
+        }
+    }
+    lags.sort_unstable();
+    if let Some(p99) = firedrill_core::base::stats::percentile(&lags, 99) {
+        load.lag_p99_ms = (firedrill_core::base::millis(p99) * 1000.0).round() / 1000.0;
+    }
+    load
+}
