@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -12,7 +12,10 @@ use std::{
 
 use async_trait::async_trait;
 use bollard::Docker;
-use firedrill_core::{base::Nanos, history::ProcessEvent};
+use firedrill_core::{
+    base::{Nanos, lock},
+    history::ProcessEvent,
+};
 use tokio::{sync::broadcast, task::JoinSet};
 
 use super::{
@@ -491,8 +494,4 @@ impl Backend for DockerBackend {
             left,
         })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,13 +9,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
 };
 
 use async_trait::async_trait;
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::{Nanos, RunClock, lock},
     history::ProcessEvent,
 };
 use tokio::{
@@ -356,8 +356,4 @@ pub(super) async fn undo(acts: Vec<JournalAction>, clock: RunClock) -> CleanupRe
 
 fn is_peer_link(link: &LinkId) -> bool {
     link.plane == Plane::Peer
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use firedrill_core::base::{RngStreams, RunClock};
+use firedrill_core::base::{RngStreams, RunClock, lock};
 use tokio::{
     net::{TcpListener, TcpStream},
     runtime::Handle,
@@ -261,10 +261,6 @@ pub(super) async fn listen(
     let listener = bound.map_err(|_| BackendError::Closed)?.map_err(os_error(&what))?;
     let address = listener.local_addr().map_err(os_error(&what))?;
     Ok((listener, address))
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) fn os_error(what: &str) -> impl FnOnce(io::Error) -> BackendError {

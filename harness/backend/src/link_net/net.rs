@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::base::{Nanos, RngStreams, RunClock};
+use firedrill_core::base::{Nanos, RngStreams, RunClock, lock};
 use tokio::{
     runtime::Handle,
     sync::{oneshot, watch},
@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{
-    link::{CONNECTIONS_MAX, Link, listen, lock, os_error},
+    link::{CONNECTIONS_MAX, Link, listen, os_error},
     shared_proxy::{Links, PeerResolver, SharedProxy},
 };
 use crate::{BackendError, Direction, LinkId, LinkRule, ProbeResult};

@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use firedrill_core::base::{RngStreams, RunClock};
+use firedrill_core::base::{RngStreams, RunClock, lock};
 use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinSet,
@@ -19,7 +19,7 @@ use tokio::{
 use super::{
     connection::{self, Context},
     half::Half,
-    link::{CONNECTIONS_MAX, Link, lock},
+    link::{CONNECTIONS_MAX, Link},
 };
 use crate::LinkId;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{
-    Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, HealthCheck, MigrationEvent, Placement,
+    Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, MigrationEvent, Placement,
     open_enum::{self, OpenEnum},
 };
 use crate::base::{Class, Nanos};
@@ -652,4 +652,20 @@ pub enum HarnessKind {
     Interrupted,
     /// The harness had an internal failure.
     Failure,
+}
+
+/// One request to a node that was out of service. It is not part of the load.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthCheck {
+    /// The system.
+    pub system: String,
+    /// The node.
+    pub node: String,
+    /// When the request was sent.
+    pub sent: Nanos,
+    /// When its outcome was known.
+    pub done: Nanos,
+    /// Why it failed; `None` if it succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }

@@ -44,7 +44,7 @@ pub use items::{CommitStatus, Item, LogicalOp};
 pub use migration::{
     Migration, MigrationChange, MigrationEnd, MigrationEvent, MigrationMove, MigrationPhase, ProgressCounts, migrations,
 };
-pub use nodes::{HealthCheck, NodeResult, NodeState, RequestCounts, node_results};
+pub use nodes::{NodeResult, NodeState, RequestCounts, node_results};
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
 pub use reader::{FormatError, HistoryError, ReadLimits, RecordedHistory, fuzz_read, read, read_from, read_header};
 pub use recorder::{Recorder, RecorderLimits, Subscription};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::{FaultWindow, History, Phase, SystemView};
 use crate::base::Nanos;
@@ -13,22 +13,6 @@ const FAILURES_MIN: usize = 3;
 const TOLERANCE: f64 = 0.05;
 /// Above this error rate in the baseline, consecutive failures can be chance.
 const CLEAN_RATE_MAX: f64 = 0.01;
-
-/// One request to a node that was out of service. It is not part of the load.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HealthCheck {
-    /// The system.
-    pub system: String,
-    /// The node.
-    pub node: String,
-    /// When the request was sent.
-    pub sent: Nanos,
-    /// When its outcome was known.
-    pub done: Nanos,
-    /// Why it failed; `None` if it succeeded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-}
 
 /// A node's state when the load ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -35,11 +35,10 @@ pub use load::{
 };
 pub use load_kind::{LoadContext, LoadKind, LoadOutline, LoadSettings};
 pub use model::{
-    CheckSelection, ExpectEntry, ProfileEntry, Ratio, Ratios, Scenario, ScopeEntry, SettleEntry, SteadyEntry, VERSION,
-    ValidityEntry,
+    CheckSelection, ExpectEntry, ProfileEntry, Ratio, Ratios, SCALED, Scenario, ScopeEntry, SettleEntry, SteadyEntry,
+    VERSION, ValidityEntry,
 };
 pub use paths::{covers, numbers};
-pub use profile::SCALED;
 pub use provenance::{Provenance, ProvenanceEntry};
 pub use reader::{BYTES_MAX, LoadedScenario, fuzz_load, load, read};
 pub use rules::{Context, Findings};

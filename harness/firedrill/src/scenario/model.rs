@@ -357,3 +357,6 @@ pub struct ProfileEntry {
     /// Overrides by path, such as `load[0].rate`. Each path must exist in the file.
     pub set: BTreeMap<String, Value>,
 }
+
+/// The name of the default profile, which is the file as written.
+pub const SCALED: &str = "scaled";

@@ -7,12 +7,10 @@ use firedrill_core::base::did_you_mean;
 
 use super::{
     error::ScenarioError,
+    model::SCALED,
     paths::value_at_mut,
     reader::{LoadedScenario, read, untyped},
 };
-
-/// The name of the default profile, which is the file as written.
-pub const SCALED: &str = "scaled";
 
 impl LoadedScenario {
     /// Applies the profile `name`. [`SCALED`] returns the scenario unchanged.

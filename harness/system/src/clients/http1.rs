@@ -23,7 +23,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{ClientOptions, Tls};
+use super::{ClientOptions, Tls, connect_error::not_connected};
 
 /// The most bytes of a response body that are kept; the rest is read and dropped.
 const BODY_MAX: usize = 4 << 20;
@@ -152,17 +152,6 @@ async fn handshake(
         }
     });
     Ok(sender)
-}
-
-/// Maps a connect error to a short, stable failure reason.
-pub(super) fn not_connected(error: &std::io::Error) -> CallFailure {
-    use std::io::ErrorKind;
-    CallFailure::refused(match error.kind() {
-        ErrorKind::ConnectionRefused => "connection refused",
-        ErrorKind::ConnectionReset => "connection reset",
-        ErrorKind::TimedOut => "connect timed out",
-        _ => "not connected",
-    })
 }
 
 fn request(

@@ -4,6 +4,7 @@
 //! a client, implement [`OpClient`] and call [`register_client!`](crate::register_client).
 
 mod channels;
+mod connect_error;
 mod etcd;
 mod grpc_health;
 mod http;

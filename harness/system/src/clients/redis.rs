@@ -8,16 +8,11 @@
 //! position is the resulting length of the log. Redis replicates after acknowledging, so positions can be assigned
 //! twice and acknowledged writes can be lost; this client exists to detect that.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Mutex, time::Duration};
 
 use async_trait::async_trait;
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::{Nanos, RunClock, lock},
     history::ReadItem,
 };
 use firedrill_workload::{
@@ -31,7 +26,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{ClientNode, http1::not_connected};
+use super::{ClientNode, connect_error::not_connected};
 
 /// Once this key exists, puts are rejected.
 const FENCE: &str = "firedrill/fence";
@@ -208,10 +203,6 @@ impl Redis {
         }
         None
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn text(reply: &Value) -> Option<&str> {

@@ -15,7 +15,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{ClientNode, ClientOptions, balancer, http1::not_connected};
+use super::{ClientNode, ClientOptions, balancer, connect_error::not_connected};
 
 /// Opens a new connection for each request.
 pub(super) struct Tcp {

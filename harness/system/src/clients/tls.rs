@@ -16,7 +16,7 @@ use tokio_rustls::{
     },
 };
 
-use super::http1::not_connected;
+use super::connect_error::not_connected;
 use crate::{SystemError, TlsSpec};
 
 /// The trusted roots and the name that a node's certificate must have. Cheap to clone.

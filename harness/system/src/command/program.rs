@@ -10,7 +10,7 @@ use std::{
 use firedrill_backend as backend;
 use firedrill_backend::disk;
 
-use crate::{CommandSpec, SystemKind, SystemSpec};
+use crate::{CommandSpec, SystemKind, SystemSpec, clients::Tls};
 
 /// Install hints for the programs that the bundled scenarios use.
 const INSTALL: &[(&str, &str)] = &[
@@ -29,7 +29,7 @@ pub fn missing(spec: &SystemSpec) -> Option<String> {
     let SystemKind::Command(command) = &spec.kind else {
         return None;
     };
-    if let Err(error) = super::layout::tls(command) {
+    if let Some(Err(error)) = command.tls.as_ref().map(Tls::load) {
         return Some(format!("system `{}`: {error}", spec.name));
     }
     #[cfg(feature = "docker")]

@@ -14,8 +14,10 @@ use firedrill_core::{
 };
 use firedrill_workload::{client::Put, payload};
 
-use super::{SHARD, script::Script};
-use crate::ScriptedReaction;
+use super::{
+    SHARD,
+    script::{ReactionWindow, Script},
+};
 
 /// The target's nodes; the first is the initial leader.
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -35,24 +37,6 @@ const DELIVERY_LATENCY: Duration = Duration::from_millis(3);
 const SESSIONS: u64 = 100;
 /// How long after all the others the last session reconnects.
 const LAST_SESSION_DELAY: Duration = Duration::from_millis(250);
-
-/// An outage's start and end, with its effect on roles, sessions and deliveries.
-#[derive(Clone, Copy)]
-pub(super) struct ReactionWindow {
-    pub(super) from: Nanos,
-    pub(super) to: Nanos,
-    pub(super) reaction: ScriptedReaction,
-}
-
-impl ReactionWindow {
-    fn after_start(&self, ms: u64) -> Nanos {
-        self.from.plus(Duration::from_millis(ms))
-    }
-
-    fn after_end(&self, ms: u64) -> Nanos {
-        self.to.plus(Duration::from_millis(ms))
-    }
-}
 
 /// Returns when an item accepted at `at` is delivered.
 fn delivered_at(reactions: &[ReactionWindow], at: Nanos) -> Nanos {
@@ -232,6 +216,7 @@ fn share(part: u64, whole: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ScriptedReaction;
 
     fn one() -> Vec<ReactionWindow> {
         vec![ReactionWindow {

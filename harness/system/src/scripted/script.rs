@@ -7,8 +7,7 @@ use firedrill_core::{
     history::{Event, FaultChange, FaultEvent, Recorder},
 };
 
-use super::reaction::ReactionWindow;
-use crate::{ScriptedEffect, ScriptedOutage, ScriptedSpec, SystemError};
+use crate::{ScriptedEffect, ScriptedOutage, ScriptedReaction, ScriptedSpec, SystemError};
 
 /// Maximum number of bursts in one flapping outage.
 const BURSTS_MAX: u64 = 10_000;
@@ -164,5 +163,23 @@ impl OutageRecorder {
             resolved: None,
             change,
         }));
+    }
+}
+
+/// An outage's start and end, with its effect on roles, sessions and deliveries.
+#[derive(Clone, Copy)]
+pub(super) struct ReactionWindow {
+    pub(super) from: Nanos,
+    pub(super) to: Nanos,
+    pub(super) reaction: ScriptedReaction,
+}
+
+impl ReactionWindow {
+    pub(super) fn after_start(&self, ms: u64) -> Nanos {
+        self.from.plus(Duration::from_millis(ms))
+    }
+
+    pub(super) fn after_end(&self, ms: u64) -> Nanos {
+        self.to.plus(Duration::from_millis(ms))
     }
 }
