@@ -27,7 +27,7 @@ pub struct BackendInfo {
     /// The name used with `--backend`.
     pub name: &'static str,
     /// One-line description.
-    pub about: &'static str,
+    pub description: &'static str,
     /// Its capabilities.
     pub capabilities: &'static [Capability],
     /// Returns what this machine lacks to run nodes with the given images, and the remedy. May block briefly.

@@ -172,7 +172,7 @@ fn backend_text(name: &str) -> Option<String> {
     Some(format!(
         "{} is a backend\n  {}\n  capabilities  {}\n",
         backend.name,
-        backend.about,
+        backend.description,
         capabilities.join(", ")
     ))
 }

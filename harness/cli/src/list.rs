@@ -18,7 +18,7 @@ use crate::{
 const EXAMPLES: &str = "\
 Examples:
   firedrill list faults
-  firedrill list scenarios --folder my/scenarios
+  firedrill list scenarios --dir my/scenarios
   firedrill list checks --format json
 
 `firedrill explain NAME` describes an entry in detail.";
@@ -31,8 +31,8 @@ pub(crate) struct Args {
     #[arg(value_enum)]
     what: Category,
     /// Directory to search for scenarios
-    #[arg(long, default_value = scenarios::DEFAULT_DIR)]
-    folder: PathBuf,
+    #[arg(long, alias = "folder", default_value = scenarios::DEFAULT_DIR)]
+    dir: PathBuf,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -81,12 +81,12 @@ pub(crate) fn main(args: &Args) -> Exit {
 }
 
 fn list_scenarios(args: &Args) -> Exit {
-    let found = match scenarios_in(&args.folder) {
+    let found = match scenarios_in(&args.dir) {
         Ok(found) => found,
         Err(error) => {
             note(&format!(
-                "failed to read directory {}: {error}; set the scenario directory with --folder",
-                args.folder.display()
+                "failed to read directory {}: {error}; set the scenario directory with --dir",
+                args.dir.display()
             ));
             return Exit::Usage;
         }
@@ -137,7 +137,7 @@ pub(crate) fn rows(what: Category) -> Vec<Row> {
                 (
                     backend.name.to_owned(),
                     capabilities.join(" "),
-                    backend.about.to_owned(),
+                    backend.description.to_owned(),
                 )
             })
             .collect(),
@@ -158,11 +158,11 @@ pub(crate) fn rows(what: Category) -> Vec<Row> {
 /// The path of a scenario file, and the scenario if it is valid.
 type ScenarioFile = (String, Option<Scenario>);
 
-fn scenarios_in(folder: &Path) -> std::io::Result<Vec<ScenarioFile>> {
-    let paths = if folder == Path::new(scenarios::DEFAULT_DIR) && !folder.exists() {
+fn scenarios_in(dir: &Path) -> std::io::Result<Vec<ScenarioFile>> {
+    let paths = if dir == Path::new(scenarios::DEFAULT_DIR) && !dir.exists() {
         scenarios::built_in()
     } else {
-        scenarios::files(folder)?
+        scenarios::files(dir)?
     };
     let found = paths.into_iter().map(|path| {
         let loaded = scenarios::load(&path).ok();
@@ -342,8 +342,8 @@ mod tests {
 
     #[test]
     fn bundled_scenarios_fit_the_line_width() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios");
-        let found = scenarios_in(&folder).expect("the scenario directory exists");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios");
+        let found = scenarios_in(&dir).expect("the scenario directory exists");
         let text = tables(&found);
         let longest = text.lines().map(|line| line.chars().count()).max();
         assert!(longest.is_some_and(|longest| longest <= WIDTH), "{longest:?}:\n{text}");

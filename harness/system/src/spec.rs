@@ -165,7 +165,8 @@ pub enum DiskKind {
     /// Loses unsynced writes.
     Volatile,
     /// Reports success for fsync but persists nothing.
-    Lying,
+    #[serde(rename = "lying")]
+    IgnoreFsync,
 }
 
 /// A scripted target.

@@ -46,7 +46,7 @@ use crate::{Backend, BackendInfo, Capability, info::CleanupReport, journal::Jour
 /// Registry entry of the `docker` backend.
 pub(crate) const INFO: BackendInfo = BackendInfo {
     name: "docker",
-    about: "runs nodes as containers on the local Docker engine, on private networks with user-space links",
+    description: "runs nodes as containers on the local Docker engine, on private networks with user-space links",
     capabilities: &[
         Capability::Processes,
         Capability::Freeze,
@@ -95,7 +95,7 @@ pub(crate) const INFO: BackendInfo = BackendInfo {
 /// Registry entry of the `existing` backend.
 pub(crate) const EXISTING: BackendInfo = BackendInfo {
     name: "existing",
-    about: "uses running containers and restores them afterwards, or starts them from a compose file",
+    description: "uses running containers and restores them afterwards, or starts them from a compose file",
     capabilities: &[
         Capability::Processes,
         Capability::Freeze,

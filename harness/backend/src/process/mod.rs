@@ -26,7 +26,7 @@ use crate::{Backend, BackendInfo, info::CleanupReport};
 /// Registry entry of the `process` backend.
 pub(crate) const INFO: BackendInfo = BackendInfo {
     name: "process",
-    about: "runs nodes as local child processes with user-space links; needs neither root nor Docker",
+    description: "runs nodes as local child processes with user-space links; needs neither root nor Docker",
     capabilities: backend::CAPABILITIES,
     missing: |_| None,
     missing_for_links: || None,

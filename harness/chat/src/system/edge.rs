@@ -317,7 +317,7 @@ mod tests {
             zones: zones.iter().map(ToString::to_string).collect(),
             shards: 2,
             login_per_s: None,
-            plant: None,
+            inject_bug: None,
             gateways: Some(GatewaysSpec {
                 per_zone: 2,
                 ttl_ms: 1000,
@@ -333,7 +333,7 @@ mod tests {
             }),
             latency_ms: BTreeMap::new(),
             capacity_by_zone: BTreeMap::new(),
-            home_in_zone: false,
+            zone_affinity: false,
             cohorts: Vec::new(),
             replicas: None,
             spares: 0,

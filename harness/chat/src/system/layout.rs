@@ -275,7 +275,7 @@ fn config(
     data_dir: &Path,
 ) -> Result<String, SystemError> {
     let invalid = |e: BoxError| SystemError::context("invalid node configuration", e);
-    let bug_names = spec.plant.iter().flat_map(|names| names.split('+'));
+    let bug_names = spec.inject_bug.iter().flat_map(|names| names.split('+'));
     let node_bugs: Vec<&str> = bug_names
         .filter(|name| Some(*name) != status_page::injected_bug(spec))
         .collect();
@@ -416,11 +416,11 @@ pub(super) mod tests {
             zones: vec!["a".to_owned(), "b".to_owned()],
             shards: 4,
             login_per_s: Some(394.0),
-            plant: None,
+            inject_bug: None,
             gateways: None,
             latency_ms: BTreeMap::new(),
             capacity_by_zone: BTreeMap::new(),
-            home_in_zone: false,
+            zone_affinity: false,
             cohorts: Vec::new(),
             replicas: None,
             spares: 0,
@@ -529,7 +529,7 @@ pub(super) mod tests {
         for (change, expected) in [
             ((|s: &mut MessagingSpec| s.nodes = 0) as fn(&mut MessagingSpec), "peers"),
             (|s| s.shards = 0, "shards"),
-            (|s| s.plant = Some("nonsense".to_owned()), "unknown injected bug"),
+            (|s| s.inject_bug = Some("nonsense".to_owned()), "unknown injected bug"),
         ] {
             let mut spec = spec();
             change(&mut spec);

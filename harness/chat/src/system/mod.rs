@@ -409,7 +409,7 @@ impl System for Messaging {
     }
 
     async fn apply_initial_placement(&self, clock: RunClock) -> Result<(), SystemError> {
-        if !self.spec.home_in_zone {
+        if !self.spec.zone_affinity {
             return Ok(());
         }
         zones::move_leaders_home(self, &self.spec, clock).await

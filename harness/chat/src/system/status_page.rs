@@ -20,7 +20,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the status page's injected bug, if `spec` enables it.
 pub(super) fn injected_bug(spec: &MessagingSpec) -> Option<&str> {
-    let mut bug_names = spec.plant.iter().flat_map(|names| names.split('+'));
+    let mut bug_names = spec.inject_bug.iter().flat_map(|names| names.split('+'));
     bug_names.find(|injected_bug| *injected_bug == PAGE_INJECTED_BUG)
 }
 
@@ -39,7 +39,7 @@ pub(super) struct PageInputs {
 /// Returns the page's configuration file.
 pub(super) fn text(spec: &MessagingSpec, page: StatusPageSpec, inputs: &PageInputs) -> Result<String, SystemError> {
     let PageInputs { listen, directory, .. } = inputs;
-    let (shards, backlog_threshold) = (spec.shards, page.backlog_calm);
+    let (shards, backlog_threshold) = (spec.shards, page.backlog_threshold);
     let mut text = format!(
         "listen = \"{listen}\"\ndirectory = \"{directory}\"\nshards = {shards}\nbacklog_calm = {backlog_threshold}\nphone = \"{PHONE}\"\n\
          service = \"{}\"\ndata_dir = \"{}\"\n",

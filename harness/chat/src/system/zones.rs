@@ -29,7 +29,7 @@ pub(super) fn home_shards(spec: &MessagingSpec, zone: &str) -> BTreeSet<String> 
         zones.nth(index).is_some_and(|it| it == zone)
     };
     (0..spec.shards)
-        .filter(|shard| spec.home_in_zone && is_in_zone(initial_leader(spec, *shard)))
+        .filter(|shard| spec.zone_affinity && is_in_zone(initial_leader(spec, *shard)))
         .map(group_of)
         .collect()
 }
@@ -83,7 +83,7 @@ mod tests {
             zones: ["a", "b", "c"].map(str::to_owned).into(),
             shards: 7,
             spares: 1,
-            home_in_zone: true,
+            zone_affinity: true,
             ..super::super::layout::tests::spec()
         };
         let shards_of = |zone| home_shards(&spec, zone).into_iter().collect::<Vec<_>>();
@@ -91,7 +91,7 @@ mod tests {
         assert_eq!(shards_of("b"), ["shard:1", "shard:4"]);
         assert_eq!(shards_of("c"), ["shard:2", "shard:5"]);
         let anywhere = MessagingSpec {
-            home_in_zone: false,
+            zone_affinity: false,
             ..spec
         };
         assert!(home_shards(&anywhere, "a").is_empty());

@@ -69,7 +69,8 @@ pub struct SignUpSpec {
     pub at_once_percent: u32,
     /// Spillover from another system, in addition to the scheduled sign-ups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub refugees: Option<SpilloverSpec>,
+    #[serde(rename = "refugees")]
+    pub spillover: Option<SpilloverSpec>,
 }
 
 /// Users who sign up here when another system fails them.

@@ -229,7 +229,7 @@ pub(crate) fn route_into(load: &LoadSpec, streams: RngStreams) -> Option<(String
 
 fn spillover_spec(load: &LoadSpec) -> Option<SpilloverSpec> {
     match ChatSettings::of(load).ok()?.activity? {
-        ActivitySpec::SignUp(it) => it.refugees,
+        ActivitySpec::SignUp(it) => it.spillover,
         ActivitySpec::Contacts(_) => None,
     }
 }

@@ -754,9 +754,9 @@ async fn lost_delivery_stays_pending() {
     };
     let (mut workload, _, service) = setup(behaviour, load());
     assert!(!run(&mut workload, &service).await, "the drain must time out");
-    let owed = workload.pending();
-    assert!((6..=13).contains(&owed), "{owed}");
-    assert_eq!(workload.progress().classes[&Class::Deliver].failed, owed);
+    let pending = workload.pending();
+    assert!((6..=13).contains(&pending), "{pending}");
+    assert_eq!(workload.progress().classes[&Class::Deliver].failed, pending);
 }
 
 /// Returns the reads made during the load, and the final read-backs.

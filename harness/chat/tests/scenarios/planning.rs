@@ -39,7 +39,7 @@ fn read(text: &str) -> LoadedScenario {
 #[test]
 fn plan_is_resolved_and_round_trips() {
     let plan = plan(&read(SCENARIO), None, "process").unwrap();
-    assert_eq!((plan.seed, plan.repeat, plan.drain_within_ms), (42, 1, 30_000));
+    assert_eq!((plan.seed, plan.repeat, plan.drain_timeout_ms), (42, 1, 30_000));
     let ids: Vec<&str> = plan.steps.iter().map(|step| step.id.as_str()).collect();
     assert_eq!(ids, ["1-kill", "2-flap", "3-transfer_leader"]);
     assert_eq!(plan.steps[0].at, Start::At { ms: 5000 });

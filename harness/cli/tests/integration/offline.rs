@@ -112,7 +112,7 @@ fn usage_errors_exit_with_2_and_a_hint() {
         (vec!["list", "fault"], "faults"),
         (vec!["explain", "partitoin"], "did you mean `partition`"),
         (vec!["new", "Not A Name"], "lower-case"),
-        (vec!["list", "scenarios", "--folder", "missing"], "--folder"),
+        (vec!["list", "scenarios", "--dir", "missing"], "--dir"),
     ] {
         let result = firedrill(dir.path(), &args);
         assert_eq!(code(&result), 2, "{args:?}");

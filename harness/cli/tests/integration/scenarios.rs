@@ -198,7 +198,7 @@ fn every_outage_number_has_a_source() {
         );
         assert!(
             scenario.scope.as_ref().is_some_and(|claims| !claims.covered.is_empty()),
-            "{path} needs `scope.now`"
+            "{path} needs `scope.covered`"
         );
         let documented = scenario.incident.as_ref();
         assert!(
@@ -229,7 +229,7 @@ fn whatsapp_2014_keeps_its_proportions() {
     // k = 210: 210 minutes become 60 seconds, after 20 seconds of steady state and within 120 seconds in total.
     assert_eq!(plan.steps_end_ms(), 60_000);
     assert_eq!(plan.steady.for_ms, 20_000);
-    let longest = plan.steady.within_ms + plan.steps_end_ms() + plan.settle.within_ms + plan.drain_within_ms;
+    let longest = plan.steady.timeout_ms + plan.steps_end_ms() + plan.settle.timeout_ms + plan.drain_timeout_ms;
     assert!(
         longest <= 115_000,
         "{longest} ms leaves too little of 120 s for startup and analysis"
@@ -250,7 +250,7 @@ fn whatsapp_2014_keeps_its_proportions() {
     assert!((ratio / (639.0 / 12_600.0) - 1.0).abs() < 0.01, "{ratio}");
     // Enough bursts to count as at least five installed faults.
     let flap = plan.steps[0].fault.get::<fault::Flap>().expect("the network flaps");
-    assert!(flap.times >= 5 && flap.off.as_millis() > plan.settle.hold_ms);
+    assert!(flap.times >= 5 && flap.off.as_millis() > plan.settle.stable_for_ms);
 }
 
 #[test]

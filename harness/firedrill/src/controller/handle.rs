@@ -437,7 +437,7 @@ impl RecoveryWatch {
                 .map(|deployment| (deployment.name.clone(), deployment.workload.stats()))
                 .collect(),
             require: run.plan.steady.require.clone(),
-            hold: Duration::from_millis(run.plan.settle.hold_ms),
+            hold: Duration::from_millis(run.plan.settle.stable_for_ms),
         }
     }
 

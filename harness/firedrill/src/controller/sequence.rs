@@ -210,10 +210,10 @@ impl Run {
     /// Waits until the steady-state conditions have held for the planned duration, and returns each system's baseline.
     ///
     /// The `steady` phase begins when the conditions first hold. If they stop holding, the run returns to warm-up, and
-    /// the history counts the incomplete window as warm-up. The whole wait must fit into `within_ms`.
+    /// the history counts the incomplete window as warm-up. The whole wait must fit into `timeout_ms`.
     pub(super) async fn await_steady(&mut self) -> Result<Vec<steady::SystemProgress>, Halt> {
         let steady = self.plan.steady.clone();
-        let deadline = self.clock.now().plus(Duration::from_millis(steady.within_ms));
+        let deadline = self.clock.now().plus(Duration::from_millis(steady.timeout_ms));
         let mut since: Option<Nanos> = None;
         let mut last_violation = String::new();
         loop {
@@ -251,7 +251,7 @@ impl Run {
                 let reason = held.unwrap_or_else(|| unmet.join("; "));
                 self.note(
                     HarnessKind::NotSteady,
-                    format!("steady state was not reached within {} ms: {reason}", steady.within_ms),
+                    format!("steady state was not reached within {} ms: {reason}", steady.timeout_ms),
                 );
                 return Err(Halt::NotSteady);
             }
@@ -262,8 +262,8 @@ impl Run {
     /// replicas and disconnected sessions count as not steady, even if the connected clients succeed.
     async fn settle(&mut self, before: &[steady::SystemProgress]) -> Result<(), Halt> {
         let settle = self.plan.settle;
-        let hold = Duration::from_millis(settle.hold_ms);
-        let deadline = self.clock.now().plus(Duration::from_millis(settle.within_ms));
+        let hold = Duration::from_millis(settle.stable_for_ms);
+        let deadline = self.clock.now().plus(Duration::from_millis(settle.timeout_ms));
         let began = self.clock.now();
         let mut since: Option<Nanos> = None;
         loop {
@@ -290,7 +290,7 @@ impl Run {
                     true => "steady state has not held for long enough".to_owned(),
                     false => unsettled.join("; "),
                 };
-                let text = format!("the workload did not settle within {} ms: {reason}", settle.within_ms);
+                let text = format!("the workload did not settle within {} ms: {reason}", settle.timeout_ms);
                 self.note(HarnessKind::Note, text);
                 return Ok(());
             }
@@ -311,7 +311,7 @@ impl Run {
                 Ok(())
             })
             .await?;
-        let timeout = Duration::from_millis(self.plan.drain_within_ms);
+        let timeout = Duration::from_millis(self.plan.drain_timeout_ms);
         let deadline = self.clock.now().plus(timeout);
         for index in 0..self.deployments.len() {
             loop {

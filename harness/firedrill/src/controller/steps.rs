@@ -104,11 +104,11 @@ impl<'a> StepRunner<'a> {
             match step.at {
                 Start::At { ms } if self.began.plus(Duration::from_millis(ms)) > now.plus(ARM_LEAD_TIME) => break,
                 Start::At { .. } => {}
-                Start::When { event, within_ms } => {
+                Start::When { event, timeout_ms } => {
                     if !self.happened(event) {
-                        if now.since(self.before.0) > Duration::from_millis(within_ms) {
+                        if now.since(self.before.0) > Duration::from_millis(timeout_ms) {
                             let text = format!(
-                                "step {}: `{event:?}` did not occur within {within_ms} ms of the previous step",
+                                "step {}: `{event:?}` did not occur within {timeout_ms} ms of the previous step",
                                 step.id
                             );
                             self.run.note(HarnessKind::NotTriggered, text);
@@ -339,7 +339,7 @@ impl Run {
             .map_err(|error| RunError::Invalid(error.to_string()))?;
         self.channels.injected += 1;
         Ok((
-            format!("hand-{}-{}", self.channels.injected, spec.kind()),
+            format!("manual-{}-{}", self.channels.injected, spec.kind()),
             deployment.engine.clone(),
         ))
     }

@@ -2,22 +2,22 @@
 
 use firedrill_core::base::format_outage_offset;
 
-use super::model::{DocumentedPlan, Plan, Start};
+use super::model::{IncidentPlan, Plan, Start};
 
 /// Returns rows sorted by run time. The columns are the time, the incident milestone and the step.
-pub(super) fn rows(plan: &Plan, incident: &DocumentedPlan) -> Vec<[String; 3]> {
+pub(super) fn rows(plan: &Plan, incident: &IncidentPlan) -> Vec<[String; 3]> {
     let mut rows: Vec<(u64, [String; 3])> = Vec::new();
     for it in &incident.timeline {
-        let row = if it.row.is_empty() {
+        let row = if it.source.is_empty() {
             String::new()
         } else {
-            format!(" {}", it.row)
+            format!(" {}", it.source)
         };
         let milestone = format!(
             "{}: {} [{}{row}]",
             format_outage_offset(it.after_ms),
             it.what,
-            it.is.name()
+            it.confidence.name()
         );
         rows.push((it.run_ms, [super::table::seconds(it.run_ms), milestone, String::new()]));
     }

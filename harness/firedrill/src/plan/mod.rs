@@ -14,8 +14,8 @@ mod table;
 
 pub use error::PlanError;
 pub use model::{
-    ClaimsPlan, DocumentedPlan, ExpectPlan, LimitsPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA,
-    SettlePlan, Start, SteadyPlan, StepPlan, YamlError,
+    ExpectPlan, IncidentPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA, ScopePlan, SettlePlan, Start,
+    SteadyPlan, StepPlan, ValidityPlan, YamlError,
 };
 pub use planner::plan;
 pub use requirements::missing;

@@ -1,4 +1,6 @@
 //! The plan's data types. Fields ending in `_ms` are in milliseconds. Step times count from steady state.
+//!
+//! The plan is stored in the header of a history, so its serialized keys are those of history format version 1.
 
 use firedrill_core::base::{Expr, RngStreams};
 use firedrill_fault::{FaultSpec, Flap, UntilRepaired};
@@ -25,7 +27,8 @@ pub struct Plan {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<String>,
     /// The scenario's description.
-    pub about: String,
+    #[serde(rename = "about")]
+    pub description: String,
     /// The random seed.
     pub seed: u64,
     /// The backend's name.
@@ -41,19 +44,23 @@ pub struct Plan {
     /// The recovery conditions.
     pub settle: SettlePlan,
     /// How long to wait for pending deliveries after the workload stops.
-    pub drain_within_ms: u64,
+    #[serde(rename = "drain_within_ms")]
+    pub drain_timeout_ms: u64,
     /// The checks and budgets.
     pub expect: ExpectPlan,
     /// Load-generator thresholds beyond which the run is inconclusive.
-    pub limits: LimitsPlan,
+    #[serde(rename = "limits")]
+    pub validity: ValidityPlan,
     /// Number of runs, with consecutive seeds. Each run has its own plan.
     pub repeat: u32,
     /// What the scenario models and omits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub claims: Option<ClaimsPlan>,
+    #[serde(rename = "claims")]
+    pub scope: Option<ScopePlan>,
     /// The real incident that the scenario reproduces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub documented: Option<DocumentedPlan>,
+    #[serde(rename = "documented")]
+    pub incident: Option<IncidentPlan>,
     /// The incident's ratios, each preserved or waived.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ratios: Vec<RatioPlan>,
@@ -72,7 +79,8 @@ pub struct SteadyPlan {
     /// How long the conditions must hold continuously.
     pub for_ms: u64,
     /// Timeout for reaching steady state.
-    pub within_ms: u64,
+    #[serde(rename = "within_ms")]
+    pub timeout_ms: u64,
     /// The conditions; at least one.
     pub require: Vec<Expr>,
 }
@@ -108,7 +116,8 @@ pub enum Start {
         /// The event.
         event: WhenEvent,
         /// Timeout for the event.
-        within_ms: u64,
+        #[serde(rename = "within_ms")]
+        timeout_ms: u64,
     },
 }
 
@@ -117,9 +126,11 @@ pub enum Start {
 #[serde(deny_unknown_fields)]
 pub struct SettlePlan {
     /// How long metrics must stay at the baseline.
-    pub hold_ms: u64,
+    #[serde(rename = "hold_ms")]
+    pub stable_for_ms: u64,
     /// Timeout for recovery after the last heal.
-    pub within_ms: u64,
+    #[serde(rename = "within_ms")]
+    pub timeout_ms: u64,
 }
 
 /// The checks and budgets of a run.
@@ -134,7 +145,8 @@ pub struct ExpectPlan {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<Expr>,
     /// The checks to evaluate: `all`, or a list of names.
-    pub promises: CheckSelection,
+    #[serde(rename = "promises")]
+    pub checks: CheckSelection,
     /// Percentage of their operations, 0 to 100, that clients not targeted by any fault may lose beyond their baseline.
     /// Defaults to 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -147,35 +159,39 @@ pub struct ExpectPlan {
     pub exit: Option<u8>,
     /// The checks that a negative scenario must violate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub breaks: Vec<String>,
+    #[serde(rename = "breaks")]
+    pub violates: Vec<String>,
 }
 
 /// Load-generator thresholds beyond which the run is inconclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct LimitsPlan {
+pub struct ValidityPlan {
     /// Maximum p99 lag of the generator behind its schedule.
     pub lag_p99_ms: u64,
     /// Maximum fraction of operations that the generator may shed, 0 to 1.
     pub shed_ratio: f64,
     /// Minimum number of operations per workload in a phase.
-    pub phase_operations: u32,
+    #[serde(rename = "phase_operations")]
+    pub min_operations: u32,
 }
 
 /// What the scenario models and omits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ClaimsPlan {
+pub struct ScopePlan {
     /// Aspects of the incident that are covered.
-    pub now: Vec<String>,
+    #[serde(rename = "now")]
+    pub covered: Vec<String>,
     /// Aspects of the incident that are not covered yet.
-    pub later: Vec<String>,
+    #[serde(rename = "later")]
+    pub not_covered: Vec<String>,
 }
 
 /// The real incident that a scenario reproduces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct DocumentedPlan {
+pub struct IncidentPlan {
     /// What failed.
     pub event: String,
     /// The date, as year-month-day.
@@ -185,9 +201,11 @@ pub struct DocumentedPlan {
     /// The failure mechanism.
     pub mechanism: String,
     /// Confidence in the mechanism.
-    pub is: Provenance,
+    #[serde(rename = "is")]
+    pub confidence: Provenance,
     /// The time compression factor.
-    pub k: u32,
+    #[serde(rename = "k")]
+    pub time_scale: u32,
     /// Links to the sources.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<String>,
@@ -206,9 +224,11 @@ pub struct MilestonePlan {
     /// What happened.
     pub what: String,
     /// Confidence in this entry.
-    pub is: Provenance,
+    #[serde(rename = "is")]
+    pub confidence: Provenance,
     /// The cited source, or empty if none is cited.
-    pub row: String,
+    #[serde(rename = "row")]
+    pub source: String,
 }
 
 /// One ratio of the real incident.
@@ -232,9 +252,11 @@ pub struct ProvenancePlan {
     /// The path of the value in the scenario file.
     pub of: String,
     /// Confidence in the value.
-    pub is: Provenance,
+    #[serde(rename = "is")]
+    pub confidence: Provenance,
     /// The cited source, or empty if none is cited.
-    pub row: String,
+    #[serde(rename = "row")]
+    pub source: String,
     /// How the value is derived.
     pub note: String,
 }
@@ -259,7 +281,7 @@ impl Plan {
         for step in &self.steps {
             now = match step.at {
                 Start::At { ms } => now.max(ms),
-                Start::When { within_ms, .. } => now.saturating_add(within_ms),
+                Start::When { timeout_ms, .. } => now.saturating_add(timeout_ms),
             };
             end = end.max(now.saturating_add(step.duration_ms()));
         }

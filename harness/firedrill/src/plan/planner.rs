@@ -14,8 +14,8 @@ use firedrill_workload::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSp
 use super::{
     error::PlanError,
     model::{
-        ClaimsPlan, DocumentedPlan, ExpectPlan, LimitsPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA,
-        SettlePlan, Start, SteadyPlan, StepPlan,
+        ExpectPlan, IncidentPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA, ScopePlan, SettlePlan, Start,
+        SteadyPlan, StepPlan, ValidityPlan,
     },
     systems::{build_system, systems},
 };
@@ -51,7 +51,7 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
         scenario: scenario.name.to_string(),
         path: loaded.path.clone(),
         profile: scenario.profile.clone(),
-        about: scenario.description.trim().to_owned(),
+        description: scenario.description.trim().to_owned(),
         seed: seed.or(scenario.seed).unwrap_or(1),
         backend: backend.name.to_owned(),
         systems,
@@ -62,36 +62,36 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
             .collect::<Result<_, _>>()?,
         steady: SteadyPlan {
             for_ms: scenario.steady_state.lasts.as_millis(),
-            within_ms: scenario.steady_state.timeout.as_millis(),
+            timeout_ms: scenario.steady_state.timeout.as_millis(),
             require: steady_conditions(scenario)?,
         },
         steps,
         settle: SettlePlan {
-            hold_ms: scenario.settle.stable_for.as_millis(),
-            within_ms: scenario.settle.timeout.as_millis(),
+            stable_for_ms: scenario.settle.stable_for.as_millis(),
+            timeout_ms: scenario.settle.timeout.as_millis(),
         },
-        drain_within_ms: scenario.drain_timeout.as_millis(),
+        drain_timeout_ms: scenario.drain_timeout.as_millis(),
         expect: ExpectPlan {
             recovery: scenario.expect.recovery.clone(),
             slo: scenario.expect.slo.clone(),
             operations: scenario.expect.operations.clone(),
-            promises: scenario.expect.checks.clone(),
+            checks: scenario.expect.checks.clone(),
             bystander_loss_percent: scenario.expect.bystander_loss_percent,
             standby_nodes: scenario.expect.standby_nodes.clone(),
             exit: scenario.expect.exit,
-            breaks: scenario.expect.violates.clone(),
+            violates: scenario.expect.violates.clone(),
         },
-        limits: LimitsPlan {
+        validity: ValidityPlan {
             lag_p99_ms: scenario.validity.lag_p99.as_millis(),
             shed_ratio: scenario.validity.shed_percent / 100.0,
-            phase_operations: scenario.validity.min_operations,
+            min_operations: scenario.validity.min_operations,
         },
         repeat: scenario.repeat,
-        claims: scenario.scope.as_ref().map(|claims| ClaimsPlan {
-            now: claims.covered.clone(),
-            later: claims.not_covered.clone(),
+        scope: scenario.scope.as_ref().map(|scope| ScopePlan {
+            covered: scope.covered.clone(),
+            not_covered: scope.not_covered.clone(),
         }),
-        documented: scenario.incident.as_ref().map(documented),
+        incident: scenario.incident.as_ref().map(incident),
         ratios: ratios(scenario),
         provenance: provenance(scenario),
         command: None,
@@ -138,7 +138,7 @@ fn plan_step(
         (Some(at), _) => Start::At { ms: at.as_millis() },
         (None, Some(when)) => Start::When {
             event: when.event,
-            within_ms: when.timeout.as_millis(),
+            timeout_ms: when.timeout.as_millis(),
         },
         (None, None) => return Err(PlanError::Invalid(format!("step `{id}` needs a time; add `at: 5s`"))),
     };
@@ -272,14 +272,14 @@ fn steady_conditions(scenario: &Scenario) -> Result<Vec<Expr>, PlanError> {
     Ok(conditions)
 }
 
-fn documented(incident: &Incident) -> DocumentedPlan {
-    DocumentedPlan {
+fn incident(incident: &Incident) -> IncidentPlan {
+    IncidentPlan {
         event: incident.event.clone(),
         date: incident.date.clone(),
         lasted: incident.lasted.clone(),
         mechanism: incident.mechanism.clone(),
-        is: incident.confidence,
-        k: incident.time_scale,
+        confidence: incident.confidence,
+        time_scale: incident.time_scale,
         links: incident.links.clone(),
         timeline: incident
             .timeline
@@ -288,8 +288,8 @@ fn documented(incident: &Incident) -> DocumentedPlan {
                 after_ms: it.after.as_millis(),
                 run_ms: incident.compressed_ms(it),
                 what: it.what.clone(),
-                is: it.confidence,
-                row: it.source.clone().unwrap_or_default(),
+                confidence: it.confidence,
+                source: it.source.clone().unwrap_or_default(),
             })
             .collect(),
     }
@@ -326,8 +326,8 @@ fn provenance(scenario: &Scenario) -> Vec<ProvenancePlan> {
         .flat_map(|entry| {
             entry.of.iter().map(|of| ProvenancePlan {
                 of: of.clone(),
-                is: entry.confidence,
-                row: entry.source.clone().unwrap_or_default(),
+                confidence: entry.confidence,
+                source: entry.source.clone().unwrap_or_default(),
                 note: entry.note.clone(),
             })
         })

@@ -109,7 +109,7 @@ fn command(system: &SystemEntry, path: &str) -> CommandSpec {
         ready,
         disk: system.disk.map(|disk| match disk {
             DiskEntry::Volatile => DiskKind::Volatile,
-            DiskEntry::IgnoreFsync => DiskKind::Lying,
+            DiskEntry::IgnoreFsync => DiskKind::IgnoreFsync,
         }),
         tls: system.tls.as_ref().map(|tls| TlsSpec {
             ca: tls.ca.as_ref().map(|file| Path::new(path).with_file_name(file)),

@@ -32,7 +32,7 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
         plan.backend,
         plan.repeat
     )?;
-    writeln!(out, "{}\n", plan.about)?;
+    writeln!(out, "{}\n", plan.description)?;
     let systems: Vec<[String; 2]> = plan
         .systems
         .iter()
@@ -46,23 +46,29 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
         .collect();
     rows(out, "load", &loads)?;
     rows(out, "timeline", &timeline(plan))?;
-    if let Some(event) = &plan.documented {
+    if let Some(event) = &plan.incident {
         let of = [
             ["what".to_owned(), event.event.clone()],
             ["when".to_owned(), event.date.clone()],
             ["duration".to_owned(), event.lasted.clone()],
-            ["why".to_owned(), format!("{} [{}]", event.mechanism, event.is.name())],
+            [
+                "why".to_owned(),
+                format!("{} [{}]", event.mechanism, event.confidence.name()),
+            ],
         ];
         let links = event.links.iter().map(|link| ["source".to_owned(), link.clone()]);
         let of: Vec<[String; 2]> = of.into_iter().chain(links).collect();
         rows(out, "incident", &of)?;
-        let title = format!("incident timeline and scenario steps (k = {})", event.k);
+        let title = format!("incident timeline and scenario steps (k = {})", event.time_scale);
         rows(out, &title, &incident_timeline::rows(plan, event))?;
     }
     rows(out, "expected", &expected(plan))?;
-    if let Some(claims) = &plan.claims {
-        let now = claims.now.iter().map(|text| ["covered".to_owned(), text.clone()]);
-        let later = claims.later.iter().map(|text| ["not covered".to_owned(), text.clone()]);
+    if let Some(scope) = &plan.scope {
+        let now = scope.covered.iter().map(|text| ["covered".to_owned(), text.clone()]);
+        let later = scope
+            .not_covered
+            .iter()
+            .map(|text| ["not covered".to_owned(), text.clone()]);
         rows(out, "scope", &now.chain(later).collect::<Vec<_>>())?;
     }
     let ratios: Vec<[String; 4]> = plan
@@ -85,8 +91,8 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
         .map(|entry| {
             [
                 entry.of.clone(),
-                entry.is.name().to_owned(),
-                entry.row.clone(),
+                entry.confidence.name().to_owned(),
+                entry.source.clone(),
                 entry.note.clone(),
             ]
         })
@@ -126,7 +132,7 @@ fn system_text(system: &SystemSpec) -> String {
             let disk = match spec.disk {
                 None => "",
                 Some(DiskKind::Volatile) => ", disks that lose unsynced writes",
-                Some(DiskKind::Lying) => ", disks that IGNORE fsync",
+                Some(DiskKind::IgnoreFsync) => ", disks that IGNORE fsync",
             };
             let nodes = spec.nodes.len();
             if let Some(file) = &spec.compose {
@@ -194,18 +200,18 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
             "{} for {}, timeout {}",
             conditions.join(" and "),
             seconds(plan.steady.for_ms),
-            seconds(plan.steady.within_ms)
+            seconds(plan.steady.timeout_ms)
         ),
     ]];
     for step in &plan.steps {
         let when = match step.at {
             Start::At { ms } => seconds(ms),
-            Start::When { event, within_ms } => {
+            Start::When { event, timeout_ms } => {
                 let event = match event {
                     WhenEvent::LeaderElected => "a leader is elected",
                     WhenEvent::Steady => "the load is steady",
                 };
-                format!("when {event}, within {}", seconds(within_ms))
+                format!("when {event}, within {}", seconds(timeout_ms))
             }
         };
         // A fault serializes as a map with one entry. Show its value as compact JSON.
@@ -237,8 +243,8 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
         "settle".to_owned(),
         format!(
             "steady again for {}, timeout {}",
-            seconds(plan.settle.hold_ms),
-            seconds(plan.settle.within_ms)
+            seconds(plan.settle.stable_for_ms),
+            seconds(plan.settle.timeout_ms)
         ),
     ]);
     rows.push([
@@ -246,7 +252,7 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
         "drain".to_owned(),
         format!(
             "the load stops; wait up to {} for pending deliveries",
-            seconds(plan.drain_within_ms)
+            seconds(plan.drain_timeout_ms)
         ),
     ]);
     rows.push([
@@ -273,12 +279,12 @@ fn expected(plan: &Plan) -> Vec<[String; 2]> {
         .operations
         .iter()
         .map(|expr| ["operations".to_owned(), expr.text.clone()]);
-    let checks = match &plan.expect.promises {
+    let checks = match &plan.expect.checks {
         CheckSelection::All => "all".to_owned(),
         CheckSelection::Listed(names) => names.join(", "),
     };
     let expected_failure = plan.expect.exit.map(|code| {
-        let violated = plan.expect.breaks.join(" and ");
+        let violated = plan.expect.violates.join(" and ");
         let violated = if violated.is_empty() {
             String::new()
         } else {

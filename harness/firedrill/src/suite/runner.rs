@@ -53,7 +53,7 @@ pub(super) fn run_scenario(name: &str, file: &Path, backend: &str, tries: u32) -
         // The test runner has not ended the line with the test's name yet.
         let log = |message: String| eprintln!("\n{name}: {message}");
         let run = run_until_conclusive(tries, run_once, log)?;
-        run.check(plan.expect.exit, &plan.expect.breaks)?;
+        run.check(plan.expect.exit, &plan.expect.violates)?;
         run.remove_dir(log);
     }
     Ok(())

@@ -101,7 +101,7 @@ pub(super) fn spec(system: &MessagingEntry, common: &SystemEntry, name: &str, sc
         zones: common.zones.iter().flatten().map(ToString::to_string).collect(),
         shards: system.shards.unwrap_or(SHARDS),
         login_per_s: system.login_limit.map(|rate| rate.per_s()),
-        plant: system.inject_bug.as_ref().map(ToString::to_string),
+        inject_bug: system.inject_bug.as_ref().map(ToString::to_string),
         gateways: system
             .gateways
             .map(|per_zone| gateways(system, per_zone, guests(scenario, name))),
@@ -112,7 +112,7 @@ pub(super) fn spec(system: &MessagingEntry, common: &SystemEntry, name: &str, sc
             .flatten()
             .map(|(zone, capacity)| (zone.clone(), truncate_rate(capacity.per_s())))
             .collect(),
-        home_in_zone: system.zone_affinity.unwrap_or(false),
+        zone_affinity: system.zone_affinity.unwrap_or(false),
         cohorts: system
             .cohorts
             .iter()
@@ -126,7 +126,7 @@ pub(super) fn spec(system: &MessagingEntry, common: &SystemEntry, name: &str, sc
         replicas: system.replicas,
         spares: system.spares.unwrap_or(0),
         status_page: system.status_page.as_ref().map(|page| StatusPageSpec {
-            backlog_calm: page.backlog_threshold.unwrap_or(BACKLOG_THRESHOLD),
+            backlog_threshold: page.backlog_threshold.unwrap_or(BACKLOG_THRESHOLD),
         }),
         verification: system.verification.as_ref().map(|it| VerificationSpec {
             delay_ms: it.delay.map_or(0, firedrill_core::base::HumanDuration::as_millis),
@@ -162,7 +162,7 @@ pub(in crate::system) fn describe(spec: &MessagingSpec) -> String {
     for (zone, capacity) in &spec.capacity_by_zone {
         text += &format!(", {capacity} sends/s per node in {zone}");
     }
-    if spec.home_in_zone {
+    if spec.zone_affinity {
         text += ", zone affinity";
     }
     for cohort in &spec.cohorts {
@@ -194,8 +194,8 @@ pub(in crate::system) fn describe(spec: &MessagingSpec) -> String {
             text += &format!(", users readmitted over {ms} ms after an outage");
         }
     }
-    if let Some(plant) = &spec.plant {
-        text += &format!(", INJECTED BUG {plant}");
+    if let Some(inject_bug) = &spec.inject_bug {
+        text += &format!(", INJECTED BUG {inject_bug}");
     }
     text
 }

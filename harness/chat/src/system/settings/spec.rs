@@ -20,7 +20,8 @@ pub struct MessagingSpec {
     /// Login rate limit per second for the whole service, divided among the nodes. `None` means unlimited.
     pub login_per_s: Option<f64>,
     /// Names of injected bugs, separated by `+`.
-    pub plant: Option<String>,
+    #[serde(rename = "plant")]
+    pub inject_bug: Option<String>,
     /// Gateway settings, if clients connect through gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateways: Option<GatewaysSpec>,
@@ -50,7 +51,8 @@ pub struct MessagingSpec {
     pub capacity_by_zone: BTreeMap<String, u32>,
     /// Whether each zone's clients have their accounts and conversations on shards led from that zone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub home_in_zone: bool,
+    #[serde(rename = "home_in_zone")]
+    pub zone_affinity: bool,
     /// Additional node settings, keyed as in the node configuration.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
@@ -83,7 +85,8 @@ pub struct CohortSpec {
 #[serde(deny_unknown_fields)]
 pub struct StatusPageSpec {
     /// Largest number of undelivered entries that the page still treats as healthy.
-    pub backlog_calm: u64,
+    #[serde(rename = "backlog_calm")]
+    pub backlog_threshold: u64,
 }
 
 /// Sign-up verification with a code that an external provider sends to the phone.

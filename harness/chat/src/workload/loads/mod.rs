@@ -106,7 +106,7 @@ impl LoadSettings for SignUpEntry {
         let sign_up = SignUpSpec {
             again_percent: self.again_percent,
             at_once_percent: self.at_once_percent,
-            refugees: self.spillover.as_ref().map(|it| SpilloverSpec {
+            spillover: self.spillover.as_ref().map(|it| SpilloverSpec {
                 of: it.of.clone(),
                 after_ms: it.after.as_millis(),
                 return_percent: it.return_percent,
@@ -124,7 +124,7 @@ impl LoadSettings for SignUpEntry {
             "{} % already registered numbers, {} % concurrent duplicates",
             sign_up.again_percent, sign_up.at_once_percent
         );
-        if let Some(it) = &sign_up.refugees {
+        if let Some(it) = &sign_up.spillover {
             text += &format!(
                 ", plus users of {} whose requests fail for {} ms, of whom {} % return",
                 it.of, it.after_ms, it.return_percent

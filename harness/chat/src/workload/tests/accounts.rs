@@ -75,7 +75,7 @@ pub(super) fn sign_up_load() -> LoadSpec {
         settings: ActivitySpec::SignUp(SignUpSpec {
             again_percent: 30,
             at_once_percent: 30,
-            refugees: None,
+            spillover: None,
         })
         .to_settings(),
         ..load()

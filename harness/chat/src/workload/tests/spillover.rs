@@ -31,7 +31,7 @@ async fn unserved_users_spill_over_once_and_some_return() {
         system: "t".to_owned(),
         schedule: ScheduleSpec::Constant { per_s: 5.0 },
         settings: ActivitySpec::SignUp(SignUpSpec {
-            refugees: Some(SpilloverSpec {
+            spillover: Some(SpilloverSpec {
                 of: "w".to_owned(),
                 after_ms: AFTER_MS,
                 return_percent: 50,
@@ -177,7 +177,7 @@ async fn unserved_users_of_another_kind_of_system_leave_after_timeout_and_stop_s
         system: "t".to_owned(),
         class: class::SIGN_UP,
         settings: ActivitySpec::SignUp(SignUpSpec {
-            refugees: Some(SpilloverSpec {
+            spillover: Some(SpilloverSpec {
                 of: "w".to_owned(),
                 after_ms: 1500,
                 return_percent: 0,
