@@ -293,7 +293,7 @@ impl Run {
             .map_err(|error| RunError::Invalid(error.to_string()))?;
         self.channels.injected += 1;
         Ok((
-            format!("hand-{}-{}", self.channels.injected, spec.kind()),
+            format!("manual-{}-{}", self.channels.injected, spec.kind()),
             deployment.engine.clone(),
         ))
     }
