@@ -66,6 +66,14 @@ async fn wait_for_phase(cluster: &Cluster, node: u64, phase: BackupPhase) -> Bac
         .await
 }
 
+/// Takes a backup on `node` and waits until it has finished.
+async fn take_backup(cluster: &Cluster, node: u64, id: &str) {
+    request_backup(cluster, node, BackupAction::BackupStart, id, false)
+        .await
+        .unwrap();
+    wait_for_phase(cluster, node, BackupPhase::Finished).await;
+}
+
 pub(super) async fn finished(cluster: &Cluster, node: u64) {
     wait_for_phase(cluster, node, BackupPhase::Finished).await;
 }
@@ -227,10 +235,7 @@ async fn restore_keeps_writes_acked_before_backup() {
 async fn each_restore_starts_a_new_generation() {
     let cluster = Cluster::start(3, 1, |_| {});
     let a = cluster.new_user("15550001").await;
-    request_backup(&cluster, 2, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap();
-    wait_for_phase(&cluster, 2, BackupPhase::Finished).await;
+    take_backup(&cluster, 2, "one").await;
     let share = share(&cluster, 2, "one");
     // This account is lost with the cluster, but devices may remember its id.
     let lost = cluster.new_user("15550002").await.user;
@@ -265,10 +270,7 @@ async fn each_restore_starts_a_new_generation() {
 async fn router_treats_restored_map_as_newer() {
     let cluster = Cluster::start(4, 1, |config| config.everywhere_up_to = 0);
     cluster.leader(0).await;
-    request_backup(&cluster, 1, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap();
-    wait_for_phase(&cluster, 1, BackupPhase::Finished).await;
+    take_backup(&cluster, 1, "one").await;
     // Move replicas after the backup. Each move adds two epochs.
     for (from, to) in [(3, 4), (4, 3), (3, 4)] {
         let request = MoveReplicaRequest {
@@ -478,10 +480,7 @@ async fn bad_backup_is_refused_and_leaves_no_identity() {
     let cluster = Cluster::start(1, SHARDS, |_| {});
     let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
     cluster.send(&a, &b, 1).await;
-    request_backup(&cluster, 1, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap();
-    wait_for_phase(&cluster, 1, BackupPhase::Finished).await;
+    take_backup(&cluster, 1, "one").await;
     let config = cluster.configs[&1].clone();
     let intact = || share(&cluster, 1, "one");
     let refused = async |config: &NodeConfig, from: &SimDisk| {
@@ -540,10 +539,7 @@ async fn restore_can_be_retried_after_power_loss() {
     for id in 1..=5 {
         cluster.send(&a, &b, id).await;
     }
-    request_backup(&cluster, 1, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap();
-    wait_for_phase(&cluster, 1, BackupPhase::Finished).await;
+    take_backup(&cluster, 1, "one").await;
     let (config, from) = (cluster.configs[&1].clone(), share(&cluster, 1, "one"));
     let (mut cut, mut intact) = (0, 0);
     for calls in (1..400).step_by(7) {
@@ -607,10 +603,7 @@ async fn interrupted_backup_can_be_retaken_with_same_id() {
         .await
         .unwrap();
     assert_eq!(aborted.phase(), BackupPhase::Failed);
-    request_backup(&cluster, 1, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap();
-    wait_for_phase(&cluster, 1, BackupPhase::Finished).await;
+    take_backup(&cluster, 1, "one").await;
     // A finished backup is never overwritten, even after a restart.
     cluster.crash(1, true);
     cluster.start_node(1);
@@ -680,10 +673,7 @@ async fn backup_check_detects_damage_and_predicts_the_cut() {
     for id in 1..=20 {
         cluster.send(&a, &b, id).await;
     }
-    request_backup(&cluster, 1, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap();
-    wait_for_phase(&cluster, 1, BackupPhase::Finished).await;
+    take_backup(&cluster, 1, "one").await;
     let intact = share(&cluster, 1, "one");
     let checked = backup::check(&[(&intact, "")]).unwrap();
     assert_eq!(checked.files, 2 * u64::from(SHARDS));

@@ -206,6 +206,21 @@ pub(super) async fn send_while_slots_move(
     moving
 }
 
+/// Sends until migration `id` is done. Client ids continue from 1; returns the last one.
+async fn send_until_done(cluster: &Cluster, epoch: &mut u64, pairs: &[(TestUser, TestUser)], id: u64) -> u64 {
+    let mut n = 1;
+    while migration(cluster, id)
+        .await
+        .is_none_or(|it| it.phase() != OperationPhase::Done)
+    {
+        n += 1;
+        send_all(cluster, epoch, pairs, n).await;
+        cluster.clock.sleep(Duration::from_millis(5)).await;
+        assert!(n < 2000, "{:?}", migration(cluster, id).await);
+    }
+    n
+}
+
 #[tokio::test(start_paused = true)]
 async fn drain_empties_node_without_failing_sends() {
     let cluster = Cluster::start(6, 4, zoned);
@@ -225,16 +240,7 @@ async fn drain_empties_node_without_failing_sends() {
         id,
         "repeating the request is idempotent"
     );
-    let mut n = 1;
-    while migration(&cluster, id)
-        .await
-        .is_none_or(|it| it.phase() != OperationPhase::Done)
-    {
-        n += 1;
-        send_all(&cluster, &mut epoch, &pairs, n).await;
-        cluster.clock.sleep(Duration::from_millis(5)).await;
-        assert!(n < 2000, "{:?}", migration(&cluster, id).await);
-    }
+    let n = send_until_done(&cluster, &mut epoch, &pairs, id).await;
     let ended = done(&cluster, id).await;
     assert_eq!(ended.items_done, planned.len() as u64);
     assert_eq!(ended.items_total, ended.items_done);
@@ -484,16 +490,7 @@ async fn leaders_move_and_spread_without_failing_sends() {
     let planned = plan(&cluster, Goal::SpreadLeaders(SpreadLeaders {})).await.unwrap();
     assert_eq!(planned.len(), 4, "{planned:?}");
     let id = start(&cluster, Goal::SpreadLeaders(SpreadLeaders {})).await;
-    let mut n = 1;
-    while migration(&cluster, id)
-        .await
-        .is_none_or(|it| it.phase() != OperationPhase::Done)
-    {
-        n += 1;
-        send_all(&cluster, &mut epoch, &pairs, n).await;
-        cluster.clock.sleep(Duration::from_millis(5)).await;
-        assert!(n < 2000, "{:?}", migration(&cluster, id).await);
-    }
+    send_until_done(&cluster, &mut epoch, &pairs, id).await;
     assert_eq!(migration(&cluster, id).await.unwrap().items_done, 4);
     for node in 1..=3 {
         assert_eq!(held_and_led(&cluster, node).await.1, 2, "node {node}");
@@ -516,16 +513,7 @@ async fn shards_move_with_all_their_replicas() {
     });
     assert_eq!(plan(&cluster, goal.clone()).await.unwrap().len(), 3);
     let id = start(&cluster, goal.clone()).await;
-    let mut n = 1;
-    while migration(&cluster, id)
-        .await
-        .is_none_or(|it| it.phase() != OperationPhase::Done)
-    {
-        n += 1;
-        send_all(&cluster, &mut epoch, &pairs, n).await;
-        cluster.clock.sleep(Duration::from_millis(5)).await;
-        assert!(n < 2000, "{:?}", migration(&cluster, id).await);
-    }
+    let n = send_until_done(&cluster, &mut epoch, &pairs, id).await;
     assert_eq!(migration(&cluster, id).await.unwrap().items_done, 3);
     let routes = cluster
         .call(async |node| node.routes(RoutesRequest {}, default_call()).await)

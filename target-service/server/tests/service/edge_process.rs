@@ -1,49 +1,17 @@
 //! Tests the output, shutdown and exit codes of the gateway, discovery and status page processes.
 
-use std::{
-    fs,
-    io::{BufRead as _, BufReader, Read as _},
-    path::Path,
-    process::{Child, Command, Stdio},
-};
+use std::{fs, path::Path, process::Command};
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::sys::signal::{Signal, kill};
 
-/// A child process that is killed on drop.
-struct Running(Child);
+use crate::program::{PROGRAM, Running};
 
-impl Running {
-    fn start(dir: &Path, role: &str, text: &str) -> Self {
-        let file = dir.join(format!("{role}.toml"));
-        fs::write(&file, text).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_target-service"));
-        command.arg(role).arg("--config").arg(file);
-        Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
-    }
-
-    fn line(&mut self) -> String {
-        let mut line = String::new();
-        BufReader::new(self.0.stdout.as_mut().unwrap())
-            .read_line(&mut line)
-            .unwrap();
-        line
-    }
-
-    fn end(mut self) -> (Option<i32>, String) {
-        let mut log_output = String::new();
-        self.0.stderr.take().unwrap().read_to_string(&mut log_output).unwrap();
-        (self.0.wait().unwrap().code(), log_output)
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn start(dir: &Path, role: &str, text: &str) -> Running {
+    let file = dir.join(format!("{role}.toml"));
+    fs::write(&file, text).unwrap();
+    let mut command = Command::new(PROGRAM);
+    command.arg(role).arg("--config").arg(file);
+    Running::start(&mut command)
 }
 
 const GATEWAY: &str = "name = \"gw\"\nclient_listen = \"127.0.0.1:0\"\npeer_listen = \"127.0.0.1:0\"\n\
@@ -58,10 +26,10 @@ fn each_role_prints_ready_and_stops_on_sigterm() {
         ("gateway", GATEWAY, "ready client=127.0.0.1:"),
         ("status-page", page, "ready listen=127.0.0.1:"),
     ] {
-        let mut running = Running::start(dir.path(), role, text);
+        let mut running = start(dir.path(), role, text);
         let line = running.line();
         assert!(line.starts_with(ready), "{role}: {line:?}");
-        kill(Pid::from_raw(running.0.id().try_into().unwrap()), Signal::SIGTERM).unwrap();
+        kill(running.pid(), Signal::SIGTERM).unwrap();
         let (code, log_output) = running.end();
         assert_eq!(code, Some(0), "{role}: {log_output}");
     }
@@ -111,7 +79,7 @@ fn invalid_config_exits_2_and_names_key_and_file() {
             "supports only false-all-clear",
         ),
     ] {
-        let (code, log_output) = Running::start(dir.path(), role, &text).end();
+        let (code, log_output) = start(dir.path(), role, &text).end();
         assert_eq!(code, Some(2), "{role}: {log_output}");
         assert!(
             log_output.contains(expected) && log_output.contains(&format!("{role}.toml")),

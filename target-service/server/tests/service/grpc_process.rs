@@ -1,20 +1,11 @@
 //! Tests the output, shutdown and exit codes of the node process.
 
-use std::{
-    fs,
-    io::{BufRead as _, BufReader, Read as _},
-    net::TcpListener,
-    path::Path,
-    process::{Child, Command, Stdio},
-};
+use std::{fs, io::Read as _, net::TcpListener, path::Path, process::Command};
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use nix::sys::signal::{Signal, kill};
 use target_service::client::{ChannelOptions, Channels, Client};
 
-use crate::program::{PROGRAM, free_address};
+use crate::program::{PROGRAM, Running, free_address};
 
 /// Writes the config of a single-node cluster and returns its path.
 fn config(dir: &Path, client: &str) -> String {
@@ -27,40 +18,6 @@ fn config(dir: &Path, client: &str) -> String {
     );
     fs::write(&file, text).unwrap();
     file.to_str().unwrap().to_owned()
-}
-
-/// A child process that is killed on drop.
-struct Running(Child);
-
-impl Running {
-    fn start(command: &mut Command) -> Self {
-        Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
-    }
-
-    fn line(&mut self) -> String {
-        let mut line = String::new();
-        BufReader::new(self.0.stdout.as_mut().unwrap())
-            .read_line(&mut line)
-            .unwrap();
-        line
-    }
-
-    fn pid(&self) -> Pid {
-        Pid::from_raw(self.0.id().try_into().unwrap())
-    }
-
-    fn end(&mut self) -> (Option<i32>, String) {
-        let mut log_output = String::new();
-        self.0.stderr.take().unwrap().read_to_string(&mut log_output).unwrap();
-        (self.0.wait().unwrap().code(), log_output)
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 fn run_to_exit(args: &[&str]) -> (Option<i32>, String) {

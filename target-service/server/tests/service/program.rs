@@ -1,10 +1,12 @@
 //! Runs the service's executable.
 
 use std::{
-    io::{BufRead as _, BufReader},
+    io::{BufRead as _, BufReader, Read as _},
     net::TcpListener,
     process::{Child, Command, Output, Stdio},
 };
+
+use nix::unistd::Pid;
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_target-service");
 
@@ -14,20 +16,39 @@ pub(crate) fn free_address() -> String {
 }
 
 /// A child process that is killed on drop.
-pub(crate) struct Running(Child);
+pub(crate) struct Running(pub(crate) Child);
 
 impl Running {
+    pub(crate) fn start(command: &mut Command) -> Self {
+        Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+    }
+
+    pub(crate) fn line(&mut self) -> String {
+        let mut line = String::new();
+        BufReader::new(self.0.stdout.as_mut().unwrap())
+            .read_line(&mut line)
+            .unwrap();
+        line
+    }
+
+    pub(crate) fn pid(&self) -> Pid {
+        Pid::from_raw(self.0.id().try_into().unwrap())
+    }
+
+    pub(crate) fn end(&mut self) -> (Option<i32>, String) {
+        let mut log_output = String::new();
+        self.0.stderr.take().unwrap().read_to_string(&mut log_output).unwrap();
+        (self.0.wait().unwrap().code(), log_output)
+    }
+
     /// Starts a node and waits until it is ready.
     pub(crate) fn node(config: &str, extra_args: &[&str]) -> Self {
         let mut command = Command::new(PROGRAM);
         command.args(["--config", config]).args(extra_args);
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.as_mut().unwrap())
-            .read_line(&mut line)
-            .unwrap();
+        let mut node = Self(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+        let line = node.line();
         assert!(line.starts_with("ready"), "{line:?}");
-        Self(child)
+        node
     }
 }
 
