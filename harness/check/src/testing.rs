@@ -35,3 +35,17 @@ pub fn assert_verdicts(
         "expected {verdict:?} with an explanation: {missed:#?}"
     );
 }
+
+/// Asserts that each check passed, or was not exercised and says why. Returns the names of the latter.
+#[track_caller]
+pub fn assert_passed<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<&'static str> {
+    let mut not_exercised = Vec::new();
+    for finding in findings {
+        match (finding.verdict, &finding.reason) {
+            (Verdict::Pass, None) => {}
+            (Verdict::NotExercised, Some(_)) => not_exercised.push(finding.name),
+            _ => panic!("{finding:?}"),
+        }
+    }
+    not_exercised
+}

@@ -23,7 +23,7 @@ use proptest::prelude::*;
 
 use crate::{
     Finding, Verdict, all, evaluate,
-    testing::{Mutation, assert_verdicts},
+    testing::{Mutation, assert_passed, assert_verdicts},
 };
 
 fn findings(script: &Script, events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
@@ -120,18 +120,7 @@ fn renumber_streams(events: &mut [Event]) {
 fn valid_history_passes_all_exercised_checks() {
     let script = script();
     let found = findings(&script, script.events());
-    for finding in found.values() {
-        assert!(
-            matches!(finding.verdict, Verdict::Pass | Verdict::NotExercised),
-            "{finding:?}"
-        );
-        assert_eq!(finding.verdict == Verdict::NotExercised, finding.reason.is_some());
-    }
-    let not_exercised: Vec<_> = found
-        .values()
-        .filter(|f| f.verdict == Verdict::NotExercised)
-        .map(|f| f.name)
-        .collect();
+    let not_exercised = assert_passed(found.values());
     assert_eq!(
         not_exercised,
         [

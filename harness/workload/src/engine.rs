@@ -430,20 +430,14 @@ fn is_served<A>(result: &Result<A, CallFailure>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::{FORMAT, Header};
+    use firedrill_core::history::Header;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn hanging_operation_counts_until_cancelled() {
         let clock = RunClock::start_virtual();
-        let recorder = Recorder::in_memory(Header {
-            format: FORMAT.to_owned(),
-            plan: serde_json::Value::Null,
-            started: String::new(),
-            versions: BTreeMap::new(),
-            registered_checks: Vec::new(),
-        });
+        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
         let engine = Engine::new("main", 1, recorder, clock, RngStreams::new(1));
         let intent = Intent {
             id: 1,

@@ -85,9 +85,8 @@ fn stall_event(due: Nanos, now: Nanos) -> Option<Event> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
 
-    use firedrill_core::history::{FORMAT, Header};
+    use firedrill_core::history::Header;
 
     use super::*;
 
@@ -109,13 +108,7 @@ mod tests {
 
     #[test]
     fn thread_exits_on_drop() {
-        let recorder = Recorder::in_memory(Header {
-            format: FORMAT.to_owned(),
-            plan: serde_json::Value::Null,
-            started: String::new(),
-            versions: BTreeMap::new(),
-            registered_checks: Vec::new(),
-        });
+        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
         let watch = StallWatch::start(recorder, RunClock::start()).expect("a thread");
         let stopped = Arc::clone(&watch.stop);
         drop(watch);

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
+use firedrill_core::base::lock;
 use nix::errno::Errno;
 
 use super::volatile::{Unsynced, Volatile};
@@ -40,7 +41,7 @@ impl Disk {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Runs an operation on the disk. Blocks while the power is failing, and returns `EIO` once it is off.

@@ -7,13 +7,14 @@ use std::{
     io,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
         mpsc::SyncSender,
     },
     time::{Duration, SystemTime},
 };
 
+use firedrill_core::base::lock;
 use fuser::{
     BsdFileFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig, LockOwner,
     OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
@@ -94,10 +95,6 @@ impl Server {
             handles: AtomicU64::new(1),
             end,
         }
-    }
-
-    fn listings(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<Entry>>> {
-        self.listings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs `operation`, then syncs the backing file that it returns. The sync is slow, so it happens outside the
@@ -440,7 +437,7 @@ impl Filesystem for Server {
         match self.list(ino.0) {
             Ok(entries) => {
                 let handle = self.handles.fetch_add(1, Ordering::Relaxed);
-                self.listings().insert(handle, entries);
+                lock(&self.listings).insert(handle, entries);
                 reply.opened(FileHandle(handle), FopenFlags::empty());
             }
             Err(errno) => reply.error(code(errno)),
@@ -451,11 +448,11 @@ impl Filesystem for Server {
         // The directory was rewound, so take a new snapshot.
         if offset == 0 {
             match self.list(ino.0) {
-                Ok(entries) => drop(self.listings().insert(handle.0, entries)),
+                Ok(entries) => drop(lock(&self.listings).insert(handle.0, entries)),
                 Err(errno) => return reply.error(code(errno)),
             }
         }
-        let listings = self.listings();
+        let listings = lock(&self.listings);
         let entries = listings.get(&handle.0).map_or(&[][..], Vec::as_slice);
         let from = usize::try_from(offset).unwrap_or(usize::MAX);
         for (next, (ino, kind, name)) in (1..).zip(entries).skip(from) {
@@ -467,7 +464,7 @@ impl Filesystem for Server {
     }
 
     fn releasedir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        self.listings().remove(&handle.0);
+        lock(&self.listings).remove(&handle.0);
         reply.ok();
     }
 

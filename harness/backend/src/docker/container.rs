@@ -4,7 +4,7 @@ use std::{
     io,
     path::Path,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -16,7 +16,7 @@ use bollard::{
     query_parameters::{CreateContainerOptions, InspectContainerOptions, WaitContainerOptions},
 };
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::{Nanos, RunClock, lock},
     history::{ProcessChange, ProcessEvent},
 };
 use tokio::sync::{broadcast, watch};
@@ -153,11 +153,11 @@ impl Container {
     }
 
     pub(super) fn stop_policy(&self) -> StopPolicy {
-        *self.stop.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.stop)
     }
 
     pub(super) fn set_stop_policy(&self, stop: StopPolicy) {
-        *self.stop.lock().unwrap_or_else(PoisonError::into_inner) = stop;
+        *lock(&self.stop) = stop;
     }
 
     /// Returns the name of the signal that asks it to shut down.

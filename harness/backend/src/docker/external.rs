@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use bollard::{
@@ -14,7 +14,10 @@ use bollard::{
     models::{ContainerInspectResponse, HostConfig, RestartPolicyNameEnum as Restart},
     query_parameters::InspectContainerOptions,
 };
-use firedrill_core::{base::RunClock, history::ProcessEvent};
+use firedrill_core::{
+    base::{RunClock, lock},
+    history::ProcessEvent,
+};
 use tokio::sync::broadcast;
 
 use super::{
@@ -291,7 +294,7 @@ impl ExternalContainer {
     }
 
     fn now(&self) -> MutexGuard<'_, Incarnation> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.now)
     }
 }
 

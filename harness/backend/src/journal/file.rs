@@ -5,10 +5,10 @@ use std::{
     fs::{File, OpenOptions},
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
-use firedrill_core::base::RunClock;
+use firedrill_core::base::{RunClock, lock};
 
 use crate::journal::{
     error::JournalError,
@@ -107,7 +107,7 @@ impl Journal {
     /// # Errors
     /// Fails if the records are not on disk. The caller must then perform none of the actions.
     pub fn begin_all(&self, acts: Vec<JournalAction>) -> Result<Vec<u64>, JournalError> {
-        let mut open = self.open();
+        let mut open = lock(&self.shared.open);
         let mut lines = String::new();
         let mut seqs = Vec::with_capacity(acts.len());
         for act in acts {
@@ -129,7 +129,7 @@ impl Journal {
     /// # Errors
     /// Fails if the record cannot be written.
     pub fn done(&self, seq: u64) -> Result<(), JournalError> {
-        let mut open = self.open();
+        let mut open = lock(&self.shared.open);
         if open.outstanding.remove(&seq).is_none() {
             return Ok(());
         }
@@ -141,7 +141,7 @@ impl Journal {
     /// Returns the actions that have not been undone yet.
     #[must_use]
     pub fn outstanding(&self) -> Vec<JournalAction> {
-        self.open().outstanding.values().cloned().collect()
+        lock(&self.shared.open).outstanding.values().cloned().collect()
     }
 
     /// Reads the outstanding actions from the file instead of from memory. Blocks on the disk.
@@ -157,7 +157,7 @@ impl Journal {
     /// # Errors
     /// Fails if the pointer cannot be removed.
     pub fn close(&self) -> Result<bool, JournalError> {
-        let clean = self.open().outstanding.is_empty();
+        let clean = lock(&self.shared.open).outstanding.is_empty();
         if clean {
             self.shared.state_dir.remove(&self.shared.run)?;
         }
@@ -170,10 +170,6 @@ impl Journal {
     /// Fails if the pointer cannot be removed.
     pub fn close_swept(&self) -> Result<(), JournalError> {
         self.shared.state_dir.remove(&self.shared.run)
-    }
-
-    fn open(&self) -> MutexGuard<'_, OpenFile> {
-        self.shared.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn failed(&self, what: &'static str, source: io::Error) -> JournalError {

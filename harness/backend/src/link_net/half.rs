@@ -2,13 +2,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use firedrill_core::base::{Nanos, RunClock};
+use firedrill_core::base::{Nanos, RunClock, lock};
 use tokio::{sync::watch, task::AbortHandle};
 
 use crate::LinkRule;
@@ -41,7 +41,7 @@ impl Half {
     /// Applies `rule` until it expires. Call this on the link runtime: its single thread also runs the pumps, so the
     /// rule covers every byte after the call returns.
     pub(super) fn set(&self, rule: LinkRule, clock: RunClock) {
-        let mut lease = self.lease.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lease = lock(&self.lease);
         if let Some(earlier) = lease.take() {
             earlier.abort();
         }

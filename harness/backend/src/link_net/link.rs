@@ -5,7 +5,7 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
 };
@@ -218,7 +218,7 @@ impl Link {
     }
 
     fn probe_routes(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, ProbeRoute>> {
-        self.probe_routes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.probe_routes)
     }
 
     pub(super) fn close(&self) {

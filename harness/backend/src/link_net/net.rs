@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
 };
 
@@ -87,7 +87,7 @@ impl LinkNet {
     /// Fails if the link is already open, there are too many links, or no socket is available.
     pub async fn open(&self, id: LinkId, on: IpAddr, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
         {
-            let links = self.lock();
+            let links = lock(&self.links);
             if links.contains_key(&id) {
                 return Err(BackendError::Limit(format!("link `{id}` is already open")));
             }
@@ -97,7 +97,7 @@ impl LinkNet {
         }
         let link = Link::open(id.to_string(), on, upstream, &self.runtime, self.clock, self.streams).await?;
         let address = link.address;
-        self.lock().insert(id, link);
+        lock(&self.links).insert(id, link);
         Ok(address)
     }
 
@@ -152,7 +152,7 @@ impl LinkNet {
     /// Returns the open links.
     #[must_use]
     pub fn names(&self) -> Vec<LinkId> {
-        self.lock().keys().cloned().collect()
+        lock(&self.links).keys().cloned().collect()
     }
 
     /// Applies all rules atomically and returns the time at which they took effect.
@@ -296,7 +296,7 @@ impl LinkNet {
     /// Closes every link and its connections. Idempotent.
     pub async fn close(&self) {
         self.close_shared_proxies();
-        let links: Vec<Arc<Link>> = std::mem::take(&mut *self.lock()).into_values().collect();
+        let links: Vec<Arc<Link>> = std::mem::take(&mut *lock(&self.links)).into_values().collect();
         let _ = self
             .on_link_thread(async move {
                 for link in links {
@@ -306,10 +306,6 @@ impl LinkNet {
             .await;
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<LinkId, Arc<Link>>> {
-        lock(&self.links)
-    }
-
     fn close_shared_proxies(&self) {
         for proxy in lock(&self.shared_proxies).drain(..) {
             proxy.abort();
@@ -317,7 +313,7 @@ impl LinkNet {
     }
 
     fn find(&self, id: &LinkId) -> Result<Arc<Link>, BackendError> {
-        let links = self.lock();
+        let links = lock(&self.links);
         links
             .get(id)
             .cloned()
@@ -335,11 +331,11 @@ impl LinkNet {
 impl Drop for LinkNet {
     fn drop(&mut self) {
         self.close_shared_proxies();
-        for link in std::mem::take(&mut *self.lock()).into_values() {
+        for link in std::mem::take(&mut *lock(&self.links)).into_values() {
             link.close();
         }
         self.control.close();
         // The thread exits when `_stop` is dropped, right after this. It is not joined.
-        drop(self.thread.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(lock(&self.thread).take());
     }
 }

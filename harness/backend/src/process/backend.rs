@@ -5,14 +5,17 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use async_trait::async_trait;
-use firedrill_core::{base::Nanos, history::ProcessEvent};
+use firedrill_core::{
+    base::{Nanos, lock},
+    history::ProcessEvent,
+};
 use nix::sys::signal::Signal;
 use tokio::sync::broadcast;
 
@@ -84,11 +87,7 @@ impl ProcessBackend {
     }
 
     pub(super) fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn ports(&self) -> MutexGuard<'_, Ports> {
-        self.ports.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.nodes)
     }
 
     /// Marks the node as starting, so that it cannot be started twice.
@@ -182,7 +181,7 @@ impl Backend for ProcessBackend {
     }
 
     async fn reserve(&self, _node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
-        let ports = self.ports().reserve(planes.len())?;
+        let ports = lock(&self.ports).reserve(planes.len())?;
         Ok(ports.into_iter().map(|port| (LOOPBACK, port).into()).collect())
     }
 
@@ -343,7 +342,7 @@ impl Backend for ProcessBackend {
         let (_, outlived) = clean_up_run(self.run(), Some(&self.config.system), self.config.clock).await;
         let mounted = self.disks(Disks::unmount_all).await?;
         self.net.close().await;
-        self.ports().release();
+        lock(&self.ports).release();
         let left_of = |name| format!("node `{name}` did not exit");
         Ok(TearDownReport {
             stopped: running.keys().filter(|name| !killed.contains(*name)).cloned().collect(),
@@ -367,7 +366,7 @@ pub(super) const CAPABILITIES: &[Capability] = &[
 
 /// Returns the pids of the running nodes, by name.
 fn processes(nodes: &Mutex<BTreeMap<String, Node>>) -> BTreeMap<String, u32> {
-    let nodes = nodes.lock().unwrap_or_else(PoisonError::into_inner);
+    let nodes = lock(nodes);
     let running = nodes.iter().filter_map(|(name, node)| match node {
         Node::Known { process, .. } if !matches!(*process.state().borrow(), ProcessState::Ended { .. }) => {
             Some((name.clone(), process.pid))

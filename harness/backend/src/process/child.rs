@@ -5,11 +5,11 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use firedrill_core::{
-    base::{Nanos, RunClock, StopSignal},
+    base::{Nanos, RunClock, StopSignal, lock},
     history::ProcessChange,
 };
 use nix::{
@@ -94,7 +94,7 @@ impl Process {
     /// Signals the process group. Returns `false` if the process has exited. The whole group is signalled because the
     /// node may be a wrapper such as a shell, and freezing only that would leave the program running.
     pub(super) fn signal(&self, signal: Signal) -> io::Result<bool> {
-        let mut signals = self.signals();
+        let mut signals = lock(&self.signals);
         if signals.reaped {
             return Ok(false);
         }
@@ -120,11 +120,7 @@ impl Process {
 
     /// Returns whether the process has been reaped. This becomes true before the exit is announced.
     pub(super) fn has_ended(&self) -> bool {
-        self.signals().reaped
-    }
-
-    fn signals(&self) -> MutexGuard<'_, SignalState> {
-        self.signals.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.signals).reaped
     }
 
     fn follow(&self, clock: RunClock, on_change: impl Fn(Nanos, ProcessChange)) {
@@ -137,7 +133,7 @@ impl Process {
             match status {
                 Ok(WaitStatus::Stopped(..)) => {
                     let _ = waitid(id(), WaitPidFlag::WSTOPPED | WaitPidFlag::WNOHANG);
-                    let asked_for = std::mem::take(&mut self.signals().stops_requested) > 0;
+                    let asked_for = std::mem::take(&mut lock(&self.signals).stops_requested) > 0;
                     on_change(at, ProcessChange::Stopped { asked_for });
                     self.state.send_replace(ProcessState::Stopped(at));
                 }
@@ -155,7 +151,7 @@ impl Process {
         };
         let (at, how) = how;
         let asked_for = {
-            let mut signals = self.signals();
+            let mut signals = lock(&self.signals);
             let _ = waitid(id(), WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG);
             signals.reaped = true;
             signals.exit_requested

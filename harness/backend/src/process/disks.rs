@@ -1,10 +1,9 @@
 //! Manages the nodes' volatile disks. A disk is mounted before its node first starts, survives kills and restarts, and
 //! is unmounted on power loss.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Mutex};
+
+use firedrill_core::base::lock;
 
 use crate::{
     BackendError, NodeSpec,
@@ -27,17 +26,13 @@ struct Entry {
 }
 
 impl Disks {
-    fn mounted(&self) -> MutexGuard<'_, BTreeMap<String, Entry>> {
-        self.mounted.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Journals and mounts the disk of `node`, unless it has none or it is already mounted. Blocks.
     ///
     /// # Errors
     /// Fails if the journal write or the mount fails, in which case the disk is not mounted.
     pub(super) fn mount(&self, node: &NodeSpec, journal: &Journal) -> Result<(), BackendError> {
         let Some(spec) = &node.disk else { return Ok(()) };
-        if self.mounted().contains_key(&node.name) {
+        if lock(&self.mounted).contains_key(&node.name) {
             return Ok(());
         }
         let act = JournalAction::Mount {
@@ -51,7 +46,7 @@ impl Disks {
         match MountedDisk::new(spec, journal.run()) {
             Ok(disk) => {
                 let spec = spec.clone();
-                self.mounted().insert(node.name.clone(), Entry { disk, spec, seq });
+                lock(&self.mounted).insert(node.name.clone(), Entry { disk, spec, seq });
                 Ok(())
             }
             Err(source) => {
@@ -67,7 +62,7 @@ impl Disks {
 
     /// Cuts the power of the disks of `nodes`. Nodes without a disk are skipped.
     pub(super) fn power_loss(&self, nodes: &[String]) -> Outage {
-        let mounted = self.mounted();
+        let mounted = lock(&self.mounted);
         let (names, disks): (Vec<_>, Vec<_>) = nodes
             .iter()
             .filter_map(|node| Some((node.clone(), mounted.get(node)?.disk.disk().clone())))
@@ -83,7 +78,7 @@ impl Disks {
     /// Fails if the disk is still mounted. The mount then stays outstanding in the journal.
     pub(super) fn unmount(&self, node: &str, journal: &Journal) -> Result<(), BackendError> {
         // Bind the entry first, so that the lock is released before unmounting.
-        let entry = self.mounted().remove(node);
+        let entry = lock(&self.mounted).remove(node);
         let Some(Entry { disk, spec, seq }) = entry else {
             return Ok(());
         };
@@ -97,7 +92,7 @@ impl Disks {
 
     /// Unmounts all disks and returns the errors. Blocks.
     pub(super) fn unmount_all(&self, journal: &Journal) -> Vec<String> {
-        let nodes: Vec<String> = self.mounted().keys().cloned().collect();
+        let nodes: Vec<String> = lock(&self.mounted).keys().cloned().collect();
         nodes
             .iter()
             .filter_map(|node| self.unmount(node, journal).err())

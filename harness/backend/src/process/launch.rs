@@ -2,11 +2,11 @@
 
 use std::{
     process::{Command, Stdio},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, lock},
     history::{ProcessChange, ProcessEvent},
 };
 use tokio::sync::oneshot;
@@ -154,13 +154,13 @@ struct StartRecords {
 
 impl StartRecords {
     fn add(&self, seq: u64) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         state.0.push(seq);
         self.settle(&mut state);
     }
 
     fn ended(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         state.1 = true;
         self.settle(&mut state);
     }

@@ -13,7 +13,7 @@ use std::{
 
 use firedrill_check::{
     Finding, Verdict, all, checker_named, evaluate, registered_names,
-    testing::{Mutation, assert_verdicts},
+    testing::{Mutation, assert_passed, assert_verdicts},
 };
 use firedrill_core::{
     base::Nanos,
@@ -148,18 +148,7 @@ fn repeated_sign_ups(events: &mut [Event]) -> impl Iterator<Item = (&mut Option<
 fn valid_history_passes_all_exercised_checks() {
     let script = script();
     let found = findings(&script, events_with_accounts(&script));
-    for finding in found.values() {
-        assert!(
-            matches!(finding.verdict, Verdict::Pass | Verdict::NotExercised),
-            "{finding:?}"
-        );
-        assert_eq!(finding.verdict == Verdict::NotExercised, finding.reason.is_some());
-    }
-    let not_exercised: Vec<_> = found
-        .values()
-        .filter(|f| f.verdict == Verdict::NotExercised)
-        .map(|f| f.name)
-        .collect();
+    let not_exercised = assert_passed(found.values());
     assert_eq!(
         not_exercised,
         [

@@ -3,12 +3,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use async_trait::async_trait;
-use firedrill_core::{history::NodeStatus, target::group_of};
+use firedrill_core::{base::lock, history::NodeStatus, target::group_of};
 use firedrill_proto::chat::v1::{
     AcknowledgeRequest, HistoryRequest, SendRequest, SubscribeRequest, subscribe_event::Event,
 };
@@ -172,10 +172,6 @@ impl ChatOverGrpc {
         })
     }
 
-    fn credentials(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
-        self.credentials.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn report_gateway_outcome<T>(&self, entry: &CallClient, outcome: &Result<T, CallError>) {
         if let (EntryPoint::Gateways(gateways, _), Some(endpoint)) = (&self.entry_point, &entry.endpoint) {
             gateways.record_outcome(endpoint, outcome);
@@ -250,7 +246,7 @@ impl ChatClient for ChatOverGrpc {
         let signed_up = entry.client.sign_up_verified(phone, &code).await;
         let mut attempt_result = self.attempt_result(&entry, signed_up, |response| {
             if self.verified {
-                self.credentials().insert(response.user, response.credential);
+                lock(&self.credentials).insert(response.user, response.credential);
             }
             Account {
                 user: response.user,
@@ -275,7 +271,7 @@ impl ChatClient for ChatOverGrpc {
         timeout: Duration,
     ) -> AttemptResult<OpenedSession> {
         let entry = self.call_client(lane(user, device), timeout).await;
-        let credential = self.credentials().get(&user).copied().unwrap_or_default();
+        let credential = lock(&self.credentials).get(&user).copied().unwrap_or_default();
         let opened = entry.client.open_session_verified(user, device, nonce, credential);
         self.attempt_result(&entry, opened.await, |response| OpenedSession {
             session: response.session,

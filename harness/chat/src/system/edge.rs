@@ -316,8 +316,6 @@ mod tests {
             nodes: 3,
             zones: zones.iter().map(ToString::to_string).collect(),
             shards: 2,
-            login_per_s: None,
-            inject_bug: None,
             gateways: Some(GatewaysSpec {
                 per_zone: 2,
                 ttl_ms: 1000,
@@ -331,16 +329,7 @@ mod tests {
                 hosted_by: None,
                 guests: Vec::new(),
             }),
-            latency_ms: BTreeMap::new(),
-            capacity_by_zone: BTreeMap::new(),
-            zone_affinity: false,
-            cohorts: Vec::new(),
-            replicas: None,
-            spares: 0,
-            verification: None,
-            status_page: None,
-            stale_reader: false,
-            settings: BTreeMap::new(),
+            ..MessagingSpec::default()
         }
     }
 

@@ -395,18 +395,7 @@ pub(super) mod tests {
             zones: vec!["a".to_owned(), "b".to_owned()],
             shards: 4,
             login_per_s: Some(394.0),
-            inject_bug: None,
-            gateways: None,
-            latency_ms: BTreeMap::new(),
-            capacity_by_zone: BTreeMap::new(),
-            zone_affinity: false,
-            cohorts: Vec::new(),
-            replicas: None,
-            spares: 0,
-            verification: None,
-            status_page: None,
-            stale_reader: false,
-            settings: BTreeMap::new(),
+            ..MessagingSpec::default()
         }
     }
 

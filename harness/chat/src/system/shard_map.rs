@@ -3,12 +3,9 @@
 //! An operation's shard is recorded when it is scheduled, from the newest map that any node has reported to the
 //! harness. The client's own map may be older.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Mutex};
 
-use firedrill_core::target::group_of;
+use firedrill_core::{base::lock, target::group_of};
 use firedrill_proto::chat::v1::PlacementStatus;
 use target_service::chat::ids;
 
@@ -40,7 +37,7 @@ impl ConversationShards {
 
     /// Adopts a node's placement map if it is newer than the known one.
     pub(super) fn update(&self, placement: &PlacementStatus) {
-        let mut moved = self.moved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut moved = lock(&self.moved);
         if placement.epoch > moved.epoch {
             *moved = MovedSlots {
                 epoch: placement.epoch,
@@ -51,7 +48,7 @@ impl ConversationShards {
 
     /// Returns the name of the shard that holds `conversation`.
     pub(super) fn shard_of(&self, conversation: u64) -> String {
-        let moved = self.moved.lock().unwrap_or_else(PoisonError::into_inner);
+        let moved = lock(&self.moved);
         let moved_to = moved.slots.get(&ids::slot(conversation, self.shards)).copied();
         group_of(moved_to.unwrap_or_else(|| ids::owner(conversation, self.shards)))
     }

@@ -11,8 +11,8 @@ use async_trait::async_trait;
 use firedrill_core::{
     base::Nanos,
     history::{
-        Delivered, Event, FORMAT, GroupStatus, Header, NodeStatus, Operation, Outcome, ReadBack, ReadItem,
-        SessionChange, Subject,
+        Delivered, Event, GroupStatus, Header, NodeStatus, Operation, Outcome, ReadBack, ReadItem, SessionChange,
+        Subject,
     },
 };
 use firedrill_workload::{
@@ -414,13 +414,7 @@ fn setup(behaviour: Behaviour, load: LoadSpec) -> (ChatWorkload, Recorder, Arc<S
 }
 
 fn setup_all(behaviour: Behaviour, loads: Vec<LoadSpec>) -> (ChatWorkload, Recorder, Arc<Service>) {
-    let recorder = Recorder::in_memory(Header {
-        format: FORMAT.to_owned(),
-        plan: serde_json::Value::Null,
-        started: String::new(),
-        versions: BTreeMap::new(),
-        registered_checks: Vec::new(),
-    });
+    let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
     let (workload, service) = setup_system(3, RunClock::start_virtual(), &recorder, behaviour, loads);
     (workload, recorder, service)
 }
@@ -1020,13 +1014,7 @@ async fn invalid_loads_are_rejected() {
             reader,
             stale_reader: None,
             login_per_s: None,
-            recorder: Recorder::in_memory(Header {
-                format: FORMAT.to_owned(),
-                plan: serde_json::Value::Null,
-                started: String::new(),
-                versions: BTreeMap::new(),
-                registered_checks: Vec::new(),
-            }),
+            recorder: Recorder::in_memory(Header::new(serde_json::Value::Null)),
             clock: RunClock::start(),
             streams: RngStreams::new(1),
         };

@@ -237,25 +237,29 @@ fn detects_replica_checksum_mismatch_even_if_aborted() {
     }
 }
 
+/// Adds to a status report a handoff from shard 0 to shard 1 whose source has checksum 5.
+fn with_handoff(mut event: Event, id: u64, target: u64) -> Event {
+    if let Event::Observed(sample) = &mut event {
+        let placement = sample.status.as_mut().unwrap().placement.as_mut().unwrap();
+        placement.hand_overs = vec![ShardHandoff {
+            id,
+            from: "shard:0".to_owned(),
+            to: "shard:1".to_owned(),
+            records: 40,
+            source: 5,
+            target,
+        }];
+    }
+    event
+}
+
 #[test]
 fn detects_handoff_checksum_mismatch() {
     let with = |target| {
         let mut events = move_events("n4", Outcome::Ok);
         // Repeated reports of the same handoff count once.
         for ms in [DONE + 1000, DONE + 2000] {
-            let mut event = observed("n3", ms, Vec::new(), false);
-            if let Event::Observed(sample) = &mut event {
-                let placement = sample.status.as_mut().unwrap().placement.as_mut().unwrap();
-                placement.hand_overs = vec![ShardHandoff {
-                    id: 9,
-                    from: "shard:0".to_owned(),
-                    to: "shard:1".to_owned(),
-                    records: 40,
-                    source: 5,
-                    target,
-                }];
-            }
-            events.push(event);
+            events.push(with_handoff(observed("n3", ms, Vec::new(), false), 9, target));
         }
         run_check(events)
     };
@@ -285,19 +289,7 @@ fn reused_move_id_is_checked_again() {
                 compared,
                 ..moved(9, "n2", "n5", MovePhase::Aborted)
             };
-            let mut event = observed("n3", ms, vec![it], false);
-            if let Event::Observed(sample) = &mut event {
-                let placement = sample.status.as_mut().unwrap().placement.as_mut().unwrap();
-                placement.hand_overs = vec![ShardHandoff {
-                    id: 8,
-                    from: "shard:0".to_owned(),
-                    to: "shard:1".to_owned(),
-                    records: 40,
-                    source: 5,
-                    target,
-                }];
-            }
-            events.push(event);
+            events.push(with_handoff(observed("n3", ms, vec![it], false), 8, target));
         }
         run_check(events)
     };

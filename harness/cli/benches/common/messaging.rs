@@ -1,7 +1,5 @@
 //! Builds the three-node messaging cluster used by the benchmarks.
 
-use std::collections::BTreeMap;
-
 use firedrill::system::System;
 use firedrill_chat::system::{Messaging, MessagingSpec};
 
@@ -15,21 +13,9 @@ pub(crate) fn messaging(seed: u64, shards: u32, settings: &[(&str, serde_json::V
     let settings = settings.iter().map(|(key, value)| ((*key).to_owned(), value.clone()));
     let spec = MessagingSpec {
         nodes: NODES,
-        zones: Vec::new(),
         shards,
-        login_per_s: None,
-        inject_bug: None,
-        gateways: None,
-        latency_ms: BTreeMap::new(),
-        capacity_by_zone: BTreeMap::new(),
-        zone_affinity: false,
-        cohorts: Vec::new(),
-        replicas: None,
-        spares: 0,
-        verification: None,
-        status_page: None,
-        stale_reader: false,
-        settings: settings.collect::<BTreeMap<_, _>>(),
+        settings: settings.collect(),
+        ..MessagingSpec::default()
     };
     let system = Messaging::new("main", &spec, seed)?;
     Ok(Box::new(system.with_program(env!("CARGO_BIN_EXE_firedrill").into())))

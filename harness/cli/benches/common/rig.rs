@@ -1,6 +1,6 @@
 //! Test rig: one system on a backend with a fault engine, but no run controller.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use firedrill::{
     backend::{
@@ -9,7 +9,7 @@ use firedrill::{
     },
     base::RunClock,
     fault::{Engine, EngineParts},
-    history::{FORMAT, Header, Recorder},
+    history::{Header, Recorder},
     system::System,
     target::{Observations, leader_of},
 };
@@ -61,13 +61,7 @@ impl Rig {
         for node in &system.topology().nodes {
             backend.start(&system.node_spec(&node.name)?).await?;
         }
-        let recorder = Recorder::in_memory(Header {
-            format: FORMAT.to_owned(),
-            plan: serde_json::Value::Null,
-            started: String::new(),
-            versions: BTreeMap::new(),
-            registered_checks: Vec::new(),
-        });
+        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
         let engine = Engine::new(EngineParts {
             backend: Arc::clone(&backend),
             system: Arc::clone(&system),

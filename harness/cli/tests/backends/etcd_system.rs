@@ -11,7 +11,7 @@ use firedrill::{
     },
     base::{RngStreams, RunClock},
     fault::{Engine, EngineParts, FaultSpec},
-    history::{Class, Event, FORMAT, Header, Outcome, Recorder, Subject},
+    history::{Class, Event, Header, Outcome, Recorder, Subject},
     plan, scenario,
     system::{System, WorkloadContext},
     target::leader_of,
@@ -57,13 +57,7 @@ impl Fixture {
             let spec = system.node_spec(&node.name).expect("a node");
             backend.start(&spec).await.expect("it starts");
         }
-        let recorder = Recorder::in_memory(Header {
-            format: FORMAT.to_owned(),
-            plan: serde_json::Value::Null,
-            started: String::new(),
-            versions: BTreeMap::new(),
-            registered_checks: Vec::new(),
-        });
+        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
         let engine = Engine::new(EngineParts {
             backend: Arc::clone(&backend) as Arc<dyn Backend>,
             system: Arc::clone(&system),

@@ -25,7 +25,7 @@ use firedrill::{
         Engine, EngineParts, FaultError, FaultGroup, FaultKind, FaultKindInfo, FaultSpec, Injection, Injector,
         InjectorContext, InjectorError, ResolveContext, ResolvedFault, SpecError,
     },
-    history::{Event, FORMAT, FaultChange, GroupStatus, HarnessKind, Header, NodeStatus, ProcessEvent, Recorder},
+    history::{Event, FaultChange, GroupStatus, HarnessKind, Header, NodeStatus, ProcessEvent, Recorder},
     system::{Leadership, OperatorTools, System, SystemError, Unsupported, WorkloadContext},
     target::{Target, Topology, TopologyNode},
     workload::{LoadSpec, Workload},
@@ -346,13 +346,7 @@ impl Rig {
             change: Mutex::new(None),
             tool_failures: Mutex::new(usize::MAX),
         });
-        let recorder = Recorder::in_memory(Header {
-            format: FORMAT.into(),
-            plan: serde_json::Value::Null,
-            started: String::new(),
-            versions: BTreeMap::new(),
-            registered_checks: Vec::new(),
-        });
+        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
         let engine = Engine::new(EngineParts {
             backend: Arc::clone(&backend) as Arc<dyn Backend>,
             system: Arc::clone(&system) as Arc<dyn System>,

@@ -46,22 +46,12 @@ impl Cluster {
         });
         let backend = Arc::new(backend.await.expect("a backend"));
         let spec = MessagingSpec {
-            cohorts: Vec::new(),
             nodes: 3,
             zones: vec!["a".to_owned(), "b".to_owned()],
             shards: 3,
             login_per_s: Some(200.0),
-            inject_bug: None,
-            gateways: None,
-            latency_ms: BTreeMap::new(),
-            capacity_by_zone: BTreeMap::new(),
-            zone_affinity: false,
-            replicas: None,
             spares,
-            verification: None,
-            status_page: None,
-            stale_reader: false,
-            settings: BTreeMap::new(),
+            ..MessagingSpec::default()
         };
         let system = Messaging::new("main", &spec, 11).expect("a valid spec");
         let mut system = system.with_program(env!("CARGO_BIN_EXE_firedrill").into());

@@ -32,6 +32,20 @@ pub struct Header {
     pub registered_checks: Vec<String>,
 }
 
+impl Header {
+    /// Creates a header in the current format, with only a plan.
+    #[must_use]
+    pub fn new(plan: serde_json::Value) -> Self {
+        Self {
+            format: FORMAT.to_owned(),
+            plan,
+            started: String::new(),
+            versions: BTreeMap::new(),
+            registered_checks: Vec::new(),
+        }
+    }
+}
+
 /// One event in a history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self", tag = "type", rename_all = "snake_case")]

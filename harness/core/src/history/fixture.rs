@@ -6,8 +6,8 @@ use std::{
 };
 
 use super::{
-    Class, Custom, CustomChange, Delivered, Event, FORMAT, FaultChange, GroupStatus, Header, NodeStatus, Observed,
-    Operation, Outcome, Phase, PhaseEvent, ReadBack, ReadItem, SessionChange, SessionEvent, Subject,
+    Class, Custom, CustomChange, Delivered, Event, FaultChange, GroupStatus, Header, NodeStatus, Observed, Operation,
+    Outcome, Phase, PhaseEvent, ReadBack, ReadItem, SessionChange, SessionEvent, Subject,
     synthetic::{Effect, OutageSpec, Script},
 };
 use crate::base::Nanos;
@@ -216,13 +216,7 @@ pub const fn session(user: u64, device: u32) -> u64 {
 }
 
 pub fn header() -> Header {
-    Header {
-        format: FORMAT.to_owned(),
-        plan: serde_json::json!({ "systems": [{ "name": "main", "kind": "broker" }] }),
-        started: String::new(),
-        versions: BTreeMap::new(),
-        registered_checks: Vec::new(),
-    }
+    Header::new(serde_json::json!({ "systems": [{ "name": "main", "kind": "broker" }] }))
 }
 
 /// Returns a short run with outages that cause unknown outcomes, retries and a backlog.

@@ -18,6 +18,7 @@ use super::{
     reader::{HistoryError, RecordedHistory},
     writer::Writer,
 };
+use crate::base::lock;
 
 /// Maximum delay before an event can be read from the file.
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
@@ -296,7 +297,7 @@ impl Subscription {
 impl Shared {
     /// Locks the state. Ignores poisoning so that a panic elsewhere does not lose the history.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

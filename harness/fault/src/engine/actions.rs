@@ -1,9 +1,12 @@
 //! Applies and undoes each [`Action`] on nodes, links and clients.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use firedrill_backend::{BackendError, NodeSignal};
-use firedrill_core::{base::Nanos, target::NodeName};
+use firedrill_core::{
+    base::{Nanos, lock},
+    target::NodeName,
+};
 use firedrill_workload::{WorkloadControl, WorkloadError};
 
 use super::{
@@ -14,7 +17,7 @@ use crate::{
     evidence::Evidence,
     injector::InjectorContext,
     network::error::LinkError,
-    process::{freeze_tracker::FreezeTracker, limit_tracker::LimitTracker, nodes::HealError},
+    process::nodes::HealError,
     resolve::{Action, LinkRules},
 };
 
@@ -66,14 +69,14 @@ impl Shared {
                     .map_or_else(unverified, InjectionOutcome::Active)
             }
             Action::Freeze(nodes) => {
-                self.frozen().hold(&fault.id, nodes);
+                lock(&self.frozen).hold(&fault.id, nodes);
                 self.nodes
                     .signal(nodes, NodeSignal::Stop)
                     .await
                     .map_or_else(unverified, InjectionOutcome::Active)
             }
             Action::Limit { nodes, limits } => {
-                self.limited().hold(&fault.id, nodes, *limits);
+                lock(&self.limited).hold(&fault.id, nodes, *limits);
                 let at = self.clock.now();
                 let limited = self.limit(nodes).await;
                 limited.map_or_else(unverified, |evidence| {
@@ -177,7 +180,7 @@ impl Shared {
             }
             Action::StopAll(start) => self.nodes.start_in_order(start).await,
             Action::Freeze(nodes) => {
-                let (free, held) = self.frozen().release(&fault.id, nodes);
+                let (free, held) = lock(&self.frozen).release(&fault.id, nodes);
                 let mut evidence = self.nodes.resume(&free).await.map_err(HealError::dirty)?;
                 if !held.is_empty() {
                     evidence.text = format!("{}; {} still frozen by another fault", evidence.text, held.join(", "));
@@ -185,7 +188,7 @@ impl Shared {
                 Ok(evidence)
             }
             Action::Limit { nodes, .. } => {
-                self.limited().release(&fault.id, nodes);
+                lock(&self.limited).release(&fault.id, nodes);
                 let lifted = self.limit(nodes).await;
                 lifted.map_err(HealError::dirty)
             }
@@ -228,7 +231,7 @@ impl Shared {
     async fn limit(&self, nodes: &[NodeName]) -> Result<Evidence, BackendError> {
         let mut evidence = Vec::new();
         for node in nodes {
-            let limits = self.limited().effective(node);
+            let limits = lock(&self.limited).effective(node);
             evidence.push(Evidence::from(self.nodes.backend.limit(node, limits).await?));
         }
         Ok(Evidence::combine(evidence, self.clock.now()))
@@ -253,14 +256,6 @@ impl Shared {
             backend: self.nodes.backend.as_ref(),
             clock: self.clock,
         }
-    }
-
-    fn limited(&self) -> MutexGuard<'_, LimitTracker> {
-        self.limited.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn frozen(&self) -> MutexGuard<'_, FreezeTracker> {
-        self.frozen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn control(&self) -> Result<&Arc<WorkloadControl>, NoClients> {

@@ -2,11 +2,14 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, MutexGuard, PoisonError, atomic::AtomicU64},
+    sync::{Arc, MutexGuard, atomic::AtomicU64},
 };
 
 use firedrill_backend::journal::{JournalAction, Undo};
-use firedrill_core::{base::Nanos, history::FaultChange};
+use firedrill_core::{
+    base::{Nanos, lock},
+    history::FaultChange,
+};
 use tokio::sync::watch;
 
 use super::{
@@ -22,7 +25,7 @@ use crate::{
 
 impl Shared {
     pub(super) fn active(&self) -> MutexGuard<'_, BTreeMap<String, Arc<ActiveFault>>> {
-        self.active.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.active)
     }
 
     pub(super) async fn register(

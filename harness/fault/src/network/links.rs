@@ -3,12 +3,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use firedrill_backend::{Backend, BackendError, Direction, LinkId, LinkRule, PROBE_BYTES_MAX, ProbeResult};
-use firedrill_core::base::{Nanos, RunClock, millis};
+use firedrill_core::base::{Nanos, RunClock, lock, millis};
 
 use super::error::LinkError;
 use crate::{evidence::Evidence, resolve::LinkRules};
@@ -59,7 +59,7 @@ impl Network {
     /// effect.
     pub(crate) async fn apply(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Nanos, LinkError> {
         let merged: Vec<_> = {
-            let mut active = self.active();
+            let mut active = lock(&self.active);
             for (half, rule) in rules {
                 let rule = LinkRule {
                     expires: Some(expires),
@@ -78,7 +78,7 @@ impl Network {
     /// Applies `rules` as baseline latency for the rest of the run, in addition to any faults.
     pub(crate) async fn set_base_latency(&self, rules: &LinkRules) -> Result<(), BackendError> {
         let merged: Vec<_> = {
-            let mut active = self.active();
+            let mut active = lock(&self.active);
             for (half, rule) in rules {
                 active
                     .entry(half.clone())
@@ -92,7 +92,7 @@ impl Network {
 
     /// Returns the largest delay plus jitter on any link direction.
     fn max_delay(&self) -> Duration {
-        let active = self.active();
+        let active = lock(&self.active);
         let all = active.keys().map(|half| total_delay(&active, half));
         all.max().unwrap_or_default()
     }
@@ -177,7 +177,7 @@ impl Network {
         let links = links_of(rules.keys());
         // The threshold is per direction, because links have different latencies.
         let loss_threshold: BTreeMap<&Half, Duration> = {
-            let active = self.active();
+            let active = lock(&self.active);
             let loss_threshold = |half| LinkRule::RETRANSMIT_TIMEOUT + total_delay(&active, half);
             rules.keys().map(|half| (half, loss_threshold(half))).collect()
         };
@@ -245,7 +245,7 @@ impl Network {
     ) -> Result<Evidence, LinkError> {
         let lifted = self.lift(id, rules).await?;
         let held = |half: &Half| {
-            let active = self.active();
+            let active = lock(&self.active);
             let mut faults = active.get(half).into_iter().flat_map(BTreeMap::values);
             faults.any(|rule| rule.cut || rule.connections_max.is_some())
         };
@@ -274,7 +274,7 @@ impl Network {
     /// Removes the rules of fault `id` and waits until probes pass in every direction that no other fault cuts.
     pub(crate) async fn lift(&self, id: &str, rules: &LinkRules) -> Result<Evidence, LinkError> {
         let (merged, free) = {
-            let mut active = self.active();
+            let mut active = lock(&self.active);
             for half in rules.keys() {
                 if let Some(faults) = active.get_mut(half) {
                     faults.remove(id);
@@ -364,10 +364,6 @@ impl Network {
     ) -> Result<BTreeMap<LinkId, ProbeResult>, LinkError> {
         let results = self.backend.probe_links(links, bytes, timeout).await?;
         Ok(links.iter().cloned().zip(results).collect())
-    }
-
-    fn active(&self) -> MutexGuard<'_, ActiveRules> {
-        self.active.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -17,8 +17,8 @@ use firedrill_backend::{
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock},
     history::{
-        Event, FORMAT, FaultChange, GroupStatus, HarnessKind, Header, Migration, MigrationEnd, NodeStatus,
-        ProcessEvent, ProgressCounts, Recorder, migrations,
+        Event, FaultChange, GroupStatus, HarnessKind, Header, Migration, MigrationEnd, NodeStatus, ProcessEvent,
+        ProgressCounts, Recorder, migrations,
     },
     target::{Topology, TopologyNode},
 };
@@ -298,13 +298,7 @@ impl Rig {
     pub(super) fn new(system: Arc<dyn System>, clock: RunClock) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let journal = Journal::create(dir.path(), "r1", &StateDir::at(&dir.path().join("state"))).unwrap();
-        let recorder = Recorder::in_memory(Header {
-            format: FORMAT.to_owned(),
-            plan: serde_json::Value::Null,
-            started: String::new(),
-            versions: std::collections::BTreeMap::new(),
-            registered_checks: Vec::new(),
-        });
+        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
         let backend = Arc::new(FakeBackend {
             clock,
             running: Mutex::new(NODES.iter().map(|name| (*name).to_owned()).collect()),

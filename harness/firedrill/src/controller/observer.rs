@@ -2,12 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::{Nanos, RunClock, lock},
     history::{Event, NodeStatus, Observed, Recorder},
     target::Observations,
 };
@@ -28,11 +28,11 @@ pub(super) struct StatusCache {
 impl StatusCache {
     /// Returns the statuses of the nodes that responded to their latest poll.
     pub(super) fn snapshot(&self) -> Observations {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.last).clone()
     }
 
     fn set(&self, node: &str, status: Option<NodeStatus>) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last);
         match status {
             Some(status) => {
                 last.insert(node.to_owned(), status);

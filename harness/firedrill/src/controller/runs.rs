@@ -3,12 +3,15 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use firedrill_backend::journal::StateDir;
-use firedrill_core::history::{Recorder, phase_name};
+use firedrill_core::{
+    base::lock,
+    history::{Recorder, phase_name},
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
@@ -116,7 +119,7 @@ impl Controller {
     }
 
     fn launch(&self, plan: Plan, dir: Option<PathBuf>) -> Result<RunInfo, RunError> {
-        let mut runs = self.lock();
+        let mut runs = lock(&self.runs);
         if let Some((id, entry)) = runs.iter().find(|(_, entry)| entry.feed.ended.borrow().is_none()) {
             let text = format!(
                 "run `{id}` ({}) is in progress, and concurrent runs would distort each other's measurements; \
@@ -187,7 +190,7 @@ impl Controller {
     /// Returns all runs, oldest first.
     #[must_use]
     pub fn list(&self) -> Vec<RunInfo> {
-        self.lock().iter().map(|(id, entry)| entry.info(*id)).collect()
+        lock(&self.runs).iter().map(|(id, entry)| entry.info(*id)).collect()
     }
 
     /// Asks a run to heal and end. Does nothing if it has already ended.
@@ -229,7 +232,7 @@ impl Controller {
     /// Aborts every run and waits until all have healed and ended.
     pub async fn shut_down(&self) {
         let feeds: Vec<Feed> = {
-            let runs = self.lock();
+            let runs = lock(&self.runs);
             runs.values()
                 .map(|entry| {
                     entry.stop.send_replace(true);
@@ -262,14 +265,10 @@ impl Controller {
     fn with<T>(&self, id: &str, read: impl FnOnce(u64, &Entry) -> T) -> Result<T, RunError> {
         let missing = || RunError::NotFound(id.to_owned());
         let number: u64 = id.parse().map_err(|_| missing())?;
-        self.lock()
+        lock(&self.runs)
             .get(&number)
             .map(|entry| read(number, entry))
             .ok_or_else(missing)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Entry>> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

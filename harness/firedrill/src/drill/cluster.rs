@@ -3,7 +3,10 @@
 use std::{net::SocketAddr, path::Path, sync::Mutex, time::Duration};
 
 use firedrill_backend::Plane;
-use firedrill_core::{base::HumanDuration, target::Target};
+use firedrill_core::{
+    base::{HumanDuration, lock},
+    target::Target,
+};
 use firedrill_fault::{Delay, FaultSpec, Freeze, Isolate, Kill, Partition, PowerLoss, Restart, Stop};
 use serde_json::{Value, json};
 
@@ -215,7 +218,7 @@ impl Cluster {
     }
 
     pub(super) fn loads(&self) -> std::sync::MutexGuard<'_, Vec<Value>> {
-        self.loads.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        lock(&self.loads)
     }
 }
 

@@ -19,7 +19,7 @@
 use std::{
     collections::BTreeSet,
     net::{Ipv4Addr, SocketAddr},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -28,7 +28,7 @@ use firedrill_backend::{
     docker::{AppliedLimits, AppliedSignal, ExternalContainer},
     link_net::LinkNet,
 };
-use firedrill_core::base::{RngStreams, RunClock, StopSignal};
+use firedrill_core::base::{RngStreams, RunClock, StopSignal, lock};
 use tokio::sync::OnceCell;
 
 use super::{Error, Result};
@@ -171,7 +171,7 @@ impl Container {
     }
 
     fn faulted_links(&self) -> MutexGuard<'_, BTreeSet<LinkId>> {
-        self.faulted_links.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.faulted_links)
     }
 
     async fn restore(&self, applied: AppliedSignal) -> std::result::Result<(), BackendError> {

@@ -5,10 +5,10 @@
 
 use std::{
     io,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
 };
 
-use firedrill_core::base::Exit;
+use firedrill_core::base::{Exit, lock};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
@@ -33,7 +33,7 @@ pub(super) struct SignalGuard {
 }
 
 fn state() -> MutexGuard<'static, Option<SignalState>> {
-    SIGNAL_STATE.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&SIGNAL_STATE)
 }
 
 impl SignalGuard {

@@ -6,10 +6,11 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
+use firedrill_core::base::lock;
 use firedrill_workload::client::CallFailure;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{
@@ -76,7 +77,7 @@ impl Http1 {
     ) -> Result<HttpResponse, CallFailure> {
         let mut request = request(address, tls, options)?;
         loop {
-            let pool = self.pool().get_mut(&address).and_then(Vec::pop);
+            let pool = lock(&self.pool).get_mut(&address).and_then(Vec::pop);
             let fresh = pool.is_none();
             let mut sender = match pool {
                 Some(sender) => sender,
@@ -114,15 +115,11 @@ impl Http1 {
     }
 
     fn return_to_pool(&self, address: SocketAddr, sender: Sender) {
-        let mut pool = self.pool();
+        let mut pool = lock(&self.pool);
         let idle = pool.entry(address).or_default();
         if !sender.is_closed() && idle.len() < IDLE_MAX {
             idle.push(sender);
         }
-    }
-
-    fn pool(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Vec<Sender>>> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

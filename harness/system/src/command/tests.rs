@@ -8,7 +8,7 @@ use firedrill_backend::{
 };
 use firedrill_core::{
     base::{RngStreams, RunClock},
-    history::{Class, Event, FORMAT, Header, Outcome, Recorder},
+    history::{Class, Event, Header, Outcome, Recorder},
 };
 use firedrill_workload::{RequestSpec, RetrySpec, ScheduleSpec};
 use tokio::{
@@ -74,13 +74,7 @@ async fn load_fails_over_when_a_node_dies() {
         backend.start(&system.node_spec(node).unwrap()).await.unwrap();
     }
     let clock = RunClock::start();
-    let recorder = Recorder::in_memory(Header {
-        format: FORMAT.to_owned(),
-        plan: serde_json::Value::Null,
-        started: String::new(),
-        versions: BTreeMap::new(),
-        registered_checks: Vec::new(),
-    });
+    let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
     let context = WorkloadContext {
         recorder: recorder.clone(),
         clock,

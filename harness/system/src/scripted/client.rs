@@ -2,13 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
 use async_trait::async_trait;
 use firedrill_core::{
-    base::{Nanos, RngStreams, RunClock},
+    base::{Nanos, RngStreams, RunClock, lock},
     history::ReadItem,
 };
 use firedrill_workload::{
@@ -71,7 +71,7 @@ impl ScriptedClient {
 
     /// Returns the answered attempts in order of response. They are tracked only if some outage has a reaction.
     pub(super) fn served(&self) -> Vec<ServedAttempt> {
-        self.state().served.clone()
+        lock(&self.state).served.clone()
     }
 
     fn has_reactions(&self) -> bool {
@@ -82,10 +82,6 @@ impl ScriptedClient {
     pub(super) fn begin(&self) -> Script {
         let script = || Script::new(&self.spec, self.clock.now());
         self.script.get_or_init(script).clone()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Handles an attempt that arrives now: succeeds after the service time, or fails as scripted.
@@ -99,7 +95,7 @@ impl ScriptedClient {
                 ok: result.is_ok(),
                 log: log.to_owned(),
             };
-            self.state().served.push(served);
+            lock(&self.state).served.push(served);
         }
         result
     }
@@ -128,7 +124,7 @@ impl ScriptedClient {
     /// Returns a uniform random number in [0, 1).
     #[expect(clippy::cast_precision_loss, reason = "53 bits fit")]
     fn draw(&self) -> f64 {
-        (self.state().rng.next_u64() >> 11) as f64 / (1u64 << 53) as f64
+        (lock(&self.state).rng.next_u64() >> 11) as f64 / (1u64 << 53) as f64
     }
 }
 
@@ -155,7 +151,7 @@ impl OpClient for ScriptedClient {
             return AttemptResult::failed(failure);
         }
         let position = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             let log = state.logs.entry(put.log.clone()).or_default();
             let position = log.len() as u64 + 1;
             log.push(ReadItem {
@@ -187,7 +183,7 @@ impl OpClient for ScriptedClient {
     }
 
     async fn read(&self, log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
-        let items = self.state().logs.get(log).cloned().unwrap_or_default();
+        let items = lock(&self.state).logs.get(log).cloned().unwrap_or_default();
         AttemptResult::ok(items, None)
     }
 }

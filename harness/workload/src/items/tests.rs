@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use firedrill_core::history::{FORMAT, Header, Operation, ReadItem};
+use firedrill_core::history::{Header, Operation, ReadItem};
 
 use super::*;
 use crate::{
@@ -61,13 +61,7 @@ async fn run_one_second(loads: Vec<LoadSpec>) -> Vec<Operation> {
 /// Runs the loads in virtual time and returns their attempts.
 pub(super) async fn run(loads: Vec<LoadSpec>, client: Arc<dyn OpClient>, duration: Duration) -> Vec<Operation> {
     let clock = RunClock::start_virtual();
-    let recorder = Recorder::in_memory(Header {
-        format: FORMAT.to_owned(),
-        plan: serde_json::Value::Null,
-        started: String::new(),
-        versions: BTreeMap::new(),
-        registered_checks: Vec::new(),
-    });
+    let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
     let mut workload = ItemWorkload::new(ItemConfig {
         system: "main".to_owned(),
         number: 0,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub const RELEASES: &[&str] = &["1", "2", "2-bad"];
 
 /// The messaging service.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MessagingSpec {
     /// Number of nodes.
