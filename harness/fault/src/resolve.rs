@@ -2,16 +2,20 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
 use firedrill_backend::{Direction, Endpoint, LinkId, LinkRule, NodeLimits, Plane};
 use firedrill_core::target::{self, NodeName, Observations, Target, Topology};
-use firedrill_system::AppFault;
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
-    network::until_repaired::Repair, operation::OperationPlan, process::cold_start::ColdStart, spec::SpecError,
+    injector::{CustomAction, Injector},
+    network::repair::Repair,
+    operation::OperationPlan,
+    process::cold_start::ColdStart,
+    spec_error::SpecError,
 };
 
 /// Link rules by link and direction.
@@ -48,6 +52,17 @@ pub struct ResolvedFault {
 }
 
 impl ResolvedFault {
+    /// Builds a fault that `injector` applies to `targets`. If it makes nodes unavailable, also set `affected`.
+    pub fn custom(injector: impl Injector + 'static, targets: Vec<String>) -> Self {
+        Self {
+            targets,
+            ..Self::for_clients(Action::Custom(CustomAction {
+                injector: Arc::new(injector),
+                heals: true,
+            }))
+        }
+    }
+
     /// Builds a fault that acts on clients and affects no node.
     pub(crate) fn for_clients(action: Action) -> Self {
         Self {
@@ -123,8 +138,8 @@ pub enum Action {
         /// Time to reach the new rate.
         ramp: Duration,
     },
-    /// Sets a fault through the system's admin API. Healed by clearing it.
-    AppFault(AppFault),
+    /// Runs an [`Injector`]. See [`ResolvedFault::custom`].
+    Custom(CustomAction),
     /// Stops a node and permanently empties its data directory.
     Wipe {
         /// The node to wipe.
@@ -224,6 +239,28 @@ impl ResolveContext<'_> {
             ..LinkRule::default()
         };
         self.rules(plane, cut, is_cut, affected)
+    }
+
+    /// Applies `rule` to the traffic on `plane` from the nodes and gateways of `from` to those of `to`. Clients match
+    /// both sides, so it also applies between them and the named nodes.
+    pub(crate) fn rules_between(
+        &mut self,
+        plane: Plane,
+        rule: LinkRule,
+        from: &Target,
+        to: &Target,
+    ) -> Result<ResolvedFault, SpecError> {
+        let (from, to) = (self.nodes_and_gateways(from)?, self.nodes_and_gateways(to)?);
+        let is_selected = |endpoint: &Endpoint, names: &[NodeName]| match endpoint {
+            Endpoint::Node(name) => names.contains(name),
+            Endpoint::Clients(_) => true,
+        };
+        self.rules(
+            plane,
+            rule,
+            |sender, receiver| is_selected(sender, &from) && is_selected(receiver, &to),
+            Vec::new(),
+        )
     }
 
     /// Applies `rule` to each link direction on `plane` for which `applies(from, to)` is true, whichever side

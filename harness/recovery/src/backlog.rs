@@ -1,6 +1,6 @@
 //! The delivery backlog as clients see it: messages that are acknowledged but not yet delivered.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use firedrill_core::{
     base::Nanos,
@@ -18,7 +18,7 @@ pub fn pending_series(system: &SystemView, member: &dyn Fn(&Delivery) -> bool) -
     let mut changes: Vec<(Nanos, i64)> = Vec::new();
     for delivery in system.deliveries.iter().filter(|d| member(d)) {
         let Some(acked) = delivery.acked else { continue };
-        match delivery.shown {
+        match delivery.delivered {
             Some(shown) if shown <= acked => {}
             Some(shown) => changes.extend([(acked, 1), (shown, -1)]),
             None => changes.push((acked, 1)),
@@ -55,7 +55,7 @@ pub(crate) fn drained(
     let never = Nanos(u64::MAX);
     let selected = context.system.deliveries.iter().filter(|d| member(d));
     let mut deliveries: Vec<_> = selected
-        .filter_map(|d| Some((d.acked?, d.shown.unwrap_or(never))))
+        .filter_map(|d| Some((d.acked?, d.delivered.unwrap_or(never))))
         .collect();
     deliveries.sort_unstable();
     if deliveries.last().is_none_or(|(acked, _)| *acked < episode.effective) {
@@ -89,18 +89,4 @@ pub(crate) fn drained(
         return Measurement::Never;
     }
     Measurement::between(healed, drained, context.harness_lag.at(drained))
-}
-
-/// Returns the backlog that the service reports after each status sample, summed over each node's latest sample.
-#[must_use]
-pub fn service_backlog(system: &SystemView) -> Vec<(Nanos, u64)> {
-    let mut latest: BTreeMap<&str, u64> = BTreeMap::new();
-    system
-        .observed
-        .iter()
-        .filter_map(|o| {
-            latest.insert(&o.node, o.status.as_ref()?.backlog);
-            Some((o.at, latest.values().sum()))
-        })
-        .collect()
 }

@@ -9,22 +9,25 @@ mod budget;
 mod chart;
 mod compare;
 mod cut_over;
-mod discovery;
 mod errors;
+mod extension;
+mod files;
 mod headline;
 mod hlog;
 mod html;
 mod junit;
+mod load;
 mod milestones;
 mod nodes;
 #[cfg(test)]
 mod operation_tests;
 mod operations;
+#[cfg(feature = "otlp")]
 mod otlp;
 mod output;
 mod readings;
 mod redundancy;
-mod registry;
+mod render_error;
 mod repeated;
 mod run_json;
 mod series;
@@ -35,11 +38,17 @@ mod terminal;
 mod tests;
 mod validity;
 
-pub use analysis::{LoadSummary, RunAnalysis, analyze, analyze_events};
+pub use analysis::{RunAnalysis, analyze, analyze_events};
 pub use budget::{BudgetResult, BudgetVerdict};
 pub use compare::{Change, Comparison, MetricComparison, compare};
-pub use output::{ALL as OUTPUTS, Output, write_all};
-pub use readings::{Key, METRICS, Reading, Readings, Unit};
+pub use extension::{Registered, ReportExtension, Section};
+pub use files::{ALL as OUTPUTS, write_all};
+#[doc(hidden)]
+pub use firedrill_core::registry::inventory;
+pub use load::LoadSummary;
+pub use output::Output;
+pub use readings::{Key, METRICS, Reading, Readings, RelabelError, Unit};
+pub use render_error::RenderError;
 pub use repeated::FaultDistribution;
 pub use run_json::{RunDocument, SCHEMA, document};
 pub use series::{Bucket, Series, series};

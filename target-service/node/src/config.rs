@@ -14,9 +14,10 @@ use chat_state::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    admin::versions::Versions,
     admission::{Capacity, LoginRamp, Protections},
-    serving::sessions,
+    config_error::ConfigError,
+    protocol::Versions,
+    serving::session_key,
 };
 
 /// Timeouts and intervals, in milliseconds.
@@ -223,8 +224,8 @@ pub struct NodeConfig {
     pub peers: BTreeMap<u64, SocketAddr>,
     /// The cluster's initial members. Must never change. Defaults to all of `peers`. A node added later is listed only
     /// in `peers`, and holds nothing until replicas are moved to it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub founders: Vec<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty", alias = "founders")]
+    pub initial_members: Vec<u64>,
     /// Whether an initial member with an empty data directory may bootstrap a new cluster. This cannot be set in the
     /// file, where it would still apply after a disk loss. Request it for a single start with `--bootstrap` or
     /// `bootstrap_permit`.
@@ -266,8 +267,8 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub session_key: String,
     /// Injected bugs, joined by `+`.
-    #[serde(default, skip_serializing_if = "InjectedBugs::is_empty")]
-    pub plant: InjectedBugs,
+    #[serde(default, skip_serializing_if = "InjectedBugs::is_empty", alias = "plant")]
+    pub inject_bug: InjectedBugs,
     /// Keeps unsynced writes in process memory, so that a crash loses them as a power loss would.
     #[serde(default)]
     pub volatile_write_cache: bool,
@@ -340,24 +341,6 @@ mod peer_keys {
     }
 }
 
-/// An invalid configuration.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
-    /// The text cannot be parsed or serialized.
-    #[error("{0}")]
-    Syntax(String),
-    /// A value is invalid.
-    #[error("{key} is {value}: {remedy}")]
-    Value {
-        /// The key as written in the file.
-        key: &'static str,
-        /// The invalid value.
-        value: String,
-        /// How to fix it.
-        remedy: String,
-    },
-}
-
 impl NodeConfig {
     /// Parses and validates a configuration.
     ///
@@ -398,9 +381,9 @@ impl NodeConfig {
         if self.peers.len() > 64 {
             return bad("peers", self.peers.len().to_string(), "at most 64 nodes");
         }
-        if let Some(unknown) = self.founders.iter().find(|id| !self.peers.contains_key(id)) {
+        if let Some(unknown) = self.initial_members.iter().find(|id| !self.peers.contains_key(id)) {
             return bad(
-                "founders",
+                "initial_members",
                 unknown.to_string(),
                 "peers must list every initial member, including those that were removed",
             );
@@ -412,7 +395,7 @@ impl NodeConfig {
                 "at most 64 ASCII letters, digits and punctuation marks",
             );
         }
-        if !self.session_key.is_empty() && !sessions::is_key(&self.session_key) {
+        if !self.session_key.is_empty() && !session_key::is_key(&self.session_key) {
             let digits = self.session_key.len();
             return bad(
                 "session_key",
@@ -535,7 +518,8 @@ impl NodeConfig {
             ("state.dead_letters_max", dead_letters_max),
         ];
         let numbers = numbers.map(|(key, value)| (key.to_owned(), value.to_string()));
-        let founders = ("founders".to_owned(), initial_members.join(","));
+        // Peers and backup manifests know this setting by its former name.
+        let members = ("founders".to_owned(), initial_members.join(","));
         // Shard leaders handle sign-ups, so one node that requires no code would bypass verification for the cluster.
         let codes = (
             "verification.required".to_owned(),
@@ -543,19 +527,19 @@ impl NodeConfig {
         );
         let key = (
             "session_key".to_owned(),
-            format!("{:016x}", sessions::fingerprint(self)),
+            format!("{:016x}", session_key::fingerprint(&self.session_key, &self.cluster)),
         );
-        numbers.into_iter().chain([founders, codes, key]).collect()
+        numbers.into_iter().chain([members, codes, key]).collect()
     }
 
     /// Returns the cluster's initial members, sorted by id.
     #[must_use]
     pub fn initial_members(&self) -> Vec<u64> {
-        if self.founders.is_empty() {
+        if self.initial_members.is_empty() {
             return self.peers.keys().copied().collect();
         }
-        let founders: BTreeSet<u64> = self.founders.iter().copied().collect();
-        founders.into_iter().collect()
+        let initial_members: BTreeSet<u64> = self.initial_members.iter().copied().collect();
+        initial_members.into_iter().collect()
     }
 
     /// Returns the ids of the other nodes.
@@ -640,7 +624,11 @@ shards = 4
             ("shards = 4", "shards = 0", "between 1 and 1024"),
             ("shards = 4", "shards = 4\nshrads = 1", "shrads"),
             ("1 = ", "one = ", "not a node id"),
-            ("shards = 4", "shards = 4\nfounders = [1, 9]", "founders is 9"),
+            (
+                "shards = 4",
+                "shards = 4\ninitial_members = [1, 9]",
+                "initial_members is 9",
+            ),
             (
                 "shards = 4",
                 "shards = 4\nbootstrap = true",
@@ -680,12 +668,21 @@ shards = 4
 
     #[test]
     fn injected_bugs_are_off_unless_configured() {
-        let text = TEXT.replace("shards = 4", "shards = 4\nplant = \"ack-before-durable\"");
+        let text = TEXT.replace("shards = 4", "shards = 4\ninject_bug = \"ack-before-durable\"");
         let read = NodeConfig::parse(&text);
         assert_eq!(
-            read.unwrap().plant,
+            read.unwrap().inject_bug,
             chat_state::injected_bug::InjectedBug::AckBeforeDurable.into()
         );
-        assert!(NodeConfig::parse(TEXT).unwrap().plant.is_empty());
+        assert!(NodeConfig::parse(TEXT).unwrap().inject_bug.is_empty());
+    }
+
+    #[test]
+    fn former_keys_are_aliases() {
+        let parse =
+            |keys: &str| NodeConfig::parse(&TEXT.replace("shards = 4", &format!("shards = 4\n{keys}"))).unwrap();
+        let config = parse("founders = [1]\nplant = \"stale\"");
+        assert_eq!(config.initial_members, [1]);
+        assert_eq!(config, parse("initial_members = [1]\ninject_bug = \"stale\""));
     }
 }

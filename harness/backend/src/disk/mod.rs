@@ -38,6 +38,7 @@
 
 mod content;
 mod durable;
+mod errno;
 mod inode;
 mod mount;
 mod namespace;
@@ -65,6 +66,6 @@ mod serve {
 mod tests;
 mod volatile;
 
-pub use mount::{DiskSpec, MountedDisk, available, mounted_by, unmount};
+pub use mount::{DiskSpec, FuseUnavailable, MountedDisk, available, mounted_by, unmount};
 pub use power::{Disk, PowerLoss};
 pub use volatile::Unsynced;

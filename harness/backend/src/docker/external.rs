@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use bollard::{
@@ -14,7 +14,10 @@ use bollard::{
     models::{ContainerInspectResponse, HostConfig, RestartPolicyNameEnum as Restart},
     query_parameters::InspectContainerOptions,
 };
-use firedrill_core::{base::RunClock, history::ProcessEvent};
+use firedrill_core::{
+    base::{RunClock, lock},
+    history::ProcessEvent,
+};
 use tokio::sync::broadcast;
 
 use super::{
@@ -187,7 +190,7 @@ impl ExternalContainer {
 
     /// Returns the unmet requirement if this machine cannot reach the engine's containers by IP address.
     pub async fn unreachable_reason(&self) -> Option<String> {
-        engine::unreachable_reason(&self.docker).await
+        Some(engine::unreachable_reason(&self.docker).await?.to_string())
     }
 
     /// Kills, stops or freezes the container, and returns once that is confirmed.
@@ -291,7 +294,7 @@ impl ExternalContainer {
     }
 
     fn now(&self) -> MutexGuard<'_, Incarnation> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.now)
     }
 }
 

@@ -17,7 +17,9 @@ mod cgroup;
 mod compose;
 mod compose_isolation;
 mod container;
+mod container_limits;
 mod engine;
+mod error;
 mod existing;
 mod external;
 mod external_limits;
@@ -39,12 +41,12 @@ pub use existing::ExistingBackend;
 pub use external::{AppliedSignal, ExternalContainer};
 pub use external_limits::AppliedLimits;
 
-use crate::{Backend, BackendInfo, Capability, journal::JournalAction, sweep::CleanupReport};
+use crate::{Backend, BackendInfo, Capability, info::CleanupReport, journal::JournalAction};
 
 /// Registry entry of the `docker` backend.
 pub(crate) const INFO: BackendInfo = BackendInfo {
     name: "docker",
-    about: "runs nodes as containers on the local Docker engine, on private networks with user-space links",
+    description: "runs nodes as containers on the local Docker engine, on private networks with user-space links",
     capabilities: &[
         Capability::Processes,
         Capability::Freeze,
@@ -93,7 +95,7 @@ pub(crate) const INFO: BackendInfo = BackendInfo {
 /// Registry entry of the `existing` backend.
 pub(crate) const EXISTING: BackendInfo = BackendInfo {
     name: "existing",
-    about: "uses running containers and restores them afterwards, or starts them from a compose file",
+    description: "uses running containers and restores them afterwards, or starts them from a compose file",
     capabilities: &[
         Capability::Processes,
         Capability::Freeze,

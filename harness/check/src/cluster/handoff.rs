@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
     base::Nanos,
-    history::{History, Migration, MigrationEnd, Operation, Outcome, Subject, SystemView},
+    history::{History, Migration, MigrationEnd, Operation, Outcome, SystemView},
 };
 
-use crate::{CheckAccumulator, cluster::ownership::check_any_served, describe};
+use crate::{CheckAccumulator, cluster::served::check_any_served, describe};
 
 /// The fault kind that hands off conversations.
 const SPLIT_KIND: &str = "split_shard";
@@ -59,12 +59,7 @@ pub(crate) fn check_checksums(system: &SystemView, tally: &mut CheckAccumulator)
 }
 
 /// Checks that after a handoff, every response for the destination shard came from its leader.
-pub(crate) fn check_served_by_leader(
-    history: &History,
-    system: &SystemView,
-    requires_owner: impl Fn(&Operation) -> bool,
-    tally: &mut CheckAccumulator,
-) {
+pub(crate) fn check_served_by_leader(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
     let all = handoffs(history, system);
     if all.is_empty() {
         return;
@@ -75,7 +70,7 @@ pub(crate) fn check_served_by_leader(
         let asked = system
             .attempts
             .iter()
-            .filter(|op| op.needs == handoff.to && op.outcome == Outcome::Ok && requires_owner(op))
+            .filter(|op| op.needs == handoff.to && op.outcome == Outcome::Ok && op.class.info().requires_owner)
             // An operation that overlaps a handoff may be served by a different shard.
             .filter(|op| op.intended > handoff.ended && !all.iter().any(|other| other.overlaps(op)))
             .filter(|op| {
@@ -122,14 +117,14 @@ pub(crate) fn check_available(history: &History, system: &SystemView, tally: &mu
         let later = all.iter().filter_map(|other| other.it.began());
         let next = later.filter(|began| *began > handoff.ended).min();
         let until = next.unwrap_or(Nanos(u64::MAX)).min(history.load_end());
-        let writes = |op: &&Operation| log_of(op).is_some();
+        let writes = |op: &&Operation| op.subject.log().is_some();
         let before = system.attempts.iter().filter(writes);
         let before =
             before.filter(|op| op.needs == handoff.from && handoff.it.began().is_some_and(|at| op.intended < at));
-        let held: BTreeSet<_> = before.filter_map(log_of).collect();
+        let held: BTreeSet<_> = before.filter_map(|op| op.subject.log()).collect();
         let moved_writes = system.attempts.iter().filter(writes);
         let moved_writes =
-            moved_writes.filter(|op| op.needs == handoff.to && log_of(op).is_some_and(|log| held.contains(log)));
+            moved_writes.filter(|op| op.needs == handoff.to && op.subject.log().is_some_and(|log| held.contains(log)));
         check_any_served(history, system, moved_writes, (handoff.ended, until), tally, || {
             let what = format!("the conversations handed off to {}", handoff.to);
             let why = format!(
@@ -139,14 +134,6 @@ pub(crate) fn check_available(history: &History, system: &SystemView, tally: &mu
             );
             (what, why)
         });
-    }
-}
-
-/// Returns the log that an operation writes to.
-fn log_of(op: &Operation) -> Option<&str> {
-    match &op.subject {
-        Subject::Item { log, .. } | Subject::Change { log, .. } => Some(log),
-        _ => None,
     }
 }
 

@@ -11,9 +11,9 @@ use firedrill::{
     },
     base::{RngStreams, RunClock},
     fault::{Engine, EngineParts, FaultSpec},
-    history::{Class, Event, FORMAT, Header, Outcome, Recorder, Subject},
+    history::{Class, Event, Header, Outcome, Recorder, Subject},
     plan, scenario,
-    system::{self, System, WorkloadContext},
+    system::{System, WorkloadContext},
     target::leader_of,
     workload::Workload,
 };
@@ -50,19 +50,14 @@ impl Fixture {
             journal: journal.clone(),
         };
         let backend = Arc::new(ProcessBackend::start(config).await.expect("a backend"));
-        let mut system = system::build(&plan.systems[0], plan.seed).expect("a system");
+        let mut system = plan::build_system(&plan.systems[0], plan.seed, None).expect("a system");
         system.layout(&*backend, &dir.join("main")).await.expect("laid out");
         let system: Arc<dyn System> = Arc::from(system);
         for node in &system.topology().nodes {
             let spec = system.node_spec(&node.name).expect("a node");
             backend.start(&spec).await.expect("it starts");
         }
-        let recorder = Recorder::in_memory(Header {
-            format: FORMAT.to_owned(),
-            plan: serde_json::Value::Null,
-            started: String::new(),
-            versions: BTreeMap::new(),
-        });
+        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
         let engine = Engine::new(EngineParts {
             backend: Arc::clone(&backend) as Arc<dyn Backend>,
             system: Arc::clone(&system),

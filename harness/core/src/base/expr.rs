@@ -15,9 +15,9 @@ use std::{borrow::Cow, collections::BTreeMap, fmt, str::FromStr};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::duration::HumanDuration;
-pub use super::metrics::{CLASSES, EVERY_FAULT, METRICS, MetricDef, OPERATION, SELECTORS, Scope, Unit, metric_named};
-use super::suggest::did_you_mean;
+use super::{class::Class, duration::HumanDuration, suggest::did_you_mean};
+
+pub use super::metrics::{EVERY_FAULT, METRICS, MetricDef, OPERATION, SELECTORS, Scope, Unit, metric_named};
 
 /// Maximum length of an expression, in bytes.
 const LENGTH_MAX: usize = 256;
@@ -53,7 +53,7 @@ impl Op {
 pub struct Expr {
     /// The source text.
     pub text: String,
-    /// One of [`CLASSES`], or [`OPERATION`].
+    /// The name of a [`Class`], or [`OPERATION`].
     pub class: String,
     /// Selector values by key; see [`SELECTORS`].
     pub select: BTreeMap<String, String>,
@@ -217,9 +217,10 @@ fn class(cursor: &mut Cursor<'_>) -> Result<String, ExprError> {
     if class.is_empty() {
         return Err(cursor.error(at, format!("an operation class expected; {SYNTAX_HINT}")));
     }
-    if !CLASSES.contains(&class) && class != OPERATION {
-        let hint = did_you_mean(class, CLASSES.iter().copied());
-        return Err(cursor.error(at, format!("unknown class `{class}`; {hint}")));
+    if class != OPERATION {
+        class
+            .parse::<Class>()
+            .map_err(|error| cursor.error(at, error.to_string()))?;
     }
     Ok(class.to_owned())
 }
@@ -319,7 +320,9 @@ fn value(cursor: &mut Cursor<'_>, metric: &MetricDef) -> Result<f64, ExprError> 
             ratio.filter(|ratio| *ratio <= max).ok_or_else(|| invalid(remedy))
         }
         Unit::Millis => {
-            let duration: HumanDuration = written.parse().map_err(|error: String| invalid(&error))?;
+            let duration: HumanDuration = written
+                .parse::<HumanDuration>()
+                .map_err(|error| invalid(&error.to_string()))?;
             Ok(crate::base::millis(duration.get()))
         }
         Unit::Count => number(written).ok_or_else(|| invalid("write a number without a unit, such as 3")),

@@ -1,5 +1,6 @@
 //! Event rates such as `300/s`.
 
+use super::text_value::InvalidValue;
 use std::{fmt, str::FromStr};
 
 use super::text_value;
@@ -29,10 +30,10 @@ impl fmt::Display for Rate {
 }
 
 impl FromStr for Rate {
-    type Err = String;
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let syntax_error = || format!("`{text}` is not a rate: write a number per second, such as 300/s");
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let syntax_error = || InvalidValue::new(text, "is not a rate: write a number per second, such as 300/s");
         let number = text.trim().strip_suffix("/s").ok_or_else(syntax_error)?.trim_end();
         // Accept only digits, because `parse` also accepts `inf`, `nan` and exponents.
         if number.is_empty() || !number.chars().all(|c| c.is_ascii_digit() || c == '.') {
@@ -40,13 +41,15 @@ impl FromStr for Rate {
         }
         let rate: f64 = number.parse().map_err(|_| syntax_error())?;
         if rate < 0.001 {
-            return Err(format!(
-                "`{text}` is too slow to measure anything: write at least 0.001/s"
+            return Err(InvalidValue::new(
+                text,
+                "is too slow to measure anything: write at least 0.001/s",
             ));
         }
         if rate > RATE_MAX {
-            return Err(format!(
-                "`{text}` is faster than one generator can send: write at most {RATE_MAX}/s"
+            return Err(InvalidValue::new(
+                text,
+                format!("is faster than one generator can send: write at most {RATE_MAX}/s"),
             ));
         }
         Ok(Self(rate))
@@ -64,7 +67,10 @@ mod tests {
         assert!(("300/s".parse::<Rate>().unwrap().per_s() - 300.0).abs() < 1e-9);
         assert_eq!("0.5 /s".parse::<Rate>().unwrap().to_string(), "0.5/s");
         for text in ["300", "/s", "-1/s", "inf/s", "1e9/s", "0/s", "999999999/s"] {
-            assert!(text.parse::<Rate>().unwrap_err().contains("write"), "{text}");
+            assert!(
+                text.parse::<Rate>().unwrap_err().to_string().contains("write"),
+                "{text}"
+            );
         }
     }
 }

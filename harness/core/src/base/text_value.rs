@@ -2,6 +2,26 @@
 //!
 //! Deserialization uses a visitor so that errors point at the value's line and column.
 
+/// Text that is not a valid duration, rate, size or name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{text}` {problem}")]
+pub struct InvalidValue {
+    /// The text.
+    pub text: String,
+    /// What is wrong with it, and the remedy.
+    pub problem: String,
+}
+
+impl InvalidValue {
+    /// Creates an error that reads "`text` problem".
+    pub fn new(text: &str, problem: impl Into<String>) -> Self {
+        Self {
+            text: text.to_owned(),
+            problem: problem.into(),
+        }
+    }
+}
+
 /// Implements `Serialize`, `Deserialize` and `JsonSchema` for a type that is represented as a string.
 #[doc(hidden)]
 #[macro_export]

@@ -17,7 +17,8 @@ use crate::{
         check_node_target, check_timeout, timeout,
     },
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum for `follow`. Nodes abandon a backup that is not finished within five minutes.
@@ -49,6 +50,8 @@ pub struct Backup {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<HumanDuration>,
 }
+
+crate::register_fault!(Backup);
 
 impl FaultKind for Backup {
     const INFO: FaultKindInfo = FaultKindInfo {

@@ -13,7 +13,8 @@ use crate::{
     admin::transfer_leader::{check_successor, successor},
     operation::{ExpectedOutcome, GoalOptions, Interrupt},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Moves a shard's leadership. Unlike `transfer_leader`, which only asks the current leader, the placement group
@@ -47,6 +48,8 @@ impl MoveLeader {
         }
     }
 }
+
+crate::register_fault!(MoveLeader);
 
 impl FaultKind for MoveLeader {
     const INFO: FaultKindInfo = FaultKindInfo {

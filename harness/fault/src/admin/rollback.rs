@@ -8,7 +8,8 @@ use crate::{
     admin::upgrade::Upgrade,
     operation::Interrupt,
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// A rolling downgrade. Takes the same fields as `upgrade`. Going back to an earlier protocol version requires
@@ -16,6 +17,8 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Rollback(Upgrade);
+
+crate::register_fault!(Rollback);
 
 impl FaultKind for Rollback {
     const INFO: FaultKindInfo = FaultKindInfo {

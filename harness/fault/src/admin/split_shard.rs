@@ -13,7 +13,8 @@ use crate::{
     admin::backup::check_pace,
     operation::{ExpectedOutcome, Interrupt, OperationKind, OperationPlan, Trigger, check_timeout, timeout},
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Allowed range of `freeze_max`.
@@ -54,6 +55,8 @@ pub struct SplitShard {
 const fn leader(shard: u32) -> Target {
     Target::LeaderOf(ShardRef { shard })
 }
+
+crate::register_fault!(SplitShard);
 
 impl FaultKind for SplitShard {
     const INFO: FaultKindInfo = FaultKindInfo {

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Asks a shard's leader to transfer leadership to a follower.
@@ -19,6 +20,8 @@ pub struct TransferLeader {
     /// New leader: the first target node that is a follower of the shard.
     pub to: Target,
 }
+
+crate::register_fault!(TransferLeader);
 
 impl FaultKind for TransferLeader {
     const INFO: FaultKindInfo = FaultKindInfo {

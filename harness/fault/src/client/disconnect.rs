@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     amount::Amount,
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum reconnect period.
@@ -40,6 +41,8 @@ pub struct Reconnect {
     /// Period over which they reconnect, each at a time chosen by the seed. At most 1h.
     pub over: HumanDuration,
 }
+
+crate::register_fault!(Disconnect);
 
 impl FaultKind for Disconnect {
     const INFO: FaultKindInfo = FaultKindInfo {

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     amount::Amount,
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum ramp time.
@@ -32,6 +33,8 @@ pub struct Load {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ramp: Option<HumanDuration>,
 }
+
+crate::register_fault!(Load);
 
 impl FaultKind for Load {
     const INFO: FaultKindInfo = FaultKindInfo {

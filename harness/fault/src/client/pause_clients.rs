@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     amount::Amount,
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Devices stop reading and acknowledging, and open no new streams, while their connections stay open. This models
@@ -21,6 +22,8 @@ pub struct PauseClients {
     #[serde(default = "Amount::all")]
     pub share: Amount,
 }
+
+crate::register_fault!(PauseClients);
 
 impl FaultKind for PauseClients {
     const INFO: FaultKindInfo = FaultKindInfo {

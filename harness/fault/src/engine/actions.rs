@@ -1,15 +1,23 @@
 //! Applies and undoes each [`Action`] on nodes, links and clients.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use firedrill_backend::{BackendError, NodeSignal};
-use firedrill_core::{base::Nanos, target::NodeName};
-use firedrill_workload::WorkloadControl;
+use firedrill_core::{
+    base::{Nanos, lock},
+    target::NodeName,
+};
+use firedrill_workload::{WorkloadControl, WorkloadError};
 
-use super::{Shared, active::ActiveFault};
+use super::{
+    Shared,
+    active::{ActiveFault, Stage},
+};
 use crate::{
     evidence::Evidence,
-    process::{freeze_tracker::FreezeTracker, limit_tracker::LimitTracker, nodes::HealError},
+    injector::InjectorContext,
+    network::error::LinkError,
+    process::nodes::HealError,
     resolve::{Action, LinkRules},
 };
 
@@ -24,9 +32,17 @@ pub(super) enum InjectionOutcome {
     Unverified(String),
 }
 
+/// A client fault was applied to a system without a workload.
+#[derive(Debug, thiserror::Error)]
+#[error("there are no clients to apply the fault to")]
+pub(super) struct NoClients;
+
+fn unverified(error: impl std::fmt::Display) -> InjectionOutcome {
+    InjectionOutcome::Unverified(error.to_string())
+}
+
 impl Shared {
     pub(super) async fn apply(&self, fault: &ActiveFault) -> InjectionOutcome {
-        let unverified = |error: BackendError| InjectionOutcome::Unverified(error.to_string());
         match &fault.resolved.action {
             Action::Kill(nodes) => self
                 .nodes
@@ -53,14 +69,14 @@ impl Shared {
                     .map_or_else(unverified, InjectionOutcome::Active)
             }
             Action::Freeze(nodes) => {
-                self.frozen().hold(&fault.id, nodes);
+                lock(&self.frozen).hold(&fault.id, nodes);
                 self.nodes
                     .signal(nodes, NodeSignal::Stop)
                     .await
                     .map_or_else(unverified, InjectionOutcome::Active)
             }
             Action::Limit { nodes, limits } => {
-                self.limited().hold(&fault.id, nodes, *limits);
+                lock(&self.limited).hold(&fault.id, nodes, *limits);
                 let at = self.clock.now();
                 let limited = self.limit(nodes).await;
                 limited.map_or_else(unverified, |evidence| {
@@ -71,14 +87,12 @@ impl Shared {
                 Err(error) => unverified(error),
                 Ok(began) => match self.nodes.start(nodes).await {
                     Ok(ended) => InjectionOutcome::Finished { began, ended },
-                    Err(error) => {
-                        InjectionOutcome::Unverified(format!("{}; then: {}", began.text, String::from(error)))
-                    }
+                    Err(error) => InjectionOutcome::Unverified(format!("{}; then: {error}", began.text)),
                 },
             },
             Action::LinkRules(rules) => match self.apply_rules(&fault.id, rules, fault.expires).await {
                 Ok(evidence) => InjectionOutcome::Active(evidence),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::LimitConnections { rules, max } => match self
                 .network
@@ -86,15 +100,15 @@ impl Shared {
                 .await
             {
                 Ok(evidence) => InjectionOutcome::Active(evidence),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::TransferLeader { group, to } => match self.nodes.transfer(group, to).await {
                 Ok((began, ended)) => InjectionOutcome::Finished { began, ended },
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::Wipe { node, refused } => match self.nodes.wipe(node, *refused).await {
                 Ok((began, ended)) => InjectionOutcome::Finished { began, ended },
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::Load { factor, ramp } => match self.control() {
                 Ok(control) => {
@@ -103,9 +117,9 @@ impl Shared {
                     } else {
                         control.ramp(&fault.id, *factor, *ramp, self.clock).await
                     };
-                    into_evidence(evidence).map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active)
+                    into_evidence(evidence).map_or_else(unverified, InjectionOutcome::Active)
                 }
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             Action::Disconnect { share, reconnect } => match self.control() {
                 Ok(control) => into_evidence(
@@ -114,17 +128,24 @@ impl Shared {
                         .hold(&fault.id, *share, *reconnect, self.clock)
                         .await,
                 )
-                .map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                .map_or_else(unverified, InjectionOutcome::Active),
+                Err(error) => unverified(error),
             },
-            Action::AppFault(app_fault) => match self.nodes.app_fault(app_fault, true).await {
-                Ok(evidence) => InjectionOutcome::Active(evidence),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+            Action::Custom(_) if self.overlaps_same_kind(fault) => {
+                InjectionOutcome::Unverified(format!("another `{}` is still active on the same target", fault.kind))
+            }
+            Action::Custom(action) => match action.run(self.injector_context(), true).await {
+                Ok(evidence) if action.heals => InjectionOutcome::Active(evidence),
+                Ok(began) => InjectionOutcome::Finished {
+                    ended: self.nodes.nothing_to_undo(self.clock.now()),
+                    began,
+                },
+                Err(error) => InjectionOutcome::Unverified(error.to_string()),
             },
             Action::PauseClients { share } => match self.control() {
                 Ok(control) => into_evidence(control.pause().hold(&fault.id, *share, self.clock).await)
-                    .map_or_else(InjectionOutcome::Unverified, InjectionOutcome::Active),
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                    .map_or_else(unverified, InjectionOutcome::Active),
+                Err(error) => unverified(error),
             },
             Action::RestartClients { share } => match self.control() {
                 Ok(control) => match into_evidence(control.restart(*share, self.clock).await) {
@@ -132,9 +153,9 @@ impl Shared {
                         ended: self.nodes.nothing_to_undo(began.at),
                         began,
                     },
-                    Err(reason) => InjectionOutcome::Unverified(reason),
+                    Err(error) => unverified(error),
                 },
-                Err(reason) => InjectionOutcome::Unverified(reason),
+                Err(error) => unverified(error),
             },
             // `fire` handles these separately.
             Action::Flap { .. } => InjectionOutcome::Unverified("a flap must be applied burst by burst".to_owned()),
@@ -147,7 +168,7 @@ impl Shared {
         }
     }
 
-    pub(super) async fn apply_rules(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Evidence, String> {
+    pub(super) async fn apply_rules(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Evidence, LinkError> {
         let since = self.network.apply(id, rules, expires).await?;
         self.network.verify(rules, since).await
     }
@@ -159,45 +180,49 @@ impl Shared {
             }
             Action::StopAll(start) => self.nodes.start_in_order(start).await,
             Action::Freeze(nodes) => {
-                let (free, held) = self.frozen().release(&fault.id, nodes);
-                let mut evidence = self.nodes.resume(&free).await.map_err(HealError::Dirty)?;
+                let (free, held) = lock(&self.frozen).release(&fault.id, nodes);
+                let mut evidence = self.nodes.resume(&free).await.map_err(HealError::dirty)?;
                 if !held.is_empty() {
                     evidence.text = format!("{}; {} still frozen by another fault", evidence.text, held.join(", "));
                 }
                 Ok(evidence)
             }
             Action::Limit { nodes, .. } => {
-                self.limited().release(&fault.id, nodes);
+                lock(&self.limited).release(&fault.id, nodes);
                 let lifted = self.limit(nodes).await;
-                lifted.map_err(|error| HealError::Dirty(error.to_string()))
+                lifted.map_err(HealError::dirty)
             }
             Action::LinkRules(rules) | Action::Flap { rules, .. } | Action::UntilRepaired { rules, .. } => {
-                self.network.lift(&fault.id, rules).await.map_err(HealError::Dirty)
+                self.network.lift(&fault.id, rules).await.map_err(HealError::dirty)
             }
             Action::LimitConnections { rules, max } => {
                 let lifted = self.network.unlimit_connections(&fault.id, rules, *max).await;
-                lifted.map_err(HealError::Dirty)
+                lifted.map_err(HealError::dirty)
             }
             // If the workload has already ended, there is no rate to restore or verify.
             Action::Load { .. } => {
-                let control = self.control().map_err(HealError::Dirty)?;
+                let control = self.control().map_err(HealError::dirty)?;
                 let evidence = into_evidence(control.release(&fault.id, self.clock).await);
                 Ok(evidence.unwrap_or_else(|_| self.nodes.nothing_to_undo(self.clock.now())))
             }
-            Action::AppFault(app_fault) => self.nodes.app_fault(app_fault, false).await.map_err(HealError::Dirty),
+            Action::Custom(action) if action.heals => {
+                let healed = action.run(self.injector_context(), false).await;
+                healed.map_err(HealError::dirty)
+            }
             Action::PauseClients { .. } => {
-                let control = self.control().map_err(HealError::Dirty)?;
+                let control = self.control().map_err(HealError::dirty)?;
                 let (at, text) = control.pause().release(&fault.id, self.clock).await;
                 Ok(Evidence { at, text })
             }
             Action::Disconnect { .. } => {
-                let control = self.control().map_err(HealError::Dirty)?;
+                let control = self.control().map_err(HealError::dirty)?;
                 let (at, text) = control.disconnect().release(&fault.id, self.clock).await;
                 Ok(Evidence { at, text })
             }
             Action::TransferLeader { .. }
             | Action::RestartClients { .. }
             | Action::Wipe { .. }
+            | Action::Custom(_)
             | Action::Operation(_) => Ok(self.nodes.nothing_to_undo(self.clock.now())),
         }
     }
@@ -206,26 +231,38 @@ impl Shared {
     async fn limit(&self, nodes: &[NodeName]) -> Result<Evidence, BackendError> {
         let mut evidence = Vec::new();
         for node in nodes {
-            let limits = self.limited().effective(node);
+            let limits = lock(&self.limited).effective(node);
             evidence.push(Evidence::from(self.nodes.backend.limit(node, limits).await?));
         }
         Ok(Evidence::combine(evidence, self.clock.now()))
     }
 
-    fn limited(&self) -> MutexGuard<'_, LimitTracker> {
-        self.limited.lock().unwrap_or_else(PoisonError::into_inner)
+    fn overlaps_same_kind(&self, fault: &ActiveFault) -> bool {
+        self.active().values().any(|other| {
+            // A locked stage means that the fault is being applied or undone.
+            (other.id != fault.id && other.kind == fault.kind)
+                && other.stage.try_lock().map_or(true, |stage| *stage == Stage::Applied)
+                && other
+                    .resolved
+                    .targets
+                    .iter()
+                    .any(|it| fault.resolved.targets.contains(it))
+        })
     }
 
-    fn frozen(&self) -> MutexGuard<'_, FreezeTracker> {
-        self.frozen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn injector_context(&self) -> InjectorContext<'_> {
+        InjectorContext {
+            system: self.nodes.system.as_ref(),
+            backend: self.nodes.backend.as_ref(),
+            clock: self.clock,
+        }
     }
 
-    pub(super) fn control(&self) -> Result<&Arc<WorkloadControl>, String> {
-        let none = || "there are no clients to apply the fault to".to_owned();
-        self.control.get().ok_or_else(none)
+    pub(super) fn control(&self) -> Result<&Arc<WorkloadControl>, NoClients> {
+        self.control.get().ok_or(NoClients)
     }
 }
 
-fn into_evidence(evidence: Result<(Nanos, String), String>) -> Result<Evidence, String> {
+fn into_evidence(evidence: Result<(Nanos, String), WorkloadError>) -> Result<Evidence, WorkloadError> {
     evidence.map(|(at, text)| Evidence { at, text })
 }

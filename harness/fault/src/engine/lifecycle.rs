@@ -2,11 +2,14 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, MutexGuard, PoisonError, atomic::AtomicU64},
+    sync::{Arc, MutexGuard, atomic::AtomicU64},
 };
 
 use firedrill_backend::journal::{JournalAction, Undo};
-use firedrill_core::{base::Nanos, history::FaultChange};
+use firedrill_core::{
+    base::{Nanos, lock},
+    history::FaultChange,
+};
 use tokio::sync::watch;
 
 use super::{
@@ -22,7 +25,7 @@ use crate::{
 
 impl Shared {
     pub(super) fn active(&self) -> MutexGuard<'_, BTreeMap<String, Arc<ActiveFault>>> {
-        self.active.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.active)
     }
 
     pub(super) async fn register(
@@ -53,9 +56,7 @@ impl Shared {
             },
         };
         let journal = self.journal.clone();
-        let seq = tokio::task::spawn_blocking(move || journal.begin(act))
-            .await
-            .map_err(|error| FaultError::Engine(error.to_string()))??;
+        let seq = tokio::task::spawn_blocking(move || journal.begin(act)).await??;
         let tracked = Arc::new(ActiveFault {
             id: id.clone(),
             kind,
@@ -125,7 +126,7 @@ impl Shared {
             return match repaired.began {
                 Ok(seen) if repaired.healed => injection("installed", lasts, Some(seen.at), seen.text),
                 Ok(seen) => injection("indeterminate", lasts, Some(seen.at), seen.text),
-                Err(reason) => injection("indeterminate", lasts, None, reason),
+                Err(error) => injection("indeterminate", lasts, None, error.to_string()),
             };
         }
         if let Action::Operation(plan) = &fault.resolved.action {
@@ -135,12 +136,16 @@ impl Shared {
             self.unregister(fault);
             return match done {
                 Ok(began) => injection("installed", false, Some(began.at), began.text),
-                Err(reason) => injection("indeterminate", false, None, reason),
+                Err(error) => injection("indeterminate", false, None, error.to_string()),
             };
         }
         self.record_change(fault, &fault.id, FaultChange::Requested);
         *stage = Stage::Applied;
         let applied = self.apply(fault).await;
+        if matches!(applied, InjectionOutcome::Finished { .. }) {
+            // Otherwise a waiting heal would undo and record it a second time.
+            *stage = Stage::Undone;
+        }
         drop(stage);
         self.record_skipped_targets(fault);
         let done = match applied {

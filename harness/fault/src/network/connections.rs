@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Largest per-link limit that can be distinguished from no limit.
@@ -24,6 +25,8 @@ pub struct Connections {
     /// Maximum connections from each client group to each node: 1 to 256.
     pub max: u32,
 }
+
+crate::register_fault!(Connections);
 
 impl FaultKind for Connections {
     const INFO: FaultKindInfo = FaultKindInfo {

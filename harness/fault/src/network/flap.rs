@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     network::partition::Partition,
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Maximum number of bursts in a flap.
@@ -42,6 +43,8 @@ impl Flap {
         self.on.as_millis().saturating_mul(times).saturating_add(off)
     }
 }
+
+crate::register_fault!(Flap);
 
 impl FaultKind for Flap {
     const INFO: FaultKindInfo = FaultKindInfo {

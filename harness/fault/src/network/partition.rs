@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// A network partition. Set exactly one of `groups`, `from` with `to`, and `all_nodes`.
@@ -81,6 +82,8 @@ impl Partition {
         }
     }
 }
+
+crate::register_fault!(Partition);
 
 impl FaultKind for Partition {
     const INFO: FaultKindInfo = FaultKindInfo {

@@ -10,16 +10,16 @@ use firedrill_core::{
     history::{MigrationChange, MigrationEnd, ProgressCounts},
 };
 use firedrill_system::{ABORTING, AppliedIndexes, Backup, BackupApi, BackupProgress, VerifiedBackup, WriterState};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    ABORT_REASON,
     checkpoint::{Checkpoint, CheckpointStore},
+    error::{ABORT_REASON, CheckpointError, OperationError},
+    outcome::OperationOutcome,
     progress::ObservedProgress,
     recorder::OperationRecorder,
-    runner::OperationOutcome,
+    state::BackupCheckpoint,
 };
 use crate::evidence::Evidence;
 
@@ -33,32 +33,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of samples. Beyond it, every second sample is dropped.
 const SAMPLES_MAX: usize = 4096;
-
-/// The persisted state of a backup.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct BackupCheckpoint {
-    pub(super) backup: Backup,
-    /// Minimum time for which log entries are appended after the snapshots.
-    pub(super) follow: Duration,
-    /// When the writers were started, and the groups' log positions at that time. `None` before the start.
-    pub(super) begun: Option<(Nanos, AppliedIndexes)>,
-    /// When all snapshots had been written.
-    pub(super) following: Option<Nanos>,
-    /// Whether the writers were told to finish.
-    pub(super) ending: bool,
-}
-
-impl BackupCheckpoint {
-    pub(super) const fn new(backup: Backup, follow: Duration) -> Self {
-        Self {
-            backup,
-            follow,
-            begun: None,
-            following: None,
-            ending: false,
-        }
-    }
-}
 
 /// Drives one backup. Its only input from an earlier controller is the checkpoint.
 pub(super) struct BackupController {
@@ -87,7 +61,7 @@ impl BackupController {
     ///
     /// # Errors
     /// Fails if the backup never starts or a checkpoint cannot be written.
-    pub(super) async fn run(mut self) -> Result<OperationOutcome, String> {
+    pub(super) async fn run(mut self) -> Result<OperationOutcome, OperationError> {
         let begun = match self.state.begun.clone() {
             Some(begun) => begun,
             None => self.begin().await?,
@@ -142,7 +116,7 @@ impl BackupController {
     }
 
     /// Starts all writers, retrying until the deadline.
-    async fn begin(&mut self) -> Result<(Nanos, AppliedIndexes), String> {
+    async fn begin(&mut self) -> Result<(Nanos, AppliedIndexes), OperationError> {
         loop {
             let requested_at = self.clock.now();
             match self.backups.begin(&self.state.backup).await {
@@ -159,7 +133,7 @@ impl BackupController {
                 }
                 Err(reason) if self.clock.now() >= self.deadline => {
                     self.backups.abort(&self.state.backup).await;
-                    return Err(format!("the backup did not start in time: {reason}"));
+                    return Err(OperationError::BackupNotStarted(reason));
                 }
                 Err(_) => self.clock.sleep(RETRY_INTERVAL).await,
             }
@@ -167,7 +141,7 @@ impl BackupController {
     }
 
     /// Evaluates one poll, and tells the writers to finish when the follow period is over.
-    async fn next(&mut self, status: &BackupProgress, at: Nanos) -> Result<PollDecision, String> {
+    async fn next(&mut self, status: &BackupProgress, at: Nanos) -> Result<PollDecision, OperationError> {
         let shares = &status.by_writer;
         for (node, share) in shares {
             match &share.state {
@@ -248,7 +222,7 @@ impl BackupController {
         }
     }
 
-    async fn save(&self) -> Result<(), String> {
+    async fn save(&self) -> Result<(), CheckpointError> {
         self.checkpoints
             .write(&Checkpoint::Keeping(Box::new(self.state.clone())))
             .await

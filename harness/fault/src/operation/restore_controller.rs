@@ -15,18 +15,19 @@ use std::{
 use firedrill_core::{
     base::{Nanos, RunClock},
     history::{MigrationChange, MigrationEnd, ProgressCounts},
-    target::{NodeName, leader_of},
+    target::leader_of,
 };
 use firedrill_system::{Backup, BackupApi, RestoreSummary};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{
     checkpoint::{Checkpoint, CheckpointStore},
     command_queue::NodeCommandQueue,
+    error::{CheckpointError, CommandError, OperationError},
+    outcome::OperationOutcome,
     progress::ObservedProgress,
     recorder::OperationRecorder,
-    runner::OperationOutcome,
+    state::RestoreCheckpoint,
 };
 use crate::process::nodes::Nodes;
 
@@ -34,63 +35,6 @@ use crate::process::nodes::Nodes;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between polls for leaders.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The persisted state of a restore.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct RestoreCheckpoint {
-    pub(super) nodes: Vec<NodeName>,
-    pub(super) from: Option<String>,
-    pub(super) bytes_per_second: Option<u64>,
-    /// The backup, once it has been found. From then on, nodes may be down.
-    pub(super) backup: Option<Backup>,
-    /// The nodes restored so far, in order, with their results.
-    pub(super) filled: Vec<(NodeName, RestoreSummary)>,
-    /// Whether these nodes replace a cluster that has stopped permanently, so that no acknowledged write is lost.
-    #[serde(default)]
-    pub(super) successors: bool,
-}
-
-impl RestoreCheckpoint {
-    pub(super) const fn new(nodes: Vec<NodeName>, from: Option<String>, bytes_per_second: Option<u64>) -> Self {
-        Self {
-            nodes,
-            from,
-            bytes_per_second,
-            backup: None,
-            filled: Vec::new(),
-            successors: false,
-        }
-    }
-
-    /// Creates the state for nodes that replace a stopped cluster, using its copy `from`.
-    pub(super) const fn for_successors(nodes: Vec<NodeName>, from: String, bytes_per_second: Option<u64>) -> Self {
-        Self {
-            nodes,
-            from: Some(from),
-            bytes_per_second,
-            backup: None,
-            filled: Vec::new(),
-            successors: true,
-        }
-    }
-
-    /// Returns whether all nodes are restored to the same entries.
-    pub(super) fn can_start(&self) -> bool {
-        self.nodes.iter().all(|node| self.is_restored(node)) && self.find_mismatch().is_none()
-    }
-
-    /// Returns two initial members that restored different entries, if any.
-    fn find_mismatch(&self) -> Option<(&NodeName, &NodeName)> {
-        let mut initial_members = self.filled.iter().filter(|(_, it)| !it.ends.is_empty());
-        let (first, restored) = initial_members.next()?;
-        let (other, _) = initial_members.find(|(_, it)| it.ends != restored.ends)?;
-        Some((first, other))
-    }
-
-    fn is_restored(&self, node: &str) -> bool {
-        self.filled.iter().any(|(filled, _)| filled == node)
-    }
-}
 
 /// Drives one restore. Its only input from an earlier controller is the checkpoint.
 pub(super) struct RestoreController {
@@ -111,7 +55,7 @@ impl RestoreController {
     ///
     /// # Errors
     /// Fails if the restore never starts or a checkpoint cannot be written.
-    pub(super) async fn run(mut self) -> Result<OperationOutcome, String> {
+    pub(super) async fn run(mut self) -> Result<OperationOutcome, OperationError> {
         if self.state.backup.is_none() {
             let found = self.backups.find(self.state.from.as_deref()).await?;
             let change = MigrationChange::BeginsFrom {
@@ -128,13 +72,13 @@ impl RestoreController {
             self.save().await?;
         }
         let Some(backup) = self.state.backup.clone() else {
-            return Err("there is no backup".to_owned());
+            return Err(OperationError::NoBackup);
         };
         // Once a node has been restored, all nodes have already been stopped.
         if self.state.filled.is_empty() {
             self.enter("stop");
-            if let Err(reason) = self.commands.kill_all(&self.state.nodes).await {
-                return Ok(self.outcome(MigrationEnd::Unknown, None, reason));
+            if let Err(error) = self.commands.kill_all(&self.state.nodes).await {
+                return Ok(self.outcome(MigrationEnd::Unknown, None, error.to_string()));
             }
         }
         for node in self.state.nodes.clone() {
@@ -164,18 +108,18 @@ impl RestoreController {
             backup.id
         );
         self.enter("start");
-        if let Err(reason) = self.commands.start_all(&self.state.nodes).await {
-            return Ok(self.outcome(MigrationEnd::Unknown, None, reason));
+        if let Err(error) = self.commands.start_all(&self.state.nodes).await {
+            return Ok(self.outcome(MigrationEnd::Unknown, None, error.to_string()));
         }
         self.enter("lead");
         Ok(match self.wait_for_leaders().await {
             Ok(previous_poll) => self.outcome(MigrationEnd::Completed, Some(previous_poll), text),
-            Err(reason) => self.outcome(MigrationEnd::Unknown, None, reason),
+            Err(error) => self.outcome(MigrationEnd::Unknown, None, error.to_string()),
         })
     }
 
     /// Restores one node's data directory and records the progress.
-    async fn restore_node(&self, node: &str, backup: &Backup) -> Result<RestoreSummary, String> {
+    async fn restore_node(&self, node: &str, backup: &Backup) -> Result<RestoreSummary, CommandError> {
         let bytes_read = Arc::new(AtomicU64::new(0));
         let restoring = self.commands.restore(&self.backups, node, backup, &bytes_read);
         tokio::pin!(restoring);
@@ -193,7 +137,7 @@ impl RestoreController {
     }
 
     /// Waits until every group reports a leader. Returns the last time at which one had none.
-    async fn wait_for_leaders(&self) -> Result<Nanos, String> {
+    async fn wait_for_leaders(&self) -> Result<Nanos, OperationError> {
         let mut previous_poll = self.clock.now();
         loop {
             let requested_at = self.clock.now();
@@ -203,14 +147,14 @@ impl RestoreController {
                 return Ok(previous_poll);
             };
             if self.clock.now() >= self.deadline {
-                return Err(format!("no node reported leading {missing} in time"));
+                return Err(OperationError::NoLeader { group: missing.clone() });
             }
             previous_poll = requested_at;
             self.clock.sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn save(&self) -> Result<(), String> {
+    async fn save(&self) -> Result<(), CheckpointError> {
         self.checkpoints
             .write(&Checkpoint::Restoring(Box::new(self.state.clone())))
             .await

@@ -7,13 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Sends SIGSTOP. The heal sends SIGCONT.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Freeze(pub Target);
+
+crate::register_fault!(Freeze);
 
 impl FaultKind for Freeze {
     const INFO: FaultKindInfo = FaultKindInfo {

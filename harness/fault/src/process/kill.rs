@@ -7,13 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Sends SIGKILL. The heal restarts the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Kill(pub Target);
+
+crate::register_fault!(Kill);
 
 impl FaultKind for Kill {
     const INFO: FaultKindInfo = FaultKindInfo {

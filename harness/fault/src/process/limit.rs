@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Largest accepted CPU limit. Anything higher has no effect.
@@ -29,6 +30,8 @@ pub struct Limit {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<u32>,
 }
+
+crate::register_fault!(Limit);
 
 impl FaultKind for Limit {
     const INFO: FaultKindInfo = FaultKindInfo {

@@ -7,13 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Kills all targets at once and discards their unsynced writes. The heal restarts them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct PowerLoss(pub Target);
+
+crate::register_fault!(PowerLoss);
 
 impl FaultKind for PowerLoss {
     const INFO: FaultKindInfo = FaultKindInfo {

@@ -7,13 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Sends the stop signal (SIGTERM by default) and restarts the node immediately. Nothing to heal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Restart(pub Target);
+
+crate::register_fault!(Restart);
 
 impl FaultKind for Restart {
     const INFO: FaultKindInfo = FaultKindInfo {

@@ -7,13 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo, SpecError},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
 };
 
 /// Sends the stop signal (SIGTERM by default). The heal restarts the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Stop(pub Target);
+
+crate::register_fault!(Stop);
 
 impl FaultKind for Stop {
     const INFO: FaultKindInfo = FaultKindInfo {

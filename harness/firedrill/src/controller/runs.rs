@@ -3,18 +3,23 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use firedrill_backend::journal::StateDir;
-use firedrill_core::history::{Recorder, phase_name};
+use firedrill_core::{
+    base::lock,
+    history::{Recorder, phase_name},
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
+    error::RunError,
     lifecycle,
     live::{Feed, RunOutcome, Tick},
-    sequence::{Command, Launch},
+    requests::{Command, InjectedFault},
+    run::Launch,
 };
 use crate::{
     plan::{self, Plan, PlanError},
@@ -41,34 +46,6 @@ pub struct StartRequest {
     pub dir: Option<PathBuf>,
 }
 
-/// An error from a controller request.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum RunError {
-    /// The scenario or command is invalid.
-    #[error("{0}")]
-    Invalid(String),
-    /// The machine, backend or build lacks the named capability.
-    #[error("{0}")]
-    CapabilityMissing(String),
-    /// Another run is in progress.
-    #[error("{0}")]
-    Busy(String),
-    /// There is no such run.
-    #[error("unknown run `{0}`; ListRuns lists the known runs")]
-    NotFound(String),
-    /// The run has no active fault with this ID.
-    #[error(
-        "no active fault `{0}` in this run; fault IDs are in the run's events, and ListFaults lists the fault kinds"
-    )]
-    NoSuchFault(String),
-    /// The request is not valid in the run's current phase.
-    #[error("{0}")]
-    WrongPhase(String),
-    /// Any other failure.
-    #[error("{0}")]
-    Failure(String),
-}
-
 /// The status of a run.
 #[derive(Clone, Debug)]
 pub struct RunInfo {
@@ -86,19 +63,6 @@ pub struct RunInfo {
     pub exit_code: i32,
     /// The current or last phase.
     pub phase: String,
-}
-
-/// The result of a manual fault injection.
-#[derive(Clone, Debug)]
-pub struct InjectedFault {
-    /// The fault's ID.
-    pub id: String,
-    /// `installed`, `skipped` or `indeterminate`.
-    pub outcome: String,
-    /// The affected nodes or links.
-    pub targets: Vec<String>,
-    /// Evidence for the outcome.
-    pub evidence: String,
 }
 
 /// Starts and tracks runs. Cheap to clone.
@@ -155,7 +119,7 @@ impl Controller {
     }
 
     fn launch(&self, plan: Plan, dir: Option<PathBuf>) -> Result<RunInfo, RunError> {
-        let mut runs = self.lock();
+        let mut runs = lock(&self.runs);
         if let Some((id, entry)) = runs.iter().find(|(_, entry)| entry.feed.ended.borrow().is_none()) {
             let text = format!(
                 "run `{id}` ({}) is in progress, and concurrent runs would distort each other's measurements; \
@@ -168,7 +132,8 @@ impl Controller {
             runs.pop_first();
         }
         let state = StateDir::of_user().map_err(|error| RunError::Failure(error.to_string()))?;
-        let dir = super::run_dir::create(dir, &plan.scenario, plan.seed).map_err(RunError::Failure)?;
+        let dir = super::run_dir::create(dir, &plan.scenario, plan.seed)
+            .map_err(|error| RunError::Failure(error.to_string()))?;
         let (recorder_tx, recorder) = watch::channel(None::<Recorder>);
         let (progress_tx, progress) = watch::channel(Tick::default());
         let (ended_tx, ended) = watch::channel(None::<RunOutcome>);
@@ -225,7 +190,7 @@ impl Controller {
     /// Returns all runs, oldest first.
     #[must_use]
     pub fn list(&self) -> Vec<RunInfo> {
-        self.lock().iter().map(|(id, entry)| entry.info(*id)).collect()
+        lock(&self.runs).iter().map(|(id, entry)| entry.info(*id)).collect()
     }
 
     /// Asks a run to heal and end. Does nothing if it has already ended.
@@ -267,7 +232,7 @@ impl Controller {
     /// Aborts every run and waits until all have healed and ended.
     pub async fn shut_down(&self) {
         let feeds: Vec<Feed> = {
-            let runs = self.lock();
+            let runs = lock(&self.runs);
             runs.values()
                 .map(|entry| {
                     entry.stop.send_replace(true);
@@ -300,14 +265,10 @@ impl Controller {
     fn with<T>(&self, id: &str, read: impl FnOnce(u64, &Entry) -> T) -> Result<T, RunError> {
         let missing = || RunError::NotFound(id.to_owned());
         let number: u64 = id.parse().map_err(|_| missing())?;
-        self.lock()
+        lock(&self.runs)
             .get(&number)
             .map(|entry| read(number, entry))
             .ok_or_else(missing)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Entry>> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

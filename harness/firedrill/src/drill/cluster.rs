@@ -3,7 +3,10 @@
 use std::{net::SocketAddr, path::Path, sync::Mutex, time::Duration};
 
 use firedrill_backend::Plane;
-use firedrill_core::{base::HumanDuration, target::Target};
+use firedrill_core::{
+    base::{HumanDuration, lock},
+    target::Target,
+};
 use firedrill_fault::{Delay, FaultSpec, Freeze, Isolate, Kill, Partition, PowerLoss, Restart, Stop};
 use serde_json::{Value, json};
 
@@ -35,11 +38,6 @@ impl Cluster {
             draft,
             loads: Mutex::new(Vec::new()),
         }
-    }
-
-    /// Returns a builder for the bundled messaging service. Defaults to three nodes.
-    pub fn messaging() -> Builder {
-        Builder::messaging()
     }
 
     /// Returns a builder for a cluster that runs `command`, a program and its arguments, once per node. Defaults to
@@ -145,7 +143,9 @@ impl Cluster {
     /// See [`Cluster::inject`].
     pub async fn delay(&self, from: Target, to: Target, delay: Duration) -> Result<Fault<'_>> {
         let delay: HumanDuration = match text(delay) {
-            Value::String(text) => text.parse().map_err(Error::Invalid)?,
+            Value::String(text) => text
+                .parse::<HumanDuration>()
+                .map_err(|error| Error::Invalid(error.to_string()))?,
             _ => HumanDuration::default(),
         };
         self.inject(Delay {
@@ -218,7 +218,7 @@ impl Cluster {
     }
 
     pub(super) fn loads(&self) -> std::sync::MutexGuard<'_, Vec<Value>> {
-        self.loads.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        lock(&self.loads)
     }
 }
 

@@ -5,7 +5,6 @@
 //! capabilities that the machine, backend or build lacks.
 
 mod error;
-mod incident_timeline;
 mod model;
 mod planner;
 mod requirements;
@@ -14,12 +13,10 @@ mod table;
 
 pub use error::PlanError;
 pub use model::{
-    ClaimsPlan, DocumentedPlan, ExpectPlan, LimitsPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA,
-    SettlePlan, Start, SteadyPlan, StepPlan,
+    ExpectPlan, IncidentPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA, ScopePlan, SettlePlan, Start,
+    SteadyPlan, StepPlan, ValidityPlan, YamlError,
 };
 pub use planner::plan;
 pub use requirements::missing;
+pub use systems::build_system;
 pub use table::table;
-
-#[cfg(test)]
-mod tests;

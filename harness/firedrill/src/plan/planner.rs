@@ -9,21 +9,18 @@ use firedrill_core::{
     history::Class,
 };
 use firedrill_system::SystemSpec;
-use firedrill_workload::{
-    ActivitySpec, ContactsSpec, GroupSpec, LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, SignUpSpec,
-    SpilloverSpec, StepSpec,
-};
+use firedrill_workload::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};
 
 use super::{
     error::PlanError,
     model::{
-        ClaimsPlan, DocumentedPlan, ExpectPlan, LimitsPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA,
-        SettlePlan, Start, SteadyPlan, StepPlan,
+        ExpectPlan, IncidentPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA, ScopePlan, SettlePlan, Start,
+        SteadyPlan, StepPlan, ValidityPlan,
     },
-    systems::systems,
+    systems::{build_system, systems},
 };
 use crate::scenario::{
-    Incident, LoadEntry, LoadedScenario, Ratio, Scenario, Schedule, Step, SystemEntry, SystemKind as Kind,
+    Incident, LoadEntry, LoadKind, LoadedScenario, Ratio, Scenario, Schedule, Step, SystemEntry, SystemKind as Kind,
 };
 
 /// Default timeout of one attempt.
@@ -41,10 +38,7 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
         let names = backend::ALL.iter().map(|backend| backend.name);
         PlanError::Invalid(format!("unknown backend `{backend}`; {}", did_you_mean(backend, names)))
     })?;
-    for (name, system) in scenario.systems() {
-        buildable(name, system)?;
-    }
-    let systems = systems(scenario, &loaded.path);
+    let systems = systems(scenario, &loaded.path)?;
     let capabilities = capabilities(&systems)?;
     let steps: Vec<StepPlan> = scenario
         .fault_ids()
@@ -57,7 +51,7 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
         scenario: scenario.name.to_string(),
         path: loaded.path.clone(),
         profile: scenario.profile.clone(),
-        about: scenario.description.trim().to_owned(),
+        description: scenario.description.trim().to_owned(),
         seed: seed.or(scenario.seed).unwrap_or(1),
         backend: backend.name.to_owned(),
         systems,
@@ -68,57 +62,46 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
             .collect::<Result<_, _>>()?,
         steady: SteadyPlan {
             for_ms: scenario.steady_state.lasts.as_millis(),
-            within_ms: scenario.steady_state.timeout.as_millis(),
+            timeout_ms: scenario.steady_state.timeout.as_millis(),
             require: steady_conditions(scenario)?,
         },
         steps,
         settle: SettlePlan {
-            hold_ms: scenario.settle.stable_for.as_millis(),
-            within_ms: scenario.settle.timeout.as_millis(),
+            stable_for_ms: scenario.settle.stable_for.as_millis(),
+            timeout_ms: scenario.settle.timeout.as_millis(),
         },
-        drain_within_ms: scenario.drain_timeout.as_millis(),
+        drain_timeout_ms: scenario.drain_timeout.as_millis(),
         expect: ExpectPlan {
             recovery: scenario.expect.recovery.clone(),
             slo: scenario.expect.slo.clone(),
             operations: scenario.expect.operations.clone(),
-            promises: scenario.expect.checks.clone(),
+            checks: scenario.expect.checks.clone(),
             bystander_loss_percent: scenario.expect.bystander_loss_percent,
             standby_nodes: scenario.expect.standby_nodes.clone(),
             exit: scenario.expect.exit,
-            breaks: scenario.expect.violates.clone(),
+            violates: scenario.expect.violates.clone(),
         },
-        limits: LimitsPlan {
+        validity: ValidityPlan {
             lag_p99_ms: scenario.validity.lag_p99.as_millis(),
             shed_ratio: scenario.validity.shed_percent / 100.0,
-            phase_operations: scenario.validity.min_operations,
+            min_operations: scenario.validity.min_operations,
         },
         repeat: scenario.repeat,
-        claims: scenario.scope.as_ref().map(|claims| ClaimsPlan {
-            now: claims.covered.clone(),
-            later: claims.not_covered.clone(),
+        scope: scenario.scope.as_ref().map(|scope| ScopePlan {
+            covered: scope.covered.clone(),
+            not_covered: scope.not_covered.clone(),
         }),
-        documented: scenario.incident.as_ref().map(documented),
+        incident: scenario.incident.as_ref().map(incident),
         ratios: ratios(scenario),
         provenance: provenance(scenario),
         command: None,
     })
 }
 
-/// Rejects a system that this build does not include.
-fn buildable(name: &str, system: &SystemEntry) -> Result<(), PlanError> {
-    if system.kind == Kind::Messaging && !cfg!(feature = "messaging") {
-        return Err(PlanError::Capability(format!(
-            "system `{name}` is of kind messaging, which this build does not include; build with `--features \
-             messaging`"
-        )));
-    }
-    Ok(())
-}
-
 /// Returns the capabilities of each system by name. Building a system starts nothing.
 fn capabilities(specs: &[SystemSpec]) -> Result<BTreeMap<&str, BTreeSet<Capability>>, PlanError> {
     let of_each = specs.iter().map(|spec| {
-        let system = firedrill_system::build(spec, 0).map_err(|error| PlanError::Invalid(error.to_string()))?;
+        let system = build_system(spec, 0, None).map_err(|error| PlanError::Invalid(error.to_string()))?;
         Ok((spec.name.as_str(), firedrill_system::capabilities(system.as_ref())))
     });
     of_each.collect()
@@ -155,7 +138,7 @@ fn plan_step(
         (Some(at), _) => Start::At { ms: at.as_millis() },
         (None, Some(when)) => Start::When {
             event: when.event,
-            within_ms: when.timeout.as_millis(),
+            timeout_ms: when.timeout.as_millis(),
         },
         (None, None) => return Err(PlanError::Invalid(format!("step `{id}` needs a time; add `at: 5s`"))),
     };
@@ -189,30 +172,18 @@ fn system_of<'a>(scenario: &'a Scenario, name: Option<&str>) -> Result<(&'a str,
 
 fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanError> {
     let (system, _) = system_of(scenario, load.system.as_deref())?;
-    let (class, users, devices, size) = if let Some(send) = &load.send {
-        (Class::Send, send.users, send.devices, send.size.bytes())
-    } else if let Some(group) = &load.group {
-        (Class::Group, group.users, group.devices, group.size.bytes())
-    } else if load.sign_up.is_some() {
-        (Class::SignUp, 0, 1, 0)
-    } else if let Some(contacts) = &load.contacts {
-        (Class::Contacts, contacts.users, contacts.devices, 0)
-    } else if load.open.is_some() {
-        (Class::Open, 0, 1, 0)
-    } else if load.receipt.is_some() {
-        (Class::Receipt, 0, 1, 0)
-    } else if load.presence.is_some() {
-        (Class::Presence, 0, 1, 0)
-    } else if let Some(put) = &load.put {
-        (Class::Put, put.keys, 1, put.size.bytes())
-    } else if let Some(request) = &load.request {
-        (Class::Request, request.sessions, 1, 0)
-    } else {
-        return Err(PlanError::Invalid(
-            "a load needs one of send, group, sign_up, contacts, open, receipt, presence, put, request".to_owned(),
-        ));
+    let Some(&class) = load.operations().first() else {
+        let known: Vec<&str> = LoadEntry::known_operations().map(Class::name).collect();
+        return Err(PlanError::Invalid(format!("a load needs one of {}", known.join(", "))));
     };
-    Ok(LoadSpec {
+    let (users, devices, size) = if let Some(send) = &load.send {
+        (send.users, send.devices, send.size.bytes())
+    } else if let Some(put) = &load.put {
+        (put.keys, 1, put.size.bytes())
+    } else {
+        (load.request.as_ref().map_or(0, |request| request.sessions), 1, 0)
+    };
+    let mut spec = LoadSpec {
         system: system.to_owned(),
         class,
         users,
@@ -246,35 +217,12 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
             send: request.send.clone().unwrap_or_default(),
             expect: request.expect.clone().unwrap_or_default(),
         }),
-        group: load.group.as_ref().map(|group| GroupSpec {
-            groups: group.groups,
-            members: group.members(),
-            changes_percent: group.changes_percent,
-        }),
-        life: account_activity(load),
-    })
-}
-
-fn account_activity(load: &LoadEntry) -> Option<ActivitySpec> {
-    let sign_up = load.sign_up.as_ref().map(|it| {
-        ActivitySpec::SignUp(SignUpSpec {
-            again_percent: it.again_percent,
-            at_once_percent: it.at_once_percent,
-            refugees: it.spillover.as_ref().map(|it| SpilloverSpec {
-                of: it.of.clone(),
-                after_ms: it.after.as_millis(),
-                return_percent: it.return_percent,
-            }),
-        })
-    });
-    sign_up.or_else(|| {
-        load.contacts.as_ref().map(|it| {
-            ActivitySpec::Contacts(ContactsSpec {
-                book: it.book,
-                import_percent: it.import_percent,
-            })
-        })
-    })
+        settings: serde_json::Map::new(),
+    };
+    if let Some((kind, settings)) = LoadKind::of(class).zip(load.untyped_settings(class)) {
+        (kind.plan)(settings, &mut spec).map_err(|error| PlanError::Invalid(error.message))?;
+    }
+    Ok(spec)
 }
 
 fn schedule(schedule: &Schedule) -> ScheduleSpec {
@@ -324,14 +272,14 @@ fn steady_conditions(scenario: &Scenario) -> Result<Vec<Expr>, PlanError> {
     Ok(conditions)
 }
 
-fn documented(incident: &Incident) -> DocumentedPlan {
-    DocumentedPlan {
+fn incident(incident: &Incident) -> IncidentPlan {
+    IncidentPlan {
         event: incident.event.clone(),
         date: incident.date.clone(),
         lasted: incident.lasted.clone(),
         mechanism: incident.mechanism.clone(),
-        is: incident.confidence,
-        k: incident.time_scale,
+        confidence: incident.confidence,
+        time_scale: incident.time_scale,
         links: incident.links.clone(),
         timeline: incident
             .timeline
@@ -340,8 +288,8 @@ fn documented(incident: &Incident) -> DocumentedPlan {
                 after_ms: it.after.as_millis(),
                 run_ms: incident.compressed_ms(it),
                 what: it.what.clone(),
-                is: it.confidence,
-                row: it.source.clone().unwrap_or_default(),
+                confidence: it.confidence,
+                source: it.source.clone().unwrap_or_default(),
             })
             .collect(),
     }
@@ -378,8 +326,8 @@ fn provenance(scenario: &Scenario) -> Vec<ProvenancePlan> {
         .flat_map(|entry| {
             entry.of.iter().map(|of| ProvenancePlan {
                 of: of.clone(),
-                is: entry.confidence,
-                row: entry.source.clone().unwrap_or_default(),
+                confidence: entry.confidence,
+                source: entry.source.clone().unwrap_or_default(),
                 note: entry.note.clone(),
             })
         })

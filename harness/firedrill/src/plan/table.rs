@@ -2,14 +2,15 @@
 
 use std::fmt::Write as _;
 
-use firedrill_system::{DiskKind, SystemKind};
-use firedrill_workload::{ActivitySpec, ScheduleSpec};
+use firedrill_core::base::format_outage_offset;
+use firedrill_system::{DiskKind, SystemKind, SystemSpec};
+use firedrill_workload::ScheduleSpec;
 
 use super::{
-    incident_timeline,
-    model::{Plan, Start},
+    model::{IncidentPlan, Plan, Start},
+    systems::registered_info,
 };
-use crate::scenario::{CheckSelection, WhenEvent};
+use crate::scenario::{CheckSelection, LoadKind, WhenEvent};
 
 /// Renders the plan as a series of aligned tables.
 #[must_use]
@@ -31,11 +32,11 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
         plan.backend,
         plan.repeat
     )?;
-    writeln!(out, "{}\n", plan.about)?;
+    writeln!(out, "{}\n", plan.description)?;
     let systems: Vec<[String; 2]> = plan
         .systems
         .iter()
-        .map(|system| [system.name.clone(), system_text(&system.kind)])
+        .map(|system| [system.name.clone(), system_text(system)])
         .collect();
     rows(out, "system", &systems)?;
     let loads: Vec<[String; 2]> = plan
@@ -45,23 +46,29 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
         .collect();
     rows(out, "load", &loads)?;
     rows(out, "timeline", &timeline(plan))?;
-    if let Some(event) = &plan.documented {
+    if let Some(event) = &plan.incident {
         let of = [
             ["what".to_owned(), event.event.clone()],
             ["when".to_owned(), event.date.clone()],
             ["duration".to_owned(), event.lasted.clone()],
-            ["why".to_owned(), format!("{} [{}]", event.mechanism, event.is.name())],
+            [
+                "why".to_owned(),
+                format!("{} [{}]", event.mechanism, event.confidence.name()),
+            ],
         ];
         let links = event.links.iter().map(|link| ["source".to_owned(), link.clone()]);
         let of: Vec<[String; 2]> = of.into_iter().chain(links).collect();
         rows(out, "incident", &of)?;
-        let title = format!("incident timeline and scenario steps (k = {})", event.k);
-        rows(out, &title, &incident_timeline::rows(plan, event))?;
+        let title = format!("incident timeline and scenario steps (k = {})", event.time_scale);
+        rows(out, &title, &incident_timeline(plan, event))?;
     }
     rows(out, "expected", &expected(plan))?;
-    if let Some(claims) = &plan.claims {
-        let now = claims.now.iter().map(|text| ["covered".to_owned(), text.clone()]);
-        let later = claims.later.iter().map(|text| ["not covered".to_owned(), text.clone()]);
+    if let Some(scope) = &plan.scope {
+        let now = scope.covered.iter().map(|text| ["covered".to_owned(), text.clone()]);
+        let later = scope
+            .not_covered
+            .iter()
+            .map(|text| ["not covered".to_owned(), text.clone()]);
         rows(out, "scope", &now.chain(later).collect::<Vec<_>>())?;
     }
     let ratios: Vec<[String; 4]> = plan
@@ -84,8 +91,8 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
         .map(|entry| {
             [
                 entry.of.clone(),
-                entry.is.name().to_owned(),
-                entry.row.clone(),
+                entry.confidence.name().to_owned(),
+                entry.source.clone(),
                 entry.note.clone(),
             ]
         })
@@ -115,70 +122,17 @@ fn rows<const N: usize>(out: &mut String, title: &str, rows: &[[String; N]]) -> 
     writeln!(out)
 }
 
-fn system_text(kind: &SystemKind) -> String {
-    match kind {
-        SystemKind::Messaging(spec) => {
-            let mut text = format!("messaging, {} nodes, {} shards", spec.nodes, spec.shards);
-            if spec.spares > 0 {
-                text += &format!(", {} spares", spec.spares);
-            }
-            if !spec.zones.is_empty() {
-                text += &format!(", zones {}", spec.zones.join(" "));
-            }
-            for (from, to) in &spec.latency_ms {
-                for (other, ms) in to {
-                    text += &format!(", {ms} ms from {from} to {other}");
-                }
-            }
-            for (zone, capacity) in &spec.capacity_by_zone {
-                text += &format!(", {capacity} sends/s per node in {zone}");
-            }
-            if spec.home_in_zone {
-                text += ", zone affinity";
-            }
-            for cohort in &spec.cohorts {
-                let (share, name, protocol) = (cohort.share_percent, &cohort.name, cohort.protocol);
-                text += &format!(", {share} % {name} (protocol {protocol})");
-            }
-            if let Some(limit) = spec.login_per_s {
-                text += &format!(", at most {limit} log-ins/s");
-            }
-            if spec.status_page.is_some() {
-                text += ", a status page";
-            }
-            if let Some(verification) = &spec.verification {
-                text += &format!(", sign-up verification ({} ms code delay)", verification.delay_ms);
-            }
-            if let Some(gateways) = &spec.gateways {
-                text += &format!(
-                    ", {} gateways per zone (TTL {} ms, negative TTL {} ms, health rule {}, registry {})",
-                    gateways.per_zone,
-                    gateways.ttl_ms,
-                    gateways.negative_ttl_ms,
-                    gateways.health_rule,
-                    gateways.registry
-                );
-                if let Some(members) = gateways.registry_members {
-                    text += &format!(", {members} registry members per gateway");
-                }
-                if let Some(queue) = gateways.registry_queue {
-                    text += &format!(", registry queue of {queue} messages");
-                }
-                if gateways.admit_over_ms > 0 {
-                    let ms = gateways.admit_over_ms;
-                    text += &format!(", users readmitted over {ms} ms after an outage");
-                }
-            }
-            if let Some(plant) = &spec.plant {
-                text += &format!(", INJECTED BUG {plant}");
-            }
-            text
-        }
+fn system_text(system: &SystemSpec) -> String {
+    match &system.kind {
+        SystemKind::Registered(spec) => match registered_info(spec) {
+            Some(info) => (info.describe)(system),
+            None => spec.kind.clone(),
+        },
         SystemKind::Command(spec) => {
             let disk = match spec.disk {
                 None => "",
                 Some(DiskKind::Volatile) => ", disks that lose unsynced writes",
-                Some(DiskKind::Lying) => ", disks that IGNORE fsync",
+                Some(DiskKind::IgnoreFsync) => ", disks that IGNORE fsync",
             };
             let nodes = spec.nodes.len();
             if let Some(file) = &spec.compose {
@@ -219,38 +173,11 @@ fn load_text(load: &firedrill_workload::LoadSpec) -> String {
                 load.users, load.devices
             );
         }
-        "group" => {
-            let groups = load.group.unwrap_or_default();
-            text += &format!(
-                ", {} accounts x {} devices in {} initial groups of {}",
-                load.users, load.devices, groups.groups, groups.members
-            );
-        }
-        "sign_up" => {
-            if let Some(ActivitySpec::SignUp(it)) = &load.life {
-                text += &format!(
-                    ", {} % already registered numbers, {} % concurrent duplicates",
-                    it.again_percent, it.at_once_percent
-                );
-                if let Some(it) = &it.refugees {
-                    text += &format!(
-                        ", plus users of {} whose requests fail for {} ms, of whom {} % return",
-                        it.of, it.after_ms, it.return_percent
-                    );
-                }
-            }
-        }
-        "contacts" => {
-            if let Some(ActivitySpec::Contacts(it)) = &load.life {
-                text += &format!(
-                    ", {} accounts x {} devices with {} numbers each, {} % imports",
-                    load.users, load.devices, it.book, it.import_percent
-                );
-            }
-        }
-        "open" | "receipt" | "presence" => text += ", by the users of the other loads",
         "put" => text += &format!(", {} keys", load.users),
-        _ => text += &format!(", {} sessions", load.users),
+        _ => match LoadKind::of(load.class) {
+            Some(kind) => text += &format!(", {}", (kind.describe)(load)),
+            None => text += &format!(", {} sessions", load.users),
+        },
     }
     text += &format!(
         ", at most {} attempts of {} each",
@@ -273,18 +200,18 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
             "{} for {}, timeout {}",
             conditions.join(" and "),
             seconds(plan.steady.for_ms),
-            seconds(plan.steady.within_ms)
+            seconds(plan.steady.timeout_ms)
         ),
     ]];
     for step in &plan.steps {
         let when = match step.at {
             Start::At { ms } => seconds(ms),
-            Start::When { event, within_ms } => {
+            Start::When { event, timeout_ms } => {
                 let event = match event {
                     WhenEvent::LeaderElected => "a leader is elected",
                     WhenEvent::Steady => "the load is steady",
                 };
-                format!("when {event}, within {}", seconds(within_ms))
+                format!("when {event}, within {}", seconds(timeout_ms))
             }
         };
         // A fault serializes as a map with one entry. Show its value as compact JSON.
@@ -316,8 +243,8 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
         "settle".to_owned(),
         format!(
             "steady again for {}, timeout {}",
-            seconds(plan.settle.hold_ms),
-            seconds(plan.settle.within_ms)
+            seconds(plan.settle.stable_for_ms),
+            seconds(plan.settle.timeout_ms)
         ),
     ]);
     rows.push([
@@ -325,7 +252,7 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
         "drain".to_owned(),
         format!(
             "the load stops; wait up to {} for pending deliveries",
-            seconds(plan.drain_within_ms)
+            seconds(plan.drain_timeout_ms)
         ),
     ]);
     rows.push([
@@ -352,12 +279,12 @@ fn expected(plan: &Plan) -> Vec<[String; 2]> {
         .operations
         .iter()
         .map(|expr| ["operations".to_owned(), expr.text.clone()]);
-    let checks = match &plan.expect.promises {
+    let checks = match &plan.expect.checks {
         CheckSelection::All => "all".to_owned(),
         CheckSelection::Listed(names) => names.join(", "),
     };
     let expected_failure = plan.expect.exit.map(|code| {
-        let violated = plan.expect.breaks.join(" and ");
+        let violated = plan.expect.violates.join(" and ");
         let violated = if violated.is_empty() {
             String::new()
         } else {
@@ -378,6 +305,38 @@ fn expected(plan: &Plan) -> Vec<[String; 2]> {
     clippy::cast_precision_loss,
     reason = "for display: a day in milliseconds is far below 2^52"
 )]
-pub(super) fn seconds(ms: u64) -> String {
+fn seconds(ms: u64) -> String {
     format!("{}s", ms as f64 / 1000.0)
+}
+
+/// Merges the real incident's timeline with the plan's steps, sorted by run time. The columns are the time, the incident
+/// milestone and the step.
+fn incident_timeline(plan: &Plan, incident: &IncidentPlan) -> Vec<[String; 3]> {
+    let mut rows: Vec<(u64, [String; 3])> = Vec::new();
+    for it in &incident.timeline {
+        let row = if it.source.is_empty() {
+            String::new()
+        } else {
+            format!(" {}", it.source)
+        };
+        let milestone = format!(
+            "{}: {} [{}{row}]",
+            format_outage_offset(it.after_ms),
+            it.what,
+            it.confidence.name()
+        );
+        rows.push((it.run_ms, [seconds(it.run_ms), milestone, String::new()]));
+    }
+    for step in &plan.steps {
+        // An event-triggered step has no fixed time.
+        let Start::At { ms } = step.at else { continue };
+        let row = |at: u64, what: String| (at, [seconds(at), String::new(), what]);
+        rows.push(row(ms, step.id.clone()));
+        if step.duration_ms() > 0 {
+            let ended = ms.saturating_add(step.duration_ms());
+            rows.push(row(ended, format!("{} ends", step.id)));
+        }
+    }
+    rows.sort_by_key(|(at, _)| *at);
+    rows.into_iter().map(|(_, row)| row).collect()
 }

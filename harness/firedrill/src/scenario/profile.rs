@@ -3,31 +3,14 @@
 //! A file as written is the `scaled` profile, which runs within two minutes on two cores. Other profiles are defined in
 //! the same file as overrides by path.
 
-use std::collections::BTreeMap;
-
 use firedrill_core::base::did_you_mean;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::{
     error::ScenarioError,
+    model::SCALED,
     paths::value_at_mut,
     reader::{LoadedScenario, read, untyped},
 };
-
-/// The name of the default profile, which is the file as written.
-pub const SCALED: &str = "scaled";
-
-/// A variant of a scenario at another scale.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ProfileEntry {
-    /// Description of the scale and the machine that it needs.
-    pub description: String,
-    /// Overrides by path, such as `load[0].rate`. Each path must exist in the file.
-    pub set: BTreeMap<String, Value>,
-}
 
 impl LoadedScenario {
     /// Applies the profile `name`. [`SCALED`] returns the scenario unchanged.
@@ -82,7 +65,7 @@ mod tests {
 version: 2
 name: x
 description: It breaks.
-system: { kind: messaging, nodes: 3 }
+system: { kind: scripted, nodes: 1, outages: [] }
 load: [{ send: { users: 2, devices: 1, size: 256B }, rate: 1/s }]
 profiles:
   full: { description: As many as there were., set: { \"load[0].rate\": 500/s, \"load[0].send.users\": 900 } }

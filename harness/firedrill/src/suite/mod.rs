@@ -16,10 +16,14 @@
 //! Append `-- leader` to filter by path, or `-- --list` to list them. cargo-nextest also works; put the tests in a
 //! single-threaded test group, as described in docs/test-suites.md.
 //!
+//! A scenario with `expect.exit` or `expect.violates` is a negative control: its test passes only if the run ends that
+//! way.
+//!
 //! A scenario that this machine cannot run is skipped, with the reason. Inconclusive runs are retried a few times;
 //! failed runs never are. If a run does not pass, its directory is kept under `target/firedrill/` and the command to
 //! reproduce it is printed.
 
+mod error;
 mod runner;
 
 use std::{
@@ -30,12 +34,11 @@ use std::{
 use firedrill_backend as backend;
 use libtest_mimic::{Arguments, Failed, Trial};
 
+use self::error::{SuiteError, TRIES_VARIABLE};
 use crate::{plan, scenario};
 
 /// Default maximum number of attempts while a run is inconclusive.
 const TRIES: u32 = 3;
-/// Environment variable that overrides the number of attempts.
-const TRIES_VARIABLE: &str = "FIREDRILL_TRIES";
 
 /// Runs the scenario files under `directory` as tests, according to the command-line arguments, and returns the exit
 /// code. Use [`Suite`] to set options.
@@ -53,6 +56,7 @@ pub struct Suite {
     directory: PathBuf,
     backend: String,
     tries: u32,
+    allow_skips: bool,
 }
 
 impl Suite {
@@ -62,6 +66,7 @@ impl Suite {
             directory: directory.as_ref().to_owned(),
             backend: backend::ALL[0].name.to_owned(),
             tries: TRIES,
+            allow_skips: true,
         }
     }
 
@@ -78,10 +83,16 @@ impl Suite {
         self
     }
 
+    /// Sets whether a scenario that this machine cannot run is skipped, which is the default, or fails. Turn it off in
+    /// CI, where a skipped test is easily mistaken for a pass.
+    pub const fn allow_skips(mut self, allow: bool) -> Self {
+        self.allow_skips = allow;
+        self
+    }
+
     /// Runs the suite. As with [`directory`], call it first in `main`.
     pub fn run(self) -> ExitCode {
-        #[cfg(feature = "messaging")]
-        if let Some(exit_code) = firedrill_system::run_node(std::env::args_os()) {
+        if let Some(exit_code) = crate::run_node() {
             return exit_code;
         }
         let mut arguments = Arguments::from_args();
@@ -94,12 +105,14 @@ impl Suite {
         libtest_mimic::run(&arguments, trials).exit_code()
     }
 
-    fn trials(&self) -> Result<Vec<Trial>, String> {
-        let directory = self.directory.display();
-        let files = scenario::files(&self.directory)
-            .map_err(|error| format!("failed to look for scenarios in {directory}: {error}"))?;
+    fn trials(&self) -> Result<Vec<Trial>, SuiteError> {
+        let directory = &self.directory;
+        let files = scenario::files(directory).map_err(|source| SuiteError::Search {
+            directory: directory.clone(),
+            source,
+        })?;
         if files.is_empty() {
-            return Err(format!("no scenarios found in {directory}; add .yaml files there"));
+            return Err(SuiteError::Empty(directory.clone()));
         }
         let tries = match std::env::var(TRIES_VARIABLE) {
             Ok(text) => parse_tries(&text)?,
@@ -117,6 +130,7 @@ impl Suite {
             runner::run_scenario(&name, &file, &backend, tries).map_err(Failed::from)
         });
         match missing {
+            Some(missing) if !self.allow_skips => Trial::test(test.name(), move || Err(Failed::from(missing))),
             Some(missing) => test.with_kind(format!("skipped: {missing}")).with_ignored_flag(true),
             None => test,
         }
@@ -124,9 +138,9 @@ impl Suite {
 }
 
 /// Parses the value of `FIREDRILL_TRIES`.
-fn parse_tries(text: &str) -> Result<u32, String> {
+fn parse_tries(text: &str) -> Result<u32, SuiteError> {
     let tries = text.parse::<u32>().ok().filter(|tries| *tries > 0);
-    tries.ok_or_else(|| format!("{TRIES_VARIABLE}={text} is invalid; use an integer of at least 1"))
+    tries.ok_or_else(|| SuiteError::Tries(text.to_owned()))
 }
 
 /// Returns the test name: the file's relative path without its extension.
@@ -163,16 +177,33 @@ mod tests {
     fn directory_without_scenarios_fails() {
         let empty = tempfile::tempdir().expect("a temporary directory");
         let trials = |directory: &Path| Suite::of(directory).trials();
-        assert!(trials(empty.path()).is_err_and(|reason| reason.contains("no scenario")));
+        assert!(trials(empty.path()).is_err_and(|error| error.to_string().contains("no scenario")));
         assert!(trials(&empty.path().join("nowhere")).is_err());
     }
 
     #[test]
+    fn missing_program_is_skipped_only_if_allowed() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let scenario = r#"
+version: 2
+name: absent
+description: Needs a program that is not installed.
+system: { kind: command, nodes: 1, command: [no-such-program, "{port:client}"], ready: { tcp: client }, client: tcp }
+load: [{ request: {}, rate: 50/s }]
+"#;
+        std::fs::write(dir.path().join("absent.yaml"), scenario).expect("a file");
+        for allow in [true, false] {
+            let trials = Suite::of(dir.path()).allow_skips(allow).trials().expect("one scenario");
+            assert_eq!(trials[0].has_ignored_flag(), allow);
+        }
+    }
+
+    #[test]
     fn invalid_tries_value_is_rejected() {
-        assert_eq!(parse_tries("5"), Ok(5));
+        assert_eq!(parse_tries("5").unwrap(), 5);
         for text in ["0", "", "-1", "often"] {
             assert!(
-                parse_tries(text).is_err_and(|reason| reason.contains("FIREDRILL_TRIES=")),
+                parse_tries(text).is_err_and(|error| error.to_string().contains("FIREDRILL_TRIES=")),
                 "{text}"
             );
         }

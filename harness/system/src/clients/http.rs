@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use firedrill_core::history::ReadItem;
 use firedrill_workload::{
     Balancer, Route,
-    client::{AttemptResult, CallFailure, OpClient, Put},
+    client::{AttemptResult, CallFailure, OpClient},
 };
 
 use super::{ClientNode, ClientOptions, balancer, http1::Http1};
@@ -45,14 +44,6 @@ impl Http {
 
 #[async_trait]
 impl OpClient for Http {
-    fn shards(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn shard_of(&self, _log: &str) -> String {
-        String::new()
-    }
-
     fn balancer(&self) -> Option<&Balancer> {
         Some(&self.balancer)
     }
@@ -60,10 +51,6 @@ impl OpClient for Http {
     fn idempotent(&self) -> bool {
         let method = &self.options.method;
         method.is_empty() || method.parse().is_ok_and(|method: hyper::Method| method.is_idempotent())
-    }
-
-    async fn put(&self, _put: &Put, _route: &Route) -> AttemptResult<Option<u64>> {
-        AttemptResult::failed(super::unsupported("http"))
     }
 
     async fn request(&self, route: &Route) -> AttemptResult<()> {
@@ -91,9 +78,5 @@ impl OpClient for Http {
     async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
         // This client never writes.
         AttemptResult::ok((), None)
-    }
-
-    async fn read(&self, _log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
-        AttemptResult::failed(super::unsupported("http"))
     }
 }

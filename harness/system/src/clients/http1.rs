@@ -6,10 +6,11 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
+use firedrill_core::base::lock;
 use firedrill_workload::client::CallFailure;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{
@@ -23,7 +24,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{ClientOptions, Tls};
+use super::{ClientOptions, Tls, connect_error::not_connected};
 
 /// The most bytes of a response body that are kept; the rest is read and dropped.
 const BODY_MAX: usize = 4 << 20;
@@ -76,7 +77,7 @@ impl Http1 {
     ) -> Result<HttpResponse, CallFailure> {
         let mut request = request(address, tls, options)?;
         loop {
-            let pool = self.pool().get_mut(&address).and_then(Vec::pop);
+            let pool = lock(&self.pool).get_mut(&address).and_then(Vec::pop);
             let fresh = pool.is_none();
             let mut sender = match pool {
                 Some(sender) => sender,
@@ -114,15 +115,11 @@ impl Http1 {
     }
 
     fn return_to_pool(&self, address: SocketAddr, sender: Sender) {
-        let mut pool = self.pool();
+        let mut pool = lock(&self.pool);
         let idle = pool.entry(address).or_default();
         if !sender.is_closed() && idle.len() < IDLE_MAX {
             idle.push(sender);
         }
-    }
-
-    fn pool(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Vec<Sender>>> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -152,17 +149,6 @@ async fn handshake(
         }
     });
     Ok(sender)
-}
-
-/// Maps a connect error to a short, stable failure reason.
-pub(super) fn not_connected(error: &std::io::Error) -> CallFailure {
-    use std::io::ErrorKind;
-    CallFailure::refused(match error.kind() {
-        ErrorKind::ConnectionRefused => "connection refused",
-        ErrorKind::ConnectionReset => "connection reset",
-        ErrorKind::TimedOut => "connect timed out",
-        _ => "not connected",
-    })
 }
 
 fn request(

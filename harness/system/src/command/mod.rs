@@ -1,7 +1,7 @@
 //! An external system: an arbitrary command, started once per node, with its ports behind links.
 //!
 //! The program only has to take its addresses from its command line or environment. Any fault that needs no cooperation
-//! applies: kill, stop, freeze, partition, delay. Leadership is known only for etcd, which reports it.
+//! applies: kill, stop, freeze, partition, delay. Leadership is known only if the client can query it.
 //!
 //! - `layout`: ports, links and command templates.
 //! - `program`: finds programs on the host.
@@ -27,15 +27,13 @@ use firedrill_workload::{
 use self::layout::Layout;
 use crate::{
     CommandSpec, Lifecycle, System, SystemError, WorkloadContext,
-    clients::{self, ClientInfo, ClientNode, ETCD_GROUP, Http1},
+    clients::{self, ClientInfo, ClientNode, StatusProbe},
 };
 
 pub use program::missing;
 
 /// Timeout for a node status query.
 const OBSERVE_TIMEOUT: Duration = Duration::from_millis(300);
-/// The only client whose nodes report leadership.
-const ETCD: &str = "etcd";
 
 /// A system made of external programs.
 pub struct Command {
@@ -46,7 +44,7 @@ pub struct Command {
     lifecycle: Lifecycle,
     layout_state: Option<Layout>,
     /// Queries node status directly, bypassing the links.
-    direct: Http1,
+    status_probe: Option<Box<dyn StatusProbe>>,
 }
 
 impl Command {
@@ -56,21 +54,21 @@ impl Command {
     /// Fails if `spec` has no nodes, or names an unknown client, placeholder or port.
     pub fn new(name: &str, spec: &CommandSpec) -> Result<Self, SystemError> {
         let client = clients::find(&spec.client).ok_or_else(|| {
-            let known: Vec<&str> = clients::ALL.iter().map(|client| client.name).collect();
+            let known: Vec<&str> = clients::all().iter().map(|client| client.name).collect();
             let (client, known) = (&spec.client, known.join(", "));
-            SystemError(format!(
+            SystemError::Invalid(format!(
                 "system {name}: unknown client `{client}`; the clients are {known}"
             ))
         })?;
         layout::check(name, spec)?;
         Ok(Self {
             name: name.to_owned(),
-            topology: topology(spec),
+            topology: topology(spec, client),
             spec: spec.clone(),
             client,
             lifecycle: Lifecycle::default(),
             layout_state: None,
-            direct: Http1::default(),
+            status_probe: client.status_probe.map(|create| create()),
         })
     }
 
@@ -82,17 +80,13 @@ impl Command {
     }
 
     fn layout_state(&self) -> Result<&Layout, SystemError> {
-        let missing = || SystemError(format!("system {} is not laid out yet", self.name));
+        let missing = || SystemError::NotLaidOut(self.name.clone());
         self.layout_state.as_ref().ok_or_else(missing)
-    }
-
-    fn reports_leader(&self) -> bool {
-        self.client.name == ETCD
     }
 }
 
 /// Builds the topology: nodes in numeric order and, if the system reports leadership, one group on all nodes.
-fn topology(spec: &CommandSpec) -> Topology {
+fn topology(spec: &CommandSpec, client: &ClientInfo) -> Topology {
     let mut nodes: Vec<TopologyNode> = spec
         .nodes
         .iter()
@@ -102,8 +96,8 @@ fn topology(spec: &CommandSpec) -> Topology {
         })
         .collect();
     nodes.sort_by(|a, b| (a.name.len(), &a.name).cmp(&(b.name.len(), &b.name)));
-    let groups = if spec.client == ETCD {
-        BTreeMap::from([(ETCD_GROUP.to_owned(), spec.nodes.keys().cloned().collect())])
+    let groups = if client.status_probe.is_some() {
+        BTreeMap::from([(client.name.to_owned(), spec.nodes.keys().cloned().collect())])
     } else {
         BTreeMap::new()
     };
@@ -135,7 +129,7 @@ impl System for Command {
                 .start_timeout_ms
                 .map_or(START_TIMEOUT, Duration::from_millis);
             let started = backend.compose(file, &self.spec.use_existing, timeout).await;
-            started.map_err(|error| SystemError(format!("system `{}`: {error}", self.name)))?;
+            started.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         }
         let layout_state = layout::lay_out(&self.name, &self.spec, &self.topology, backend, dir).await?;
         self.layout_state = Some(layout_state);
@@ -149,15 +143,17 @@ impl System for Command {
             .get(node)
             .map(|layout_state| layout_state.spec.clone());
         spec.map(|spec| self.lifecycle.apply(spec))
-            .ok_or_else(|| SystemError(format!("unknown node {node} in system {}", self.name)))
+            .ok_or_else(|| SystemError::unknown_node(node, &self.name))
+    }
+
+    fn direct_address(&self, node: &str) -> Option<SocketAddr> {
+        Some(self.layout_state.as_ref()?.nodes.get(node)?.client_listen)
     }
 
     async fn observe(&self, node: &str) -> Option<NodeStatus> {
-        if !self.reports_leader() {
-            return None;
-        }
-        let address: SocketAddr = self.layout_state.as_ref()?.nodes.get(node)?.client_listen;
-        let requested = tokio::time::timeout(OBSERVE_TIMEOUT, clients::etcd_status(&self.direct, address));
+        let probe = self.status_probe.as_ref()?;
+        let address = self.direct_address(node)?;
+        let requested = tokio::time::timeout(OBSERVE_TIMEOUT, probe.status(address));
         requested.await.ok().flatten()
     }
 
@@ -180,7 +176,7 @@ impl System for Command {
             .collect();
         let requested: Vec<RequestSpec> = loads.iter().filter_map(|load| load.request.clone()).collect();
         if requested.windows(2).any(|pair| pair[0] != pair[1]) {
-            return Err(SystemError(format!(
+            return Err(SystemError::Invalid(format!(
                 "the loads on system {} define different requests, but its client supports only one; make them \
                  equal",
                 self.name
@@ -197,11 +193,11 @@ impl System for Command {
             clock: context.clock,
             streams: context.streams,
         });
-        Ok(Box::new(workload.map_err(|e| SystemError(e.0))?))
+        Ok(Box::new(workload?))
     }
 
     fn extra_capabilities(&self) -> Vec<Capability> {
-        let observe = self.reports_leader().then_some(Capability::Observe);
+        let observe = self.status_probe.is_some().then_some(Capability::Observe);
         observe
             .into_iter()
             .chain(self.spec.disk.map(|_| Capability::VolatileDisk))

@@ -8,7 +8,7 @@ use firedrill_backend::{
 };
 use firedrill_core::{
     base::{RngStreams, RunClock},
-    history::{Class, Event, FORMAT, Header, Outcome, Recorder},
+    history::{Class, Event, Header, Outcome, Recorder},
 };
 use firedrill_workload::{RequestSpec, RetrySpec, ScheduleSpec};
 use tokio::{
@@ -60,8 +60,7 @@ fn load() -> LoadSpec {
             expect: "pong".to_owned(),
             ..RequestSpec::default()
         }),
-        group: None,
-        life: None,
+        settings: serde_json::Map::new(),
     }
 }
 
@@ -75,12 +74,7 @@ async fn load_fails_over_when_a_node_dies() {
         backend.start(&system.node_spec(node).unwrap()).await.unwrap();
     }
     let clock = RunClock::start();
-    let recorder = Recorder::in_memory(Header {
-        format: FORMAT.to_owned(),
-        plan: serde_json::Value::Null,
-        started: String::new(),
-        versions: BTreeMap::new(),
-    });
+    let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
     let context = WorkloadContext {
         recorder: recorder.clone(),
         clock,
@@ -241,7 +235,7 @@ fn etcd_topology_is_one_group_in_numeric_order() {
     let topology = Command::new("main", &spec).unwrap().topology().clone();
     assert_eq!(topology.nodes[1].name, "n2");
     assert_eq!(topology.nodes[10].name, "n11");
-    assert_eq!(topology.groups[ETCD_GROUP].len(), 11);
+    assert_eq!(topology.groups[clients::ETCD_GROUP].len(), 11);
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use firedrill_core::{
 use tokio::task::JoinSet;
 
 use crate::{
-    Balancer, LoadSpec, Progress, ReadBackSummary, SpilloverRoutes, Workload, WorkloadControl, WorkloadError,
+    Balancer, LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError,
     WorkloadStats,
     client::OpClient,
     dispatcher::{Dispatcher, Executor},
@@ -76,7 +76,9 @@ impl ItemWorkload {
     /// Fails if a load has an unsupported class or no keys, or if threads cannot be started.
     pub fn new(config: ItemConfig) -> Result<Self, WorkloadError> {
         if config.loads.is_empty() {
-            return Err(WorkloadError("the workload needs at least one load".to_owned()));
+            return Err(WorkloadError::Invalid(
+                "the workload needs at least one load".to_owned(),
+            ));
         }
         for load in &config.loads {
             check(load)?;
@@ -108,7 +110,12 @@ impl ItemWorkload {
 
 fn check(load: &LoadSpec) -> Result<(), WorkloadError> {
     let problem = if !matches!(load.class, Class::Put | Class::Request) {
-        format!("this system takes loads of `put` or `request`, not of {:?}", load.class)
+        format!(
+            "this system takes loads of `put` or `request`, not of `{}`",
+            load.class.name()
+        )
+    } else if let Some(key) = load.settings.keys().next() {
+        format!("a load of `{}` has no setting `{key}`", load.class.name())
     } else if load.class == Class::Put && load.users == 0 {
         "a load of `put` needs at least one key".to_owned()
     } else if load.retry.attempts == 0 || load.op_timeout_ms == 0 || load.in_flight_max == 0 {
@@ -116,19 +123,18 @@ fn check(load: &LoadSpec) -> Result<(), WorkloadError> {
     } else {
         return Ok(());
     };
-    Err(WorkloadError(problem))
+    Err(WorkloadError::Invalid(problem))
 }
 
 #[async_trait::async_trait]
 impl Workload for ItemWorkload {
-    fn connect_spillover(&mut self, spillovers: &SpilloverRoutes) {
+    fn track_users(&mut self, trackers: &UserTrackers) {
         let engine = &self.shared.engine;
-        if let Some(spillover) = spillovers.from(&engine.system) {
+        if let Some(tracker) = trackers.get(&engine.system) {
             for session in 1..=sender::sessions(&self.shared.loads) {
-                spillover.register_user(format!("+997{:03}{session:07}", self.number), [session]);
+                tracker.add_anonymous_user(self.number, session);
             }
-            // On a second call it is already set.
-            let _connected = engine.spillover.set(spillover);
+            engine.track_users(Arc::clone(tracker));
         }
     }
 
@@ -216,7 +222,7 @@ impl Shared {
                 Err(_) => "deadline".to_owned(),
             };
             if clock.now().plus(RETRY_INTERVAL) >= deadline {
-                return Err(WorkloadError(format!(
+                return Err(WorkloadError::Incomplete(format!(
                     "the fence was not confirmed within {} s: {reason}",
                     FINISH_TIMEOUT.as_secs()
                 )));

@@ -37,7 +37,7 @@ pub(super) fn probes(loads: &[LoadSpec], client: &dyn OpClient) -> Result<Vec<(S
     let find = |shard: String| {
         let mut keys = (0..PROBE_KEYS_MAX).map(|number| format!("l:probe-{number}"));
         let log = keys.find(|log| client.shard_of(log) == shard).ok_or_else(|| {
-            WorkloadError(format!(
+            WorkloadError::Invalid(format!(
                 "cannot probe {shard}: it holds none of {PROBE_KEYS_MAX} candidate keys"
             ))
         })?;
@@ -83,7 +83,7 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
     for (number, load) in shared.loads.iter().enumerate() {
         let name = format!("load {number}");
         let schedule = Schedule::new(&load.schedule, begin, &engine.streams, &name);
-        schedules.add_paced(schedule.map_err(|e| WorkloadError(format!("{name}: {e}")))?);
+        schedules.add_paced(schedule.map_err(|e| WorkloadError::context(name.to_string(), e))?);
         senders.push(Sender {
             load: number,
             turn: 0,
@@ -150,7 +150,7 @@ fn add(
     name: &str,
 ) -> Result<(), WorkloadError> {
     let schedule = Schedule::new(spec, begin, &streams, name);
-    schedules.add(schedule.map_err(|e| WorkloadError(format!("{name}: {e}")))?);
+    schedules.add(schedule.map_err(|e| WorkloadError::context(name.to_string(), e))?);
     Ok(())
 }
 
@@ -237,7 +237,7 @@ impl Sender {
             item: id,
             log: log.clone(),
             author: 0,
-            owed: shared.client.recipients(),
+            recipients: shared.client.recipients(),
             client_id: turn + 1,
             hash: payload::hash(&body),
             position: None,

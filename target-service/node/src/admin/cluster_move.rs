@@ -17,15 +17,16 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     admin::{
-        migrations::WARM_UP,
+        cluster_monitor::WARM_UP,
         placement_replica::{PlacementReplica, PlacementWaiter as Decided},
         restore::epoch_after_restore,
     },
-    run::{Node, NodeError},
+    error::NodeError,
     serving::{
-        api::{Answer, Reason, Refusal},
+        answer::{Answer, Reason, Refusal},
         waiters::Waiter,
     },
+    state::Node,
 };
 
 /// Ticks between attempts to start a copy.
@@ -48,7 +49,7 @@ pub(crate) fn successor(it: &ClusterMove) -> Successor {
     Successor {
         operation: it.id,
         cluster: it.cluster.clone(),
-        founders: initial_members,
+        initial_members,
         digests: it.sums.iter().map(|sum| (sum.shard, sum.digest)).collect(),
     }
 }
@@ -95,7 +96,7 @@ impl Node {
     pub(crate) fn moved(&self) -> Option<&ClusterMove> {
         if self
             .config
-            .plant
+            .inject_bug
             .has(chat_state::injected_bug::InjectedBug::ServeAfterMove)
         {
             return None;
@@ -144,7 +145,7 @@ impl Node {
             OperationPhase::Done
                 if self
                     .config
-                    .plant
+                    .inject_bug
                     .has(chat_state::injected_bug::InjectedBug::ServeAfterMove) =>
             {
                 Some(false)

@@ -9,15 +9,15 @@ use firedrill_proto::chat::v1::{
 };
 
 use crate::{
-    replication::shard::{RETRY_BUSY, Shard},
-    run::Node,
+    replication::shard::Shard,
     serving::{
-        api::{Answer, Reason, Refusal},
+        answer::{Answer, RETRY_BUSY, Reason, Refusal},
         calls::CallTarget,
         inbox::Inbox,
         waiters::Waiter,
     },
-    startup::quarantine::Quarantined,
+    startup::quarantine_marker::Quarantined,
+    state::Node,
 };
 
 impl Node {
@@ -109,7 +109,7 @@ impl Node {
             shards_total: self.config.shards,
             zone: self.config.zone.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            plant: self.config.plant.to_string(),
+            injected_bugs: self.config.inject_bug.to_string(),
             map_epoch: self.routes.epoch(),
             placement: Some(self.placement_status()),
             shards: self.shards.values().map(Shard::status).collect(),
@@ -138,7 +138,12 @@ impl Node {
             protocol_most: self.config.versions.speaks().most(),
             build: self.config.versions.build.as_str().to_owned(),
             backup: self.backups.status(),
-            backup_refused: self.backup_disk.as_ref().err().cloned().unwrap_or_default(),
+            backup_refused: self
+                .backup_disk
+                .as_ref()
+                .err()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             quarantined: self.quarantined.values().map(Quarantined::status).collect(),
         }
     }

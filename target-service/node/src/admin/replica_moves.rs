@@ -13,15 +13,15 @@ use firedrill_proto::chat::v1::{
 use crate::{
     admin::placement_replica::ReportAction,
     config::NodeConfig,
+    error::NodeError,
     replication::catch_up::CatchUp,
-    run::{Node, NodeError},
     serving::{
-        api::{Reason, Refusal},
-        inbox::Reply as To,
+        answer::{Reason, Refusal, Reply as To},
         routes::{PLACEMENT, Routes, placement_nodes},
         waiters::Waiter,
     },
     startup::recover,
+    state::Node,
 };
 
 /// Ticks between reports on moving shards, and between map pushes to a node that has not confirmed.
@@ -59,7 +59,11 @@ impl Node {
 
     /// Returns the routes that this node derives from a map.
     pub(crate) fn routes_of(config: &NodeConfig, map: &PlacementMap) -> Routes {
-        if config.plant.has(chat_state::injected_bug::InjectedBug::ServeBothSides) && config.node % 2 == 1 {
+        if config
+            .inject_bug
+            .has(chat_state::injected_bug::InjectedBug::ServeBothSides)
+            && config.node % 2 == 1
+        {
             return Routes::from_map(map).without_slots();
         }
         let _ = config;
@@ -78,7 +82,7 @@ impl Node {
     fn remove_shard(&mut self, id: u32) -> Result<(), NodeError> {
         if self
             .config
-            .plant
+            .inject_bug
             .has(chat_state::injected_bug::InjectedBug::ServeAfterRemoval)
         {
             return Ok(());

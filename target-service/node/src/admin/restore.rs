@@ -22,9 +22,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     config::NodeConfig,
-    run::NodeError,
+    error::NodeError,
     serving::routes::placement_nodes,
-    startup::{identity::Identity, recover},
+    startup::{data_dir, identity::Identity, recover},
 };
 
 pub use dry_run::dry_run_restore;
@@ -122,7 +122,10 @@ pub async fn restore(
             None => machine.mark_restored().map_err(chat)?,
         }
         let (index, term) = machine.applied();
-        let voters = map.shards.get(shard as usize).map(|placed| placed.founders.clone());
+        let voters = map
+            .shards
+            .get(shard as usize)
+            .map(|placed| placed.initial_members.clone());
         let members = ConfState {
             voters: voters.unwrap_or_default(),
             ..ConfState::default()
@@ -228,7 +231,7 @@ fn clear(disk: &dyn Disk) -> Result<(), RestoreError> {
         disk.remove(PEERS)?;
         disk.sync_dir("")?;
     }
-    for dir in recover::DIRS {
+    for dir in data_dir::DIRS {
         disk.create_dir(dir)?;
         for name in disk.list(dir)? {
             disk.remove(&format!("{dir}/{name}"))?;
@@ -247,7 +250,7 @@ fn check_empty(disk: &dyn Disk) -> Result<(), RestoreError> {
     if disk.exists(IN_PROGRESS_MARKER)? {
         return Ok(());
     }
-    for dir in recover::DIRS {
+    for dir in data_dir::DIRS {
         let names = match disk.list(dir) {
             Err(error) if error.source.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names?,
@@ -293,11 +296,11 @@ fn parts<'a>(
     }
     if let Some(successor) = &first.manifest.successor {
         let ours = (&config.cluster, &config.initial_members());
-        if (&successor.cluster, &successor.founders) != ours {
+        if (&successor.cluster, &successor.initial_members) != ours {
             return incompatible(format!(
                 "cluster {:?} was permanently moved to {:?} with initial members {:?}, but the configuration \
                  is for {:?} with initial members {:?}",
-                first.manifest.cluster, successor.cluster, successor.founders, ours.0, ours.1
+                first.manifest.cluster, successor.cluster, successor.initial_members, ours.0, ours.1
             ));
         }
     } else if first.manifest.cluster != config.cluster {

@@ -17,24 +17,15 @@ use firedrill_proto::chat::v1::{ConfState, PlacementMap};
 use crate::{
     admin::placement_replica::PlacementReplica,
     config::{NodeConfig, Timing},
+    error::NodeError,
     replication::shard::Shard,
-    run::NodeError,
     serving::routes::{PLACEMENT, Routes, placement_nodes},
+    startup::data_dir::{LOG_DIR, STATE_DIR, state_file},
 };
 
-/// Directories of the log and the state databases.
-const LOG_DIR: &str = "log";
-pub(crate) const STATE_DIR: &str = "state";
 /// Files of the newest known shard map and of the placement group's state.
 const MAP_FILE: &str = "state/placement-map";
 const PLACEMENT_FILE: &str = "state/placement";
-/// All data subdirectories.
-pub(crate) const DIRS: [&str; 2] = [LOG_DIR, STATE_DIR];
-
-/// Returns the path of a shard's state database.
-pub(crate) fn state_file(shard: u32) -> String {
-    format!("{STATE_DIR}/shard-{shard:04}.redb")
-}
 
 /// Opens the log.
 pub(crate) fn open_log(config: &NodeConfig, disk: Arc<dyn Disk>) -> Result<Log, NodeError> {
@@ -59,13 +50,13 @@ pub(crate) fn open_map(config: &NodeConfig, disk: &dyn Disk, log: &mut Log) -> R
     let stored = stored(disk, MAP_FILE, initial.shards.len())?.map(|stored| stored.map().clone());
     if let Some(map) = &stored {
         for (shard, (stored, configured_shard)) in (0..).zip(map.shards.iter().zip(&initial.shards)) {
-            agree(shard, &stored.founders, &configured_shard.founders)?;
+            agree(shard, &stored.initial_members, &configured_shard.initial_members)?;
         }
     } else {
         for (shard, configured_shard) in (0..).zip(&initial.shards) {
             let (_, logged) = log.shard(shard).initial_state();
             if !logged.voters.is_empty() {
-                agree(shard, &logged.voters, &configured_shard.founders)?;
+                agree(shard, &logged.voters, &configured_shard.initial_members)?;
             }
         }
     }
@@ -178,7 +169,7 @@ pub(crate) fn delete_shard(id: u32, disk: &dyn Disk, log: &mut Log) -> Result<bo
     }
     let stored = storage::remove(disk, &state_file(id))?;
     // Remove the marker last, so that it guards the damaged file for as long as that exists.
-    crate::startup::quarantine::remove_marker(disk, id)?;
+    crate::startup::quarantine_marker::remove_marker(disk, id)?;
     Ok(logged || stored)
 }
 
@@ -192,7 +183,10 @@ pub(crate) fn open_shard(
     log: &mut Log,
     verify: bool,
 ) -> Result<Shard, NodeError> {
-    let initial_members = map.shards.get(id as usize).map_or(&[][..], |placed| &placed.founders);
+    let initial_members = map
+        .shards
+        .get(id as usize)
+        .map_or(&[][..], |placed| &placed.initial_members);
     let joins = (map.version > 0).then_some(config.node);
     let unknown = log.shard(id).initial_state().1.voters.is_empty();
     if joins.is_some() && unknown {
@@ -238,7 +232,7 @@ pub(crate) fn open_machine(
         catch_corruption(&file, || Ok(Machine::open_with(database, id, config.shards, settings)))?.map_err(chat)?;
     let machine = {
         let mut machine = machine;
-        let bugs = config.plant;
+        let bugs = config.inject_bug;
         let diverges = bugs.has(chat_state::injected_bug::InjectedBug::Diverge) && config.node == 1;
         machine.set_injected_bugs(if diverges {
             bugs.with(chat_state::injected_bug::InjectedBug::DropDelivery)

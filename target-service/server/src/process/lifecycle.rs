@@ -11,12 +11,12 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     args::Args,
+    exit::{USAGE, fail},
     running::{Ended, RunningNode, StartError, grpc_runtime, real_disk},
+    setup::SetupError,
     telemetry::Telemetry,
 };
 
-/// Exit code for an invalid argument, configuration or listen address.
-pub(super) const USAGE: u8 = 2;
 /// Exit code for a storage failure.
 const STORAGE: u8 = 70;
 /// Exit code for a panic of the event loop, the same as Rust's own.
@@ -104,23 +104,17 @@ fn finish(ended: &Ended) -> ExitCode {
     }
 }
 
-pub(super) fn fail(code: u8, why: &dyn std::fmt::Display) -> ExitCode {
-    // Ignore a closed standard error.
-    let _ = writeln!(io::stderr(), "target-service: {why}");
-    ExitCode::from(code)
-}
-
 /// Asks the kernel to kill this process when its parent dies, and checks that the parent is still alive.
 #[cfg(target_os = "linux")]
-pub(super) fn die_with(parent: i32) -> Result<(), String> {
+pub(super) fn die_with(parent: i32) -> Result<(), SetupError> {
     nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)
-        .map_err(|error| format!("--die-with-parent {parent}: {error}"))?;
+        .map_err(|error| SetupError::WatchParent(parent, error.into()))?;
     still_child_of(parent)
 }
 
 /// Polls the parent from a thread, because this platform has no parent-death signal.
 #[cfg(not(target_os = "linux"))]
-pub(super) fn die_with(parent: i32) -> Result<(), String> {
+pub(super) fn die_with(parent: i32) -> Result<(), SetupError> {
     use std::{process, sync::mpsc, thread, time::Duration};
     still_child_of(parent)?;
     let watch = move || {
@@ -135,17 +129,14 @@ pub(super) fn die_with(parent: i32) -> Result<(), String> {
     let started = thread::Builder::new().name("parent".to_owned()).spawn(watch);
     started
         .map(drop)
-        .map_err(|error| format!("--die-with-parent {parent}: {error}"))
+        .map_err(|error| SetupError::WatchParent(parent, error.into()))
 }
 
-fn still_child_of(parent: i32) -> Result<(), String> {
+fn still_child_of(parent: i32) -> Result<(), SetupError> {
     let now = getppid().as_raw();
     if now == parent {
         Ok(())
     } else {
-        Err(format!(
-            "--die-with-parent {parent}: the parent process is {now}; the given process has died or is not the \
-             parent"
-        ))
+        Err(SetupError::WrongParent(parent, now))
     }
 }

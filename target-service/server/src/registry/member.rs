@@ -59,12 +59,19 @@ impl fmt::Display for Mode {
     }
 }
 
-impl FromStr for Mode {
-    type Err = String;
+/// The text is not a [`Mode`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid registry mode {name:?}; expected digests or naive")]
+pub struct ParseModeError {
+    name: String,
+}
 
-    fn from_str(name: &str) -> Result<Self, String> {
+impl FromStr for Mode {
+    type Err = ParseModeError;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
         let found = Self::ALL.into_iter().find(|mode| mode.as_str() == name);
-        found.ok_or_else(|| format!("invalid registry mode {name:?}; expected digests or naive"))
+        found.ok_or_else(|| ParseModeError { name: name.to_owned() })
     }
 }
 
@@ -373,12 +380,6 @@ impl Member {
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.rounds_left == 0 && self.unsent_since.is_none() && self.out.is_empty()
-    }
-
-    /// Returns the stamp of each copy.
-    #[must_use]
-    pub fn stamps(&self) -> BTreeMap<MemberId, Stamp> {
-        self.copies.iter().map(|(id, copy)| (*id, copy.stamp())).collect()
     }
 
     /// Returns a hash of all copies, which is equal for members with the same state.

@@ -1,0 +1,343 @@
+//! Client for Redis 5 or later, with Sentinel support.
+//!
+//! As the Sentinel protocol requires, the client asks a sentinel for the primary after every failed attempt. It also
+//! asks periodically, because a partitioned primary keeps acknowledging writes. Sentinels identify a node by its peer
+//! address, which the client cannot use, so that address is mapped back to the node.
+//!
+//! A put is an atomic script that appends the item to its log unless the item or the run's fence key exists. Its
+//! position is the resulting length of the log. Redis replicates after acknowledging, so positions can be assigned
+//! twice and acknowledged writes can be lost; this client exists to detect that.
+
+use std::{collections::BTreeMap, net::SocketAddr, sync::Mutex, time::Duration};
+
+use async_trait::async_trait;
+use firedrill_core::{
+    base::{Nanos, RunClock, lock},
+    history::ReadItem,
+};
+use firedrill_workload::{
+    Route,
+    client::{AttemptResult, CallFailure, OpClient, Put},
+    payload,
+};
+use redis::Value;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+
+use super::{ClientNode, connect_error::not_connected};
+
+/// Once this key exists, puts are rejected.
+const FENCE: &str = "firedrill/fence";
+/// The put script. Keys: the log, the hash of item positions, the fence. Arguments: the item's ID and body.
+const PUT: &str = "
+if redis.call('EXISTS', KEYS[3]) == 1 then return redis.error_reply('FENCED') end
+local place = redis.call('HGET', KEYS[2], ARGV[1])
+if not place then
+  place = redis.call('RPUSH', KEYS[1], ARGV[2])
+  redis.call('HSET', KEYS[2], ARGV[1], place)
+end
+return tonumber(place)";
+/// How long the primary's identity is cached.
+const PRIMARY_TTL: Duration = Duration::from_millis(500);
+/// Timeout for asking one node which node is the primary.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
+/// Maximum idle connections per node; any more are closed after use.
+const IDLE_MAX: usize = 256;
+/// Items per page of a read.
+const PAGE: usize = 1000;
+const ITEMS_MAX: usize = 2_000_000;
+/// Errors that a node returns before executing a command.
+const REFUSALS: &[&str] = &[
+    "READONLY",
+    "LOADING",
+    "MASTERDOWN",
+    "NOREPLICAS",
+    "OOM",
+    "MISCONF",
+    "BUSY",
+];
+/// Maximum size of a reply, which must hold a page of the largest items.
+const REPLY_BYTES_MAX: u64 = 128 << 20;
+
+/// A client of one primary and its replicas.
+pub(super) struct Redis {
+    nodes: Vec<ClientNode>,
+    clock: RunClock,
+    /// The index of the current primary and when it was last looked up. Cleared by a failed attempt.
+    primary: Mutex<Option<(usize, Nanos)>>,
+    kept: Mutex<BTreeMap<SocketAddr, Vec<TcpStream>>>,
+}
+
+/// An attempt on the primary. Dropping it before it succeeds, for example on timeout, clears the cached primary.
+struct Attempt<'a> {
+    redis: &'a Redis,
+    place: usize,
+    succeeded: bool,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        let mut primary = lock(&self.redis.primary);
+        // Keep the cache if another attempt has found a new primary meanwhile.
+        if !self.succeeded && primary.is_some_and(|(place, _)| place == self.place) {
+            *primary = None;
+        }
+    }
+}
+
+impl Redis {
+    pub(super) fn new(nodes: Vec<ClientNode>) -> Self {
+        Self {
+            nodes,
+            clock: RunClock::start(),
+            primary: Mutex::default(),
+            kept: Mutex::default(),
+        }
+    }
+
+    /// Sends one command to the primary and returns its reply.
+    async fn call_primary(&self, route: &Route, args: &[&[u8]]) -> AttemptResult<Value> {
+        let Some(place) = self.primary().await else {
+            return AttemptResult::failed(CallFailure::refused("no primary found"));
+        };
+        let mut attempt = Attempt {
+            redis: self,
+            place,
+            succeeded: false,
+        };
+        let node = &self.nodes[place];
+        route.set_node(&node.name);
+        let result = match self.call(node.address, args).await {
+            Ok(Value::ServerError(error)) => Err(classify(error.code())),
+            answered => answered,
+        };
+        // A non-retryable error is caused by the request, so it does not count against the primary.
+        attempt.succeeded = result.as_ref().map_or_else(|failure| !failure.retryable, |_| true);
+        let answered_by = result.is_ok().then(|| node.name.clone());
+        AttemptResult { result, answered_by }
+    }
+
+    /// Returns the index of the primary, refreshing the cache if it has expired.
+    async fn primary(&self) -> Option<usize> {
+        let now = self.clock.now();
+        {
+            let mut primary = lock(&self.primary);
+            if let Some((place, since)) = &mut *primary {
+                if now < since.plus(PRIMARY_TTL) {
+                    return Some(*place);
+                }
+                // Only this caller refreshes; the others keep using the cached value.
+                *since = now;
+            }
+        }
+        let found = self.find_primary().await;
+        *lock(&self.primary) = found.map(|place| (place, now));
+        found
+    }
+
+    /// Returns the primary that a sentinel reports or, without sentinels, the first node whose role is master.
+    async fn find_primary(&self) -> Option<usize> {
+        let mut claimed_primary = None;
+        for (place, node) in self.nodes.iter().enumerate() {
+            match self.query(node, &[b"SENTINEL", b"MASTERS"]).await {
+                Some(Value::Array(primaries)) => {
+                    let named = primaries.first().and_then(address_of)?;
+                    return self.nodes.iter().position(|node| node.peer_address == Some(named));
+                }
+                // Only sentinels know this command, so this is a data node.
+                Some(_) if claimed_primary.is_none() => {
+                    let role = self.query(node, &[b"ROLE"]).await;
+                    let leads =
+                        matches!(&role, Some(Value::Array(role)) if role.first().and_then(text) == Some("master"));
+                    claimed_primary = leads.then_some(place);
+                }
+                _ => {}
+            }
+        }
+        claimed_primary
+    }
+
+    async fn query(&self, node: &ClientNode, args: &[&[u8]]) -> Option<Value> {
+        let reply = tokio::time::timeout(LOOKUP_TIMEOUT, self.call(node.address, args)).await;
+        reply.ok()?.ok()
+    }
+
+    async fn call(&self, address: SocketAddr, args: &[&[u8]]) -> Result<Value, CallFailure> {
+        let mut connection = match self.kept(address) {
+            Some(kept) => kept,
+            None => {
+                let stream = TcpStream::connect(address).await;
+                let stream = stream.map_err(|error| not_connected(&error))?;
+                // A socket error here shows up on the first write.
+                let _ = stream.set_nodelay(true);
+                stream
+            }
+        };
+        let lost = || CallFailure::unknown("connection lost");
+        let request = redis::Cmd::new().arg(args).get_packed_command();
+        connection.write_all(&request).await.map_err(|_| lost())?;
+        let (mut decoder, mut input) = (combine::stream::Decoder::new(), (&mut connection).take(REPLY_BYTES_MAX));
+        let reply = redis::parse_redis_value_async(&mut decoder, &mut input)
+            .await
+            .map_err(|_| lost())?;
+        let mut kept = lock(&self.kept);
+        let idle = kept.entry(address).or_default();
+        if idle.len() < IDLE_MAX {
+            idle.push(connection);
+        }
+        Ok(reply)
+    }
+
+    /// Takes an idle connection that is still open from the pool.
+    fn kept(&self, address: SocketAddr) -> Option<TcpStream> {
+        let mut kept = lock(&self.kept);
+        let idle = kept.get_mut(&address)?;
+        while let Some(connection) = idle.pop() {
+            // No reply is pending, so a readable connection has been closed.
+            let ended = connection.try_read(&mut [0]);
+            if matches!(ended, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock) {
+                return Some(connection);
+            }
+        }
+        None
+    }
+}
+
+fn text(reply: &Value) -> Option<&str> {
+    match reply {
+        Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
+        Value::SimpleString(text) => Some(text),
+        _ => None,
+    }
+}
+
+/// Extracts the address from a sentinel's description of a primary, a list of alternating names and values.
+fn address_of(primary: &Value) -> Option<SocketAddr> {
+    let Value::Array(fields) = primary else { return None };
+    let value = |name: &str| {
+        let mut pairs = fields.chunks_exact(2);
+        pairs
+            .find(|pair| text(&pair[0]) == Some(name))
+            .and_then(|pair| text(&pair[1]))
+    };
+    Some(SocketAddr::new(
+        value("ip")?.parse().ok()?,
+        value("port")?.parse().ok()?,
+    ))
+}
+
+/// Classifies an error. One caused by the node's state definitely had no effect, because the script has written nothing
+/// by then.
+fn classify(error: &str) -> CallFailure {
+    let reason = error.split([' ', ':']).next().unwrap_or_default();
+    match reason {
+        "FENCED" => CallFailure {
+            retryable: false,
+            ..CallFailure::refused("fenced")
+        },
+        _ if REFUSALS.contains(&reason) => CallFailure::refused(reason),
+        _ => CallFailure::unknown(reason),
+    }
+}
+
+#[async_trait]
+impl OpClient for Redis {
+    async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
+        let positions = format!("{}/places", put.log);
+        let item = put.item.to_string();
+        let keys: [&[u8]; 3] = [put.log.as_bytes(), positions.as_bytes(), FENCE.as_bytes()];
+        let args = [
+            &[b"EVAL", PUT.as_bytes(), b"3"],
+            &keys[..],
+            &[item.as_bytes(), &put.body],
+        ]
+        .concat();
+        let AttemptResult { result, answered_by } = self.call_primary(route, &args).await;
+        let place = result.map(|reply| match reply {
+            Value::Int(place) => u64::try_from(place).ok(),
+            _ => None,
+        });
+        AttemptResult {
+            result: place,
+            answered_by,
+        }
+    }
+
+    async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
+        let AttemptResult { result, answered_by } = self
+            .call_primary(&Route::default(), &[b"SET", FENCE.as_bytes(), b"1"])
+            .await;
+        let result = result.map(drop);
+        AttemptResult { result, answered_by }
+    }
+
+    async fn read(&self, log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
+        let mut items: Vec<ReadItem> = Vec::new();
+        loop {
+            let (from, to) = (items.len().to_string(), (items.len() + PAGE - 1).to_string());
+            let args: [&[u8]; 4] = [b"LRANGE", log.as_bytes(), from.as_bytes(), to.as_bytes()];
+            let AttemptResult { result, answered_by } = self.call_primary(&Route::default(), &args).await;
+            let page = match result {
+                Ok(Value::Array(page)) => page,
+                Ok(_) => return AttemptResult::failed(CallFailure::refused("unexpected reply to LRANGE")),
+                Err(failure) => return AttemptResult::failed(failure),
+            };
+            let count = page.len();
+            for (position, word) in (items.len() as u64 + 1..).zip(page) {
+                let Value::BulkString(body) = word else {
+                    return AttemptResult::failed(CallFailure::refused("unexpected reply to LRANGE"));
+                };
+                items.push(ReadItem {
+                    position,
+                    author: 0,
+                    item: payload::decode(&body),
+                    hash: payload::hash(&body),
+                });
+            }
+            if count < PAGE {
+                return AttemptResult::ok(items, answered_by);
+            }
+            if items.len() >= ITEMS_MAX {
+                return AttemptResult::failed(CallFailure::refused("log not read to its end"));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_node_state_errors_are_definite_failures() {
+        for (error, definitely_failed, retryable) in [
+            (
+                "READONLY You can't write against a read only replica. script: x",
+                true,
+                true,
+            ),
+            ("LOADING Redis is loading the dataset in memory", true, true),
+            ("FENCED", true, false),
+            ("UNKILLABLE something", false, true),
+        ] {
+            let failure = classify(error);
+            assert_eq!(
+                (failure.definitely_failed, failure.retryable),
+                (definitely_failed, retryable),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn parses_primary_address_from_sentinel_reply() {
+        let args = ["name", "main", "ip", "172.18.0.1", "port", "34001", "runid", "x"];
+        let args = args.map(|word| Value::BulkString(word.into()));
+        let named = address_of(&Value::Array(args.to_vec()));
+        assert_eq!(named, Some(([172, 18, 0, 1], 34001).into()));
+        assert_eq!(address_of(&Value::Array(args[..4].to_vec())), None);
+        assert_eq!(address_of(&Value::Nil), None);
+    }
+}
