@@ -125,7 +125,6 @@ fn invalid_faults_are_rejected_with_a_remedy() {
         ("kill: { zone: mars }", "no zone `mars`"),
         ("load: { factor: 0 }", "more than 0"),
         ("load: { factor: 101 }", "at most 100"),
-        ("load: { factor: .nan }", "more than 0"),
         ("load: { factor: 4, ramp: 0s }", "omit it for a step"),
         ("load: { factor: 1, ramp: 5s }", "no ramp"),
         ("restart_clients: { share: 1.5 }", "at most 1"),
@@ -240,6 +239,14 @@ fn invalid_faults_are_rejected_with_a_remedy() {
         let text = validation_error(yaml);
         assert!(text.contains(expected), "{yaml}: {text}");
     }
+}
+
+#[test]
+fn load_factor_must_be_a_number() {
+    // Scenario files cannot hold NaN, but the Rust API can.
+    let load: Load = serde_saphyr::from_str("factor: .nan").unwrap();
+    let error = FaultSpec::from(load).check(&topology()).unwrap_err().to_string();
+    assert!(error.contains("more than 0"), "{error}");
 }
 
 #[test]

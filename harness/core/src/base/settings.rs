@@ -67,7 +67,7 @@ fn coerce_or_explain(
     error: &serde_path_to_error::Error<serde_json::Error>,
     may_coerce: bool,
 ) -> Option<SettingsError> {
-    let path: Vec<String> = (error.path().iter())
+    let mut path: Vec<String> = (error.path().iter())
         .filter_map(|segment| match segment {
             Segment::Seq { index } => Some(index.to_string()),
             Segment::Map { key } | Segment::Enum { variant: key } => Some(key.clone()),
@@ -79,6 +79,14 @@ fn coerce_or_explain(
         Value::Array(list) => list.get_mut(key.parse::<usize>().ok()?),
         other => other.get_mut(key),
     });
+    // The path to an unknown variant ends at the map whose only key it is.
+    let variant = value
+        .as_deref()
+        .and_then(Value::as_object)
+        .and_then(|map| map.keys().next());
+    let variant = variant.filter(|_| text.starts_with("unknown variant ")).cloned();
+    let in_key = variant.is_some() || text.starts_with("unknown field ");
+    path.extend(variant);
     // Not floats, whose text would change: 1.10 is not 1.1.
     if let Some(scalar) = value.filter(|value| value.is_boolean() || value.is_i64() || value.is_u64())
         && may_coerce
@@ -89,7 +97,7 @@ fn coerce_or_explain(
     }
     Some(SettingsError {
         path,
-        in_key: text.starts_with("unknown field "),
+        in_key,
         message: reword(&text),
     })
 }
