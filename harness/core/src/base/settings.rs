@@ -8,8 +8,8 @@ use serde_path_to_error::Segment;
 
 use super::suggest::did_you_mean;
 
-/// Maximum number of scalars in one value that are read as text.
-const COERCIONS_MAX: usize = 1000;
+/// Maximum number of times that one value is parsed again, to convert scalars or to probe lists.
+const RETRIES_MAX: usize = 1000;
 
 /// An invalid key or value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,31 +42,89 @@ impl SettingsError {
     }
 }
 
-/// Parses `value` as a `T`. As in YAML, an integer or a boolean is accepted where `T` expects text.
+/// Parses `value` as a `T`. As in YAML, an integer or a boolean is accepted as text, and a quoted one as its value.
 ///
 /// # Errors
 /// Returns the first invalid key or value.
 pub fn parse_settings<T: DeserializeOwned>(value: &Value) -> Result<T, SettingsError> {
-    let mut value = value.clone();
-    let mut coercions = 0;
-    loop {
-        let error = match serde_path_to_error::deserialize(&value) {
-            Ok(parsed) => return Ok(parsed),
-            Err(error) => error,
-        };
-        coercions += 1;
-        if let Some(error) = coerce_or_explain(&mut value, &error, coercions < COERCIONS_MAX) {
-            return Err(error);
-        }
-    }
+    let parse = |value: &Value| serde_path_to_error::deserialize::<_, T>(value);
+    let value = coerce(value.clone(), &|value| parse(value).err())?;
+    parse(&value).map_err(|error| explain(&value, &error))
 }
 
-/// Replaces the offending scalar with its text and returns `None`, or returns the error to report.
-fn coerce_or_explain(
-    root: &mut Value,
-    error: &serde_path_to_error::Error<serde_json::Error>,
-    may_coerce: bool,
-) -> Option<SettingsError> {
+type ParseError = serde_path_to_error::Error<serde_json::Error>;
+/// Returns the first error in a value.
+type Check<'a> = &'a dyn Fn(&Value) -> Option<ParseError>;
+
+/// Converts scalars to the types that `check` expects, until it finds no error.
+fn coerce(mut root: Value, check: Check<'_>) -> Result<Value, SettingsError> {
+    let mut coerced: Vec<SettingsError> = Vec::new();
+    while let Some(cause) = check(&root) {
+        let error = explain(&root, &cause);
+        if !cause.inner().to_string().starts_with("invalid type: ") || coerced.len() >= RETRIES_MAX {
+            return Err(error);
+        }
+        // Neither type fits, so report the value as it was written.
+        if let Some(first) = coerced.pop_if(|first| first.path == error.path) {
+            return Err(first);
+        }
+        let is_number_or_bool = |value: &Value| value.is_number() || value.is_boolean();
+        let Some(scalar) = value_at(&mut root, &error.path) else {
+            return Err(error);
+        };
+        let converted = match &*scalar {
+            Value::String(text) => text.parse().ok().filter(is_number_or_bool),
+            // The text of a float would change: 1.10 is not 1.1.
+            other => (is_number_or_bool(other) && !other.is_f64()).then(|| other.to_string().into()),
+        };
+        *scalar = converted.ok_or_else(|| error.clone())?;
+        coerced.push(error);
+    }
+    reject_lists_as_structs(&root, check)?;
+    Ok(root)
+}
+
+/// `serde_json` fills a struct from a list, in field order. To find such a list, replaces each with a number and looks at
+/// what the parser expected there.
+fn reject_lists_as_structs(root: &Value, check: Check<'_>) -> Result<(), SettingsError> {
+    let mut pending = vec![(Vec::new(), root)];
+    let mut probes = 0;
+    while let Some((path, value)) = pending.pop().filter(|_| probes < RETRIES_MAX) {
+        let child = |key: String| [&path[..], &[key]].concat();
+        match value {
+            Value::Object(map) => pending.extend(map.iter().map(|(key, it)| (child(key.clone()), it))),
+            Value::Array(list) => {
+                probes += 1;
+                let mut probe = root.clone();
+                value_at(&mut probe, &path).into_iter().for_each(|it| *it = 0.into());
+                if check(&probe).is_some_and(|error| error.inner().to_string().contains(", expected struct ")) {
+                    let message = "expected a mapping, found a list; write `{ key: value }`".to_owned();
+                    return Err(SettingsError {
+                        path,
+                        in_key: false,
+                        message,
+                    });
+                }
+                pending.extend(
+                    list.iter()
+                        .enumerate()
+                        .map(|(index, it)| (child(index.to_string()), it)),
+                );
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn value_at<'a>(root: &'a mut Value, path: &[String]) -> Option<&'a mut Value> {
+    path.iter().try_fold(root, |value, key| match value {
+        Value::Array(list) => list.get_mut(key.parse::<usize>().ok()?),
+        other => other.get_mut(key),
+    })
+}
+
+fn explain(root: &Value, error: &ParseError) -> SettingsError {
     let mut path: Vec<String> = (error.path().iter())
         .filter_map(|segment| match segment {
             Segment::Seq { index } => Some(index.to_string()),
@@ -75,31 +133,19 @@ fn coerce_or_explain(
         })
         .collect();
     let text = error.inner().to_string();
-    let value = path.iter().try_fold(root, |value, key| match value {
-        Value::Array(list) => list.get_mut(key.parse::<usize>().ok()?),
-        other => other.get_mut(key),
-    });
+    let mut in_key = text.starts_with("unknown field ");
     // The path to an unknown variant ends at the map whose only key it is.
-    let variant = value
-        .as_deref()
-        .and_then(Value::as_object)
-        .and_then(|map| map.keys().next());
-    let variant = variant.filter(|_| text.starts_with("unknown variant ")).cloned();
-    let in_key = variant.is_some() || text.starts_with("unknown field ");
-    path.extend(variant);
-    // Not floats, whose text would change: 1.10 is not 1.1.
-    if let Some(scalar) = value.filter(|value| value.is_boolean() || value.is_i64() || value.is_u64())
-        && may_coerce
-        && text.starts_with("invalid type: ")
+    if text.starts_with("unknown variant ")
+        && let Some(Value::Object(map)) = value_at(&mut root.clone(), &path)
     {
-        *scalar = scalar.to_string().into();
-        return None;
+        path.extend(map.keys().next().cloned());
+        in_key = true;
     }
-    Some(SettingsError {
+    SettingsError {
         path,
         in_key,
         message: reword(&text),
-    })
+    }
 }
 
 /// Rewrites serde's standard messages as `problem; remedy`.
@@ -137,9 +183,9 @@ mod tests {
     }
 
     #[test]
-    fn integer_is_accepted_as_text_but_float_is_not() {
-        let parsed: Upgrade = parse_settings(&json!({ "release": 2 })).unwrap();
-        assert_eq!(parsed.release, "2");
+    fn scalars_are_converted_unless_that_changes_them() {
+        let parsed: Upgrade = parse_settings(&json!({ "release": 2, "batches": ["3"] })).unwrap();
+        assert_eq!((parsed.release.as_str(), parsed.batches), ("2", vec![3]));
         assert!(parse_settings::<Upgrade>(&json!({ "release": 1.10 })).is_err());
     }
 
@@ -164,6 +210,18 @@ mod tests {
                 "batches.0",
                 false,
                 "expected u32, found sequence",
+            ),
+            (
+                json!({ "batches": 3 }),
+                "batches",
+                false,
+                "expected a sequence, found integer `3`",
+            ),
+            (
+                json!(["2"]),
+                "",
+                false,
+                "expected a mapping, found a list; write `{ key: value }`",
             ),
         ] {
             let error = parse_settings::<Upgrade>(&value).unwrap_err();
