@@ -131,7 +131,7 @@ impl Shared {
                 .map_or_else(unverified, InjectionOutcome::Active),
                 Err(error) => unverified(error),
             },
-            Action::Custom(_) if self.overlaps_same_kind(fault) => {
+            Action::Custom(action) if !action.injector.replaces_earlier() && self.overlaps_same_kind(fault) => {
                 InjectionOutcome::Unverified(format!("another `{}` is still active on the same target", fault.kind))
             }
             Action::Custom(action) => match action.run(self.injector_context(), true).await {
