@@ -66,9 +66,9 @@ version: 2
 name: x
 description: It breaks.
 system: { kind: scripted, nodes: 1, outages: [] }
-load: [{ send: { users: 2, devices: 1, size: 256B }, rate: 1/s }]
+load: [{ put: { keys: 2, size: 256B }, rate: 1/s }]
 profiles:
-  full: { description: As many as there were., set: { \"load[0].rate\": 500/s, \"load[0].send.users\": 900 } }
+  full: { description: As many as there were., set: { \"load[0].rate\": 500/s, \"load[0].put.keys\": 900 } }
 ";
 
     fn file() -> LoadedScenario {
@@ -87,8 +87,8 @@ profiles:
             ("x.yaml", Some("full"))
         );
         let load = &full.scenario.load[0];
-        let users = load.send.as_ref().map(|send| (send.users, send.devices));
-        assert_eq!((users, load.rate.clone()), (Some((900, 1)), rate("500/s")));
+        let keys = load.put.as_ref().map(|put| put.keys);
+        assert_eq!((keys, load.rate.clone()), (Some(900), rate("500/s")));
         let again = read("x.yaml", &full.text).expect("the generated text parses");
         assert_eq!(again.scenario, full.scenario);
         let scaled = file().in_profile(SCALED).expect("the default profile exists");
@@ -110,7 +110,7 @@ profiles:
         }
         let text = FILE.replacen("900", "0", 1);
         let base = read("x.yaml", &text).expect("the base scenario is valid");
-        let error = base.in_profile("full").expect_err("zero users are invalid").to_string();
+        let error = base.in_profile("full").expect_err("zero keys are invalid").to_string();
         assert!(error.starts_with("x.yaml in profile full"), "{error}");
     }
 }

@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn version_1_file_loads_and_reports_errors_at_their_line() {
         let file = "version: 1\nname: x\nabout: y\nsystem: { kind: scripted, nodes: 1, outages: [] }\n\
-                    load: [{ send: { users: 2, devices: 1 }, rate: 1/s }]\nsettle: { hold: 3s }\n";
+                    load: [{ put: { keys: 2 }, rate: 1/s }]\nsettle: { hold: 3s }\n";
         let loaded = read("x.yaml", file).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(loaded.scenario.settle.stable_for.as_millis(), 3000);
         let error = read("x.yaml", &file.replace("3s", "soon")).expect_err("not a duration");

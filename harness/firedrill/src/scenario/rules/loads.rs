@@ -102,7 +102,7 @@ fn same_request(scenario: &Scenario, index: usize, path: &str, findings: &mut Fi
 fn supported_operations(system: &SystemEntry) -> Vec<&'static str> {
     let classes: &[Class] = match system.kind.info() {
         Some(info) => info.loads,
-        None if system.kind == SystemKind::Scripted => &[Class::Send, Class::Put, Class::Request],
+        None if system.kind == SystemKind::Scripted => &[Class::Put, Class::Request],
         None if system.client.is_some_and(ClientKind::stores_items) => &[Class::Put],
         None => &[Class::Request],
     };
