@@ -30,7 +30,8 @@ steps:
   - at: 6s
     load: { factor: 5 }
     heal_after: 5s
-settle: { stable_for: 2s, timeout: 9s }
+# Longer than the budget plus `stable_for`, so that the run shows the budget to be exceeded.
+settle: { stable_for: 2s, timeout: 14s }
 drain_timeout: 4s
 expect:
   recovery:

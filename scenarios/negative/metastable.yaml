@@ -22,7 +22,8 @@ steps:
   - at: 0s
     load: { factor: 5 }
     heal_after: 8s
-settle: { stable_for: 2s, timeout: 16s }
+# Longer than the budget plus `stable_for`, so that the run shows the budget to be exceeded.
+settle: { stable_for: 2s, timeout: 21s }
 drain_timeout: 15s
 expect:
   recovery:

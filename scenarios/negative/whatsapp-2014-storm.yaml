@@ -22,7 +22,8 @@ steady_state: { for: 3s, timeout: 15s, require: ["send.success >= 99%", "send.p9
 steps:
   - at: 0s
     flap: { partition: { all_nodes: true, plane: peer }, on: 3s, off: 1s, times: 2 }
-settle: { stable_for: 2s, timeout: 9s }
+# Longer than the budget plus `stable_for`, so that the run shows the budget to be exceeded.
+settle: { stable_for: 2s, timeout: 14s }
 drain_timeout: 3s
 expect:
   recovery:
