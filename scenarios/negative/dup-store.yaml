@@ -17,7 +17,8 @@ steps:
   - at: 1s
     # Requests and responses still arrive, but only after the client has timed out.
     delay: { from: all, to: all, plane: client, delay: 300ms }
-    heal_after: 3s
+    # Short, so that the retries of stored messages get through.
+    heal_after: 700ms
 settle: { stable_for: 2s, timeout: 10s }
 drain_timeout: 8s
 expect:
