@@ -13,6 +13,8 @@ pub enum Capability {
     ShapedLinks,
     /// Links between clients and nodes can be cut or made lossy, per direction.
     ClientLinks,
+    /// Faults between nodes act on single packets, so they can reject, reorder and duplicate them.
+    Packets,
     /// Links can add latency.
     Delay,
     /// Links can limit bandwidth.
@@ -53,6 +55,7 @@ impl Capability {
             Self::Links => "links",
             Self::ShapedLinks => "shaped_links",
             Self::ClientLinks => "client_links",
+            Self::Packets => "packets",
             Self::Delay => "delay",
             Self::Bandwidth => "bandwidth",
             Self::Connections => "connections",

@@ -1,11 +1,11 @@
 //! TCP probes that check whether an address accepts or refuses connections.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use firedrill_core::base::{Nanos, RunClock};
 use tokio::net::TcpStream;
 
-use crate::BackendError;
+use crate::{BackendError, info::BoxedFuture};
 
 /// Timeout for a local connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
@@ -13,6 +13,27 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between connection attempts to a node that has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+type Connect = dyn Fn(SocketAddr) -> BoxedFuture<io::Result<TcpStream>> + Send + Sync;
+
+/// Opens TCP connections to a node's listen addresses. The default connects from the host's network namespace.
+#[derive(Clone, Default)]
+pub(crate) struct Dialer(Option<Arc<Connect>>);
+
+impl Dialer {
+    pub(crate) fn new(
+        connect: impl Fn(SocketAddr) -> BoxedFuture<io::Result<TcpStream>> + Send + Sync + 'static,
+    ) -> Self {
+        Self(Some(Arc::new(connect)))
+    }
+
+    pub(crate) async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        match &self.0 {
+            Some(connect) => connect(address).await,
+            None => TcpStream::connect(address).await,
+        }
+    }
+}
 
 /// Outcome of a connection attempt.
 #[derive(Debug)]
@@ -23,10 +44,10 @@ pub(crate) enum ConnectOutcome {
 }
 
 /// Connects and closes the connection immediately.
-pub(crate) async fn connect(address: SocketAddr, clock: RunClock) -> ConnectOutcome {
+pub(crate) async fn connect(address: SocketAddr, dialer: &Dialer, clock: RunClock) -> ConnectOutcome {
     tokio::select! {
         biased;
-        connected = TcpStream::connect(address) => match connected {
+        connected = dialer.connect(address) => match connected {
             Ok(_) => ConnectOutcome::Accepted,
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => ConnectOutcome::Refused,
             Err(_) => ConnectOutcome::NoAnswer,
@@ -40,13 +61,14 @@ pub(crate) async fn connect(address: SocketAddr, clock: RunClock) -> ConnectOutc
 pub(crate) async fn all_refuse(
     node: &str,
     listens: &[SocketAddr],
+    dialer: &Dialer,
     clock: RunClock,
 ) -> Result<(String, Nanos), BackendError> {
     let until = clock.now().plus(REFUSE_TIMEOUT);
     let (mut text, mut settled) = (String::new(), Nanos(0));
     for address in listens {
         loop {
-            let outcome = connect(*address, clock).await;
+            let outcome = connect(*address, dialer, clock).await;
             if matches!(outcome, ConnectOutcome::Refused) {
                 text.push_str(&format!(", {address} refuses"));
                 break;

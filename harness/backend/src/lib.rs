@@ -10,10 +10,13 @@ mod connect;
 pub mod disk;
 #[cfg(feature = "docker")]
 pub mod docker;
+mod helper;
 mod info;
+mod isolation;
 pub mod journal;
 mod link;
 pub mod link_net;
+mod namespace;
 mod node;
 mod node_log;
 mod pidfd;
@@ -23,8 +26,13 @@ mod ready;
 mod registry;
 mod socket_owner;
 mod sweep;
+mod traffic;
 
-use std::{collections::BTreeSet, net::SocketAddr, path::Path};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+};
 
 use async_trait::async_trait;
 use tokio::sync::broadcast;
@@ -32,6 +40,7 @@ use tokio::sync::broadcast;
 pub use capability::Capability;
 pub use config::BackendConfig;
 pub use info::{BackendInfo, CleanupReport};
+pub use isolation::{Egress, IsolationSpec};
 pub use link::SLICES_PER_S;
 pub use link::{Direction, Endpoint, HalfProbe, LinkId, LinkRule, Plane, ProbeResult};
 pub use node::{
@@ -40,6 +49,7 @@ pub use node::{
 };
 pub use registry::{ALL, find};
 pub use sweep::{SweepReport, clean_up_run, sweep};
+pub use traffic::{Bypass, Count, Effect, Traffic};
 
 use firedrill_core::history::ProcessEvent;
 
@@ -105,6 +115,14 @@ pub enum BackendError {
     Closed,
 }
 
+impl BackendError {
+    /// Returns a function that turns an I/O error into a failure to do `what`.
+    pub(crate) fn os(what: &str) -> impl FnOnce(std::io::Error) -> Self + use<> {
+        let what = what.to_owned();
+        move |source| Self::Os { what, source }
+    }
+}
+
 /// Maximum size of one link probe in each direction, in bytes.
 pub const PROBE_BYTES_MAX: usize = 128 << 10;
 
@@ -133,6 +151,29 @@ pub trait Backend: Send + Sync {
             self.name(),
             file.display()
         )))
+    }
+
+    /// Prepares the network for external programs, which may not use the addresses they are given. With `isolation`,
+    /// each node gets its own namespaces; without, the backend watches for traffic that bypasses its proxies. Call this
+    /// before reserving addresses. Backends that run containers ignore it.
+    ///
+    /// # Errors
+    /// Fails if the namespaces cannot be created. See [`process::namespaces_unavailable`].
+    async fn prepare_network(&self, _isolation: Option<&IsolationSpec>) -> Result<(), BackendError> {
+        Ok(())
+    }
+
+    /// Returns a node's own IP address, if it differs from that of its reserved addresses.
+    fn node_ip(&self, _node: &str) -> Option<IpAddr> {
+        None
+    }
+
+    /// Returns an address at which the host reaches a node's listen `address`, unaffected by network faults.
+    ///
+    /// # Errors
+    /// Fails if no socket is available.
+    async fn expose(&self, _node: &str, address: SocketAddr) -> Result<SocketAddr, BackendError> {
+        Ok(address)
     }
 
     /// Reserves one listen address for `node` per entry of `planes`, on that plane's network if there are several. The
@@ -199,6 +240,18 @@ pub trait Backend: Send + Sync {
         &self,
         rules: &[(LinkId, Direction, LinkRule)],
     ) -> Result<firedrill_core::base::Nanos, BackendError>;
+
+    /// Returns whether rules on `link` act on packets. Probes of such a link see only
+    /// [cuts and delays](LinkRule::seen_by_packet_probes).
+    fn acts_on_packets(&self, _link: &LinkId) -> bool {
+        false
+    }
+
+    /// Returns what rules have done so far to the target's own traffic on these link directions, in total.
+    ///
+    /// # Errors
+    /// Fails if a link is not open or its counters cannot be read.
+    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError>;
 
     /// Resets every connection of a link at both ends and returns the number of connections.
     ///

@@ -63,7 +63,7 @@ pub struct LinkId {
     pub from: Endpoint,
     /// The node that is dialled.
     pub to: String,
-    /// [`Plane::BackEnd`] or [`Plane::Client`].
+    /// [`Plane::Peer`] or [`Plane::Client`].
     pub plane: Plane,
 }
 
@@ -113,17 +113,27 @@ impl Direction {
 /// A bandwidth-limited link sends each second's bytes in this many slices, to avoid bursts.
 pub const SLICES_PER_S: u64 = 50;
 
-/// The faults applied to one direction of a link. As in TCP, stream bytes are never dropped or reordered: cut, delayed
-/// or lost data arrives late and blocks the data behind it.
+/// The faults applied to one direction of a link. On a packet link they act on each IP packet. A proxy never drops or
+/// reorders stream bytes: cut, delayed or lost data arrives late and blocks the data behind it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkRule {
-    /// Holds back data, end-of-stream, resets and new connections until the rule is lifted.
+    /// Drops all packets. A proxy holds back data, end-of-stream, resets and new connections until the rule is lifted.
     pub cut: bool,
+    /// With `cut`, answers packets with a TCP reset or ICMP "port unreachable". Packet links only.
+    pub reject: bool,
+    /// Resets both ends of every TCP connection that sends data.
+    pub reset: bool,
+    /// Percentage of packets that are held for `reorder_delay`, while later ones pass. Packet links only.
+    pub reorder_percent: u32,
+    /// See `reorder_percent`.
+    pub reorder_delay: Duration,
+    /// Percentage of packets that are delivered twice. Packet links only.
+    pub duplicate_percent: u32,
     /// Latency added to all data.
     pub delay: Duration,
     /// Maximum extra latency, drawn per chunk from the link's seeded random stream. Order is preserved.
     pub jitter: Duration,
-    /// Percentage of chunks that are lost and retransmitted. The retransmission timeout doubles with each loss.
+    /// Percentage of packets that are lost. A proxy delays a chunk by a retransmission timeout that doubles with each loss.
     pub loss_percent: u32,
     /// Bandwidth limit shared by all connections in this direction, or `None` for no limit.
     pub bytes_per_s: Option<u64>,
@@ -137,13 +147,39 @@ impl LinkRule {
     /// Initial retransmission timeout, equal to the minimum on Linux.
     pub const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(200);
 
+    /// A cut that does not expire.
+    pub const CUT: Self = Self {
+        cut: true,
+        reject: false,
+        reset: false,
+        reorder_percent: 0,
+        reorder_delay: Duration::ZERO,
+        duplicate_percent: 0,
+        delay: Duration::ZERO,
+        jitter: Duration::ZERO,
+        loss_percent: 0,
+        bytes_per_s: None,
+        connections_max: None,
+        expires: None,
+    };
+
+    /// Returns the part of the rule that applies to probes of a packet link. The rest shows in its traffic counters.
+    #[must_use]
+    pub fn seen_by_packet_probes(self) -> Self {
+        Self {
+            cut: self.cut,
+            delay: self.delay,
+            jitter: self.jitter,
+            ..Self::default()
+        }
+    }
+
     /// Returns a cut that expires at `expires`.
     #[must_use]
     pub fn cut_until(expires: Nanos) -> Self {
         Self {
-            cut: true,
             expires: Some(expires),
-            ..Self::default()
+            ..Self::CUT
         }
     }
 
@@ -167,7 +203,7 @@ impl LinkRule {
     /// Returns whether the rule has no effect.
     #[must_use]
     pub fn is_clear(&self) -> bool {
-        !self.cut && !self.adds_latency() && self.bytes_per_s.is_none() && self.connections_max.is_none()
+        Self { expires: None, ..*self } == Self::default()
     }
 }
 

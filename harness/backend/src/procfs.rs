@@ -1,8 +1,19 @@
 //! Reads process information from /proc. Linux only.
 
-use std::{ffi::OsStr, fs, io};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+    fs, io,
+};
 
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use procfs::process::{FDTarget, Process, Stat};
+
+/// Maximum scans of the process table per signal. Several are needed, because a process may fork meanwhile.
+const SCANS_MAX: usize = 100;
 
 /// Environment variable that marks every process of a run.
 pub const MARKER: &str = "FIREDRILL_RUN";
@@ -55,18 +66,81 @@ pub fn thread_states(pid: u32) -> String {
     states.into_iter().collect()
 }
 
-/// Returns the states of all threads in a process group, which includes a program started by a wrapper. Zombies are
-/// excluded.
+/// A snapshot of the process tree, without zombies.
+pub(crate) struct ProcessTable {
+    /// The pid and process group of each child, by parent.
+    children: BTreeMap<u32, Vec<(u32, u32)>>,
+}
+
+impl ProcessTable {
+    pub(crate) fn read() -> Self {
+        let mut children = BTreeMap::<_, Vec<_>>::new();
+        let processes = procfs::process::all_processes().into_iter().flatten().flatten();
+        for stat in processes.filter_map(|process| process.stat().ok()) {
+            // A process whose main thread has exited shows as a zombie while its other threads run.
+            if stat.state != 'Z' || stat.num_threads > 1 {
+                let [parent, pid, group] = [stat.ppid, stat.pid, stat.pgrp].map(i32::cast_unsigned);
+                children.entry(parent).or_default().push((pid, group));
+            }
+        }
+        Self { children }
+    }
+
+    fn children(&self, parent: u32) -> &[(u32, u32)] {
+        self.children.get(&parent).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the descendants of `root`, parents first.
+    pub(crate) fn descendants(&self, root: u32) -> Vec<u32> {
+        let (mut found, mut visited) = (vec![root], 0);
+        while let Some(parent) = found.get(visited) {
+            let children = self.children(*parent).iter().map(|(pid, _)| *pid);
+            found.extend(children.filter(|pid| *pid != root));
+            visited += 1;
+        }
+        found.split_off(1)
+    }
+
+    pub(crate) fn groups_of_children(&self, parent: u32) -> Vec<u32> {
+        self.children(parent).iter().map(|(_, group)| *group).collect()
+    }
+}
+
+/// Sends SIGKILL, SIGSTOP or SIGCONT to all descendants of `root`. A parent is stopped before its children and resumed
+/// after them, so that it never sees them stopped.
+pub(crate) fn signal_descendants(root: u32, signal: Signal) {
+    let mut signalled = BTreeSet::new();
+    for _ in 0..SCANS_MAX {
+        let mut found = ProcessTable::read().descendants(root);
+        found.retain(|pid| signalled.insert(*pid));
+        if signal == Signal::SIGCONT {
+            found.reverse();
+        }
+        for pid in &found {
+            // It may have exited. Callers observe the effect.
+            let _ = kill(Pid::from_raw(pid.cast_signed()), signal);
+        }
+        if found.is_empty() || signal == Signal::SIGCONT {
+            return;
+        }
+    }
+}
+
+/// Returns the caller's pid in the PID namespace of the mounted /proc.
+pub(crate) fn own_host_pid() -> io::Result<u32> {
+    let link = fs::read_link("/proc/self")?;
+    link.to_string_lossy().parse().map_err(io::Error::other)
+}
+
+/// Returns the TCP ports on which a process of the host listens.
 #[must_use]
-pub fn group_states(group: u32) -> String {
-    let members = all().into_iter().filter(|pid| group_of(*pid) == Some(group));
-    let mut states: Vec<char> = members
-        .flat_map(|pid| thread_states(pid).into_bytes())
-        .map(char::from)
-        .collect();
-    states.retain(|state| !matches!(state, 'Z' | 'X'));
-    states.sort_unstable();
-    states.into_iter().collect()
+pub fn listening_ports() -> BTreeSet<u16> {
+    let sockets = [procfs::net::tcp(), procfs::net::tcp6()]
+        .into_iter()
+        .flatten()
+        .flatten();
+    let listening = sockets.filter(|it| it.state == procfs::net::TcpState::Listen);
+    listening.map(|it| it.local_address.port()).collect()
 }
 
 /// Returns the run id of a process, or `None` if it has no marker, has exited or belongs to another user.
@@ -90,17 +164,14 @@ fn variable_of(pid: u32, name: &str) -> Option<String> {
         .ok()
 }
 
-/// Returns whether a process has the socket with this inode open.
-pub(crate) fn holds_socket(pid: u32, inode: u64) -> bool {
+/// Returns the inodes of the sockets that a process has open.
+pub(crate) fn sockets_of(pid: u32) -> impl Iterator<Item = u64> {
     let descriptors = process(pid).and_then(|process| process.fd().ok());
-    let mut descriptors = descriptors.into_iter().flatten().flatten();
-    descriptors.any(|descriptor| matches!(descriptor.target, FDTarget::Socket(open) if open == inode))
-}
-
-/// Returns the process group id of a process, or `None` if it has exited.
-#[must_use]
-pub fn group_of(pid: u32) -> Option<u32> {
-    stat(pid)?.pgrp.try_into().ok()
+    let descriptors = descriptors.into_iter().flatten().flatten();
+    descriptors.filter_map(|descriptor| match descriptor.target {
+        FDTarget::Socket(inode) => Some(inode),
+        _ => None,
+    })
 }
 
 /// Returns the pids of all processes.

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     BackendError, NodeSpec, Ready,
-    connect::{ConnectOutcome, connect},
+    connect::{ConnectOutcome, Dialer, connect},
 };
 
 /// Interval between readiness checks.
@@ -45,6 +45,7 @@ impl StartFailure {
 /// `ended` resolves to a description of the node's exit.
 pub(crate) async fn until_ready(
     spec: &NodeSpec,
+    dialer: &Dialer,
     clock: RunClock,
     line: &mut oneshot::Receiver<String>,
     ended: impl Future<Output = String>,
@@ -66,7 +67,7 @@ pub(crate) async fn until_ready(
                 None
             }
             Ready::Tcp(address) => {
-                while !matches!(connect(*address, clock).await, ConnectOutcome::Accepted) {
+                while !matches!(connect(*address, dialer, clock).await, ConnectOutcome::Accepted) {
                     clock.sleep(POLL_INTERVAL).await;
                 }
                 None

@@ -15,8 +15,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::procfs;
 
-/// Returns the node in `nodes` (name to pid) that owns the socket from `client` to `server`. Other members of a node's
-/// process group also count, to support wrapper scripts.
+/// Returns the node that owns the socket from `client` to `server`. `nodes` holds the pid from which all processes of
+/// each node descend.
 #[must_use]
 pub(crate) fn find_dialling_node(
     nodes: &BTreeMap<String, u32>,
@@ -24,15 +24,15 @@ pub(crate) fn find_dialling_node(
     server: SocketAddr,
 ) -> Option<String> {
     let inode = inode_of(client, server)?;
-    let itself = nodes.iter().find(|(_, pid)| procfs::holds_socket(**pid, inode));
-    if let Some((name, _)) = itself {
-        return Some(name.clone());
-    }
-    let by_group: BTreeMap<u32, &String> = nodes.iter().map(|(name, pid)| (*pid, name)).collect();
-    procfs::all().into_iter().find_map(|pid| {
-        let name = by_group.get(&procfs::group_of(pid)?)?;
-        procfs::holds_socket(pid, inode).then(|| (*name).clone())
-    })
+    let table = procfs::ProcessTable::read();
+    let owns = |root: u32| {
+        let mut sockets = table.descendants(root).into_iter().flat_map(procfs::sockets_of);
+        sockets.any(|open| open == inode)
+    };
+    nodes
+        .iter()
+        .find(|(_, root)| owns(**root))
+        .map(|(name, _)| name.clone())
 }
 
 /// Returns whether a process in this network namespace still holds the socket from `client` to `server`.
@@ -153,11 +153,11 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (far, near) = (client.local_addr().unwrap(), client.peer_addr().unwrap());
-        let own = std::process::id();
-        let nodes = BTreeMap::from([("init".to_owned(), 1), ("self".to_owned(), own)]);
+        let parent = std::os::unix::process::parent_id();
+        let nodes = BTreeMap::from([("self".to_owned(), parent)]);
         assert_eq!(find_dialling_node(&nodes, far, near), Some("self".to_owned()));
-        let others = BTreeMap::from([("init".to_owned(), 1)]);
-        assert_ne!(find_dialling_node(&others, far, near), Some("self".to_owned()));
+        let others = BTreeMap::from([("other".to_owned(), u32::MAX)]);
+        assert_eq!(find_dialling_node(&others, far, near), None);
         let by_list = scan_proc_net(far, near);
         assert!(by_list.is_some(), "the socket is listed in /proc/net");
         if let Ok(by_kernel) = query_sock_diag(far, near) {
@@ -165,16 +165,6 @@ mod tests {
         }
         drop(client);
         assert_eq!(find_dialling_node(&nodes, far, near), None, "the socket is closed");
-    }
-
-    #[test]
-    fn matches_process_in_same_group() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let leader = procfs::group_of(std::process::id()).unwrap();
-        let nodes = BTreeMap::from([("wrapped".to_owned(), leader)]);
-        let found = find_dialling_node(&nodes, client.local_addr().unwrap(), client.peer_addr().unwrap());
-        assert_eq!(found, Some("wrapped".to_owned()));
     }
 
     #[test]

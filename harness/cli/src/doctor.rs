@@ -104,6 +104,7 @@ fn checks(dir: &Path) -> Vec<Check> {
         system(),
         cores(),
         children(),
+        namespaces(),
         ports(),
         descriptors(),
         fsync(dir),
@@ -285,6 +286,15 @@ fn compose() -> Check {
     }
 }
 
+fn namespaces() -> Check {
+    match backend::process::namespaces_unavailable() {
+        None => check("namespaces", Status::Ok, "each node gets its own network and processes"),
+        Some(why) => check("namespaces", Status::Warning, why).remedy(
+            "external systems fall back to proxies, which cover only TCP to `{address:...}`; see docs/isolation.md",
+        ),
+    }
+}
+
 fn fuse() -> Check {
     match disk::available() {
         Ok(()) => check("FUSE", Status::Ok, "per-node disks can be mounted"),
@@ -301,7 +311,7 @@ mod tests {
     fn all_checks_report_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let checks = checks(dir.path());
-        assert_eq!(checks.len(), 11);
+        assert_eq!(checks.len(), 12);
         for check in &checks {
             assert!(!check.found.is_empty(), "{check:?}");
             assert!(

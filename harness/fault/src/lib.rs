@@ -48,10 +48,13 @@ pub use injector::{CustomAction, Injector, InjectorContext, InjectorError};
 pub use network::bandwidth::Bandwidth;
 pub use network::connections::Connections;
 pub use network::delay::Delay;
+pub use network::duplicate::Duplicate;
 pub use network::flap::{Flap, TIMES_MAX};
 pub use network::isolate::Isolate;
 pub use network::loss::Loss;
 pub use network::partition::{Partition, PartitionShape};
+pub use network::reorder::Reorder;
+pub use network::reset::Reset;
 pub use network::{
     repair::{OperatorAccess, Repair},
     until_repaired::UntilRepaired,

@@ -234,11 +234,7 @@ impl ResolveContext<'_> {
         is_cut: impl Fn(&Endpoint, &Endpoint) -> bool,
         affected: Vec<NodeName>,
     ) -> Result<ResolvedFault, SpecError> {
-        let cut = LinkRule {
-            cut: true,
-            ..LinkRule::default()
-        };
-        self.rules(plane, cut, is_cut, affected)
+        self.rules(plane, LinkRule::CUT, is_cut, affected)
     }
 
     /// Applies `rule` to the traffic on `plane` from the nodes and gateways of `from` to those of `to`. Clients match

@@ -94,6 +94,11 @@ pub trait FaultKind: Debug + Serialize + DeserializeOwned + JsonSchema + Send + 
         None
     }
 
+    /// Returns whether the parameters ask for something that only works on packets.
+    fn needs_packets(&self) -> bool {
+        false
+    }
+
     /// Resolves the targets against the current cluster state and returns the action to apply.
     ///
     /// # Errors
@@ -108,6 +113,7 @@ pub trait FaultKind: Debug + Serialize + DeserializeOwned + JsonSchema + Send + 
     /// Returns all required capabilities, including those implied by the targets and plane.
     fn needs(&self) -> BTreeSet<Capability> {
         let mut needs: BTreeSet<Capability> = Self::INFO.needs.iter().copied().collect();
+        needs.extend(self.needs_packets().then_some(Capability::Packets));
         if let Some(plane) = self.plane() {
             if plane.covers(Plane::Peer) {
                 needs.insert(Capability::Links);

@@ -46,6 +46,16 @@ pub struct RunAnalysis {
 }
 
 impl RunAnalysis {
+    /// Returns the limits of the run that a reader should know, whatever the verdict.
+    pub fn warnings(&self) -> impl Iterator<Item = &str> {
+        let fallbacks = self
+            .history
+            .harness
+            .iter()
+            .filter(|it| it.kind == HarnessKind::ProxyFallback);
+        fallbacks.map(|event| event.text.as_str())
+    }
+
     /// Returns the run's exit code.
     #[must_use]
     pub fn exit(&self) -> Exit {

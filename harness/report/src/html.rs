@@ -42,7 +42,7 @@ impl Output for Html {
                 verdict => analysis.verdict().as_str(),
                 exit => analysis.exit().code(),
                 exit_about => analysis.exit().description(),
-                reasons => Value::from(Serde(&analysis.reasons)),
+                reasons => Value::from_iter(analysis.reasons.iter().map(String::as_str).chain(analysis.warnings())),
                 errors => Value::from(Serde(crate::errors::lines(analysis))),
                 nodes => Value::from(Serde(crate::nodes::rows(&analysis.history))),
                 results => Value::from(Serde(crate::headline::results(analysis))),

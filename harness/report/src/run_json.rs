@@ -53,6 +53,8 @@ pub struct RunDocument<'a> {
     /// All exit codes that apply, in order of precedence.
     exit_codes: Vec<u8>,
     reasons: &'a [String],
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<&'a str>,
     faults: Vec<FaultDocument<'a>>,
     recovery: Vec<&'a Row>,
     /// Null if data loss was not checked.
@@ -152,6 +154,7 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
         exit_code: analysis.exit().code(),
         exit_codes: analysis.exits.iter().map(|e| e.code()).collect(),
         reasons: &analysis.reasons,
+        warnings: analysis.warnings().collect(),
         faults: analysis
             .history
             .faults

@@ -126,6 +126,9 @@ fn headline(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt:
             analysis.reasons.len() - REASONS_MAX
         )?;
     }
+    for warning in analysis.warnings() {
+        writeln!(out, "  {} {warning}", style.with("33", "warning:"))?;
+    }
     writeln!(out)?;
     for (label, text) in results(analysis) {
         writeln!(out, "  {label:<24}  {}", style.bold(&text))?;

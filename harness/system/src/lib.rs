@@ -28,12 +28,12 @@ pub use backup::{
     VERIFYING, VerifiedBackup, WriterProgress, WriterState, cluster_move_backup_id,
 };
 pub use capabilities::{Backups, Leadership, Membership, OperatorTools, Releases, capabilities};
-pub use command::{Command, missing};
+pub use command::{Command, missing, needs_namespaces, why_not_isolated};
 pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;
 pub use spec::{
-    CommandSpec, DiskKind, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage, ScriptedReaction, ScriptedSpec,
-    SystemKind, SystemSpec, TlsSpec,
+    CommandSpec, DiskKind, Isolation, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage, ScriptedReaction,
+    ScriptedSpec, SystemKind, SystemSpec, TlsSpec,
 };
 
 use firedrill_backend::{Backend, Capability, LinkId, NodeSpec};

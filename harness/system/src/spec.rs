@@ -102,7 +102,7 @@ impl From<RegisteredSpec> for BTreeMap<String, Value> {
 }
 
 /// An external system.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CommandSpec {
     /// The zone of each node, by node name.
@@ -115,7 +115,7 @@ pub struct CommandSpec {
     /// Bind mounts: host paths, with `{placeholders}`, keyed by the path in the container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, String>,
-    /// Fixed ports that the image listens on, by port name.
+    /// Fixed ports that the program listens on, by port name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub listens: BTreeMap<String, u16>,
     /// For nodes that are existing containers, the port of each that receives load. The harness starts no nodes in this
@@ -145,6 +145,22 @@ pub struct CommandSpec {
     pub tls: Option<TlsSpec>,
     /// The name of the client that sends the load.
     pub client: String,
+    /// How the process backend separates the nodes. `None` uses namespaces where the host allows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<Isolation>,
+    /// TCP services outside the system that nodes in namespaces can reach, as `host:port`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub egress: Vec<String>,
+}
+
+/// How the process backend separates the nodes of an external system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Isolation {
+    /// Each node has its own namespaces, IP address and host name. Network faults act on packets.
+    Namespaces,
+    /// Nodes share the host's network. Network faults act on TCP connections to `{address:...}`.
+    Proxy,
 }
 
 /// How the certificate of a client port is verified.

@@ -99,6 +99,8 @@ impl MountedDisk {
             return Ok(());
         };
         let gone = unmount(&self.at);
+        // Nodes in mount namespaces hold copies of the mount. Removing the empty mount point detaches those too.
+        let _ = fs::remove_dir(&self.at).and_then(|()| fs::create_dir(&self.at));
         // Unmounting ends the server threads, unless a process still has a file open on the disk.
         let _ = self.ended.recv_timeout(SHUTDOWN_TIMEOUT);
         drop(session);

@@ -324,7 +324,9 @@ impl Backend for DockerBackend {
         // Each node has its own IP addresses, so the source address identifies it.
         let node_by_ip = move |far: SocketAddr, _| lock(&node_by_ip).get(&far.ip()).cloned();
         let on = self.networks.host();
-        self.net.open_shared_proxy(to, on, upstream, Arc::new(node_by_ip)).await
+        self.net
+            .open_shared_proxy(to, on, upstream, Some(Arc::new(node_by_ip)))
+            .await
     }
 
     fn links(&self) -> Vec<LinkId> {
@@ -357,7 +359,14 @@ impl Backend for DockerBackend {
                 "the backend was torn down during the start".to_owned(),
             ))
         } else {
-            until_ready(node, self.config.clock, &mut launched.output.line, ended).await
+            until_ready(
+                node,
+                &self.net.dialer(&node.name),
+                self.config.clock,
+                &mut launched.output.line,
+                ended,
+            )
+            .await
         };
         match ready {
             Ok((ready, line)) => Ok(Started {
@@ -435,6 +444,10 @@ impl Backend for DockerBackend {
 
     async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
         self.net.set_rules(rules).await
+    }
+
+    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<crate::Traffic, BackendError> {
+        self.net.traffic(halves)
     }
 
     async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {

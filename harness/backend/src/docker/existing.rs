@@ -190,7 +190,14 @@ impl Backend for ExistingBackend {
         self.retarget_links(&spec.name, &node.external)?;
         // The output of an external container is not captured, so no readiness line ever arrives.
         let (_silent, mut line) = oneshot::channel();
-        let ready = until_ready(spec, self.config.clock, &mut line, container.until_ended()).await;
+        let ready = until_ready(
+            spec,
+            &self.net.dialer(&spec.name),
+            self.config.clock,
+            &mut line,
+            container.until_ended(),
+        )
+        .await;
         let (ready, line) = match ready {
             Ok(ready) => ready,
             Err(failure) => return Err(failure.into_error(spec, self.log(&spec.name, &container.id).await)),
@@ -260,6 +267,10 @@ impl Backend for ExistingBackend {
                 .await?;
         }
         self.net.set_rules(&client_side).await
+    }
+
+    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<crate::Traffic, BackendError> {
+        self.net.traffic(halves)
     }
 
     async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {

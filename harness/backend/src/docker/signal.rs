@@ -10,7 +10,10 @@ use super::{
     container::{Container, ContainerState},
     engine::short,
 };
-use crate::{BackendError, NodeSignal, SignalEvidence, connect::all_refuse};
+use crate::{
+    BackendError, NodeSignal, SignalEvidence,
+    connect::{Dialer, all_refuse},
+};
 
 /// Maximum wait for a signal to take effect.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -93,7 +96,7 @@ impl Container {
         let Some(ContainerState::Ended { at, how }) = ended else {
             return Ok(None);
         };
-        let (ports, since) = all_refuse(&self.node, listens, self.clock).await?;
+        let (ports, since) = all_refuse(&self.node, listens, &Dialer::default(), self.clock).await?;
         let text = format!("container {} is gone ({how}){ports}", short(&self.id));
         Ok(Some((at.max(since), text)))
     }

@@ -4,18 +4,13 @@ use std::{net::SocketAddr, time::Duration};
 
 use firedrill_core::base::{RngStreams, RunClock};
 use socket2::SockRef;
-use tokio::{
-    io::Interest,
-    net::{TcpListener, TcpStream},
-    sync::watch,
-    task::JoinSet,
-};
+use tokio::{io::Interest, net::TcpStream, sync::watch};
 
 use super::{
     half::Half,
     pump::{ConnState, End, Pump},
 };
-use crate::socket_owner::is_open;
+use crate::{Count, Effect, connect::Dialer, socket_owner::is_open};
 
 /// Timeout for connecting upstream. On loopback, a connection is answered immediately or never.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,34 +19,21 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Context<'a> {
     pub(super) halves: &'a [Half; 2],
     pub(super) upstream: SocketAddr,
+    pub(super) dialer: &'a Dialer,
+    /// Whether the harness made the connection, so that it does not count as traffic.
+    pub(super) is_probe: bool,
     pub(super) clock: RunClock,
     pub(super) streams: RngStreams,
     /// The link name and connection number, used to name the connection's random streams.
     pub(super) name: String,
 }
 
-/// Accepts the next connection on `listener`, reaping finished `connections` while it waits.
-pub(super) async fn accept_next(
-    listener: &TcpListener,
-    connections: &mut JoinSet<()>,
-    clock: RunClock,
-) -> (TcpStream, SocketAddr) {
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            Some(_) = connections.join_next() => continue,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok(client) => return client,
-            // Out of descriptors, or the client disconnected before it was accepted. Retry.
-            Err(_) => clock.sleep(Duration::from_millis(1)).await,
-        }
-    }
-}
-
 /// Relays an accepted connection until it ends. A change of `resets` resets the connection.
 pub(super) async fn serve(client: TcpStream, context: Context<'_>, mut resets: watch::Receiver<u64>) {
+    for half in context.halves.iter().filter(|_| !context.is_probe) {
+        let effects = Effect::of(&half.rule()).filter(|it| matches!(it, Effect::Blocked | Effect::Delayed));
+        effects.for_each(|effect| half.count(effect, Count::connections(1)));
+    }
     let was_cut = tokio::select! {
         biased;
         _ = resets.changed() => return reset(&client),
@@ -75,8 +57,8 @@ pub(super) async fn serve(client: TcpStream, context: Context<'_>, mut resets: w
         conn: &conn,
         clock: context.clock,
         rng: context.streams.stream(&format!("link:{}:{half}", context.name)),
-        delivered: context.halves[half].delivered(),
-        schedule: context.halves[half].schedule(),
+        link: &context.halves[half],
+        is_probe: context.is_probe,
     };
     let end = tokio::select! {
         biased;
@@ -128,7 +110,7 @@ async fn gave_up(client: &TcpStream) -> bool {
 async fn dial(context: &Context<'_>) -> Option<TcpStream> {
     tokio::select! {
         biased;
-        dialled = TcpStream::connect(context.upstream) => dialled.ok(),
+        dialled = context.dialer.connect(context.upstream) => dialled.ok(),
         () = context.clock.sleep(CONNECT_TIMEOUT) => None,
     }
 }

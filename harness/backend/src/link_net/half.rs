@@ -1,4 +1,4 @@
-//! One direction of a link: its rule and expiry, its bandwidth schedule and a count of delivered bytes.
+//! One direction of a link: its rule and expiry, its bandwidth schedule and its traffic counters.
 
 use std::{
     sync::{
@@ -11,7 +11,7 @@ use std::{
 use firedrill_core::base::{Nanos, RunClock, lock};
 use tokio::{sync::watch, task::AbortHandle};
 
-use crate::LinkRule;
+use crate::{Bypass, Count, Effect, LinkRule, Traffic};
 
 /// Shares the bandwidth of one direction among its connections. Each reserves the next free time slot, so none starves.
 /// Holds the end of the last reservation.
@@ -33,6 +33,7 @@ impl BandwidthSchedule {
 pub(super) struct Half {
     rule: Arc<watch::Sender<LinkRule>>,
     delivered: AtomicU64,
+    pub(super) traffic: Mutex<Traffic>,
     schedule: BandwidthSchedule,
     lease: Mutex<Option<AbortHandle>>,
 }
@@ -55,6 +56,22 @@ impl Half {
                 sender.send_replace(LinkRule::default());
             });
             *lease = Some(task.abort_handle());
+        }
+    }
+
+    pub(super) fn rule(&self) -> LinkRule {
+        *self.rule.borrow()
+    }
+
+    pub(super) fn count(&self, effect: Effect, count: Count) {
+        lock(&self.traffic).add(effect, count);
+    }
+
+    /// Records that traffic escaped the rule, if there is one.
+    pub(super) fn note_bypass(&self, text: &str, clock: RunClock) {
+        if !self.rule().is_clear() {
+            let (seen, text) = (clock.now(), text.to_owned());
+            lock(&self.traffic).bypass = Some(Bypass { seen, text });
         }
     }
 

@@ -12,7 +12,7 @@ use std::{
 
 use firedrill_core::base::{RngStreams, RunClock, lock};
 use tokio::{
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     runtime::Handle,
     sync::{Semaphore, watch},
     task::JoinSet,
@@ -21,9 +21,10 @@ use tokio::{
 use super::{
     connection::{self, Context},
     half::Half,
+    listener::Listener,
     probe::{PendingProbe, Probe},
 };
-use crate::{BackendError, ProbeResult};
+use crate::{BackendError, Count, Effect, ProbeResult, connect::Dialer};
 
 /// Maximum concurrent connections per link, including held ones. Further ones are reset.
 pub(super) const CONNECTIONS_MAX: usize = 1024;
@@ -42,6 +43,7 @@ pub(super) struct Link {
     pub(super) name: String,
     pub(super) address: SocketAddr,
     pub(super) upstream: Mutex<SocketAddr>,
+    dialer: Dialer,
     pub(super) halves: [Half; 2],
     pub(super) resets: watch::Sender<u64>,
     open: Semaphore,
@@ -59,16 +61,18 @@ impl Link {
     pub(super) async fn open(
         name: String,
         on: IpAddr,
-        upstream: SocketAddr,
+        (upstream, dialer): (SocketAddr, Dialer),
         runtime: &Handle,
         clock: RunClock,
         streams: RngStreams,
     ) -> Result<Arc<Self>, BackendError> {
-        let (listener, address) = listen(&name, on, runtime).await?;
+        // Probes dial this listener, so it stays open while the node is down.
+        let listener = listen(&name, on, watch::channel(true).1, runtime).await?;
         let link = Arc::new(Self {
             name,
-            address,
+            address: listener.address,
             upstream: Mutex::new(upstream),
+            dialer,
             halves: Default::default(),
             resets: watch::Sender::new(0),
             open: Semaphore::new(CONNECTIONS_MAX),
@@ -85,7 +89,7 @@ impl Link {
     /// Accepts connections on `listener` until the link is closed.
     pub(super) fn spawn_acceptor(
         self: &Arc<Self>,
-        listener: TcpListener,
+        listener: Listener,
         runtime: &Handle,
         clock: RunClock,
         streams: RngStreams,
@@ -94,38 +98,55 @@ impl Link {
         lock(&self.accepting).push(task.abort_handle());
     }
 
-    async fn accept(self: Arc<Self>, listener: TcpListener, clock: RunClock, streams: RngStreams) {
+    async fn accept(self: Arc<Self>, mut listener: Listener, clock: RunClock, streams: RngStreams) {
         let mut connections = JoinSet::new();
         loop {
-            let (client, peer) = connection::accept_next(&listener, &mut connections, clock).await;
+            let (client, peer) = listener.accept(&mut connections, clock).await;
             let link = Arc::clone(&self);
-            let probe_routes = self.probe_routes().remove(&peer);
+            let probe = self.probe_routes().remove(&peer);
             connections.spawn(async move {
-                let upstream = probe_routes.map_or_else(|| *lock(&link.upstream), |probe_routes| probe_routes.far_end);
-                if probe_routes.is_some_and(|probe_routes| !probe_routes.counts) {
-                    return link.serve(client, upstream, clock, streams).await;
-                }
-                match link.slot() {
-                    Some(_slot) => link.serve(client, upstream, clock, streams).await,
-                    None => connection::reset(&client),
+                let Some(probe) = probe else {
+                    let upstream = *lock(&link.upstream);
+                    return link.relay(client, upstream, clock, streams).await;
+                };
+                match probe.counts.then(|| link.slot()) {
+                    Some(None) => connection::reset(&client),
+                    _slot => link.serve(client, (probe.far_end, true), clock, streams).await,
                 }
             });
         }
     }
 
+    /// Relays a connection of the target to `upstream`, unless it exceeds the connection limit.
+    pub(super) async fn relay(&self, client: TcpStream, upstream: SocketAddr, clock: RunClock, streams: RngStreams) {
+        let Some(_slot) = self.slot() else {
+            self.halves[0].count(Effect::Reset, Count::connections(1));
+            return connection::reset(&client);
+        };
+        self.serve(client, (upstream, false), clock, streams).await;
+    }
+
+    /// Records that traffic escaped the rules of this link, if it has any.
+    pub(super) fn note_bypass(&self, text: &str, clock: RunClock) {
+        self.halves.iter().for_each(|half| half.note_bypass(text, clock));
+    }
+
     /// Takes a connection slot, or returns `None` if the limit is reached.
     fn slot(&self) -> Option<ConnectionSlot<'_>> {
-        let limit = self
-            .halves
-            .iter()
-            .filter_map(|half| half.subscribe().borrow().connections_max);
+        let limit = self.halves.iter().filter_map(|half| half.rule().connections_max);
         let limit = limit.min().unwrap_or(u32::MAX);
         let slot = ConnectionSlot(&self.connected);
         (self.connected.fetch_add(1, Ordering::Relaxed) < limit).then_some(slot)
     }
 
     /// Relays a connection to `upstream` under this link's rules until it ends.
-    pub(super) async fn serve(&self, client: TcpStream, upstream: SocketAddr, clock: RunClock, streams: RngStreams) {
+    async fn serve(
+        &self,
+        client: TcpStream,
+        (upstream, is_probe): (SocketAddr, bool),
+        clock: RunClock,
+        streams: RngStreams,
+    ) {
         let Ok(_permit) = self.open.try_acquire() else {
             return connection::reset(&client);
         };
@@ -133,6 +154,8 @@ impl Link {
         let context = Context {
             halves: &self.halves,
             upstream,
+            dialer: if is_probe { &Dialer::default() } else { &self.dialer },
+            is_probe,
             clock,
             streams,
             name: format!("{}#{number}", self.name),
@@ -249,21 +272,15 @@ impl Drop for ProbeRouteGuard<'_> {
     }
 }
 
-/// Binds a listener on the link runtime and returns it with its address.
+/// Binds a listener on the link runtime. It refuses connections while `node_is_up` is false.
 pub(super) async fn listen(
     name: &str,
     on: IpAddr,
+    node_is_up: watch::Receiver<bool>,
     runtime: &Handle,
-) -> Result<(TcpListener, SocketAddr), BackendError> {
+) -> Result<Listener, BackendError> {
     // A socket is registered with the runtime that creates it.
-    let bound = runtime.spawn(async move { TcpListener::bind((on, 0)).await }).await;
-    let what = format!("listen for link `{name}`");
-    let listener = bound.map_err(|_| BackendError::Closed)?.map_err(os_error(&what))?;
-    let address = listener.local_addr().map_err(os_error(&what))?;
-    Ok((listener, address))
-}
-
-pub(super) fn os_error(what: &str) -> impl FnOnce(io::Error) -> BackendError {
-    let what = what.to_owned();
-    move |source| BackendError::Os { what, source }
+    let bound = runtime.spawn(async move { Listener::bind(on, node_is_up) }).await;
+    let bound = bound.map_err(|_| BackendError::Closed)?;
+    bound.map_err(BackendError::os(&format!("listen for `{name}`")))
 }

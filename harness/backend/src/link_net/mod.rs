@@ -8,6 +8,7 @@
 mod connection;
 mod half;
 mod link;
+mod listener;
 mod net;
 mod probe;
 mod pump;
@@ -15,5 +16,7 @@ mod shared_proxy;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use listener::accept_next;
+pub(crate) use net::BypassReport;
 pub use net::LinkNet;
 pub use shared_proxy::PeerResolver;

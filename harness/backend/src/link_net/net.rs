@@ -15,15 +15,31 @@ use tokio::{
 };
 
 use super::{
-    link::{CONNECTIONS_MAX, Link, listen, os_error},
+    link::{CONNECTIONS_MAX, Link, listen},
     shared_proxy::{Links, PeerResolver, SharedProxy},
 };
-use crate::{BackendError, Direction, LinkId, LinkRule, ProbeResult};
+use crate::{BackendError, Count, Direction, Effect, LinkId, LinkRule, Plane, ProbeResult, Traffic, connect::Dialer};
 
 /// Maximum links per backend: enough for every ordered pair of 64 nodes.
 const LINKS_MAX: usize = 4096;
 /// Timeout for a probe of the fault-free control link.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Interval between searches for traffic that bypasses the proxies, while a rule is set between nodes.
+const BYPASS_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Traffic from one node to another that does not pass through a proxy.
+pub(crate) struct BypassReport {
+    pub(crate) from: String,
+    pub(crate) to: String,
+    pub(crate) text: String,
+}
+
+/// How the proxies reach a node.
+struct Upstream {
+    dialer: Dialer,
+    is_up: watch::Sender<bool>,
+}
 
 /// The links of a backend.
 pub struct LinkNet {
@@ -31,6 +47,7 @@ pub struct LinkNet {
     streams: RngStreams,
     runtime: Handle,
     links: Links,
+    nodes: Mutex<BTreeMap<String, Upstream>>,
     shared_proxies: Mutex<Vec<tokio::task::AbortHandle>>,
     /// A link that never has a rule. Probing it distinguishes a cut from a busy machine.
     control: Arc<Link>,
@@ -56,7 +73,7 @@ impl LinkNet {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(os_error("create the link runtime"))?;
+            .map_err(BackendError::os("create the link runtime"))?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel::<()>();
         let thread = std::thread::Builder::new()
@@ -65,20 +82,51 @@ impl LinkNet {
                 // Returns when the sender is dropped. Dropping the runtime then ends all link tasks.
                 let _ = runtime.block_on(stopped);
             })
-            .map_err(os_error("start the link thread"))?;
+            .map_err(BackendError::os("start the link thread"))?;
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let here = IpAddr::from(Ipv4Addr::LOCALHOST);
-        let control = Link::open("control".to_owned(), here, nowhere, &handle, clock, streams).await?;
+        let control = Link::open(
+            "control".to_owned(),
+            here,
+            (nowhere, Dialer::default()),
+            &handle,
+            clock,
+            streams,
+        )
+        .await?;
         Ok(Self {
             clock,
             streams,
             runtime: handle,
             links: Links::default(),
+            nodes: Mutex::default(),
             shared_proxies: Mutex::default(),
             control,
             _stop: stop,
             thread: Mutex::new(Some(thread)),
         })
+    }
+
+    fn with_node<T>(&self, node: &str, access: impl FnOnce(&mut Upstream) -> T) -> T {
+        access(lock(&self.nodes).entry(node.to_owned()).or_insert_with(|| Upstream {
+            dialer: Dialer::default(),
+            is_up: watch::Sender::new(true),
+        }))
+    }
+
+    /// Sets how links that are opened later connect to `node`.
+    pub(crate) fn set_dialer(&self, node: &str, dialer: Dialer) {
+        self.with_node(node, |it| it.dialer = dialer);
+    }
+
+    pub(crate) fn dialer(&self, node: &str) -> Dialer {
+        self.with_node(node, |it| it.dialer.clone())
+    }
+
+    /// Returns a flag that is true at first. While it is false, the node's shared proxies and the addresses from
+    /// [`LinkNet::listen_on`] refuse connections.
+    pub(crate) fn is_up(&self, node: &str) -> watch::Sender<bool> {
+        self.with_node(node, |it| it.is_up.clone())
     }
 
     /// Opens a link to `upstream` that listens on the local address `on`. Returns the address to dial.
@@ -95,6 +143,7 @@ impl LinkNet {
                 return Err(BackendError::Limit(format!("cannot open more than {LINKS_MAX} links")));
             }
         }
+        let upstream = (upstream, self.dialer(&id.to));
         let link = Link::open(id.to_string(), on, upstream, &self.runtime, self.clock, self.streams).await?;
         let address = link.address;
         lock(&self.links).insert(id, link);
@@ -107,13 +156,14 @@ impl LinkNet {
     /// Fails if the link is not open or no socket is available.
     pub async fn listen_on(&self, id: &LinkId, on: IpAddr) -> Result<SocketAddr, BackendError> {
         let link = self.find(id)?;
-        let (listener, address) = listen(&link.name, on, &self.runtime).await?;
+        let listener = listen(&link.name, on, self.is_up(&id.to).subscribe(), &self.runtime).await?;
+        let address = listener.address;
         link.spawn_acceptor(listener, &self.runtime, self.clock, self.streams);
         Ok(address)
     }
 
     /// Opens a shared proxy on the local address `on` for all nodes that dial node `to` at `upstream`. Returns the
-    /// address to dial. Each connection uses the link of the node that `resolver` identifies.
+    /// address to dial. Each connection uses the link of the node that `resolver` identifies, if any.
     ///
     /// # Errors
     /// Fails if there are too many shared proxies or no socket is available.
@@ -122,7 +172,7 @@ impl LinkNet {
         to: &str,
         on: IpAddr,
         upstream: SocketAddr,
-        resolver: PeerResolver,
+        resolver: Option<PeerResolver>,
     ) -> Result<SocketAddr, BackendError> {
         if lock(&self.shared_proxies).len() >= LINKS_MAX {
             return Err(BackendError::Limit(format!(
@@ -132,21 +182,52 @@ impl LinkNet {
         let proxy = SharedProxy {
             to: to.to_owned(),
             upstream,
+            dialer: self.dialer(to),
             resolver,
             links: Arc::clone(&self.links),
             clock: self.clock,
             streams: self.streams,
         };
-        let what = format!("listen for the shared proxy of node `{to}`");
-        // The listener must be created on the link runtime.
-        let listener = self
-            .on_link_thread(SharedProxy::listen(on))
-            .await?
-            .map_err(os_error(&what))?;
-        let address = listener.local_addr().map_err(os_error(&what))?;
+        let listener = listen(to, on, self.is_up(to).subscribe(), &self.runtime).await?;
+        let address = listener.address;
         let task = self.runtime.spawn(proxy.accept(listener));
         lock(&self.shared_proxies).push(task.abort_handle());
         Ok(address)
+    }
+
+    /// Calls `scan` regularly while a rule is set between nodes, and records the traffic that escapes one.
+    pub(crate) fn watch_for_bypasses(&self, scan: impl Fn() -> Vec<BypassReport> + Send + Sync + 'static) {
+        let (links, clock, scan) = (Arc::clone(&self.links), self.clock, Arc::new(scan));
+        let task = self.runtime.spawn(async move {
+            loop {
+                clock.sleep(BYPASS_INTERVAL).await;
+                let has_rule = |(id, link): (&LinkId, &Arc<Link>)| {
+                    id.plane == Plane::Peer && link.halves.iter().any(|half| !half.rule().is_clear())
+                };
+                if !lock(&links).iter().any(has_rule) {
+                    continue;
+                }
+                let scan = Arc::clone(&scan);
+                for found in tokio::task::spawn_blocking(move || scan()).await.unwrap_or_default() {
+                    if let Some(link) = lock(&links).get(&LinkId::between(&found.from, &found.to)) {
+                        link.halves[Direction::Forward as usize].note_bypass(&found.text, clock);
+                    }
+                }
+            }
+        });
+        lock(&self.shared_proxies).push(task.abort_handle());
+    }
+
+    /// Returns what rules have done to the traffic of these link directions, in total.
+    ///
+    /// # Errors
+    /// Fails if a link is not open.
+    pub fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
+        let mut sum = Traffic::default();
+        for (id, direction) in halves {
+            sum.merge(&lock(&self.find(id)?.halves[*direction as usize].traffic));
+        }
+        Ok(sum)
     }
 
     /// Returns the open links.
@@ -205,6 +286,7 @@ impl LinkNet {
         let link = self.find(id)?;
         self.on_link_thread(async move {
             let count = usize::try_from(link.connected.load(Ordering::Relaxed)).unwrap_or(CONNECTIONS_MAX);
+            link.halves[0].count(Effect::Reset, Count::connections(count as u64));
             link.resets.send_modify(|generation| *generation += 1);
             count
         })
@@ -218,7 +300,7 @@ impl LinkNet {
     pub async fn probe_connections(&self, id: &LinkId, times: u32) -> Result<u32, BackendError> {
         let (link, clock) = (self.find(id)?, self.clock);
         let admitted = self.on_link_thread(link.probe_connections(times, clock)).await?;
-        admitted.map_err(os_error("dial a link"))
+        admitted.map_err(BackendError::os("dial a link"))
     }
 
     /// Returns the bytes delivered in one direction, over all connections.
@@ -276,7 +358,7 @@ impl LinkNet {
                 control = &mut bound => (rounds.await, Some(control)),
             };
             if let Some(control) = control {
-                let seen = control.map_err(os_error("probe the control link"))?;
+                let seen = control.map_err(BackendError::os("probe the control link"))?;
                 if seen.forward.arrived.is_none() || seen.backward.arrived.is_none() {
                     return Err(BackendError::NoEvidence {
                         what: "delivery on the fault-free control link".to_owned(),
@@ -287,7 +369,7 @@ impl LinkNet {
             }
             results
                 .into_values()
-                .map(|result| result.map_err(os_error("probe a link")))
+                .map(|result| result.map_err(BackendError::os("probe a link")))
                 .collect()
         })
         .await?

@@ -4,13 +4,7 @@
 //! piece with its earliest departure time. A reset travels like data: when one half finds its receiver dead, the other
 //! half carries the reset back under its own rule.
 
-use std::{
-    collections::VecDeque,
-    io,
-    net::Shutdown,
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
-};
+use std::{collections::VecDeque, io, net::Shutdown, sync::atomic::Ordering, time::Duration};
 
 use firedrill_core::base::{Nanos, RunClock};
 use rand::RngExt as _;
@@ -18,8 +12,8 @@ use rand_chacha::ChaCha8Rng;
 use socket2::SockRef;
 use tokio::{net::TcpStream, sync::watch};
 
-use super::half::BandwidthSchedule;
-use crate::{LinkRule, SLICES_PER_S};
+use super::half::Half;
+use crate::{Count, Effect, LinkRule, SLICES_PER_S};
 
 /// Bytes per read.
 const READ_BYTES: usize = 64 * 1024;
@@ -57,8 +51,8 @@ pub(super) struct Pump<'a> {
     pub(super) conn: &'a watch::Sender<ConnState>,
     pub(super) clock: RunClock,
     pub(super) rng: ChaCha8Rng,
-    pub(super) delivered: &'a AtomicU64,
-    pub(super) schedule: &'a BandwidthSchedule,
+    pub(super) link: &'a Half,
+    pub(super) is_probe: bool,
 }
 
 struct Piece {
@@ -163,6 +157,10 @@ impl Pump<'_> {
                 () = self.clock.sleep_until(due.unwrap_or_default()), if due.is_some() && !blocked => {}
                 readable = self.from.readable(), if may_read => {
                     let read = readable.and_then(|()| self.from.try_read(&mut buffer));
+                    if rule.reset && !rule.cut && !self.is_probe && matches!(read, Ok(1..)) {
+                        self.link.count(Effect::Reset, Count::connections(1));
+                        return End::Reset;
+                    }
                     self.took(&mut queue, &rule, read, &buffer);
                 }
             }
@@ -179,7 +177,7 @@ impl Pump<'_> {
         if let (Some(piece), None, false) = (head, queue.slot, rule.cut) {
             let count = per_slice(rate).min(piece.bytes.len() - piece.written) as u64;
             let took = Duration::from_nanos(count.saturating_mul(1_000_000_000) / rate.max(1));
-            queue.slot = Some(self.schedule.reserve(now, took));
+            queue.slot = Some(self.link.schedule().reserve(now, took));
         }
     }
 
@@ -210,7 +208,7 @@ impl Pump<'_> {
                     queue.pieces.pop_front();
                 }
                 queue.slot = None;
-                self.delivered.fetch_add(count as u64, Ordering::Relaxed);
+                self.link.delivered().fetch_add(count as u64, Ordering::Relaxed);
                 Step::Again
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Step::Blocked,
@@ -231,14 +229,14 @@ impl Pump<'_> {
                     match self.to.try_write(bytes) {
                         Ok(count) => {
                             bytes = &bytes[count..];
-                            self.delivered.fetch_add(count as u64, Ordering::Relaxed);
+                            self.link.delivered().fetch_add(count as u64, Ordering::Relaxed);
                         }
                         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                         Err(_) => return self.sink_died(queue),
                     }
                 }
                 if !bytes.is_empty() {
-                    let due = self.departure_time(queue, rule);
+                    let due = self.departure_time(queue, rule, count);
                     queue.bytes += bytes.len();
                     queue.pieces.push_back(Piece {
                         due,
@@ -254,17 +252,24 @@ impl Pump<'_> {
 
     /// Records that the source has closed or been reset.
     fn end(&mut self, queue: &mut Queue, rule: &LinkRule, reset: bool) {
-        let due = self.departure_time(queue, rule);
+        let due = self.departure_time(queue, rule, 0);
         queue.source = Source::Ended { due, reset };
     }
 
-    /// Returns the departure time for data read now. It is never before that of earlier data.
-    fn departure_time(&mut self, queue: &mut Queue, rule: &LinkRule) -> Nanos {
+    /// Counts `bytes` that were read now, and returns their departure time. It is never before that of earlier data.
+    fn departure_time(&mut self, queue: &mut Queue, rule: &LinkRule, bytes: usize) -> Nanos {
         let jitter = match u64::try_from(rule.jitter.as_nanos()).unwrap_or(u64::MAX) {
             0 => 0,
             max => self.rng.random_range(0..=max),
         };
-        let late = rule.delay + Duration::from_nanos(jitter) + self.retransmit_delay(rule);
+        let retransmission = self.retransmit_delay(rule);
+        for effect in Effect::of(rule).filter(|_| !self.is_probe) {
+            let lost = effect == Effect::Lost && !retransmission.is_zero();
+            if lost || matches!(effect, Effect::Blocked | Effect::Delayed | Effect::Throttled) {
+                self.link.count(effect, Count::bytes(bytes));
+            }
+        }
+        let late = rule.delay + Duration::from_nanos(jitter) + retransmission;
         let due = self.clock.now().plus(late);
         queue.last_due = queue.last_due.max(due);
         queue.last_due

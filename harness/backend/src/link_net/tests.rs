@@ -21,15 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for events that must not happen. A busy machine can cause a false pass but not a false failure.
 const QUIET_PERIOD: Duration = Duration::from_millis(60);
 
-const CUT: LinkRule = LinkRule {
-    cut: true,
-    delay: Duration::ZERO,
-    jitter: Duration::ZERO,
-    loss_percent: 0,
-    bytes_per_s: None,
-    connections_max: None,
-    expires: None,
-};
+const CUT: LinkRule = LinkRule::CUT;
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -556,7 +548,7 @@ async fn shared_proxy(fixture: &Fixture, from: &'static str) -> SocketAddr {
     let resolver = move |_, _| (!from.is_empty()).then(|| from.to_owned());
     fixture
         .net
-        .open_shared_proxy("n2", LOOPBACK, upstream, std::sync::Arc::new(resolver))
+        .open_shared_proxy("n2", LOOPBACK, upstream, Some(std::sync::Arc::new(resolver)))
         .await
         .unwrap()
 }
@@ -604,20 +596,23 @@ async fn shared_proxy_applies_rules_of_dialling_node() {
 }
 
 #[tokio::test]
-async fn shared_proxy_rejects_unknown_peers_and_allows_self() {
+async fn shared_proxy_relays_connections_without_a_link() {
     let fixture = Fixture::new().await;
-    for stranger in ["", "n9"] {
-        let address = shared_proxy(&fixture, stranger).await;
-        // The reset is immediate, so a slow client may see it during `connect`.
-        let refused = async { TcpStream::connect(address).await?.read(&mut [0]).await };
-        let refused = with_timeout(fixture.clock, refused).await;
-        assert_eq!(refused.unwrap_err().kind(), ErrorKind::ConnectionReset, "`{stranger}`");
-    }
     fixture.set(Direction::Forward, CUT).await;
-    let mut client = TcpStream::connect(shared_proxy(&fixture, "n2").await).await.unwrap();
-    let (mut server, _) = with_timeout(fixture.clock, fixture.server.accept()).await.unwrap();
-    client.write_all(b"self").await.unwrap();
-    assert_eq!(with_timeout(fixture.clock, read(&mut server, 4)).await, b"self");
+    for dialler in ["n2", "n9", ""] {
+        let mut client = TcpStream::connect(shared_proxy(&fixture, dialler).await).await.unwrap();
+        let (mut server, _) = with_timeout(fixture.clock, fixture.server.accept()).await.unwrap();
+        client.write_all(b"data").await.unwrap();
+        assert_eq!(with_timeout(fixture.clock, read(&mut server, 4)).await, b"data");
+        let traffic = fixture
+            .net
+            .traffic(&[(LinkId::between("n1", "n2"), Direction::Forward)]);
+        assert_eq!(
+            traffic.unwrap().bypass.is_some(),
+            dialler.is_empty(),
+            "it could have been n1"
+        );
+    }
     fixture.net.close().await;
     assert!(fixture.net.names().is_empty());
 }

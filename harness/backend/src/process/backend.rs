@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc, Mutex, MutexGuard,
@@ -20,17 +19,18 @@ use nix::sys::signal::Signal;
 use tokio::sync::broadcast;
 
 use super::{
+    bypass,
     child::{Process, ProcessState},
     disks::Disks,
     ports::Ports,
-    spawner::Spawner,
     sweep::clean_up_run,
 };
 use crate::{
-    Backend, BackendConfig, BackendError, Capability, Direction, LinkId, LinkRule, NodeSignal, NodeSpec, Plane,
-    ProbeResult, SignalEvidence, Started, TearDownReport,
+    Backend, BackendConfig, BackendError, Capability, Direction, IsolationSpec, LinkId, LinkRule, NodeSignal, NodeSpec,
+    Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
     journal::{Journal, JournalError},
     link_net::LinkNet,
+    namespace::Network,
     ready::StartFailure,
     socket_owner::find_dialling_node,
 };
@@ -49,7 +49,10 @@ const EVENTS: usize = 1024;
 pub struct ProcessBackend {
     pub(super) config: BackendConfig,
     pub(super) net: LinkNet,
-    pub(super) spawner: Spawner,
+    /// Set if nodes have their own namespaces. It then carries the links between them.
+    network: Mutex<Option<Arc<Network>>>,
+    /// Whether the nodes are external programs.
+    external: AtomicBool,
     pub(super) ports: Mutex<Ports>,
     pub(super) nodes: Arc<Mutex<BTreeMap<String, Node>>>,
     pub(super) disks: Arc<Disks>,
@@ -73,10 +76,10 @@ impl ProcessBackend {
     /// # Errors
     /// Fails if its threads or sockets cannot be created.
     pub async fn start(config: BackendConfig) -> Result<Self, BackendError> {
-        let spawner = Spawner::start().map_err(os_error("start the spawner thread"))?;
         Ok(Self {
             net: LinkNet::start(config.clock, config.streams).await?,
-            spawner,
+            network: Mutex::default(),
+            external: AtomicBool::new(false),
             ports: Mutex::default(),
             nodes: Arc::default(),
             disks: Arc::default(),
@@ -88,6 +91,15 @@ impl ProcessBackend {
 
     pub(super) fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
         lock(&self.nodes)
+    }
+
+    pub(super) fn network(&self) -> Option<Arc<Network>> {
+        lock(&self.network).clone()
+    }
+
+    /// Splits `items` into those whose link acts on packets and those whose link is a proxy.
+    fn by_mechanism<T: Clone>(&self, items: &[T], link: fn(&T) -> &LinkId) -> (Vec<T>, Vec<T>) {
+        items.iter().cloned().partition(|item| self.acts_on_packets(link(item)))
     }
 
     /// Marks the node as starting, so that it cannot be started twice.
@@ -170,6 +182,16 @@ impl ProcessBackend {
     }
 }
 
+impl Drop for ProcessBackend {
+    fn drop(&mut self) {
+        for node in self.nodes().values() {
+            if let Node::Known { process, .. } = node {
+                process.abandon();
+            }
+        }
+    }
+}
+
 #[async_trait]
 impl Backend for ProcessBackend {
     fn name(&self) -> &'static str {
@@ -180,25 +202,71 @@ impl Backend for ProcessBackend {
         CAPABILITIES.iter().copied().collect()
     }
 
-    async fn reserve(&self, _node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
-        let ports = lock(&self.ports).reserve(planes.len())?;
+    async fn prepare_network(&self, isolation: Option<&IsolationSpec>) -> Result<(), BackendError> {
+        self.external.store(true, Ordering::Release);
+        let Some(spec) = isolation else {
+            let nodes = Arc::clone(&self.nodes);
+            self.net.watch_for_bypasses(move || bypass::scan(&supervisors(&nodes)));
+            return Ok(());
+        };
+        let network = Network::start(spec, self.config.clock, self.config.streams).await;
+        let network = network.map_err(BackendError::os("create the nodes' namespaces"))?;
+        for node in &spec.nodes {
+            self.net.set_dialer(node, network.dialer(node)?);
+        }
+        *lock(&self.network) = Some(Arc::new(network));
+        Ok(())
+    }
+
+    fn node_ip(&self, node: &str) -> Option<IpAddr> {
+        self.network()?.ip(node).ok()
+    }
+
+    async fn expose(&self, node: &str, address: SocketAddr) -> Result<SocketAddr, BackendError> {
+        if self.network().is_none() {
+            return Ok(address);
+        }
+        self.net.open_shared_proxy(node, LOOPBACK, address, None).await
+    }
+
+    async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
+        let ports = match self.network() {
+            Some(network) => network.reserve(node, planes.len())?,
+            None => lock(&self.ports).reserve(planes.len())?,
+        };
+        if !self.nodes().contains_key(node) {
+            self.net.is_up(node).send_replace(false);
+        }
         Ok(ports.into_iter().map(|port| (LOOPBACK, port).into()).collect())
     }
 
     async fn open_link(&self, link: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        self.net.open(link, LOOPBACK, upstream).await
+        if let Some(network) = self.network().filter(|_| link.plane == Plane::Peer) {
+            return network.open_link(link).map(|()| upstream);
+        }
+        let address = self.net.open(link.clone(), LOOPBACK, upstream).await?;
+        if link.plane == Plane::Client && self.external.load(Ordering::Acquire) {
+            // A refusal tells the client that its request had no effect, whereas a reset leaves that open.
+            return self.net.listen_on(&link, LOOPBACK).await;
+        }
+        Ok(address)
     }
 
     async fn open_shared_proxy(&self, to: &str, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
+        if self.network().is_some() {
+            return Ok(upstream);
+        }
         let nodes = Arc::clone(&self.nodes);
-        let resolver = move |far, near| find_dialling_node(&processes(&nodes), far, near);
-        self.net
-            .open_shared_proxy(to, LOOPBACK, upstream, Arc::new(resolver))
-            .await
+        let resolver = Arc::new(move |far, near| find_dialling_node(&supervisors(&nodes), far, near));
+        self.net.open_shared_proxy(to, LOOPBACK, upstream, Some(resolver)).await
     }
 
     fn links(&self) -> Vec<LinkId> {
-        self.net.names()
+        [
+            self.network().map(|it| it.links()).unwrap_or_default(),
+            self.net.names(),
+        ]
+        .concat()
     }
 
     async fn start(&self, node: &NodeSpec) -> Result<Started, BackendError> {
@@ -234,7 +302,7 @@ impl Backend for ProcessBackend {
                 line,
             }),
             Err(why) => {
-                let _ = launched.process.signal(Signal::SIGKILL);
+                launched.process.signal(Signal::SIGKILL);
                 let one = BTreeMap::from([(node.name.clone(), Arc::clone(&launched.process))]);
                 self.wait_for_exits(&one, SIGNAL_TIMEOUT).await;
                 Err(why.into_error(node, launched.log.tail(launched.log_from)))
@@ -256,23 +324,20 @@ impl Backend for ProcessBackend {
         let found: Vec<_> = nodes.iter().map(|node| self.running(node)).collect::<Result<_, _>>()?;
         let sent = self.config.clock.now();
         let mut outage = (signal == NodeSignal::PowerLoss).then(|| self.disks.power_loss(nodes));
-        let mut errors = Vec::new();
-        for (node, (process, _)) in nodes.iter().zip(&found) {
-            let number = match signal {
-                NodeSignal::Kill | NodeSignal::PowerLoss => Signal::SIGKILL,
-                NodeSignal::Term => process.stop_signal(),
-                NodeSignal::Stop => Signal::SIGSTOP,
-                NodeSignal::Cont => Signal::SIGCONT,
-            };
-            if let Err(source) = process.signal(number) {
-                errors.push(os_error(&format!("send {number} to node `{node}`"))(source));
-            }
-        }
+        let number = |process: &Process| match signal {
+            NodeSignal::Kill | NodeSignal::PowerLoss => Signal::SIGKILL,
+            NodeSignal::Term => process.stop_signal(),
+            NodeSignal::Stop => Signal::SIGSTOP,
+            NodeSignal::Cont => Signal::SIGCONT,
+        };
+        found
+            .iter()
+            .for_each(|(process, _)| process.signal_first(number(process)));
+        found
+            .iter()
+            .for_each(|(process, _)| process.signal_rest(number(process)));
         if let Some(outage) = &mut outage {
             outage.killed();
-        }
-        if let Some(error) = errors.pop() {
-            return Err(error);
         }
         let mut observed = Vec::with_capacity(nodes.len());
         for (node, (process, listens)) in nodes.iter().zip(&found) {
@@ -293,7 +358,23 @@ impl Backend for ProcessBackend {
     }
 
     async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
-        self.net.set_rules(rules).await
+        let (packets, proxied) = self.by_mechanism(rules, |(link, ..)| link);
+        self.net.set_rules(&proxied).await?;
+        self.network().map_or(Ok(()), |network| network.set_rules(&packets))?;
+        Ok(self.config.clock.now())
+    }
+
+    fn acts_on_packets(&self, link: &LinkId) -> bool {
+        self.network().is_some_and(|network| network.has_link(link))
+    }
+
+    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
+        let (packets, proxied) = self.by_mechanism(halves, |(link, _)| link);
+        let mut traffic = self.net.traffic(&proxied)?;
+        if let Some(network) = self.network() {
+            traffic.merge(&network.traffic(&packets)?);
+        }
+        Ok(traffic)
     }
 
     async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
@@ -310,7 +391,20 @@ impl Backend for ProcessBackend {
         bytes: usize,
         timeout: Duration,
     ) -> Result<Vec<ProbeResult>, BackendError> {
-        self.net.probe(links, bytes, timeout).await
+        let Some(network) = self.network() else {
+            return self.net.probe(links, bytes, timeout).await;
+        };
+        let (packets, proxied) = self.by_mechanism(links, |link| link);
+        let (of_packets, of_proxies) = tokio::try_join!(
+            network.probe(&packets, timeout),
+            self.net.probe(&proxied, bytes, timeout)
+        )?;
+        let results: BTreeMap<_, _> = packets
+            .iter()
+            .zip(of_packets)
+            .chain(proxied.iter().zip(of_proxies))
+            .collect();
+        Ok(links.iter().map(|link| results[link]).collect())
     }
 
     fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
@@ -329,20 +423,24 @@ impl Backend for ProcessBackend {
             .filter(|(_, process)| !matches!(*process.state().borrow(), ProcessState::Ended { .. }))
             .collect();
         for process in running.values() {
-            // A frozen node must be resumed before it can exit. Errors are ignored, because it may already have exited.
-            let _ = process.signal(process.stop_signal());
-            let _ = process.signal(Signal::SIGCONT);
+            process.signal_first(process.stop_signal());
+        }
+        for process in running.values() {
+            process.signal_rest(process.stop_signal());
+            // A frozen node must be resumed before it can exit.
+            process.signal(Signal::SIGCONT);
         }
         let killed = self.wait_for_exits(&running, TEAR_DOWN_TIMEOUT).await;
         for name in &killed {
-            let _ = running[name].signal(Signal::SIGKILL);
+            running[name].signal(Signal::SIGKILL);
         }
         let left = self.wait_for_exits(&running, SIGNAL_TIMEOUT).await;
-        // Kill descendants that outlived their node, such as a wrapped program or a helper process.
+        // Without a PID namespace, processes outlive a supervisor that was killed.
         let (_, outlived) = clean_up_run(self.run(), Some(&self.config.system), self.config.clock).await;
         let mounted = self.disks(Disks::unmount_all).await?;
         self.net.close().await;
         lock(&self.ports).release();
+        lock(&self.network).take();
         let left_of = |name| format!("node `{name}` did not exit");
         Ok(TearDownReport {
             stopped: running.keys().filter(|name| !killed.contains(*name)).cloned().collect(),
@@ -364,19 +462,14 @@ pub(super) const CAPABILITIES: &[Capability] = &[
     Capability::Connections,
 ];
 
-/// Returns the pids of the running nodes, by name.
-fn processes(nodes: &Mutex<BTreeMap<String, Node>>) -> BTreeMap<String, u32> {
+/// Returns the pids of the running nodes' supervisors, by node name.
+fn supervisors(nodes: &Mutex<BTreeMap<String, Node>>) -> BTreeMap<String, u32> {
     let nodes = lock(nodes);
     let running = nodes.iter().filter_map(|(name, node)| match node {
         Node::Known { process, .. } if !matches!(*process.state().borrow(), ProcessState::Ended { .. }) => {
-            Some((name.clone(), process.pid))
+            Some((name.clone(), process.supervisor))
         }
         _ => None,
     });
     running.collect()
-}
-
-fn os_error(what: &str) -> impl FnOnce(io::Error) -> BackendError {
-    let what = what.to_owned();
-    move |source| BackendError::Os { what, source }
 }

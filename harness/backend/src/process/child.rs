@@ -1,11 +1,14 @@
-//! Watches and signals a node's child process.
+//! Watches and signals the processes of one node: its first process and all descendants.
 //!
-//! A thread blocks in `waitid` for exits, stops and resumes, which gives precise times without polling. The process is
-//! reaped under the same lock that guards signals, so a signal never reaches a process that reuses the pid.
+//! The node runs until its last process exits, so a program may daemonise. If the first process fails although no stop
+//! was requested, the node has crashed, and its remaining processes are killed.
 
 use std::{
+    collections::BTreeSet,
     io,
+    process::{Child, ChildStdout, Command},
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use firedrill_core::{
@@ -13,25 +16,31 @@ use firedrill_core::{
     history::ProcessChange,
 };
 use nix::{
-    errno::Errno,
-    sys::{
-        signal::{Signal, kill, killpg},
-        wait::{Id, WaitPidFlag, WaitStatus, waitid},
-    },
+    sys::signal::{Signal, killpg},
     unistd::Pid,
 };
 use tokio::sync::watch;
 
-use crate::StopPolicy;
+use super::supervisor::{Launch, Report, SUPERVISOR};
+use crate::{
+    StopPolicy,
+    helper::Channel,
+    procfs::{self, ProcessTable},
+};
 
-/// The observed state of a process.
+/// Maximum wait for a supervisor to start its program.
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between searches for orphans that have not received the stop signal.
+const ORPHAN_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The observed state of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ProcessState {
     /// Running since this time.
     Running(Nanos),
-    /// All its threads have been stopped since this time.
+    /// Its first process has been stopped since this time.
     Stopped(Nanos),
-    /// Exited and reaped.
+    /// All its processes have exited.
     Ended {
         at: Nanos,
         /// For example `exit 0` or `signal 9`.
@@ -39,45 +48,117 @@ pub(super) enum ProcessState {
     },
 }
 
-/// A node's process.
+/// A started node that is not watched yet. Dropping it kills the node.
+#[derive(Debug)]
+pub(super) struct Spawned {
+    pub(super) pid: u32,
+    pub(super) stdout: Option<ChildStdout>,
+    supervisor: u32,
+    helper: HelperProcess,
+}
+
+#[derive(Debug)]
+struct HelperProcess {
+    child: Child,
+    channel: Arc<Channel>,
+}
+
+impl Drop for HelperProcess {
+    fn drop(&mut self) {
+        self.channel.hang_up();
+        let _ = self.child.wait();
+    }
+}
+
+impl Spawned {
+    /// Starts a program under a supervisor. `redirect` sets its output. Blocks.
+    pub(super) fn new(launch: &Launch, redirect: impl FnOnce(&mut Command)) -> io::Result<Self> {
+        let (child, channel) = SUPERVISOR.spawn(redirect)?;
+        let channel = Arc::new(channel);
+        let mut helper = HelperProcess { child, channel };
+        helper.channel.set_timeout(Some(LAUNCH_TIMEOUT))?;
+        helper.channel.send(launch)?;
+        let mut pids = None;
+        loop {
+            match (helper.channel.receive()?, pids) {
+                (Report::Forked { supervisor, pid }, None) => pids = Some((supervisor, pid)),
+                (Report::Running, Some((supervisor, pid))) => {
+                    helper.channel.set_timeout(None)?;
+                    return Ok(Self {
+                        pid,
+                        stdout: helper.child.stdout.take(),
+                        supervisor,
+                        helper,
+                    });
+                }
+                (Report::Failed(reason), _) => return Err(io::Error::other(reason)),
+                (other, _) => return Err(io::Error::other(format!("unexpected {other:?} from the supervisor"))),
+            }
+        }
+    }
+}
+
+/// A node's processes.
 #[derive(Debug)]
 pub(super) struct Process {
+    /// The first process.
     pub(super) pid: u32,
+    /// The ancestor of all the node's processes.
+    pub(super) supervisor: u32,
     pub(super) stop: StopPolicy,
+    channel: Arc<Channel>,
     state: watch::Sender<ProcessState>,
-    /// Held while sending a signal and while reaping the process.
     signals: Mutex<SignalState>,
 }
 
 #[derive(Debug, Default)]
 struct SignalState {
-    reaped: bool,
+    first_exited: bool,
+    ended: bool,
     /// Whether the run requested the exit.
     exit_requested: bool,
+    /// The process groups that have received the stop signal.
+    stopping: BTreeSet<u32>,
     /// Requested stops that the kernel has not reported yet. SIGCONT does not clear this, because it may be sent before
     /// the stop is reported.
     stops_requested: u32,
 }
 
 impl Process {
-    /// Starts watching the child `pid`. The watcher thread calls `on_change` for each stop and resume, and finally for
-    /// the exit, after reaping.
+    /// Starts watching a node. The watcher thread calls `on_change` for each stop and resume, and finally for the exit.
     pub(super) fn watch(
-        pid: u32,
+        spawned: Spawned,
         stop: StopPolicy,
         clock: RunClock,
         on_change: impl Fn(Nanos, ProcessChange) + Send + 'static,
     ) -> io::Result<Arc<Self>> {
         let process = Arc::new(Self {
-            pid,
+            pid: spawned.pid,
+            supervisor: spawned.supervisor,
             stop,
+            channel: Arc::clone(&spawned.helper.channel),
             state: watch::Sender::new(ProcessState::Running(clock.now())),
             signals: Mutex::default(),
         });
         let watched = Arc::clone(&process);
         std::thread::Builder::new()
-            .name(format!("watch-{pid}"))
-            .spawn(move || watched.follow(clock, on_change))?;
+            .name(format!("watch-{}", process.pid))
+            .spawn(move || {
+                let (at, how) = watched.follow(clock, &on_change);
+                let asked_for = {
+                    let mut signals = lock(&watched.signals);
+                    signals.ended = true;
+                    signals.exit_requested
+                };
+                // Reaping the supervisor also releases its copy of the mount table.
+                drop(spawned);
+                let change = ProcessChange::Ended {
+                    how: how.clone(),
+                    asked_for,
+                };
+                on_change(at, change);
+                watched.state.send_replace(ProcessState::Ended { at, how });
+            })?;
         Ok(process)
     }
 
@@ -86,87 +167,100 @@ impl Process {
         self.stop.signal.map_or(Signal::SIGTERM, StopSignal::signal)
     }
 
-    /// Subscribes to the process's state.
+    /// Subscribes to the node's state.
     pub(super) fn state(&self) -> watch::Receiver<ProcessState> {
         self.state.subscribe()
     }
 
-    /// Signals the process group. Returns `false` if the process has exited. The whole group is signalled because the
-    /// node may be a wrapper such as a shell, and freezing only that would leave the program running.
-    pub(super) fn signal(&self, signal: Signal) -> io::Result<bool> {
-        let mut signals = lock(&self.signals);
-        if signals.reaped {
-            return Ok(false);
-        }
-        if signal == Signal::SIGKILL || signal == self.stop_signal() {
-            signals.exit_requested = true;
-        }
-        if signal == Signal::SIGSTOP {
-            signals.stops_requested += 1;
-        }
-        let pid = pid_of(self.pid);
-        // A node leads its own process group. Fall back to the pid for a child that does not.
-        let sent = match killpg(pid, signal) {
-            Err(Errno::ESRCH) => kill(pid, signal),
-            sent => sent,
-        };
-        match sent {
-            Ok(()) => Ok(true),
-            // It has exited and is about to be reaped.
-            Err(Errno::ESRCH) => Ok(false),
-            Err(errno) => Err(errno.into()),
-        }
-    }
-
-    /// Returns whether the process has been reaped. This becomes true before the exit is announced.
+    /// Returns whether the node has exited. This becomes true before the exit is announced.
     pub(super) fn has_ended(&self) -> bool {
-        lock(&self.signals).reaped
+        lock(&self.signals).ended
     }
 
-    fn follow(&self, clock: RunClock, on_change: impl Fn(Nanos, ProcessChange)) {
-        let id = || Id::Pid(pid_of(self.pid));
-        let any = WaitPidFlag::WEXITED | WaitPidFlag::WSTOPPED | WaitPidFlag::WCONTINUED;
-        let how = loop {
-            // Peek without reaping, so that the pid cannot be reused before `reaped` is set.
-            let status = waitid(id(), any | WaitPidFlag::WNOWAIT);
-            let at = clock.now();
-            match status {
-                Ok(WaitStatus::Stopped(..)) => {
-                    let _ = waitid(id(), WaitPidFlag::WSTOPPED | WaitPidFlag::WNOHANG);
+    /// Returns the pids of the node's processes, parents first.
+    pub(super) fn pids(&self) -> Vec<u32> {
+        if self.has_ended() {
+            return Vec::new();
+        }
+        ProcessTable::read().descendants(self.supervisor)
+    }
+
+    /// Sends SIGKILL, SIGSTOP or the stop signal to the first process's group. This takes microseconds, so several
+    /// nodes can be hit at almost the same time. Call [`Process::signal_rest`] afterwards.
+    pub(super) fn signal_first(&self, signal: Signal) {
+        let mut signals = lock(&self.signals);
+        match signal {
+            Signal::SIGCONT => return,
+            Signal::SIGSTOP => signals.stops_requested += 1,
+            Signal::SIGKILL => signals.exit_requested = true,
+            _ => {
+                signals.exit_requested = true;
+                signals.stopping = BTreeSet::from([self.pid]);
+            }
+        }
+        if !signals.first_exited && !signals.ended {
+            // Errors are ignored here and below, because the caller observes the effect.
+            let _ = killpg(Pid::from_raw(self.pid.cast_signed()), signal);
+        }
+    }
+
+    /// Sends `signal` to the other processes. The stop signal goes only to those without a parent in the node, because
+    /// a server shuts down its own children in the order that it needs.
+    pub(super) fn signal_rest(&self, signal: Signal) {
+        let mut signals = lock(&self.signals);
+        if signals.ended {
+            return;
+        }
+        if matches!(signal, Signal::SIGKILL | Signal::SIGSTOP | Signal::SIGCONT) {
+            return procfs::signal_descendants(self.supervisor, signal);
+        }
+        for group in ProcessTable::read().groups_of_children(self.supervisor) {
+            if signals.stopping.insert(group) {
+                let _ = killpg(Pid::from_raw(group.cast_signed()), signal);
+            }
+        }
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        self.signal_first(signal);
+        self.signal_rest(signal);
+    }
+
+    /// Makes the supervisor kill the node, as if the harness had died.
+    pub(super) fn abandon(&self) {
+        self.channel.hang_up();
+    }
+
+    /// Handles the supervisor's reports. Returns when and how the node ended.
+    fn follow(&self, clock: RunClock, on_change: &impl Fn(Nanos, ProcessChange)) -> (Nanos, String) {
+        loop {
+            match self.channel.receive() {
+                Ok(Report::Stopped(at)) => {
                     let asked_for = std::mem::take(&mut lock(&self.signals).stops_requested) > 0;
                     on_change(at, ProcessChange::Stopped { asked_for });
                     self.state.send_replace(ProcessState::Stopped(at));
                 }
-                Ok(WaitStatus::Continued(_)) => {
-                    let _ = waitid(id(), WaitPidFlag::WCONTINUED | WaitPidFlag::WNOHANG);
+                Ok(Report::Continued(at)) => {
                     on_change(at, ProcessChange::Continued);
                     self.state.send_replace(ProcessState::Running(at));
                 }
-                Ok(WaitStatus::Exited(_, code)) => break (at, format!("exit {code}")),
-                Ok(WaitStatus::Signaled(_, signal, _)) => break (at, format!("signal {}", signal as i32)),
-                Err(Errno::EINTR) => {}
-                Ok(other) => break (at, format!("{other:?}")),
-                Err(errno) => break (at, format!("exit status unknown: {errno}")),
+                Ok(Report::Exited { failed }) => {
+                    let _ = self.channel.set_timeout(Some(ORPHAN_INTERVAL));
+                    let mut signals = lock(&self.signals);
+                    signals.first_exited = true;
+                    if failed && !signals.exit_requested {
+                        procfs::signal_descendants(self.supervisor, Signal::SIGKILL);
+                    }
+                }
+                Ok(Report::Empty { at, how }) => return (at, how),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    let stopping = !lock(&self.signals).stopping.is_empty();
+                    if stopping {
+                        self.signal_rest(self.stop_signal());
+                    }
+                }
+                Ok(_) | Err(_) => return (clock.now(), "its supervisor was killed".to_owned()),
             }
-        };
-        let (at, how) = how;
-        let asked_for = {
-            let mut signals = lock(&self.signals);
-            let _ = waitid(id(), WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG);
-            signals.reaped = true;
-            signals.exit_requested
-        };
-        on_change(
-            at,
-            ProcessChange::Ended {
-                how: how.clone(),
-                asked_for,
-            },
-        );
-        self.state.send_replace(ProcessState::Ended { at, how });
+        }
     }
-}
-
-fn pid_of(pid: u32) -> Pid {
-    Pid::from_raw(i32::try_from(pid).unwrap_or(i32::MAX))
 }

@@ -1,4 +1,4 @@
-//! Verifies that a signal took effect, using `waitid`, /proc and the node's ports.
+//! Verifies that a signal took effect on all processes of a node, using /proc and the node's ports.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -8,11 +8,7 @@ use super::{
     backend::{ProcessBackend, SIGNAL_TIMEOUT},
     child::{Process, ProcessState},
 };
-use crate::{
-    BackendError, NodeSignal, SignalEvidence,
-    connect::all_refuse,
-    procfs::{self, ProcessId},
-};
+use crate::{BackendError, NodeSignal, SignalEvidence, connect::all_refuse, procfs};
 
 /// Interval between checks of thread states during a freeze or resume.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -26,75 +22,20 @@ impl ProcessBackend {
         signal: NodeSignal,
         sent: Nanos,
     ) -> Result<SignalEvidence, BackendError> {
-        let (timeout, what) = match signal {
-            NodeSignal::Kill | NodeSignal::PowerLoss => (SIGNAL_TIMEOUT, "exit after SIGKILL"),
-            NodeSignal::Term => (process.stop.timeout, "exit after the stop signal"),
-            NodeSignal::Stop => (SIGNAL_TIMEOUT, "freeze of every thread"),
-            NodeSignal::Cont => (SIGNAL_TIMEOUT, "resume"),
-        };
-        let mut state_rx = process.state();
-        let wanted = |process_state: &ProcessState| match signal {
+        let (at, text) = match signal {
+            NodeSignal::Stop | NodeSignal::Cont => {
+                let frozen = signal == NodeSignal::Stop;
+                self.until_threads_are(frozen, node, process, sent).await?
+            }
             NodeSignal::Kill | NodeSignal::PowerLoss | NodeSignal::Term => {
-                matches!(process_state, ProcessState::Ended { .. })
+                let (at, how) = self.until_ended(node, process, signal, sent).await?;
+                let (ports, since) = all_refuse(node, listens, &self.net.dialer(node), self.config.clock).await?;
+                let text = format!(
+                    "process {} and all its descendants are gone ({how}){ports}",
+                    process.pid
+                );
+                (at.max(since), text)
             }
-            NodeSignal::Stop => matches!(process_state, ProcessState::Stopped(_) | ProcessState::Ended { .. }),
-            NodeSignal::Cont => matches!(process_state, ProcessState::Running(_) | ProcessState::Ended { .. }),
-        };
-        let process_state = tokio::select! {
-            biased;
-            process_state = state_rx.wait_for(wanted) => process_state.map(|process_state| process_state.clone()).ok(),
-            () = self.config.clock.sleep_until(sent.plus(timeout)) => None,
-        };
-        if signal == NodeSignal::Term && process_state.is_none() {
-            return Err(process.stop.timed_out(node, process.stop_signal().as_str()));
-        }
-        let (states, settled) = self.states(process, signal, sent.plus(timeout)).await;
-        let unconfirmed = |observed: String| BackendError::NoEvidence {
-            what: format!("node `{node}`: {what}"),
-            timeout,
-            observed,
-        };
-        // A wrapped program may reach the state after its wrapper, so use the later time.
-        let process_state = process_state.map(|process_state| match process_state {
-            ProcessState::Stopped(at) => ProcessState::Stopped(at.max(settled)),
-            ProcessState::Running(at) => ProcessState::Running(at.max(settled)),
-            ended @ ProcessState::Ended { .. } => ended,
-        });
-        let (at, text) = match (signal, process_state) {
-            (NodeSignal::Kill | NodeSignal::PowerLoss | NodeSignal::Term, Some(ProcessState::Ended { at, how })) => {
-                if ProcessId::of(process.pid).is_some_and(|id| procfs::marker_of(id.pid).as_deref() == Some(self.run()))
-                {
-                    return Err(unconfirmed(format!(
-                        "the kernel reports {how}, but /proc/{} still exists",
-                        process.pid
-                    )));
-                }
-                let (ports, since) = all_refuse(node, listens, self.config.clock).await?;
-                (at.max(since), format!("process {} is gone ({how}){ports}", process.pid))
-            }
-            (NodeSignal::Stop, Some(ProcessState::Stopped(at)))
-                if !states.is_empty() && states.chars().all(is_stopped) =>
-            {
-                let count = states.len();
-                (
-                    at,
-                    format!(
-                        "all {count} threads of process {} and its children are in state T",
-                        process.pid
-                    ),
-                )
-            }
-            (NodeSignal::Cont, Some(ProcessState::Running(at)))
-                if !states.is_empty() && !states.contains(is_stopped) =>
-            {
-                let count = states.len();
-                (
-                    at,
-                    format!("none of {count} threads of process {} is in state T", process.pid),
-                )
-            }
-            (_, Some(process_state)) => return Err(unconfirmed(format!("{process_state:?}, threads `{states}`"))),
-            (_, None) => return Err(unconfirmed(format!("threads `{states}`"))),
         };
         Ok(SignalEvidence {
             node: node.to_owned(),
@@ -105,27 +46,84 @@ impl ProcessBackend {
         })
     }
 
-    /// Polls the thread states of the node's process group until they match `signal` or `until` passes. Returns the
-    /// states and the time of the last poll, or 0 if the first poll matched.
-    async fn states(&self, process: &Process, signal: NodeSignal, until: Nanos) -> (String, Nanos) {
-        let clock = self.config.clock;
-        let mut settled = Nanos(0);
-        loop {
-            let states = procfs::group_states(process.pid);
-            let as_wanted = match signal {
-                NodeSignal::Kill | NodeSignal::PowerLoss | NodeSignal::Term => true,
-                NodeSignal::Stop => states.chars().all(is_stopped),
-                NodeSignal::Cont => !states.contains(is_stopped),
-            };
-            if as_wanted || clock.now() >= until {
-                return (states, settled);
-            }
-            clock.sleep(POLL_INTERVAL).await;
-            settled = clock.now();
+    /// Returns when and how the node's last process exited.
+    async fn until_ended(
+        &self,
+        node: &str,
+        process: &Process,
+        signal: NodeSignal,
+        sent: Nanos,
+    ) -> Result<(Nanos, String), BackendError> {
+        let graceful = signal == NodeSignal::Term;
+        let timeout = if graceful { process.stop.timeout } else { SIGNAL_TIMEOUT };
+        let mut state = process.state();
+        tokio::select! {
+            biased;
+            _ = state.wait_for(|state| matches!(state, ProcessState::Ended { .. })) => {}
+            () = self.config.clock.sleep_until(sent.plus(timeout)) => {}
+        }
+        let state = state.borrow().clone();
+        match state {
+            ProcessState::Ended { at, how } => Ok((at, how)),
+            _ if graceful => Err(process.stop.timed_out(node, process.stop_signal().as_str())),
+            _ => Err(BackendError::NoEvidence {
+                what: format!("node `{node}`: exit after SIGKILL"),
+                timeout,
+                observed: format!("processes {:?} are left", process.pids()),
+            }),
         }
     }
-}
 
-const fn is_stopped(state: char) -> bool {
-    matches!(state, 'T' | 't')
+    /// Polls until all threads of the node are frozen, or until none is.
+    async fn until_threads_are(
+        &self,
+        frozen: bool,
+        node: &str,
+        process: &Process,
+        sent: Nanos,
+    ) -> Result<(Nanos, String), BackendError> {
+        let clock = self.config.clock;
+        loop {
+            let at = clock.now();
+            let pids = process.pids();
+            let states: String = pids.iter().map(|pid| procfs::thread_states(*pid)).collect();
+            // A thread in state D, such as the parent of a frozen vfork child, stops before it runs again.
+            let stopped = |state| matches!(state, 'T' | 't' | 'Z') || state == 'D';
+            let reached = if frozen {
+                states.chars().all(stopped)
+            } else {
+                !states.contains('T')
+            };
+            // Wait for the supervisor's report too, which the next signal would erase.
+            let first = procfs::thread_states(process.pid);
+            let state = process.state().borrow().clone();
+            let reported = matches!(state, ProcessState::Stopped(_)) == frozen;
+            if reached && !states.is_empty() && (reported || first.is_empty() || first.contains('D')) {
+                let (threads, others) = (states.len(), pids.len() - 1);
+                let whose = format!("{threads} threads of process {} and {others} more processes", pids[0]);
+                let text = match (frozen, states.matches('D').count()) {
+                    (false, _) => format!("none of {whose} is in state T"),
+                    (true, 0) => format!("all {whose} are in state T"),
+                    (true, blocked) => format!("all {whose} are in state T, except {blocked} blocked in the kernel"),
+                };
+                // The first process resumes last, and the supervisor saw that sooner than this poll.
+                let at = match state {
+                    ProcessState::Running(since) if !frozen && since >= sent => since,
+                    _ => at,
+                };
+                return Ok((at, text));
+            }
+            if process.has_ended() || clock.now() >= sent.plus(SIGNAL_TIMEOUT) {
+                return Err(BackendError::NoEvidence {
+                    what: format!(
+                        "node `{node}`: {} of every thread",
+                        if frozen { "freeze" } else { "resume" }
+                    ),
+                    timeout: SIGNAL_TIMEOUT,
+                    observed: format!("{state:?}, threads `{states}`"),
+                });
+            }
+            clock.sleep(POLL_INTERVAL).await;
+        }
+    }
 }

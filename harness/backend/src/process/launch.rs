@@ -1,7 +1,7 @@
 //! Starts a node's process: journals it, captures its output and waits for readiness.
 
 use std::{
-    process::{Command, Stdio},
+    process::Stdio,
     sync::{Arc, Mutex},
 };
 
@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 
 use super::{
     backend::{Node, ProcessBackend},
-    child::{Process, ProcessState},
+    child::{Process, ProcessState, Spawned},
+    supervisor::Launch,
 };
 use crate::{
     BackendError, NodeSpec, Ready,
@@ -40,24 +41,32 @@ impl ProcessBackend {
             .await?;
         let log = NodeLog::new(&self.config.logs, &spec.name).map_err(failed)?;
         std::fs::create_dir_all(&spec.dir).map_err(failed)?;
-        let mut command = Command::new(&spec.program);
-        command
-            .args(&spec.args)
-            .envs(&spec.env)
-            .env(MARKER, self.config.journal.run())
-            .env(SYSTEM, &self.config.system)
-            .current_dir(&spec.dir)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(log.append().map_err(failed)?);
-        let log_from = log.len();
+        let mut env = spec.env.clone();
+        env.insert(MARKER.to_owned(), self.run().to_owned());
+        env.insert(SYSTEM.to_owned(), self.config.system.clone());
+        let launch = Launch {
+            program: spec.program.clone().into(),
+            args: spec.args.clone(),
+            env,
+            dir: spec.dir.clone().into(),
+            namespaces: self.network().map(|it| it.entry(&spec.name)).transpose()?,
+            origin: self.config.clock.origin_monotonic_ns(),
+        };
+        let (errors, log_from) = (log.append().map_err(failed)?, log.len());
         let at = self.config.clock.now();
-        let spawned = self.spawner.spawn(command).await;
+        let spawned = tokio::task::spawn_blocking(move || {
+            Spawned::new(&launch, |command| {
+                command.stdout(Stdio::piped()).stderr(errors);
+            })
+        });
+        let spawned = spawned.await.map_err(|_| BackendError::Closed)?;
         if spawned.is_err() {
             self.journal(move |journal| journal.done(intent)).await?;
         }
-        let mut child = spawned.map_err(failed)?;
-        let pid = child.id();
+        let mut spawned = spawned.map_err(failed)?;
+        let (pid, output) = (spawned.pid, spawned.stdout.take());
+        let is_up = self.net.is_up(&spec.name);
+        is_up.send_replace(true);
         let event = {
             let (system, node) = (self.config.system.clone(), spec.name.clone());
             move |at, change| ProcessEvent {
@@ -75,8 +84,11 @@ impl ProcessBackend {
             state: Mutex::new((vec![intent], false)),
         });
         let (events, ends) = (self.events.clone(), Arc::clone(&undo));
-        let process = Process::watch(pid, spec.stop, self.config.clock, move |at, change| {
+        let process = Process::watch(spawned, spec.stop, self.config.clock, move |at, change| {
             let ended = matches!(change, ProcessChange::Ended { .. });
+            if ended {
+                is_up.send_replace(false);
+            }
             let _ = events.send(event(at, change));
             if ended {
                 ends.ended();
@@ -98,7 +110,7 @@ impl ProcessBackend {
             undo.add(self.journal(move |journal| journal.begin(act)).await?);
         }
         let (ready, line) = oneshot::channel();
-        if let Some(output) = child.stdout.take() {
+        if let Some(output) = output {
             let prefix = match &spec.ready {
                 Ready::Line(prefix) => Some(prefix.clone()),
                 _ => None,
@@ -131,7 +143,14 @@ impl ProcessBackend {
                 _ => "exit status unknown".to_owned(),
             }
         };
-        until_ready(spec, self.config.clock, &mut launched.line, ended).await
+        until_ready(
+            spec,
+            &self.net.dialer(&spec.name),
+            self.config.clock,
+            &mut launched.line,
+            ended,
+        )
+        .await
     }
 }
 

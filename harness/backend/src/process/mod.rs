@@ -1,15 +1,18 @@
-//! The `process` backend: nodes are child processes connected by user-space links. Needs neither root nor Docker.
+//! The `process` backend: nodes are local processes. Needs neither root nor Docker.
 //!
-//! Linux-specific code is in `spawner` and `child`, and in the sibling modules `socket_owner`, `procfs` and `pidfd`. It
-//! uses /proc, pidfds, the parent-death signal and `waitid` with `WNOWAIT`.
+//! Each node runs under a `supervisor`, which keeps all of its descendants together. External systems get their own
+//! namespaces and a packet network (see `crate::namespace`). Otherwise nodes share the host's network and are connected
+//! by TCP proxies (see [`crate::link_net`]).
 
 mod backend;
+mod bypass;
 mod child;
 mod disks;
 mod evidence;
 mod launch;
 mod ports;
-mod spawner;
+mod probe;
+mod supervisor;
 mod sweep;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
@@ -18,6 +21,7 @@ pub mod testing;
 mod tests;
 
 pub use backend::ProcessBackend;
+pub use probe::namespaces_unavailable;
 
 use std::sync::Arc;
 
@@ -26,7 +30,7 @@ use crate::{Backend, BackendInfo, info::CleanupReport};
 /// Registry entry of the `process` backend.
 pub(crate) const INFO: BackendInfo = BackendInfo {
     name: "process",
-    description: "runs nodes as local child processes with user-space links; needs neither root nor Docker",
+    description: "runs nodes as local processes, in their own namespaces or behind proxies; needs neither root nor Docker",
     capabilities: backend::CAPABILITIES,
     missing: |_| None,
     missing_for_links: || None,

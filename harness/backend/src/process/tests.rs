@@ -249,7 +249,7 @@ async fn teardown_kills_program_that_outlives_wrapper() {
     let script = r#"trap 'exit 0' TERM; "$0" "$@" & while :; do wait; done"#;
     let (wrapper, program) = wrapped(&backend, dir.path(), "stubborn", script).await;
     let report = backend.tear_down().await.unwrap();
-    assert!(report.left.is_empty(), "{report:?}");
+    assert_eq!((report.killed, report.left), (names(&["n1"]), vec![]));
     assert!(ProcessId::of(wrapper).is_none() && !program.is_alive());
 }
 

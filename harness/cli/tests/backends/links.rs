@@ -13,15 +13,7 @@ use super::{Bench, TIMEOUT, with_timeout};
 /// How long to wait for events that must not happen. A busy machine can cause a false pass but not a false failure.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
 
-const CUT: LinkRule = LinkRule {
-    cut: true,
-    delay: Duration::ZERO,
-    jitter: Duration::ZERO,
-    loss_percent: 0,
-    bytes_per_s: None,
-    connections_max: None,
-    expires: None,
-};
+const CUT: LinkRule = LinkRule::CUT;
 
 /// Connects a client to n1, which relays the connection to `far`.
 async fn connect_via(bench: &Bench, n1: &NodeSpec, far: SocketAddr) -> TcpStream {
@@ -132,11 +124,4 @@ pub(super) async fn shared_proxy_identifies_dialling_node(bench: &Bench) {
     }
     let mut client = connect_via(bench, &n1, proxy).await;
     assert_cuts_hold_data(bench, &mut client).await;
-    // The test process is not a node, so its connection is reset.
-    // The reset can arrive before `connect` returns.
-    let after = with_timeout(async { TcpStream::connect(proxy).await?.read(&mut [0]).await }).await;
-    assert!(
-        matches!(after, Ok(0) | Err(_)),
-        "{after:?} for a connection from outside the system"
-    );
 }

@@ -656,7 +656,9 @@ pub enum HarnessKind {
     NotDrained,
     /// The fence after the drain was not confirmed everywhere: an earlier attempt may still take effect.
     NotFenced,
-    /// A step's trigger condition never occurred.
+    /// Nodes share the host's network and are connected by proxies, which cover less traffic than namespaces.
+    ProxyFallback,
+    /// A step's trigger condition never occurred, or its fault missed its targets or their traffic.
     NotTriggered,
     /// The harness stopped waiting for a node to start or stop, so later unavailability may be its own doing.
     TimedOut,

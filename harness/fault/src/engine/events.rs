@@ -51,16 +51,18 @@ impl Shared {
         if not_running.is_empty() {
             return;
         }
-        self.recorder.record(Event::Harness(HarnessEvent {
-            at: self.clock.now(),
-            kind: HarnessKind::NotTriggered,
-            text: format!(
-                "fault {} was applied to {} but not {} (not running)",
-                fault.id,
-                fault.resolved.targets.join(", "),
-                not_running.join(", ")
-            ),
-        }));
+        self.record_missed(format!(
+            "fault {} was applied to {} but not {} (not running)",
+            fault.id,
+            fault.resolved.targets.join(", "),
+            not_running.join(", ")
+        ));
+    }
+
+    /// Marks the run inconclusive because a fault did not hit what it was meant to.
+    pub(super) fn record_missed(&self, text: String) {
+        let (at, kind) = (self.clock.now(), HarnessKind::NotTriggered);
+        self.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
     }
 
     pub(super) fn record_installed(&self, fault: &ActiveFault, id: &str, evidence: &Evidence) {

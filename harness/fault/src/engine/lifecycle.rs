@@ -236,6 +236,9 @@ impl Shared {
             let mut active = self.active();
             if active.get(&fault.id).is_some_and(|active| active.seq == fault.seq) {
                 active.remove(&fault.id);
+                if let Some(problem) = self.network.finish(&fault.id) {
+                    self.record_missed(format!("fault {} {problem}", fault.id));
+                }
             }
         }
         // If this write is lost, a later sweep undoes the fault again, which is harmless.

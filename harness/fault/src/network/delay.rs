@@ -25,7 +25,7 @@ pub struct Delay {
     pub to: Target,
     /// Latency to add.
     pub delay: HumanDuration,
-    /// Maximum additional random delay, chosen separately for each chunk.
+    /// Maximum additional random delay, chosen separately for each packet or proxied chunk.
     #[serde(default = "no_jitter")]
     pub jitter: HumanDuration,
     /// Network plane to affect.

@@ -94,4 +94,8 @@ impl FaultKind for Flap {
     fn plane(&self) -> Option<Plane> {
         Some(self.partition.plane)
     }
+
+    fn needs_packets(&self) -> bool {
+        self.partition.reject
+    }
 }

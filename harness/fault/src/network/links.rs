@@ -7,10 +7,10 @@ use std::{
     time::Duration,
 };
 
-use firedrill_backend::{Backend, BackendError, Direction, LinkId, LinkRule, PROBE_BYTES_MAX, ProbeResult};
+use firedrill_backend::{Backend, BackendError, Direction, LinkId, LinkRule, PROBE_BYTES_MAX, ProbeResult, Traffic};
 use firedrill_core::base::{Nanos, RunClock, lock, millis};
 
-use super::error::LinkError;
+use super::{error::LinkError, tally::Tally};
 use crate::{evidence::Evidence, resolve::LinkRules};
 
 /// How long a probe byte must be missing, while one on an open path arrives, to count as blocked.
@@ -32,6 +32,8 @@ pub(crate) struct Network {
     backend: Arc<dyn Backend>,
     clock: RunClock,
     active: Arc<Mutex<ActiveRules>>,
+    /// By fault ID.
+    tallies: Arc<Mutex<BTreeMap<String, Tally>>>,
 }
 
 /// The rules on each link direction, by fault ID.
@@ -43,6 +45,7 @@ impl Network {
             backend,
             clock,
             active: Arc::default(),
+            tallies: Arc::default(),
         }
     }
 
@@ -58,6 +61,10 @@ impl Network {
     /// Applies `rules` for fault `id` until `expires` and returns the start time. [`Network::verify`] confirms the
     /// effect.
     pub(crate) async fn apply(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Nanos, LinkError> {
+        let counters = self.traffic(rules).await?;
+        let mut tally = lock(&self.tallies).remove(id).unwrap_or_default();
+        tally.begin(self.clock.now(), counters);
+        lock(&self.tallies).insert(id.to_owned(), tally);
         let merged: Vec<_> = {
             let mut active = lock(&self.active);
             for (half, rule) in rules {
@@ -90,6 +97,27 @@ impl Network {
         self.backend.set_rules(&merged).await.map(drop)
     }
 
+    async fn traffic(&self, rules: &LinkRules) -> Result<Traffic, BackendError> {
+        self.backend.traffic(&Vec::from_iter(rules.keys().cloned())).await
+    }
+
+    /// Forgets fault `id`. Returns why it proves nothing, if it missed some or all of the target's traffic.
+    pub(crate) fn finish(&self, id: &str) -> Option<String> {
+        lock(&self.tallies).remove(id)?.problem()
+    }
+
+    /// Returns the parts of `rules` that probes can observe.
+    fn seen_by_probes(&self, rules: &LinkRules) -> LinkRules {
+        let mut seen = rules.clone();
+        for ((link, _), rule) in &mut seen {
+            if self.backend.acts_on_packets(link) {
+                *rule = rule.seen_by_packet_probes();
+            }
+            rule.reset = false;
+        }
+        seen
+    }
+
     /// Returns the largest delay plus jitter on any link direction.
     fn max_delay(&self) -> Duration {
         let active = lock(&self.active);
@@ -99,6 +127,13 @@ impl Network {
 
     /// Verifies that `rules`, applied at `since`, took effect: probes are blocked, delayed or throttled as requested.
     pub(crate) async fn verify(&self, rules: &LinkRules, since: Nanos) -> Result<Evidence, LinkError> {
+        let mut probed = self.seen_by_probes(rules);
+        probed.retain(|_, rule| !rule.is_clear());
+        if probed.is_empty() {
+            let text = format!("rules are set in {} link directions", rules.len());
+            return Ok(Evidence { at: since, text });
+        }
+        let rules = &probed;
         if rules.values().any(|rule| rule.loss_percent > 0) {
             return self.verify_loss(rules, since).await;
         }
@@ -272,7 +307,17 @@ impl Network {
     }
 
     /// Removes the rules of fault `id` and waits until probes pass in every direction that no other fault cuts.
+    /// The evidence starts with the traffic that the fault affected.
     pub(crate) async fn lift(&self, id: &str, rules: &LinkRules) -> Result<Evidence, LinkError> {
+        // Read the counters first, because removing a kernel rule removes its counter. A failure must not stop the heal.
+        let counters = self.traffic(rules).await.unwrap_or_default();
+        let affected = lock(&self.tallies).get_mut(id).map(|tally| tally.end(rules, counters));
+        let mut evidence = self.remove(id, &self.seen_by_probes(rules)).await?;
+        evidence.text.insert_str(0, &affected.unwrap_or_default());
+        Ok(evidence)
+    }
+
+    async fn remove(&self, id: &str, rules: &LinkRules) -> Result<Evidence, LinkError> {
         let (merged, free) = {
             let mut active = lock(&self.active);
             for half in rules.keys() {
@@ -407,6 +452,11 @@ fn merged<'a>(active: &ActiveRules, halves: impl Iterator<Item = &'a Half>) -> V
             let rules = active.get(half).into_iter().flat_map(BTreeMap::values);
             let rule = rules.fold(LinkRule::default(), |sum, rule| LinkRule {
                 cut: sum.cut || rule.cut,
+                reject: sum.reject || rule.reject,
+                reset: sum.reset || rule.reset,
+                reorder_percent: sum.reorder_percent.max(rule.reorder_percent),
+                reorder_delay: sum.reorder_delay.max(rule.reorder_delay),
+                duplicate_percent: sum.duplicate_percent.max(rule.duplicate_percent),
                 delay: sum.delay + rule.delay,
                 jitter: sum.jitter + rule.jitter,
                 // Losses are independent: one rule can drop what the other lets through.

@@ -1,4 +1,4 @@
-//! `loss`: packet loss, which shows up as retransmission delay.
+//! `loss`: packet loss.
 
 use firedrill_backend::{LinkRule, Plane};
 use firedrill_core::target::{self, Target, Topology};
@@ -14,8 +14,8 @@ use crate::{
 /// Maximum loss rate. Higher rates block traffic for so long that they amount to a partition.
 const PERCENT_MAX: u32 = 50;
 
-/// Drops a percentage of traffic in one direction. Connections lose no data: a lost chunk is retransmitted after 200
-/// ms, doubling on each further loss, and blocks the data behind it.
+/// Drops a percentage of packets in one direction. A proxy cannot drop data, so it holds a lost chunk for a
+/// retransmission timeout of 200 ms, doubling on each further loss.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Loss {
@@ -23,7 +23,7 @@ pub struct Loss {
     pub from: Target,
     /// Receivers. On the client plane, the nodes whose incoming requests are dropped.
     pub to: Target,
-    /// Percentage of chunks dropped: 1 to 50.
+    /// Percentage of packets dropped: 1 to 50.
     pub percent: u32,
     /// Network plane to affect.
     #[serde(default)]
@@ -36,8 +36,8 @@ impl FaultKind for Loss {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "loss",
         group: FaultGroup::Network,
-        summary: "drops a percentage of packets, which are then retransmitted late",
-        evidence: "at least one probe byte is delayed by a retransmission; after the heal all probes arrive",
+        summary: "drops a percentage of packets",
+        evidence: "the amount of the system's traffic that was lost; after the heal all probes arrive",
         example: "loss: { from: all, to: all, percent: 5 }",
         needs: &[],
         heals: true,

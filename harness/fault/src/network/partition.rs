@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_backend::{Endpoint, Plane};
+use firedrill_backend::{Endpoint, LinkRule, Plane};
 use firedrill_core::target::{self, NodeName, Target, Topology};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,10 @@ pub struct Partition {
     /// Network plane to affect.
     #[serde(default)]
     pub plane: Plane,
+    /// Answers blocked packets with a TCP reset or ICMP "port unreachable", so that senders fail at once instead of
+    /// timing out. Only between nodes in their own namespaces.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reject: bool,
 }
 
 /// The validated shape of a partition.
@@ -99,6 +103,12 @@ impl FaultKind for Partition {
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         self.shape()?;
+        if self.reject && self.plane != Plane::Peer {
+            return Err(SpecError::Invalid(format!(
+                "`reject` works only between nodes: remove `plane: {}`, or use `reset` for clients",
+                self.plane.name()
+            )));
+        }
         for target in self.targets() {
             target::check(target, topology)?;
         }
@@ -124,7 +134,11 @@ impl FaultKind for Partition {
             }
             PartitionShape::AllNodes => (ResolvedPartition::Complete, context.all_nodes()),
         };
-        context.cut(self.plane, |from, to| partition.is_cut(from, to), affected)
+        let rule = LinkRule {
+            reject: self.reject,
+            ..LinkRule::CUT
+        };
+        context.rules(self.plane, rule, |from, to| partition.is_cut(from, to), affected)
     }
 
     fn targets(&self) -> Vec<&Target> {
@@ -134,6 +148,10 @@ impl FaultKind for Partition {
 
     fn plane(&self) -> Option<Plane> {
         Some(self.plane)
+    }
+
+    fn needs_packets(&self) -> bool {
+        self.reject
     }
 }
 

@@ -100,4 +100,8 @@ impl FaultKind for UntilRepaired {
     fn plane(&self) -> Option<Plane> {
         Some(self.partition.plane)
     }
+
+    fn needs_packets(&self) -> bool {
+        self.partition.reject
+    }
 }

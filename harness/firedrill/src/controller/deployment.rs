@@ -106,6 +106,10 @@ impl Deployment {
         for other in &earlier {
             system.link_to(other.as_ref());
         }
+        if let Some(text) = crate::plan::proxy_fallback(plan, spec) {
+            let (at, kind) = (context.clock.now(), HarnessKind::ProxyFallback);
+            context.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
+        }
         system.layout(backend.as_ref(), &dir).await?;
         let system: Arc<dyn System> = Arc::from(system);
         let engine = Engine::new(EngineParts {

@@ -33,7 +33,7 @@ pub(super) async fn manual_sequence(run: &mut Run, context: &RunContext, mut dri
     }
     run.enter(Phase::Prepare);
     run.start_systems().await?;
-    driver.up.send_replace(Some(run.addresses()?));
+    driver.up.send_replace(Some(run.addresses().await?));
 
     let reply = loop {
         match run.next_action(&mut driver).await? {
@@ -73,11 +73,14 @@ pub(super) async fn manual_sequence(run: &mut Run, context: &RunContext, mut dri
 }
 
 impl Run {
-    fn addresses(&self) -> Result<Addresses, Halt> {
+    async fn addresses(&mut self) -> Result<Addresses, Halt> {
         let mut addresses = Addresses::new();
-        for deployment in &self.deployments {
-            for node in &deployment.system.topology().nodes {
-                let listens = deployment.system.node_spec(&node.name)?.listens;
+        for Deployment { system, backend, .. } in &mut self.deployments {
+            for node in &system.topology().nodes {
+                let mut listens = system.node_spec(&node.name)?.listens;
+                for address in &mut listens {
+                    *address = backend.expose(&node.name, *address).await?;
+                }
                 addresses.insert(node.name.clone(), listens);
             }
         }

@@ -107,7 +107,7 @@ impl Builder {
         self
     }
 
-    /// Sets the fixed container port behind a named port of a [`Cluster::image`] node, such as 6379 for `client`.
+    /// Sets the fixed port behind a named port, such as 6379 for `client`. Needs containers or namespaces.
     pub fn listens(mut self, name: &str, port: u16) -> Self {
         let listens = self.system.entry("listens").or_insert_with(|| json!({}));
         if let Some(listens) = listens.as_object_mut() {

@@ -52,8 +52,8 @@ impl Cluster {
         Builder::image(image)
     }
 
-    /// Returns the listen addresses of `node` in port order, or an empty slice if the node is unknown. They bypass the
-    /// link proxies, so network faults do not affect clients that use them.
+    /// Returns the addresses at which this process reaches the TCP ports of `node`, in port order, or an empty slice if
+    /// the node is unknown. Network faults do not affect clients that use them.
     #[must_use]
     pub fn addresses(&self, node: &str) -> &[SocketAddr] {
         self.addresses.get(node).map_or(&[], Vec::as_slice)

@@ -17,6 +17,6 @@ pub use model::{
     SteadyPlan, StepPlan, ValidityPlan, YamlError,
 };
 pub use planner::plan;
-pub use requirements::missing;
+pub use requirements::{missing, proxy_fallback};
 pub use systems::build_system;
 pub use table::table;

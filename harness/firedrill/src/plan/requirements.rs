@@ -54,8 +54,41 @@ pub fn missing(plan: &Plan) -> Option<String> {
         .iter()
         .any(|step| step.fault.needs().contains(&Capability::Links));
     (backend.missing)(&images)
+        .or_else(|| plan.systems.iter().find_map(|spec| missing_namespaces(plan, spec)))
         .or_else(|| on_host.find_map(system::missing))
         .or_else(|| needs_links.then(backend.missing_for_links).flatten())
+}
+
+/// Explains why the nodes of `system` are connected by proxies, if `plan` could give them namespaces but does not.
+#[must_use]
+pub fn proxy_fallback(plan: &Plan, system: &SystemSpec) -> Option<String> {
+    let command = command(system).filter(|_| plan.backend == "process")?;
+    Some(format!(
+        "system `{}` runs behind proxies instead of in namespaces ({}), so network faults cover only TCP connections to \
+         `{{address:...}}`",
+        system.name,
+        system::why_not_isolated(command)?
+    ))
+}
+
+fn missing_namespaces(plan: &Plan, spec: &SystemSpec) -> Option<String> {
+    let (command, on_host) = (command(spec)?, plan.backend == "process");
+    let mut steps = plan.steps.iter().filter(|step| step.system == spec.name);
+    let step = steps.find(|step| step.fault.needs().contains(&Capability::Packets));
+    let setting = system::needs_namespaces(command).filter(|_| on_host);
+    let what = step
+        .map(|step| format!("step `{}`", step.id))
+        .or(setting.map(str::to_owned))?;
+    if !on_host {
+        return Some(format!(
+            "{what} acts on packets, which needs namespaces; use `--backend process`"
+        ));
+    }
+    Some(format!(
+        "{what} needs each node of system `{}` in its own namespaces, but {}; see docs/isolation.md",
+        spec.name,
+        system::why_not_isolated(command)?
+    ))
 }
 
 const fn command(spec: &SystemSpec) -> Option<&CommandSpec> {

@@ -116,6 +116,8 @@ fn command(system: &SystemEntry, path: &str) -> CommandSpec {
             server_name: tls.server_name.as_deref().unwrap_or("localhost").to_owned(),
         }),
         client: client.to_owned(),
+        isolation: system.isolation,
+        egress: system.egress.clone().unwrap_or_default(),
     }
 }
 

@@ -39,6 +39,11 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
         .map(|system| [system.name.clone(), system_text(system)])
         .collect();
     rows(out, "system", &systems)?;
+    let fallbacks = plan
+        .systems
+        .iter()
+        .filter_map(|system| super::requirements::proxy_fallback(plan, system));
+    rows(out, "on this machine", &Vec::from_iter(fallbacks.map(|text| [text])))?;
     let loads: Vec<[String; 2]> = plan
         .loads
         .iter()

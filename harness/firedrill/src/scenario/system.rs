@@ -6,6 +6,7 @@
 use std::{borrow::Cow, collections::BTreeMap, fmt};
 
 use firedrill_core::base::{HumanDuration, StopSignal};
+use firedrill_system::Isolation;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -30,9 +31,9 @@ pub struct SystemEntry {
     /// Zone names. Nodes are assigned to them round-robin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zones: Option<Vec<Name>>,
-    /// command: the program and its arguments. Placeholders: `{name}`, `{index}` (starting at 1), `{zone}`, `{dir}`
-    /// (the node's directory), `{disk}` (its disk), `{listen:client}` (the address to listen on), `{port:client}` (that
-    /// address's port), `{address:client}` (the address that others connect to, through the fault links) and `{peers}`.
+    /// command: the program and its arguments. Placeholders: `{name}`, `{index}` (starting at 1), `{zone}`, `{ip}`,
+    /// `{dir}` (the node's directory), `{disk}` (its disk), `{listen:client}` (the address to listen on), `{port:client}`
+    /// (that address's port), `{address:client}` (the address that others connect to) and `{peers}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<Vec<String>>,
     /// command: the image to use when nodes run as containers. The program is then looked up in the image instead of on
@@ -44,8 +45,8 @@ pub struct SystemEntry {
     /// directory. Paths outside the run's directory are read-only unless `use_existing` lists them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes: Option<BTreeMap<String, String>>,
-    /// command: with `image` and without `command`, the fixed ports that the container listens on, by name, such as `{
-    /// client: 6379 }`.
+    /// command: the fixed ports that the program listens on, by name, such as `{ client: 6379 }`. Needs namespaces or
+    /// containers, where each node has its own IP address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listens: Option<BTreeMap<String, u16>>,
     /// command: attaches to running containers instead of starting `command`. Maps each node that receives load to its
@@ -72,12 +73,20 @@ pub struct SystemEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ports: Option<Vec<Name>>,
     /// command: the template for each node's entry in `{peers}`. Entries are joined with commas. Placeholders:
-    /// `{name}`, `{index}`, `{zone}` and `{address:peer}`.
+    /// `{name}`, `{index}`, `{zone}`, `{ip}` and `{address:peer}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peers: Option<String>,
     /// command: gives each node a disk, mounted at `{disk}`, that can simulate power loss. Requires FUSE.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskKind>,
+    /// command: how the process backend separates the nodes. Defaults to namespaces where the host allows them, and
+    /// otherwise to proxies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<Isolation>,
+    /// command: TCP services outside the system that nodes in namespaces may reach, such as `["localhost:5432"]`. OTLP
+    /// collectors need not be listed, nor loopback addresses that appear in `command` or `env`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub egress: Option<Vec<String>>,
     /// command: the readiness probe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<Ready>,
@@ -150,6 +159,8 @@ pub const FIELDS: &[KindSpecificField] = &[
     field("ports", SystemKind::Command, false, |s| s.ports.is_some()),
     field("peers", SystemKind::Command, false, |s| s.peers.is_some()),
     field("disk", SystemKind::Command, false, |s| s.disk.is_some()),
+    field("isolation", SystemKind::Command, false, |s| s.isolation.is_some()),
+    field("egress", SystemKind::Command, false, |s| s.egress.is_some()),
     field("stop_signal", SystemKind::Command, false, |s| s.stop_signal.is_some()),
     field("ready", SystemKind::Command, true, |s| s.ready.is_some()),
     field("tls", SystemKind::Command, false, |s| s.tls.is_some()),

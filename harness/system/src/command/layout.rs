@@ -1,11 +1,11 @@
 //! Lays out an external system: reserves ports, opens links and expands command templates.
 //!
-//! All peers get the same address for a node, because many programs use it as part of the node's identity. A shared
-//! proxy at that address assigns each connection to the link of the node that opened it.
+//! All peers get the same address for a node, because many programs use it as part of the node's identity. Without
+//! namespaces, a shared proxy at that address assigns each connection to the link of the node that opened it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -56,6 +56,7 @@ struct Placeholders<'a> {
     node: &'a TopologyNode,
     /// Starts at 1.
     index: usize,
+    ip: IpAddr,
     dir: &'a Path,
     /// The mount point of its emulated disk, if it has one.
     disk: Option<PathBuf>,
@@ -71,6 +72,7 @@ impl Placeholders<'_> {
             ("name", "", _) => Some(self.node.name.clone()),
             ("index", "", _) => Some(self.index.to_string()),
             ("zone", "", _) => Some(self.node.zone.clone()),
+            ("ip", "", _) => Some(self.ip.to_string()),
             ("address", port, _) => self.addresses.get(port).map(ToString::to_string),
             ("port", port, Some(_)) => self.listens.get(port).map(|local| local.port().to_string()),
             ("listen", port, Some(_)) => self.listens.get(port).map(ToString::to_string),
@@ -111,6 +113,7 @@ pub(super) fn check(name: &str, spec: &CommandSpec) -> Result<(), SystemError> {
     let placeholders = Placeholders {
         node: &node,
         index: 1,
+        ip: dummy_address.ip(),
         dir: Path::new(""),
         disk: spec.disk.map(|_| PathBuf::new()),
         listens: spec.ports.iter().map(|port| (port.as_str(), dummy_address)).collect(),
@@ -152,10 +155,11 @@ pub(super) async fn lay_out(
         let local = backend.reserve(&node.name, &planes).await;
         let local = local.map_err(|e| failed_to("reserve addresses", e.into()))?;
         let mut listens: BTreeMap<&str, SocketAddr> = spec.ports.iter().map(String::as_str).zip(local).collect();
-        // Each container has its own network namespace, so fixed ports cannot conflict.
-        for (name, port) in spec.listens.iter().filter(|_| images) {
+        let ip = backend.node_ip(&node.name).unwrap_or_else(|| listens[CLIENT].ip());
+        // Fixed ports are accepted only if each node has its own network namespace.
+        for (name, port) in &spec.listens {
             if let Some(local) = listens.get_mut(name.as_str()) {
-                local.set_port(*port);
+                *local = SocketAddr::new(ip, *port);
             }
         }
         let mut addresses = BTreeMap::new();
@@ -174,6 +178,7 @@ pub(super) async fn lay_out(
         all.push(Placeholders {
             node,
             index: position + 1,
+            ip,
             dir: &dirs[position],
             disk: spec.disk.map(|_| dirs[position].join(DISK)),
             listens,
@@ -195,10 +200,12 @@ pub(super) async fn lay_out(
         std::fs::create_dir_all(placeholders.dir)
             .map_err(|e| failed_to(&format!("create {}", placeholders.dir.display()), e.into()))?;
         let client_listen = placeholders.listens[CLIENT];
+        let direct = backend.expose(name, client_listen).await;
+        let direct = direct.map_err(|e| failed_to("expose a port", e.into()))?;
         let node = NodeLayout {
-            spec: node_spec(spec, placeholders, &peers, images)
+            spec: node_spec(spec, placeholders, &peers, (images, direct))
                 .map_err(|e| failed_to("build a node's command", e.into()))?,
-            client_listen,
+            client_listen: direct,
             client_address: placeholders.addresses[CLIENT],
         };
         layout.nodes.insert(name.clone(), node);
@@ -236,6 +243,7 @@ async fn attach(
             let placeholders = Placeholders {
                 node,
                 index: position + 1,
+                ip: local.ip(),
                 dir,
                 disk: None,
                 listens: BTreeMap::from([(CLIENT, dial)]),
@@ -272,12 +280,13 @@ async fn attach(
     Ok(layout)
 }
 
-/// Builds a node's spec. `images` is whether the backend runs nodes from the system's container image.
+/// Builds a node's spec. `images` is whether the backend runs nodes from the system's container image, and the
+/// host reaches the node's client port at `direct`.
 fn node_spec(
     spec: &CommandSpec,
     placeholders: &Placeholders<'_>,
     peers: &str,
-    images: bool,
+    (images, direct): (bool, SocketAddr),
 ) -> Result<NodeSpec, SystemError> {
     let argv: Vec<String> = spec
         .command
@@ -317,7 +326,7 @@ fn node_spec(
             honour_fsync: kind == DiskKind::Volatile,
         }),
         listens: placeholders.listens.values().copied().collect(),
-        ready: ready(spec, placeholders, placeholders.listens[CLIENT])?,
+        ready: ready(spec, placeholders, direct)?,
         start_timeout: START_TIMEOUT,
         stop: StopPolicy::default(),
     })

@@ -1,12 +1,14 @@
-//! An external system: an arbitrary command, started once per node, with its ports behind links.
+//! An external system: an arbitrary command, started once per node.
 //!
 //! The program only has to take its addresses from its command line or environment. Any fault that needs no cooperation
 //! applies: kill, stop, freeze, partition, delay. Leadership is known only if the client can query it.
 //!
 //! - `layout`: ports, links and command templates.
+//! - `network`: namespaces or proxies, and access to outside services.
 //! - `program`: finds programs on the host.
 
 mod layout;
+mod network;
 mod program;
 #[cfg(test)]
 mod tests;
@@ -30,6 +32,7 @@ use crate::{
     clients::{self, ClientInfo, ClientNode, StatusProbe},
 };
 
+pub use network::{needs_namespaces, why_not_isolated};
 pub use program::missing;
 
 /// Timeout for a node status query.
@@ -131,6 +134,12 @@ impl System for Command {
             let started = backend.compose(file, &self.spec.use_existing, timeout).await;
             started.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         }
+        if backend.name() == "process" {
+            let nodes = self.topology.nodes.iter().map(|node| node.name.clone()).collect();
+            let isolation = network::isolation(&self.spec, nodes).await?;
+            let prepared = backend.prepare_network(isolation.as_ref()).await;
+            prepared.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
+        }
         let layout_state = layout::lay_out(&self.name, &self.spec, &self.topology, backend, dir).await?;
         self.layout_state = Some(layout_state);
         Ok(())
@@ -201,6 +210,8 @@ impl System for Command {
         observe
             .into_iter()
             .chain(self.spec.disk.map(|_| Capability::VolatileDisk))
+            // Whether the host has namespaces is checked with the other requirements of a plan.
+            .chain([Capability::Packets])
             .collect()
     }
 }

@@ -154,21 +154,8 @@ mod tests {
 
     fn spec(command: &[&str]) -> CommandSpec {
         CommandSpec {
-            nodes: BTreeMap::new(),
             command: command.iter().map(|word| (*word).to_owned()).collect(),
-            image: None,
-            volumes: BTreeMap::new(),
-            listens: BTreeMap::new(),
-            attach: BTreeMap::new(),
-            compose: None,
-            use_existing: Vec::new(),
-            env: BTreeMap::new(),
-            ports: vec!["client".to_owned()],
-            peers: String::new(),
-            ready: "tcp:client".to_owned(),
-            disk: None,
-            tls: None,
-            client: "tcp".to_owned(),
+            ..CommandSpec::default()
         }
     }
 

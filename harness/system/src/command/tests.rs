@@ -24,12 +24,6 @@ fn spec(client: &str) -> CommandSpec {
     CommandSpec {
         nodes: ["n1", "n2"].map(|name| (name.to_owned(), String::new())).into(),
         command: std::iter::once(program).chain(args).collect(),
-        image: None,
-        volumes: BTreeMap::new(),
-        listens: BTreeMap::new(),
-        attach: BTreeMap::new(),
-        compose: None,
-        use_existing: Vec::new(),
         env: BTreeMap::from([
             (ROLE.to_owned(), "relay {port:client} {dir}".to_owned()),
             ("PEERS".to_owned(), "{index}:{peers}".to_owned()),
@@ -37,9 +31,8 @@ fn spec(client: &str) -> CommandSpec {
         ports: vec!["client".to_owned(), "peer".to_owned()],
         peers: "{name}=http://{address:client}".to_owned(),
         ready: "tcp:client".to_owned(),
-        disk: None,
-        tls: None,
         client: client.to_owned(),
+        ..CommandSpec::default()
     }
 }
 

@@ -11,12 +11,12 @@ use crate::scenario::{
 
 /// Placeholders allowed in `command` and `env`.
 const COMMAND_FIELDS: &[&str] = &[
-    "name", "index", "zone", "dir", "disk", "port", "listen", "address", "peers",
+    "name", "index", "zone", "ip", "dir", "disk", "port", "listen", "address", "peers",
 ];
 /// Placeholders allowed in a volume's host path.
 const VOLUME_FIELDS: &[&str] = &["name", "index", "zone", "dir"];
 /// Placeholders allowed in the `peers` template.
-const PEERS_FIELDS: &[&str] = &["name", "index", "zone", "address"];
+const PEERS_FIELDS: &[&str] = &["name", "index", "zone", "ip", "address"];
 
 /// Validates the fields that are specific to `command` systems.
 pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
@@ -59,10 +59,14 @@ pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<
             format!("`{entry}` is not a host path in `volumes`; write it exactly as it is written there")
         });
     }
+    for (i, target) in system.egress.iter().flatten().enumerate() {
+        let port = target.rsplit_once(':').filter(|(host, _)| !host.is_empty());
+        let valid = port.is_some_and(|(_, port)| port.parse::<std::num::NonZeroU16>().is_ok());
+        findings.check(valid, &format!("{path}.egress[{i}]"), || {
+            format!("`{target}` is not a host and port; write it like `localhost:5432`")
+        });
+    }
     let listens = format!("{path}.listens");
-    findings.check(system.listens.is_none() || system.command.is_none(), &listens, || {
-        "a `command` gets its listen address from `{listen:client}`; remove it or `listens`".to_owned()
-    });
     for name in system.listens.iter().flatten().map(|(name, _)| name) {
         findings.check(ports.contains(name), &listens, || {
             format!(
@@ -140,6 +144,8 @@ fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
         ("ports", system.ports.is_some()),
         ("peers", system.peers.is_some()),
         ("disk", system.disk.is_some()),
+        ("isolation", system.isolation.is_some()),
+        ("egress", system.egress.is_some()),
     ];
     for (name, _) in started.iter().filter(|(_, given)| *given) {
         findings.add(

@@ -1,0 +1,142 @@
+//! Reads and builds the Ethernet frames that pass the switch.
+
+use std::net::Ipv4Addr;
+
+use etherparse::{
+    Icmpv4Type, LaxNetSlice, LaxSlicedPacket, PacketBuilder, TcpSlice, TransportSlice, icmpv4::DestUnreachableHeader,
+};
+
+use super::addresses::{NodeIndex, OUTSIDE, mac};
+
+/// Size of the `virtio_net_hdr` before each frame.
+const OFFLOAD_HEADER: usize = 10;
+/// Offset of the IP header.
+const IP: usize = OFFLOAD_HEADER + 14;
+/// Size of the largest frame, which holds TCP data that the kernel has not split into segments yet.
+pub(super) const BYTES_MAX: usize = IP + (1 << 16);
+/// The start of every UDP datagram that the harness sends as a probe.
+pub(super) const PROBE: &[u8] = b"firedrill probe ";
+const TTL: u8 = 64;
+
+/// Where a frame is going.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Destination {
+    Node(NodeIndex),
+    /// Broadcast or multicast.
+    All,
+    /// An address outside the system.
+    Outside,
+}
+
+/// Who caused a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The system under test.
+    Target,
+    /// The harness.
+    Probe,
+    /// A node's kernel, which also sends ICMP in reply to late probes.
+    Icmp,
+}
+
+/// A received frame.
+pub(super) struct Frame<'a> {
+    bytes: &'a [u8],
+    pub(super) from: NodeIndex,
+    pub(super) to: Destination,
+    source: Ipv4Addr,
+    destination: Ipv4Addr,
+    transport: Option<TransportSlice<'a>>,
+}
+
+impl<'a> Frame<'a> {
+    /// Returns `None` unless `bytes` is an IPv4 frame.
+    pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let ethernet = bytes.get(OFFLOAD_HEADER..)?;
+        let packet = LaxSlicedPacket::from_ethernet(ethernet).ok()?;
+        let Some(LaxNetSlice::Ipv4(ip)) = &packet.net else {
+            return None;
+        };
+        let to = match (ethernet[0] & 1, ethernet[5]) {
+            (1, _) => Destination::All,
+            (_, OUTSIDE) => Destination::Outside,
+            (_, node) => Destination::Node(node),
+        };
+        Some(Self {
+            bytes,
+            from: ethernet[11],
+            to,
+            source: ip.header().source_addr(),
+            destination: ip.header().destination_addr(),
+            transport: packet.transport,
+        })
+    }
+
+    /// Returns the size of the IP packet.
+    pub(super) const fn len(&self) -> usize {
+        self.bytes.len() - IP
+    }
+
+    pub(super) fn origin(&self) -> Origin {
+        match &self.transport {
+            Some(TransportSlice::Udp(udp)) if udp.payload().starts_with(PROBE) => Origin::Probe,
+            Some(TransportSlice::Icmpv4(_)) => Origin::Icmp,
+            _ => Origin::Target,
+        }
+    }
+
+    /// Returns a copy that the bridge delivers to `node`.
+    pub(super) fn addressed_to(&self, node: NodeIndex) -> Vec<u8> {
+        let mut copy = self.bytes.to_vec();
+        // The switch's own source address keeps the bridge from learning the sender on the wrong port.
+        copy[OFFLOAD_HEADER..][..12].copy_from_slice(&[mac(node), mac(OUTSIDE)].concat());
+        copy
+    }
+
+    /// Returns the reply of a rejecting firewall: a reset for TCP, and "port unreachable" for UDP.
+    pub(super) fn rejection(&self) -> Option<Vec<u8>> {
+        match self.transport.as_ref().filter(|_| self.to != Destination::All)? {
+            TransportSlice::Tcp(tcp) if !tcp.rst() => self.reset(tcp, None),
+            TransportSlice::Udp(_) if self.origin() == Origin::Target => {
+                // The sender finds its socket by the quoted IP and UDP headers.
+                let quoted = &self.bytes[IP..][..self.len().min(68)];
+                let reply = PacketBuilder::ethernet2(mac(OUTSIDE), mac(self.from))
+                    .ipv4(self.destination.octets(), self.source.octets(), TTL)
+                    .icmpv4(Icmpv4Type::DestinationUnreachable(DestUnreachableHeader::Port));
+                let mut frame = vec![0; OFFLOAD_HEADER];
+                reply.write_to_vec(&mut frame, quoted).ok().map(|()| frame)
+            }
+            _ => None,
+        }
+    }
+
+    /// If this is a TCP segment with data, returns a reset for its sender and one for its `receiver`.
+    pub(super) fn resets(&self, receiver: NodeIndex) -> Option<[Vec<u8>; 2]> {
+        match &self.transport {
+            Some(TransportSlice::Tcp(tcp)) if !tcp.payload().is_empty() => {
+                Some([self.reset(tcp, None)?, self.reset(tcp, Some(receiver))?])
+            }
+            _ => None,
+        }
+    }
+
+    /// Builds a reset for the `receiver` of `tcp`, or else for its sender. See RFC 9293, section 3.5.2.
+    fn reset(&self, tcp: &TcpSlice<'_>, receiver: Option<NodeIndex>) -> Option<Vec<u8>> {
+        let sender = (self.source.octets(), tcp.source_port());
+        let other = (self.destination.octets(), tcp.destination_port());
+        let (from, to, sequence) = match receiver {
+            Some(_) => (sender, other, tcp.sequence_number()),
+            None => (other, sender, if tcp.ack() { tcp.acknowledgment_number() } else { 0 }),
+        };
+        let mut reset = PacketBuilder::ethernet2(mac(OUTSIDE), mac(receiver.unwrap_or(self.from)))
+            .ipv4(from.0, to.0, TTL)
+            .tcp(from.1, to.1, sequence, 0)
+            .rst();
+        if !tcp.ack() {
+            let length = tcp.payload().len() as u32 + u32::from(tcp.syn());
+            reset = reset.ack(tcp.sequence_number().wrapping_add(length));
+        }
+        let mut frame = vec![0; OFFLOAD_HEADER];
+        reset.write_to_vec(&mut frame, &[]).ok().map(|()| frame)
+    }
+}

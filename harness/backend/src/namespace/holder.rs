@@ -1,0 +1,186 @@
+//! The helper process that owns a system's namespaces. They outlive restarts of the nodes and end with the harness.
+//!
+//! A socket stays in the network namespace in which it was opened. The holder opens sockets on request and passes them
+//! to the harness, which cannot enter the namespaces itself.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::fd::{AsRawFd as _, OwnedFd},
+    path::Path,
+    process::{Child, Stdio},
+    sync::Mutex,
+    time::Duration,
+};
+
+use firedrill_core::base::lock;
+use nix::{
+    mount::{MsFlags, mount},
+    sched::{CloneFlags, setns, unshare},
+    unistd::{getegid, geteuid},
+};
+use serde::{Deserialize, Serialize};
+use socket2::{Domain, Socket, Type};
+
+use super::{
+    addresses::{NODES_MAX, NodeIndex, ip},
+    entry::{self, HOSTS, NodeEntry, SHM},
+    netlink::Netlink,
+    wiring,
+};
+use crate::{
+    IsolationSpec,
+    helper::{Channel, Context as _, Helper, helper},
+};
+
+static HOLDER: Helper = helper!("node-network", main);
+
+/// Maximum wait for a reply from the holder.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum SocketKind {
+    Tcp,
+    Udp,
+    Netlink,
+}
+
+/// An error as text, which can cross a [`Channel`].
+#[derive(Debug, Serialize, Deserialize)]
+struct Failure(String);
+
+/// The harness's handle to the holder. Dropping it ends the holder.
+#[derive(Debug)]
+pub(crate) struct Holder {
+    child: Child,
+    channel: Mutex<Channel>,
+    entries: Vec<NodeEntry>,
+}
+
+impl Holder {
+    /// Creates the namespaces. Also returns the switch's packet socket. Blocks.
+    pub(crate) fn start(spec: &IsolationSpec) -> io::Result<(Self, Socket)> {
+        if spec.nodes.len() > NODES_MAX {
+            return Err(io::Error::other(format!("a system can have at most {NODES_MAX} nodes")));
+        }
+        let (child, channel) = HOLDER.spawn(|command| {
+            command.stdout(Stdio::null()).stderr(Stdio::null());
+        })?;
+        channel.set_timeout(Some(REPLY_TIMEOUT))?;
+        let mut holder = Self {
+            child,
+            channel: Mutex::new(channel),
+            entries: Vec::new(),
+        };
+        let switch;
+        (holder.entries, switch) = holder.call(spec)?;
+        Ok((holder, switch))
+    }
+
+    /// Returns how a node enters its namespaces.
+    pub(crate) fn entry(&self, node: NodeIndex) -> NodeEntry {
+        self.entries[usize::from(node)].clone()
+    }
+
+    /// Opens a socket in a node's network namespace. Blocks.
+    pub(super) fn socket(&self, node: NodeIndex, kind: SocketKind) -> io::Result<Socket> {
+        let ((), socket) = self.call(&(node, kind))?;
+        Ok(socket)
+    }
+
+    fn call<T: serde::de::DeserializeOwned>(&self, request: &impl Serialize) -> io::Result<(T, Socket)> {
+        let channel = lock(&self.channel);
+        channel.send(request)?;
+        // After a timeout, the late reply would be taken for that of the next request.
+        match channel.receive_with().inspect_err(|_| channel.hang_up())? {
+            (Ok(reply), Some(socket)) => Ok((reply, socket.into())),
+            (Ok(_), None) => Err(io::Error::other("too many open files to receive a socket")),
+            (Err(Failure(reason)), _) => Err(io::Error::other(reason)),
+        }
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn main(channel: &Channel) -> io::Result<()> {
+    let spec = channel.receive()?;
+    let mut namespaces = Vec::new();
+    reply(channel, create(&spec, &mut namespaces))?;
+    loop {
+        let (node, kind): (usize, SocketKind) = channel.receive()?;
+        reply(channel, open(&namespaces[node].0, kind).map(|socket| ((), socket)))?;
+    }
+}
+
+fn reply<T: Serialize>(channel: &Channel, result: io::Result<(T, Socket)>) -> io::Result<()> {
+    match result {
+        Ok((value, socket)) => channel.send_with(&Ok::<T, Failure>(value), Some(OwnedFd::from(socket))),
+        Err(error) => channel.send(&Err::<T, _>(Failure(error.to_string()))),
+    }
+}
+
+fn open(namespace: &File, kind: SocketKind) -> io::Result<Socket> {
+    setns(namespace, CloneFlags::CLONE_NEWNET)?;
+    let kind = match kind {
+        SocketKind::Netlink => return Ok(Netlink::open()?.0),
+        SocketKind::Tcp => Type::STREAM,
+        SocketKind::Udp => Type::DGRAM,
+    };
+    Socket::new(Domain::IPV4, kind.nonblocking(), None)
+}
+
+/// Creates everything, and stores each node's network and IPC namespace in `namespaces`.
+fn create(spec: &IsolationSpec, namespaces: &mut Vec<(File, File)>) -> io::Result<(Vec<NodeEntry>, Socket)> {
+    let own = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
+    // With privileges, a user namespace would only get in the way of nodes that switch users.
+    let user_namespace = unshare(own).is_err();
+    if user_namespace {
+        let (uid, gid) = (geteuid(), getegid());
+        unshare(CloneFlags::CLONE_NEWUSER | own).to("create a user namespace")?;
+        // Nodes keep their user id, because some servers refuse to run as root.
+        fs::write("/proc/self/setgroups", "deny")
+            .and_then(|()| fs::write("/proc/self/uid_map", format!("{uid} {uid} 1")))
+            .and_then(|()| fs::write("/proc/self/gid_map", format!("{gid} {gid} 1")))
+            .to("map the user into its namespace")?;
+    }
+    store_files(spec).to("mount a tmpfs")?;
+    let (switch, networks) = wiring::build(spec)?;
+    let mut entries = Vec::new();
+    for (name, network) in spec.nodes.iter().zip(networks) {
+        unshare(CloneFlags::CLONE_NEWIPC).to("create an IPC namespace")?;
+        let ipc = File::open("/proc/self/ns/ipc")?;
+        entries.push(NodeEntry {
+            name: name.clone(),
+            holder: std::process::id(),
+            user_namespace,
+            network: network.as_raw_fd(),
+            ipc: ipc.as_raw_fd(),
+        });
+        namespaces.push((network, ipc));
+    }
+    Ok((entries, switch))
+}
+
+/// Mounts a tmpfs that only the holder sees, with the hosts file and each node's shared memory directory.
+fn store_files(spec: &IsolationSpec) -> io::Result<()> {
+    entry::stop_mount_propagation()?;
+    mount(Some("tmpfs"), SHM, Some("tmpfs"), MsFlags::MS_NOSUID, None::<&str>)?;
+    let mut hosts = String::new();
+    for (node, name) in (0..).zip(&spec.nodes) {
+        hosts.push_str(&format!("{} {name}\n", ip(node)));
+        let directory = entry::shm_directory(name);
+        fs::create_dir(&directory)?;
+        fs::set_permissions(&directory, std::os::unix::fs::PermissionsExt::from_mode(0o1777))?;
+    }
+    for service in spec.egress.iter().filter(|it| it.host != it.address.ip().to_string()) {
+        hosts.push_str(&format!("{} {}\n", service.address.ip(), service.host));
+    }
+    hosts.push_str(&fs::read_to_string("/etc/hosts").unwrap_or_default());
+    fs::write(Path::new(HOSTS), hosts)?;
+    fs::set_permissions(HOSTS, std::os::unix::fs::PermissionsExt::from_mode(0o644))
+}

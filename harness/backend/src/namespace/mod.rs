@@ -1,0 +1,32 @@
+//! Gives each node its own network, PID, mount, IPC and UTS namespaces, without root or external tools.
+//!
+//! Namespaces separate faults here. They are not a security sandbox.
+//!
+//! ```text
+//!  n1: eth0 ──┐                      A node's neighbour table decides the path to each peer:
+//!  n2: eth0 ──┼── bridge ── switch   straight across the kernel's bridge or, while a rule is
+//!  n3: eth0 ──┘                      set, through the switch, which is a thread of the harness.
+//! ```
+//!
+//! - `addresses`: IP addresses, MAC addresses and port ranges.
+//! - `holder`: the helper process that owns the namespaces and opens sockets in them.
+//! - `wiring`, `netlink`: create the devices, routes and neighbour entries.
+//! - `entry`: moves a starting node into its namespaces.
+//! - `network`: the harness's handle: rules, probes and connections to nodes.
+//! - `switch`, `shaper`, `frame`: apply rules to packets.
+//! - `egress`: relays connections from nodes to services outside.
+
+mod addresses;
+mod egress;
+mod entry;
+mod frame;
+mod holder;
+mod netlink;
+mod network;
+mod shaper;
+mod switch;
+mod wiring;
+
+pub(crate) use entry::{NodeEntry, continue_pids_after, mount_proc};
+pub(crate) use holder::Holder;
+pub(crate) use network::Network;

@@ -1,0 +1,208 @@
+//! The few rtnetlink(7) requests that build and rewire the network. Constants are from the kernel's uapi headers.
+
+use std::{
+    io::{self, Read as _},
+    net::Ipv4Addr,
+    ops::RangeInclusive,
+    os::fd::RawFd,
+    time::Duration,
+};
+
+use nix::libc::{
+    AF_BRIDGE, AF_INET, AF_NETLINK, IFA_ADDRESS, IFA_BROADCAST, IFA_LOCAL, IFF_UP, IFLA_ADDRESS, IFLA_IFNAME,
+    IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, IFLA_NET_NS_FD, IFLA_PROTINFO, NDA_DST, NDA_LLADDR,
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NTF_MASTER, NUD_NOARP, NUD_PERMANENT, RT_TABLE_LOCAL,
+    RTA_GATEWAY, RTA_PREFSRC, RTM_DELRULE, RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE, RTM_NEWRULE,
+    RTM_SETLINK, RTN_UNICAST, RTPROT_BOOT,
+};
+use socket2::{Domain, Socket, Type};
+
+use super::addresses::{BROADCAST, Mac, PREFIX};
+
+const NLA_F_NESTED: u16 = 0x8000;
+const VETH_INFO_PEER: u16 = 1;
+const IFLA_BR_MCAST_SNOOPING: u16 = 23;
+const IFLA_BRPORT_LEARNING: u16 = 8;
+/// `IFLA_BRPORT_UNICAST_FLOOD`, `IFLA_BRPORT_MCAST_FLOOD` and `IFLA_BRPORT_BCAST_FLOOD`.
+const IFLA_BRPORT_FLOODS: [u16; 3] = [9, 27, 30];
+const FR_ACT_TO_TBL: u8 = 1;
+const FRA_DST: u16 = 1;
+const FRA_IIFNAME: u16 = 3;
+const FRA_PRIORITY: u16 = 6;
+const FRA_SPORT_RANGE: u16 = 23;
+const FRA_DPORT_RANGE: u16 = 24;
+const HEADER: usize = 16;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A network device. Its index is chosen on creation, which saves looking it up.
+pub(super) struct Device {
+    pub(super) index: u32,
+    pub(super) name: String,
+}
+
+/// A routing socket. It acts on the network namespace in which it was opened.
+#[derive(Debug)]
+pub(super) struct Netlink(pub(super) Socket);
+
+impl Netlink {
+    pub(super) fn open() -> io::Result<Self> {
+        let socket = Socket::new(Domain::from(AF_NETLINK), Type::DGRAM, None)?;
+        socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        Ok(Self(socket))
+    }
+
+    pub(super) fn add_bridge(&self, bridge: &Device) -> io::Result<()> {
+        let kind = link_info("bridge", &attribute(IFLA_BR_MCAST_SNOOPING, &[0]));
+        self.request(RTM_NEWLINK, NLM_F_CREATE, &[named(bridge, true), kind])
+    }
+
+    /// Adds a veth pair of a `port` on `bridge` and a `peer`, which starts down and may be in another `namespace`.
+    pub(super) fn add_veth(
+        &self,
+        (bridge, port): (&Device, &Device),
+        (peer, mac): (&Device, Mac),
+        namespace: Option<RawFd>,
+    ) -> io::Result<()> {
+        let namespace = namespace.map(|it| attribute(IFLA_NET_NS_FD, &it.to_ne_bytes()));
+        let mac = attribute(IFLA_ADDRESS, &mac);
+        let peer = [named(peer, false), mac, namespace.unwrap_or_default()].concat();
+        let kind = link_info("veth", &attribute(VETH_INFO_PEER, &peer));
+        let master = attribute(IFLA_MASTER, &bridge.index.to_ne_bytes());
+        self.request(RTM_NEWLINK, NLM_F_CREATE, &[named(port, true), master, kind])
+    }
+
+    pub(super) fn set_up(&self, device: u32) -> io::Result<()> {
+        self.request(RTM_SETLINK, 0, &[link(0, device, true)])
+    }
+
+    /// Makes a bridge port receive the frames for `mac` and no others, not even broadcasts.
+    pub(super) fn bind_port(&self, port: u32, mac: Mac) -> io::Result<()> {
+        let flags = IFLA_BRPORT_FLOODS.into_iter().chain([IFLA_BRPORT_LEARNING]);
+        let off: Vec<u8> = flags.flat_map(|flag| attribute(flag, &[0])).collect();
+        let off = attribute(IFLA_PROTINFO | NLA_F_NESTED, &off);
+        self.request(RTM_SETLINK, 0, &[link(AF_BRIDGE, port, false), off])?;
+        let entry = [
+            neighbour(AF_BRIDGE, port, NUD_NOARP, NTF_MASTER),
+            attribute(NDA_LLADDR, &mac),
+        ];
+        self.request(RTM_NEWNEIGH, NLM_F_CREATE, &entry)
+    }
+
+    /// Adds an address in the nodes' subnet, or a single address if `in_subnet` is false.
+    pub(super) fn add_address(&self, device: u32, ip: Ipv4Addr, in_subnet: bool) -> io::Result<()> {
+        let header = [AF_INET as u8, if in_subnet { PREFIX } else { 32 }, 0, 0];
+        let mut parts = vec![[header, device.to_ne_bytes()].concat()];
+        parts.extend([IFA_LOCAL, IFA_ADDRESS].map(|kind| attribute(kind, &ip.octets())));
+        parts.extend(in_subnet.then(|| attribute(IFA_BROADCAST, &BROADCAST.octets())));
+        self.request(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, &parts)
+    }
+
+    /// Sets a permanent neighbour entry, so that ARP retries never add to a recovery time.
+    pub(super) fn set_neighbour(&self, device: u32, ip: Ipv4Addr, mac: Mac) -> io::Result<()> {
+        let parts = [
+            neighbour(AF_INET, device, NUD_PERMANENT, 0),
+            attribute(NDA_DST, &ip.octets()),
+            attribute(NDA_LLADDR, &mac),
+        ];
+        self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, &parts)
+    }
+
+    pub(super) fn add_default_route(&self, table: u8, via: Ipv4Addr, source: Ipv4Addr) -> io::Result<()> {
+        let parts = [
+            vec![AF_INET as u8, 0, 0, 0, table, RTPROT_BOOT, 0, RTN_UNICAST, 0, 0, 0, 0],
+            attribute(RTA_GATEWAY, &via.octets()),
+            attribute(RTA_PREFSRC, &source.octets()),
+        ];
+        self.request(RTM_NEWROUTE, NLM_F_CREATE, &parts)
+    }
+
+    /// Moves the lookup of local addresses behind the rules of [`Netlink::route_loopback_ports`].
+    pub(super) fn demote_local_table(&self) -> io::Result<()> {
+        self.request(RTM_NEWRULE, NLM_F_CREATE, &[rule(0, RT_TABLE_LOCAL, 100)])?;
+        self.request(RTM_DELRULE, 0, &[rule(0, RT_TABLE_LOCAL, 0)])
+    }
+
+    /// Routes outgoing packets for 127.0.0.1 by `table` if their ports are in the given ranges.
+    pub(super) fn route_loopback_ports(
+        &self,
+        table: u8,
+        source: Option<RangeInclusive<u16>>,
+        destination: RangeInclusive<u16>,
+    ) -> io::Result<()> {
+        let range = |kind, ports: RangeInclusive<u16>| {
+            attribute(kind, &[ports.start().to_ne_bytes(), ports.end().to_ne_bytes()].concat())
+        };
+        let parts = [
+            rule(32, table, 10),
+            attribute(FRA_DST, &Ipv4Addr::LOCALHOST.octets()),
+            attribute(FRA_IIFNAME, b"lo\0"),
+            source.map(|ports| range(FRA_SPORT_RANGE, ports)).unwrap_or_default(),
+            range(FRA_DPORT_RANGE, destination),
+        ];
+        self.request(RTM_NEWRULE, NLM_F_CREATE, &parts)
+    }
+
+    /// Sends a request and waits for its acknowledgement.
+    fn request(&self, kind: u16, flags: i32, parts: &[Vec<u8>]) -> io::Result<()> {
+        let body = parts.concat();
+        let length = (HEADER + body.len()) as u32;
+        let flags = (flags | NLM_F_REQUEST | NLM_F_ACK) as u16;
+        let header: [&[u8]; 4] = [
+            &length.to_ne_bytes(),
+            &kind.to_ne_bytes(),
+            &flags.to_ne_bytes(),
+            &[0; 8],
+        ];
+        self.0.send(&[header.concat(), body].concat())?;
+        // The rest of the reply repeats the request, and is discarded.
+        let mut reply = [0; HEADER + 4];
+        (&self.0).read_exact(&mut reply)?;
+        let [.., a, b, c, d] = reply;
+        match i32::from_ne_bytes([a, b, c, d]) {
+            0 => Ok(()),
+            negated => Err(io::Error::from_raw_os_error(-negated)),
+        }
+    }
+}
+
+fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let length = 4 + value.len();
+    let mut bytes = [&(length as u16).to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat();
+    bytes.resize(length.next_multiple_of(4), 0);
+    bytes
+}
+
+/// Returns a `struct ifinfomsg`.
+fn link(family: i32, index: u32, up: bool) -> Vec<u8> {
+    let up = if up { IFF_UP.to_ne_bytes() } else { [0; 4] };
+    [[family as u8, 0, 0, 0], index.to_ne_bytes(), up, up].concat()
+}
+
+fn named(device: &Device, up: bool) -> Vec<u8> {
+    let name = format!("{}\0", device.name);
+    [link(0, device.index, up), attribute(IFLA_IFNAME, name.as_bytes())].concat()
+}
+
+fn link_info(kind: &str, data: &[u8]) -> Vec<u8> {
+    let parts = [
+        attribute(IFLA_INFO_KIND, kind.as_bytes()),
+        attribute(IFLA_INFO_DATA, data),
+    ];
+    attribute(IFLA_LINKINFO, &parts.concat())
+}
+
+/// Returns a `struct ndmsg`.
+fn neighbour(family: i32, device: u32, state: u16, flags: u8) -> Vec<u8> {
+    let [a, b] = state.to_ne_bytes();
+    [[family as u8, 0, 0, 0], device.to_ne_bytes(), [a, b, flags, 0]].concat()
+}
+
+/// Returns a `struct fib_rule_hdr` and the rule's priority.
+fn rule(destination_bits: u8, table: u8, priority: u32) -> Vec<u8> {
+    let header = [
+        [AF_INET as u8, destination_bits, 0, 0],
+        [table, 0, 0, FR_ACT_TO_TBL],
+        [0; 4],
+    ];
+    [header.concat(), attribute(FRA_PRIORITY, &priority.to_ne_bytes())].concat()
+}

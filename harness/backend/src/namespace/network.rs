@@ -1,0 +1,267 @@
+//! The harness's handle to a system's namespaces: addresses, rules between nodes, probes and connections.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use firedrill_core::base::{Nanos, RngStreams, RunClock, lock};
+use socket2::Socket;
+use tokio::{
+    net::{TcpSocket, UdpSocket},
+    sync::mpsc,
+    task::JoinSet,
+};
+
+use super::{
+    addresses::{self, NodeIndex, diverted_mac, ip, mac},
+    egress,
+    entry::NodeEntry,
+    frame::PROBE,
+    holder::{Holder, SocketKind},
+    netlink::Netlink,
+    shaper::{Pair, Shaper},
+    switch::Switch,
+    wiring::ETH0,
+};
+use crate::{
+    BackendError, Direction, Endpoint, HalfProbe, IsolationSpec, LinkId, LinkRule, ProbeResult, Traffic,
+    connect::Dialer, helper::Context as _,
+};
+
+/// Maximum wait for the kernel to bring new interfaces up.
+const CARRIER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The namespaces and packet network of one system. Dropping it removes them.
+pub(crate) struct Network {
+    nodes: Vec<String>,
+    holder: Arc<Holder>,
+    switch: Switch,
+    clock: RunClock,
+    state: Mutex<State>,
+    _egress: JoinSet<()>,
+}
+
+struct State {
+    /// Each node's routing socket.
+    netlink: Vec<Netlink>,
+    /// The number of ports reserved for each node.
+    reserved: Vec<usize>,
+    /// The rules of each open link, by direction.
+    links: BTreeMap<LinkId, [LinkRule; 2]>,
+}
+
+impl std::fmt::Debug for Network {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Network").field(&self.nodes).finish()
+    }
+}
+
+impl Network {
+    pub(crate) async fn start(spec: &IsolationSpec, clock: RunClock, streams: RngStreams) -> io::Result<Self> {
+        let owned = spec.clone();
+        let (holder, socket) = tokio::task::spawn_blocking(move || Holder::start(&owned)).await??;
+        let (holder, count) = (Arc::new(holder), spec.nodes.len() as u8);
+        let (mut netlink, mut relays) = (Vec::new(), JoinSet::new());
+        for node in 0..count {
+            netlink.push(Netlink(open(&holder, node, SocketKind::Netlink).await?));
+            for service in &spec.egress {
+                let socket = open(&holder, node, SocketKind::Tcp).await?;
+                let relay = egress::listen(socket, service.clone(), clock);
+                relays.spawn(relay.to(&format!("forward {}", service.address))?);
+            }
+        }
+        let network = Self {
+            nodes: spec.nodes.clone(),
+            holder,
+            switch: Switch::start(socket, Shaper::new(count, streams), clock)?,
+            clock,
+            state: Mutex::new(State {
+                netlink,
+                reserved: vec![0; count.into()],
+                links: BTreeMap::new(),
+            }),
+            _egress: relays,
+        };
+        let pairs: BTreeSet<Pair> = (1..count).flat_map(|node| [(0, node), (node, 0)]).collect();
+        let deadline = clock.now().plus(CARRIER_TIMEOUT);
+        loop {
+            let probed = network.probe_pairs(&pairs, Duration::from_millis(20)).await?;
+            if probed.values().all(|probe| probe.arrived.is_some()) {
+                return Ok(network);
+            }
+            if clock.now() >= deadline {
+                return Err(io::Error::other("the bridge does not forward packets"));
+            }
+        }
+    }
+
+    fn index(&self, node: &str) -> Result<NodeIndex, BackendError> {
+        let position = self.nodes.iter().position(|name| name == node);
+        Ok(position.ok_or_else(|| BackendError::UnknownNode(node.to_owned()))? as NodeIndex)
+    }
+
+    pub(crate) fn ip(&self, node: &str) -> Result<IpAddr, BackendError> {
+        Ok(ip(self.index(node)?).into())
+    }
+
+    pub(crate) fn entry(&self, node: &str) -> Result<NodeEntry, BackendError> {
+        Ok(self.holder.entry(self.index(node)?))
+    }
+
+    /// Reserves loopback ports, at which all nodes reach `node`.
+    pub(crate) fn reserve(&self, node: &str, count: usize) -> Result<Vec<u16>, BackendError> {
+        let index = self.index(node)?;
+        let reserved = &mut lock(&self.state).reserved[usize::from(index)];
+        let all = addresses::reserved_ports(index);
+        if *reserved + count > all.len() {
+            let limit = format!("node `{node}` can have at most {} ports; remove some", all.len());
+            return Err(BackendError::Limit(limit));
+        }
+        *reserved += count;
+        Ok(all.skip(*reserved - count).take(count).collect())
+    }
+
+    /// Returns a dialer that connects from inside a node. It tries loopback first, where servers ask for no
+    /// credentials, and then the node's own address.
+    pub(crate) fn dialer(&self, node: &str) -> Result<Dialer, BackendError> {
+        let (holder, node) = (Arc::downgrade(&self.holder), self.index(node)?);
+        Ok(Dialer::new(move |address| {
+            let holder = holder.upgrade();
+            Box::pin(async move {
+                let holder = holder.ok_or(io::ErrorKind::ConnectionRefused)?;
+                let connect = async |to: Ipv4Addr| {
+                    let socket = TcpSocket::from_std_stream(open(&holder, node, SocketKind::Tcp).await?.into());
+                    socket.connect((to, address.port()).into()).await
+                };
+                match connect(Ipv4Addr::LOCALHOST).await {
+                    Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => connect(ip(node)).await,
+                    connected => connected,
+                }
+            })
+        }))
+    }
+
+    /// Returns the sender and receiver of one direction of a link between nodes.
+    fn pair(&self, link: &LinkId, direction: Direction) -> Result<Pair, BackendError> {
+        let Endpoint::Node(from) = &link.from else {
+            return Err(BackendError::UnknownLink(link.clone()));
+        };
+        let (from, to) = (self.index(from)?, self.index(&link.to)?);
+        Ok(if direction == Direction::Forward {
+            (from, to)
+        } else {
+            (to, from)
+        })
+    }
+
+    pub(crate) fn open_link(&self, link: LinkId) -> Result<(), BackendError> {
+        self.pair(&link, Direction::Forward)?;
+        lock(&self.state).links.entry(link).or_default();
+        Ok(())
+    }
+
+    pub(crate) fn has_link(&self, link: &LinkId) -> bool {
+        lock(&self.state).links.contains_key(link)
+    }
+
+    pub(crate) fn links(&self) -> Vec<LinkId> {
+        lock(&self.state).links.keys().cloned().collect()
+    }
+
+    /// Sets rules on open links. A rule covers all packets from its sender to its receiver, whichever side connected.
+    pub(crate) fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<(), BackendError> {
+        let mut state = lock(&self.state);
+        let mut pairs = BTreeSet::new();
+        for (link, direction, rule) in rules {
+            pairs.insert(self.pair(link, *direction)?);
+            let halves = state.links.get_mut(link);
+            halves.ok_or_else(|| BackendError::UnknownLink(link.clone()))?[*direction as usize] = *rule;
+        }
+        let rule_of = |(from, to): Pair| {
+            let [from, to] = [from, to].map(|node| &self.nodes[usize::from(node)]);
+            let halves = [(LinkId::between(from, to), 0), (LinkId::between(to, from), 1)];
+            let mut rules = halves
+                .iter()
+                .filter_map(|(link, half)| Some(state.links.get(link)?[*half]));
+            rules.find(|rule| !rule.is_clear()).unwrap_or_default()
+        };
+        let rules: Vec<_> = pairs.into_iter().map(|pair| (pair, rule_of(pair))).collect();
+        self.switch.set_rules(&rules);
+        for ((from, to), rule) in rules {
+            let next_hop = if rule.is_clear() { mac(to) } else { diverted_mac(to) };
+            let routed = state.netlink[usize::from(from)].set_neighbour(ETH0, ip(to), next_hop);
+            routed.map_err(BackendError::os("reroute the packets between two nodes"))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the traffic of link directions. Two that have the same sender and receiver count once.
+    pub(crate) fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
+        let pairs = halves.iter().map(|(link, direction)| self.pair(link, *direction));
+        let mut sum = Traffic::default();
+        for pair in pairs.collect::<Result<BTreeSet<_>, _>>()? {
+            sum.merge(&self.switch.traffic(pair));
+        }
+        Ok(sum)
+    }
+
+    /// Sends a datagram in both directions of each link, and waits until all have arrived or `timeout` has passed.
+    pub(crate) async fn probe(&self, links: &[LinkId], timeout: Duration) -> Result<Vec<ProbeResult>, BackendError> {
+        let pairs = links.iter().map(|link| self.pair(link, Direction::Forward));
+        let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
+        let both_ways = pairs.iter().flat_map(|&(from, to)| [(from, to), (to, from)]).collect();
+        let probed = self.probe_pairs(&both_ways, timeout).await;
+        let probed = probed.map_err(BackendError::os("probe the links between nodes"))?;
+        let result = |(from, to)| ProbeResult {
+            forward: probed[&(from, to)],
+            backward: probed[&(to, from)],
+            tried: true,
+        };
+        Ok(pairs.into_iter().map(result).collect())
+    }
+
+    async fn probe_pairs(&self, pairs: &BTreeSet<Pair>, timeout: Duration) -> io::Result<BTreeMap<Pair, HalfProbe>> {
+        let (arrived, mut arrivals) = mpsc::channel::<(Pair, Nanos)>(pairs.len().max(1));
+        let (mut sockets, mut receivers, clock) = (BTreeMap::new(), JoinSet::new(), self.clock);
+        let nodes: BTreeSet<NodeIndex> = pairs.iter().flat_map(|(from, to)| [*from, *to]).collect();
+        for node in nodes {
+            let socket = open(&self.holder, node, SocketKind::Udp).await?;
+            socket.bind(&SocketAddr::from((ip(node), 0)).into())?;
+            let socket = Arc::new(UdpSocket::from_std(socket.into())?);
+            sockets.insert(node, Arc::clone(&socket));
+            let arrived = arrived.clone();
+            receivers.spawn(async move {
+                let mut bytes = [0; PROBE.len() + 1];
+                while socket.recv(&mut bytes).await.is_ok() {
+                    let _ = arrived.send(((bytes[PROBE.len()], node), clock.now())).await;
+                }
+            });
+        }
+        let mut probed = BTreeMap::new();
+        for &(from, to) in pairs {
+            let (sent, datagram) = (clock.now(), [PROBE, &[from]].concat());
+            sockets[&from].send_to(&datagram, sockets[&to].local_addr()?).await?;
+            probed.insert((from, to), HalfProbe { sent, arrived: None });
+        }
+        let deadline = clock.now().plus(timeout);
+        while probed.values().any(|probe| probe.arrived.is_none()) {
+            tokio::select! {
+                biased;
+                Some((pair, at)) = arrivals.recv() => if let Some(probe) = probed.get_mut(&pair) {
+                    probe.arrived.get_or_insert(at);
+                },
+                () = clock.sleep_until(deadline) => break,
+            }
+        }
+        Ok(probed)
+    }
+}
+
+async fn open(holder: &Arc<Holder>, node: NodeIndex, kind: SocketKind) -> io::Result<Socket> {
+    let holder = Arc::clone(holder);
+    tokio::task::spawn_blocking(move || holder.socket(node, kind)).await?
+}

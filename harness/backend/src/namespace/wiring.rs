@@ -1,0 +1,144 @@
+//! Creates the bridge, the nodes' interfaces and their routes. Runs in the holder.
+//!
+//! Many programs listen on, advertise or trust only 127.0.0.1. They still reach each other, because routing rules send
+//! loopback packets for another node's reserved ports to that node. Replies find their way back because each node has
+//! its own ephemeral ports. No address is translated, and faults act on these packets like on any others.
+
+use std::{
+    fs::{self, File},
+    io,
+    net::Ipv4Addr,
+    os::fd::AsRawFd as _,
+};
+
+use nix::{
+    libc,
+    sched::{CloneFlags, setns, unshare},
+};
+use socket2::{Domain, SockAddr, SockAddrStorage, Socket, Type};
+
+use super::{
+    addresses::{self, GATEWAY, NodeIndex, OUTSIDE, diverted_mac, ip, mac},
+    netlink::{Device, Netlink},
+};
+use crate::{IsolationSpec, helper::Context as _};
+
+/// Index of a node's interface.
+pub(super) const ETH0: u32 = 100;
+const LOOPBACK: u32 = 1;
+/// Index of the switch's interface, beside the bridge.
+const SWITCH: u32 = 102;
+/// The routing table that leads to node 0. Those of the other nodes follow.
+const FIRST_TABLE: u8 = 100;
+/// Requested receive buffer of the switch. Without root, the kernel caps it at `net.core.rmem_max`.
+const SWITCH_BUFFER_BYTES: i32 = 32 << 20;
+/// From linux/if_packet.h.
+const PACKET_VNET_HDR: i32 = 15;
+
+fn device(index: u32, name: impl Into<String>) -> Device {
+    let name = name.into();
+    Device { index, name }
+}
+
+/// Builds the network. The caller must be in the new, empty namespace that will hold the bridge. Returns the switch's
+/// packet socket and each node's network namespace.
+pub(super) fn build(spec: &IsolationSpec) -> io::Result<(Socket, Vec<File>)> {
+    disable_ipv6();
+    let (hub, hub_namespace) = (Netlink::open()?, File::open("/proc/self/ns/net")?);
+    let bridge = device(100, "bridge");
+    hub.add_bridge(&bridge).to("create a bridge")?;
+    let switch = (&device(SWITCH, "switch"), mac(OUTSIDE));
+    hub.add_veth((&bridge, &device(101, "to-switch")), switch, None)
+        .to("create a veth pair")?;
+    hub.set_up(SWITCH)?;
+    let socket = packet_socket().to("open a packet socket")?;
+
+    let mut namespaces = Vec::new();
+    for node in (0..).take(spec.nodes.len()) {
+        unshare(CloneFlags::CLONE_NEWNET).to("create a network namespace")?;
+        let namespace = File::open("/proc/self/ns/net")?;
+        disable_ipv6();
+        let port = device(110 + u32::from(node), format!("to-node{node}"));
+        let interface = (&device(ETH0, "eth0"), mac(node));
+        hub.add_veth((&bridge, &port), interface, Some(namespace.as_raw_fd()))?;
+        hub.bind_port(port.index, mac(node)).to("configure a bridge port")?;
+        configure(node, spec).to("configure a node's addresses and routes")?;
+        namespaces.push(namespace);
+    }
+    // A namespace lives only while something refers to it.
+    setns(&hub_namespace, CloneFlags::CLONE_NEWNET)?;
+    std::mem::forget(hub_namespace);
+    Ok((socket, namespaces))
+}
+
+/// Configures the current network namespace for `node`.
+fn configure(node: NodeIndex, spec: &IsolationSpec) -> io::Result<()> {
+    let (netlink, nodes) = (Netlink::open()?, spec.nodes.len() as u8);
+    netlink.set_up(LOOPBACK)?;
+    netlink.set_up(ETH0)?;
+    netlink.add_address(ETH0, ip(node), true)?;
+    netlink.set_neighbour(ETH0, GATEWAY, diverted_mac(OUTSIDE))?;
+    netlink.add_default_route(libc::RT_TABLE_MAIN, GATEWAY, ip(node))?;
+    for service in spec.egress.iter().filter(|it| !it.address.ip().is_loopback()) {
+        netlink.add_address(LOOPBACK, *service.address.ip(), false)?;
+    }
+    sysctl("ip_unprivileged_port_start", "0")?;
+    let peers = (0..nodes).filter(|peer| *peer != node);
+    for peer in peers.clone() {
+        netlink.set_neighbour(ETH0, ip(peer), mac(peer))?;
+    }
+    if !spec.shared_loopback {
+        return Ok(());
+    }
+    let ephemeral = addresses::ephemeral_ports(node, nodes);
+    let range = format!("{} {}", ephemeral.start(), ephemeral.end());
+    sysctl("ip_local_port_range", &range)?;
+    for (name, value) in [("route_localnet", "1"), ("accept_local", "1"), ("rp_filter", "0")] {
+        sysctl(&format!("conf/all/{name}"), value)?;
+        sysctl(&format!("conf/eth0/{name}"), value)?;
+    }
+    for peer in peers {
+        let table = FIRST_TABLE + peer;
+        netlink.add_default_route(table, ip(peer), Ipv4Addr::LOCALHOST)?;
+        netlink.route_loopback_ports(table, None, addresses::reserved_ports(peer))?;
+        let own = Some(addresses::reserved_ports(node));
+        netlink.route_loopback_ports(table, own, addresses::ephemeral_ports(peer, nodes))?;
+    }
+    netlink.demote_local_table()
+}
+
+fn sysctl(name: &str, value: &str) -> io::Result<()> {
+    fs::write(format!("/proc/sys/net/ipv4/{name}"), value).to(&format!("set net.ipv4.{name}"))
+}
+
+/// Disables IPv6 on new interfaces, so that link-local addresses offer no path around the switch.
+fn disable_ipv6() {
+    // The file is missing if the kernel has no IPv6.
+    let _ = fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
+}
+
+/// Opens a socket that sends and receives the IPv4 frames of the switch's interface.
+fn packet_socket() -> io::Result<Socket> {
+    let socket = Socket::new(Domain::PACKET, Type::from(libc::SOCK_RAW), None)?;
+    let set = |level, option, value: i32| {
+        // SAFETY: the pointer and length describe `value`, which outlives the call.
+        let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const value).cast(), 4) };
+        nix::errno::Errno::result(result)
+    };
+    // veth leaves checksums and segmentation to the receiver. This header carries that state through the switch.
+    set(libc::SOL_PACKET, PACKET_VNET_HDR, 1)?;
+    set(libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, SWITCH_BUFFER_BYTES)
+        .or_else(|_| set(libc::SOL_SOCKET, libc::SO_RCVBUF, SWITCH_BUFFER_BYTES))?;
+    let mut storage = SockAddrStorage::zeroed();
+    // SAFETY: the storage is large enough for any address, and holds a `sockaddr_ll` of the given length afterwards.
+    let address = unsafe {
+        let link = storage.view_as::<libc::sockaddr_ll>();
+        link.sll_family = libc::AF_PACKET as u16;
+        link.sll_protocol = (libc::ETH_P_IP as u16).to_be();
+        link.sll_ifindex = SWITCH.cast_signed();
+        SockAddr::new(storage, size_of::<libc::sockaddr_ll>() as libc::socklen_t)
+    };
+    socket.bind(&address)?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
+}

@@ -1,0 +1,152 @@
+//! The helper process that starts one node and outlives all of its descendants.
+//!
+//! It is the init process of the node's PID namespace, or else a subreaper, so orphans and daemons stay below it in the
+//! process tree. When the harness dies, it kills them all.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    io,
+    os::unix::process::CommandExt as _,
+    process::{Command, Stdio},
+};
+
+use firedrill_core::base::{Nanos, RunClock, lower_priority};
+use nix::{
+    errno::Errno,
+    sys::{
+        prctl,
+        signal::Signal,
+        wait::{WaitPidFlag, WaitStatus, waitpid},
+    },
+    unistd::{ForkResult, Pid, fork},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    helper::{Channel, Context as _, HELPER, Helper, helper},
+    namespace::{self, NodeEntry},
+    procfs,
+};
+
+pub(super) static SUPERVISOR: Helper = helper!("node-supervisor", main);
+
+/// Nice increment for nodes, which gives them about a third of the harness's CPU share under contention. A load
+/// generator starved by the system under test would distort the measurements, whereas a slowed node is measured
+/// correctly.
+const NICE: i32 = 5;
+
+/// The request that a supervisor receives first.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Launch {
+    pub(super) program: OsString,
+    pub(super) args: Vec<String>,
+    pub(super) env: BTreeMap<String, String>,
+    pub(super) dir: OsString,
+    pub(super) namespaces: Option<NodeEntry>,
+    /// The origin of the run clock, in nanoseconds of `CLOCK_MONOTONIC`.
+    pub(super) origin: u64,
+}
+
+/// What a supervisor reports, in this order. Pids are those of the host.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Report {
+    /// The node's first process is about to execute the program.
+    Forked { supervisor: u32, pid: u32 },
+    /// The program is running.
+    Running,
+    /// The program could not be started.
+    Failed(String),
+    /// The first process was stopped by a signal.
+    Stopped(Nanos),
+    /// The first process was resumed.
+    Continued(Nanos),
+    /// The first process has exited. `failed` is false for status 0.
+    Exited { failed: bool },
+    /// No descendant is left. `how` describes the first process's exit if it failed, and otherwise the last exit.
+    Empty { at: Nanos, how: String },
+}
+
+fn main(channel: &Channel) -> io::Result<()> {
+    let launch: Launch = channel.receive()?;
+    let first = match start(channel, &launch) {
+        Ok(first) => first,
+        Err(error) => return channel.send(&Report::Failed(error.to_string())),
+    };
+    let (harness, is_init) = (channel.try_clone()?, launch.namespaces.is_some());
+    std::thread::Builder::new().spawn(move || {
+        // The harness sends nothing more, so this returns when it is gone.
+        let _ = harness.receive::<()>();
+        if is_init {
+            // The kernel kills a PID namespace with its init process.
+            std::process::exit(0);
+        }
+        procfs::signal_descendants(std::process::id(), Signal::SIGKILL);
+    })?;
+    // Keep reaping even if the harness is gone.
+    let report = |report| drop(channel.send(&report));
+    report(Report::Running);
+    reap(first, RunClock::with_origin(launch.origin), report);
+    Ok(())
+}
+
+/// Starts the node's program and returns its pid in the supervisor's namespace.
+fn start(channel: &Channel, launch: &Launch) -> io::Result<Pid> {
+    if let Some(entry) = &launch.namespaces {
+        entry.enter()?;
+        // Only children enter a new PID namespace.
+        // SAFETY: a helper has one thread at this point.
+        if let ForkResult::Parent { child } = unsafe { fork() }.to("start the node's init process")? {
+            while waitpid(child, None) == Err(Errno::EINTR) {}
+            std::process::exit(0);
+        }
+    }
+    prctl::set_child_subreaper(true)?;
+    let (supervisor, isolated) = (procfs::own_host_pid()?, launch.namespaces.is_some());
+    if isolated {
+        namespace::continue_pids_after(supervisor);
+    }
+    let mut command = Command::new(&launch.program);
+    command.args(&launch.args).env_remove(HELPER).envs(&launch.env);
+    command.current_dir(&launch.dir).stdin(Stdio::null()).process_group(0);
+    let channel = channel.try_clone()?;
+    // SAFETY: a helper has one thread at this point, so the child may allocate.
+    unsafe {
+        command.pre_exec(move || {
+            let pid = procfs::own_host_pid()?;
+            channel.send(&Report::Forked { supervisor, pid })?;
+            lower_priority(NICE);
+            prctl::set_pdeathsig(Signal::SIGKILL)?;
+            if isolated { namespace::mount_proc() } else { Ok(()) }
+        });
+    }
+    Ok(Pid::from_raw(command.spawn()?.id().cast_signed()))
+}
+
+/// Reaps children until none is left.
+fn reap(first: Pid, clock: RunClock, report: impl Fn(Report)) {
+    let (mut how, mut first_failed) = (String::new(), false);
+    loop {
+        let (pid, exit) = match waitpid(None, Some(WaitPidFlag::WUNTRACED | WaitPidFlag::WCONTINUED)) {
+            Ok(WaitStatus::Exited(pid, code)) => (pid, format!("exit {code}")),
+            Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, format!("signal {}", signal as i32)),
+            Ok(WaitStatus::Stopped(pid, _)) if pid == first => {
+                report(Report::Stopped(clock.now()));
+                continue;
+            }
+            Ok(WaitStatus::Continued(pid)) if pid == first => {
+                report(Report::Continued(clock.now()));
+                continue;
+            }
+            Err(Errno::ECHILD) => return report(Report::Empty { at: clock.now(), how }),
+            Ok(_) | Err(_) => continue,
+        };
+        if !first_failed {
+            how = exit;
+            if pid == first {
+                first_failed = how != "exit 0";
+                report(Report::Exited { failed: first_failed });
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Chooses between namespaces and proxies for an external system, and finds the outside services that its nodes use.
+
+use std::{
+    collections::BTreeSet,
+    net::{SocketAddr, SocketAddrV4},
+};
+
+use firedrill_backend::{Egress, IsolationSpec, process::namespaces_unavailable, procfs::listening_ports};
+
+use crate::{CommandSpec, Isolation, SystemError};
+
+/// The default ports of OTLP over gRPC and HTTP.
+const OTLP_PORTS: [u16; 2] = [4317, 4318];
+
+/// Returns why the nodes of `spec` do not get their own namespaces on the process backend, or `None` if they do. May
+/// block briefly.
+#[must_use]
+pub fn why_not_isolated(spec: &CommandSpec) -> Option<&'static str> {
+    match spec.isolation {
+        Some(Isolation::Proxy) => Some("the scenario sets `isolation: proxy`"),
+        _ => namespaces_unavailable(),
+    }
+}
+
+/// Returns the setting of `spec` that works only with namespaces, if any.
+#[must_use]
+pub fn needs_namespaces(spec: &CommandSpec) -> Option<&'static str> {
+    if spec.isolation == Some(Isolation::Namespaces) {
+        return Some("`isolation: namespaces`");
+    }
+    (!spec.listens.is_empty()).then_some("`listens`")
+}
+
+/// Returns the namespaces to create for `nodes`, or `None` if they use proxies.
+pub(super) async fn isolation(spec: &CommandSpec, nodes: Vec<String>) -> Result<Option<IsolationSpec>, SystemError> {
+    if why_not_isolated(spec).is_some() {
+        return Ok(None);
+    }
+    let mut egress: Vec<Egress> = Vec::new();
+    let listed = spec.egress.iter().map(|target| (target.clone(), true));
+    let environment =
+        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    let implied = implied_egress(spec, environment, &listening_ports());
+    for (target, required) in listed.chain(implied.into_iter().map(|target| (target, false))) {
+        match resolve(&target).await {
+            Some(service) if egress.iter().any(|known| known.address == service.address) => {}
+            Some(service) => egress.push(service),
+            None if required => {
+                return Err(SystemError::Invalid(format!(
+                    "`{target}` in `egress` has no IPv4 address; correct it, or set `isolation: proxy`"
+                )));
+            }
+            None => {}
+        }
+    }
+    Ok(Some(IsolationSpec {
+        nodes,
+        shared_loopback: spec.ports.iter().any(|port| !spec.listens.contains_key(port)),
+        egress,
+    }))
+}
+
+async fn resolve(target: &str) -> Option<Egress> {
+    let host = target.rsplit_once(':')?.0.to_owned();
+    let mut addresses = tokio::net::lookup_host(target).await.ok()?;
+    let address: SocketAddrV4 = addresses.find_map(|address| match address {
+        SocketAddr::V4(address) => Some(address),
+        SocketAddr::V6(_) => None,
+    })?;
+    Some(Egress { host, address })
+}
+
+/// Returns the services that nodes reach without being listed in `egress`, as `host:port`: OTLP collectors, and the
+/// loopback addresses in the command and environment on which the host is `listening`.
+fn implied_egress(
+    spec: &CommandSpec,
+    environment: impl Iterator<Item = (String, String)>,
+    listening: &BTreeSet<u16>,
+) -> BTreeSet<String> {
+    let is_endpoint = |name: &str| name.starts_with("OTEL_EXPORTER_OTLP") && name.ends_with("_ENDPOINT");
+    let endpoints = environment
+        .chain(spec.env.clone())
+        .filter(|(name, _)| is_endpoint(name));
+    let mut found: BTreeSet<(String, u16)> = endpoints.filter_map(|(_, url)| host_and_port(&url)).collect();
+    let texts = spec.command.iter().chain(spec.env.values());
+    let after_loopback = texts.flat_map(|text| ["127.0.0.1:", "localhost:"].map(|host| text.split(host).skip(1)));
+    let written = after_loopback
+        .flatten()
+        .filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok());
+    let on_host = written.chain(OTLP_PORTS).filter(|port| listening.contains(port));
+    found.extend(on_host.map(|port| ("localhost".to_owned(), port)));
+    found.retain(|(host, port)| !spec.nodes.contains_key(host) && spec.listens.values().all(|own| own != port));
+    found.into_iter().map(|(host, port)| format!("{host}:{port}")).collect()
+}
+
+fn host_and_port(url: &str) -> Option<(String, u16)> {
+    let url: hyper::Uri = url.parse().ok()?;
+    let default = if url.scheme_str() == Some("https") { 443 } else { 80 };
+    Some((url.host()?.to_owned(), url.port_u16().unwrap_or(default)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn collectors_and_named_host_services_are_reachable_unless_nodes_use_the_port() {
+        let spec = CommandSpec {
+            command: vec!["--db=pg://localhost:5432/x --own=127.0.0.1:6379 --admin=127.0.0.1:9000".to_owned()],
+            listens: [("client".to_owned(), 6379)].into(),
+            ..CommandSpec::default()
+        };
+        let environment = [
+            ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "https://otel.test/v1/traces"),
+            ("OTHER_ENDPOINT", "http://other.test:1"),
+        ];
+        let environment = environment
+            .into_iter()
+            .map(|(name, url)| (name.to_owned(), url.to_owned()));
+        let found = implied_egress(&spec, environment, &[22, 4317, 5432, 6379].into());
+        assert_eq!(
+            Vec::from_iter(found),
+            ["localhost:4317", "localhost:5432", "otel.test:443"]
+        );
+    }
+}
