@@ -23,7 +23,6 @@ system:
   kind: command
   nodes: 3
   ports: [client, peer]
-  # Peers connect through proxied addresses, so partitions work too.
   command:
     - etcd
     - --name={name}

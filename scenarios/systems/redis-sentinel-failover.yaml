@@ -28,9 +28,9 @@ system:
   command:
     - sh
     - -c
-    # The shell's braces are doubled. `--foreground` keeps redis-cli in the node's process group, by which the proxy identifies it.
+    # The shell's braces are doubled.
     - |
-      ask() {{ at=$1; shift; timeout --foreground 2 redis-cli -h "${{at%:*}}" -p "${{at#*:}}" "$@"; }}
+      ask() {{ at=$1; shift; timeout 2 redis-cli -h "${{at%:*}}" -p "${{at#*:}}" "$@"; }}
       set -- $(echo "$PEERS" | tr , ' ')
       primary=$1
       case {name} in

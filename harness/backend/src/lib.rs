@@ -155,7 +155,7 @@ pub trait Backend: Send + Sync {
 
     /// Prepares the network for external programs, which may not use the addresses they are given. With `isolation`,
     /// each node gets its own namespaces; without, the backend watches for traffic that bypasses its proxies. Call this
-    /// before reserving addresses. Backends that run containers ignore it.
+    /// before reserving addresses. Containers have namespaces in either case.
     ///
     /// # Errors
     /// Fails if the namespaces cannot be created. See [`process::namespaces_unavailable`].

@@ -20,6 +20,7 @@ use tokio::{sync::broadcast, task::JoinSet};
 
 use super::{
     addresses::{Addresses, Networks},
+    bypass::find_connection,
     container::{self, Container, ContainerState, os_error},
     engine::{self, Owner, REQUEST_TIMEOUT, failed},
     guard::{self, Guard},
@@ -27,8 +28,8 @@ use super::{
     output::{self, Output},
 };
 use crate::{
-    Backend, BackendConfig, BackendError, Capability, Direction, LinkId, LinkRule, NodeLimits, NodeSignal, NodeSpec,
-    Plane, ProbeResult, SignalEvidence, Started, TearDownReport,
+    Backend, BackendConfig, BackendError, Bypass, Capability, Direction, IsolationSpec, LinkId, LinkRule, NodeLimits,
+    NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
     journal::JournalAction,
     link_net::LinkNet,
     node_log::NodeLog,
@@ -63,6 +64,8 @@ pub struct DockerBackend {
     creating: Arc<tokio::sync::RwLock<()>>,
     /// The journal sequence number, and the guard that cleans up if this process dies. `None` after cleanup.
     undo: Mutex<Option<(u64, Guard)>>,
+    /// Whether the nodes are external programs, which may ignore the proxies.
+    external: AtomicBool,
     closed: AtomicBool,
 }
 
@@ -119,6 +122,7 @@ impl DockerBackend {
             events: broadcast::Sender::new(EVENTS),
             creating: Arc::default(),
             undo: Mutex::new(Some((seq, guard))),
+            external: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             config,
             docker,
@@ -128,6 +132,17 @@ impl DockerBackend {
 
     fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
         lock(&self.nodes)
+    }
+
+    /// Describes a connection that goes straight to the dialled container of `link`, instead of through its proxy.
+    fn direct_connection(&self, link: &LinkId) -> Option<String> {
+        let (container, _) = self.running(&link.from.to_string()).ok()?;
+        let node_by_ip = lock(&self.node_by_ip).clone();
+        let connection = find_connection(container.pid, |remote| node_by_ip.get(&remote.ip()) == Some(&link.to))?;
+        Some(format!(
+            "{} and {} use the direct connection {connection}",
+            link.from, link.to
+        ))
     }
 
     /// Marks the node as starting, so that it cannot be started twice.
@@ -307,6 +322,11 @@ impl Backend for DockerBackend {
         super::INFO.capabilities.iter().copied().collect()
     }
 
+    async fn prepare_network(&self, _: Option<&IsolationSpec>) -> Result<(), BackendError> {
+        self.external.store(true, Ordering::Release);
+        Ok(())
+    }
+
     async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
         Ok(self.addresses(node, planes).await?.0)
     }
@@ -351,6 +371,7 @@ impl Backend for DockerBackend {
                 return Err(error);
             }
         };
+        self.net.is_up(&node.name).send_replace(true);
         let container = Arc::clone(&launched.container);
         let ended = container.until_ended();
         // A concurrent teardown would have missed this node.
@@ -415,6 +436,9 @@ impl Backend for DockerBackend {
         let mut results = BTreeMap::new();
         while let Some(done) = all.join_next().await {
             let (index, evidence) = done.map_err(|_| BackendError::Closed)?;
+            if evidence.is_ok() && !matches!(signal, NodeSignal::Stop | NodeSignal::Cont) {
+                self.net.is_up(&nodes[index]).send_replace(false);
+            }
             results.insert(index, evidence);
         }
         results.into_values().collect()
@@ -446,8 +470,15 @@ impl Backend for DockerBackend {
         self.net.set_rules(rules).await
     }
 
-    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<crate::Traffic, BackendError> {
-        self.net.traffic(halves)
+    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
+        let mut traffic = self.net.traffic(halves)?;
+        if self.external.load(Ordering::Acquire) {
+            let mut peer_links = halves.iter().filter(|(link, _)| link.plane == Plane::Peer);
+            let direct = peer_links.find_map(|(link, _)| self.direct_connection(link));
+            let seen = self.config.clock.now();
+            traffic.bypass = direct.map(|text| Bypass { seen, text }).or(traffic.bypass);
+        }
+        Ok(traffic)
     }
 
     async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {

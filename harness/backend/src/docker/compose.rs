@@ -184,7 +184,9 @@ async fn isolate(
         .await
         .map_err(|error| invalid(error.into()))?;
     let config: Value = serde_saphyr::from_str(&resolved).map_err(|error| invalid(error.into()))?;
-    let known: Vec<&str> = entries(&config["services"]).map(|(name, _)| name).collect();
+    let replicas = |service: &Value| service["deploy"]["replicas"].as_u64().or(service["scale"].as_u64());
+    let known = entries(&config["services"]).map(|(name, service)| (name, replicas(service).unwrap_or(1)));
+    let known: Vec<_> = known.collect();
     if let Some(missing) = unknown(&known, services) {
         return Err(Requirement::Service { missing, path });
     }
@@ -193,11 +195,25 @@ async fn isolate(
     overrides(&config, project, &dir, use_existing).map_err(|source| Requirement::Permission { path, source })
 }
 
-/// Describes the first of `services` that is not in `known`. Node names use dashes in place of underscores.
-fn unknown(known: &[&str], services: &[&str]) -> Option<String> {
-    let known: Vec<String> = known.iter().map(|name| name.replace('_', "-")).collect();
-    let missing = services.iter().find(|name| !known.iter().any(|known| known == *name))?;
-    Some(format!("the service `{missing}`, but found only {}", known.join(", ")))
+/// Splits a node name such as `store-2` into a service and a replica number.
+pub(super) fn replica(node: &str) -> Option<(&str, u64)> {
+    let (service, number) = node.rsplit_once('-')?;
+    Some((service, number.parse().ok()?))
+}
+
+/// Describes the first of `nodes` that is not among the `services`, given their replica counts. Each replica is a node.
+/// Node names use dashes in place of underscores.
+fn unknown(services: &[(&str, u64)], nodes: &[&str]) -> Option<String> {
+    let names = |(service, replicas): &(&str, u64)| match (service.replace('_', "-"), replicas) {
+        (service, 1) => vec![service],
+        (service, _) => (1..=*replicas.min(&100)).map(|n| format!("{service}-{n}")).collect(),
+    };
+    let known: Vec<String> = services.iter().flat_map(names).collect();
+    let missing = nodes.iter().find(|name| !known.iter().any(|known| known == *name))?;
+    Some(format!(
+        "the service or replica `{missing}`, but found only {}",
+        known.join(", ")
+    ))
 }
 
 /// Detects how Compose is invoked on this machine.
@@ -272,12 +288,15 @@ mod tests {
 
     #[test]
     fn unknown_service_error_lists_known_services() {
-        assert_eq!(unknown(&["web", "key_value"], &["web", "key-value"]), None);
-        let message = unknown(&["web", "key_value"], &["web", "store"]).unwrap();
-        assert!(
-            message.contains("`store`") && message.contains("web, key-value"),
-            "{message}"
-        );
+        let services = [("web", 2), ("key_value", 1)];
+        assert_eq!(unknown(&services, &["web-2", "key-value"]), None);
+        for node in ["store", "web", "web-3"] {
+            let message = unknown(&services, &[node]).unwrap();
+            assert!(
+                message.ends_with(&format!("`{node}`, but found only web-1, web-2, key-value")),
+                "{message}"
+            );
+        }
     }
 
     #[tokio::test]

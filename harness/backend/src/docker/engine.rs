@@ -161,9 +161,14 @@ pub(super) fn project(name: &str) -> String {
     format!("{COMPOSE_PROJECT}={name}")
 }
 
-/// Returns the running container of a Compose service, if any. `own` restricts the search to one project.
-pub(super) async fn service_container(service: &str, own: Option<&str>) -> Result<Option<String>, BackendError> {
+/// Returns the running container of a Compose service or of one of its replicas, if any. `own` restricts the search to one project.
+pub(super) async fn service_container(
+    service: &str,
+    replica: Option<u64>,
+    own: Option<&str>,
+) -> Result<Option<String>, BackendError> {
     let mut labels = vec![format!("{COMPOSE_SERVICE}={service}")];
+    labels.extend(replica.map(|number| format!("com.docker.compose.container-number={number}")));
     let from_env = std::env::var("COMPOSE_PROJECT_NAME").ok();
     labels.extend(own.or(from_env.as_deref()).map(project));
     let options = ListContainersOptions {
@@ -178,7 +183,8 @@ pub(super) async fn service_container(service: &str, own: Option<&str>) -> Resul
     let mut found = check.await.map_err(asked)?;
     if found.len() > 1 {
         return Err(BackendError::Limit(format!(
-            "{} containers belong to a service named `{service}`; set COMPOSE_PROJECT_NAME or name a container",
+            "{} containers belong to a service named `{service}`; list its replicas as the nodes `{service}-1`, \
+             `{service}-2` and so on, or set COMPOSE_PROJECT_NAME",
             found.len()
         )));
     }

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     Backend, BackendConfig, BackendError, Capability, Direction, LinkId, LinkRule, NodeLimits, NodeSignal, NodeSpec,
-    Plane, ProbeResult, SignalEvidence, Started, TearDownReport, info::CleanupReport, journal::JournalAction,
+    Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, info::CleanupReport, journal::JournalAction,
     link_net::LinkNet, ready::until_ready,
 };
 
@@ -85,15 +85,23 @@ impl ExistingBackend {
         lock(&self.nodes).get(name).cloned().ok_or_else(unknown)
     }
 
-    /// Finds the running container for a service or container name. Node names use dashes in place of underscores.
+    /// Finds the running container for a service, replica or container name. Node names use dashes in place of underscores.
     async fn find(&self, name: &str) -> Result<Arc<ExternalNode>, BackendError> {
         let underscored = name.replace('-', "_");
         let project = self.project.lock().await;
         let own = project.as_ref().map(Project::name);
-        let id = match engine::service_container(name, own).await? {
-            None if underscored != name => engine::service_container(&underscored, own).await?,
-            found => found,
-        };
+        let mut candidates = vec![(name, None), (&underscored, None)];
+        if let Some((service, number)) = compose::replica(name) {
+            candidates.extend([(service, Some(number)), (&underscored[..service.len()], Some(number))]);
+        }
+        candidates.dedup();
+        let mut id = None;
+        for (service, replica) in candidates {
+            id = engine::service_container(service, replica, own).await?;
+            if id.is_some() {
+                break;
+            }
+        }
         if let (None, Some(project)) = (&id, project.as_ref()) {
             return Err(BackendError::NotRunning {
                 node: name.to_owned(),
@@ -119,6 +127,15 @@ impl ExistingBackend {
             .iter()
             .map(|(name, node)| (name.clone(), node.external.network_state()))
             .collect()
+    }
+
+    /// Like [`Self::node_networks`], but first notices containers that have restarted by themselves.
+    async fn current_networks(&self) -> NodeNetworks {
+        let nodes: Vec<Arc<ExternalNode>> = lock(&self.nodes).values().cloned().collect();
+        for node in nodes {
+            node.refresh().await;
+        }
+        self.node_networks()
     }
 
     /// Returns the end of a node's log if its project is about to be removed, and otherwise a hint on where to find it.
@@ -257,20 +274,20 @@ impl Backend for ExistingBackend {
         let (peer_side, client_side): (Vec<_>, Vec<_>) =
             rules.iter().cloned().partition(|(link, ..)| is_peer_link(link));
         if !peer_side.is_empty() {
-            let nodes: Vec<Arc<ExternalNode>> = lock(&self.nodes).values().cloned().collect();
-            for node in nodes {
-                node.refresh().await;
-            }
+            let nodes = self.current_networks().await;
             let mut peer_links = self.peer_links.lock().await;
-            peer_links
-                .set_rules(&self.node_networks(), &peer_side, self.config.clock)
-                .await?;
+            peer_links.set_rules(&nodes, &peer_side, self.config.clock).await?;
         }
         self.net.set_rules(&client_side).await
     }
 
-    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<crate::Traffic, BackendError> {
-        self.net.traffic(halves)
+    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
+        let (peer_side, client_side): (Vec<_>, Vec<_>) =
+            halves.iter().cloned().partition(|(link, _)| is_peer_link(link));
+        let mut traffic = self.net.traffic(&client_side)?;
+        let (nodes, now) = (self.current_networks().await, self.config.clock.now());
+        traffic.merge(&self.peer_links.lock().await.traffic(&nodes, &peer_side, now).await?);
+        Ok(traffic)
     }
 
     async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {

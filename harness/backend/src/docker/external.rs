@@ -61,6 +61,7 @@ struct Incarnation {
     started_at: Option<String>,
     attachment: Attachment,
     networks: BTreeMap<String, Vec<IpAddr>>,
+    published: Vec<u16>,
 }
 
 /// A container's process and addresses, as other containers reach it.
@@ -70,6 +71,8 @@ pub(super) struct NetworkState {
     pub(super) pid: Option<u32>,
     /// Its addresses on each of its networks.
     pub(super) networks: BTreeMap<String, Vec<IpAddr>>,
+    /// The ports of the host that lead to it.
+    pub(super) published: Vec<u16>,
 }
 
 impl NetworkState {
@@ -272,6 +275,7 @@ impl ExternalContainer {
         NetworkState {
             pid: (!now.container.has_ended()).then_some(now.container.pid),
             networks: now.networks.clone(),
+            published: now.published.clone(),
         }
     }
 
@@ -341,7 +345,17 @@ async fn watch_container(
         started_at,
         attachment,
         networks: networks_of(observed),
+        published: published_ports(observed),
     })
+}
+
+fn published_ports(observed: &ContainerInspectResponse) -> Vec<u16> {
+    let ports = observed
+        .network_settings
+        .iter()
+        .flat_map(|it| it.ports.iter().flatten());
+    let bindings = ports.flat_map(|(_, bindings)| bindings.iter().flatten());
+    bindings.filter_map(|it| it.host_port.as_ref()?.parse().ok()).collect()
 }
 
 fn networks_of(observed: &ContainerInspectResponse) -> BTreeMap<String, Vec<IpAddr>> {

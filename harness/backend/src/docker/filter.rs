@@ -20,6 +20,8 @@ use tokio::{
     net::UnixStream,
 };
 
+use crate::Count;
+
 /// `nft` prints nothing on success, so this query is sent after each command and its response marks completion.
 const SENTINEL: (&str, &str) = ("describe meta mark", "meta expression");
 /// Timeout for one command.
@@ -28,8 +30,10 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const TTL_MIN: Duration = Duration::from_millis(10);
 
 /// Drops a share of the packets from one address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DropRule {
+    /// The name under which dropped packets are counted. It starts with a letter.
+    pub(super) counter: String,
     pub(super) from: IpAddr,
     /// 1 to 100.
     pub(super) percent: u32,
@@ -78,7 +82,17 @@ impl Filter {
 
     /// Atomically replaces all drop rules. Returns once the kernel has applied them.
     pub(super) async fn set(&mut self, drop_rules: &[DropRule]) -> io::Result<()> {
-        self.command(&rules(&self.table(), drop_rules)).await
+        let probe_port = self.socket.local_addr()?.port();
+        self.command(&rules(&self.table(), probe_port, drop_rules))
+            .await
+            .map(drop)
+    }
+
+    /// Returns the packets dropped since the last call, by counter name. Probes are not counted.
+    pub(super) async fn take_counts(&mut self) -> io::Result<Vec<(String, Count)>> {
+        Ok(parse_counters(
+            &self.command(&format!("reset counters table {}", self.table())).await?,
+        ))
     }
 
     /// Returns the table name. It includes the pid of `nft`, because two runs may filter the same container.
@@ -86,23 +100,26 @@ impl Filter {
         format!("inet firedrill-{}", self.nft.id())
     }
 
-    /// Runs one line as a single transaction.
-    async fn command(&mut self, line: &str) -> io::Result<()> {
+    /// Runs one line as a single transaction, and returns its output.
+    async fn command(&mut self, line: &str) -> io::Result<String> {
         let channel = async {
             self.channel
                 .get_mut()
                 .write_all(format!("{line}\n{}\n", SENTINEL.0).as_bytes())
                 .await?;
             self.pending += 1;
-            let mut first_error = None;
+            let mut text = String::new();
             while self.pending > 0 {
                 match self.channel.next_line().await? {
                     Some(output) if output.contains(SENTINEL.1) => self.pending -= 1,
-                    Some(output) => first_error = first_error.or(output.contains("Error").then_some(output)),
+                    Some(output) => text.extend([&output, "\n"]),
                     None => return Err(io::Error::other("nft has exited")),
                 }
             }
-            first_error.map_or(Ok(()), |output| Err(io::Error::other(format!("nft: {output}"))))
+            match text.lines().find(|line| line.contains("Error")) {
+                Some(error) => Err(io::Error::other(format!("nft: {error}"))),
+                None => Ok(text),
+            }
         };
         tokio::time::timeout(COMMAND_TIMEOUT, channel).await?
     }
@@ -147,9 +164,35 @@ fn new_table(table: &str) -> String {
     format!("add table {table} {{ flags owner; chain in {{ type filter hook prerouting priority raw; }}; }}")
 }
 
-fn rules(table: &str, drop_rules: &[DropRule]) -> String {
+/// Parses listed counters: `counter NAME { packets N bytes N }`.
+fn parse_counters(output: &str) -> Vec<(String, Count)> {
+    let words: Vec<&str> = output.split_whitespace().collect();
+    let parse = |words: &[&str]| match words {
+        ["counter", name, "{", "packets", packets, "bytes", bytes] => {
+            let count = Count {
+                packets: packets.parse().ok()?,
+                connections: 0,
+                bytes: bytes.parse().ok()?,
+            };
+            Some(((*name).to_owned(), count))
+        }
+        _ => None,
+    };
+    words.windows(7).filter_map(parse).collect()
+}
+
+fn rules(table: &str, probe_port: u16, drop_rules: &[DropRule]) -> String {
     let mut line = format!("flush chain {table} in");
-    for (number, DropRule { from, percent, ttl }) in drop_rules.iter().enumerate() {
+    for (
+        number,
+        DropRule {
+            counter,
+            from,
+            percent,
+            ttl,
+        },
+    ) in drop_rules.iter().enumerate()
+    {
         let (ip, kind) = if from.is_ipv4() {
             ("ip", "ipv4_addr")
         } else {
@@ -160,12 +203,14 @@ fn rules(table: &str, drop_rules: &[DropRule]) -> String {
         let timeout = timeout.map_or_else(String::new, |it| {
             format!(" timeout {}s{}ms", it.as_secs(), it.subsec_millis())
         });
+        let rule = format!("add rule {table} in {ip} saddr @{set}");
+        let chance = format!("numgen random mod 100 <= {}", percent - 1);
         let _ = write!(
             line,
             "; add set {table} {set} {{ type {kind}; flags timeout; }}; flush set {table} {set}; \
-             add element {table} {set} {{ {from}{timeout} }}; \
-             add rule {table} in {ip} saddr @{set} numgen random mod 100 <= {} drop",
-            percent - 1
+             add element {table} {set} {{ {from}{timeout} }}; add counter {table} {counter}; \
+             {rule} udp dport {probe_port} {chance} drop; {rule} udp dport {probe_port} accept; \
+             {rule} {chance} counter name {counter} drop",
         );
     }
     line

@@ -13,6 +13,7 @@
 
 mod addresses;
 mod backend;
+mod bypass;
 mod cgroup;
 mod compose;
 mod compose_isolation;

@@ -7,18 +7,20 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     time::Duration,
 };
 
 use firedrill_core::base::{Nanos, RunClock};
 
 use super::{
+    addresses::is_local,
+    bypass::find_connection,
     container::os_error,
     external::NetworkState,
     filter::{DropRule, Filter},
 };
-use crate::{BackendError, Direction, HalfProbe, LinkId, LinkRule, ProbeResult};
+use crate::{BackendError, Bypass, Direction, Effect, HalfProbe, LinkId, LinkRule, ProbeResult, Traffic};
 
 /// Interval between socket polls while a probe is outstanding.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -46,12 +48,20 @@ fn flow(link: &LinkId, direction: Direction) -> Flow {
     }
 }
 
+fn counter_name(sender: &str, effect: Effect) -> String {
+    format!("{effect}_from_{sender}")
+}
+
 /// The rules and packet filters for links between nodes.
 #[derive(Debug, Default)]
 pub(super) struct PeerLinks {
     rules: BTreeMap<Flow, LinkRule>,
     /// Each node's filter, with the pid whose network namespace it is in. The pid changes on every restart.
     filters: BTreeMap<String, (u32, Filter)>,
+    /// The pid of each node when the rules were last applied.
+    enforced: BTreeMap<String, Option<u32>>,
+    /// The dropped packets that have been read from the filters, by receiver and counter name.
+    dropped: BTreeMap<(String, String), crate::Count>,
     /// Number of probes sent. Each carries its number, so that a late one is not mistaken for another.
     probes: u64,
 }
@@ -88,6 +98,7 @@ impl PeerLinks {
     /// Applies the rules to the filters at the nodes' current addresses. Call this again after a node starts.
     pub(super) async fn enforce(&mut self, nodes: &NodeNetworks, clock: RunClock) -> Result<(), BackendError> {
         let receivers: BTreeSet<String> = self.rules.keys().map(|(_, to)| to.clone()).collect();
+        self.enforced = nodes.iter().map(|(name, it)| (name.clone(), it.pid)).collect();
         // Continue after an error, so that the other nodes are still healed.
         let mut all = Ok(());
         for receiver in receivers {
@@ -159,7 +170,9 @@ impl PeerLinks {
             let own = sender
                 .addresses()
                 .filter(|it| sender.pid.is_some() || !in_use.contains(it));
+            let counter = counter_name(from, if rule.cut { Effect::Blocked } else { Effect::Lost });
             drop_rules.extend(own.map(|from| DropRule {
+                counter: counter.clone(),
                 from,
                 percent: if rule.cut { 100 } else { rule.loss_percent },
                 ttl: rule.expires.map(|at| at.since(now)),
@@ -168,10 +181,63 @@ impl PeerLinks {
         drop_rules
     }
 
+    async fn read_counters(&mut self, node: &str) -> Result<(), BackendError> {
+        let Some((_, filter)) = self.filters.get_mut(node) else {
+            return Ok(());
+        };
+        let counts = filter.take_counts().await;
+        for (counter, count) in counts.map_err(os_error(&format!("read the packet counters of node `{node}`")))? {
+            *self.dropped.entry((node.to_owned(), counter)).or_default() += count;
+        }
+        Ok(())
+    }
+
+    /// Implements [`crate::Backend::traffic`].
+    pub(super) async fn traffic(
+        &mut self,
+        nodes: &NodeNetworks,
+        halves: &[(LinkId, Direction)],
+        now: Nanos,
+    ) -> Result<Traffic, BackendError> {
+        check_links_exist(nodes, halves.iter().map(|(link, _)| link))?;
+        let mut sum = Traffic::default();
+        for (from, to) in halves.iter().map(|(link, direction)| flow(link, *direction)) {
+            self.read_counters(&to).await?;
+            for effect in [Effect::Blocked, Effect::Lost] {
+                let dropped = self.dropped.get(&(to.clone(), counter_name(&from, effect)));
+                sum.add(effect, dropped.copied().unwrap_or_default());
+            }
+            let found = self
+                .bypass(nodes, &from, &to)
+                .or_else(|| self.bypass(nodes, &to, &from));
+            sum.bypass = sum.bypass.or(found.map(|text| Bypass { seen: now, text }));
+        }
+        Ok(sum)
+    }
+
+    /// Describes how `node` may have escaped a rule between it and `other`.
+    fn bypass(&self, nodes: &NodeNetworks, node: &str, other: &str) -> Option<String> {
+        let pid = nodes[node].pid?;
+        if self.enforced.get(node).is_some_and(|enforced| *enforced != Some(pid)) {
+            return Some(format!(
+                "the container of {node} restarted by itself, which removed its packet filter"
+            ));
+        }
+        // Docker rewrites the source of such a connection, so the filter cannot recognise it.
+        let is_published =
+            |to: SocketAddr| nodes[other].published.contains(&to.port()) && !to.ip().is_loopback() && is_local(to.ip());
+        let connection = find_connection(pid, is_published)?;
+        Some(format!(
+            "{node} reaches {other} through a published port ({connection}); use the service name instead"
+        ))
+    }
+
     /// Returns a node's filter, creating it if needed, or `None` if the node is down.
     async fn filter(&mut self, nodes: &NodeNetworks, node: &str) -> Result<Option<&mut Filter>, BackendError> {
         let pid = nodes.get(node).and_then(|it| it.pid);
         if self.filters.get(node).map(|(of, _)| *of) != pid {
+            // The old filter keeps the old namespace alive. If it cannot be read, its packets do not count.
+            let _ = self.read_counters(node).await;
             self.filters.remove(node);
             if let Some(pid) = pid {
                 let filter = Filter::enter(pid)
@@ -295,7 +361,14 @@ mod tests {
     fn node(name: &str, pid: Option<u32>, host: u8, networks: &[u8]) -> (String, NetworkState) {
         let on = |network: &u8| (network.to_string(), vec![IpAddr::from([10, 0, *network, host])]);
         let networks = networks.iter().map(on).collect();
-        (name.to_owned(), NetworkState { pid, networks })
+        (
+            name.to_owned(),
+            NetworkState {
+                pid,
+                networks,
+                published: Vec::new(),
+            },
+        )
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! Tests of an unavailable backend are skipped with the reason. In CI they fail instead, because there it means a
 //! broken setup. Nodes are this test binary running in a role, so a backend's effects can be observed from both sides.
 
+mod agent;
 #[path = "../common/mod.rs"]
 #[expect(dead_code, reason = "only `integration` uses all of the helpers")]
 mod common;
@@ -18,8 +19,10 @@ mod etcd_system;
 #[cfg(feature = "docker")]
 mod external;
 mod http;
+mod isolation;
 mod lifecycle;
 mod links;
+mod missed_faults;
 mod nodes;
 #[cfg(feature = "docker")]
 mod peer_faults;
@@ -74,6 +77,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let mut trials = host_trials();
+    trials.extend(isolation::trials());
     // The `existing` backend has its own tests.
     for info in backend::ALL.iter().filter(|info| !info.existing) {
         let missing = (info.missing)(&[]);
@@ -120,6 +124,7 @@ fn host_trials() -> Vec<Trial> {
     let (no_etcd, no_redis) = (missing_program("etcd"), missing_program("redis-server"));
     let no_fuse = backend::disk::available().err().map(|error| error.to_string());
     let no_etcd_or_fuse = no_etcd.as_ref().or(no_fuse.as_ref());
+    let no_namespaces = backend::process::namespaces_unavailable().map(str::to_owned);
     macro_rules! named {
         ($missing:expr, $test:path) => {
             trial(stringify!($test).to_owned(), $missing, $test)
@@ -141,6 +146,17 @@ fn host_trials() -> Vec<Trial> {
         named!(None, http::node_that_restarts_broken_fails_the_run),
         named!(None, http::load_returns_to_a_restarted_node),
         named!(None, http::missing_header_is_named_in_every_report),
+        named!(
+            no_namespaces.as_ref(),
+            missed_faults::namespaces_cut_connections_to_learnt_addresses
+        ),
+        named!(
+            no_namespaces.as_ref(),
+            missed_faults::idle_partition_is_inconclusive_in_namespaces
+        ),
+        named!(None, missed_faults::idle_partition_is_inconclusive_behind_proxies),
+        named!(None, missed_faults::proxies_name_the_connection_that_bypasses_them),
+        named!(None, missed_faults::proxies_refuse_packet_faults_and_show_in_the_plan),
         named!(None, etcd::missing_program_is_named),
         named!(no_etcd.as_ref(), etcd::replaces_killed_leader),
         named!(no_redis.as_ref(), redis::loses_acked_writes_only_without_aof, async),

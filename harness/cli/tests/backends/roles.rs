@@ -25,6 +25,9 @@ pub(super) fn run(role: &str) {
             unsafe { signal(Signal::SIGTERM, SigHandler::SigIgn) }.unwrap();
             relay(clients, nodes);
         }
+        ["agent", control, peer] => super::agent::run(control, peer),
+        ["observe", behaviour, peer] => print_line(&super::agent::observe(behaviour, peer)),
+        ["gossip", client, own, index, peers] => super::missed_faults::serve(client, own, index, peers),
         ["keeps", dir] => super::disk::write_files(dir.as_ref()),
         ["finds_all", dir] => super::disk::verify_after_kill(dir.as_ref()),
         ["finds", dir] => super::disk::verify_after_power_loss(dir.as_ref()),

@@ -247,6 +247,9 @@ impl Backend for IgnoringBackend {
         }
         self.real.set_rules(rules).await
     }
+    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<firedrill::backend::Traffic, BackendError> {
+        self.real.traffic(halves).await
+    }
     async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
         self.real.reset_link(link).await
     }

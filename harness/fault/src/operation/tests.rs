@@ -107,6 +107,9 @@ impl Backend for FakeBackend {
     async fn set_rules(&self, _: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
         Ok(self.clock.now())
     }
+    async fn traffic(&self, _: &[(LinkId, Direction)]) -> Result<firedrill_backend::Traffic, BackendError> {
+        Ok(Default::default())
+    }
     async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
         Err(BackendError::UnknownLink(link.clone()))
     }

@@ -59,6 +59,7 @@ pub struct SystemEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compose: Option<String>,
     /// command: with `compose` and instead of `nodes`, the services that are the nodes, with dashes for underscores.
+    /// List the replicas of a service as `NAME-1`, `NAME-2` and so on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub services: Option<Vec<Name>>,
     /// command: resources outside the run that nodes may use and change: volumes, networks and containers by their Docker

@@ -134,12 +134,13 @@ impl System for Command {
             let started = backend.compose(file, &self.spec.use_existing, timeout).await;
             started.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         }
-        if backend.name() == "process" {
-            let nodes = self.topology.nodes.iter().map(|node| node.name.clone()).collect();
-            let isolation = network::isolation(&self.spec, nodes).await?;
-            let prepared = backend.prepare_network(isolation.as_ref()).await;
-            prepared.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
-        }
+        let nodes = self.topology.nodes.iter().map(|node| node.name.clone()).collect();
+        let isolation = match backend.name() {
+            "process" => network::isolation(&self.spec, nodes).await?,
+            _ => None,
+        };
+        let prepared = backend.prepare_network(isolation.as_ref()).await;
+        prepared.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         let layout_state = layout::lay_out(&self.name, &self.spec, &self.topology, backend, dir).await?;
         self.layout_state = Some(layout_state);
         Ok(())

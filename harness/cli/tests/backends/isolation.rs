@@ -1,0 +1,284 @@
+//! Tests of external nodes on the process backend, in namespaces and behind proxies. Nodes report what they observe.
+
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+
+use firedrill::backend::{
+    self, Direction, Effect, Egress, IsolationSpec, LinkId, LinkRule, NodeSignal, NodeSpec, Traffic, procfs,
+};
+use libtest_mimic::Trial;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+
+use crate::{Bench, agent, roles::ROLE, with_timeout};
+
+/// How the nodes are separated and addressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// Namespaces, with the same fixed port on each node's own address.
+    OwnAddress,
+    /// Namespaces, with reserved loopback ports.
+    Loopback,
+    Proxy,
+}
+
+pub(super) fn trials() -> Vec<Trial> {
+    let no_namespaces = backend::process::namespaces_unavailable().map(str::to_owned);
+    let mut trials = Vec::new();
+    macro_rules! add {
+        ($test:ident: $($mode:ident),*) => {$(
+            let name = format!("isolation::{}::{:?}", stringify!($test), Mode::$mode);
+            let missing = no_namespaces.as_ref().filter(|_| Mode::$mode != Mode::Proxy);
+            trials.push(crate::trial(name, missing, || {
+                crate::run(backend::find("process").unwrap(), |bench| Box::pin($test(bench, Mode::$mode)));
+            }));
+        )*};
+    }
+    add!(sockets_behave_as_without_the_harness: OwnAddress, Loopback, Proxy);
+    add!(faults_hit_daemonised_descendants: Loopback, Proxy);
+    add!(rules_act_on_tcp_and_udp_packets: OwnAddress, Loopback);
+    add!(nodes_have_host_names_and_reach_listed_services: OwnAddress);
+    add!(connect_check_during_a_cut_is_a_bypass: Proxy);
+    trials
+}
+
+/// Two agents. n1 makes the observations.
+struct Pair<'a> {
+    bench: &'a Bench,
+    control: SocketAddr,
+    /// Where n1 reaches n2's peer port.
+    n2: String,
+    /// Where n1 reaches a port of n2 on which nothing listens.
+    closed: String,
+}
+
+async fn prepare(bench: &Bench, mode: Mode, egress: Vec<Egress>) -> [NodeSpec; 2] {
+    let isolation = IsolationSpec {
+        nodes: vec!["n1".to_owned(), "n2".to_owned()],
+        shared_loopback: mode == Mode::Loopback,
+        egress,
+    };
+    let isolation = (mode != Mode::Proxy).then_some(&isolation);
+    bench.backend.prepare_network(isolation).await.unwrap();
+    let mut nodes = [bench.node("n1", "agent").await, bench.node("n2", "agent").await];
+    for node in nodes.iter_mut().filter(|_| mode == Mode::OwnAddress) {
+        let ip = bench.backend.node_ip(&node.name).unwrap();
+        node.listens = vec![(ip, 80).into(), (ip, 7000).into()];
+        node.env.insert(ROLE.to_owned(), format!("agent {ip}:80 {ip}:7000"));
+    }
+    nodes
+}
+
+impl<'a> Pair<'a> {
+    async fn start(bench: &'a Bench, mode: Mode, egress: Vec<Egress>) -> Self {
+        let (backend, [n1, n2]) = (&bench.backend, prepare(bench, mode, egress).await);
+        let mut unused = backend.reserve("n2", &[backend::Plane::Peer]).await.unwrap()[0];
+        unused.set_ip(n2.listens[1].ip());
+        let address = backend.open_shared_proxy("n2", n2.listens[1]).await.unwrap();
+        let closed = backend.open_shared_proxy("n2", unused).await.unwrap();
+        backend.open_link(link(), n2.listens[1]).await.unwrap();
+        for node in [&n1, &n2] {
+            backend.start(node).await.unwrap();
+        }
+        Self {
+            bench,
+            control: backend.expose("n1", n1.listens[0]).await.unwrap(),
+            n2: address.to_string(),
+            closed: closed.to_string(),
+        }
+    }
+
+    async fn observe_at(&self, behaviour: &str, peer: &str) -> String {
+        let (mut stream, mut result) = (TcpStream::connect(self.control).await.unwrap(), String::new());
+        stream
+            .write_all(format!("{behaviour} {peer}\n").as_bytes())
+            .await
+            .unwrap();
+        with_timeout(stream.read_to_string(&mut result)).await.unwrap();
+        result
+    }
+
+    async fn observe(&self, behaviour: &str) -> String {
+        self.observe_at(behaviour, &self.n2).await
+    }
+
+    /// Returns the numbers of the 50 datagrams' echoes.
+    async fn burst(&self) -> Vec<u8> {
+        serde_json::from_str(&self.observe("udp-burst").await).unwrap()
+    }
+
+    /// Sets the rule from n1 to n2.
+    async fn set(&self, change: impl FnOnce(&mut LinkRule)) {
+        let mut rule = LinkRule::default();
+        change(&mut rule);
+        let rules = [(link(), Direction::Forward, rule)];
+        self.bench.backend.set_rules(&rules).await.unwrap();
+    }
+
+    async fn traffic(&self) -> Traffic {
+        self.bench
+            .backend
+            .traffic(&[(link(), Direction::Forward)])
+            .await
+            .unwrap()
+    }
+}
+
+fn link() -> LinkId {
+    LinkId::between("n1", "n2")
+}
+
+/// The differences are those that docs/isolation.md lists.
+async fn sockets_behave_as_without_the_harness(bench: &Bench, mode: Mode) {
+    let pair = Pair::start(bench, mode, Vec::new()).await;
+    let server = agent::serve("127.0.0.1:0").to_string();
+    let mut differences = BTreeMap::new();
+    let mut compare = |name: &str, direct: String, observed: String| {
+        if direct != observed {
+            differences.insert(name.to_owned(), observed);
+        }
+    };
+    let tcp = "connect half-close bulk many server-close server-reset send-and-close client-reset from-child source";
+    for behaviour in tcp.split(' ').chain(["udp", "udp-fragments", "udp-burst"]) {
+        compare(
+            behaviour,
+            agent::observe(behaviour, &server),
+            pair.observe(behaviour).await,
+        );
+    }
+    // Nothing listens on port 1.
+    let refused = |behaviour| agent::observe(behaviour, "127.0.0.1:1");
+    compare(
+        "closed port",
+        refused("source"),
+        pair.observe_at("source", &pair.closed).await,
+    );
+    compare(
+        "closed UDP port",
+        refused("udp"),
+        pair.observe_at("udp", &pair.closed).await,
+    );
+    bench
+        .backend
+        .signal(&["n2".to_owned()], NodeSignal::Kill)
+        .await
+        .unwrap();
+    compare("dead node", refused("connect"), pair.observe("connect").await);
+
+    let expected: &[&str] = match mode {
+        Mode::OwnAddress => &["source"],
+        Mode::Loopback => &["closed UDP port", "udp-fragments"],
+        Mode::Proxy => &["closed port", "udp", "udp-burst", "udp-fragments"],
+    };
+    assert_eq!(Vec::from_iter(differences.keys()), expected, "{differences:?}");
+    assert_eq!(pair.traffic().await.affected.values().find(|it| !it.is_zero()), None);
+}
+
+async fn faults_hit_daemonised_descendants(bench: &Bench, mode: Mode) {
+    let [mut node, _] = prepare(bench, mode, Vec::new()).await;
+    let program = std::mem::replace(&mut node.program, "/bin/sh".into());
+    // The shell exits at once. The server is the child of an orphan in another session.
+    let script = r#"setsid sh -c '"$0"; true' "$0" &"#;
+    node.args = vec!["-c".to_owned(), script.to_owned(), program.display().to_string()];
+    let (backend, n1) = (&bench.backend, ["n1".to_owned()]);
+    // The marker in their environment finds the processes independently of the process tree.
+    let states = || {
+        let marked = procfs::marked(bench.journal.run());
+        String::from_iter(marked.iter().map(|process| procfs::thread_states(process.pid)))
+    };
+    for ending in [NodeSignal::Kill, NodeSignal::Term] {
+        backend.start(&node).await.unwrap();
+        backend.signal(&n1, NodeSignal::Stop).await.unwrap();
+        assert!(
+            states().len() >= 3 && states().chars().all(|it| it == 'T'),
+            "{}",
+            states()
+        );
+        backend.signal(&n1, NodeSignal::Cont).await.unwrap();
+        assert!(!states().contains('T'), "{}", states());
+        assert!(backend.running().contains("n1"));
+        backend.signal(&n1, ending).await.unwrap();
+        assert_eq!(states(), "");
+    }
+}
+
+async fn rules_act_on_tcp_and_udp_packets(bench: &Bench, mode: Mode) {
+    let pair = Pair::start(bench, mode, Vec::new()).await;
+    let packets = async |effect| pair.traffic().await.count(effect).packets;
+    let all = Vec::from_iter(0..50);
+
+    pair.set(|rule| rule.loss_percent = 30).await;
+    let echoes = pair.burst().await.len() as u64;
+    assert!(echoes < 50 && echoes + packets(Effect::Lost).await == 50, "{echoes}");
+
+    pair.set(|rule| rule.duplicate_percent = 100).await;
+    assert_eq!(pair.burst().await, Vec::from_iter(all.iter().flat_map(|it| [*it; 2])));
+
+    pair.set(|rule| (rule.reorder_percent, rule.reorder_delay) = (30, Duration::from_millis(300)))
+        .await;
+    let mut echoes = pair.burst().await;
+    assert!(!echoes.is_sorted() && packets(Effect::Reordered).await > 0);
+    echoes.sort_unstable();
+    assert_eq!(echoes, all);
+
+    let delay = Duration::from_millis(100);
+    pair.set(|rule| rule.delay = delay).await;
+    let began = bench.clock.now();
+    assert_eq!(pair.observe("server-close").await, "bye");
+    assert!(
+        bench.clock.now().since(began) >= 2 * delay,
+        "the handshake is delayed too"
+    );
+
+    pair.set(|rule| rule.bytes_per_s = Some(8_000_000)).await;
+    let began = bench.clock.now();
+    assert_eq!(pair.observe("bulk").await, "intact: true");
+    assert!(bench.clock.now().since(began) >= Duration::from_millis(500));
+
+    pair.set(|rule| rule.reset = true).await;
+    assert_eq!(pair.observe("connect").await, "connected");
+    assert_eq!(pair.observe("server-close").await, "ConnectionReset");
+
+    pair.set(|rule| rule.cut = true).await;
+    assert_eq!(pair.observe("udp").await, "[]");
+    assert_eq!(pair.observe("connect").await, "TimedOut");
+    assert!(packets(Effect::Blocked).await >= 2);
+    let probed = bench.backend.probe_links(&[link()], 1, delay).await.unwrap()[0];
+    assert!(probed.forward.arrived.is_none() && probed.backward.arrived.is_some());
+
+    pair.set(|rule| (rule.cut, rule.reject) = (true, true)).await;
+    assert_eq!(pair.observe("udp").await, "ConnectionRefused");
+    assert_eq!(pair.observe("connect").await, "ConnectionRefused");
+
+    pair.set(|_| {}).await;
+    assert_eq!(pair.burst().await, all);
+}
+
+async fn nodes_have_host_names_and_reach_listed_services(bench: &Bench, mode: Mode) {
+    let [SocketAddr::V4(address), unlisted] = [(); 2].map(|()| agent::serve("127.0.0.1:0")) else {
+        unreachable!()
+    };
+    let host = "localhost".to_owned();
+    let pair = Pair::start(bench, mode, vec![Egress { host, address }]).await;
+    assert_eq!(pair.observe("hostname").await, "n1");
+    let own = bench.backend.node_ip("n1").unwrap().to_string();
+    assert_eq!(pair.observe_at("source", "n2:7000").await, own);
+    assert_eq!(pair.observe_at("bulk", &address.to_string()).await, "intact: true");
+    // The second is an address for documentation, which the gateway rejects.
+    for outside in [&unlisted.to_string(), "192.0.2.1:80"] {
+        assert_eq!(pair.observe_at("connect", outside).await, "ConnectionRefused");
+    }
+}
+
+async fn connect_check_during_a_cut_is_a_bypass(bench: &Bench, mode: Mode) {
+    let pair = Pair::start(bench, mode, Vec::new()).await;
+    pair.set(|rule| rule.cut = true).await;
+    assert_eq!(pair.observe("connect").await, "connected", "a proxy cannot prevent it");
+    with_timeout(async {
+        while pair.traffic().await.bypass.is_none() {
+            bench.clock.sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+}
