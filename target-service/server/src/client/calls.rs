@@ -12,16 +12,19 @@ use firedrill_proto::chat::v1::{
     PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse, RoutesRequest,
     RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse, SignUpRequest,
     SignUpResponse, StatusRequest, StatusResponse, SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse,
-    admin_client::AdminClient, messaging_client::MessagingClient,
+    messaging_client::MessagingClient,
 };
+use prost::{Message, bytes::Bytes};
 use tonic::{
     Request, Response, Status,
+    client::Grpc,
+    codegen::http::uri::PathAndQuery,
     metadata::{Ascii, MetadataValue},
     transport::Channel,
 };
 
 use super::{channels::Channels, error::CallError, subscription::Subscription};
-use crate::grpc::inject;
+use crate::grpc::{RawCodec, inject};
 
 /// Maximum response size in bytes, enough for a page of history.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -33,6 +36,15 @@ pub struct Attempt<T> {
     pub target: Option<Target>,
     /// The response or error.
     pub outcome: Result<T, CallError>,
+}
+
+impl<T> Attempt<T> {
+    fn without_map() -> Self {
+        let outcome = Err(CallError::NotSent(
+            "no shard map yet; refresh the routes first".to_owned(),
+        ));
+        Self { target: None, outcome }
+    }
 }
 
 /// A client of the messaging service. Cheap to clone; clones share connections and routing state.
@@ -137,13 +149,9 @@ impl Client {
     /// # Errors
     /// Returns the last error if no node provides a map.
     pub async fn refresh_routes(&self) -> Result<(), CallError> {
-        let nodes: Vec<u64> = self.channels.nodes().collect();
-        let mut last_error = CallError::NotSent("there are no nodes to ask".to_owned());
-        let start = usize::try_from(self.lane).unwrap_or(0);
-        for offset in 0..nodes.len() {
-            let node = nodes[(start + offset) % nodes.len()];
-            let call = |channel, request| async move { messaging(channel).routes(request).await };
-            match self.call_node(node, RoutesRequest {}, call).await {
+        let mut last_error = no_nodes();
+        for node in self.nodes_from_lane() {
+            match self.routes_of(node).await {
                 Ok(routes) => match self.router.install(&routes) {
                     Ok(()) => {
                         self.follow_successor(&routes.successor).await;
@@ -157,13 +165,25 @@ impl Client {
         Err(last_error)
     }
 
+    /// Returns all nodes, starting at the index given by this client's lane.
+    fn nodes_from_lane(&self) -> Vec<u64> {
+        let mut nodes: Vec<u64> = self.channels.nodes().collect();
+        let start = usize::try_from(self.lane).unwrap_or(0) % nodes.len().max(1);
+        nodes.rotate_left(start);
+        nodes
+    }
+
+    async fn routes_of(&self, node: u64) -> Result<RoutesResponse, CallError> {
+        self.call_node(node, "/chat.v1.Messaging/Routes", RoutesRequest {})
+            .await
+    }
+
     /// Switches to the cluster that replaced this one, by fetching its newer map. If no successor node answers yet,
     /// calls are still routed to them.
     async fn follow_successor(&self, successor: &[NodeAddress]) {
         self.channels.add_nodes(successor);
         for it in successor {
-            let call = |channel, request| async move { messaging(channel).routes(request).await };
-            if let Ok(routes) = self.call_node(it.node, RoutesRequest {}, call).await
+            if let Ok(routes) = self.routes_of(it.node).await
                 && self.router.install(&routes).is_ok()
             {
                 return;
@@ -176,13 +196,9 @@ impl Client {
     /// # Errors
     /// Returns the last error if no node provides a map.
     pub async fn routes(&self) -> Result<RoutesResponse, CallError> {
-        let nodes: Vec<u64> = self.channels.nodes().collect();
-        let mut last_error = CallError::NotSent("there are no nodes to ask".to_owned());
-        let start = usize::try_from(self.lane).unwrap_or(0);
-        for offset in 0..nodes.len() {
-            let node = nodes[(start.wrapping_add(offset)) % nodes.len()];
-            let call = |channel, request| async move { messaging(channel).routes(request).await };
-            match self.call_node(node, RoutesRequest {}, call).await {
+        let mut last_error = no_nodes();
+        for node in self.nodes_from_lane() {
+            match self.routes_of(node).await {
                 Ok(routes) => return Ok(routes),
                 Err(error) => last_error = error,
             }
@@ -196,8 +212,8 @@ impl Client {
             phone: phone.to_owned(),
             epoch,
         };
-        let call = |channel, request| async move { messaging(channel).request_code(request).await };
-        self.call_leader(self.router.shard_of_phone(phone), request, call).await
+        let shard = self.router.shard_of_phone(phone);
+        self.call_leader(shard, "/chat.v1.Messaging/RequestCode", request).await
     }
 
     /// Creates the account for a phone number, or returns the existing one.
@@ -212,8 +228,8 @@ impl Client {
             epoch,
             code: code.to_owned(),
         };
-        let call = |channel, request| async move { messaging(channel).sign_up(request).await };
-        self.call_leader(self.router.shard_of_phone(phone), request, call).await
+        let shard = self.router.shard_of_phone(phone);
+        self.call_leader(shard, "/chat.v1.Messaging/SignUp", request).await
     }
 
     /// Opens a session for a device. `client_nonce` distinguishes a retry from a new login.
@@ -236,8 +252,8 @@ impl Client {
             client_nonce,
             credential,
         };
-        let call = |channel, request| async move { messaging(channel).open_session(request).await };
-        self.call_leader(self.router.shard_of_user(user), request, call).await
+        let shard = self.router.shard_of_user(user);
+        self.call_leader(shard, "/chat.v1.Messaging/OpenSession", request).await
     }
 
     /// Sends a message. Sets the request's `epoch`, and its `timeout_ms` if that is 0.
@@ -250,48 +266,44 @@ impl Client {
             request.timeout_ms = u32::try_from(self.timeout.as_millis()).unwrap_or(u32::MAX);
         }
         let request = |epoch| SendRequest { epoch, ..request };
-        let call = |channel, request| async move { messaging(channel).send(request).await };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Messaging/Send", request).await
     }
 
     /// Advances a device's cursor. Sets the request's `epoch`.
     pub async fn acknowledge(&self, request: AcknowledgeRequest) -> Attempt<AcknowledgeResponse> {
         let shard = self.router.shard_of_user(request.user);
         let request = |epoch| AcknowledgeRequest { epoch, ..request };
-        let call = |channel, request| async move { messaging(channel).acknowledge(request).await };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Messaging/Acknowledge", request).await
     }
 
     /// Queries which devices of an account are online. Sets the request's `epoch`.
     pub async fn presence(&self, request: PresenceRequest) -> Attempt<PresenceResponse> {
         let shard = self.router.shard_of_user(request.user);
         let request = |epoch| PresenceRequest { epoch, ..request };
-        let call = |channel, request| async move { messaging(channel).presence(request).await };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Messaging/Presence", request).await
     }
 
     /// Opens a device's stream. Sets the request's `epoch`. The timeout applies only to opening the stream.
     pub async fn subscribe(&self, request: SubscribeRequest) -> Attempt<Subscription> {
-        let shard = self.router.shard_of_user(request.user);
-        let request = |epoch| SubscribeRequest { epoch, ..request };
-        let call = |channel, request: Request<SubscribeRequest>| async move {
-            // Other gRPC servers would apply `grpc-timeout` to the whole stream.
-            let mut request = request;
-            request.metadata_mut().remove("grpc-timeout");
-            messaging(channel).subscribe(request).await
+        let Some(target) = self.target(self.router.shard_of_user(request.user)) else {
+            return Attempt::without_map();
         };
-        let Attempt { target, outcome } = self.call_leader(shard, request, call).await;
-        let outcome = match (target, outcome) {
-            (Some(target), Ok(events)) => Ok(Subscription {
-                events,
-                target,
-                router: self.router.clone(),
-                silence_max: self.silence_max,
-            }),
-            (None, Ok(_)) => Err(no_map()),
-            (_, Err(error)) => Err(error),
-        };
-        Attempt { target, outcome }
+        let outcome = self.open_stream(target, request).await;
+        self.record(target, outcome)
+    }
+
+    async fn open_stream(&self, target: Target, mut request: SubscribeRequest) -> Result<Subscription, CallError> {
+        request.epoch = target.epoch;
+        let mut client = MessagingClient::new(self.channel(target.node)?).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let mut request = self.with_headers(request);
+        // Other gRPC servers would apply `grpc-timeout` to the whole stream.
+        request.metadata_mut().remove("grpc-timeout");
+        Ok(Subscription {
+            events: with_deadline(self.timeout, client.subscribe(request)).await?,
+            target,
+            router: self.router.clone(),
+            silence_max: self.silence_max,
+        })
     }
 
     /// Returns the status of `node`.
@@ -299,8 +311,7 @@ impl Client {
     /// # Errors
     /// Fails if the attempt fails.
     pub async fn status(&self, node: u64) -> Result<StatusResponse, CallError> {
-        let call = |channel, request| async move { admin(channel).status(request).await };
-        self.call_node(node, StatusRequest {}, call).await
+        self.call_node(node, "/chat.v1.Admin/Status", StatusRequest {}).await
     }
 
     /// Returns the digest of `node`'s applied state of `shard`.
@@ -308,8 +319,8 @@ impl Client {
     /// # Errors
     /// Fails if the attempt fails.
     pub async fn digest(&self, node: u64, shard: u32) -> Result<DigestResponse, CallError> {
-        let call = |channel, request| async move { admin(channel).digest(request).await };
-        self.call_node(node, DigestRequest { shard }, call).await
+        self.call_node(node, "/chat.v1.Admin/Digest", DigestRequest { shard })
+            .await
     }
 
     /// Makes the SMS provider stub of `node` slow, failing or healthy.
@@ -321,8 +332,7 @@ impl Client {
         node: u64,
         request: SetVerificationRequest,
     ) -> Result<SetVerificationResponse, CallError> {
-        let call = |channel, request| async move { admin(channel).set_verification(request).await };
-        self.call_node(node, request, call).await
+        self.call_node(node, "/chat.v1.Admin/SetVerification", request).await
     }
 
     /// Starts ramping the login rate limit of `node`, or resets it to the configured value. Returns the previous and
@@ -331,8 +341,7 @@ impl Client {
     /// # Errors
     /// Fails if the attempt fails.
     pub async fn ramp_logins(&self, node: u64, request: RampLoginsRequest) -> Result<RampLoginsResponse, CallError> {
-        let call = |channel, request| async move { admin(channel).ramp_logins(request).await };
-        self.call_node(node, request, call).await
+        self.call_node(node, "/chat.v1.Admin/RampLogins", request).await
     }
 
     /// Asks `node` to start, finish or abort a backup of its shards.
@@ -340,15 +349,13 @@ impl Client {
     /// # Errors
     /// Fails if the attempt fails.
     pub async fn backup(&self, node: u64, request: BackupRequest) -> Result<BackupResponse, CallError> {
-        let call = |channel, request| async move { admin(channel).backup(request).await };
-        self.call_node(node, request, call).await
+        self.call_node(node, "/chat.v1.Admin/Backup", request).await
     }
 
     /// Asks the leader of `shard` to transfer leadership to node `to`, or to the most up-to-date follower if `to` is 0.
     pub async fn transfer_leader(&self, shard: u32, to: u64) -> Attempt<TransferLeaderResponse> {
-        let call = |channel, request| async move { admin(channel).transfer_leader(request).await };
         let request = |_| TransferLeaderRequest { shard, to };
-        let attempt = self.call_leader(shard, request, call).await;
+        let attempt = self.call_leader(shard, "/chat.v1.Admin/TransferLeader", request).await;
         if let (Some(target), Ok(answer)) = (attempt.target, &attempt.outcome) {
             self.router.record_transfer(target, answer.to);
         }
@@ -357,59 +364,72 @@ impl Client {
 
     /// Ends `sessions` on `shard` through its log.
     pub async fn fence(&self, shard: u32, sessions: &[u64]) -> Attempt<FenceResponse> {
-        let call = |channel, request| async move { admin(channel).fence(request).await };
         let request = |epoch| FenceRequest {
             shard,
             sessions: sessions.to_vec(),
             epoch,
         };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Admin/Fence", request).await
     }
 
     /// Makes one attempt at the presumed leader of `shard` and updates the router with the outcome.
-    pub(super) async fn call_leader<Q, T, F>(
+    pub(super) async fn call_leader<Q: Message, T: Message + Default>(
         &self,
         shard: u32,
+        path: &'static str,
         request: impl FnOnce(u64) -> Q,
-        call: impl FnOnce(Channel, Request<Q>) -> F,
-    ) -> Attempt<T>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let via_gateway = |target: Target| Target {
-            node: self.gateway.unwrap_or(target.node),
-            ..target
+    ) -> Attempt<T> {
+        let Some(target) = self.target(shard) else {
+            return Attempt::without_map();
         };
-        let Some(target) = self.router.target(shard).map(via_gateway) else {
-            return Attempt {
-                target: None,
-                outcome: Err(no_map()),
-            };
-        };
-        let outcome = self.call_node(target.node, request(target.epoch), call).await;
+        let outcome = self.call_node(target.node, path, request(target.epoch)).await;
+        self.record(target, outcome)
+    }
+
+    fn target(&self, shard: u32) -> Option<Target> {
+        let mut target = self.router.target(shard)?;
+        target.node = self.gateway.unwrap_or(target.node);
+        Some(target)
+    }
+
+    fn record<T>(&self, target: Target, outcome: Result<T, CallError>) -> Attempt<T> {
         match &outcome {
             Ok(_) => self.router.record_success(target),
             Err(error) => self.router.failed(target, error.refusal()),
         }
-        Attempt {
-            target: Some(target),
-            outcome,
-        }
+        let target = Some(target);
+        Attempt { target, outcome }
     }
 
-    /// Makes one attempt at `node`.
-    pub(super) async fn call_node<Q, T, F>(
+    /// Makes one attempt of the RPC `path` at `node`.
+    pub(super) async fn call_node<T: Message + Default>(
         &self,
         node: u64,
-        request: Q,
-        call: impl FnOnce(Channel, Request<Q>) -> F,
-    ) -> Result<T, CallError>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let Some(channel) = self.channels.get(node, self.lane) else {
-            return Err(CallError::NotSent(format!("node {node} has no address")));
+        path: &'static str,
+        request: impl Message,
+    ) -> Result<T, CallError> {
+        let response = self.call_encoded(node, path, request.encode_to_vec().into()).await?;
+        T::decode(response).map_err(|error| CallError::from_status(&Status::internal(error.to_string())))
+    }
+
+    /// The part of a call that does not depend on the message types, so that it is compiled only once.
+    async fn call_encoded(&self, node: u64, path: &'static str, request: Bytes) -> Result<Bytes, CallError> {
+        let mut grpc = Grpc::new(self.channel(node)?).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let request = self.with_headers(request);
+        let call = async move {
+            let not_ready = |error| Status::unknown(format!("Service was not ready: {error}"));
+            grpc.ready().await.map_err(not_ready)?;
+            grpc.unary(request, PathAndQuery::from_static(path), RawCodec).await
         };
+        with_deadline(self.timeout, call).await
+    }
+
+    fn channel(&self, node: u64) -> Result<Channel, CallError> {
+        let channel = self.channels.get(node, self.lane);
+        channel.ok_or_else(|| CallError::NotSent(format!("node {node} has no address")))
+    }
+
+    fn with_headers<Q>(&self, request: Q) -> Request<Q> {
         let mut request = Request::new(request);
         request.set_timeout(self.timeout);
         if let Ok(protocols) = self.protocols.to_string().parse() {
@@ -419,22 +439,22 @@ impl Client {
             Some(traceparent) => drop(request.metadata_mut().insert("traceparent", traceparent.clone())),
             None => inject(request.metadata_mut()),
         }
-        match tokio::time::timeout(self.timeout, call(channel, request)).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(CallError::from_status(&status)),
-            Err(_) => Err(CallError::deadline(self.timeout)),
-        }
+        request
     }
 }
 
-pub(super) fn messaging(channel: Channel) -> MessagingClient<Channel> {
-    MessagingClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+/// Waits up to `timeout` for a call's response.
+pub(super) async fn with_deadline<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, CallError> {
+    match tokio::time::timeout(timeout, call).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) => Err(CallError::from_status(&status)),
+        Err(_) => Err(CallError::deadline(timeout)),
+    }
 }
 
-pub(super) fn admin(channel: Channel) -> AdminClient<Channel> {
-    AdminClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
-}
-
-fn no_map() -> CallError {
-    CallError::NotSent("no shard map yet; refresh the routes first".to_owned())
+fn no_nodes() -> CallError {
+    CallError::NotSent("there are no nodes to ask".to_owned())
 }

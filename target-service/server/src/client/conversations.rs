@@ -7,10 +7,7 @@ use firedrill_proto::chat::v1::{
     ImportContactsResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse,
 };
 
-use super::{
-    Client,
-    calls::{Attempt, admin, messaging},
-};
+use super::{Client, calls::Attempt};
 
 impl Client {
     /// Creates a group or changes its membership. Sets the request's `epoch`.
@@ -21,25 +18,22 @@ impl Client {
             _ => request.group,
         };
         let request = |epoch| ChangeGroupRequest { epoch, ..request };
-        let call = |channel, request| async move { messaging(channel).change_group(request).await };
-        self.call_leader(self.router().shard_of_conversation(group), request, call)
-            .await
+        let shard = self.router().shard_of_conversation(group);
+        self.call_leader(shard, "/chat.v1.Messaging/ChangeGroup", request).await
     }
 
     /// Reads a whole conversation and its members through the admin API. Sets the request's `epoch`.
     pub async fn audit(&self, request: AuditRequest) -> Attempt<AuditResponse> {
         let shard = self.router().shard_of_conversation(request.conversation);
         let request = |epoch| AuditRequest { epoch, ..request };
-        let call = |channel, request| async move { admin(channel).audit(request).await };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Admin/Audit", request).await
     }
 
     /// Lists the user's conversations; the response is marked if it may be stale. Sets the request's `epoch`.
     pub async fn open(&self, request: OpenRequest) -> Attempt<OpenResponse> {
         let shard = self.router().shard_of_user(request.caller.unwrap_or_default().user);
         let request = |epoch| OpenRequest { epoch, ..request };
-        let call = |channel, request| async move { messaging(channel).open(request).await };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Messaging/Open", request).await
     }
 
     /// Linearizably reads the user's conversations and the position from which to resume the stream. Sets the request's
@@ -47,8 +41,7 @@ impl Client {
     pub async fn sync(&self, request: OpenRequest) -> Attempt<OpenResponse> {
         let shard = self.router().shard_of_user(request.caller.unwrap_or_default().user);
         let request = |epoch| OpenRequest { epoch, ..request };
-        let call = |channel, request| async move { messaging(channel).sync(request).await };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Messaging/Sync", request).await
     }
 
     /// Sends a receipt, which advances the user's delivered and read marks in a conversation. Sets the request's
@@ -56,39 +49,35 @@ impl Client {
     pub async fn acquit(&self, request: AcquitRequest) -> Attempt<AcquitResponse> {
         let shard = self.router().shard_of_user(request.caller.unwrap_or_default().user);
         let request = |epoch| AcquitRequest { epoch, ..request };
-        let call = |channel, request| async move { messaging(channel).acquit(request).await };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Messaging/Acquit", request).await
     }
 
     /// Adds phone numbers to the user's address book. Sets the request's `epoch`.
     pub async fn import_contacts(&self, request: ImportContactsRequest) -> Attempt<ImportContactsResponse> {
         let shard = self.router().shard_of_user(request.caller.unwrap_or_default().user);
         let request = |epoch| ImportContactsRequest { epoch, ..request };
-        let call = |channel, request| async move { messaging(channel).import_contacts(request).await };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Messaging/ImportContacts", request)
+            .await
     }
 
     /// Lists the user's contacts. Sets the request's `epoch`.
     pub async fn contacts(&self, request: ContactsRequest) -> Attempt<ContactsResponse> {
         let shard = self.router().shard_of_user(request.caller.unwrap_or_default().user);
         let request = |epoch| ContactsRequest { epoch, ..request };
-        let call = |channel, request| async move { messaging(channel).contacts(request).await };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Messaging/Contacts", request).await
     }
 
     /// Lists a group's members. Sets the request's `epoch`.
     pub async fn members(&self, request: MembersRequest) -> Attempt<MembersResponse> {
         let shard = self.router().shard_of_conversation(request.group);
         let request = |epoch| MembersRequest { epoch, ..request };
-        let call = |channel, request| async move { messaging(channel).members(request).await };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Messaging/Members", request).await
     }
 
     /// Reads a page of a conversation as one of its members. Sets the request's `epoch`.
     pub async fn history(&self, request: HistoryRequest) -> Attempt<HistoryResponse> {
         let shard = self.router().shard_of_conversation(request.conversation);
         let request = |epoch| HistoryRequest { epoch, ..request };
-        let call = |channel, request| async move { messaging(channel).history(request).await };
-        self.call_leader(shard, request, call).await
+        self.call_leader(shard, "/chat.v1.Messaging/History", request).await
     }
 }

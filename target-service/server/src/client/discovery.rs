@@ -1,17 +1,17 @@
 //! Client of the discovery service. Each call is a single attempt.
 
-use std::{future::Future, time::Duration};
+use std::time::Duration;
 
 use firedrill_proto::chat::v1::{
     DirectoryStatusRequest, DirectoryStatusResponse, DistortRequest, GatewayDoor, PublishRequest, ResolveRequest,
     ResolveResponse, WithdrawRequest, discovery_client::DiscoveryClient,
 };
 use tonic::{
-    Request, Response, Status,
+    Request,
     transport::{Channel, Endpoint},
 };
 
-use super::error::CallError;
+use super::{calls::with_deadline, error::CallError};
 use crate::{
     discovery::{Answer, GatewayEndpoint, Publication},
     grpc::Connector,
@@ -59,23 +59,13 @@ impl DiscoveryServiceClient {
         DiscoveryClient::new(self.channel.clone())
     }
 
-    async fn with_deadline<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, CallError> {
-        match tokio::time::timeout(self.timeout, call).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(CallError::from_status(&status)),
-            Err(_) => Err(CallError::deadline(self.timeout)),
-        }
-    }
-
     /// Returns the gateway endpoints that are currently listed.
     ///
     /// # Errors
     /// Fails if the attempt fails.
     pub async fn resolve(&self) -> Result<Answer, CallError> {
         let service = self.service.clone();
-        let answer = self
-            .with_deadline(self.client().resolve(ResolveRequest { service }))
-            .await?;
+        let answer = with_deadline(self.timeout, self.client().resolve(ResolveRequest { service })).await?;
         Ok(answer_from_wire(answer))
     }
 
@@ -95,7 +85,9 @@ impl DiscoveryServiceClient {
             healthy: publication.healthy,
             service: self.service.clone(),
         };
-        self.with_deadline(self.client().publish(request)).await.map(drop)
+        with_deadline(self.timeout, self.client().publish(request))
+            .await
+            .map(drop)
     }
 
     /// Deregisters a gateway.
@@ -108,7 +100,9 @@ impl DiscoveryServiceClient {
             generation,
             service: self.service.clone(),
         };
-        self.with_deadline(self.client().withdraw(request)).await.map(drop)
+        with_deadline(self.timeout, self.client().withdraw(request))
+            .await
+            .map(drop)
     }
 
     /// Makes the discovery service return wrong answers for a limited time.
@@ -118,7 +112,9 @@ impl DiscoveryServiceClient {
     pub async fn distort(&self, request: DistortRequest) -> Result<(), CallError> {
         let service = self.service.clone();
         let request = DistortRequest { service, ..request };
-        self.with_deadline(self.client().distort(request)).await.map(drop)
+        with_deadline(self.timeout, self.client().distort(request))
+            .await
+            .map(drop)
     }
 
     /// Returns the discovery service's state and counters.
@@ -128,7 +124,7 @@ impl DiscoveryServiceClient {
     pub async fn status(&self) -> Result<DirectoryStatusResponse, CallError> {
         let service = self.service.clone();
         let request = Request::new(DirectoryStatusRequest { service });
-        self.with_deadline(self.client().directory_status(request)).await
+        with_deadline(self.timeout, self.client().directory_status(request)).await
     }
 }
 

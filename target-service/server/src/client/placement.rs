@@ -5,10 +5,7 @@ use firedrill_proto::chat::v1::{
     StartOperationResponse,
 };
 
-use super::{
-    calls::{Client, admin},
-    error::CallError,
-};
+use super::{calls::Client, error::CallError};
 
 impl Client {
     /// Asks `node`, which should lead the placement group, to start moving one replica. A refusal names the leader if
@@ -17,8 +14,7 @@ impl Client {
     /// # Errors
     /// Fails if the attempt fails.
     pub async fn move_replica(&self, node: u64, request: MoveReplicaRequest) -> Result<MoveReplicaResponse, CallError> {
-        let call = |channel, request| async move { admin(channel).move_replica(request).await };
-        self.call_node(node, request, call).await
+        self.call_node(node, "/chat.v1.Admin/MoveReplica", request).await
     }
 
     /// Asks `node`, which should lead the placement group, to start or dry-run an operation. A refusal names the leader
@@ -31,8 +27,7 @@ impl Client {
         node: u64,
         request: StartOperationRequest,
     ) -> Result<StartOperationResponse, CallError> {
-        let call = |channel, request| async move { admin(channel).start_operation(request).await };
-        self.call_node(node, request, call).await
+        self.call_node(node, "/chat.v1.Admin/StartOperation", request).await
     }
 
     /// Asks `node`, which should lead the placement group, to abort an operation.
@@ -40,7 +35,11 @@ impl Client {
     /// # Errors
     /// Fails if the attempt fails.
     pub async fn abort_operation(&self, node: u64, operation: u64) -> Result<AbortOperationResponse, CallError> {
-        let call = |channel, request| async move { admin(channel).abort_operation(request).await };
-        self.call_node(node, AbortOperationRequest { operation }, call).await
+        self.call_node(
+            node,
+            "/chat.v1.Admin/AbortOperation",
+            AbortOperationRequest { operation },
+        )
+        .await
     }
 }

@@ -1,6 +1,6 @@
 //! gRPC server of the discovery service.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, convert::identity, sync::Mutex, time::Duration};
 
 use chat_state::env::Clock;
 use firedrill_proto::chat::v1::{
@@ -9,16 +9,13 @@ use firedrill_proto::chat::v1::{
     discovery_server::{Discovery, DiscoveryServer, SERVICE_NAME},
 };
 use tokio::{net::TcpListener, sync::watch};
-use tonic::{
-    Request, Response, Status,
-    transport::{Server, server::TcpIncoming},
-};
+use tonic::{Request, Response, Status, service::Routes, transport::Server};
 use tonic_health::ServingStatus;
 
 use super::{DiscoveryConfig, lock, signalled};
 use crate::{
     discovery::{DiscoveryTable, Distortion, GatewayEndpoint, Publication, PublishError, QueryQueue},
-    grpc::ServeError,
+    grpc::{ServeError, listen},
 };
 
 /// Maximum duration of a distortion, which bounds how long a fault can outlive its injector.
@@ -47,14 +44,13 @@ pub async fn serve_discovery(
         queue: Mutex::new(QueryQueue::new(config.answers_per_second, wait_max)),
         clock,
     };
-    Server::builder()
+    let server = Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
         .http2_keepalive_interval(Some(Duration::from_secs(2)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(4)))
-        .add_service(DiscoveryServer::new(handler).max_decoding_message_size(REQUEST_BYTES_MAX))
-        .add_service(health)
-        .serve_with_incoming_shutdown(TcpIncoming::from(listener).with_nodelay(Some(true)), signalled(stop))
-        .await?;
+        .http2_keepalive_timeout(Some(Duration::from_secs(4)));
+    let routes =
+        Routes::new(DiscoveryServer::new(handler).max_decoding_message_size(REQUEST_BYTES_MAX)).add_service(health);
+    listen(server, routes, identity, listener, Box::pin(signalled(stop))).await?;
     Ok(())
 }
 

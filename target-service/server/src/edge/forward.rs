@@ -128,18 +128,7 @@ impl Forwarder {
             if remaining.is_zero() {
                 break;
             }
-            // Forward the caller's protocol versions, which may be older than the gateway's.
-            let store = self
-                .store
-                .on_lane(lane)
-                .with_timeout(remaining)
-                .with_protocols(call.speaks);
-            if store.router().needs_map()
-                && let Err(error) = store.refresh_routes().await
-            {
-                last_error = error;
-                break;
-            }
+            let store = self.routed_store(lane, remaining, call).await.map_err(refusal)?;
             match attempt(store).await.outcome {
                 Ok(answer) => return Ok(answer),
                 Err(error) => {
@@ -152,6 +141,17 @@ impl Forwarder {
             }
         }
         Err(refusal(last_error))
+    }
+
+    /// Returns the client for one attempt, with a shard map.
+    async fn routed_store(&self, lane: u64, timeout: Duration, call: Call) -> Result<Client, CallError> {
+        let store = self.store.on_lane(lane).with_timeout(timeout);
+        // Forward the caller's protocol versions, which may be older than the gateway's.
+        let store = store.with_protocols(call.speaks);
+        if store.router().needs_map() {
+            store.refresh_routes().await?;
+        }
+        Ok(store)
     }
 
     /// Reserves a session slot, which is released on drop.
@@ -263,14 +263,8 @@ impl ClientApi for Forwarder {
     async fn subscribe(&self, request: SubscribeRequest, call: Call) -> Answer<Subscription> {
         self.registry.check_up_to_date()?;
         let place = self.place()?;
-        let request = &request;
-        let upstream = self
-            .forward(
-                request.user,
-                call,
-                |store| async move { store.subscribe(*request).await },
-            )
-            .await?;
+        let attempt = |store: Client| async move { store.subscribe(request).await };
+        let upstream = self.forward(request.user, call, attempt).await?;
         let session = self.registry.open(request.session).await?;
         let (to, events) = mpsc::channel(EVENTS_MAX);
         let (registry, closing) = (self.registry.clone(), self.closing.clone());
@@ -282,52 +276,29 @@ impl ClientApi for Forwarder {
     }
 
     async fn acknowledge(&self, request: AcknowledgeRequest, call: Call) -> Answer<AcknowledgeResponse> {
-        let request = &request;
-        self.forward(
-            request.user,
-            call,
-            |store| async move { store.acknowledge(*request).await },
-        )
-        .await
+        let attempt = |store: Client| async move { store.acknowledge(request).await };
+        self.forward(request.user, call, attempt).await
     }
 
     async fn presence(&self, request: PresenceRequest, call: Call) -> Answer<PresenceResponse> {
         self.registry.check_up_to_date()?;
-        let request = &request;
-        self.forward(
-            request.user,
-            call,
-            |store| async move { store.presence(*request).await },
-        )
-        .await
+        let attempt = |store: Client| async move { store.presence(request).await };
+        self.forward(request.user, call, attempt).await
     }
 
     async fn open(&self, request: OpenRequest, call: Call) -> Answer<OpenResponse> {
-        let request = &request;
-        self.forward(
-            user(request.caller),
-            call,
-            |store| async move { store.open(*request).await },
-        )
-        .await
+        let attempt = |store: Client| async move { store.open(request).await };
+        self.forward(user(request.caller), call, attempt).await
     }
 
     async fn sync(&self, request: OpenRequest, call: Call) -> Answer<OpenResponse> {
-        let request = &request;
-        self.forward(
-            user(request.caller),
-            call,
-            |store| async move { store.sync(*request).await },
-        )
-        .await
+        let attempt = |store: Client| async move { store.sync(request).await };
+        self.forward(user(request.caller), call, attempt).await
     }
 
     async fn acquit(&self, request: AcquitRequest, call: Call) -> Answer<AcquitResponse> {
-        let request = &request;
-        self.forward(user(request.caller), call, |store| async move {
-            store.acquit(*request).await
-        })
-        .await
+        let attempt = |store: Client| async move { store.acquit(request).await };
+        self.forward(user(request.caller), call, attempt).await
     }
 
     async fn import_contacts(&self, request: ImportContactsRequest, call: Call) -> Answer<ImportContactsResponse> {
@@ -355,19 +326,13 @@ impl ClientApi for Forwarder {
     }
 
     async fn members(&self, request: MembersRequest, call: Call) -> Answer<MembersResponse> {
-        let request = &request;
-        self.forward(user(request.caller), call, |store| async move {
-            store.members(*request).await
-        })
-        .await
+        let attempt = |store: Client| async move { store.members(request).await };
+        self.forward(user(request.caller), call, attempt).await
     }
 
     async fn history(&self, request: HistoryRequest, call: Call) -> Answer<HistoryResponse> {
-        let request = &request;
-        self.forward(user(request.caller), call, |store| async move {
-            store.history(*request).await
-        })
-        .await
+        let attempt = |store: Client| async move { store.history(request).await };
+        self.forward(user(request.caller), call, attempt).await
     }
 
     async fn routes(&self, _: RoutesRequest, call: Call) -> Answer<RoutesResponse> {

@@ -2,6 +2,7 @@
 //! discovery service.
 
 use std::{
+    convert::identity,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -16,10 +17,7 @@ use firedrill_proto::chat::v1::{
     registry_server::{Registry as RegistryService, RegistryServer},
 };
 use tokio::{net::TcpListener, sync::watch};
-use tonic::{
-    Request, Response, Status,
-    transport::{Server, server::TcpIncoming},
-};
+use tonic::{Request, Response, Status, service::Routes, transport::Server};
 
 use super::{
     GatewayConfig, VERSION,
@@ -32,7 +30,7 @@ use super::{
 use crate::{
     client::{ChannelOptions, Channels, Client, DiscoveryServiceClient},
     discovery::{Publication, Publisher, Readmission},
-    grpc::{ClientPlaneOptions, ServeError, serve_clients},
+    grpc::{ClientPlaneOptions, ServeError, listen, serve_clients},
 };
 
 /// Timeout of a call to the discovery service.
@@ -138,14 +136,14 @@ async fn serve_peer_plane(
     options: ClientPlaneOptions,
     closing: watch::Receiver<bool>,
 ) -> Result<(), ServeError> {
-    Server::builder()
+    let server = Server::builder()
         .max_concurrent_streams(PEER_STREAMS_MAX)
         .http2_keepalive_interval(Some(options.keepalive_interval))
-        .http2_keepalive_timeout(Some(options.keepalive_timeout))
-        .add_service(RegistryServer::from_arc(peer_services.clone()).max_decoding_message_size(BATCH_BYTES_MAX))
-        .add_service(GatewayServer::from_arc(peer_services))
-        .serve_with_incoming_shutdown(TcpIncoming::from(listener).with_nodelay(Some(true)), signalled(closing))
-        .await?;
+        .http2_keepalive_timeout(Some(options.keepalive_timeout));
+    let routes =
+        Routes::new(RegistryServer::from_arc(peer_services.clone()).max_decoding_message_size(BATCH_BYTES_MAX))
+            .add_service(GatewayServer::from_arc(peer_services));
+    listen(server, routes, identity, listener, Box::pin(signalled(closing))).await?;
     Ok(())
 }
 

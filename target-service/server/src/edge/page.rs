@@ -1,6 +1,7 @@
 //! gRPC server of the status page. Requests are answered from memory and never trigger a probe.
 
 use std::{
+    convert::identity,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -11,15 +12,12 @@ use firedrill_proto::chat::v1::{
     status_page_server::{SERVICE_NAME, StatusPage, StatusPageServer},
 };
 use tokio::{net::TcpListener, sync::watch};
-use tonic::{
-    Request, Response, Status,
-    transport::{Server, server::TcpIncoming},
-};
+use tonic::{Request, Response, Status, service::Routes, transport::Server};
 use tonic_health::ServingStatus;
 
 use super::{PageConfig, baseline::Baseline, lock, monitor::Monitor, signalled};
 use crate::{
-    grpc::ServeError,
+    grpc::{ServeError, listen},
     statuspage::{ServiceStatus, StatusBoard},
 };
 
@@ -42,13 +40,11 @@ pub async fn serve_page(
     board.restore_baseline(baseline.read());
     let board = Arc::new(Mutex::new(board));
     let monitor_task = tokio::spawn(Monitor::new(config, board.clone(), baseline, &clock).run());
-    let served = Server::builder()
+    let server = Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(2)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(4)))
-        .add_service(StatusPageServer::new(StatusPageService { board, clock }))
-        .add_service(health)
-        .serve_with_incoming_shutdown(TcpIncoming::from(listener).with_nodelay(Some(true)), signalled(stop))
-        .await;
+        .http2_keepalive_timeout(Some(Duration::from_secs(4)));
+    let routes = Routes::new(StatusPageServer::new(StatusPageService { board, clock })).add_service(health);
+    let served = listen(server, routes, identity, listener, Box::pin(signalled(stop))).await;
     monitor_task.abort();
     served?;
     Ok(())

@@ -2,7 +2,6 @@
 //! statuses.
 
 use std::{
-    future::Future,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -18,15 +17,20 @@ use firedrill_proto::chat::v1::{
     SendRequest, SendResponse, SignUpRequest, SignUpResponse, SubscribeEvent, SubscribeRequest,
     messaging_server::Messaging,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 use tracing::{Instrument as _, Span, info_span};
 
-use super::{status::to_status, trace};
+use super::{listen::BoxFuture, status::to_status, trace};
 
 /// Retry delay at the concurrency limit. Most in-flight calls finish within milliseconds.
 const RETRY_FULL: Duration = Duration::from_millis(100);
+
+pub(super) type Reply<T> = Result<Response<T>, Status>;
+
+/// A method of [`ClientApi`].
+type Method<'a, Q, T> = fn(&'a (dyn ClientApi + 'static), Q, Call) -> BoxFuture<'a, Answer<T>>;
 
 /// Passes calls to a [`ClientApi`] and limits how many are in flight over all connections.
 #[derive(Clone)]
@@ -46,35 +50,30 @@ impl ClientFrontend {
     }
 
     /// Runs one call in `span`, or refuses it at the concurrency limit.
-    pub(crate) async fn call<Q, T, F>(
-        &self,
+    pub(crate) async fn call<'a, Q, T>(
+        &'a self,
         span: Span,
         request: Request<Q>,
-        run: impl FnOnce(Arc<dyn ClientApi>, Q, Call) -> F,
-    ) -> Result<Response<T>, Status>
-    where
-        F: Future<Output = Answer<T>>,
-    {
-        trace::adopt(&span, request.metadata());
-        let call = Call {
-            timeout: deadline(request.metadata())?,
-            speaks: caller_protocols(request.metadata())?,
-        };
-        // Negotiate here, because a gateway has no node loop that would check the version.
-        let agreed = call
-            .speaks
-            .negotiate(self.api.speaks())
-            .map_err(|refusal| to_status(&refusal))?;
-        let Ok(_permit) = self.calls.try_acquire() else {
-            let full = format!("{} calls are in flight at this node", self.calls_max);
-            return Err(to_status(
-                &Refusal::new(Reason::Overloaded, full).with_retry_after(RETRY_FULL),
-            ));
-        };
-        let answer = run(self.api.clone(), request.into_inner(), call).instrument(span).await;
+        method: Method<'a, Q, T>,
+    ) -> Reply<T> {
+        let (call, agreed, _permit) = self.admit(&span, request.metadata())?;
+        let answer = method(&*self.api, request.into_inner(), call).instrument(span).await;
         let mut response = answer.map(Response::new).map_err(|refusal| to_status(&refusal))?;
         response.metadata_mut().insert(PROTOCOL_HEADER, agreed.into());
         Ok(response)
+    }
+
+    /// Reads a call's headers and takes a slot. Also returns the agreed protocol version.
+    fn admit(&self, span: &Span, metadata: &MetadataMap) -> Result<(Call, u32, SemaphorePermit<'_>), Status> {
+        trace::adopt(span, metadata);
+        let (timeout, speaks) = (deadline(metadata)?, caller_protocols(metadata)?);
+        // Negotiate here, because a gateway has no node loop that would check the version.
+        let agreed = speaks.negotiate(self.api.speaks()).map_err(|it| to_status(&it))?;
+        let permit = self.calls.try_acquire().map_err(|_| {
+            let full = format!("{} calls are in flight at this node", self.calls_max);
+            to_status(&Refusal::new(Reason::Overloaded, full).with_retry_after(RETRY_FULL))
+        })?;
+        Ok((Call { timeout, speaks }, agreed, permit))
     }
 }
 
@@ -136,152 +135,87 @@ impl Stream for Events {
 impl Messaging for ClientFrontend {
     type SubscribeStream = Events;
 
-    async fn request_code(
-        &self,
-        request: Request<RequestCodeRequest>,
-    ) -> Result<Response<RequestCodeResponse>, Status> {
+    async fn request_code(&self, request: Request<RequestCodeRequest>) -> Reply<RequestCodeResponse> {
         let span = info_span!("chat.request_code", otel.kind = "server");
-        self.call(span, request, |api, request, call| async move {
-            api.request_code(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::request_code).await
     }
 
-    async fn presence(&self, request: Request<PresenceRequest>) -> Result<Response<PresenceResponse>, Status> {
+    async fn presence(&self, request: Request<PresenceRequest>) -> Reply<PresenceResponse> {
         let span = info_span!("chat.presence", otel.kind = "server");
-        self.call(span, request, |api, request, call| async move {
-            api.presence(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::presence).await
     }
 
-    async fn sign_up(&self, request: Request<SignUpRequest>) -> Result<Response<SignUpResponse>, Status> {
+    async fn sign_up(&self, request: Request<SignUpRequest>) -> Reply<SignUpResponse> {
         let span = info_span!("chat.sign_up", otel.kind = "server");
-        self.call(span, request, |api, request, call| async move {
-            api.sign_up(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::sign_up).await
     }
 
-    async fn open_session(
-        &self,
-        request: Request<OpenSessionRequest>,
-    ) -> Result<Response<OpenSessionResponse>, Status> {
-        let span = info_span!(
-            "chat.open_session",
-            otel.kind = "server",
-            device = request.get_ref().device
-        );
-        self.call(span, request, |api, request, call| async move {
-            api.open_session(request, call).await
-        })
-        .await
+    async fn open_session(&self, request: Request<OpenSessionRequest>) -> Reply<OpenSessionResponse> {
+        let device = request.get_ref().device;
+        let span = info_span!("chat.open_session", otel.kind = "server", device);
+        self.call(span, request, ClientApi::open_session).await
     }
 
-    async fn send(&self, request: Request<SendRequest>) -> Result<Response<SendResponse>, Status> {
+    async fn send(&self, request: Request<SendRequest>) -> Reply<SendResponse> {
         let span = info_span!("chat.send", otel.kind = "server", bytes = request.get_ref().body.len());
-        self.call(span, request, |api, request, call| async move {
-            api.send(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::send).await
     }
 
-    async fn subscribe(&self, request: Request<SubscribeRequest>) -> Result<Response<Events>, Status> {
+    async fn subscribe(&self, request: Request<SubscribeRequest>) -> Reply<Events> {
         let span = info_span!("chat.subscribe", otel.kind = "server", after = request.get_ref().after);
-        let started = self.call(span, request, |api, request, call| async move {
-            api.subscribe(request, call).await
-        });
+        let started = self.call(span, request, ClientApi::subscribe);
         Ok(started.await?.map(Events))
     }
 
-    async fn acknowledge(&self, request: Request<AcknowledgeRequest>) -> Result<Response<AcknowledgeResponse>, Status> {
-        let span = info_span!(
-            "chat.acknowledge",
-            otel.kind = "server",
-            sequence = request.get_ref().sequence
-        );
-        self.call(span, request, |api, request, call| async move {
-            api.acknowledge(request, call).await
-        })
-        .await
+    async fn acknowledge(&self, request: Request<AcknowledgeRequest>) -> Reply<AcknowledgeResponse> {
+        let sequence = request.get_ref().sequence;
+        let span = info_span!("chat.acknowledge", otel.kind = "server", sequence);
+        self.call(span, request, ClientApi::acknowledge).await
     }
 
-    async fn open(&self, request: Request<OpenRequest>) -> Result<Response<OpenResponse>, Status> {
+    async fn open(&self, request: Request<OpenRequest>) -> Reply<OpenResponse> {
         let span = info_span!("chat.open", otel.kind = "server");
-        self.call(span, request, |api, request, call| async move {
-            api.open(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::open).await
     }
 
-    async fn sync(&self, request: Request<OpenRequest>) -> Result<Response<OpenResponse>, Status> {
+    async fn sync(&self, request: Request<OpenRequest>) -> Reply<OpenResponse> {
         let span = info_span!("chat.sync", otel.kind = "server");
-        self.call(span, request, |api, request, call| async move {
-            api.sync(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::sync).await
     }
 
-    async fn acquit(&self, request: Request<AcquitRequest>) -> Result<Response<AcquitResponse>, Status> {
+    async fn acquit(&self, request: Request<AcquitRequest>) -> Reply<AcquitResponse> {
         let span = info_span!("chat.acquit", otel.kind = "server");
-        self.call(span, request, |api, request, call| async move {
-            api.acquit(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::acquit).await
     }
 
-    async fn import_contacts(
-        &self,
-        request: Request<ImportContactsRequest>,
-    ) -> Result<Response<ImportContactsResponse>, Status> {
+    async fn import_contacts(&self, request: Request<ImportContactsRequest>) -> Reply<ImportContactsResponse> {
         let span = info_span!("chat.import_contacts", otel.kind = "server");
-        self.call(span, request, |api, request, call| async move {
-            api.import_contacts(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::import_contacts).await
     }
 
-    async fn contacts(&self, request: Request<ContactsRequest>) -> Result<Response<ContactsResponse>, Status> {
+    async fn contacts(&self, request: Request<ContactsRequest>) -> Reply<ContactsResponse> {
         let span = info_span!("chat.contacts", otel.kind = "server");
-        self.call(span, request, |api, request, call| async move {
-            api.contacts(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::contacts).await
     }
 
-    async fn change_group(
-        &self,
-        request: Request<ChangeGroupRequest>,
-    ) -> Result<Response<ChangeGroupResponse>, Status> {
+    async fn change_group(&self, request: Request<ChangeGroupRequest>) -> Reply<ChangeGroupResponse> {
         let span = info_span!("chat.change_group", otel.kind = "server");
-        self.call(span, request, |api, request, call| async move {
-            api.change_group(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::change_group).await
     }
 
-    async fn members(&self, request: Request<MembersRequest>) -> Result<Response<MembersResponse>, Status> {
+    async fn members(&self, request: Request<MembersRequest>) -> Reply<MembersResponse> {
         let span = info_span!("chat.members", otel.kind = "server");
-        self.call(span, request, |api, request, call| async move {
-            api.members(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::members).await
     }
 
-    async fn history(&self, request: Request<HistoryRequest>) -> Result<Response<HistoryResponse>, Status> {
+    async fn history(&self, request: Request<HistoryRequest>) -> Reply<HistoryResponse> {
         let span = info_span!("chat.history", otel.kind = "server", after = request.get_ref().after);
-        self.call(span, request, |api, request, call| async move {
-            api.history(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::history).await
     }
 
-    async fn routes(&self, request: Request<RoutesRequest>) -> Result<Response<RoutesResponse>, Status> {
+    async fn routes(&self, request: Request<RoutesRequest>) -> Reply<RoutesResponse> {
         let span = info_span!("chat.routes", otel.kind = "server");
-        self.call(span, request, |api, request, call| async move {
-            api.routes(request, call).await
-        })
-        .await
+        self.call(span, request, ClientApi::routes).await
     }
 }
 

@@ -1,6 +1,6 @@
 //! The peer plane's server, which receives replication messages on its own listener.
 
-use std::future::Future;
+use std::{convert::identity, future::Future};
 
 use chat_node::PROTOCOL_HEADER;
 use firedrill_proto::chat::v1::{
@@ -8,15 +8,14 @@ use firedrill_proto::chat::v1::{
     replication_server::{Replication, ReplicationServer},
 };
 use tokio::net::TcpListener;
-use tonic::{
-    Request, Response, Status, Streaming,
-    metadata::MetadataMap,
-    transport::{Server, server::TcpIncoming},
-};
+use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap, service::Routes, transport::Server};
 
-use super::peer_transport::{
-    AGREED_HEADER, CLUSTER_HEADER, FRAME_BYTES_MAX, INCARNATION_HEADER, NODE_HEADER, PeerOptions, PeerSink,
-    PeerTransport, WINDOW_BYTES,
+use super::{
+    listen,
+    peer_transport::{
+        AGREED_HEADER, CLUSTER_HEADER, FRAME_BYTES_MAX, INCARNATION_HEADER, NODE_HEADER, PeerOptions, PeerSink,
+        PeerTransport, WINDOW_BYTES,
+    },
 };
 
 /// Maximum concurrent streams per peer: the current one and a few that are being abandoned.
@@ -31,18 +30,16 @@ pub async fn serve_peers<S: PeerSink>(
     transport: PeerTransport,
     options: PeerOptions,
     sink: S,
-    shutdown: impl Future<Output = ()>,
+    shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), tonic::transport::Error> {
     let plane = ReplicationServer::new(PeerPlane { transport, sink }).max_decoding_message_size(FRAME_BYTES_MAX);
-    Server::builder()
+    let server = Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .http2_keepalive_interval(Some(options.keepalive_interval))
-        .http2_keepalive_timeout(Some(options.keepalive_timeout))
-        .add_service(plane)
-        .serve_with_incoming_shutdown(TcpIncoming::from(listener).with_nodelay(Some(true)), shutdown)
-        .await
+        .http2_keepalive_timeout(Some(options.keepalive_timeout));
+    listen(server, Routes::new(plane), identity, listener, Box::pin(shutdown)).await
 }
 
 /// Passes frames from peers to the node.

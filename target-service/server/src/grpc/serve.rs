@@ -8,11 +8,10 @@ use firedrill_proto::chat::v1::{
     messaging_server::{MessagingServer, SERVICE_NAME as MESSAGING},
 };
 use tokio::net::TcpListener;
-use tonic::transport::{Server, server::TcpIncoming};
+use tonic::{service::Routes, transport::Server};
 use tonic_health::ServingStatus;
-use tower::util::MapResponseLayer;
 
-use super::{admin_plane::AdminPlane, client_plane::ClientFrontend, decode_errors};
+use super::{admin_plane::AdminPlane, client_plane::ClientFrontend, decode_errors::map_decode_error, listen};
 
 /// Limits of the client plane.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +60,7 @@ pub async fn serve_clients(
     listener: TcpListener,
     api: Arc<dyn ClientApi>,
     options: ClientPlaneOptions,
-    shutdown: impl Future<Output = ()>,
+    shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
     let (reporter, health) = tonic_health::server::health_reporter();
     for service in [MESSAGING, ADMIN] {
@@ -83,7 +82,7 @@ pub async fn serve_clients(
             reporter.set_service_status(service, ServingStatus::NotServing).await;
         }
     };
-    Server::builder()
+    let server = Server::builder()
         .max_concurrent_streams(options.streams_per_connection)
         .initial_stream_window_size(options.stream_window_bytes)
         .initial_connection_window_size(options.connection_window_bytes)
@@ -92,14 +91,12 @@ pub async fn serve_clients(
         // After a freeze, a node sees hundreds of calls that were already cancelled. The HTTP/2 layer must not treat
         // those resets as an attack and close the connection.
         .http2_max_pending_accept_reset_streams(Some(options.streams_per_connection as usize))
-        .http2_max_local_error_reset_streams(Some(options.streams_per_connection as usize))
-        .layer(MapResponseLayer::new(decode_errors::map_decode_error))
-        .add_service(messaging)
+        .http2_max_local_error_reset_streams(Some(options.streams_per_connection as usize));
+    let routes = Routes::new(messaging)
         .add_service(admin)
         .add_service(health)
-        .add_service(reflection)
-        .serve_with_incoming_shutdown(TcpIncoming::from(listener).with_nodelay(Some(true)), draining)
-        .await?;
+        .add_service(reflection);
+    listen(server, routes, map_decode_error, listener, Box::pin(draining)).await?;
     Ok(())
 }
 

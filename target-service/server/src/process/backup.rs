@@ -1,22 +1,13 @@
 //! `target-service backup --id ID --at ADDR...`: makes running nodes back up their shards concurrently, and waits for
 //! them.
 
-use std::{
-    collections::BTreeMap,
-    ffi::OsString,
-    fmt::Write as _,
-    io::{self, Write as _},
-    ops::Range,
-    process::ExitCode,
-    time::Duration,
-};
+use std::{collections::BTreeMap, ffi::OsString, fmt::Write as _, ops::Range, process::ExitCode, time::Duration};
 
 use chat_state::env::Clock;
 use clap::Parser;
 use firedrill_proto::chat::v1::{BackupAction, BackupPhase, BackupPoint, BackupRequest, BackupStatus};
-use tokio::runtime::Builder;
 
-use super::exit::{USAGE, fail, parse_args};
+use super::exit::{print_line, run_admin};
 use crate::client::{CallError, ChannelOptions, Channels, Client, CoverageError, backup_covers, backup_points};
 
 /// Exit code for a node that did not answer or whose backup failed.
@@ -52,21 +43,11 @@ struct Backup {
 
 /// Runs the subcommand. `args` starts with its name.
 pub(super) fn run(args: Vec<OsString>) -> ExitCode {
-    let it = match parse_args::<Backup>(args) {
-        Ok(it) => it,
-        Err(code) => return code,
-    };
-    let runtime = match Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(USAGE, &format!("failed to start a runtime: {error}")),
-    };
-    match runtime.block_on(take_backup(&it)) {
-        Ok(output) => {
-            let _ = writeln!(io::stdout(), "{output}");
-            ExitCode::SUCCESS
-        }
-        Err(why) => fail(FAILED, &format!("backup {}: {why}", it.id)),
-    }
+    run_admin(args, async |it: Backup| {
+        let failed = |why| (FAILED, format!("backup {}: {why}", it.id));
+        print_line(&take_backup(&it).await.map_err(failed)?);
+        Ok(())
+    })
 }
 
 /// Why a backup did not complete.

@@ -17,7 +17,7 @@ use tokio::{
 use tracing_subscriber::{layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use super::{
-    exit::{USAGE, fail},
+    exit::{Failure, fail, usage},
     lifecycle::die_with,
     logs,
     running::grpc_runtime,
@@ -69,12 +69,6 @@ pub(super) fn run(edge: &Edge) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err((code, why)) => fail(code, &why),
     }
-}
-
-type Failure = (u8, String);
-
-fn usage<E: ToString>(error: E) -> Failure {
-    (USAGE, error.to_string())
 }
 
 fn start(edge: &Edge) -> Result<(), Failure> {

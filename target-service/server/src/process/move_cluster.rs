@@ -18,9 +18,8 @@ use firedrill_proto::chat::v1::{
     ClusterMove, MoveCluster, NodeAddress, OperationPhase, StartOperationRequest, StartOperationResponse, Throttle,
     start_operation_request::Operation,
 };
-use tokio::runtime::Builder;
 
-use super::exit::{USAGE, fail, parse_args};
+use super::exit::{print_line, run_admin};
 use crate::client::{CallError, ChannelOptions, Channels, Client};
 
 /// Exit code for a move that was not accepted or was aborted.
@@ -86,21 +85,11 @@ fn parse_member(text: &str) -> Result<(u64, String), MoveError> {
 
 /// Runs the subcommand. `args` starts with its name.
 pub(super) fn run(args: Vec<OsString>) -> ExitCode {
-    let it = match parse_args::<Move>(args) {
-        Ok(it) => it,
-        Err(code) => return code,
-    };
-    let runtime = match Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(USAGE, &format!("failed to start a runtime: {error}")),
-    };
-    match runtime.block_on(execute(&it)) {
-        Ok(output) => {
-            let _ = writeln!(io::stdout(), "{output}");
-            ExitCode::SUCCESS
-        }
-        Err(why) => fail(FAILED, &format!("move-cluster: {why}")),
-    }
+    run_admin(args, async |it: Move| {
+        let failed = |why| (FAILED, format!("move-cluster: {why}"));
+        print_line(&execute(&it).await.map_err(failed)?);
+        Ok(())
+    })
 }
 
 /// The nodes given with `--ask`.

@@ -2,13 +2,7 @@
 //!
 //! The cluster runs an operation independently of this program, and `watch` can follow it from anywhere.
 
-use std::{
-    collections::BTreeMap,
-    ffi::OsString,
-    io::{self, Write as _},
-    process::ExitCode,
-    time::Duration,
-};
+use std::{collections::BTreeMap, ffi::OsString, process::ExitCode, time::Duration};
 
 use chat_node::Reason;
 use chat_state::env::Clock;
@@ -18,10 +12,9 @@ use firedrill_proto::chat::v1::{
     PlacementStatus, Rebalance, RemoveNodes, ReturnZone, Role, RollOut, RollOutStage, SplitShard, SpreadLeaders,
     StartOperationRequest, StartOperationResponse, Throttle, migration_goal::Goal, start_operation_request::Operation,
 };
-use tokio::runtime::Builder;
 
 use super::{
-    exit::{USAGE, fail, parse_args},
+    exit::{Failure, USAGE, print_line, run_admin},
     operation_summary::OperationSummary,
 };
 use crate::client::{CallError, ChannelOptions, Channels, Client};
@@ -294,14 +287,6 @@ struct Abort {
     ask: ConnectionArgs,
 }
 
-/// An exit code and an error message.
-type Failure = (u8, String);
-
-/// Prints a line, ignoring a closed terminal.
-fn print_line(line: &str) {
-    let _ = writeln!(io::stdout(), "{line}");
-}
-
 /// No node reported the placement.
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -339,11 +324,10 @@ impl Nodes {
     /// index and whether it leads.
     async fn best(&self) -> Result<(u64, bool, PlacementStatus), NoAnswer> {
         let mut best: Option<((bool, u64, u64), u64, PlacementStatus)> = None;
-        let (mut errors, mut asked) = (Vec::new(), Vec::new());
+        let mut errors = Vec::new();
         for (&at, address) in &self.addresses {
             match self.client.status(at).await {
                 Ok(status) => {
-                    asked.push(status.node);
                     let Some(placement) = status.placement else { continue };
                     let leads = placement.role() == Role::Leader;
                     let rank = (leads, if leads { placement.term } else { 0 }, placement.version);
@@ -477,25 +461,15 @@ fn with_remedy(error: &CallError) -> String {
     format!("{error}{remedy}")
 }
 
-/// Runs a subcommand on its own runtime.
-fn run(subcommand: &str, work: impl AsyncFnOnce() -> Result<(), Failure>) -> ExitCode {
-    let runtime = match Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(USAGE, &format!("failed to start a runtime: {error}")),
-    };
-    match runtime.block_on(work()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err((code, why)) => fail(code, &format!("{subcommand}: {why}")),
-    }
+/// Runs a subcommand, and prefixes its errors with `name`.
+fn run<C: Parser>(name: &str, args: Vec<OsString>, work: impl AsyncFnOnce(C) -> Result<(), Failure>) -> ExitCode {
+    let named = |(code, why): Failure| (code, format!("{name}: {why}"));
+    run_admin(args, async |it: C| work(it).await.map_err(named))
 }
 
 /// Runs `start`. `args` starts with its name.
 pub(super) fn start(args: Vec<OsString>) -> ExitCode {
-    let it = match parse_args::<Start>(args) {
-        Ok(it) => it,
-        Err(code) => return code,
-    };
-    run("start", async || {
+    run("start", args, async |it: Start| {
         let nodes = Nodes::new(&it.ask)?;
         let request = StartOperationRequest {
             operation: Some(it.what.operation()),
@@ -564,11 +538,7 @@ fn require_done(id: u64, summary: &OperationSummary) -> Result<(), Failure> {
 
 /// Runs `watch`. `args` starts with its name.
 pub(super) fn watch(args: Vec<OsString>) -> ExitCode {
-    let it = match parse_args::<Watch>(args) {
-        Ok(it) => it,
-        Err(code) => return code,
-    };
-    run("watch", async || {
+    run("watch", args, async |it: Watch| {
         let nodes = Nodes::new(&it.ask)?;
         require_done(it.operation, &nodes.follow(it.operation).await?)
     })
@@ -576,11 +546,7 @@ pub(super) fn watch(args: Vec<OsString>) -> ExitCode {
 
 /// Runs `abort`. `args` starts with its name.
 pub(super) fn abort(args: Vec<OsString>) -> ExitCode {
-    let it = match parse_args::<Abort>(args) {
-        Ok(it) => it,
-        Err(code) => return code,
-    };
-    run("abort", async || {
+    run("abort", args, async |it: Abort| {
         let nodes = Nodes::new(&it.ask)?;
         let id = it.operation;
         nodes

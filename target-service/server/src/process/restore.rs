@@ -5,6 +5,7 @@
 //! restored from the same backup directories reach the same state, and reject members that were not restored.
 
 use std::{
+    error::Error,
     ffi::OsString,
     io::{self, IsTerminal as _, Write as _},
     path::PathBuf,
@@ -12,14 +13,13 @@ use std::{
     sync::Arc,
 };
 
-use chat_node::{Progress, dry_run_restore, restore};
+use chat_node::{NodeConfig, Progress, RestoreSummary, dry_run_restore, restore};
 use chat_state::env::{Clock, Disk, RealDisk};
 use clap::Parser;
-use tokio::runtime::Builder;
 
 use super::{
     args::Args,
-    exit::{USAGE, fail, parse_args},
+    exit::{run_admin, usage},
 };
 
 /// Exit code for an unusable backup or disk.
@@ -47,63 +47,51 @@ struct Restore {
 
 /// Runs the subcommand. `args` starts with its name.
 pub(super) fn run(args: Vec<OsString>) -> ExitCode {
-    let it = match parse_args::<Restore>(args) {
-        Ok(it) => it,
-        Err(code) => return code,
-    };
-    let config = match it.node.node_config() {
-        Ok(config) => config,
-        Err(why) => return fail(USAGE, &why),
-    };
-    let runtime = match Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(USAGE, &format!("failed to start a runtime: {error}")),
-    };
-    let rate = it.bytes_per_second.unwrap_or(config.backup_bytes_per_second);
-    let done = runtime.block_on(async {
-        let clock = Clock::system();
-        let mut from: Vec<Arc<dyn Disk>> = Vec::new();
-        for dir in &it.from {
-            from.push(Arc::new(RealDisk::existing(dir).map_err(|error| error.to_string())?));
-        }
-        if it.dry_run {
-            let existing = config.data_dir.exists().then(|| RealDisk::existing(&config.data_dir));
-            let disk = existing.transpose().map_err(|error| error.to_string())?;
-            let disk = disk.as_ref().map(|disk| disk as &dyn Disk);
-            return dry_run_restore(&from, &config, disk).map_err(|error| error.to_string());
-        }
-        let disk = RealDisk::open(&config.data_dir).map_err(|error| error.to_string())?;
-        let mut reported_bytes = 0;
-        let mut report_progress = |progress: Progress| {
-            if progress.bytes >= reported_bytes + PROGRESS_BYTES && io::stderr().is_terminal() {
-                reported_bytes = progress.bytes;
-                let (total, shard, replayed) = (progress.bytes_total, progress.shard, progress.replayed);
-                // Ignore a closed standard error.
-                let _ = writeln!(
-                    io::stderr(),
-                    "shard {shard}: {reported_bytes} of {total} bytes, {replayed} entries replayed"
-                );
-            }
-        };
-        let restored = restore(&from, &config, Arc::new(disk), &clock, rate, &mut report_progress).await;
-        restored.map_err(|error| error.to_string())
-    });
-    match done {
-        Ok(restored) => {
-            let ends = restored.ends.iter().map(|(shard, end)| format!("{shard}:{end}"));
-            let ends = ends.collect::<Vec<_>>().join(" ");
-            let _ = writeln!(
-                io::stdout(),
-                "{} {} at node {}: shards {:?}, {} entries replayed; these indexes must match on every initial \
+    run_admin(args, async |it: Restore| {
+        let config = it.node.node_config().map_err(usage)?;
+        let failed = |why| (STORAGE, format!("restore: {why}"));
+        let restored = execute(&it, &config).await.map_err(failed)?;
+        let ends = restored.ends.iter().map(|(shard, end)| format!("{shard}:{end}"));
+        let ends = ends.collect::<Vec<_>>().join(" ");
+        let _ = writeln!(
+            io::stdout(),
+            "{} {} at node {}: shards {:?}, {} entries replayed; these indexes must match on every initial \
                  member: {ends}",
-                if it.dry_run { "would restore" } else { "restored" },
-                restored.id,
-                config.node,
-                restored.held,
-                restored.replayed
-            );
-            ExitCode::SUCCESS
-        }
-        Err(why) => fail(STORAGE, &format!("restore: {why}")),
+            if it.dry_run { "would restore" } else { "restored" },
+            restored.id,
+            config.node,
+            restored.held,
+            restored.replayed
+        );
+        Ok(())
+    })
+}
+
+async fn execute(it: &Restore, config: &NodeConfig) -> Result<RestoreSummary, Box<dyn Error>> {
+    let rate = it.bytes_per_second.unwrap_or(config.backup_bytes_per_second);
+    let clock = Clock::system();
+    let mut from: Vec<Arc<dyn Disk>> = Vec::new();
+    for dir in &it.from {
+        from.push(Arc::new(RealDisk::existing(dir)?));
     }
+    if it.dry_run {
+        let existing = config.data_dir.exists().then(|| RealDisk::existing(&config.data_dir));
+        let disk = existing.transpose()?;
+        let disk = disk.as_ref().map(|disk| disk as &dyn Disk);
+        return Ok(dry_run_restore(&from, config, disk)?);
+    }
+    let disk = RealDisk::open(&config.data_dir)?;
+    let mut reported_bytes = 0;
+    let mut report_progress = |progress: Progress| {
+        if progress.bytes >= reported_bytes + PROGRESS_BYTES && io::stderr().is_terminal() {
+            reported_bytes = progress.bytes;
+            let (total, shard, replayed) = (progress.bytes_total, progress.shard, progress.replayed);
+            // Ignore a closed standard error.
+            let _ = writeln!(
+                io::stderr(),
+                "shard {shard}: {reported_bytes} of {total} bytes, {replayed} entries replayed"
+            );
+        }
+    };
+    Ok(restore(&from, config, Arc::new(disk), &clock, rate, &mut report_progress).await?)
 }

@@ -7,7 +7,7 @@ use clap::Parser;
 use super::{
     args::Args,
     edge::{self, Edge},
-    exit::USAGE,
+    exit::{USAGE, with_args},
     lifecycle::run,
 };
 
@@ -46,20 +46,14 @@ where
     I: IntoIterator,
     I::Item: Into<OsString> + Clone,
 {
-    match Command::try_parse_from(args) {
-        Ok(Command { edge: Some(edge), .. }) => edge::run(&edge),
-        Ok(Command { args: Some(args), .. }) => run(&args),
-        Ok(_) => ExitCode::from(USAGE),
-        Err(error) => {
-            // Ignore a closed terminal.
-            let _ = error.print();
-            if error.use_stderr() {
-                ExitCode::from(USAGE)
-            } else {
-                ExitCode::SUCCESS
-            }
-        }
-    }
+    with_args(
+        args.into_iter().map(Into::into).collect(),
+        |command: Command| match command {
+            Command { edge: Some(edge), .. } => edge::run(&edge),
+            Command { args: Some(args), .. } => run(&args),
+            _ => ExitCode::from(USAGE),
+        },
+    )
 }
 
 #[cfg(test)]

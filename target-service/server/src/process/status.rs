@@ -11,15 +11,8 @@ use std::{
 
 use clap::Parser;
 use firedrill_proto::chat::v1::StatusResponse;
-use tokio::runtime::Builder;
 
-use super::{
-    backup,
-    exit::{USAGE, fail, parse_args},
-    move_cluster, operate, operation_summary, restore,
-    serve::run_from_args,
-    wipe,
-};
+use super::{backup, exit::run_admin, move_cluster, operate, operation_summary, restore, serve::run_from_args, wipe};
 use crate::client::{ChannelOptions, Channels, Client};
 
 /// Exit code for a node that did not answer.
@@ -68,30 +61,15 @@ where
 
 /// Runs `status`. `args` starts with its name.
 fn show(args: Vec<OsString>) -> ExitCode {
-    let show = match parse_args::<StatusArgs>(args) {
-        Ok(show) => show,
-        Err(code) => return code,
-    };
-    let runtime = match Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(USAGE, &format!("failed to start a runtime: {error}")),
-    };
-    let answer = runtime.block_on(async {
-        let channels = Channels::new(BTreeMap::from([(0, show.addr.clone())]), ChannelOptions::default());
-        let client = Client::new(channels).with_timeout(Duration::from_millis(show.timeout_ms));
-        client.status(0).await
-    });
-    match answer {
-        Ok(status) => {
-            // Ignore a closed terminal.
-            let _ = io::stdout().write_all(page(&status).as_bytes());
-            ExitCode::SUCCESS
-        }
-        Err(error) => fail(
-            UNREACHABLE,
-            &format!("failed to get the status of {}: {error}", show.addr),
-        ),
-    }
+    run_admin(args, async |it: StatusArgs| {
+        let channels = Channels::new(BTreeMap::from([(0, it.addr.clone())]), ChannelOptions::default());
+        let client = Client::new(channels).with_timeout(Duration::from_millis(it.timeout_ms));
+        let failed = |error| (UNREACHABLE, format!("failed to get the status of {}: {error}", it.addr));
+        let status = client.status(0).await.map_err(failed)?;
+        // Ignore a closed terminal.
+        let _ = io::stdout().write_all(page(&status).as_bytes());
+        Ok(())
+    })
 }
 
 /// Formats a status for display.

@@ -2,21 +2,21 @@
 //! longer needs it.
 
 use std::{
+    error::Error,
     ffi::OsString,
-    io::{self, Write as _},
+    io::{self},
     process::ExitCode,
     sync::Arc,
     time::Duration,
 };
 
-use chat_node::{WipeError, check_wipe, wipe};
+use chat_node::{NodeConfig, WipeError, check_wipe, wipe};
 use chat_state::env::{Disk, RealDisk};
 use clap::Parser;
-use tokio::runtime::Builder;
 
 use super::{
     args::Args,
-    exit::{USAGE, fail, parse_args},
+    exit::{print_line, run_admin, usage},
 };
 use crate::client::{ChannelOptions, Channels, Client};
 
@@ -43,66 +43,48 @@ struct Wipe {
 
 /// Runs the subcommand. `args` starts with its name.
 pub(super) fn run(args: Vec<OsString>) -> ExitCode {
-    let it = match parse_args::<Wipe>(args) {
-        Ok(it) => it,
-        Err(code) => return code,
-    };
-    if it.node.node.is_none() {
-        return fail(
-            USAGE,
-            &"wipe: --node is required, to confirm which node's data directory is erased",
-        );
-    }
-    let config = match it.node.node_config() {
-        Ok(config) => config,
-        Err(why) => return fail(USAGE, &why),
-    };
-    let runtime = match Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(USAGE, &format!("failed to start a runtime: {error}")),
-    };
-    let wiped = runtime.block_on(async {
-        if !config.data_dir.exists() {
-            return Err(WipeError::NoIdentity(config.node).to_string());
+    run_admin(args, async |it: Wipe| {
+        if it.node.node.is_none() {
+            return Err(usage(
+                "wipe: --node is required, to confirm which node's data directory is erased",
+            ));
         }
-        // Holding the disk keeps the node from starting during the wipe.
-        let disk = RealDisk::open(&config.data_dir).map_err(|error| error.to_string())?;
-        let disk: Arc<dyn Disk> = Arc::new(disk);
-        let addresses = (0..).zip(it.ask.iter().cloned()).collect();
-        let channels = Channels::new(addresses, ChannelOptions::default());
-        let client = Client::new(channels).with_timeout(Duration::from_millis(it.timeout_ms));
-        let mut others = Vec::new();
-        for (at, address) in (0..).zip(&it.ask) {
-            match client.status(at).await {
-                Ok(status) => others.push(status),
-                // A node that does not answer does not count as holding a replica.
-                Err(error) => drop(writeln!(io::stderr(), "{address} did not answer: {error}")),
-            }
-        }
-        let done = match it.dry_run {
-            true => check_wipe(&config, &*disk, &others),
-            false => wipe(&config, &disk, &others),
-        };
-        done.map_err(|error| error.to_string())
-    });
-    match wiped {
-        Ok(()) if it.dry_run => {
-            let node = config.node;
-            let _ = writeln!(
-                io::stdout(),
-                "node {node} would be wiped: the cluster does not need it. Nothing was changed"
-            );
-            ExitCode::SUCCESS
-        }
-        Ok(()) => {
-            let node = config.node;
-            let _ = writeln!(
-                io::stdout(),
+        let config = it.node.node_config().map_err(usage)?;
+        let failed = |why| (REFUSED, format!("wipe: {why}"));
+        execute(&it, &config).await.map_err(failed)?;
+        let node = config.node;
+        print_line(&match it.dry_run {
+            true => format!("node {node} would be wiped: the cluster does not need it. Nothing was changed"),
+            false => format!(
                 "node {node} is wiped. Never start it under this id again: add a node with a new id (to every \
                  node's `peers`, but not to `initial_members`), and move the replicas of node {node} to it"
-            );
-            ExitCode::SUCCESS
-        }
-        Err(why) => fail(REFUSED, &format!("wipe: {why}")),
+            ),
+        });
+        Ok(())
+    })
+}
+
+async fn execute(it: &Wipe, config: &NodeConfig) -> Result<(), Box<dyn Error>> {
+    if !config.data_dir.exists() {
+        return Err(WipeError::NoIdentity(config.node).into());
     }
+    // Holding the disk keeps the node from starting during the wipe.
+    let disk = RealDisk::open(&config.data_dir)?;
+    let disk: Arc<dyn Disk> = Arc::new(disk);
+    let addresses = (0..).zip(it.ask.iter().cloned()).collect();
+    let channels = Channels::new(addresses, ChannelOptions::default());
+    let client = Client::new(channels).with_timeout(Duration::from_millis(it.timeout_ms));
+    let mut others = Vec::new();
+    for (at, address) in (0..).zip(&it.ask) {
+        match client.status(at).await {
+            Ok(status) => others.push(status),
+            // A node that does not answer does not count as holding a replica.
+            Err(error) => drop(writeln!(io::stderr(), "{address} did not answer: {error}")),
+        }
+    }
+    match it.dry_run {
+        true => check_wipe(config, &*disk, &others)?,
+        false => wipe(config, &disk, &others)?,
+    }
+    Ok(())
 }

@@ -18,7 +18,7 @@ use firedrill_proto::chat::v1::{
 use rand::RngExt as _;
 use target_service::{
     env::{SimDisk, Streams},
-    grpc::from_status,
+    grpc::{RawCodec, from_status},
     node::{NodeConfig, PROTOCOL_HEADER, Reason},
     process::RunningNode,
 };
@@ -429,7 +429,7 @@ fn unknown_methods_and_malformed_bodies_are_rejected() {
             raw.ready().await.unwrap();
             let request = tonic::Request::new(bytes::Bytes::copy_from_slice(body));
             let path = path.parse().unwrap();
-            let answer = raw.unary(request, path, Raw).await;
+            let answer = raw.unary(request, path, RawCodec).await;
             let status = answer.unwrap_err();
             let actual = from_status(&status).map(|refusal| refusal.reason);
             assert_eq!((status.code(), actual), (code, expected), "{body:?}");
@@ -482,45 +482,6 @@ fn unsupported_version_is_refused_on_every_call() {
 fn negotiated_version<T>(answer: &tonic::Response<T>) -> String {
     let negotiated_version = answer.metadata().get(PROTOCOL_HEADER).unwrap();
     negotiated_version.to_str().unwrap().to_owned()
-}
-
-/// A codec that passes bytes through unchanged.
-#[derive(Clone, Copy, Debug, Default)]
-struct Raw;
-
-impl tonic::codec::Codec for Raw {
-    type Encode = bytes::Bytes;
-    type Decode = bytes::Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl tonic::codec::Encoder for Raw {
-    type Item = bytes::Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, item: bytes::Bytes, to: &mut tonic::codec::EncodeBuf<'_>) -> Result<(), Status> {
-        bytes::BufMut::put(to, item);
-        Ok(())
-    }
-}
-
-impl tonic::codec::Decoder for Raw {
-    type Item = bytes::Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, from: &mut tonic::codec::DecodeBuf<'_>) -> Result<Option<bytes::Bytes>, Status> {
-        let left = bytes::Buf::remaining(from);
-        Ok(Some(bytes::Buf::copy_to_bytes(from, left)))
-    }
 }
 
 #[test]
