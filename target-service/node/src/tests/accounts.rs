@@ -7,7 +7,7 @@ use firedrill_proto::chat::v1::{
     SignUpRequest,
 };
 
-use super::cluster::{Cluster, TestUser, assert_sequence, default_call};
+use super::cluster::{Cluster, TestUser, assert_sequence, default_call, rpc};
 use crate::{ClientApi as _, Reason};
 
 const PHONE: &str = "15550007";
@@ -30,7 +30,7 @@ fn sign_up(code: &str) -> SignUpRequest {
 #[tokio::test(start_paused = true)]
 async fn sms_outage_affects_only_sign_ups() {
     let cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let mut cluster = cluster;
     for node in cluster.nodes() {
         cluster.handle(node).stop().await;
@@ -129,9 +129,7 @@ async fn presence(cluster: &Cluster, of: &TestUser) -> Vec<(u32, bool, u64)> {
         epoch: 1,
         caller: Some(of.caller(1)),
     };
-    let answer = cluster
-        .call(async |node| node.presence(request, default_call()).await)
-        .await;
+    let answer = rpc!(cluster, presence, request).await;
     let devices = answer.devices.into_iter();
     devices.map(|it| (it.device, it.online, it.owed)).collect()
 }
@@ -139,16 +137,12 @@ async fn presence(cluster: &Cluster, of: &TestUser) -> Vec<(u32, bool, u64)> {
 #[tokio::test(start_paused = true)]
 async fn dead_connection_loses_no_messages() {
     let cluster = Cluster::start(3, 2, |config| config.timing.presence_ms = 2000);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let request = b.subscribe(1, 0);
     // This stream is never read, as if its connection were dead.
-    let dead = cluster
-        .call(async |node| node.subscribe(request, default_call()).await)
-        .await;
+    let dead = rpc!(cluster, subscribe, request).await;
     assert_eq!(presence(&cluster, &b).await, [(1, true, 0), (2, false, 0)]);
-    for id in 1..=100 {
-        cluster.send(&a, &b, id).await;
-    }
+    cluster.send_all(&a, &b, 1..=100).await;
     cluster
         .until("delivery", async || {
             (presence(&cluster, &b).await[0].2 == 100).then_some(())
@@ -169,10 +163,7 @@ async fn dead_connection_loses_no_messages() {
 async fn repeated_ack_keeps_device_online() {
     let cluster = Cluster::start(3, 1, |config| config.timing.presence_ms = 2000);
     let a = cluster.new_user("15550001").await;
-    let request = a.subscribe(1, 0);
-    let mut stream = cluster
-        .call(async |node| node.subscribe(request, default_call()).await)
-        .await;
+    let mut stream = rpc!(cluster, subscribe, a.subscribe(1, 0)).await;
     let reader = tokio::spawn(async move { while stream.recv().await.is_some() {} });
     let alive = AcknowledgeRequest {
         user: a.user,
@@ -183,9 +174,7 @@ async fn repeated_ack_keeps_device_online() {
     };
     for _ in 0..4 {
         cluster.clock.sleep(Duration::from_millis(1500)).await;
-        cluster
-            .call(async |node| node.acknowledge(alive, default_call()).await)
-            .await;
+        rpc!(cluster, acknowledge, alive).await;
         assert!(presence(&cluster, &a).await[0].1);
     }
     cluster.clock.sleep(Duration::from_millis(2500)).await;
@@ -252,10 +241,7 @@ async fn silent_device_stays_online_only_with_injected_bug() {
             config.inject_bug = bug.into();
         });
         let a = cluster.new_user("15550001").await;
-        let request = a.subscribe(1, 0);
-        let stream = cluster
-            .call(async |node| node.subscribe(request, default_call()).await)
-            .await;
+        let stream = rpc!(cluster, subscribe, a.subscribe(1, 0)).await;
         cluster.clock.sleep(Duration::from_millis(2500)).await;
         assert_eq!(presence(&cluster, &a).await[0].1, online, "{bug:?}");
         drop(stream);

@@ -5,28 +5,44 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use chat_state::{
     backup,
     chat::ids,
-    env::{Disk as _, SimDisk, Streams, read_all},
+    env::{Clock, Disk, SimDisk, Streams, read_all},
 };
 use firedrill_proto::chat::v1::{
-    BackupAction, BackupPhase, BackupPoint, BackupRequest, BackupStatus, MoveReplicaRequest, OpenSessionRequest,
-    OperationPhase, SignUpRequest, StatusRequest, SubscribeRequest,
+    BackupAction::{self, BackupAbort, BackupFinish, BackupStart},
+    BackupPhase, BackupPoint, BackupRequest, BackupStatus, OperationPhase, SignUpRequest, SubscribeRequest,
 };
 
-use super::cluster::{Cluster, TestUser, assert_sequence, default_call};
+use super::{
+    cluster::{Cluster, TestUser, assert_sequence, default_call, login, not_leader, rpc},
+    replica_moves::begin,
+};
 use crate::{
-    Answer, ClientApi as _, NodeConfig, Reason, RestoreError, RestoreSummary, dry_run_restore, restore, router::Router,
+    Answer, ClientApi as _, NodeConfig, NodeHandle, Reason, RestoreError, RestoreSummary, dry_run_restore, restore,
+    router::Router,
 };
 
 const SHARDS: u32 = 2;
 
-pub(super) async fn request_backup(
-    cluster: &Cluster,
-    node: u64,
-    action: BackupAction,
-    id: &str,
-    hold: bool,
-) -> Answer<BackupStatus> {
-    attempt(cluster, node, (action, 1), id, hold).await
+pub(super) async fn start_backup(cluster: &Cluster, node: u64, id: &str) -> Answer<BackupStatus> {
+    attempt(cluster, node, (BackupStart, 1), id, false).await
+}
+
+/// Starts a backup that follows the log until it is told to finish.
+async fn hold_backup(cluster: &Cluster, node: u64, id: &str) -> BackupStatus {
+    attempt(cluster, node, (BackupStart, 1), id, true).await.unwrap()
+}
+
+/// Asks `node` to finish backup "one" once shard 0 has reached `index`.
+async fn finish_at(cluster: &Cluster, node: u64, index: u64) {
+    let request = BackupRequest {
+        action: BackupFinish.into(),
+        id: "one".to_owned(),
+        hold: true,
+        at_least: vec![BackupPoint { shard: 0, index }],
+        attempt: 1,
+        bytes_per_second: 0,
+    };
+    cluster.handle(node).backup(request, default_call()).await.unwrap();
 }
 
 async fn attempt(
@@ -49,7 +65,7 @@ async fn attempt(
 }
 
 async fn status(cluster: &Cluster, node: u64) -> Option<BackupStatus> {
-    let status = cluster.handle(node).status(StatusRequest {}, default_call()).await;
+    let status = cluster.status(node).await;
     status.ok()?.backup
 }
 
@@ -68,9 +84,7 @@ async fn wait_for_phase(cluster: &Cluster, node: u64, phase: BackupPhase) -> Bac
 
 /// Takes a backup on `node` and waits until it has finished.
 async fn take_backup(cluster: &Cluster, node: u64, id: &str) {
-    request_backup(cluster, node, BackupAction::BackupStart, id, false)
-        .await
-        .unwrap();
+    start_backup(cluster, node, id).await.unwrap();
     wait_for_phase(cluster, node, BackupPhase::Finished).await;
 }
 
@@ -88,16 +102,16 @@ pub(super) fn share(cluster: &Cluster, node: u64, id: &str) -> SimDisk {
     to
 }
 
+fn attached(shares: &[&SimDisk]) -> Vec<Arc<dyn Disk>> {
+    shares.iter().map(|disk| Arc::new(disk.attach()) as _).collect()
+}
+
 pub(super) async fn restored(
     config: &NodeConfig,
     shares: &[&SimDisk],
     disk: &SimDisk,
 ) -> Result<RestoreSummary, RestoreError> {
-    let from: Vec<Arc<dyn chat_state::env::Disk>> = shares
-        .iter()
-        .map(|disk| Arc::new(disk.attach()) as Arc<dyn chat_state::env::Disk>)
-        .collect();
-    let clock = chat_state::env::Clock::system();
+    let (from, clock) = (attached(shares), Clock::system());
     restore(&from, config, Arc::new(disk.attach()), &clock, 0, &mut |_| {}).await
 }
 
@@ -111,9 +125,7 @@ async fn restore_cluster(old: &Cluster, shares: &[&SimDisk]) -> Cluster {
         let disk = SimDisk::new();
         // A leftover from an earlier incarnation, which the restore must remove.
         disk.create("peers").unwrap().append(b"2 = 99\n").unwrap();
-        let attached: Vec<Arc<dyn chat_state::env::Disk>> =
-            shares.iter().map(|disk| Arc::new(disk.attach()) as _).collect();
-        let planned = dry_run_restore(&attached, config, Some(&disk.attach())).unwrap();
+        let planned = dry_run_restore(&attached(shares), config, Some(&disk.attach())).unwrap();
         let it = restored(config, shares, &disk).await.unwrap();
         assert_eq!(it, planned, "the restore differs from its dry run");
         let ends = first.get_or_insert_with(|| it.clone()).ends.clone();
@@ -135,24 +147,17 @@ async fn positions(cluster: &Cluster, a: &TestUser, b: &TestUser) -> Vec<u64> {
     history.messages.iter().map(|it| it.position).collect()
 }
 
-/// Logs a user's devices in again, replacing their sessions.
-async fn again(cluster: &Cluster, phone: &str) -> TestUser {
-    cluster.new_user(phone).await
-}
-
 #[tokio::test(start_paused = true)]
 async fn restore_keeps_writes_acked_before_backup() {
     // Throttle the backup so that many writes happen during the copy.
     let cluster = Cluster::start(3, SHARDS, |config| config.backup_bytes_per_second = 20_000);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     for id in 1..=30 {
         cluster.send(&a, &b, id).await;
         cluster.send(&b, &a, id).await;
     }
     let old_position = cluster.deliveries(&b, 1, 0).await.1;
-    request_backup(&cluster, 1, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap();
+    start_backup(&cluster, 1, "one").await.unwrap();
     let mut more = 60;
     while status(&cluster, 1)
         .await
@@ -175,7 +180,7 @@ async fn restore_keeps_writes_acked_before_backup() {
     assert_sequence(1..=last, stored);
     assert!((60..behind).contains(&last), "{last} of {behind}");
     // Every message in the backup is delivered exactly once.
-    let (a2, b2) = (again(&new, "15550001").await, again(&new, "15550002").await);
+    let (a2, b2) = new.two_users().await;
     assert_eq!((a2.user, b2.user), (a.user, b.user));
     let all = new.until("delivery of all pending messages", async || {
         let (delivered, _) = new.deliveries(&b2, 1, 0).await;
@@ -197,30 +202,14 @@ async fn restore_keeps_writes_acked_before_backup() {
         incarnation: old_position.incarnation,
         ..b2.subscribe(1, 30)
     };
-    let refused = new.until("refusal", async || {
-        for node in new.nodes() {
-            match new.handle(node).subscribe(resume, default_call()).await {
-                Err(refusal) if refusal.reason != Reason::NotLeader => return Some(refusal),
-                _ => {}
-            }
-        }
-        None
-    });
-    assert_eq!(refused.await.reason, Reason::Resync);
+    let subscribe = async |node: NodeHandle| node.subscribe(resume, default_call()).await;
+    let refused = new.decision(not_leader, subscribe).await.unwrap_err();
+    assert_eq!(refused.reason, Reason::Resync);
     for shard in 0..SHARDS {
         new.converge(shard).await;
     }
     // A new login ends the old session, which the backup contains.
-    let login = OpenSessionRequest {
-        user: a.user,
-        device: 1,
-        epoch: 0,
-        client_nonce: 77,
-        credential: 0,
-    };
-    let opened = new
-        .call(async |node| node.open_session(login, default_call()).await)
-        .await;
+    let opened = rpc!(new, open_session, login(a.user, 1, 0, 77)).await;
     assert_ne!(opened.session, a.sessions[&1]);
     let before = SubscribeRequest {
         epoch: 0,
@@ -256,9 +245,9 @@ async fn each_restore_starts_a_new_generation() {
             new.configs = configs;
             (1..=3).for_each(|node| new.start_node(node));
         }
-        let a = again(&new, "15550001").await;
+        let a = new.new_user("15550001").await;
         seen.push(new.deliveries(&a, 1, 0).await.1.incarnation);
-        let after = again(&new, "15550002").await.user;
+        let after = new.new_user("15550002").await.user;
         assert_ne!(after, lost, "the id of a lost account is not reused");
     }
     seen.sort_unstable();
@@ -273,19 +262,10 @@ async fn router_treats_restored_map_as_newer() {
     take_backup(&cluster, 1, "one").await;
     // Move replicas after the backup. Each move adds two epochs.
     for (from, to) in [(3, 4), (4, 3), (3, 4)] {
-        let request = MoveReplicaRequest {
-            shard: 0,
-            from,
-            to,
-            ..MoveReplicaRequest::default()
-        };
-        let id = cluster
-            .call(async |node| node.move_replica(request, default_call()).await)
-            .await
-            .operation;
+        let id = begin(&cluster, from, to).await;
         cluster
             .until("end of the move", async || {
-                let status = cluster.handle(1).status(StatusRequest {}, default_call()).await.ok()?;
+                let status = cluster.status(1).await.ok()?;
                 let operations = status.placement?.operations.into_iter().filter_map(|it| it.operation);
                 let mut ended = operations.filter(|it| it.phase() == OperationPhase::Done);
                 ended.any(|it| it.id == id).then_some(())
@@ -330,8 +310,7 @@ async fn router_treats_restored_map_as_newer() {
         "{refused}"
     );
     let request = SignUpRequest { epoch, ..request };
-    new.call(async |node| node.sign_up(request.clone(), default_call()).await)
-        .await;
+    rpc!(new, sign_up, request).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -341,14 +320,10 @@ async fn shares_with_different_shards_combine() {
         config.everywhere_up_to = 0;
     };
     let cluster = Cluster::start(4, 4, spread);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=20 {
-        cluster.send(&a, &b, id).await;
-    }
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=20).await;
     for node in [1, 2] {
-        request_backup(&cluster, node, BackupAction::BackupStart, "both", true)
-            .await
-            .unwrap();
+        hold_backup(&cluster, node, "both").await;
         cluster.send(&b, &a, node).await;
     }
     for node in [1, 2] {
@@ -356,9 +331,7 @@ async fn shares_with_different_shards_combine() {
     }
     cluster.send(&b, &a, 3).await;
     for node in [1, 2] {
-        request_backup(&cluster, node, BackupAction::BackupFinish, "both", true)
-            .await
-            .unwrap();
+        attempt(&cluster, node, (BackupFinish, 1), "both", true).await.unwrap();
         wait_for_phase(&cluster, node, BackupPhase::Finished).await;
     }
     let shares = [share(&cluster, 1, "both"), share(&cluster, 2, "both")];
@@ -370,7 +343,7 @@ async fn shares_with_different_shards_combine() {
     let stored = positions(&new, &a, &b).await;
     assert_sequence(1..=stored.len() as u64, stored.clone());
     assert!(stored.len() >= 20, "{stored:?}");
-    let (a, b) = (again(&new, "15550001").await, again(&new, "15550002").await);
+    let (a, b) = new.two_users().await;
     let next = new.send(&a, &b, 1000).await.position;
     let delivered = new.until("everything", async || {
         let (delivered, _) = new.deliveries(&b, 1, 0).await;
@@ -385,20 +358,16 @@ async fn shares_of_different_attempts_do_not_mix() {
     let cluster = Cluster::start(4, 4, spread);
     cluster.leader(0).await;
     // Node 1 completed the first attempt and node 2 did not, so the backup is retried later.
-    attempt(&cluster, 1, (BackupAction::BackupStart, 1), "both", false)
-        .await
-        .unwrap();
+    attempt(&cluster, 1, (BackupStart, 1), "both", false).await.unwrap();
     wait_for_phase(&cluster, 1, BackupPhase::Finished).await;
-    let again = attempt(&cluster, 1, (BackupAction::BackupStart, 2), "both", false).await;
+    let again = attempt(&cluster, 1, (BackupStart, 2), "both", false).await;
     assert!(again.unwrap_err().message.contains("already exists: choose another id"));
-    let ends = attempt(&cluster, 1, (BackupAction::BackupFinish, 2), "both", false).await;
+    let ends = attempt(&cluster, 1, (BackupFinish, 2), "both", false).await;
     assert!(ends.unwrap_err().message.contains("has no backup"));
     // Repeating the same attempt is idempotent.
-    let same = attempt(&cluster, 1, (BackupAction::BackupStart, 1), "both", false).await;
+    let same = attempt(&cluster, 1, (BackupStart, 1), "both", false).await;
     assert_eq!(same.unwrap().phase(), BackupPhase::Finished);
-    attempt(&cluster, 2, (BackupAction::BackupStart, 2), "both", false)
-        .await
-        .unwrap();
+    attempt(&cluster, 2, (BackupStart, 2), "both", false).await.unwrap();
     wait_for_phase(&cluster, 2, BackupPhase::Finished).await;
     let shares = [share(&cluster, 1, "both"), share(&cluster, 2, "both")];
     let mixed = restored(&cluster.configs[&1], &[&shares[0], &shares[1]], &SimDisk::new())
@@ -411,11 +380,7 @@ async fn shares_of_different_attempts_do_not_mix() {
 async fn held_backup_stays_open_while_polled() {
     let cluster = Cluster::start(1, 1, |_| {});
     cluster.leader(0).await;
-    let start = async || {
-        request_backup(&cluster, 1, BackupAction::BackupStart, "one", true)
-            .await
-            .unwrap()
-    };
+    let start = async || hold_backup(&cluster, 1, "one").await;
     start().await;
     wait_for_phase(&cluster, 1, BackupPhase::Following).await;
     for _ in 0..3 {
@@ -423,16 +388,7 @@ async fn held_backup_stays_open_while_polled() {
         assert_eq!(start().await.phase(), BackupPhase::Following);
     }
     // Asked to finish at an index that it never reaches, the backup fails even though it is still polled.
-    let index = u64::MAX;
-    let request = BackupRequest {
-        action: BackupAction::BackupFinish.into(),
-        id: "one".to_owned(),
-        hold: true,
-        at_least: vec![BackupPoint { shard: 0, index }],
-        attempt: 1,
-        bytes_per_second: 0,
-    };
-    cluster.handle(1).backup(request, default_call()).await.unwrap();
+    finish_at(&cluster, 1, u64::MAX).await;
     cluster.clock.sleep(Duration::from_secs(200)).await;
     assert_eq!(start().await.phase(), BackupPhase::Following);
     cluster.clock.sleep(Duration::from_secs(110)).await;
@@ -442,31 +398,20 @@ async fn held_backup_stays_open_while_polled() {
 #[tokio::test(start_paused = true)]
 async fn finish_waits_for_requested_index() {
     let cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let leader = cluster.leader(0).await;
     let behind = (1..=3).find(|node| *node != leader).unwrap();
-    request_backup(&cluster, behind, BackupAction::BackupStart, "one", true)
-        .await
-        .unwrap();
+    hold_backup(&cluster, behind, "one").await;
     wait_for_phase(&cluster, behind, BackupPhase::Following).await;
     // Make the node lag behind the index at which the backup must end.
-    let others: Vec<u64> = (1..=3).filter(|node| *node != behind).collect();
-    cluster.isolate(behind, &others);
+    cluster.cut_off(behind);
     for id in 1..=5 {
         let request = a.message(&b, id);
         let sent = cluster.handle(leader).send(request, default_call()).await.unwrap();
         assert_eq!(sent.position, id);
     }
     let index = cluster.shard(leader, 0).await.unwrap().applied;
-    let request = BackupRequest {
-        action: BackupAction::BackupFinish.into(),
-        id: "one".to_owned(),
-        hold: true,
-        at_least: vec![BackupPoint { shard: 0, index }],
-        attempt: 1,
-        bytes_per_second: 0,
-    };
-    cluster.handle(behind).backup(request, default_call()).await.unwrap();
+    finish_at(&cluster, behind, index).await;
     cluster.clock.sleep(Duration::from_secs(1)).await;
     assert_eq!(status(&cluster, behind).await.unwrap().phase(), BackupPhase::Following);
     cluster.heal();
@@ -478,7 +423,7 @@ async fn finish_waits_for_requested_index() {
 #[tokio::test(start_paused = true)]
 async fn bad_backup_is_refused_and_leaves_no_identity() {
     let cluster = Cluster::start(1, SHARDS, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     cluster.send(&a, &b, 1).await;
     take_backup(&cluster, 1, "one").await;
     let config = cluster.configs[&1].clone();
@@ -535,10 +480,8 @@ async fn bad_backup_is_refused_and_leaves_no_identity() {
 #[tokio::test(start_paused = true)]
 async fn restore_can_be_retried_after_power_loss() {
     let cluster = Cluster::start(1, SHARDS, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=5 {
-        cluster.send(&a, &b, id).await;
-    }
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=5).await;
     take_backup(&cluster, 1, "one").await;
     let (config, from) = (cluster.configs[&1].clone(), share(&cluster, 1, "one"));
     let (mut cut, mut intact) = (0, 0);
@@ -577,13 +520,9 @@ async fn restore_can_be_retried_after_power_loss() {
 #[tokio::test(start_paused = true)]
 async fn interrupted_backup_can_be_retaken_with_same_id() {
     let mut cluster = Cluster::start(3, SHARDS, |config| config.backup_bytes_per_second = 2000);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=20 {
-        cluster.send(&a, &b, id).await;
-    }
-    request_backup(&cluster, 1, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap();
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=20).await;
+    start_backup(&cluster, 1, "one").await.unwrap();
     cluster.clock.sleep(Duration::from_millis(500)).await;
     assert_eq!(status(&cluster, 1).await.unwrap().phase(), BackupPhase::Copying);
     cluster.crash(1, true);
@@ -592,25 +531,17 @@ async fn interrupted_backup_can_be_retaken_with_same_id() {
     cluster.start_node(1);
     cluster.converge(0).await;
     assert_eq!(status(&cluster, 1).await, None);
-    request_backup(&cluster, 1, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap();
-    let busy = request_backup(&cluster, 1, BackupAction::BackupStart, "two", false)
-        .await
-        .unwrap_err();
+    start_backup(&cluster, 1, "one").await.unwrap();
+    let busy = start_backup(&cluster, 1, "two").await.unwrap_err();
     assert_eq!(busy.reason, Reason::Overloaded);
-    let aborted = request_backup(&cluster, 1, BackupAction::BackupAbort, "one", false)
-        .await
-        .unwrap();
+    let aborted = attempt(&cluster, 1, (BackupAbort, 1), "one", false).await.unwrap();
     assert_eq!(aborted.phase(), BackupPhase::Failed);
     take_backup(&cluster, 1, "one").await;
     // A finished backup is never overwritten, even after a restart.
     cluster.crash(1, true);
     cluster.start_node(1);
     cluster.converge(1).await;
-    let exists = request_backup(&cluster, 1, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap_err();
+    let exists = start_backup(&cluster, 1, "one").await.unwrap_err();
     assert!(
         exists.reason == Reason::Invalid && exists.message.contains("already"),
         "{exists}"
@@ -622,38 +553,30 @@ async fn interrupted_backup_can_be_retaken_with_same_id() {
 #[tokio::test(start_paused = true)]
 async fn backup_disk_error_fails_backup_but_not_node() {
     let cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     cluster.backups[&2].fail_next_sync("one/shard-0000.snapshot");
-    request_backup(&cluster, 2, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap();
+    start_backup(&cluster, 2, "one").await.unwrap();
     let failed = wait_for_phase(&cluster, 2, BackupPhase::Failed).await;
     assert!(failed.error.contains("shard-0000.snapshot"), "{failed:?}");
     assert_eq!(cluster.send(&a, &b, 1).await.position, 1);
     cluster.converge(0).await;
-    let bad = request_backup(&cluster, 2, BackupAction::BackupStart, "../one", false)
-        .await
-        .unwrap_err();
+    let bad = start_backup(&cluster, 2, "../one").await.unwrap_err();
     assert_eq!(bad.reason, Reason::Invalid);
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_serves_without_backup_disk_and_reports_why() {
     let mut cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     cluster.crash(2, true);
     cluster.backups.remove(&2);
     cluster.start_node(2);
-    let node_status = cluster.until("status from the node", async || {
-        cluster.handle(2).status(StatusRequest {}, default_call()).await.ok()
-    });
+    let node_status = cluster.until("status from the node", async || cluster.status(2).await.ok());
     assert_eq!(
         node_status.await.backup_refused,
         "its backup_dir is unusable: it does not exist"
     );
-    let refused = request_backup(&cluster, 2, BackupAction::BackupStart, "one", false)
-        .await
-        .unwrap_err();
+    let refused = start_backup(&cluster, 2, "one").await.unwrap_err();
     assert!(
         refused.reason == Reason::Invalid && refused.message.contains("it does not exist; fix that"),
         "{refused}"
@@ -669,10 +592,8 @@ async fn node_serves_without_backup_disk_and_reports_why() {
 #[tokio::test(start_paused = true)]
 async fn backup_check_detects_damage_and_predicts_the_cut() {
     let cluster = Cluster::start(3, SHARDS, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=20 {
-        cluster.send(&a, &b, id).await;
-    }
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=20).await;
     take_backup(&cluster, 1, "one").await;
     let intact = share(&cluster, 1, "one");
     let checked = backup::check(&[(&intact, "")]).unwrap();

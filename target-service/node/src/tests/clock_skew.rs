@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use firedrill_proto::chat::v1::{OpenRequest, RequestCodeRequest, SignUpRequest};
 
-use super::cluster::{Cluster, TestUser, default_call};
+use super::cluster::{Cluster, TestUser, default_call, rpc};
 use crate::{ClientApi as _, Reason};
 
 /// Returns the log time of a user's shard.
@@ -13,20 +13,15 @@ async fn log_time_ms(cluster: &Cluster, of: &TestUser) -> u64 {
         caller: Some(of.caller(1)),
         ..OpenRequest::default()
     };
-    let page = cluster
-        .call(async |node| node.open(request, default_call()).await)
-        .await;
+    let page = rpc!(cluster, open, request).await;
     page.as_of_ms
 }
 
 #[tokio::test(start_paused = true)]
 async fn clock_days_ahead_does_not_expire_client_ids() {
     let cluster = Cluster::start(1, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    let upgraded = cluster.until("upgrade to version 2", async || {
-        (cluster.shard(1, 0).await?.version >= 2).then_some(())
-    });
-    upgraded.await;
+    let (a, b) = cluster.two_users().await;
+    cluster.upgraded().await;
     cluster.send(&a, &b, 1).await;
     let before = log_time_ms(&cluster, &a).await;
     cluster.wall_ms.fetch_add(3 * 24 * 60 * 60 * 1000, Ordering::Relaxed);
@@ -49,10 +44,7 @@ async fn clock_jump_does_not_shorten_code_lifetime() {
         config.verification.required = true;
         config.state.code_ms = 30_000;
     });
-    let upgraded = cluster.until("upgrade to version 2", async || {
-        (cluster.shard(1, 0).await?.version >= 2).then_some(())
-    });
-    upgraded.await;
+    cluster.upgraded().await;
     let (node, phone) = (cluster.handle(1), "15550001".to_owned());
     let request = RequestCodeRequest {
         phone: phone.clone(),

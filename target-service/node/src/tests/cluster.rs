@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    ops::RangeInclusive,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -15,12 +16,14 @@ use chat_state::{
     env::{Clock, Disk as _, SimDisk, Transport, WallClock},
 };
 use firedrill_proto::chat::v1::{
-    AuditRequest, AuditResponse, Caller, Delivery, DigestRequest, HistoryRequest, OpenSessionRequest, PeerMessage,
-    Position, Role, SendRequest, SendResponse, ShardStatus, SignUpRequest, StatusRequest, SubscribeRequest,
-    subscribe_event::Event,
+    AuditRequest, AuditResponse, Caller, Delivery, DigestRequest, HistoryRequest, OpenRequest, OpenSessionRequest,
+    PeerMessage, Position, Role, RoutesResponse, SendRequest, SendResponse, ShardStatus, SignUpRequest, StatusRequest,
+    StatusResponse, SubscribeRequest, subscribe_event::Event,
 };
 
-use crate::{Answer, Call, ClientApi, NodeConfig, NodeDeps, NodeError, NodeHandle, Observer, Reason, channel, run};
+use crate::{
+    Answer, Call, ClientApi, NodeConfig, NodeDeps, NodeError, NodeHandle, Observer, Reason, Refusal, channel, run,
+};
 
 /// Returns the configuration of node `node` in a cluster of `nodes` nodes and `shards` shards.
 pub(crate) fn config(node: u64, nodes: u64, shards: u32) -> NodeConfig {
@@ -70,10 +73,6 @@ impl WallClock for ManualWallClock {
     }
 }
 
-fn initial_wall_ms() -> Arc<AtomicU64> {
-    Arc::new(AtomicU64::new(1_700_000_000_000))
-}
-
 /// A network that delivers messages instantly unless the link is cut.
 #[derive(Default)]
 pub(super) struct TestNetwork {
@@ -106,6 +105,16 @@ impl Transport for NodeTransport {
     }
 }
 
+/// Retries `node.$method($request)` on every node until one succeeds. See [`Cluster::call`].
+macro_rules! rpc {
+    ($cluster:expr, $method:ident, $request:expr) => {
+        $cluster.call(async |node| {
+            $crate::ClientApi::$method(&node, Clone::clone(&$request), $crate::tests::default_call()).await
+        })
+    };
+}
+pub(super) use rpc;
+
 pub(super) type Task = tokio::task::JoinHandle<Result<(), NodeError>>;
 
 pub(super) struct Cluster {
@@ -125,25 +134,9 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn start(nodes: u64, shards: u32, change: impl Fn(&mut NodeConfig)) -> Self {
-        let wall_ms = initial_wall_ms();
-        let mut cluster = Self {
-            configs: BTreeMap::new(),
-            disks: BTreeMap::new(),
-            backups: BTreeMap::new(),
-            network: Arc::default(),
-            tasks: BTreeMap::new(),
-            clock: Clock::new(Arc::new(ManualWallClock(Arc::clone(&wall_ms)))),
-            wall_ms,
-            observer: None,
-            epoch: 1,
-        };
-        for node in 1..=nodes {
-            let mut config = config(node, nodes, shards);
-            change(&mut config);
-            cluster.configs.insert(node, config);
-            cluster.disks.insert(node, SimDisk::new());
-            cluster.backups.insert(node, SimDisk::new());
-        }
+        let mut configs: BTreeMap<_, _> = (1..=nodes).map(|node| (node, config(node, nodes, shards))).collect();
+        configs.values_mut().for_each(change);
+        let mut cluster = Self::of(configs, (1..=nodes).map(|node| (node, SimDisk::new())).collect());
         (1..=nodes).for_each(|node| cluster.start_node(node));
         cluster
     }
@@ -151,7 +144,7 @@ impl Cluster {
     /// Creates a cluster on existing disks without starting its nodes.
     pub(super) fn of(configs: BTreeMap<u64, NodeConfig>, disks: BTreeMap<u64, SimDisk>) -> Self {
         let backups = configs.keys().map(|node| (*node, SimDisk::new())).collect();
-        let wall_ms = initial_wall_ms();
+        let wall_ms = Arc::new(AtomicU64::new(1_700_000_000_000));
         Self {
             configs,
             disks,
@@ -229,6 +222,13 @@ impl Cluster {
         }
     }
 
+    /// Isolates `node` from the other configured nodes, and returns those.
+    pub(super) fn cut_off(&self, node: u64) -> Vec<u64> {
+        let others: Vec<u64> = self.configs.keys().copied().filter(|it| *it != node).collect();
+        self.isolate(node, &others);
+        others
+    }
+
     pub(super) fn heal(&self) {
         self.network.cut.lock().unwrap().clear();
     }
@@ -262,8 +262,47 @@ impl Cluster {
         .await
     }
 
+    /// Asks every node in turn until one gives an answer other than a refusal that `retry` accepts.
+    pub(super) async fn decision<T>(
+        &self,
+        retry: fn(&Refusal) -> bool,
+        ask: impl AsyncFn(NodeHandle) -> Answer<T>,
+    ) -> Answer<T> {
+        let decided = async || {
+            for node in self.nodes() {
+                match ask(self.handle(node)).await {
+                    Err(refusal) if retry(&refusal) => {}
+                    answer => return Some(answer),
+                }
+            }
+            None
+        };
+        self.until("decision", decided).await
+    }
+
+    /// Waits for the event loop of `node` to fail, and returns its error message.
+    pub(super) async fn exit_error(&mut self, node: u64) -> String {
+        let ended = self.tasks.remove(&node).unwrap().await.unwrap();
+        ended.unwrap_err().to_string()
+    }
+
+    pub(super) async fn status(&self, node: u64) -> Answer<StatusResponse> {
+        self.handle(node).status(StatusRequest {}, default_call()).await
+    }
+
+    pub(super) async fn routes(&self, node: u64) -> RoutesResponse {
+        let routes = self.handle(node).routes(Default::default(), default_call()).await;
+        routes.unwrap()
+    }
+
+    /// Waits until shard 0 on node 1 is upgraded to protocol version 2.
+    pub(super) async fn upgraded(&self) {
+        let upgraded = async || (self.shard(1, 0).await?.version == 2).then_some(());
+        self.until("upgrade to version 2", upgraded).await;
+    }
+
     pub(super) async fn shard(&self, node: u64, shard: u32) -> Option<ShardStatus> {
-        let status = self.handle(node).status(StatusRequest {}, default_call()).await.ok()?;
+        let status = self.status(node).await.ok()?;
         status.shards.into_iter().find(|status| status.shard == shard)
     }
 
@@ -310,22 +349,11 @@ impl Cluster {
             epoch: self.epoch,
             code: String::new(),
         };
-        let user = self
-            .call(async |node| node.sign_up(request.clone(), default_call()).await)
-            .await
-            .user;
+        let user = rpc!(self, sign_up, request).await.user;
         let mut sessions = BTreeMap::new();
         for device in 1..=2 {
-            let request = OpenSessionRequest {
-                user,
-                device,
-                epoch: self.epoch,
-                client_nonce: u64::from(device),
-                credential: 0,
-            };
-            let opened = self
-                .call(async |node| node.open_session(request, default_call()).await)
-                .await;
+            let request = login(user, device, self.epoch, u64::from(device));
+            let opened = rpc!(self, open_session, request).await;
             sessions.insert(device, opened.session);
         }
         TestUser {
@@ -335,10 +363,30 @@ impl Cluster {
         }
     }
 
+    pub(super) async fn two_users(&self) -> (TestUser, TestUser) {
+        (self.new_user("15550001").await, self.new_user("15550002").await)
+    }
+
+    /// Makes one attempt to send at `node`.
+    pub(super) async fn send_at(&self, node: u64, from: &TestUser, to: &TestUser, id: u64) -> Answer<SendResponse> {
+        self.handle(node).send(from.message(to, id), default_call()).await
+    }
+
+    pub(super) async fn send_all(&self, from: &TestUser, to: &TestUser, client_ids: RangeInclusive<u64>) {
+        for id in client_ids {
+            self.send(from, to, id).await;
+        }
+    }
+
+    /// Returns the client ids of the messages stored between two users.
+    pub(super) async fn client_ids(&self, a: &TestUser, b: &TestUser) -> Vec<u64> {
+        let history = self.history(ids::conversation_id(a.user, b.user)).await;
+        history.messages.iter().map(|message| message.client_id).collect()
+    }
+
     pub(super) async fn send(&self, from: &TestUser, to: &TestUser, client_id: u64) -> SendResponse {
         let request = from.message(to, client_id);
-        self.call(async |node| node.send(request.clone(), default_call()).await)
-            .await
+        rpc!(self, send, request).await
     }
 
     /// Reads a whole conversation through the operator API.
@@ -354,15 +402,13 @@ impl Cluster {
             limit: 0,
             epoch: self.epoch,
         };
-        self.call(async |node| node.audit(request, default_call()).await).await
+        rpc!(self, audit, request).await
     }
 
     /// Returns a device's deliveries after `after` until its stream is current, and the final position.
     pub(super) async fn deliveries(&self, new_user: &TestUser, device: u32, after: u64) -> (Vec<Delivery>, Position) {
         let request = new_user.subscribe(device, after);
-        let mut stream = self
-            .call(async |node| node.subscribe(request, default_call()).await)
-            .await;
+        let mut stream = rpc!(self, subscribe, request).await;
         let mut deliveries = Vec::new();
         loop {
             let event = stream
@@ -408,11 +454,16 @@ impl TestUser {
             after: 0,
             limit: 0,
             epoch: self.epoch,
-            caller: Some(Caller {
-                user: self.user,
-                device: 1,
-                session: self.sessions[&1],
-            }),
+            caller: Some(self.caller(1)),
+        }
+    }
+
+    pub(super) fn open(&self, device: u32) -> OpenRequest {
+        let (caller, epoch) = (Some(self.caller(device)), self.epoch);
+        OpenRequest {
+            caller,
+            after: 0,
+            epoch,
         }
     }
 
@@ -440,6 +491,20 @@ pub(super) fn default_call() -> Call {
     Call::with_timeout(Duration::from_secs(2))
 }
 
-pub(super) fn assert_sequence(range: std::ops::RangeInclusive<u64>, of: impl IntoIterator<Item = u64>) {
+pub(super) fn assert_sequence(range: RangeInclusive<u64>, of: impl IntoIterator<Item = u64>) {
     assert_eq!(of.into_iter().collect::<Vec<_>>(), range.collect::<Vec<_>>());
+}
+
+pub(super) fn not_leader(refusal: &Refusal) -> bool {
+    refusal.reason == Reason::NotLeader
+}
+
+pub(super) fn login(user: u64, device: u32, epoch: u64, client_nonce: u64) -> OpenSessionRequest {
+    OpenSessionRequest {
+        user,
+        device,
+        epoch,
+        client_nonce,
+        credential: 0,
+    }
 }

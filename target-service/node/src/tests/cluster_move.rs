@@ -12,12 +12,12 @@ use firedrill_proto::chat::v1::{
 };
 
 use super::{
-    backup::{finished, request_backup, restored, share},
+    backup::{finished, restored, share, start_backup},
     cluster::{Cluster, TestUser, assert_sequence, config, default_call},
     migrations::placement,
     slots::wait_for_version_2,
 };
-use crate::{Answer, ClientApi as _, NodeConfig, Reason, Refusal, router::Router};
+use crate::{Answer, ClientApi as _, NodeConfig, NodeHandle, Reason, Refusal, router::Router};
 
 const SHARDS: u32 = 2;
 /// The nodes of the successor cluster.
@@ -28,20 +28,12 @@ fn with_key(config: &mut NodeConfig) {
 }
 
 /// Retries an operator request until the placement leader answers it.
-async fn at_placement_leader<T>(cluster: &Cluster, ask: impl AsyncFn(crate::NodeHandle) -> Answer<T>) -> Answer<T> {
-    cluster
-        .until("decision", async || {
-            for node in cluster.nodes() {
-                match ask(cluster.handle(node)).await {
-                    Err(refusal)
-                        if matches!(refusal.reason, Reason::NotLeader | Reason::Maybe)
-                            || refusal.message.contains("just became the placement leader") => {}
-                    answer => return Some(answer),
-                }
-            }
-            None
-        })
-        .await
+async fn at_placement_leader<T>(cluster: &Cluster, ask: impl AsyncFn(NodeHandle) -> Answer<T>) -> Answer<T> {
+    let retry = |it: &Refusal| {
+        matches!(it.reason, Reason::NotLeader | Reason::Maybe)
+            || it.message.contains("just became the placement leader")
+    };
+    cluster.decision(retry, ask).await
 }
 
 async fn begin(cluster: &Cluster, name: &str, bytes_per_second: u64) -> Answer<u64> {
@@ -94,11 +86,7 @@ async fn wait_for_phase(cluster: &Cluster, phases: &[OperationPhase]) -> Cluster
 async fn try_send(cluster: &Cluster, from: &TestUser, to: &TestUser, client_id: u64) -> Answer<SendResponse> {
     let mut last = Refusal::new(Reason::NotLeader, "no node accepted the send");
     for node in cluster.nodes() {
-        match cluster
-            .handle(node)
-            .send(from.message(to, client_id), default_call())
-            .await
-        {
+        match cluster.send_at(node, from, to, client_id).await {
             Ok(answer) => return Ok(answer),
             Err(refusal) if refusal.reason == Reason::NotLeader => {}
             Err(refusal) => last = refusal,
@@ -144,17 +132,10 @@ async fn restore_successor(shares: Vec<SimDisk>) -> Cluster {
 async fn assert_redirects(cluster: &Cluster, a: &TestUser, b: &TestUser) {
     for node in cluster.nodes() {
         let node = cluster.handle(node);
-        for refused in [
-            node.history(a.read(b), default_call()).await.map(drop).unwrap_err(),
-            node.send(a.message(b, 9999), default_call())
-                .await
-                .map(drop)
-                .unwrap_err(),
-            node.subscribe(a.subscribe(1, 0), default_call())
-                .await
-                .map(drop)
-                .unwrap_err(),
-        ] {
+        let read = node.history(a.read(b), default_call()).await;
+        let sent = node.send(a.message(b, 9999), default_call()).await;
+        let subscribed = node.subscribe(a.subscribe(1, 0), default_call()).await;
+        for refused in [read.unwrap_err(), sent.unwrap_err(), subscribed.unwrap_err()] {
             assert_eq!(refused.reason, Reason::StaleRoute, "{refused}");
         }
         let routes = node.routes(Default::default(), default_call()).await.unwrap();
@@ -167,17 +148,11 @@ async fn assert_redirects(cluster: &Cluster, a: &TestUser, b: &TestUser) {
 async fn successor_gets_all_data_and_old_cluster_redirects() {
     let mut cluster = Cluster::start(3, SHARDS, with_key);
     wait_for_version_2(&cluster).await;
-    let (mut a, mut b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=20 {
-        cluster.send(&a, &b, id).await;
-    }
+    let (mut a, mut b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=20).await;
     let (_, seen) = cluster.deliveries(&b, 1, 0).await;
     let router = Router::new();
-    let routes = cluster
-        .handle(1)
-        .routes(Default::default(), default_call())
-        .await
-        .unwrap();
+    let routes = cluster.routes(1).await;
     router.install(&routes).unwrap();
     // Throttle the move so that writes happen during it.
     let id = begin(&cluster, "new", 20_000).await.unwrap();
@@ -219,15 +194,7 @@ async fn successor_gets_all_data_and_old_cluster_redirects() {
     let before = router.target(0).unwrap();
     router.failed(before, Some(&gone));
     assert!(router.needs_map());
-    router
-        .install(
-            &cluster
-                .handle(2)
-                .routes(Default::default(), default_call())
-                .await
-                .unwrap(),
-        )
-        .unwrap();
+    router.install(&cluster.routes(2).await).unwrap();
     let redirected = router.target(0).unwrap();
     assert!(NEW.contains(&redirected.node), "{redirected:?}");
 
@@ -268,13 +235,11 @@ async fn dry_run_lists_copies_and_changes_nothing() {
 async fn backup_taken_after_move_restores_the_successor() {
     let cluster = Cluster::start(3, SHARDS, with_key);
     wait_for_version_2(&cluster).await;
-    let (mut a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (mut a, b) = cluster.two_users().await;
     cluster.send(&a, &b, 1).await;
     begin(&cluster, "new", 0).await.unwrap();
     wait_for_phase(&cluster, &[OperationPhase::Done]).await;
-    request_backup(&cluster, 2, BackupAction::BackupStart, "again", false)
-        .await
-        .unwrap();
+    start_backup(&cluster, 2, "again").await.unwrap();
     finished(&cluster, 2).await;
     let new = restore_successor(vec![share(&cluster, 2, "again")]).await;
     a.epoch = 0;
@@ -285,7 +250,7 @@ async fn backup_taken_after_move_restores_the_successor() {
 async fn operator_backup_is_not_mistaken_for_the_copy() {
     let cluster = Cluster::start(3, SHARDS, with_key);
     wait_for_version_2(&cluster).await;
-    let (mut a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (mut a, b) = cluster.two_users().await;
     cluster.send(&a, &b, 1).await;
     // Give every node a finished backup with the id of the first move's copy.
     let request = BackupRequest {
@@ -327,10 +292,8 @@ async fn move_survives_any_node_crash_in_any_phase() {
         for victim in 1..=3 {
             let mut cluster = Cluster::start(3, SHARDS, with_key);
             wait_for_version_2(&cluster).await;
-            let (mut a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-            for id in 1..=5 {
-                cluster.send(&a, &b, id).await;
-            }
+            let (mut a, b) = cluster.two_users().await;
+            cluster.send_all(&a, &b, 1..=5).await;
             begin(&cluster, "new", 0).await.unwrap();
             let caught = wait_for_phase(&cluster, &[phase, OperationPhase::Done]).await;
             assert_eq!(caught.phase(), phase, "missed the phase");
@@ -359,7 +322,7 @@ async fn move_aborts_on_version_1_and_can_be_retried() {
         with_key(config);
         config.versions.finalize = false;
     });
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     for id in 1..=2 {
         let operation = begin(&cluster, "new", 0).await.unwrap();
         let aborted = wait_for_phase(&cluster, &[OperationPhase::Aborted]).await;
@@ -390,7 +353,7 @@ async fn refused_copy_aborts_only_its_own_move() {
 async fn move_can_be_aborted_before_certification() {
     let cluster = Cluster::start(3, SHARDS, with_key);
     wait_for_version_2(&cluster).await;
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let mut sent = 0;
     for phase in [OperationPhase::Copy, OperationPhase::Freeze, OperationPhase::Drain] {
         let id = begin(&cluster, "new", 0).await.unwrap();

@@ -1,23 +1,17 @@
 //! Tests a full user log: a device that received the dropped entries is unaffected, and one that did not must resync.
 
-use firedrill_proto::chat::v1::{OpenRequest, subscribe_event::Event};
+use firedrill_proto::chat::v1::subscribe_event::Event;
 
-use super::cluster::{Cluster, default_call};
+use super::cluster::{Cluster, default_call, rpc};
 use crate::{ClientApi as _, Reason};
 
 #[tokio::test(start_paused = true)]
 async fn device_that_missed_dropped_entries_resyncs() {
     let cluster = Cluster::start(1, 1, |config| config.state.stream_max = 8);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    let upgraded = cluster.until("upgrade to version 2", async || {
-        (cluster.shard(1, 0).await?.version >= 2).then_some(())
-    });
-    upgraded.await;
+    let (a, b) = cluster.two_users().await;
+    cluster.upgraded().await;
     // The first device receives but never acknowledges. The second is offline.
-    let request = b.subscribe(1, 0);
-    let mut stream = cluster
-        .call(async |node| node.subscribe(request, default_call()).await)
-        .await;
+    let mut stream = rpc!(cluster, subscribe, b.subscribe(1, 0)).await;
     for id in 1..=12 {
         cluster.send(&a, &b, id).await;
         loop {
@@ -31,11 +25,7 @@ async fn device_that_missed_dropped_entries_resyncs() {
     let node = cluster.handle(1);
     let refused = node.subscribe(b.subscribe(2, 0), default_call()).await.unwrap_err();
     assert_eq!(refused.reason, Reason::Resync, "{refused}");
-    let fetch = OpenRequest {
-        caller: Some(b.caller(2)),
-        after: 0,
-        epoch: 1,
-    };
+    let fetch = b.open(2);
     let state = node.sync(fetch, default_call()).await.unwrap();
     assert_eq!((state.last_sequence, state.threads[0].last_position), (12, 12));
     cluster.send(&a, &b, 13).await;

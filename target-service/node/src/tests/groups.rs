@@ -3,24 +3,14 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use chat_state::chat::{ids, validate::GROUP_MEMBERS_MAX};
-use firedrill_proto::chat::v1::{
-    AuditRequest, AuditResponse, Caller, ChangeGroupRequest, GroupChangeKind, OpenRequest, SendRequest,
-};
+use firedrill_proto::chat::v1::{ChangeGroupRequest, GroupChangeKind, SendRequest};
 
-use super::cluster::{Cluster, TestUser, assert_sequence, default_call};
-use crate::{ClientApi as _, Reason};
-
-fn caller(person: &TestUser) -> Option<Caller> {
-    Some(Caller {
-        user: person.user,
-        device: 1,
-        session: person.sessions[&1],
-    })
-}
+use super::cluster::{Cluster, TestUser, assert_sequence, default_call, rpc};
+use crate::{ClientApi as _, NodeHandle, Reason};
 
 fn change(by: &TestUser, kind: GroupChangeKind, group: u64, users: Vec<u64>) -> ChangeGroupRequest {
     ChangeGroupRequest {
-        caller: caller(by),
+        caller: Some(by.caller(1)),
         client_id: 1,
         kind: kind.into(),
         group,
@@ -30,29 +20,10 @@ fn change(by: &TestUser, kind: GroupChangeKind, group: u64, users: Vec<u64>) -> 
     }
 }
 
-fn open(person: &TestUser) -> OpenRequest {
-    OpenRequest {
-        caller: caller(person),
-        after: 0,
-        epoch: 1,
-    }
-}
-
 pub(super) async fn create_group(cluster: &Cluster, by: &TestUser, users: Vec<u64>) -> u64 {
     let request = change(by, GroupChangeKind::GroupCreate, 0, users);
-    let made = cluster.call(async |node| node.change_group(request.clone(), default_call()).await);
+    let made = rpc!(cluster, change_group, request);
     made.await.group
-}
-
-async fn audit(cluster: &Cluster, group: u64) -> AuditResponse {
-    let request = AuditRequest {
-        conversation: group,
-        epoch: 1,
-        ..AuditRequest::default()
-    };
-    cluster
-        .call(async |node| node.audit(request, default_call()).await)
-        .await
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,22 +55,15 @@ async fn concurrent_joins_respect_limit_across_failover() {
     let (mut inside, mut outside) = (1, 0);
     for person in &people[1..] {
         let request = change(person, GroupChangeKind::GroupJoin, group, Vec::new());
+        let join = async |node: NodeHandle| node.change_group(request.clone(), default_call()).await;
         let joined = cluster
-            .until("answer", async || {
-                for node in cluster.nodes() {
-                    match cluster.handle(node).change_group(request.clone(), default_call()).await {
-                        Ok(_) => return Some(true),
-                        Err(refusal) if refusal.reason == Reason::GroupFull => return Some(false),
-                        Err(_) => {}
-                    }
-                }
-                None
-            })
-            .await;
+            .decision(|it| it.reason != Reason::GroupFull, join)
+            .await
+            .is_ok();
         *(if joined { &mut inside } else { &mut outside }) += 1;
     }
     assert_eq!((inside, outside), (4, 5));
-    let audited = audit(&cluster, group).await;
+    let audited = cluster.history(group).await;
     assert_eq!(
         (audited.members.len(), audited.last_position),
         (4, 4),
@@ -134,9 +98,7 @@ async fn send_reaches_all_200_members_despite_crash() {
     // The send is acknowledged but not yet forwarded.
     cluster.crash(leader, true);
     let again = group_message(3);
-    cluster
-        .call(async |node| node.send(again.clone(), default_call()).await)
-        .await;
+    rpc!(cluster, send, again).await;
     for person in &people {
         for device in 1..=2 {
             let delivered = cluster
@@ -157,11 +119,9 @@ async fn send_reaches_all_200_members_despite_crash() {
 #[tokio::test(start_paused = true)]
 async fn app_opens_without_quorum() {
     let cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=3 {
-        cluster.send(&a, &b, id).await;
-    }
-    let request = open(&b);
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=3).await;
+    let request = b.open(1);
     let unread = cluster
         .until("page with three unread messages", async || {
             let leader = cluster.handle(cluster.leader(0).await);
@@ -172,8 +132,7 @@ async fn app_opens_without_quorum() {
     assert!(unread.current);
     cluster.converge(0).await;
     for node in 1..=3 {
-        let others: Vec<u64> = (1..=3).filter(|other| *other != node).collect();
-        cluster.isolate(node, &others);
+        cluster.cut_off(node);
     }
     for when in [Duration::ZERO, Duration::from_secs(5)] {
         cluster.clock.sleep(when).await;
@@ -202,10 +161,8 @@ async fn resync_is_rate_limited() {
         config.bounds.syncs_per_second = 1;
         config.bounds.sync_burst = 1;
     });
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=5 {
-        cluster.send(&a, &b, id).await;
-    }
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=5).await;
     cluster.deliveries(&b, 1, 4).await;
     let mut foreign = b.subscribe(1, 3);
     foreign.incarnation = 9;
@@ -213,19 +170,19 @@ async fn resync_is_rate_limited() {
     assert_eq!(refused.reason, Reason::Resync);
     // A caller without a valid session uses no token.
     for _ in 0..5 {
-        let mut forged = open(&b);
+        let mut forged = b.open(1);
         if let Some(caller) = &mut forged.caller {
             caller.session ^= 1 << 48;
         }
         let refused = cluster.handle(1).sync(forged, default_call()).await.unwrap_err();
         assert_eq!(refused.reason, Reason::NoSuchSession);
     }
-    let page = cluster.handle(1).sync(open(&b), default_call()).await.unwrap();
+    let page = cluster.handle(1).sync(b.open(1), default_call()).await.unwrap();
     assert_eq!((page.current, page.last_sequence, page.threads[0].unread), (true, 5, 5));
-    let refused = cluster.handle(1).sync(open(&b), default_call()).await.unwrap_err();
+    let refused = cluster.handle(1).sync(b.open(1), default_call()).await.unwrap_err();
     assert_eq!(refused.reason, Reason::Overloaded);
     cluster.clock.sleep(refused.retry_after.unwrap()).await;
-    assert!(cluster.handle(1).sync(open(&b), default_call()).await.is_ok());
+    assert!(cluster.handle(1).sync(b.open(1), default_call()).await.is_ok());
     cluster.send(&a, &b, 6).await;
     let (delivered, _) = cluster
         .until("next delivery", async || {

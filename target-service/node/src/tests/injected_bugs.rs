@@ -1,43 +1,30 @@
 //! Positive controls: each bug injected into the node has its intended effect.
 
 use chat_state::{chat::ids, env::Streams};
-use firedrill_proto::chat::v1::{OperationPhase, StatusRequest};
+use firedrill_proto::chat::v1::OperationPhase;
 
 use super::{
     cluster::{Cluster, default_call},
-    replica_moves::{begin, compacting, ended, held_by, wait_for_version_2},
+    replica_moves::{begin, compacting, ended, held_by},
 };
 use crate::{ClientApi as _, InjectedBug};
 
 #[tokio::test(start_paused = true)]
 async fn ack_before_durable_loses_write_on_isolated_leader() {
     let cluster = Cluster::start(3, 1, |config| config.inject_bug = InjectedBug::AckBeforeDurable.into());
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     assert_eq!(cluster.send(&a, &b, 1).await.position, 1);
     let leader = cluster.leader(0).await;
-    let status = cluster
-        .handle(leader)
-        .status(StatusRequest {}, default_call())
-        .await
-        .unwrap();
+    let status = cluster.status(leader).await.unwrap();
     assert_eq!(status.injected_bugs, "ack-before-durable");
-    let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
-    cluster.isolate(leader, &others);
-    let early = cluster
-        .handle(leader)
-        .send(a.message(&b, 2), default_call())
-        .await
-        .unwrap();
+    let others = cluster.cut_off(leader);
+    let early = cluster.send_at(leader, &a, &b, 2).await.unwrap();
     assert_eq!(early.position, 2, "acknowledged by the leader alone");
     cluster
         .until("successor", async || {
             let mut led = false;
             for node in &others {
-                led |= cluster
-                    .handle(*node)
-                    .send(b.message(&a, 3), default_call())
-                    .await
-                    .is_ok();
+                led |= cluster.send_at(*node, &b, &a, 3).await.is_ok();
             }
             led.then_some(())
         })
@@ -59,11 +46,9 @@ async fn diverged_replica_is_never_promoted() {
         compacting(config);
         config.inject_bug = InjectedBug::ForgetDedup.into();
     });
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=30 {
-        cluster.send(&a, &b, id).await;
-    }
-    wait_for_version_2(&cluster).await;
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=30).await;
+    cluster.upgraded().await;
     let operation = begin(&cluster, 1, 4).await;
     assert_eq!(ended(&cluster, operation).await, OperationPhase::Aborted);
     held_by(&cluster, &[1, 2, 3]).await;
@@ -74,10 +59,8 @@ async fn unsynced_writes_are_lost_on_power_loss() {
     let mut cluster = Cluster::start(3, 1, |config| {
         config.inject_bug = InjectedBug::ForgetAfterPowerLoss.into()
     });
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=10 {
-        cluster.send(&a, &b, id).await;
-    }
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=10).await;
     let mut rng = Streams::new(1).stream("power");
     for node in 1..=3 {
         cluster.crash(node, false);
@@ -92,20 +75,15 @@ async fn unsynced_writes_are_lost_on_power_loss() {
 async fn stale_bug_serves_old_reads_on_isolated_leader() {
     for (bug, answers) in [(None, false), (Some(InjectedBug::Stale), true)] {
         let cluster = Cluster::start(3, 1, |config| config.inject_bug = bug.into());
-        let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+        let (a, b) = cluster.two_users().await;
         assert_eq!(cluster.send(&a, &b, 1).await.position, 1);
         let old = cluster.leader(0).await;
-        let others: Vec<u64> = (1..=3).filter(|node| *node != old).collect();
-        cluster.isolate(old, &others);
+        let others = cluster.cut_off(old);
         cluster
             .until("successor", async || {
                 let mut sent = false;
                 for node in &others {
-                    sent |= cluster
-                        .handle(*node)
-                        .send(a.message(&b, 2), default_call())
-                        .await
-                        .is_ok();
+                    sent |= cluster.send_at(*node, &a, &b, 2).await.is_ok();
                 }
                 sent.then_some(())
             })
@@ -120,10 +98,8 @@ async fn stale_bug_serves_old_reads_on_isolated_leader() {
 #[tokio::test(start_paused = true)]
 async fn state_machine_bugs_are_enabled_by_config() {
     let cluster = Cluster::start(3, 2, |config| config.inject_bug = InjectedBug::Redeliver.into());
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=120 {
-        cluster.send(&a, &b, id).await;
-    }
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=120).await;
     // Every second delivery goes to the second device, and every 50th is repeated.
     let (delivered, _) = cluster.deliveries(&b, 2, 0).await;
     assert!(
@@ -140,7 +116,7 @@ async fn serve_after_removal_bug_answers_for_moved_shard() {
             config.everywhere_up_to = 0;
             config.inject_bug = bug.into();
         });
-        let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+        let (a, b) = cluster.two_users().await;
         cluster.send(&a, &b, 1).await;
         super::replica_moves::moved(&cluster, 3, 4).await;
         let request = a.read(&b);

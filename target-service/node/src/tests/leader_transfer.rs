@@ -16,7 +16,7 @@ const EACH: u64 = 20;
 /// Starts three nodes with one shard. Returns the cluster, two users, the leader and the transfer target.
 async fn setup() -> (Cluster, TestUser, TestUser, u64, u64) {
     let cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     cluster.send(&a, &b, 1000).await;
     let old = cluster.leader(0).await;
     (cluster, a, b, old, 1 + old % 3)
@@ -81,11 +81,7 @@ async fn earlier_calls_complete_and_held_calls_are_redirected() {
         assert_eq!(refused.retry_after, None, "the redirect needs no delay");
     }
     for id in EACH + 1..=2 * EACH {
-        let sent = cluster
-            .handle(to)
-            .send(a.message(&b, id), default_call())
-            .await
-            .unwrap();
+        let sent = cluster.send_at(to, &a, &b, id).await.unwrap();
         assert_eq!(
             (sent.position, sent.repeated),
             (id + 1, false),

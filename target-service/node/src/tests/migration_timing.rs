@@ -2,19 +2,14 @@
 
 use std::time::Duration;
 
-use firedrill_proto::chat::v1::{
-    DrainZone, MoveLeader, MoveReplicaRequest, OperationPhase, ReturnZone, Throttle, migration_goal::Goal,
-};
+use firedrill_proto::chat::v1::{MoveLeader, OperationPhase, ReturnZone, migration_goal::Goal};
 
 use super::{
-    cluster::{Cluster, default_call},
-    migrations::{done, ended, migration, placement, request_migration, start, zoned},
+    cluster::Cluster,
+    migrations::{done, drain_zone, ended, migration, placement, start, start_throttled, zoned},
+    replica_moves::{begin, spread},
 };
-use crate::{ClientApi as _, NodeConfig};
-
-fn spread(config: &mut NodeConfig) {
-    config.everywhere_up_to = 0;
-}
+use crate::ClientApi as _;
 
 /// Drops messages to `nodes` while still delivering messages from them.
 fn block_inbound(cluster: &Cluster, nodes: &[u64]) {
@@ -29,18 +24,9 @@ async fn stage_pause_starts_after_last_move() {
     let cluster = Cluster::start(6, 4, zoned);
     cluster.leader(0).await;
     cluster.clock.sleep(Duration::from_secs(2)).await;
-    let throttle = Throttle {
-        moves_max: 3,
-        ..Throttle::default()
-    };
-    let out = Goal::DrainZone(DrainZone {
-        zone: "b".to_owned(),
-        any_zone: false,
-    });
-    let id = request_migration(&cluster, out, throttle, false)
-        .await
-        .unwrap()
-        .operation;
+
+    let out = drain_zone("b");
+    let id = start_throttled(&cluster, out, 3).await;
     done(&cluster, id).await;
     let pause = Duration::from_secs(2);
     let back = Goal::ReturnZone(ReturnZone {
@@ -51,10 +37,7 @@ async fn stage_pause_starts_after_last_move() {
     // The targets can send but not receive, so the first stage's last moves outlast the pause.
     block_inbound(&cluster, &[2, 5]);
     cluster.clock.sleep(Duration::from_secs(4)).await;
-    let id = request_migration(&cluster, back, throttle, false)
-        .await
-        .unwrap()
-        .operation;
+    let id = start_throttled(&cluster, back, 3).await;
     let active_moves = async || {
         let operations = placement(&cluster).await.operations.into_iter();
         let operations = operations.filter_map(|it| it.operation);
@@ -89,15 +72,7 @@ async fn leader_move_aborts_when_target_loses_its_replica() {
     cluster.isolate(3, &[1, 2, 4]);
     cluster.clock.sleep(Duration::from_secs(4)).await;
     let id = start(&cluster, Goal::MoveLeader(MoveLeader { shard: 0, to: 3 })).await;
-    let request = MoveReplicaRequest {
-        shard: 0,
-        from: 3,
-        to: 4,
-        ..MoveReplicaRequest::default()
-    };
-    cluster
-        .call(async |node| node.move_replica(request, default_call()).await)
-        .await;
+    begin(&cluster, 3, 4).await;
     let ended = ended(&cluster, id).await;
     assert_eq!(ended.phase(), OperationPhase::Aborted);
     assert!(ended.reason.contains("no longer by node 3"), "{}", ended.reason);

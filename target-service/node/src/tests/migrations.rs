@@ -6,12 +6,12 @@ use chat_state::chat::ids;
 use firedrill_proto::chat::v1::{
     AbortOperationRequest, AddNodes, DrainNodes, DrainZone, Migration, MigrationGoal, MigrationStatus, MoveLeader,
     MoveShards, NodeState, OperationPhase, Place, PlacementStatus, PlannedStep, Rebalance, RemoveNodes, ReturnZone,
-    RoutesRequest, SendRequest, SpreadLeaders, StartOperationRequest, StartOperationResponse, StatusRequest, Throttle,
+    RoutesRequest, SendRequest, SpreadLeaders, StartOperationRequest, StartOperationResponse, Throttle,
     migration_goal::Goal, start_operation_request::Operation,
 };
 
-use super::cluster::{Cluster, TestUser, default_call};
-use crate::{Answer, ClientApi as _, NodeConfig, Reason};
+use super::cluster::{Cluster, TestUser, default_call, rpc};
+use crate::{Answer, ClientApi as _, NodeConfig, NodeHandle, Reason, Refusal};
 
 /// Places each shard on three nodes, and assigns the nodes to zones a, b and c in rotation.
 pub(super) fn zoned(config: &mut NodeConfig) {
@@ -38,28 +38,27 @@ pub(super) async fn request_migration(
         throttle: Some(throttle),
         dry_run,
     };
-    cluster
-        .until("decision", async || {
-            for node in cluster.nodes() {
-                match cluster
-                    .handle(node)
-                    .start_operation(request.clone(), default_call())
-                    .await
-                {
-                    Err(refusal) if matches!(refusal.reason, Reason::NotLeader | Reason::Overloaded) => {}
-                    answer => return Some(answer),
-                }
-            }
-            None
-        })
-        .await
+    let ask = async |node: NodeHandle| node.start_operation(request.clone(), default_call()).await;
+    let retry = |refusal: &Refusal| matches!(refusal.reason, Reason::NotLeader | Reason::Overloaded);
+    cluster.decision(retry, ask).await
 }
 
 pub(super) async fn start(cluster: &Cluster, goal: Goal) -> u64 {
-    request_migration(cluster, goal, Throttle::default(), false)
-        .await
-        .unwrap()
-        .operation
+    start_throttled(cluster, goal, 0).await
+}
+
+pub(super) async fn start_throttled(cluster: &Cluster, goal: Goal, moves_max: u32) -> u64 {
+    let throttle = Throttle {
+        moves_max,
+        ..Throttle::default()
+    };
+    let started = request_migration(cluster, goal, throttle, false).await;
+    started.unwrap().operation
+}
+
+pub(super) async fn rejected(cluster: &Cluster, goal: Goal, dry_run: bool) -> Refusal {
+    let answer = request_migration(cluster, goal, Throttle::default(), dry_run).await;
+    answer.unwrap_err()
 }
 
 async fn plan(cluster: &Cluster, goal: Goal) -> Answer<Vec<PlannedStep>> {
@@ -72,7 +71,7 @@ async fn plan(cluster: &Cluster, goal: Goal) -> Answer<Vec<PlannedStep>> {
 pub(super) async fn placement(cluster: &Cluster) -> PlacementStatus {
     let mut newest = PlacementStatus::default();
     for node in cluster.nodes() {
-        let Ok(status) = cluster.handle(node).status(StatusRequest {}, default_call()).await else {
+        let Ok(status) = cluster.status(node).await else {
             continue;
         };
         let reported = status.placement.unwrap();
@@ -113,11 +112,7 @@ async fn state(cluster: &Cluster, node: u64) -> NodeState {
 
 /// Returns the shards that a node holds and how many it leads.
 async fn held_and_led(cluster: &Cluster, node: u64) -> (BTreeSet<u32>, usize) {
-    let status = cluster
-        .handle(node)
-        .status(StatusRequest {}, default_call())
-        .await
-        .unwrap();
+    let status = cluster.status(node).await.unwrap();
     let led = status.shards.iter().filter(|shard| shard.leader == node).count();
     (status.shards.iter().map(|shard| shard.shard).collect(), led)
 }
@@ -125,15 +120,23 @@ async fn held_and_led(cluster: &Cluster, node: u64) -> (BTreeSet<u32>, usize) {
 /// Returns the zones of each shard's replicas according to the map.
 async fn zones(cluster: &Cluster) -> Vec<BTreeSet<String>> {
     let nodes = placement(cluster).await.nodes;
-    let routes = cluster
-        .call(async |node| node.routes(RoutesRequest {}, default_call()).await)
-        .await;
+    let routes = rpc!(cluster, routes, RoutesRequest {}).await;
     let zone = |id: &u64| nodes.iter().find(|it| it.node == *id).unwrap().zone.clone();
     routes
         .routes
         .iter()
         .map(|route| route.nodes.iter().map(zone).collect())
         .collect()
+}
+
+pub(super) fn drain_zone(zone: &str) -> Goal {
+    let zone = zone.to_owned();
+    Goal::DrainZone(DrainZone { zone, any_zone: false })
+}
+
+fn place(nodes: &[u64]) -> Option<Place> {
+    let (nodes, zone) = (nodes.to_vec(), String::new());
+    Some(Place { nodes, zone })
 }
 
 fn drain(nodes: &[u64]) -> Goal {
@@ -263,9 +266,7 @@ async fn drain_empties_node_without_failing_sends() {
         .await;
     assert!(zones(&cluster).await.iter().all(|zones| zones.len() >= 2));
     send_all(&cluster, &mut epoch, &pairs, n + 1).await;
-    let refused = request_migration(&cluster, drain(&[2]), Throttle::default(), false)
-        .await
-        .unwrap_err();
+    let refused = rejected(&cluster, drain(&[2]), false).await;
     assert!(refused.message.contains("node 2 is drained"), "{refused}");
 }
 
@@ -274,31 +275,15 @@ async fn zone_is_drained_and_returns_in_stages() {
     let cluster = Cluster::start(6, 4, zoned);
     cluster.leader(0).await;
     let zone = "b".to_owned();
-    let out = Goal::DrainZone(DrainZone {
-        zone: zone.clone(),
-        any_zone: false,
-    });
-    let throttle = Throttle {
-        moves_max: 3,
-        ..Throttle::default()
-    };
+    let out = drain_zone(&zone);
+
     // Wait until the placement group has learned the zones.
-    cluster
-        .until("zones in the map", async || {
-            (placement(&cluster)
-                .await
-                .nodes
-                .iter()
-                .filter(|it| it.zone == "b")
-                .count()
-                == 2)
-                .then_some(())
-        })
-        .await;
-    let id = request_migration(&cluster, out, throttle, false)
-        .await
-        .unwrap()
-        .operation;
+    let known = async || {
+        let nodes = placement(&cluster).await.nodes;
+        (nodes.iter().filter(|it| it.zone == "b").count() == 2).then_some(())
+    };
+    cluster.until("zones in the map", known).await;
+    let id = start_throttled(&cluster, out, 3).await;
     done(&cluster, id).await;
     assert!(
         zones(&cluster)
@@ -350,14 +335,8 @@ async fn explicitly_named_spare_gets_a_replica() {
         &cluster,
         Goal::MoveShards(MoveShards {
             shards: vec![1],
-            from: Some(Place {
-                nodes: vec![1],
-                zone: String::new(),
-            }),
-            to: Some(Place {
-                nodes: vec![4],
-                zone: String::new(),
-            }),
+            from: place(&[1]),
+            to: place(&[4]),
         }),
     )
     .await;
@@ -376,9 +355,7 @@ async fn added_nodes_get_replicas_and_removal_is_permanent() {
     cluster.crash(5, true);
     cluster.clock.sleep(Duration::from_secs(4)).await;
     let add = |nodes: &[u64]| Goal::AddNodes(AddNodes { nodes: nodes.to_vec() });
-    let refused = request_migration(&cluster, add(&[4, 5]), Throttle::default(), false)
-        .await
-        .unwrap_err();
+    let refused = rejected(&cluster, add(&[4, 5]), false).await;
     assert!(
         refused.message.contains("node 5 has not reported recently"),
         "{refused}"
@@ -399,9 +376,7 @@ async fn added_nodes_get_replicas_and_removal_is_permanent() {
             any_zone: false,
         })
     };
-    let refused = request_migration(&cluster, remove(1), Throttle::default(), false)
-        .await
-        .unwrap_err();
+    let refused = rejected(&cluster, remove(1), false).await;
     assert!(
         refused.message.contains("is a member of the placement group"),
         "{refused}"
@@ -409,9 +384,7 @@ async fn added_nodes_get_replicas_and_removal_is_permanent() {
     let id = start(&cluster, remove(5)).await;
     done(&cluster, id).await;
     assert_eq!(state(&cluster, 5).await, NodeState::Removed);
-    let refused = request_migration(&cluster, add(&[5]), Throttle::default(), false)
-        .await
-        .unwrap_err();
+    let refused = rejected(&cluster, add(&[5]), false).await;
     assert!(refused.message.contains("cannot be reused"), "{refused}");
     send_all(&cluster, &mut epoch, &pairs, 2).await;
 }
@@ -419,11 +392,7 @@ async fn added_nodes_get_replicas_and_removal_is_permanent() {
 /// Returns what a migration is waiting for, according to the placement leader.
 pub(super) async fn waits_for(cluster: &Cluster, id: u64) -> Option<String> {
     for node in cluster.nodes() {
-        let status = cluster
-            .handle(node)
-            .status(StatusRequest {}, default_call())
-            .await
-            .ok()?;
+        let status = cluster.status(node).await.ok()?;
         let mut migrations = status.placement.unwrap().migrations.into_iter();
         let is_it = |it: &MigrationStatus| it.migration.as_ref().is_some_and(|it| it.id == id);
         match migrations.find(is_it) {
@@ -453,10 +422,7 @@ async fn add_nodes_aborts_if_the_spare_stays_down() {
     cluster.crash(4, true);
     // By now the node counts as down, but the move to it is still being attempted.
     cluster.clock.sleep(Duration::from_secs(4)).await;
-    let request = AbortOperationRequest { operation: first };
-    cluster
-        .call(async |node| node.abort_operation(request, default_call()).await)
-        .await;
+    rpc!(cluster, abort_operation, AbortOperationRequest { operation: first }).await;
     let why = cluster
         .until("reason to wait", async || waits_for(&cluster, id).await)
         .await;
@@ -506,23 +472,16 @@ async fn shards_move_with_all_their_replicas() {
     let goal = Goal::MoveShards(MoveShards {
         shards: vec![0],
         from: None,
-        to: Some(Place {
-            nodes: vec![4, 5, 6],
-            zone: String::new(),
-        }),
+        to: place(&[4, 5, 6]),
     });
     assert_eq!(plan(&cluster, goal.clone()).await.unwrap().len(), 3);
     let id = start(&cluster, goal.clone()).await;
     let n = send_until_done(&cluster, &mut epoch, &pairs, id).await;
     assert_eq!(migration(&cluster, id).await.unwrap().items_done, 3);
-    let routes = cluster
-        .call(async |node| node.routes(RoutesRequest {}, default_call()).await)
-        .await;
+    let routes = rpc!(cluster, routes, RoutesRequest {}).await;
     assert_eq!(routes.routes[0].nodes, [4, 5, 6]);
     send_all(&cluster, &mut epoch, &pairs, n + 1).await;
-    let refused = request_migration(&cluster, goal, Throttle::default(), false)
-        .await
-        .unwrap_err();
+    let refused = rejected(&cluster, goal, false).await;
     assert!(refused.message.contains("nothing to move"), "{refused}");
 }
 
@@ -539,10 +498,7 @@ async fn abort_starts_no_more_moves_and_source_serves() {
             (found.phase() == OperationPhase::MoveReplicas).then_some(())
         })
         .await;
-    let request = AbortOperationRequest { operation: id };
-    let answer = cluster
-        .call(async |node| node.abort_operation(request, default_call()).await)
-        .await;
+    let answer = rpc!(cluster, abort_operation, AbortOperationRequest { operation: id }).await;
     assert!(matches!(
         answer.phase(),
         OperationPhase::Aborting | OperationPhase::Aborted
@@ -567,9 +523,7 @@ async fn impossible_migration_is_refused_with_reason() {
     cluster.leader(1).await;
     cluster.clock.sleep(Duration::from_secs(2)).await;
     let refused = async |cluster: &Cluster, goal| {
-        let refusal = request_migration(cluster, goal, Throttle::default(), true)
-            .await
-            .unwrap_err();
+        let refusal = rejected(cluster, goal, true).await;
         assert_eq!(refusal.reason, Reason::Invalid, "{refusal}");
         refusal.message
     };
@@ -577,10 +531,7 @@ async fn impossible_migration_is_refused_with_reason() {
     assert!(message.contains("has no target for its replica"), "{message}");
     assert!(refused(&cluster, drain(&[9])).await.contains("is not in this cluster"));
     assert!(refused(&cluster, drain(&[])).await.contains("names no node"));
-    let zone = Goal::DrainZone(DrainZone {
-        zone: "x".to_owned(),
-        any_zone: false,
-    });
+    let zone = drain_zone("x");
     assert!(refused(&cluster, zone).await.contains("zone \"x\" has no known node"));
     let away = Goal::MoveLeader(MoveLeader { shard: 0, to: 4 });
     assert!(refused(&cluster, away).await.contains("not by node 4"));

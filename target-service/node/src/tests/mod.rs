@@ -26,11 +26,11 @@ use std::time::Duration;
 
 use chat_state::{chat::ids, env::Streams};
 pub(crate) use cluster::config;
-use cluster::{Cluster, assert_sequence, default_call};
+use cluster::{Cluster, assert_sequence, default_call, login, rpc};
 use firedrill_proto::chat::v1::{
     AcknowledgeRequest, ConfState, DigestRequest, FenceRequest, HistoryRequest, OpenSessionRequest, OutboxAck,
-    OutboxBatch, OutboxItem, PeerMessage, RaftMessage, RaftMessageKind, SendRequest, Snapshot, StatusRequest,
-    TransferLeaderRequest, peer_message::Message, subscribe_event::Event,
+    OutboxBatch, OutboxItem, PeerMessage, RaftMessage, RaftMessageKind, SendRequest, Snapshot, TransferLeaderRequest,
+    peer_message::Message, subscribe_event::Event,
 };
 
 use crate::{Call, ClientApi as _, NodeError, Reason, Refusal};
@@ -50,8 +50,7 @@ async fn messages_are_stored_and_delivered_in_order() {
         cluster.send(&a, &b, 7).await.repeated,
         "a repeated send returns the first result"
     );
-    let history = cluster.history(ids::conversation_id(a.user, b.user)).await;
-    assert_sequence(1..=20, history.messages.iter().map(|message| message.client_id));
+    assert_sequence(1..=20, cluster.client_ids(&a, &b).await);
     for device in 1..=2 {
         let (delivered, position) = cluster.deliveries(&b, device, 0).await;
         assert_sequence(1..=20, delivered.iter().map(|delivery| delivery.sequence));
@@ -67,9 +66,7 @@ async fn messages_are_stored_and_delivered_in_order() {
         sequence: 12,
         epoch: 1,
     };
-    let answer = cluster
-        .call(async |node| node.acknowledge(acknowledge, default_call()).await)
-        .await;
+    let answer = rpc!(cluster, acknowledge, acknowledge).await;
     assert_eq!(answer.acknowledged, 12);
     let early = b.subscribe(2, 11);
     let leader = cluster.handle(cluster.leader(ids::owner(b.user, 4)).await);
@@ -89,15 +86,10 @@ async fn messages_are_stored_and_delivered_in_order() {
 #[tokio::test(start_paused = true)]
 async fn open_stream_resumes_after_backpressure() {
     let cluster = Cluster::start(3, 2, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    let request = b.subscribe(1, 0);
-    let mut stream = cluster
-        .call(async |node| node.subscribe(request, default_call()).await)
-        .await;
+    let (a, b) = cluster.two_users().await;
+    let mut stream = rpc!(cluster, subscribe, b.subscribe(1, 0)).await;
     // Send more than the queue holds without reading. The rest arrives once reading starts.
-    for id in 1..=200 {
-        cluster.send(&a, &b, id).await;
-    }
+    cluster.send_all(&a, &b, 1..=200).await;
     let read = cluster.clock.now();
     let mut sequences = Vec::new();
     while sequences.len() < 200 {
@@ -117,7 +109,7 @@ async fn open_stream_resumes_after_backpressure() {
 async fn failover_is_fast_on_reset_and_timed_on_silence() {
     for reset in [true, false] {
         let mut cluster = Cluster::start(3, 1, |_| {});
-        let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+        let (a, b) = cluster.two_users().await;
         cluster.send(&a, &b, 1).await;
         let old = cluster.leader(0).await;
         let killed = cluster.clock.now();
@@ -141,7 +133,7 @@ async fn failover_is_fast_on_reset_and_timed_on_silence() {
 #[tokio::test(start_paused = true)]
 async fn graceful_stop_transfers_leadership() {
     let mut cluster = Cluster::start(3, 2, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     cluster.send(&a, &b, 1).await;
     let old = cluster.leader(0).await;
     let started = cluster.clock.now();
@@ -207,9 +199,7 @@ async fn leadership_is_transferred_on_request() {
         .await
         .unwrap_err();
     assert_eq!((other.reason, other.leader), (Reason::NotLeader, Some(old)));
-    cluster
-        .call(async |node| node.transfer_leader(request, default_call()).await)
-        .await;
+    rpc!(cluster, transfer_leader, request).await;
     cluster
         .until("new leader", async || (cluster.leader(0).await == to).then_some(()))
         .await;
@@ -218,7 +208,7 @@ async fn leadership_is_transferred_on_request() {
 #[tokio::test(start_paused = true)]
 async fn acked_writes_survive_cluster_wide_power_loss() {
     let mut cluster = Cluster::start(3, 2, |config| config.retention.checkpoint_every = 10);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let mut rng = Streams::new(1).stream("power");
     for round in 0..4 {
         for id in 1..=15 {
@@ -230,8 +220,7 @@ async fn acked_writes_survive_cluster_wide_power_loss() {
         }
         (1..=3).for_each(|node| cluster.start_node(node));
     }
-    let history = cluster.history(ids::conversation_id(a.user, b.user)).await;
-    assert_sequence(1..=60, history.messages.iter().map(|message| message.client_id));
+    assert_sequence(1..=60, cluster.client_ids(&a, &b).await);
     let (delivered, _) = cluster.deliveries(&b, 2, 0).await;
     assert_sequence(1..=60, delivered.iter().map(|delivery| delivery.client_id));
     for shard in 0..2 {
@@ -243,10 +232,8 @@ async fn acked_writes_survive_cluster_wide_power_loss() {
 #[tokio::test(start_paused = true)]
 async fn lost_log_is_reset_but_lost_state_is_quarantined() {
     let mut cluster = Cluster::start(1, 1, |config| config.retention.checkpoint_every = 1);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=5 {
-        cluster.send(&a, &b, id).await;
-    }
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=5).await;
     cluster.crash(1, false);
     cluster.clear_dir(1, "log");
     cluster.start_node(1);
@@ -256,11 +243,7 @@ async fn lost_log_is_reset_but_lost_state_is_quarantined() {
     cluster.handle(1).stop().await;
     cluster.clear_dir(1, "state");
     cluster.start_node(1);
-    let status = cluster
-        .handle(1)
-        .status(StatusRequest {}, default_call())
-        .await
-        .unwrap();
+    let status = cluster.status(1).await.unwrap();
     let [found] = &status.quarantined[..] else {
         panic!("{status:?}");
     };
@@ -281,8 +264,7 @@ async fn config_with_other_members_than_log_is_refused() {
     let at = old.peers[&1];
     cluster.configs.get_mut(&1).unwrap().peers.extend([(4, at), (5, at)]);
     cluster.start_node(1);
-    let ended = cluster.tasks.remove(&1).unwrap().await.unwrap();
-    let what = ended.unwrap_err().to_string();
+    let what = cluster.exit_error(1).await;
     assert!(what.contains("[1, 2, 3]") && what.contains("[1, 2, 3, 4, 5]"), "{what}");
     cluster.configs.insert(1, old);
     cluster.start_node(1);
@@ -295,13 +277,10 @@ async fn lagging_follower_gets_a_snapshot() {
         config.retention.checkpoint_every = 20;
         config.retention.keep_behind = 5;
     });
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let lagging = 1 + cluster.leader(0).await % 3;
-    let others: Vec<u64> = (1..=3).filter(|node| *node != lagging).collect();
-    cluster.isolate(lagging, &others);
-    for id in 1..=100 {
-        cluster.send(&a, &b, id).await;
-    }
+    cluster.cut_off(lagging);
+    cluster.send_all(&a, &b, 1..=100).await;
     let behind = cluster.shard(lagging, 0).await.unwrap();
     let first = cluster.shard(cluster.leader(0).await, 0).await.unwrap().first_index;
     assert!(first > behind.last_index, "the log that it needs is gone");
@@ -317,18 +296,14 @@ async fn lagging_follower_gets_a_snapshot() {
 #[tokio::test(start_paused = true)]
 async fn isolated_leader_steps_down_with_unknown_outcomes() {
     let cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let old = cluster.leader(0).await;
     let others: Vec<u64> = (1..=3).filter(|node| *node != old).collect();
     let request = b.subscribe(1, 0);
     let mut stream = cluster.handle(old).subscribe(request, default_call()).await.unwrap();
     cluster.isolate(old, &others);
     let started = cluster.clock.now();
-    let stranded = cluster
-        .handle(old)
-        .send(a.message(&b, 1), default_call())
-        .await
-        .unwrap_err();
+    let stranded = cluster.send_at(old, &a, &b, 1).await.unwrap_err();
     assert_eq!(stranded.reason, Reason::Maybe);
     let took = cluster.clock.now() - started;
     assert!(
@@ -348,7 +323,7 @@ async fn isolated_leader_steps_down_with_unknown_outcomes() {
     assert!(refused.retry_after.is_some());
     // The majority keeps serving, and a retry with the same client id is stored exactly once.
     for node in others {
-        let _ = cluster.handle(node).send(a.message(&b, 1), default_call()).await;
+        let _ = cluster.send_at(node, &a, &b, 1).await;
     }
     cluster.heal();
     cluster.send(&a, &b, 1).await;
@@ -360,10 +335,9 @@ async fn isolated_leader_steps_down_with_unknown_outcomes() {
 #[tokio::test(start_paused = true)]
 async fn call_over_limit_is_refused_with_retry_delay() {
     let cluster = Cluster::start(3, 1, |config| config.bounds.proposals_per_shard = 3);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let leader = cluster.leader(0).await;
-    let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
-    cluster.isolate(leader, &others);
+    cluster.cut_off(leader);
     let handle = cluster.handle(leader);
     let mut stuck = Vec::new();
     for id in 1..=3 {
@@ -387,13 +361,7 @@ async fn logins_over_the_rate_get_a_retry_delay() {
         config.bounds.login_burst = 2;
     });
     let a = cluster.new_user("15550001").await;
-    let again = OpenSessionRequest {
-        user: a.user,
-        device: 3,
-        epoch: 1,
-        client_nonce: 9,
-        credential: 0,
-    };
+    let again = login(a.user, 3, 1, 9);
     let refused = cluster.handle(1).open_session(again, default_call()).await.unwrap_err();
     assert_eq!(refused.reason, Reason::Overloaded);
     cluster.clock.sleep(refused.retry_after.unwrap()).await;
@@ -423,19 +391,14 @@ async fn logins_over_the_rate_get_a_retry_delay() {
 #[tokio::test(start_paused = true)]
 async fn fenced_session_cannot_send_or_receive() {
     let cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    let request = a.subscribe(1, 0);
-    let mut stream = cluster
-        .call(async |node| node.subscribe(request, default_call()).await)
-        .await;
+    let (a, b) = cluster.two_users().await;
+    let mut stream = rpc!(cluster, subscribe, a.subscribe(1, 0)).await;
     let fence = FenceRequest {
         shard: 0,
         sessions: vec![a.sessions[&1]],
         epoch: 1,
     };
-    cluster
-        .call(async |node| node.fence(fence.clone(), default_call()).await)
-        .await;
+    rpc!(cluster, fence, fence).await;
     let leader = cluster.handle(cluster.leader(0).await);
     let refused = leader.send(a.message(&b, 1), default_call()).await.unwrap_err();
     assert_eq!(refused.reason, Reason::SessionEnded);
@@ -455,7 +418,7 @@ async fn fenced_session_cannot_send_or_receive() {
 #[tokio::test(start_paused = true)]
 async fn invalid_calls_are_refused_without_effect() {
     let cluster = Cluster::start(3, 2, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let shard = ids::owner(ids::conversation_id(a.user, b.user), 2);
     let leader = cluster.handle(cluster.leader(shard).await);
     let old = SendRequest {
@@ -488,7 +451,7 @@ async fn invalid_calls_are_refused_without_effect() {
 #[tokio::test(start_paused = true)]
 async fn malformed_peer_messages_do_not_crash_or_block_node() {
     let cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     cluster.send(&a, &b, 1).await;
     let (delivered, _) = cluster.deliveries(&b, 1, 0).await;
     assert_eq!(delivered.len(), 1);
@@ -543,9 +506,7 @@ async fn malformed_peer_messages_do_not_crash_or_block_node() {
     };
     inject(follower, leader, Message::Outbox(batch));
 
-    for id in 2..=20 {
-        cluster.send(&a, &b, id).await;
-    }
+    cluster.send_all(&a, &b, 2..=20).await;
     let (delivered, _) = cluster.deliveries(&b, 1, 1).await;
     assert_sequence(2..=20, delivered.iter().map(|delivery| delivery.client_id));
     assert_eq!(cluster.leader(0).await, leader, "the malformed messages had no effect");
@@ -556,14 +517,10 @@ async fn malformed_peer_messages_do_not_crash_or_block_node() {
 #[tokio::test(start_paused = true)]
 async fn failed_sync_stops_only_that_node() {
     let mut cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let leader = cluster.leader(0).await;
     cluster.disks[&leader].fail_next_sync("log");
-    let refused = cluster
-        .handle(leader)
-        .send(a.message(&b, 1), default_call())
-        .await
-        .unwrap_err();
+    let refused = cluster.send_at(leader, &a, &b, 1).await.unwrap_err();
     assert_eq!(refused.reason, Reason::Maybe);
     let ended = cluster.tasks.remove(&leader).unwrap().await.unwrap();
     assert!(matches!(ended, Err(NodeError::Storage(_))), "{ended:?}");
@@ -575,7 +532,7 @@ async fn failed_sync_stops_only_that_node() {
 async fn noise_from_peers_is_ignored() {
     use firedrill_proto::chat::v1::{LogEntry, RaftMessage, peer_message::Message};
     let cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let leader = cluster.leader(0).await;
     let follower = 1 + leader % 3;
     let term = cluster.shard(follower, 0).await.unwrap().term;
@@ -610,9 +567,7 @@ async fn noise_from_peers_is_ignored() {
             }
         }
     }
-    for id in 1..=5 {
-        cluster.send(&a, &b, id).await;
-    }
+    cluster.send_all(&a, &b, 1..=5).await;
     cluster.converge(0).await;
     assert!(
         cluster.tasks.values().all(|task| !task.is_finished()),

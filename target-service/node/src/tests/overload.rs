@@ -6,11 +6,11 @@ use std::{
 };
 
 use chat_state::env::SimDisk;
-use firedrill_proto::chat::v1::{Command, OpenRequest, RampLoginsRequest, StatusRequest, command};
+use firedrill_proto::chat::v1::{Command, RampLoginsRequest, StatusRequest, command};
 use prost::Message as _;
 
 use super::{
-    cluster::{Cluster, assert_sequence, config, default_call},
+    cluster::{Cluster, assert_sequence, config, default_call, rpc},
     groups::create_group,
 };
 use crate::{Call, ClientApi as _, Observer, Protections, Reason};
@@ -27,16 +27,12 @@ fn slow(config: &mut crate::NodeConfig) {
 #[tokio::test(start_paused = true)]
 async fn bodies_over_outbox_limit_are_delivered_in_order() {
     let cluster = Cluster::start(3, 4, |config| config.bounds.outbox_bytes = 700);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let mut sends = Vec::new();
     for id in 1..=40 {
         let mut request = a.message(&b, id);
         request.body = vec![b'x'; 300].into();
-        sends.push(
-            cluster
-                .call(async |node| node.send(request.clone(), default_call()).await)
-                .await,
-        );
+        sends.push(rpc!(cluster, send, request).await);
     }
     let (delivered, _) = cluster.deliveries(&b, 1, 0).await;
     assert_sequence(1..=40, delivered.iter().map(|delivery| delivery.position));
@@ -121,7 +117,7 @@ async fn call_that_expires_in_queue_is_not_proposed() {
                 ..Protections::default()
             };
         });
-        let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+        let (a, b) = cluster.two_users().await;
         let handle = cluster.handle(1);
         // Twenty sends take two seconds, and each has a 500 ms timeout.
         let sends = (1..=20).map(|id| {
@@ -155,7 +151,7 @@ async fn call_that_expires_in_queue_is_not_proposed() {
 #[tokio::test(start_paused = true)]
 async fn overloaded_node_sheds_sends_but_serves_open_and_status() {
     let cluster = Cluster::start(1, 1, slow);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let handle = cluster.handle(1);
     for id in 1..=4 {
         let (handle, request) = (handle.clone(), a.message(&b, id));
@@ -170,19 +166,9 @@ async fn overloaded_node_sheds_sends_but_serves_open_and_status() {
         "{refused}"
     );
     assert!(refused.retry_after.is_some_and(|wait| wait >= ms(100)), "{refused:?}");
-    let caller = Some(firedrill_proto::chat::v1::Caller {
-        user: a.user,
-        device: 1,
-        session: a.sessions[&1],
-    });
     let mut opened = Vec::new();
     for _ in 0..3 {
-        let request = OpenRequest {
-            caller,
-            after: 0,
-            epoch: 1,
-        };
-        let handle = handle.clone();
+        let (handle, request) = (handle.clone(), a.open(1));
         opened.push(tokio::spawn(async move { handle.open(request, default_call()).await }));
     }
     let status = handle.status(StatusRequest {}, default_call()).await.unwrap();
@@ -239,10 +225,6 @@ async fn ramp_is_refused_when_login_limit_is_off() {
     let refused = refused.unwrap_err();
     assert_eq!(refused.reason, Reason::Invalid);
     assert!(refused.message.contains("protections.login_limit"), "{refused}");
-    let status = cluster
-        .handle(1)
-        .status(StatusRequest {}, default_call())
-        .await
-        .unwrap();
+    let status = cluster.status(1).await.unwrap();
     assert_eq!(status.admission.unwrap().login_limit, None);
 }

@@ -2,10 +2,10 @@
 //! quorum.
 
 use chat_state::{chat::ids, env::SimDisk};
-use firedrill_proto::chat::v1::{OperationPhase, StatusRequest, StatusResponse};
+use firedrill_proto::chat::v1::{OperationPhase, StatusResponse};
 
 use super::{
-    cluster::{Cluster, assert_sequence, default_call},
+    cluster::{Cluster, assert_sequence},
     replica_moves::{begin, ended, held_by},
 };
 use crate::{ClientApi as _, WipeError, check_removable};
@@ -13,13 +13,7 @@ use crate::{ClientApi as _, WipeError, check_removable};
 async fn statuses(cluster: &Cluster, nodes: &[u64]) -> Vec<StatusResponse> {
     let mut responses = Vec::new();
     for node in nodes {
-        responses.push(
-            cluster
-                .handle(*node)
-                .status(StatusRequest {}, default_call())
-                .await
-                .unwrap(),
-        );
+        responses.push(cluster.status(*node).await.unwrap());
     }
     responses
 }
@@ -27,10 +21,8 @@ async fn statuses(cluster: &Cluster, nodes: &[u64]) -> Vec<StatusResponse> {
 #[tokio::test(start_paused = true)]
 async fn lost_node_is_rebuilt_under_new_id_and_blocks_wipes() {
     let mut cluster = Cluster::start(4, 1, |config| config.initial_members = vec![1, 2, 3]);
-    let (mut a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=20 {
-        cluster.send(&a, &b, id).await;
-    }
+    let (mut a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=20).await;
     held_by(&cluster, &[1, 2, 3]).await;
     let wiped = cluster.configs[&2].clone();
     // The placement group elects its leader independently of the shards.
@@ -52,14 +44,7 @@ async fn lost_node_is_rebuilt_under_new_id_and_blocks_wipes() {
     cluster.disks.insert(3, SimDisk::new());
     cluster.configs.get_mut(&3).unwrap().bootstrap = false;
     cluster.start_node(3);
-    let refused = cluster
-        .tasks
-        .remove(&3)
-        .unwrap()
-        .await
-        .unwrap()
-        .unwrap_err()
-        .to_string();
+    let refused = cluster.exit_error(3).await;
     assert!(refused.contains("under an id that was never used"), "{refused}");
     cluster.network.nodes.lock().unwrap().remove(&3);
 

@@ -3,15 +3,13 @@
 use std::time::Duration;
 
 use chat_state::{chat::ids, env::Disk as _};
-use firedrill_proto::chat::v1::{
-    AbortOperationRequest, AuditRequest, MoveReplicaRequest, OperationPhase, RoutesRequest, SendRequest, StatusRequest,
-};
+use firedrill_proto::chat::v1::{AbortOperationRequest, AuditRequest, MoveReplicaRequest, OperationPhase, SendRequest};
 
-use super::cluster::{Cluster, TestUser, assert_sequence, default_call};
-use crate::{ClientApi as _, NodeConfig, Reason};
+use super::cluster::{Cluster, TestUser, assert_sequence, default_call, not_leader, rpc};
+use crate::{ClientApi as _, NodeConfig, NodeHandle, Reason};
 
 /// Places each shard on three of the four nodes. Shard 0 is on nodes 1, 2 and 3.
-fn spread(config: &mut NodeConfig) {
+pub(super) fn spread(config: &mut NodeConfig) {
     config.everywhere_up_to = 0;
 }
 
@@ -22,24 +20,25 @@ pub(super) fn compacting(config: &mut NodeConfig) {
     config.retention.keep_behind = 2;
 }
 
-pub(super) async fn begin(cluster: &Cluster, from: u64, to: u64) -> u64 {
-    let request = MoveReplicaRequest {
+fn move_request(from: u64, to: u64) -> MoveReplicaRequest {
+    MoveReplicaRequest {
         shard: 0,
         from,
         to,
         dry_run: false,
-    };
-    cluster
-        .call(async |node| node.move_replica(request, default_call()).await)
-        .await
-        .operation
+    }
+}
+
+pub(super) async fn begin(cluster: &Cluster, from: u64, to: u64) -> u64 {
+    let request = move_request(from, to);
+    rpc!(cluster, move_replica, request).await.operation
 }
 
 /// Returns an operation's phase on the node with the newest map.
 async fn phase(cluster: &Cluster, operation: u64) -> OperationPhase {
     let mut newest = (0, OperationPhase::Unspecified);
     for node in cluster.nodes() {
-        let Ok(status) = cluster.handle(node).status(StatusRequest {}, default_call()).await else {
+        let Ok(status) = cluster.status(node).await else {
             continue;
         };
         let placement = status.placement.unwrap();
@@ -68,11 +67,7 @@ pub(super) async fn moved(cluster: &Cluster, from: u64, to: u64) {
     assert_eq!(ended(cluster, operation).await, OperationPhase::Done);
     cluster
         .until("new map on the source node", async || {
-            let status = cluster
-                .handle(from)
-                .status(StatusRequest {}, default_call())
-                .await
-                .ok()?;
+            let status = cluster.status(from).await.ok()?;
             (status.map_epoch == 3).then_some(())
         })
         .await;
@@ -98,15 +93,6 @@ pub(super) async fn held_by(cluster: &Cluster, holders: &[u64]) {
             (ends.len() == 1).then_some(())
         })
         .await;
-}
-
-/// Waits until shard 0 is upgraded to protocol version 2, which compares replicas.
-pub(super) async fn wait_for_version_2(cluster: &Cluster) {
-    let second = cluster.until("upgrade to version 2", async || {
-        let shard = cluster.shard(1, 0).await?;
-        (shard.version == 2).then_some(())
-    });
-    second.await;
 }
 
 /// Returns two users whose conversation is on shard 0 of `shards`.
@@ -141,11 +127,7 @@ async fn send(cluster: &Cluster, epoch: &mut u64, a: &TestUser, b: &TestUser, id
                     Ok(sent) => return Some(sent.position),
                     Err(refusal) if refusal.reason == Reason::StaleRoute => {
                         stale += 1;
-                        let routes = cluster
-                            .handle(node)
-                            .routes(RoutesRequest {}, default_call())
-                            .await
-                            .unwrap();
+                        let routes = cluster.routes(node).await;
                         *epoch = routes.epoch.max(*epoch);
                     }
                     Err(refusal) => assert_eq!(refusal.reason, Reason::NotLeader, "{refusal}"),
@@ -163,14 +145,12 @@ async fn new_replica_is_promoted_after_digests_match() {
     for change in [spread, compacting] {
         let cluster = Cluster::start(4, 1, change);
         let (a, b) = pair_on_shard_0(&cluster, 1).await;
-        for id in 1..=30 {
-            cluster.send(&a, &b, id).await;
-        }
-        wait_for_version_2(&cluster).await;
+        cluster.send_all(&a, &b, 1..=30).await;
+        cluster.upgraded().await;
         let operation = begin(&cluster, 1, 4).await;
         assert_eq!(ended(&cluster, operation).await, OperationPhase::Done);
         let known = cluster.until("completed operation", async || {
-            let status = cluster.handle(4).status(StatusRequest {}, default_call()).await.ok()?;
+            let status = cluster.status(4).await.ok()?;
             let mut operations = status.placement?.operations.into_iter().filter_map(|it| it.operation);
             operations.find(|it| it.id == operation && it.phase() == OperationPhase::Done)
         });
@@ -219,17 +199,13 @@ async fn replica_moves_under_load_without_failures() {
             stale > 0 && epoch == 7,
             "stale routes were refused, the last at epoch {epoch}"
         );
-        let history = cluster
-            .call(async |node| {
-                let request = AuditRequest {
-                    conversation: ids::conversation_id(a.user, b.user),
-                    after: id - 20,
-                    limit: 0,
-                    epoch: 0,
-                };
-                node.audit(request, default_call()).await
-            })
-            .await;
+        let request = AuditRequest {
+            conversation: ids::conversation_id(a.user, b.user),
+            after: id - 20,
+            limit: 0,
+            epoch: 0,
+        };
+        let history = rpc!(cluster, audit, request).await;
         assert_sequence(id - 19..=id, history.messages.iter().map(|message| message.client_id));
     }
 }
@@ -241,17 +217,9 @@ async fn stale_route_is_refused_with_new_epoch() {
     cluster.send(&a, &b, 1).await;
     moved(&cluster, 3, 4).await;
     held_by(&cluster, &[1, 2, 4]).await;
-    let refused = cluster
-        .handle(3)
-        .send(a.message(&b, 2), default_call())
-        .await
-        .unwrap_err();
+    let refused = cluster.send_at(3, &a, &b, 2).await.unwrap_err();
     assert_eq!((refused.reason, refused.epoch), (Reason::StaleRoute, 3));
-    let routes = cluster
-        .handle(3)
-        .routes(RoutesRequest {}, default_call())
-        .await
-        .unwrap();
+    let routes = cluster.routes(3).await;
     assert_eq!((routes.epoch, &routes.routes[0].nodes[..]), (3, &[1, 2, 4][..]));
     let mut epoch = routes.epoch;
     assert_eq!(send(&cluster, &mut epoch, &a, &b, 2).await, 0);
@@ -273,11 +241,7 @@ async fn move_survives_any_crash_in_any_phase() {
             while phase(&cluster, operation).await < at && cluster.clock.now() < end {
                 cluster.clock.sleep(Duration::from_millis(1)).await;
             }
-            let placement = cluster
-                .handle(1)
-                .status(StatusRequest {}, default_call())
-                .await
-                .unwrap();
+            let placement = cluster.status(1).await.unwrap();
             let victims = match victim {
                 "source" => vec![3],
                 "target" => vec![4],
@@ -301,14 +265,8 @@ async fn move_survives_any_crash_in_any_phase() {
                 "{victim} at {at:?}"
             );
             held_by(&cluster, &[1, 2, 4]).await;
-            send(
-                &cluster,
-                &mut epoch,
-                &a,
-                &b,
-                if victim == "all nodes" { 31 } else { 32 },
-            )
-            .await;
+            let next = if victim == "all nodes" { 31 } else { 32 };
+            send(&cluster, &mut epoch, &a, &b, next).await;
         }
     }
 }
@@ -326,10 +284,7 @@ async fn move_to_dead_target_can_be_aborted() {
             (phase(&cluster, operation).await == OperationPhase::CatchUp).then_some(())
         })
         .await;
-    let request = AbortOperationRequest { operation };
-    let answer = cluster
-        .call(async |node| node.abort_operation(request, default_call()).await)
-        .await;
+    let answer = rpc!(cluster, abort_operation, AbortOperationRequest { operation }).await;
     assert_eq!(answer.phase(), OperationPhase::Aborting);
     assert_eq!(ended(&cluster, operation).await, OperationPhase::Aborted);
     send(&cluster, &mut epoch, &a, &b, 2).await;
@@ -350,20 +305,15 @@ async fn partial_snapshot_is_removed_with_the_replica() {
         config.retention.snapshot_bytes_per_second = 1000;
     });
     let (a, b) = pair_on_shard_0(&cluster, 1).await;
-    for id in 1..=30 {
-        cluster.send(&a, &b, id).await;
-    }
+    cluster.send_all(&a, &b, 1..=30).await;
     let arriving = async || {
-        let status = cluster.handle(4).status(StatusRequest {}, default_call()).await.ok()?;
+        let status = cluster.status(4).await.ok()?;
         Some(status.storage?.snapshots_in)
     };
     let operation = begin(&cluster, 3, 4).await;
     let begun = cluster.until("incoming snapshot", async || arriving().await.filter(|it| *it > 0));
     begun.await;
-    let request = AbortOperationRequest { operation };
-    cluster
-        .call(async |node| node.abort_operation(request, default_call()).await)
-        .await;
+    rpc!(cluster, abort_operation, AbortOperationRequest { operation }).await;
     let gone = cluster.until("removal of the replica", async || {
         cluster.shard(4, 0).await.is_none().then_some(())
     });
@@ -397,22 +347,10 @@ async fn sole_replica_cannot_return_to_initial_member() {
         assert_eq!(ended(&cluster, operation).await, OperationPhase::Done, "{from} to {to}");
     }
     held_by(&cluster, &[2]).await;
-    let request = MoveReplicaRequest {
-        shard: 0,
-        from: 2,
-        to: 1,
-        dry_run: false,
-    };
-    let refused = cluster.until("refusal", async || {
-        for node in cluster.nodes() {
-            let answer = cluster.handle(node).move_replica(request, default_call()).await;
-            if let Some(refusal) = answer.err().filter(|refusal| refusal.reason == Reason::Invalid) {
-                return Some(refusal);
-            }
-        }
-        None
-    });
-    let refused = refused.await;
+    let request = move_request(2, 1);
+    let ask = async |node: NodeHandle| node.move_replica(request, default_call()).await;
+    let refused = cluster.decision(|it| it.reason != Reason::Invalid, ask).await;
+    let refused = refused.unwrap_err();
     assert!(refused.message.contains("only initial member of shard 0"), "{refused}");
 }
 
@@ -433,22 +371,11 @@ async fn invalid_move_is_refused() {
     cluster.leader(0).await;
     let ask = async |from, to, dry_run| {
         let request = MoveReplicaRequest {
-            shard: 0,
-            from,
-            to,
             dry_run,
+            ..move_request(from, to)
         };
-        cluster
-            .until("decision", async || {
-                for node in cluster.nodes() {
-                    match cluster.handle(node).move_replica(request, default_call()).await {
-                        Err(refusal) if refusal.reason == Reason::NotLeader => {}
-                        answer => return Some(answer),
-                    }
-                }
-                None
-            })
-            .await
+        let ask = async |node: NodeHandle| node.move_replica(request, default_call()).await;
+        cluster.decision(not_leader, ask).await
     };
     for (from, to) in [(4, 1), (1, 2), (1, 9)] {
         assert_eq!(
@@ -472,17 +399,14 @@ async fn wiped_initial_members_form_no_empty_majority() {
         config.bootstrap = config.node < 4;
     });
     let (a, b) = pair_on_shard_0(&cluster, 1).await;
-    for id in 1..=20 {
-        cluster.send(&a, &b, id).await;
-    }
+    cluster.send_all(&a, &b, 1..=20).await;
     // Restart two of the three nodes in turn with the same configuration and an empty disk.
     for node in [2, 3] {
         cluster.crash(node, true);
         let data_disk = std::mem::take(cluster.disks.get_mut(&node).unwrap());
         cluster.configs.get_mut(&node).unwrap().bootstrap = false;
         cluster.start_node(node);
-        let ended = cluster.tasks.remove(&node).unwrap().await.unwrap();
-        let why = ended.unwrap_err().to_string();
+        let why = cluster.exit_error(node).await;
         assert!(why.contains(&format!("node {node} is an initial member")), "{why}");
         cluster.network.nodes.lock().unwrap().remove(&node);
         if node == 2 {
@@ -503,9 +427,7 @@ async fn wiped_initial_members_form_no_empty_majority() {
         conversation: ids::conversation_id(a.user, b.user),
         ..AuditRequest::default()
     };
-    let history = cluster
-        .call(async |node| node.audit(request, default_call()).await)
-        .await;
+    let history = rpc!(cluster, audit, request).await;
     assert_sequence(1..=21, history.messages.iter().map(|message| message.client_id));
 }
 
@@ -513,9 +435,7 @@ async fn wiped_initial_members_form_no_empty_majority() {
 async fn moving_a_damaged_replica_clears_its_quarantine() {
     let mut cluster = Cluster::start(4, 1, spread);
     let (a, b) = pair_on_shard_0(&cluster, 1).await;
-    for id in 1..=20 {
-        cluster.send(&a, &b, id).await;
-    }
+    cluster.send_all(&a, &b, 1..=20).await;
     cluster.handle(3).stop().await;
     cluster.crash(3, true);
     let (disk, file) = (cluster.disks[&3].clone(), "state/shard-0000.redb");
@@ -526,11 +446,7 @@ async fn moving_a_damaged_replica_clears_its_quarantine() {
     }
     cluster.start_node(3);
     let is_quarantined = async |cluster: &Cluster| {
-        let status = cluster
-            .handle(3)
-            .status(StatusRequest {}, default_call())
-            .await
-            .unwrap();
+        let status = cluster.status(3).await.unwrap();
         !status.quarantined.is_empty()
     };
     assert!(is_quarantined(&cluster).await && disk.exists(&marker).unwrap());
@@ -551,9 +467,7 @@ async fn moving_a_damaged_replica_clears_its_quarantine() {
 async fn newer_map_does_not_open_quarantined_replica() {
     let mut cluster = Cluster::start(4, 2, spread);
     let (a, b) = pair_on_shard_0(&cluster, 2).await;
-    for id in 1..=20 {
-        cluster.send(&a, &b, id).await;
-    }
+    cluster.send_all(&a, &b, 1..=20).await;
     // Shard 1 is on nodes 2, 3 and 4, and is damaged on node 3.
     cluster.handle(3).stop().await;
     cluster.crash(3, true);
@@ -564,11 +478,7 @@ async fn newer_map_does_not_open_quarantined_replica() {
     }
     cluster.start_node(3);
     moved(&cluster, 3, 4).await;
-    let status = cluster
-        .handle(3)
-        .status(StatusRequest {}, default_call())
-        .await
-        .unwrap();
+    let status = cluster.status(3).await.unwrap();
     assert_eq!(status.quarantined.len(), 1, "{status:?}");
     assert!(cluster.shard(3, 1).await.is_none());
     assert!(disk.exists(&format!("{file}.quarantined")).unwrap());

@@ -6,7 +6,7 @@ use firedrill_proto::chat::v1::{OperationPhase, RollOut, RollOutStage, Throttle,
 
 use super::{
     cluster::Cluster,
-    migrations::{done, migration, request_migration, start, waits_for},
+    migrations::{done, migration, rejected, request_migration, start, waits_for},
     versions::restart_as,
 };
 
@@ -70,9 +70,7 @@ async fn rollout_is_refused_if_quorum_is_at_risk() {
         (3, "node 3 has not reported recently"),
     ] {
         let goal = roll_out(&[&[node]], "");
-        let refused = request_migration(&cluster, goal, Throttle::default(), true)
-            .await
-            .unwrap_err();
+        let refused = rejected(&cluster, goal, true).await;
         assert!(refused.message.contains(why), "{refused}");
     }
 }

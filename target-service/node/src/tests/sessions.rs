@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 
 use chat_state::chat::ids;
 use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, Caller, ContactsRequest, HistoryRequest, OpenRequest, OpenSessionRequest, SendRequest,
-    SubscribeRequest,
+    AcknowledgeRequest, Caller, ContactsRequest, HistoryRequest, OpenRequest, SendRequest, SubscribeRequest,
 };
 
-use super::cluster::{Cluster, default_call};
+use super::cluster::{Cluster, default_call, login, rpc};
 use crate::{ClientApi as _, Reason};
 
 #[tokio::test(start_paused = true)]
 async fn guessed_sessions_are_rejected_everywhere() {
     let cluster = Cluster::start(3, 2, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let account = ids::owner(a.user, 2);
     let real = a.sessions[&1];
     // Try plain counters, neighbours of a real id, and other devices' sessions.
@@ -74,18 +73,14 @@ async fn guessed_sessions_are_rejected_everywhere() {
 #[tokio::test(start_paused = true)]
 async fn changing_session_key_invalidates_sessions() {
     let mut cluster = Cluster::start(1, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     cluster.send(&a, &b, 1).await;
     cluster.crash(1, false);
     let key = "000102030405060708090a0b0c0d0e0f".to_owned();
     cluster.configs.get_mut(&1).unwrap().session_key = key;
     cluster.start_node(1);
     let leader = cluster.leader(0).await;
-    let refused = cluster
-        .handle(leader)
-        .send(a.message(&b, 2), default_call())
-        .await
-        .unwrap_err();
+    let refused = cluster.send_at(leader, &a, &b, 2).await.unwrap_err();
     assert_eq!(refused.reason, Reason::NoSuchSession);
     let again = cluster.new_user("15550001").await;
     assert_eq!(again.user, a.user);
@@ -121,17 +116,7 @@ async fn replaced_session_cannot_send_or_read_on_any_shard() {
     for (home, other) in &others {
         cluster.send(&a, other, u64::from(*home) + 1).await;
     }
-    let login = OpenSessionRequest {
-        user: a.user,
-        device: 1,
-        epoch: 1,
-        client_nonce: 99,
-        credential: 0,
-    };
-    let session = cluster
-        .call(async |node| node.open_session(login, default_call()).await)
-        .await
-        .session;
+    let session = rpc!(cluster, open_session, login(a.user, 1, 1, 99)).await.session;
     let mut new = a.clone();
     new.sessions.insert(1, session);
     for shard in 0..4 {

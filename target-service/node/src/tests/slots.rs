@@ -4,15 +4,15 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use chat_state::chat::ids;
 use firedrill_proto::chat::v1::{
-    AbortOperationRequest, Caller, HistoryRequest, OperationPhase, RoutesRequest, SendRequest, SlotHandOver,
-    SplitShard, StartOperationRequest, StartOperationResponse, Throttle, start_operation_request::Operation,
+    AbortOperationRequest, HistoryRequest, OperationPhase, RoutesRequest, SendRequest, SlotHandOver, SplitShard,
+    StartOperationRequest, StartOperationResponse, Throttle, start_operation_request::Operation,
 };
 
 use super::{
-    cluster::{Cluster, TestUser, default_call},
+    cluster::{Cluster, TestUser, default_call, not_leader, rpc},
     migrations::{placement, send_while_slots_move},
 };
-use crate::{Answer, ClientApi as _, Reason};
+use crate::{Answer, ClientApi as _, NodeHandle, Reason};
 
 const SHARDS: u32 = 2;
 
@@ -30,21 +30,8 @@ async fn split(
         }),
         dry_run,
     };
-    cluster
-        .until("decision", async || {
-            for node in cluster.nodes() {
-                match cluster
-                    .handle(node)
-                    .start_operation(request.clone(), default_call())
-                    .await
-                {
-                    Err(refusal) if refusal.reason == Reason::NotLeader => {}
-                    answer => return Some(answer),
-                }
-            }
-            None
-        })
-        .await
+    let ask = async |node: NodeHandle| node.start_operation(request.clone(), default_call()).await;
+    cluster.decision(not_leader, ask).await
 }
 
 fn first_to_second() -> SplitShard {
@@ -96,11 +83,7 @@ pub(super) async fn wait_for_version_2(cluster: &Cluster) {
     cluster
         .until("upgrade to version 2", async || {
             for node in cluster.nodes() {
-                let status = cluster
-                    .handle(node)
-                    .status(Default::default(), default_call())
-                    .await
-                    .ok()?;
+                let status = cluster.status(node).await.ok()?;
                 if status.shards.iter().any(|shard| shard.version < 2) {
                     return None;
                 }
@@ -151,9 +134,7 @@ async fn half_of_the_slots_move_under_writes() {
         ]
     );
     assert!(done.records > 0 && done.digest_source == done.digest_target);
-    let routes = cluster
-        .call(async |node| node.routes(RoutesRequest {}, default_call()).await)
-        .await;
+    let routes = rpc!(cluster, routes, RoutesRequest {}).await;
     assert!(
         routes
             .slots
@@ -167,17 +148,11 @@ async fn half_of_the_slots_move_under_writes() {
         epoch,
         ..a.message(b, 1)
     };
-    let again = cluster
-        .call(async |node| node.send(again.clone(), default_call()).await)
-        .await;
+    let again = rpc!(cluster, send, again).await;
     assert!(again.repeated && again.position == 1, "{again:?}");
     let request = HistoryRequest {
         conversation: ids::conversation_id(a.user, b.user),
-        caller: Some(Caller {
-            user: a.user,
-            device: 1,
-            session: a.sessions[&1],
-        }),
+        caller: Some(a.caller(1)),
         epoch: 1,
         ..HistoryRequest::default()
     };
@@ -200,9 +175,7 @@ async fn handoff_can_be_aborted_during_copy() {
     }
     let id = split(&cluster, first_to_second(), 1024, false).await.unwrap().operation;
     wait_for_phase(&cluster, id, &[OperationPhase::Copy]).await;
-    let request = AbortOperationRequest { operation: id };
-    let phase = cluster
-        .call(async |node| node.abort_operation(request, default_call()).await)
+    let phase = rpc!(cluster, abort_operation, AbortOperationRequest { operation: id })
         .await
         .phase();
     assert_eq!(phase, OperationPhase::Aborting);

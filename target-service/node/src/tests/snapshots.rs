@@ -6,15 +6,12 @@ use std::{
     time::Duration,
 };
 
-use chat_state::{
-    chat::ids,
-    env::{Disk as _, Streams},
-};
+use chat_state::env::{Disk as _, Streams};
 use firedrill_proto::chat::v1::{DigestRequest, PeerMessage, SnapshotChunk, StatusRequest, peer_message::Message};
 use prost::Message as _;
 use rand::RngExt as _;
 
-use super::cluster::{Cluster, MessageFilter, TestUser, assert_sequence, default_call};
+use super::cluster::{Cluster, MessageFilter, TestUser, assert_sequence, default_call, rpc};
 use crate::ClientApi as _;
 
 const CHUNK: usize = 256;
@@ -85,11 +82,8 @@ async fn with_lagging_follower(bytes_per_second: u64, hold_bytes: u64, messages:
     });
     let users = [cluster.new_user("15550001").await, cluster.new_user("15550002").await];
     let lagging = 1 + cluster.leader(0).await % 3;
-    let others: Vec<u64> = (1..=3).filter(|node| *node != lagging).collect();
-    cluster.isolate(lagging, &others);
-    for id in 1..=messages {
-        cluster.send(&users[0], &users[1], id).await;
-    }
+    cluster.cut_off(lagging);
+    cluster.send_all(&users[0], &users[1], 1..=messages).await;
     (cluster, users, lagging)
 }
 
@@ -140,8 +134,7 @@ async fn large_snapshot_survives_loss_and_crashes() {
             stats.largest
         );
     }
-    let history = cluster.history(ids::conversation_id(a.user, b.user)).await;
-    assert_sequence(1..=151, history.messages.iter().map(|message| message.client_id));
+    assert_sequence(1..=151, cluster.client_ids(&a, &b).await);
     assert!(
         cluster.shard(lagging, 0).await.unwrap().first_index > 100,
         "the follower received a snapshot"
@@ -228,13 +221,11 @@ async fn log_is_held_for_snapshot_up_to_a_limit() {
 #[tokio::test(start_paused = true)]
 async fn digest_does_not_block_other_calls() {
     let cluster = Cluster::start(1, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     for id in 1..=30 {
         let mut request = a.message(&b, id);
         request.body = vec![b'x'; 60_000].into();
-        cluster
-            .call(async |node| node.send(request.clone(), default_call()).await)
-            .await;
+        rpc!(cluster, send, request).await;
     }
     let handle = cluster.handle(1);
     let started = cluster.clock.now();

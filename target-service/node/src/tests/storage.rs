@@ -10,23 +10,15 @@ use chat_state::{
     chat::ids,
     env::{Disk as _, SimDisk, read_all},
 };
-use firedrill_proto::chat::v1::{StatusRequest, StatusResponse, TransferLeaderRequest};
+use firedrill_proto::chat::v1::TransferLeaderRequest;
 
-use super::cluster::{Cluster, TestUser, assert_sequence, default_call};
+use super::cluster::{Cluster, assert_sequence, default_call, rpc};
 use crate::{ClientApi as _, Observer};
 
 fn bytes_in(disk: &SimDisk, dir: &str) -> u64 {
     let files = disk.list(dir).unwrap().into_iter();
     let len = |name: String| disk.open(&format!("{dir}/{name}")).unwrap().len().unwrap();
     files.map(len).sum()
-}
-
-async fn status(cluster: &Cluster, node: u64) -> StatusResponse {
-    cluster
-        .handle(node)
-        .status(StatusRequest {}, default_call())
-        .await
-        .unwrap()
 }
 
 /// A repeated send goes through the log but adds nothing to the state, so any growth is a leak.
@@ -38,15 +30,13 @@ async fn disk_usage_is_bounded_with_a_dead_follower() {
         config.retention.keep_behind = 20;
         config.retention.segment_bytes = SEGMENT;
     });
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let shard = ids::owner(ids::conversation_id(a.user, b.user), 3);
     let dead = 1 + cluster.leader(shard).await % 3;
     cluster.crash(dead, true);
     let mut state = BTreeMap::new();
     for round in 0..40 {
-        for id in 1..=50 {
-            cluster.send(&a, &b, id).await;
-        }
+        cluster.send_all(&a, &b, 1..=50).await;
         for node in cluster.nodes() {
             let (disk, held) = (&cluster.disks[&node], cluster.shard(node, shard).await.unwrap());
             assert!(held.log_bytes < 20_000, "node {node}, round {round}: {held:?}");
@@ -87,10 +77,8 @@ impl Observer for Applied {
 #[tokio::test(start_paused = true)]
 async fn restart_replays_only_entries_after_checkpoint() {
     let mut cluster = Cluster::start(3, 1, |config| config.retention.checkpoint_every = 50);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    for id in 1..=330 {
-        cluster.send(&a, &b, id).await;
-    }
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=330).await;
     let node = 1 + cluster.leader(0).await % 3;
     let before = cluster.shard(node, 0).await.unwrap();
     assert!(
@@ -116,13 +104,11 @@ async fn few_large_entries_are_checkpointed_and_released_too() {
         config.retention.checkpoint_bytes = 50_000;
         config.retention.keep_bytes = 20_000;
     });
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     for id in 1..=60 {
         let mut request = a.message(&b, id);
         request.body = vec![b'x'; 4000].into();
-        cluster
-            .call(async |node| node.send(request.clone(), default_call()).await)
-            .await;
+        rpc!(cluster, send, request).await;
         let held = cluster.shard(1, 0).await.unwrap();
         assert!(held.log_bytes < 85_000, "{held:?}");
     }
@@ -130,17 +116,11 @@ async fn few_large_entries_are_checkpointed_and_released_too() {
     assert!(held.checkpoint > 0 && held.first_index > 40, "{held:?}");
 }
 
-async fn send_range(cluster: &Cluster, a: &TestUser, b: &TestUser, ids: std::ops::RangeInclusive<u64>) {
-    for id in ids {
-        cluster.send(a, b, id).await;
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn damaged_database_is_quarantined_and_preserved() {
     let mut cluster = Cluster::start(3, 2, |config| config.retention.checkpoint_every = 10);
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    send_range(&cluster, &a, &b, 1..=30).await;
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=30).await;
     let shard = ids::owner(ids::conversation_id(a.user, b.user), 2);
     let file = format!("state/shard-{shard:04}.redb");
     cluster.crash(1, true);
@@ -152,7 +132,7 @@ async fn damaged_database_is_quarantined_and_preserved() {
     let damaged = read_all(&*disk.open(&file).unwrap()).unwrap();
     for _ in 0..2 {
         cluster.start_node(1);
-        let node_status = status(&cluster, 1).await;
+        let node_status = cluster.status(1).await.unwrap();
         let [found] = &node_status.quarantined[..] else {
             panic!("{node_status:?}")
         };
@@ -161,16 +141,12 @@ async fn damaged_database_is_quarantined_and_preserved() {
             !node_status.shards.iter().any(|held| held.shard == shard),
             "it is not served"
         );
-        let refused = cluster
-            .handle(1)
-            .send(a.message(&b, 1), default_call())
-            .await
-            .unwrap_err();
+        let refused = cluster.send_at(1, &a, &b, 1).await.unwrap_err();
         assert!(refused.message.contains(&file), "{refused}");
-        send_range(&cluster, &a, &b, 31..=40).await;
+        cluster.send_all(&a, &b, 31..=40).await;
         cluster.converge(1 - shard).await;
         assert!(
-            status(&cluster, 1).await.shards[0].applied > 0,
+            cluster.status(1).await.unwrap().shards[0].applied > 0,
             "the other shard keeps running"
         );
         cluster.crash(1, true);
@@ -179,8 +155,7 @@ async fn damaged_database_is_quarantined_and_preserved() {
             "the damaged file is preserved"
         );
     }
-    let history = cluster.history(ids::conversation_id(a.user, b.user)).await;
-    assert_sequence(1..=40, history.messages.iter().map(|message| message.client_id));
+    assert_sequence(1..=40, cluster.client_ids(&a, &b).await);
 }
 
 /// Corruption that startup does not check for is detected when the record is read, and is not served.
@@ -191,8 +166,8 @@ async fn corrupt_record_on_leader_is_never_served() {
         // Less than the size of the state.
         config.retention.verify_bytes = 1 << 10;
     });
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    send_range(&cluster, &a, &b, 1..=30).await;
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=30).await;
     // Let the outboxes be trimmed, so that only the stored messages are corrupted.
     cluster.clock.sleep(Duration::from_secs(2)).await;
     cluster.handle(1).stop().await;
@@ -209,7 +184,7 @@ async fn corrupt_record_on_leader_is_never_served() {
         for node in cluster.nodes() {
             let _ = cluster.handle(node).transfer_leader(request, default_call()).await;
         }
-        let node_status = status(&cluster, 1).await;
+        let node_status = cluster.status(1).await.unwrap();
         assert!(node_status.quarantined.is_empty(), "too early: {node_status:?}");
         (cluster.leader(0).await == 1).then_some(())
     };
@@ -228,12 +203,12 @@ async fn corrupt_record_on_leader_is_never_served() {
         cluster.clock.now() - started < default_call().timeout.unwrap(),
         "no call waited for a timeout"
     );
-    let node_status = status(&cluster, 1).await;
+    let node_status = cluster.status(1).await.unwrap();
     assert!(
         node_status.quarantined[0].at.starts_with("record ") && node_status.quarantined[0].what.contains("checksum"),
         "{node_status:?}"
     );
-    send_range(&cluster, &a, &b, 31..=33).await;
+    cluster.send_all(&a, &b, 31..=33).await;
 }
 
 /// Some damage makes the database panic, so the replica cannot be quarantined until the next start.
@@ -243,8 +218,8 @@ async fn unverified_damage_is_quarantined_by_next_start() {
         config.retention.checkpoint_every = 10;
         config.retention.verify_bytes = 0;
     });
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    send_range(&cluster, &a, &b, 1..=30).await;
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=30).await;
     cluster.crash(1, true);
     let (disk, file) = (cluster.disks[&1].clone(), "state/shard-0000.redb");
     let bytes = read_all(&*disk.open(file).unwrap()).unwrap();
@@ -255,31 +230,24 @@ async fn unverified_damage_is_quarantined_by_next_start() {
         }
     }
     cluster.start_node(1);
-    send_range(&cluster, &a, &b, 31..=40).await;
+    cluster.send_all(&a, &b, 31..=40).await;
     cluster.crash(1, true);
     cluster.start_node(1);
-    let node_status = status(&cluster, 1).await;
+    let node_status = cluster.status(1).await.unwrap();
     assert_eq!(node_status.quarantined.len(), 1, "{node_status:?}");
-    send_range(&cluster, &a, &b, 41..=50).await;
+    cluster.send_all(&a, &b, 41..=50).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn damaged_log_stops_node_with_offset_and_remedy() {
     let mut cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
-    send_range(&cluster, &a, &b, 1..=30).await;
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=30).await;
     cluster.crash(1, true);
     let name = format!("log/{}", cluster.disks[&1].list("log").unwrap()[0]);
     cluster.disks[&1].flip(&name, 700, 1).unwrap();
     cluster.start_node(1);
-    let what = cluster
-        .tasks
-        .remove(&1)
-        .unwrap()
-        .await
-        .unwrap()
-        .unwrap_err()
-        .to_string();
+    let what = cluster.exit_error(1).await;
     assert!(
         what.contains(&format!("{name} is corrupt at byte ")) && what.contains("under a new id"),
         "{what}"

@@ -7,9 +7,7 @@ use std::{
 };
 
 use chat_state::chat::ids;
-use firedrill_proto::chat::v1::{
-    Caller, Command, OpenRequest, SendRequest, StatusRequest, command, peer_message::Message,
-};
+use firedrill_proto::chat::v1::{Command, SendRequest, command, peer_message::Message};
 use prost::Message as _;
 
 use super::cluster::{Cluster, TestUser, assert_sequence, default_call};
@@ -122,7 +120,7 @@ pub(super) async fn restart_as(cluster: &mut Cluster, node: u64, protocol: u32) 
 async fn all_version_pairs_negotiate_or_report_mismatch() {
     for protocols in [[1, 1, 1], [1, 1, 2], [1, 2, 2], [2, 2, 2]] {
         let (cluster, _) = cluster_of(protocols, true);
-        let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+        let (a, b) = cluster.two_users().await;
         let shard = ids::owner(ids::conversation_id(a.user, b.user), 3);
         let mut id = 0;
         for speaks in [(1, 1), (1, 2), (2, 2), (3, 4)] {
@@ -147,11 +145,7 @@ async fn all_version_pairs_negotiate_or_report_mismatch() {
                     }
                     (None, Ok(_)) => panic!("{speaks} and {own} have no common version"),
                 }
-                let status = cluster
-                    .handle(node)
-                    .status(StatusRequest {}, default_call())
-                    .await
-                    .unwrap();
+                let status = cluster.status(node).await.unwrap();
                 assert_eq!((status.protocol_least, status.protocol_most), (1, own.most()));
             }
         }
@@ -189,14 +183,7 @@ async fn version_2_entries_wait_for_all_members() {
     cluster.crash(2, true);
     cluster.configs.get_mut(&2).unwrap().versions.protocol = 1;
     cluster.start_node(2);
-    let what = cluster
-        .tasks
-        .remove(&2)
-        .unwrap()
-        .await
-        .unwrap()
-        .unwrap_err()
-        .to_string();
+    let what = cluster.exit_error(2).await;
     assert!(
         what.contains("upgraded to protocol version 2") && what.contains("versions.protocol = 2"),
         "{what}"
@@ -283,7 +270,7 @@ async fn snapshot_reaches_followers_of_both_versions() {
 #[tokio::test(start_paused = true)]
 async fn bad_build_opens_app_but_fails_sends_until_rollback() {
     let mut cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     cluster.send(&a, &b, 1).await;
     let build = async |cluster: &mut Cluster, build| {
         for node in 1..=3 {
@@ -296,15 +283,7 @@ async fn bad_build_opens_app_but_fails_sends_until_rollback() {
     };
     let leader = build(&mut cluster, Build::SecondBad).await;
     let both = default_call().with_protocols(Protocols::ALL);
-    let open = OpenRequest {
-        caller: Some(Caller {
-            user: a.user,
-            device: 1,
-            session: a.sessions[&1],
-        }),
-        epoch: 1,
-        ..OpenRequest::default()
-    };
+    let open = a.open(1);
     let opened = cluster.handle(leader).open(open, both).await.unwrap();
     assert!(opened.current, "opening the app uses another code path");
     let failed = cluster.handle(leader).send(a.message(&b, 2), both).await.unwrap_err();
@@ -312,11 +291,7 @@ async fn bad_build_opens_app_but_fails_sends_until_rollback() {
         (failed.reason, failed.reason.definitely_not_applied()),
         (Reason::BrokenBuild, true)
     );
-    let status = cluster
-        .handle(leader)
-        .status(StatusRequest {}, default_call())
-        .await
-        .unwrap();
+    let status = cluster.status(leader).await.unwrap();
     assert_eq!(status.build, "2-bad");
     // A version 1 client uses the old code path.
     let old: SendRequest = a.message(&b, 3);
@@ -351,17 +326,9 @@ impl OutcomeCounts {
 #[tokio::test(start_paused = true)]
 async fn bad_build_fails_only_version_2_sends_under_load() {
     let mut cluster = Cluster::start(3, 1, |_| {});
-    let (a, b) = (cluster.new_user("15550001").await, cluster.new_user("15550002").await);
+    let (a, b) = cluster.two_users().await;
     let both = default_call().with_protocols(Protocols::ALL);
-    let open = OpenRequest {
-        caller: Some(Caller {
-            user: a.user,
-            device: 1,
-            session: a.sessions[&1],
-        }),
-        epoch: 1,
-        ..OpenRequest::default()
-    };
+    let open = a.open(1);
     let mut id = 0;
     let (mut opens, mut new, mut old) = (
         OutcomeCounts::default(),
