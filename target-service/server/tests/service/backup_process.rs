@@ -8,7 +8,7 @@ use target_service::{
     env::Clock,
 };
 
-use crate::program::{Running, free_address, run_cli};
+use crate::program::{Running, expect_cli, free_address, run_cli};
 
 fn config(dir: &Path, client: &str) -> String {
     let (peer, file) = (free_address(), dir.join("node.toml"));
@@ -48,44 +48,43 @@ fn backup_restores_and_only_replica_is_not_wiped() {
     let file = config(dir.path(), &client);
     let node = Running::node(&file, &["--bootstrap"]);
     let users: Vec<(u64, bool)> = ["15550001", "15550002"].map(|phone| sign_up(&client, phone)).into();
-    let (code, output) = run_cli(&["backup", "--id", "first", "--at", &client, "--dry-run"]);
-    assert!(code == Some(0) && output.contains("writes shards [0, 1]"), "{output}");
+    expect_cli(
+        &["backup", "--id", "first", "--at", &client, "--dry-run"],
+        0,
+        "writes shards [0, 1]",
+    );
     assert!(
         !dir.path().join("backups/node-1/first").exists(),
         "a dry run must not write a backup"
     );
     let (code, output) = run_cli(&["backup", "--id", "first", "--at", &client]);
     assert_eq!(code, Some(0), "{output}");
-    let (code, output) = run_cli(&["backup", "--id", "first", "--at", &client, "--dry-run"]);
-    assert!(code == Some(69) && output.contains("choose another id"), "{output}");
-    let (code, output) = run_cli(&["status", "--addr", &client]);
-    assert!(
-        code == Some(0) && output.contains("backup  first finished, 2 of 2 shards"),
-        "{output}"
+    expect_cli(
+        &["backup", "--id", "first", "--at", &client, "--dry-run"],
+        69,
+        "choose another id",
+    );
+    expect_cli(
+        &["status", "--addr", &client],
+        0,
+        "backup  first finished, 2 of 2 shards",
     );
     // Reusing a backup id fails.
-    let (code, output) = run_cli(&["backup", "--id", "first", "--at", &client]);
-    assert!(code == Some(69) && output.contains("choose another id"), "{output}");
-    let (code, output) = run_cli(&["backup", "--id", "../first", "--at", &client]);
-    assert!(code == Some(69) && output.contains("invalid backup id"), "{output}");
+    expect_cli(&["backup", "--id", "first", "--at", &client], 69, "choose another id");
+    expect_cli(
+        &["backup", "--id", "../first", "--at", &client],
+        69,
+        "invalid backup id",
+    );
 
     // The data directory of a running node cannot be wiped.
     let wipe = ["wipe", "--config", &file, "--node", "1", "--ask", &client];
-    let (code, output) = run_cli(&wipe);
-    assert!(
-        code == Some(70) && output.contains("another process is using this data directory"),
-        "{output}"
-    );
+    expect_cli(&wipe, 70, "another process is using this data directory");
     drop(node);
-    let (code, output) = run_cli(&wipe[..5]);
-    assert!(
-        code == Some(70) && output.contains("no queried node holds shard 0"),
-        "{output}"
-    );
+    expect_cli(&wipe[..5], 70, "no queried node holds shard 0");
     let from = dir.path().join("backups/node-1/first");
     let restore = ["restore", "--config", &file, "--from", from.to_str().unwrap()];
-    let (code, output) = run_cli(&restore);
-    assert!(code == Some(70) && output.contains("a node identity"), "{output}");
+    expect_cli(&restore, 70, "a node identity");
 
     fs::remove_dir_all(dir.path().join("data")).unwrap();
     let (code, dry_run_output) = run_cli(&[&restore[..], &["--dry-run"]].concat());
@@ -97,11 +96,7 @@ fn backup_restores_and_only_replica_is_not_wiped() {
         !dir.path().join("data").exists(),
         "a dry run must not create the data directory"
     );
-    let (code, output) = run_cli(&restore);
-    assert!(
-        code == Some(0) && output.contains("restored first at node 1"),
-        "{output}"
-    );
+    let output = expect_cli(&restore, 0, "restored first at node 1");
     assert_eq!(dry_run_output.replace("would restore", "restored"), output);
     let _node = Running::node(&file, &[]);
     for (phone, (user, _)) in ["15550001", "15550002"].into_iter().zip(users) {
@@ -118,16 +113,20 @@ fn invalid_restore_and_wipe_report_the_cause() {
     let dir = tempfile::tempdir().unwrap();
     let file = config(dir.path(), &free_address());
     let nowhere = dir.path().join("nowhere");
-    let (code, output) = run_cli(&["restore", "--config", &file, "--from", nowhere.to_str().unwrap()]);
-    assert!(code == Some(70) && output.contains("nowhere"), "{output}");
-    let (code, output) = run_cli(&["restore", "--config", &file]);
-    assert!(code == Some(2) && output.contains("--from"), "{output}");
-    let (code, output) = run_cli(&["wipe", "--config", &file, "--node", "1", "--dry-run"]);
-    assert!(code == Some(70) && output.contains("has no identity"), "{output}");
+    expect_cli(
+        &["restore", "--config", &file, "--from", nowhere.to_str().unwrap()],
+        70,
+        "nowhere",
+    );
+    expect_cli(&["restore", "--config", &file], 2, "--from");
+    expect_cli(
+        &["wipe", "--config", &file, "--node", "1", "--dry-run"],
+        70,
+        "has no identity",
+    );
     assert!(
         !dir.path().join("data").exists(),
         "a dry run must not create the data directory"
     );
-    let (code, output) = run_cli(&["wipe", "--config", &file]);
-    assert!(code == Some(2) && output.contains("--node"), "{output}");
+    expect_cli(&["wipe", "--config", &file], 2, "--node");
 }

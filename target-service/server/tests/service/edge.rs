@@ -1,12 +1,7 @@
 //! Tests gateways, the discovery service and the status page against a real node over loopback. The gateway-to-node
 //! link can be cut while clients stay connected.
 
-use std::{
-    collections::BTreeMap,
-    net::{SocketAddr, TcpListener as StdListener},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use firedrill_proto::chat::v1::{
     AcknowledgeRequest, Caller, Delivery, DistortRequest, DistortionKind, GatewayStatusRequest, GatewayStatusResponse,
@@ -20,8 +15,8 @@ use target_service::{
     },
     discovery::{GatewayEndpoint, HealthRule, Publication, ResolverOptions},
     edge::{DiscoveryConfig, GatewayConfig, PageConfig, serve_discovery, serve_gateway, serve_page},
-    env::{Clock, SimDisk},
-    node::{NodeConfig, Protocols, Reason},
+    env::Clock,
+    node::{Protocols, Reason},
     process::RunningNode,
 };
 use tokio::{
@@ -29,6 +24,8 @@ use tokio::{
     net::{TcpListener, TcpStream, tcp},
     sync::watch,
 };
+
+use crate::program::single_node;
 
 /// Generous timeout that only a failing test reaches.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -107,14 +104,19 @@ async fn listener() -> (TcpListener, SocketAddr) {
 }
 
 impl Rig {
+    /// Starts the rig and waits until it is healthy.
     async fn start(rule: HealthRule) -> Self {
-        Self::start_with(rule, "", "").await
+        let rig = Self::start_with(rule, "", "").await;
+        rig.wait_until_healthy().await;
+        rig
     }
 
     /// Starts the rig with `settings` appended to the node's config and `gateway_settings` added to each gateway's.
     async fn start_with(rule: HealthRule, settings: &'static str, gateway_settings: &str) -> Self {
         let clock = Clock::system();
-        let node = tokio::task::spawn_blocking(|| node(settings)).await.unwrap();
+        let node = tokio::task::spawn_blocking(|| single_node(SHARDS, settings))
+            .await
+            .unwrap();
         let at = node.client_address();
         let node_link = Relay::before(at).await;
 
@@ -218,6 +220,16 @@ impl Rig {
         }
     }
 
+    async fn until_listed(&self, gateways: usize) {
+        let listed = async |rig: &Self| rig.names().await.len() == gateways;
+        self.until(&format!("{gateways} gateways are listed"), listed).await;
+    }
+
+    async fn until_page_says(&self, status: Said) {
+        let says = async |rig: &Self| rig.page_status().await.said() == status;
+        self.until(&format!("the page says {status:?}"), says).await;
+    }
+
     /// Returns whether the node reports that it leads all shards.
     async fn leads_all(&self) -> bool {
         let Some(node) = &self.node else { return false };
@@ -234,21 +246,6 @@ impl Rig {
         })
         .await;
     }
-}
-
-fn node(settings: &str) -> RunningNode {
-    let (clients, peers) = (
-        StdListener::bind("127.0.0.1:0").unwrap(),
-        StdListener::bind("127.0.0.1:0").unwrap(),
-    );
-    let (client, peer) = (clients.local_addr().unwrap(), peers.local_addr().unwrap());
-    let text = format!(
-        "node = 1\nclient_listen = \"{client}\"\npeer_listen = \"{peer}\"\ndata_dir = \"none\"\nshards = {SHARDS}\n\
-         [peers]\n1 = \"{peer}\"\n{settings}"
-    );
-    let mut config = NodeConfig::parse(&text).unwrap();
-    config.bootstrap = true;
-    RunningNode::start_on(config, clients, peers, Arc::new(SimDisk::new())).unwrap()
 }
 
 /// Runs a test body on its own runtime, with an overall timeout.
@@ -331,6 +328,19 @@ impl TestUser {
         }
     }
 
+    async fn presence_within(&self, timeout: Duration) -> Result<(), CallError> {
+        let client = self.client.with_timeout(timeout);
+        client.presence(self.presence_request()).await.outcome.map(drop)
+    }
+
+    async fn stream_end(&mut self) -> StreamEnd {
+        loop {
+            if let Err(end) = self.events.next().await {
+                return end;
+            }
+        }
+    }
+
     async fn acknowledge(&self, sequence: u64) {
         let request = AcknowledgeRequest {
             user: self.user,
@@ -347,7 +357,6 @@ impl TestUser {
 fn clients_use_local_gateway_and_sessions_are_shared() {
     run(async {
         let rig = Rig::start(HealthRule::FailStatic).await;
-        rig.wait_until_healthy().await;
         let ann = connect_user(&rig.gateway_pool("a"), "+4912345001").await;
         let mut bob = connect_user(&rig.gateway_pool("b"), "+4912345002").await;
         assert_eq!((&*ann.door.name, &*bob.door.name), ("gw-a", "gw-b"));
@@ -399,29 +408,21 @@ fn clients_use_local_gateway_and_sessions_are_shared() {
 fn health_rule_withdraws_gateways_when_store_is_cut() {
     run(async {
         let rig = Rig::start(HealthRule::On).await;
-        rig.wait_until_healthy().await;
         let gateway_pool = rig.gateway_pool("a");
         let ann = connect_user(&gateway_pool, "+4912345003").await;
         rig.node_link.cut(true);
-        rig.until("no gateway is listed", async |rig| rig.names().await.is_empty())
-            .await;
+        rig.until_listed(0).await;
         let no_endpoint = async || matches!(gateway_pool.endpoint(1).await, Err(CallError::NotSent(_)));
         rig.until("clients have no endpoint", async |_| no_endpoint().await)
             .await;
         // The gateway still responds on an existing connection, but only with errors.
         let status = rig.gateway("a").await;
         assert_eq!((status.reaches_store, status.published), (Some(false), false));
-        let refused = ann
-            .client
-            .with_timeout(Duration::from_secs(5))
-            .presence(ann.presence_request())
-            .await
-            .outcome;
+        let refused = ann.presence_within(Duration::from_secs(5)).await;
         assert!(refused.is_err());
 
         rig.node_link.cut(false);
-        rig.until("both are listed again", async |rig| rig.names().await.len() == 2)
-            .await;
+        rig.until_listed(2).await;
         rig.until("clients have an endpoint again", async |_| !no_endpoint().await)
             .await;
         rig.until("calls succeed again", async |_| {
@@ -439,11 +440,9 @@ fn users_are_readmitted_gradually_after_outage() {
         rig.wait_until_healthy().await;
         let ann = connect_user(&rig.gateway_pool("a"), "+4912345013").await;
         rig.node_link.cut(true);
-        rig.until("no gateway is listed", async |rig| rig.names().await.is_empty())
-            .await;
+        rig.until_listed(0).await;
         rig.node_link.cut(false);
-        rig.until("both are listed again", async |rig| rig.names().await.len() == 2)
-            .await;
+        rig.until_listed(2).await;
         let rejection = ann.client.presence(ann.presence_request()).await.outcome.unwrap_err();
         let CallError::Refused(refusal) = &rejection else {
             panic!("{rejection}")
@@ -460,7 +459,6 @@ fn users_are_readmitted_gradually_after_outage() {
 fn fail_static_keeps_endpoints_and_connections() {
     run(async {
         let rig = Rig::start(HealthRule::FailStatic).await;
-        rig.wait_until_healthy().await;
         let gateway_pool = rig.gateway_pool("b");
         let mut ann = connect_user(&gateway_pool, "+4912345004").await;
         rig.node_link.cut(true);
@@ -469,22 +467,13 @@ fn fail_static_keeps_endpoints_and_connections() {
         })
         .await;
         // The stream ends with an explicit refusal, not a broken connection.
-        let end = loop {
-            if let Err(end) = ann.events.next().await {
-                break end;
-            }
-        };
+        let end = ann.stream_end().await;
         assert!(
             matches!(&end, StreamEnd::Refused(CallError::Refused(why)) if why.reason == Reason::NoQuorum),
             "{end}"
         );
         let until_refused = async |_: &Rig| {
-            let outcome = ann
-                .client
-                .with_timeout(Duration::from_secs(5))
-                .presence(ann.presence_request())
-                .await
-                .outcome;
+            let outcome = ann.presence_within(Duration::from_secs(5)).await;
             matches!(outcome, Err(CallError::Refused(refusal)) if refusal.reason == Reason::NoQuorum)
         };
         rig.until("calls are refused with NO_QUORUM", until_refused).await;
@@ -503,16 +492,11 @@ fn fail_static_keeps_endpoints_and_connections() {
 fn stopping_gateway_notifies_clients_which_fail_over() {
     run(async {
         let mut rig = Rig::start(HealthRule::On).await;
-        rig.wait_until_healthy().await;
         let gateway_pool = rig.gateway_pool("a");
         let mut ann = connect_user(&gateway_pool, "+4912345005").await;
         let gateway = rig.gateways.remove("a").unwrap();
         gateway.stop.send_replace(true);
-        let end = loop {
-            if let Err(end) = ann.events.next().await {
-                break end;
-            }
-        };
+        let end = ann.stream_end().await;
         assert!(end.to_string().contains("stopping"), "{end}");
         gateway.ended.await.unwrap();
         assert_eq!(rig.names().await, ["gw-b"]);
@@ -577,22 +561,18 @@ fn discovery_services_share_only_the_queue() {
 fn discovery_distorts_and_rejects_old_incarnation() {
     run(async {
         let rig = Rig::start(HealthRule::FailStatic).await;
-        rig.wait_until_healthy().await;
-        let distort = |kind: DistortionKind, address: &str, for_ms| DistortRequest {
-            kind: kind.into(),
-            address: address.to_owned(),
-            for_ms,
-            ..DistortRequest::default()
+        let distort = async |kind: DistortionKind, address: &str, for_ms: u64| {
+            let request = DistortRequest {
+                kind: kind.into(),
+                address: address.to_owned(),
+                for_ms,
+                ..DistortRequest::default()
+            };
+            rig.directory.distort(request).await
         };
-        rig.directory
-            .distort(distort(DistortionKind::Empty, "", 60_000))
-            .await
-            .unwrap();
+        distort(DistortionKind::Empty, "", 60_000).await.unwrap();
         assert!(rig.names().await.is_empty());
-        rig.directory
-            .distort(distort(DistortionKind::Poison, "127.0.0.1:1", 60_000))
-            .await
-            .unwrap();
+        distort(DistortionKind::Poison, "127.0.0.1:1", 60_000).await.unwrap();
         let poisoned = rig.directory.resolve().await.unwrap();
         assert!(poisoned.endpoints.iter().all(|door| door.address == "127.0.0.1:1"));
         // Nothing listens at the poisoned address, so the call is definitely not sent. The other endpoint is poisoned
@@ -600,17 +580,10 @@ fn discovery_distorts_and_rejects_old_incarnation() {
         let through = rig.gateway_pool("a").endpoint(1).await.unwrap();
         let outcome = through.client.refresh_routes().await;
         assert!(matches!(outcome, Err(CallError::NotSent(_))), "{outcome:?}");
-        rig.directory
-            .distort(distort(DistortionKind::None, "", 0))
-            .await
-            .unwrap();
+        distort(DistortionKind::None, "", 0).await.unwrap();
         assert_eq!(rig.names().await.len(), 2);
-        for invalid in [
-            distort(DistortionKind::Empty, "", 0),
-            distort(DistortionKind::Poison, "", 1000),
-        ] {
-            assert!(rig.directory.distort(invalid).await.is_err());
-        }
+        assert!(distort(DistortionKind::Empty, "", 0).await.is_err());
+        assert!(distort(DistortionKind::Poison, "", 1000).await.is_err());
         let late = Publication {
             name: "gw-a".to_owned(),
             zone: "a".to_owned(),
@@ -629,12 +602,8 @@ fn discovery_distorts_and_rejects_old_incarnation() {
 fn status_page_tracks_health_and_survives_outage() {
     run(async {
         let mut rig = Rig::start(HealthRule::On).await;
-        rig.wait_until_healthy().await;
         let condition = async |rig: &Rig, expected_status: Said| rig.page_status().await.said() == expected_status;
-        rig.until("the page is all clear", async |rig| {
-            condition(rig, Said::AllClear).await
-        })
-        .await;
+        rig.until_page_says(Said::AllClear).await;
         let ann = connect_user(&rig.gateway_pool("a"), "+4912345006").await;
         rig.until("the page counts the session", async |rig| {
             let statement = rig.page_status().await;
@@ -643,10 +612,7 @@ fn status_page_tracks_health_and_survives_outage() {
         .await;
 
         rig.node_link.cut(true);
-        rig.until("the page reports an outage", async |rig| {
-            condition(rig, Said::Down).await
-        })
-        .await;
+        rig.until_page_says(Said::Down).await;
         rig.node_link.cut(false);
         rig.until("the outage ends", async |rig| {
             let names = rig.names().await;
@@ -667,10 +633,7 @@ fn status_page_tracks_health_and_survives_outage() {
         .await;
         assert!(!condition(&rig, Said::AllClear).await);
         let back = connect_user(&rig.gateway_pool("a"), "+4912345006").await;
-        rig.until("the page is all clear again", async |rig| {
-            condition(rig, Said::AllClear).await
-        })
-        .await;
+        rig.until_page_says(Said::AllClear).await;
 
         // The page keeps responding after everything that it monitors has died.
         drop(back);
@@ -679,10 +642,7 @@ fn status_page_tracks_health_and_survives_outage() {
         for gateway in std::mem::take(&mut rig.gateways).into_values() {
             gateway.ended.abort();
         }
-        rig.until("the page reports an outage", async |rig| {
-            condition(rig, Said::Down).await
-        })
-        .await;
+        rig.until_page_says(Said::Down).await;
         rig.until("the page names the failed node", async |rig| {
             let reasons = rig.page_status().await.reasons;
             reasons.iter().any(|reason| reason.starts_with("node n1"))
@@ -695,8 +655,7 @@ fn status_page_tracks_health_and_survives_outage() {
 fn gateway_forwards_each_callers_protocol_versions() {
     run(async {
         let rig = Rig::start_with(HealthRule::FailStatic, "[versions]\nbuild = \"2-bad\"\n", "").await;
-        rig.until("both gateways are listed", async |rig| rig.names().await.len() == 2)
-            .await;
+        rig.until_listed(2).await;
         // This build cannot send, so the page never reports all clear. The test only needs a leader.
         rig.until("the node leads every shard", async |rig| rig.leads_all().await)
             .await;

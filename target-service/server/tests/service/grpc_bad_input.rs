@@ -2,12 +2,7 @@
 
 mod operators;
 
-use std::{
-    collections::BTreeMap,
-    net::{SocketAddr, TcpListener},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use firedrill_proto::chat::v1::{
     AcknowledgeRequest, AcquitRequest, AuditRequest, Caller, ChangeGroupRequest, ContactsRequest, DigestRequest,
@@ -17,12 +12,13 @@ use firedrill_proto::chat::v1::{
 };
 use rand::RngExt as _;
 use target_service::{
-    env::{SimDisk, Streams},
+    env::Streams,
     grpc::{RawCodec, from_status},
-    node::{NodeConfig, PROTOCOL_HEADER, Reason},
-    process::RunningNode,
+    node::{PROTOCOL_HEADER, Reason},
 };
 use tonic::{Code, Status, transport::Channel};
+
+use crate::program::single_node;
 
 /// Generous timeout that only a failing test reaches.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -46,6 +42,16 @@ impl TestUser {
             user: self.user,
             device: 1,
             session: self.session,
+        }
+    }
+
+    fn subscribe(self, after: u64) -> SubscribeRequest {
+        SubscribeRequest {
+            user: self.user,
+            device: 1,
+            session: self.session,
+            after,
+            ..SubscribeRequest::default()
         }
     }
 
@@ -87,12 +93,7 @@ impl SingleNode {
 
     async fn test_user(&mut self, phone: &str) -> TestUser {
         let user = self.messaging.sign_up(sign_up(phone)).await.unwrap().into_inner().user;
-        let open = OpenSessionRequest {
-            user,
-            device: 1,
-            client_nonce: 1,
-            ..OpenSessionRequest::default()
-        };
+        let open = log_in(user, 1);
         let session = self.messaging.open_session(open).await.unwrap().into_inner().session;
         TestUser { user, session }
     }
@@ -101,6 +102,15 @@ impl SingleNode {
 async fn connect(address: SocketAddr) -> Channel {
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap();
     endpoint.connect().await.unwrap()
+}
+
+fn log_in(user: u64, client_nonce: u64) -> OpenSessionRequest {
+    OpenSessionRequest {
+        user,
+        device: 1,
+        client_nonce,
+        ..OpenSessionRequest::default()
+    }
 }
 
 fn sign_up(phone: &str) -> SignUpRequest {
@@ -120,18 +130,9 @@ fn reason<T: std::fmt::Debug>(answer: Result<T, Status>) -> Reason {
 
 /// Runs `work` against a new single-node cluster, with a timeout.
 fn with_node(work: impl AsyncFnOnce(SingleNode)) {
-    let bind = || TcpListener::bind("127.0.0.1:0").unwrap();
-    let (client, peer) = (bind(), bind());
-    let address = client.local_addr().unwrap();
-    let config = format!(
-        "node = 1\nclient_listen = \"{address}\"\npeer_listen = \"{peer}\"\ndata_dir = \"on-no-real-disk\"\nshards = 2\n\
-         [peers]\n1 = \"{peer}\"\n",
-        peer = peer.local_addr().unwrap()
-    );
-    let mut config = NodeConfig::parse(&config).unwrap();
-    config.bootstrap = true;
     // Dropped at the end of this function, outside the runtime.
-    let _node = RunningNode::start_on(config, client, peer, Arc::new(SimDisk::new())).unwrap();
+    let node = single_node(2, "");
+    let address = node.client_address();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -146,59 +147,32 @@ fn with_node(work: impl AsyncFnOnce(SingleNode)) {
 fn invalid_requests_get_distinct_reasons() {
     with_node(async |mut it| {
         let (ann, bob) = (it.test_user("20000001").await, it.test_user("20000002").await);
-        let large = SendRequest {
-            body: vec![0; 65 << 10].into(),
-            ..ann.message(bob.user, 1)
+        let changed = |change: fn(&mut SendRequest)| {
+            let mut request = ann.message(bob.user, 1);
+            change(&mut request);
+            request
         };
-        assert_eq!(reason(it.messaging.send(large).await), Reason::Invalid);
-        // Large enough to be rejected before it is read.
-        let larger = SendRequest {
-            body: vec![0; 300 << 10].into(),
-            ..ann.message(bob.user, 1)
-        };
-        assert_eq!(reason(it.messaging.send(larger).await), Reason::Invalid);
-        assert_eq!(
-            reason(it.messaging.send(ann.message(ann.user, 1)).await),
-            Reason::Invalid
-        );
-        let device = SendRequest {
-            device: 11,
-            ..ann.message(bob.user, 1)
-        };
-        assert_eq!(reason(it.messaging.send(device).await), Reason::Invalid);
-        let both = SendRequest {
-            group: 5,
-            ..ann.message(bob.user, 1)
-        };
-        assert_eq!(reason(it.messaging.send(both).await), Reason::Invalid);
-        let old_map = SendRequest {
-            epoch: 7,
-            ..ann.message(bob.user, 1)
-        };
-        assert_eq!(reason(it.messaging.send(old_map).await), Reason::StaleRoute);
-        // A forged session, and a cursor beyond the end of the stream.
-        let forged = SendRequest {
-            session: ann.session ^ (1 << 48),
-            ..ann.message(bob.user, 1)
-        };
-        assert_eq!(reason(it.messaging.send(forged).await), Reason::NoSuchSession);
-        let ahead = SubscribeRequest {
-            user: bob.user,
-            device: 1,
-            session: bob.session,
-            after: 99,
-            ..SubscribeRequest::default()
-        };
+        for (request, expected) in [
+            (changed(|it| it.body = vec![0; 65 << 10].into()), Reason::Invalid),
+            // Large enough to be rejected before it is read.
+            (changed(|it| it.body = vec![0; 300 << 10].into()), Reason::Invalid),
+            (changed(|it| it.recipient = it.sender), Reason::Invalid),
+            (changed(|it| it.device = 11), Reason::Invalid),
+            (changed(|it| it.group = 5), Reason::Invalid),
+            (changed(|it| it.epoch = 7), Reason::StaleRoute),
+            (changed(|it| it.session ^= 1 << 48), Reason::NoSuchSession),
+        ] {
+            assert_eq!(reason(it.messaging.send(request).await), expected);
+        }
+        // A cursor beyond the end of the stream.
+        let ahead = bob.subscribe(99);
         assert_eq!(reason(it.messaging.subscribe(ahead).await.map(drop)), Reason::Resync);
         // A retry gets the original response. Reusing the id with another body is refused.
         for repeated in [false, true] {
             let sent = it.messaging.send(ann.message(bob.user, 1)).await.unwrap().into_inner();
             assert_eq!((sent.position, sent.repeated), (1, repeated));
         }
-        let other = SendRequest {
-            body: "y".into(),
-            ..ann.message(bob.user, 1)
-        };
+        let other = changed(|it| it.body = "y".into());
         assert_eq!(reason(it.messaging.send(other).await), Reason::Invalid);
         for phone in ["", "nonsense", "1", &"9".repeat(4000)] {
             assert_eq!(reason(it.messaging.sign_up(sign_up(phone)).await), Reason::Invalid);
@@ -279,23 +253,12 @@ fn out_of_order_requests_never_regress_state() {
             assert_eq!(answer.into_inner().acknowledged, 2, "{sequence}");
         }
         // Acknowledged entries are discarded, so an earlier cursor cannot be resumed.
-        let behind = SubscribeRequest {
-            user: bob.user,
-            device: 1,
-            session: bob.session,
-            after: 1,
-            ..SubscribeRequest::default()
-        };
+        let behind = bob.subscribe(1);
         assert_eq!(reason(it.messaging.subscribe(behind).await.map(drop)), Reason::Resync);
         // A login superseded by a newer one is refused, and so is a request from the replaced session.
-        let log_in = |client_nonce| OpenSessionRequest {
-            user: bob.user,
-            device: 1,
-            client_nonce,
-            ..OpenSessionRequest::default()
-        };
-        it.messaging.open_session(log_in(2)).await.unwrap();
-        let overtaken = it.messaging.open_session(log_in(1)).await;
+
+        it.messaging.open_session(log_in(bob.user, 2)).await.unwrap();
+        let overtaken = it.messaging.open_session(log_in(bob.user, 1)).await;
         assert_eq!(reason(overtaken), Reason::SessionEnded);
         let late = it.messaging.acknowledge(acknowledge(3)).await;
         assert_eq!(reason(late), Reason::SessionEnded);
@@ -452,12 +415,7 @@ fn unsupported_version_is_refused_on_every_call() {
         ] {
             let mut send = tonic::Request::new(ann.message(bob.user, id));
             let mut status = tonic::Request::new(StatusRequest {});
-            let mut subscribe = tonic::Request::new(SubscribeRequest {
-                user: ann.user,
-                device: 1,
-                session: ann.session,
-                ..SubscribeRequest::default()
-            });
+            let mut subscribe = tonic::Request::new(ann.subscribe(0));
             for metadata in [send.metadata_mut(), status.metadata_mut(), subscribe.metadata_mut()] {
                 metadata.insert(PROTOCOL_HEADER, header.parse().unwrap());
             }
@@ -505,24 +463,15 @@ fn random_requests_get_defined_errors() {
             };
             let caller = Some(test_user);
             let (a, b, c) = (any(), any(), any());
+            let open = OpenRequest {
+                caller,
+                after: a,
+                epoch: b % 3,
+            };
             let messaging = &mut it.messaging;
             let answered = match round % 10 {
-                0 => messaging
-                    .open(OpenRequest {
-                        caller,
-                        after: a,
-                        epoch: b % 3,
-                    })
-                    .await
-                    .map(drop),
-                1 => messaging
-                    .sync(OpenRequest {
-                        caller,
-                        after: a,
-                        epoch: b % 3,
-                    })
-                    .await
-                    .map(drop),
+                0 => messaging.open(open).await.map(drop),
+                1 => messaging.sync(open).await.map(drop),
                 2 => {
                     let (conversation, delivered, read) = (a, b, c);
                     let request = AcquitRequest {

@@ -9,8 +9,8 @@ use std::{
 };
 
 use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, Caller, HistoryRequest, Role, SendRequest, SubscribeRequest, messaging_client::MessagingClient,
-    subscribe_event::Event,
+    AcknowledgeRequest, Caller, HistoryRequest, Role, SendRequest, SendResponse, SubscribeRequest,
+    messaging_client::MessagingClient, subscribe_event::Event,
 };
 use target_service::{
     client::{Attempt, CallError, ChannelOptions, Channels, Client, RetryPolicy, Subscription},
@@ -150,7 +150,7 @@ impl Cluster {
             .session
     }
 
-    async fn send(&self, from: (u64, u64), to: u64, client_id: u64) -> u64 {
+    async fn send(&self, from: (u64, u64), to: u64, client_id: u64) -> SendResponse {
         let request = SendRequest {
             sender: from.0,
             device: 1,
@@ -160,9 +160,23 @@ impl Cluster {
             body: format!("message {client_id}").into_bytes().into(),
             ..SendRequest::default()
         };
-        self.retry(async |client| client.send(request.clone()).await)
-            .await
-            .position
+        self.retry(async |client| client.send(request.clone()).await).await
+    }
+
+    /// Asserts that `conversation` holds the messages with client ids `1..=last` in order, as read by `reader`.
+    async fn assert_stored(&self, (user, session): (u64, u64), conversation: u64, last: u64) {
+        let read = HistoryRequest {
+            conversation,
+            caller: Some(Caller {
+                user,
+                device: 1,
+                session,
+            }),
+            ..HistoryRequest::default()
+        };
+        let page = self.retry(async |client| client.history(read).await).await;
+        let stored: Vec<_> = page.messages.iter().map(|it| (it.position, it.client_id)).collect();
+        assert_eq!(stored, (1..=last).map(|n| (n, n)).collect::<Vec<_>>());
     }
 
     async fn subscribe(&self, user: u64, device: u32, session: u64, after: u64) -> Subscription {
@@ -240,7 +254,7 @@ fn devices_receive_in_order_and_resume_from_cursor() {
             streams.push(cluster.subscribe(bob, device, session, 0).await);
         }
         for client_id in 1..=20 {
-            assert_eq!(cluster.send(from, bob, client_id).await, client_id);
+            assert_eq!(cluster.send(from, bob, client_id).await.position, client_id);
         }
         for stream in &mut streams {
             assert_eq!(deliveries(stream, 20).await, expected(1..=20));
@@ -269,33 +283,9 @@ fn devices_receive_in_order_and_resume_from_cursor() {
         assert_eq!(deliveries(&mut resumed, 10).await, expected(11..=20));
 
         // A retried send returns the original response.
-        let again = SendRequest {
-            sender: ann,
-            device: 1,
-            session: from.1,
-            recipient: bob,
-            client_id: 7,
-            body: "message 7".into(),
-            ..SendRequest::default()
-        };
-        let again = cluster.retry(async |client| client.send(again.clone()).await).await;
+        let again = cluster.send(from, bob, 7).await;
         assert_eq!((again.position, again.repeated), (7, true));
-        let read = HistoryRequest {
-            conversation: again.conversation,
-            caller: Some(Caller {
-                user: ann,
-                device: 1,
-                session: from.1,
-            }),
-            ..HistoryRequest::default()
-        };
-        let page = cluster.retry(async |client| client.history(read).await).await;
-        let positions: Vec<_> = page
-            .messages
-            .iter()
-            .map(|message| (message.position, message.client_id))
-            .collect();
-        assert_eq!(positions, (1..=20).map(|n| (n, n)).collect::<Vec<_>>());
+        cluster.assert_stored(from, again.conversation, 20).await;
     });
 }
 
@@ -327,24 +317,8 @@ fn leader_stop_and_crash_lose_no_acked_sends() {
     send(&cluster, 21..=30);
     cluster.restart(killed);
 
-    let page = cluster.wait(async |cluster| {
-        let read = HistoryRequest {
-            conversation: target_service::chat::ids::conversation_id(ann, bob),
-            caller: Some(Caller {
-                user: ann,
-                device: 1,
-                session: from.1,
-            }),
-            ..HistoryRequest::default()
-        };
-        cluster.retry(async |client| client.history(read).await).await
-    });
-    let ids: Vec<_> = page
-        .messages
-        .iter()
-        .map(|message| (message.position, message.client_id))
-        .collect();
-    assert_eq!(ids, (1..=30).map(|n| (n, n)).collect::<Vec<_>>());
+    let conversation = target_service::chat::ids::conversation_id(ann, bob);
+    cluster.wait(async |cluster| cluster.assert_stored(from, conversation, 30).await);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::{
 
 use firedrill_proto::chat::v1::{
     AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AcquitRequest,
-    AcquitResponse, AuditRequest, AuditResponse, BackupRequest, BackupResponse, BackupStatus, ChangeGroupRequest,
+    AcquitResponse, AuditRequest, AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest,
     ChangeGroupResponse, ContactsRequest, ContactsResponse, Delivery, DigestRequest, DigestResponse, FenceRequest,
     FenceResponse, HistoryRequest, HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest,
     MembersResponse, MoveReplicaRequest, MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest,
@@ -56,38 +56,24 @@ const SESSION_ENDED: u64 = 3;
 
 #[tonic::async_trait]
 impl ClientApi for StubNode {
-    async fn request_code(&self, request: RequestCodeRequest, _: Call) -> Answer<RequestCodeResponse> {
-        Ok(RequestCodeResponse {
-            code: request.phone,
-            valid_ms: 1,
-        })
+    async fn request_code(&self, _: RequestCodeRequest, _: Call) -> Answer<RequestCodeResponse> {
+        Ok(RequestCodeResponse::default())
     }
 
     async fn presence(&self, _: PresenceRequest, _: Call) -> Answer<PresenceResponse> {
         Ok(PresenceResponse::default())
     }
 
-    async fn set_verification(&self, request: SetVerificationRequest, _: Call) -> Answer<SetVerificationResponse> {
-        Ok(SetVerificationResponse {
-            delay_ms: request.delay_ms,
-            failing: request.failing,
-        })
+    async fn set_verification(&self, _: SetVerificationRequest, _: Call) -> Answer<SetVerificationResponse> {
+        Ok(SetVerificationResponse::default())
     }
 
-    async fn backup(&self, request: BackupRequest, _: Call) -> Answer<BackupResponse> {
-        let id = request.id;
-        let status = Some(BackupStatus {
-            id,
-            ..BackupStatus::default()
-        });
-        Ok(BackupResponse { status })
+    async fn backup(&self, _: BackupRequest, _: Call) -> Answer<BackupResponse> {
+        Ok(BackupResponse::default())
     }
 
-    async fn ramp_logins(&self, request: RampLoginsRequest, _: Call) -> Answer<RampLoginsResponse> {
-        Ok(RampLoginsResponse {
-            per_second: f64::from(request.from_per_second),
-            in_force: None,
-        })
+    async fn ramp_logins(&self, _: RampLoginsRequest, _: Call) -> Answer<RampLoginsResponse> {
+        Ok(RampLoginsResponse::default())
     }
 
     async fn sign_up(&self, request: SignUpRequest, _: Call) -> Answer<SignUpResponse> {
@@ -129,10 +115,8 @@ impl ClientApi for StubNode {
         Ok(stream)
     }
 
-    async fn acknowledge(&self, request: AcknowledgeRequest, _: Call) -> Answer<AcknowledgeResponse> {
-        Ok(AcknowledgeResponse {
-            acknowledged: request.sequence,
-        })
+    async fn acknowledge(&self, _: AcknowledgeRequest, _: Call) -> Answer<AcknowledgeResponse> {
+        Ok(AcknowledgeResponse::default())
     }
 
     async fn open(&self, _: OpenRequest, _: Call) -> Answer<OpenResponse> {
@@ -201,25 +185,16 @@ impl ClientApi for StubNode {
         Err(Refusal::new(Reason::StaleRoute, "an old map"))
     }
 
-    async fn move_replica(&self, request: MoveReplicaRequest, _: Call) -> Answer<MoveReplicaResponse> {
-        Ok(MoveReplicaResponse {
-            operation: request.from * 10 + request.to,
-        })
+    async fn move_replica(&self, _: MoveReplicaRequest, _: Call) -> Answer<MoveReplicaResponse> {
+        Ok(MoveReplicaResponse::default())
     }
 
-    async fn start_operation(&self, request: StartOperationRequest, _: Call) -> Answer<StartOperationResponse> {
-        Ok(StartOperationResponse {
-            operation: u64::from(request.dry_run),
-            ..StartOperationResponse::default()
-        })
+    async fn start_operation(&self, _: StartOperationRequest, _: Call) -> Answer<StartOperationResponse> {
+        Ok(StartOperationResponse::default())
     }
 
     async fn abort_operation(&self, _: AbortOperationRequest, _: Call) -> Answer<AbortOperationResponse> {
-        let refusal = Refusal::new(Reason::NotLeader, "another node leads the placement group");
-        Err(Refusal {
-            leader: Some(3),
-            ..refusal
-        })
+        Ok(AbortOperationResponse::default())
     }
 
     async fn digest(&self, request: DigestRequest, _: Call) -> Answer<DigestResponse> {
@@ -336,16 +311,7 @@ async fn refusal_details_reach_the_client() {
     let ended = client.send(send(SESSION_ENDED)).await.outcome.unwrap_err();
     assert_eq!((ended.code(), ended.may_retry()), ("SESSION_ENDED", false));
     let maybe = client.send(send(MAYBE)).await.outcome.unwrap_err();
-    assert!(
-        matches!(
-            maybe,
-            CallError::Unknown {
-                cause: UnknownCause::Maybe,
-                ..
-            }
-        ),
-        "{maybe:?}"
-    );
+    assert_eq!(maybe.code(), UnknownCause::Maybe.as_str(), "{maybe:?}");
     assert_eq!(client.fence(0, &[1]).await.outcome.unwrap_err().code(), "STALE_ROUTE");
 }
 
@@ -450,16 +416,7 @@ async fn expired_call_is_unknown_and_releases_its_slot() {
     let client = server.client().await;
     let short_timeout = client.with_timeout(Duration::from_millis(50));
     let error = short_timeout.send(send(HOLD)).await.outcome.unwrap_err();
-    assert!(
-        matches!(
-            error,
-            CallError::Unknown {
-                cause: UnknownCause::Deadline,
-                ..
-            }
-        ),
-        "{error:?}"
-    );
+    assert_eq!(error.code(), UnknownCause::Deadline.as_str(), "{error:?}");
     // The slot is released once the server also sees the deadline.
     let bounded = tokio::time::timeout(Duration::from_secs(30), async {
         while client.send(send(5)).await.outcome.is_err() {
@@ -481,16 +438,7 @@ async fn crash_is_unknown_mid_call_and_not_sent_afterwards() {
     server.node.arrived.notified().await;
     drop(server);
     let lost = held.await.unwrap().unwrap_err();
-    assert!(
-        matches!(
-            lost,
-            CallError::Unknown {
-                cause: UnknownCause::Lost,
-                ..
-            }
-        ),
-        "{lost:?}"
-    );
+    assert_eq!(lost.code(), UnknownCause::Lost.as_str(), "{lost:?}");
     // A call that races with the disconnect may be unknown. Later calls are definitely not sent.
     let mut codes = Vec::new();
     for _ in 0..3 {
@@ -532,22 +480,16 @@ async fn stream_yields_events_and_end_reason() {
         })
     };
     for sequence in 1..=3 {
-        to.send(Ok(SubscribeEvent {
-            event: Some(delivery(sequence)),
-        }))
-        .await
-        .unwrap();
+        let event = Some(delivery(sequence));
+        to.send(Ok(SubscribeEvent { event })).await.unwrap();
     }
     let position = Event::Position(Position {
         last_sequence: 3,
         incarnation: 1,
         current: true,
     });
-    to.send(Ok(SubscribeEvent {
-        event: Some(position.clone()),
-    }))
-    .await
-    .unwrap();
+    let event = Some(position.clone());
+    to.send(Ok(SubscribeEvent { event })).await.unwrap();
     for sequence in 1..=3 {
         assert_eq!(stream.next().await, Ok(delivery(sequence)));
     }

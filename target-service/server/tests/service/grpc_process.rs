@@ -20,8 +20,12 @@ fn config(dir: &Path, client: &str) -> String {
     file.to_str().unwrap().to_owned()
 }
 
-fn run_to_exit(args: &[&str]) -> (Option<i32>, String) {
-    Running::start(Command::new(PROGRAM).args(args)).end()
+/// Runs the executable, and asserts its exit code and that its log contains all of `expected`.
+#[track_caller]
+fn expect_exit(args: &[&str], code: i32, expected: &[&str]) {
+    let (actual, log) = Running::start(Command::new(PROGRAM).args(args)).end();
+    assert_eq!(actual, Some(code), "{log}");
+    assert!(expected.iter().all(|it| log.contains(it)), "{log}");
 }
 
 #[test]
@@ -90,28 +94,18 @@ fn invalid_config_exits_2_and_names_the_cause() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let file = config(dir.path(), &address);
-    let (code, log_output) = run_to_exit(&["--config", &file]);
-    assert_eq!(code, Some(2), "{log_output}");
-    assert!(
-        log_output.contains("client_listen") && log_output.contains(&address),
-        "{log_output}"
-    );
+    expect_exit(&["--config", &file], 2, &["client_listen", &address]);
 
-    let (code, log_output) = run_to_exit(&["--config", &file, "--node", "7"]);
-    assert_eq!(code, Some(2));
-    assert!(
-        log_output.contains("node is 7") && log_output.contains("node.toml"),
-        "{log_output}"
-    );
+    expect_exit(&["--config", &file, "--node", "7"], 2, &["node is 7", "node.toml"]);
 
     let absent = dir.path().join("absent.toml");
-    let (code, log_output) = run_to_exit(&["--config", absent.to_str().unwrap()]);
-    assert_eq!(code, Some(2));
-    assert!(log_output.contains("absent.toml"), "{log_output}");
+    expect_exit(&["--config", absent.to_str().unwrap()], 2, &["absent.toml"]);
 
-    let (code, log_output) = run_to_exit(&["--config", &file, "--die-with-parent", "1"]);
-    assert_eq!(code, Some(2));
-    assert!(log_output.contains("--die-with-parent 1"), "{log_output}");
+    expect_exit(
+        &["--config", &file, "--die-with-parent", "1"],
+        2,
+        &["--die-with-parent 1"],
+    );
 }
 
 #[test]
@@ -125,12 +119,7 @@ fn empty_data_directory_requires_bootstrap() {
         assert_eq!(node.end().0, Some(0));
     };
     let assert_refuses_to_start = || {
-        let (code, log_output) = run_to_exit(&["--config", &file]);
-        assert_eq!(code, Some(70), "{log_output}");
-        assert!(
-            log_output.contains("is an initial member") && log_output.contains("--bootstrap"),
-            "{log_output}"
-        );
+        expect_exit(&["--config", &file], 70, &["is an initial member", "--bootstrap"]);
     };
     assert_refuses_to_start();
     // A permit file is equivalent to `--bootstrap` and is consumed on use.
@@ -151,9 +140,7 @@ fn unusable_data_directory_exits_70() {
     let dir = tempfile::tempdir().unwrap();
     let file = config(dir.path(), &free_address());
     fs::write(dir.path().join("data"), "no directory").unwrap();
-    let (code, log_output) = run_to_exit(&["--config", &file]);
-    assert_eq!(code, Some(70), "{log_output}");
-    assert!(log_output.contains("data"), "{log_output}");
+    expect_exit(&["--config", &file], 70, &["data"]);
 }
 
 #[cfg(target_os = "linux")]

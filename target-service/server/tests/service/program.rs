@@ -1,12 +1,14 @@
-//! Runs the service's executable.
+//! Runs the service, as an executable or in this process.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _},
     net::TcpListener,
     process::{Child, Command, Output, Stdio},
+    sync::Arc,
 };
 
 use nix::unistd::Pid;
+use target_service::{env::SimDisk, node::NodeConfig, process::RunningNode};
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_target-service");
 
@@ -63,4 +65,26 @@ pub(crate) fn run_cli(args: &[&str]) -> (Option<i32>, String) {
     let Output { status, stdout, stderr } = Command::new(PROGRAM).args(args).output().unwrap();
     let output = [stdout, stderr].concat();
     (status.code(), String::from_utf8_lossy(&output).into_owned())
+}
+
+/// Runs the executable, asserts its exit code and that its output contains `expected`, and returns the output.
+#[track_caller]
+pub(crate) fn expect_cli(args: &[&str], code: i32, expected: &str) -> String {
+    let (actual, output) = run_cli(args);
+    assert!(actual == Some(code) && output.contains(expected), "{actual:?} {output}");
+    output
+}
+
+/// Starts a single-node cluster in this process, on a simulated disk. `settings` is appended to its configuration.
+pub(crate) fn single_node(shards: u32, settings: &str) -> RunningNode {
+    let bind = || TcpListener::bind("127.0.0.1:0").unwrap();
+    let (clients, peers) = (bind(), bind());
+    let (client, peer) = (clients.local_addr().unwrap(), peers.local_addr().unwrap());
+    let text = format!(
+        "node = 1\nclient_listen = \"{client}\"\npeer_listen = \"{peer}\"\ndata_dir = \"none\"\nshards = {shards}\n\
+         [peers]\n1 = \"{peer}\"\n{settings}"
+    );
+    let mut config = NodeConfig::parse(&text).unwrap();
+    config.bootstrap = true;
+    RunningNode::start_on(config, clients, peers, Arc::new(SimDisk::new())).unwrap()
 }

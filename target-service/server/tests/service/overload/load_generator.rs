@@ -32,7 +32,7 @@ pub(crate) enum RetryMode {
 }
 
 /// An operation as its user observed it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Operation {
     scheduled: Duration,
     attempts: u32,
@@ -209,9 +209,7 @@ impl LoadGenerator {
             let (scheduled, mut rng) = (world.clock.now(), world.streams.stream(&format!("log-in {number}")));
             let mut operation = Operation {
                 scheduled,
-                attempts: 0,
-                good: None,
-                refusals: Vec::new(),
+                ..Operation::default()
             };
             while world.clock.now() < scheduled + duration {
                 operation.attempts += 1;
@@ -301,9 +299,7 @@ impl World {
         let mut policy = RetryPolicy::new(ATTEMPTS, self.streams.stream(&format!("operation {number}")));
         let mut operation = Operation {
             scheduled: self.clock.now(),
-            attempts: 0,
-            good: None,
-            refusals: Vec::new(),
+            ..Operation::default()
         };
         self.budget.lock().unwrap().attempted();
         loop {
