@@ -1,7 +1,7 @@
 //! Tests of contact matching and of the origin recorded for each contact.
 
 use firedrill_proto::chat::v1::{
-    AcceptOutboxCommand, ContactProbe, ImportContactsCommand, OutboxItem, SetVersionCommand, command::Command as Kind,
+    AcceptOutboxCommand, ContactProbe, ImportContactsCommand, OutboxItem, command::Command as Kind,
 };
 
 use super::support::{Shard, sign_up};
@@ -83,10 +83,7 @@ fn imports_are_bounded_and_need_a_session() {
     let ann = person(&mut shard, ANN);
     let many: Vec<String> = (0..=IMPORT_MAX).map(|n| format!("88{n:05}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
-    assert!(matches!(
-        shard.run(import(ann, &many)),
-        Reply::Refused(Refused::TooMany { .. })
-    ));
+    assert!(matches!(shard.refused(import(ann, &many)), Refused::TooMany { .. }));
     for part in 0..10 {
         let phones: Vec<String> = (0..IMPORT_MAX).map(|n| format!("9{part}{n:05}")).collect();
         let phones: Vec<&str> = phones.iter().map(String::as_str).collect();
@@ -100,10 +97,7 @@ fn imports_are_bounded_and_need_a_session() {
         matches!(full, Reply::Refused(Refused::Full { max: 5000, .. })),
         "{full:?}"
     );
-    assert_eq!(
-        shard.run(import(ann, &["nonsense"])),
-        Reply::Refused(Refused::PhoneInvalid)
-    );
+    assert_eq!(shard.refused(import(ann, &["nonsense"])), Refused::PhoneInvalid);
     let ended = shard.run(import((ann.0, ann.1 + 1), &[BOB]));
     assert_eq!(ended, Reply::Refused(Refused::SessionEnded { session: ann.1 + 1 }));
 }
@@ -132,7 +126,7 @@ fn importer(n: u64) -> String {
 /// Returns shard 0 of 2 at protocol version 2, and phone numbers that it owns.
 fn v2_shard(settings: Settings) -> (Shard, impl Iterator<Item = String>) {
     let mut shard = Shard::with(0, 2, settings);
-    shard.run(Kind::SetVersion(SetVersionCommand { version: 2 }));
+    shard.upgrade(2);
     let numbers = (0..).map(|n| format!("49{n:07}"));
     (shard, numbers.filter(|phone| ids::phone_shard(phone, 2) == Ok(0)))
 }

@@ -3,6 +3,7 @@
 use firedrill_proto::chat::v1::Command;
 
 use super::{
+    injected_bugs::two_users,
     model::{Driver, Step},
     support::{PowerLossDisk, Shard, memory, open, send},
 };
@@ -75,18 +76,7 @@ fn incremental_digest_reflects_state_at_start() {
     let mut machine = applied_in_one(past);
     let want = machine.digest().unwrap();
     let mut builder = machine.begin_digest().unwrap();
-    let mut future = future.iter();
-    let mut steps = 0;
-    let digest = loop {
-        if let Some(digest) = builder.step(300).unwrap() {
-            break digest;
-        }
-        if let Some(entry) = future.next() {
-            machine.apply(std::slice::from_ref(entry)).unwrap();
-        }
-        steps += 1;
-    };
-    assert!(steps > 20, "{steps} steps");
+    let digest = interleaved(&mut machine, future, || builder.step(300).unwrap());
     assert_eq!(builder.as_of(), (250, 1));
     assert!(digest == want && machine.digest().unwrap() != want);
 }
@@ -98,19 +88,7 @@ fn incremental_snapshot_reflects_state_at_start() {
     let mut machine = applied_in_one(past);
     let want = machine.snapshot().unwrap();
     let mut builder = machine.begin_snapshot().unwrap();
-    let mut future = future.iter();
-    let mut steps = 0;
-    let snapshot = loop {
-        // Apply an entry between steps.
-        if let Some(snapshot) = builder.step(300).unwrap() {
-            break snapshot;
-        }
-        if let Some(entry) = future.next() {
-            machine.apply(std::slice::from_ref(entry)).unwrap();
-        }
-        steps += 1;
-    };
-    assert!(steps > 20, "{steps} steps");
+    let snapshot = interleaved(&mut machine, future, || builder.step(300).unwrap());
     assert_eq!(builder.as_of(), (250, 1));
     assert!(snapshot == want && machine.snapshot().unwrap() != want);
 }
@@ -158,10 +136,7 @@ fn database_of_another_shard_is_rejected() {
 #[test]
 fn digest_detects_one_byte_difference() {
     let digest = |body: &str| {
-        let mut shard = Shard::alone();
-        let ann = shard.user("1111111");
-        let bob = shard.user("2222222");
-        let session = shard.session(ann, 1, 1);
+        let (mut shard, ann, bob, session) = two_users();
         shard.run(send((ann, 1, session), bob, 1, body));
         shard.machine.digest().unwrap()
     };

@@ -1,19 +1,16 @@
 //! One example for each of the state machine's rules.
 
-use firedrill_proto::chat::v1::{
-    AcceptOutboxCommand, Caller, HistoryRequest, IssueCodeCommand, OutboxItem, SetVersionCommand, SignUpCommand,
-    command::Command as Kind,
-};
+use firedrill_proto::chat::v1::{AcceptOutboxCommand, Caller, HistoryRequest, OutboxItem, command::Command as Kind};
 
-use super::support::{Shard, acknowledge, at, fence, memory, open, send, sign_up, trim};
+use super::support::{Client, Shard, acknowledge, at, fence, memory, open, send, sign_up, trim};
 use crate::chat::{ChatError, Committed, Machine, Refused, Reply, Settings, ids, validate::DEVICES_MAX};
 
 const ANN: &str = "+49 30 11111";
 const BOB: &str = "+49 30 22222";
 
 /// Returns a shard and two users, Ann and Bob, each as (user, device, session).
-fn pair(settings: Settings) -> (Shard, (u64, u32, u64), (u64, u32, u64)) {
-    let mut shard = Shard::with(0, 1, settings);
+fn pair(change: fn(&mut Settings)) -> (Shard, Client, Client) {
+    let mut shard = Shard::configured(change);
     let ann = shard.user(ANN);
     let bob = shard.user(BOB);
     let ann = (ann, 1, shard.session(ann, 1, 1));
@@ -33,31 +30,14 @@ fn one_account_per_phone_in_any_spelling() {
     assert_eq!(shard.machine.counts().accounts, 2);
     assert_eq!(shard.machine.account_of("493011111").unwrap(), Some(user));
     assert_eq!(ids::bucket(user), ids::phone_bucket("493011111"));
-    assert_eq!(shard.run(sign_up("x")), Reply::Refused(Refused::PhoneInvalid));
+    assert_eq!(shard.refused(sign_up("x")), Refused::PhoneInvalid);
 }
 
 #[test]
 fn verified_sign_up_requires_issued_code() {
-    let settings = Settings {
-        code_ms: 1000,
-        ..Settings::default()
-    };
-    let mut shard = Shard::with(0, 1, settings);
-    let sign_up = |code: &str| {
-        Kind::SignUp(SignUpCommand {
-            phone: ANN.into(),
-            verified: true,
-            code: code.into(),
-            ..SignUpCommand::default()
-        })
-    };
-    let issue = |phone: &str, code: &str| {
-        Kind::IssueCode(IssueCodeCommand {
-            phone: phone.into(),
-            code: code.into(),
-            ..IssueCodeCommand::default()
-        })
-    };
+    let mut shard = Shard::configured(|settings| settings.code_ms = 1000);
+    let sign_up = |code: &str| sign_up_verified(ANN, code, 0);
+    let issue = |phone: &str, code: &str| issue_code(phone, code, 0);
     let wrong = Reply::Refused(Refused::WrongCode);
     assert_eq!(shard.run(sign_up("")), wrong);
     assert_eq!(shard.run(issue(ANN, "12345")), wrong, "too short");
@@ -89,7 +69,7 @@ fn verified_sign_up_requires_issued_code() {
 
 #[test]
 fn new_nonce_replaces_session() {
-    let (mut shard, ann, _) = pair(Settings::default());
+    let (mut shard, ann, _) = pair(|_| {});
     assert_eq!(shard.session(ann.0, 1, 1), ann.2, "repeated");
     let applied = shard.apply(open(ann.0, 1, 2));
     let Reply::Opened { session: newer, .. } = applied.outcomes[0].reply else {
@@ -98,31 +78,28 @@ fn new_nonce_replaces_session() {
     assert!(newer > ann.2);
     assert_eq!(applied.ended_sessions, [ann.2].into());
     assert_eq!(
-        shard.run(open(ann.0, 1, 1)),
-        Reply::Refused(Refused::SessionEnded { session: newer }),
+        shard.refused(open(ann.0, 1, 1)),
+        Refused::SessionEnded { session: newer },
         "a delayed retry must not replace the newer session"
     );
     assert_eq!(shard.session(ann.0, 1, 2), newer);
     assert_eq!(
-        shard.run(acknowledge(ann, 0)),
-        Reply::Refused(Refused::SessionEnded { session: ann.2 })
+        shard.refused(acknowledge(ann, 0)),
+        Refused::SessionEnded { session: ann.2 }
     );
     assert!(shard.machine.check_session(ann.0, 1, newer).unwrap().is_ok());
     assert!(shard.machine.check_session(ann.0, 1, ann.2).unwrap().is_err());
     let stranger = ids::user_id(3, 99);
     assert_eq!(
-        shard.run(open(stranger, 1, 1)),
-        Reply::Refused(Refused::NoSuchUser { user: stranger })
+        shard.refused(open(stranger, 1, 1)),
+        Refused::NoSuchUser { user: stranger }
     );
-    assert_eq!(
-        shard.run(open(ann.0, 11, 1)),
-        Reply::Refused(Refused::DeviceInvalid { device: 11 })
-    );
+    assert_eq!(shard.refused(open(ann.0, 11, 1)), Refused::DeviceInvalid { device: 11 });
 }
 
 #[test]
 fn retried_send_is_stored_once_with_same_reply() {
-    let (mut shard, ann, bob) = pair(Settings::default());
+    let (mut shard, ann, bob) = pair(|_| {});
     let conversation = ids::conversation_id(ann.0, bob.0);
     let answer = |position, repeated| Reply::Sent {
         conversation,
@@ -133,13 +110,13 @@ fn retried_send_is_stored_once_with_same_reply() {
     assert_eq!(shard.run(send(bob, ann.0, 5, "hello")), answer(2, false));
     assert_eq!(shard.run(send(ann, bob.0, 5, "hi")), answer(1, true));
     assert_eq!(
-        shard.run(send(ann, bob.0, 5, "other")),
-        Reply::Refused(Refused::ClientIdReused { client_id: 5 })
+        shard.refused(send(ann, bob.0, 5, "other")),
+        Refused::ClientIdReused { client_id: 5 }
     );
     let carl = shard.user("5555555");
     assert_eq!(
-        shard.run(send(ann, carl, 5, "hi")),
-        Reply::Refused(Refused::ClientIdReused { client_id: 5 })
+        shard.refused(send(ann, carl, 5, "hi")),
+        Refused::ClientIdReused { client_id: 5 }
     );
     let history = shard.machine.history(conversation, 0, 10).unwrap();
     assert_eq!(history.last_position, 2);
@@ -161,43 +138,30 @@ fn retried_send_is_stored_once_with_same_reply() {
 
 #[test]
 fn ended_session_can_only_retry_earlier_sends() {
-    let (mut shard, ann, bob) = pair(Settings::default());
+    let (mut shard, ann, bob) = pair(|_| {});
     shard.run(send(ann, bob.0, 1, "a"));
     assert_eq!(shard.run(fence(&[ann.2, ann.2])), Reply::Fenced { sessions: 1 });
     let ended = Reply::Refused(Refused::SessionEnded { session: ann.2 });
     assert_eq!(shard.run(send(ann, bob.0, 2, "b")), ended);
-    assert!(matches!(
-        shard.run(send(ann, bob.0, 1, "a")),
-        Reply::Sent {
-            repeated: true,
-            position: 1,
-            ..
-        }
-    ));
+    assert_eq!(shard.sent(send(ann, bob.0, 1, "a")), (1, true));
     assert!(shard.machine.is_fenced(ann.2).unwrap());
     // After a fence, the same nonce gets a new valid session. Once used, it invalidates older ones.
     let again = (ann.0, 1, shard.session(ann.0, 1, 1));
     assert_ne!(again.2, ann.2);
-    assert!(matches!(
-        shard.run(send(again, bob.0, 2, "b")),
-        Reply::Sent { position: 2, .. }
-    ));
+    assert_eq!(shard.sent(send(again, bob.0, 2, "b")).0, 2);
     let newest = (ann.0, 1, shard.session(ann.0, 1, 9));
-    assert!(matches!(
-        shard.run(send(newest, bob.0, 3, "c")),
-        Reply::Sent { position: 3, .. }
-    ));
+    assert_eq!(shard.sent(send(newest, bob.0, 3, "c")).0, 3);
     assert_eq!(
-        shard.run(send(again, bob.0, 4, "d")),
-        Reply::Refused(Refused::SessionEnded { session: again.2 })
+        shard.refused(send(again, bob.0, 4, "d")),
+        Refused::SessionEnded { session: again.2 }
     );
 }
 
 #[test]
 fn replaced_session_ends_before_new_one_is_used() {
     for version in [1, 2] {
-        let (mut shard, ann, bob) = pair(Settings::default());
-        shard.run(Kind::SetVersion(SetVersionCommand { version }));
+        let (mut shard, ann, bob) = pair(|_| {});
+        shard.upgrade(version);
         shard.run(send(ann, bob.0, 1, "a"));
         let new = (ann.0, 1, shard.session(ann.0, 1, 2));
         let ended = Refused::SessionEnded { session: ann.2 };
@@ -230,29 +194,17 @@ fn replaced_session_ends_before_new_one_is_used() {
 
 #[test]
 fn client_ids_expire_and_are_never_reaccepted() {
-    let (mut shard, ann, bob) = pair(Settings {
-        dedup_ms: 1000,
-        ..Settings::default()
-    });
+    let (mut shard, ann, bob) = pair(|settings| settings.dedup_ms = 1000);
     shard.run(send(ann, bob.0, 10, "a"));
     shard.time_ms += 999;
-    assert!(matches!(
-        shard.run(send(ann, bob.0, 10, "a")),
-        Reply::Sent { repeated: true, .. }
-    ));
+    assert!(shard.sent(send(ann, bob.0, 10, "a")).1);
     shard.time_ms += 1;
     let forgotten = |client_id| Reply::Refused(Refused::ClientIdExpired { client_id, floor: 10 });
     assert_eq!(shard.run(send(ann, bob.0, 10, "a")), forgotten(10));
     assert_eq!(shard.run(send(ann, bob.0, 9, "z")), forgotten(9));
-    assert!(matches!(
-        shard.run(send(ann, bob.0, 11, "b")),
-        Reply::Sent { position: 2, .. }
-    ));
+    assert_eq!(shard.sent(send(ann, bob.0, 11, "b")).0, 2);
     // Other devices have their own floor, and time never goes back.
-    assert!(matches!(
-        shard.run(send(bob, ann.0, 9, "c")),
-        Reply::Sent { position: 3, .. }
-    ));
+    assert_eq!(shard.sent(send(bob, ann.0, 9, "c")).0, 3);
     shard.time_ms = 0;
     assert_eq!(shard.run(send(ann, bob.0, 10, "a")), forgotten(10));
     assert_eq!(shard.machine.counts().time_ms, 2000);
@@ -261,10 +213,7 @@ fn client_ids_expire_and_are_never_reaccepted() {
 #[test]
 fn min_and_max_client_ids_are_accepted_once() {
     for id in [0, u64::MAX] {
-        let (mut shard, ann, bob) = pair(Settings {
-            dedup_ms: 1000,
-            ..Settings::default()
-        });
+        let (mut shard, ann, bob) = pair(|settings| settings.dedup_ms = 1000);
         shard.run(send(ann, bob.0, id, "a"));
         shard.time_ms += 1000;
         let again = shard.run(send(ann, bob.0, id, "a"));
@@ -278,41 +227,27 @@ fn min_and_max_client_ids_are_accepted_once() {
 
 #[test]
 fn skewed_clock_does_not_expire_client_ids() {
-    let (mut shard, ann, bob) = pair(Settings::default());
+    let (mut shard, ann, bob) = pair(|_| {});
     shard.run(send(ann, bob.0, 1, "a"));
     let before = shard.machine.counts().time_ms;
     shard.time_ms += 10 * 24 * 60 * 60 * 1000;
     shard.run(send(ann, bob.0, 2, "b"));
     assert_eq!(shard.machine.counts().time_ms, before + 600_000);
     shard.time_ms = before;
-    assert!(matches!(
-        shard.run(send(ann, bob.0, 1, "a")),
-        Reply::Sent { repeated: true, .. }
-    ));
+    assert!(shard.sent(send(ann, bob.0, 1, "a")).1);
 }
 
 #[test]
 fn code_is_valid_after_long_idle_period() {
     for version in [1, 2] {
-        let mut shard = Shard::alone();
-        shard.run(Kind::SetVersion(SetVersionCommand { version }));
+        let mut shard = Shard::at_version(version);
         shard.time_ms += 8 * 60 * 60 * 1000;
-        let (phone, code) = ("5550001".to_owned(), "123456".to_owned());
-        shard.run(Kind::IssueCode(IssueCodeCommand {
-            phone: phone.clone(),
-            code: code.clone(),
-            ..IssueCodeCommand::default()
-        }));
+        shard.run(issue_code("5550001", "123456", 0));
         // Other commands advance log time.
         for n in 2..5 {
             shard.user(&format!("555000{n}"));
         }
-        let reply = shard.run(Kind::SignUp(SignUpCommand {
-            phone,
-            code,
-            verified: true,
-            ..SignUpCommand::default()
-        }));
+        let reply = shard.run(sign_up_verified("5550001", "123456", 0));
         match version {
             1 => assert_eq!(
                 reply,
@@ -328,26 +263,12 @@ fn code_is_valid_after_long_idle_period() {
 #[test]
 fn code_survives_log_time_catch_up_then_expires() {
     const MINUTE_MS: u64 = 60 * 1000;
-    let issue = |phone: &str, steady_ms| {
-        Kind::IssueCode(IssueCodeCommand {
-            phone: phone.to_owned(),
-            code: "123456".to_owned(),
-            steady_ms,
-        })
-    };
-    let sign_up = |steady_ms| {
-        Kind::SignUp(SignUpCommand {
-            phone: "5550001".to_owned(),
-            code: "123456".to_owned(),
-            verified: true,
-            steady_ms,
-        })
-    };
+    let issue = |phone: &str, steady_ms| issue_code(phone, "123456", steady_ms);
+    let sign_up = |steady_ms| sign_up_verified("5550001", "123456", steady_ms);
     let wrong = Reply::Refused(Refused::WrongCode);
     let issued = 10_000 * MINUTE_MS;
     for version in [1, 2] {
-        let mut shard = Shard::alone();
-        shard.run(Kind::SetVersion(SetVersionCommand { version }));
+        let mut shard = Shard::at_version(version);
         shard.run(issue("5550001", issued));
         for _ in 0..20 {
             shard.time_ms += MINUTE_MS;
@@ -372,7 +293,7 @@ fn code_survives_log_time_catch_up_then_expires() {
 
 #[test]
 fn backlog_is_acknowledged_in_steps() {
-    let (mut shard, ann, bob) = pair(Settings::default());
+    let (mut shard, ann, bob) = pair(|_| {});
     for id in 1..=5000 {
         shard.run(send(ann, bob.0, id, "a"));
         if id % 1000 == 0 {
@@ -384,21 +305,15 @@ fn backlog_is_acknowledged_in_steps() {
         10_000,
         "includes the sender's own device"
     );
-    assert_eq!(
-        shard.run(acknowledge(bob, 5000)),
-        Reply::Acknowledged { acknowledged: 4096 }
-    );
+    assert_eq!(shard.run(acknowledge(bob, 5000)), acknowledged(4096));
     assert_eq!(shard.machine.counts().delivery_backlog, 5904);
-    assert_eq!(
-        shard.run(acknowledge(bob, 5000)),
-        Reply::Acknowledged { acknowledged: 5000 }
-    );
+    assert_eq!(shard.run(acknowledge(bob, 5000)), acknowledged(5000));
     assert_eq!(shard.machine.counts().delivery_backlog, 5000);
 }
 
 #[test]
 fn device_sequence_starts_at_registration() {
-    let (mut shard, ann, bob) = pair(Settings::default());
+    let (mut shard, ann, bob) = pair(|_| {});
     shard.run(send(ann, bob.0, 1, "a"));
     shard.pump();
     shard.session(bob.0, 2, 1);
@@ -419,10 +334,10 @@ fn device_sequence_starts_at_registration() {
     assert_eq!(shard.machine.counts().outbox_backlog, 0);
     assert_eq!(shard.machine.counts().delivery_backlog, 8);
 
-    assert_eq!(shard.run(acknowledge(bob, 2)), Reply::Acknowledged { acknowledged: 2 });
-    assert_eq!(shard.run(acknowledge(bob, 1)), Reply::Acknowledged { acknowledged: 2 });
+    assert_eq!(shard.run(acknowledge(bob, 2)), acknowledged(2));
+    assert_eq!(shard.run(acknowledge(bob, 1)), acknowledged(2));
     assert_eq!(shard.deliveries(bob.0, 1), first[2..]);
-    assert_eq!(shard.run(acknowledge(bob, 99)), Reply::Acknowledged { acknowledged: 3 });
+    assert_eq!(shard.run(acknowledge(bob, 99)), acknowledged(3));
     assert_eq!(shard.machine.counts().delivery_backlog, 5);
     assert_eq!(shard.deliveries(bob.0, 2).len(), 2, "kept for the device that lags");
     let state = shard.machine.device_state(bob.0, 1).unwrap().unwrap();
@@ -432,7 +347,7 @@ fn device_sequence_starts_at_registration() {
 
 #[test]
 fn entry_is_kept_until_all_ten_devices_acknowledge() {
-    let (mut shard, ann, bob) = pair(Settings::default());
+    let (mut shard, ann, bob) = pair(|_| {});
     let devices: Vec<_> = (1..=DEVICES_MAX)
         .map(|device| (bob.0, device, shard.session(bob.0, device, 2)))
         .collect();
@@ -443,10 +358,7 @@ fn entry_is_kept_until_all_ten_devices_acknowledge() {
     let ann_backlog = 2;
     for (done, device) in devices.iter().enumerate() {
         assert_eq!(shard.deliveries(bob.0, device.1).len(), 2, "device {}", device.1);
-        assert_eq!(
-            shard.run(acknowledge(*device, 1)),
-            Reply::Acknowledged { acknowledged: 1 }
-        );
+        assert_eq!(shard.run(acknowledge(*device, 1)), acknowledged(1));
         assert_eq!(shard.deliveries(bob.0, device.1), [(2, 2, b"b".to_vec())]);
         let pending = 2 * devices.len() - (done + 1);
         assert_eq!(shard.machine.counts().delivery_backlog, pending as u64 + ann_backlog);
@@ -458,23 +370,16 @@ fn entry_is_kept_until_all_ten_devices_acknowledge() {
         );
     }
     assert_eq!(
-        shard.run(open(bob.0, DEVICES_MAX + 1, 1)),
-        Reply::Refused(Refused::DeviceInvalid {
+        shard.refused(open(bob.0, DEVICES_MAX + 1, 1)),
+        Refused::DeviceInvalid {
             device: DEVICES_MAX + 1
-        })
+        }
     );
 }
 
 #[test]
 fn messages_are_kept_for_first_device() {
-    let mut shard = Shard::with(
-        0,
-        1,
-        Settings {
-            pending_max: 2,
-            ..Settings::default()
-        },
-    );
+    let mut shard = Shard::configured(|settings| settings.pending_max = 2);
     let ann = shard.user(ANN);
     let bob = shard.user(BOB);
     let ann = (ann, 1, shard.session(ann, 1, 1));
@@ -507,10 +412,7 @@ fn messages_are_kept_for_first_device() {
 
 #[test]
 fn full_log_blocks_outbox_until_acknowledged() {
-    let (mut shard, ann, bob) = pair(Settings {
-        stream_max: 1,
-        ..Settings::default()
-    });
+    let (mut shard, ann, bob) = pair(|settings| settings.stream_max = 1);
     shard.run(send(ann, bob.0, 1, "a"));
     shard.run(send(ann, bob.0, 2, "b"));
     assert!(matches!(shard.pump(), Reply::Accepted { through: 1, .. }));
@@ -523,28 +425,19 @@ fn full_log_blocks_outbox_until_acknowledged() {
 
 #[test]
 fn full_outbox_rejects_sends() {
-    let (mut shard, ann, bob) = pair(Settings {
-        outbox_max: 1,
-        ..Settings::default()
-    });
+    let (mut shard, ann, bob) = pair(|settings| settings.outbox_max = 1);
     shard.run(send(ann, bob.0, 1, "a"));
     assert!(matches!(
-        shard.run(send(ann, bob.0, 2, "b")),
-        Reply::Refused(Refused::Full { max: 1, .. })
+        shard.refused(send(ann, bob.0, 2, "b")),
+        Refused::Full { max: 1, .. }
     ));
     shard.pump();
-    assert!(matches!(
-        shard.run(send(ann, bob.0, 2, "b")),
-        Reply::Sent { position: 2, .. }
-    ));
+    assert_eq!(shard.sent(send(ann, bob.0, 2, "b")).0, 2);
 }
 
 #[test]
 fn dead_letters_are_counted_and_do_not_block() {
-    let (mut shard, ann, bob) = pair(Settings {
-        dead_letters_max: 1,
-        ..Settings::default()
-    });
+    let (mut shard, ann, bob) = pair(|settings| settings.dead_letters_max = 1);
     let unknown_user = ids::user_id(1, 4242);
     shard.run(send(ann, unknown_user, 1, "a"));
     shard.run(send(ann, unknown_user, 2, "b"));
@@ -570,7 +463,7 @@ fn item(outbox_sequence: u64, from: u64, to: u64, position: u64) -> OutboxItem {
 
 #[test]
 fn outbox_is_accepted_in_order_once_without_gaps() {
-    let (mut shard, ann, bob) = pair(Settings::default());
+    let (mut shard, ann, bob) = pair(|_| {});
     let mut accept = |from_shard, sequences: &[u64]| {
         let items = sequences.iter().map(|&n| item(n, ann.0, bob.0, n)).collect();
         shard.run(Kind::AcceptOutbox(AcceptOutboxCommand { from_shard, items }))
@@ -588,7 +481,7 @@ fn outbox_is_accepted_in_order_once_without_gaps() {
 
 #[test]
 fn accepted_sequence_is_skipped_regardless_of_content() {
-    let (mut shard, ann, bob) = pair(Settings::default());
+    let (mut shard, ann, bob) = pair(|_| {});
     for position in [1, 2] {
         let items = vec![item(1, ann.0, bob.0, position)];
         shard.run(Kind::AcceptOutbox(AcceptOutboxCommand { from_shard: 0, items }));
@@ -598,7 +491,7 @@ fn accepted_sequence_is_skipped_regardless_of_content() {
 
 #[test]
 fn queries_respect_cursor_and_limits() {
-    let (mut shard, ann, bob) = pair(Settings::default());
+    let (mut shard, ann, bob) = pair(|_| {});
     let large = "x".repeat(crate::chat::validate::BODY_BYTES_MAX);
     for n in 1..=20 {
         shard.run(send(ann, bob.0, n, &large));
@@ -697,12 +590,9 @@ fn each_destination_shard_has_its_own_outbox() {
 
 #[test]
 fn outbox_cannot_be_trimmed_past_its_end() {
-    let (mut shard, ann, bob) = pair(Settings::default());
+    let (mut shard, ann, bob) = pair(|_| {});
     shard.run(send(ann, bob.0, 1, "a"));
-    assert!(matches!(
-        shard.run(trim(0, 2)),
-        Reply::Refused(Refused::Malformed { .. })
-    ));
+    assert!(matches!(shard.refused(trim(0, 2)), Refused::Malformed { .. }));
     let done = Reply::Trimmed {
         to_shard: 0,
         through: 1,

@@ -1,13 +1,12 @@
 //! Tests that a full user log does not block anyone else.
 
-use firedrill_proto::chat::v1::{
-    GroupChangeKind, GroupCommand, SendCommand, SetVersionCommand, command::Command as Kind,
+use firedrill_proto::chat::v1::{GroupChangeKind, GroupCommand, command::Command as Kind};
+
+use super::{
+    groups::send_to_group,
+    support::{Client, Shard, acknowledge, open, send},
 };
-
-use super::support::{Shard, acknowledge, open, send};
 use crate::chat::{Reply, Settings};
-
-type Client = (u64, u32, u64);
 
 /// Returns a shard at protocol `version` and `N` users with one device each. Logs hold `stream_max` entries, or 2
 /// before the first device.
@@ -18,11 +17,8 @@ fn shard<const N: usize>(version: u32, stream_max: u64) -> (Shard, [Client; N]) 
         ..Settings::default()
     };
     let mut shard = Shard::with(0, 1, settings);
-    shard.run(Kind::SetVersion(SetVersionCommand { version }));
-    let clients = std::array::from_fn(|n| {
-        let user = shard.user(&format!("555000{n}"));
-        (user, 1, shard.session(user, 1, 1))
-    });
+    shard.upgrade(version);
+    let clients = shard.clients();
     (shard, clients)
 }
 
@@ -91,14 +87,7 @@ fn absent_member_does_not_block_group() {
     };
     let mut left_behind = false;
     for client_id in 2..=40 {
-        let reply = shard.run(Kind::Send(SendCommand {
-            sender: ann.0,
-            device: 1,
-            session: ann.2,
-            client_id,
-            group: conversation,
-            ..SendCommand::default()
-        }));
+        let reply = shard.run(send_to_group(ann, conversation, client_id, ""));
         assert!(matches!(reply, Reply::Sent { .. }), "{reply:?}");
         let after = shard.machine.accepted_through(0).unwrap();
         let items = shard.machine.outbox_pending(0, after, 10).unwrap();

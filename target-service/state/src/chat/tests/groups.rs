@@ -1,26 +1,21 @@
 //! Tests of groups, receipts and the conversation list.
 
 use firedrill_proto::chat::v1::{
-    Caller, GroupChangeKind, GroupCommand, HistoryRequest, Notice, ReceiptCommand, SendCommand, SetVersionCommand,
-    Thread, command::Command as Kind, notice::What, subscribe_event::Event,
+    Caller,
+    GroupChangeKind::{self, GroupAdd, GroupCreate, GroupJoin, GroupLeave, GroupRemove},
+    GroupCommand, HistoryRequest, Notice, ReceiptCommand, SendCommand, Thread,
+    command::Command as Kind,
+    notice::What,
+    subscribe_event::Event,
 };
 
-use super::support::{Shard, acknowledge, fence};
+use super::support::{Client, Shard, acknowledge, fence};
 use crate::chat::{
     InjectedBug, Refused, Reply, Settings, ids,
     validate::{BODY_BYTES_MAX, GROUP_MEMBERS_MAX},
 };
 
-type Client = (u64, u32, u64);
-
-fn clients<const N: usize>(shard: &mut Shard) -> [Client; N] {
-    std::array::from_fn(|n| {
-        let user = shard.user(&format!("555000{n}"));
-        (user, 1, shard.session(user, 1, 1))
-    })
-}
-
-fn change(actor: Client, client_id: u64, kind: GroupChangeKind, group: u64, users: &[u64]) -> GroupCommand {
+pub(super) fn change(actor: Client, client_id: u64, kind: GroupChangeKind, group: u64, users: &[u64]) -> GroupCommand {
     GroupCommand {
         actor: actor.0,
         device: actor.1,
@@ -34,12 +29,14 @@ fn change(actor: Client, client_id: u64, kind: GroupChangeKind, group: u64, user
     }
 }
 
-fn run(shard: &mut Shard, command: GroupCommand) -> Reply {
-    shard.run(Kind::ChangeGroup(command))
+impl Shard {
+    fn change(&mut self, command: GroupCommand) -> Reply {
+        self.run(Kind::ChangeGroup(command))
+    }
 }
 
 fn create_group(shard: &mut Shard, by: Client, users: &[u64]) -> u64 {
-    match run(shard, change(by, 1, GroupChangeKind::GroupCreate, 0, users)) {
+    match shard.change(change(by, 1, GroupCreate, 0, users)) {
         Reply::GroupChanged {
             conversation,
             position: 1,
@@ -50,7 +47,7 @@ fn create_group(shard: &mut Shard, by: Client, users: &[u64]) -> u64 {
     }
 }
 
-fn send_to_group(from: Client, group: u64, client_id: u64, body: &str) -> Kind {
+pub(super) fn send_to_group(from: Client, group: u64, client_id: u64, body: &str) -> Kind {
     Kind::Send(SendCommand {
         sender: from.0,
         device: from.1,
@@ -63,7 +60,7 @@ fn send_to_group(from: Client, group: u64, client_id: u64, body: &str) -> Kind {
     })
 }
 
-fn receipt(of: Client, conversation: u64, delivered: u64, read: u64) -> Kind {
+pub(super) fn receipt(of: Client, conversation: u64, delivered: u64, read: u64) -> Kind {
     Kind::Receipt(ReceiptCommand {
         user: of.0,
         device: of.1,
@@ -114,16 +111,13 @@ fn history(shard: &Shard, of: Client, group: u64) -> Result<Vec<u64>, Refused> {
 #[test]
 fn member_sees_messages_from_join_to_leave() {
     let mut shard = Shard::alone();
-    let [ann, bob, carl, stranger] = clients(&mut shard);
+    let [ann, bob, carl, stranger] = shard.clients();
     let group = create_group(&mut shard, ann, &[bob.0]);
     assert_eq!(group, ids::group_id(ann.0, 1, 1));
     shard.run(send_to_group(ann, group, 2, "before"));
-    run(&mut shard, change(carl, 1, GroupChangeKind::GroupJoin, group, &[]));
+    shard.change(change(carl, 1, GroupJoin, group, &[]));
     shard.run(send_to_group(bob, group, 1, "among us"));
-    let removed = run(
-        &mut shard,
-        change(ann, 3, GroupChangeKind::GroupRemove, group, &[carl.0]),
-    );
+    let removed = shard.change(change(ann, 3, GroupRemove, group, &[carl.0]));
     assert!(matches!(removed, Reply::GroupChanged { members: 2, .. }), "{removed:?}");
     shard.run(send_to_group(ann, group, 4, "after"));
     let not_member = |user| Refused::NotMember {
@@ -131,33 +125,30 @@ fn member_sees_messages_from_join_to_leave() {
         user,
     };
     assert_eq!(history(&shard, carl, group), Err(not_member(carl.0)));
-    let back = run(&mut shard, change(carl, 2, GroupChangeKind::GroupJoin, group, &[]));
+    let back = shard.change(change(carl, 2, GroupJoin, group, &[]));
     assert_eq!(
         back,
         Reply::Refused(not_member(carl.0)),
         "a removed user cannot rejoin on its own"
     );
-    run(&mut shard, change(bob, 2, GroupChangeKind::GroupAdd, group, &[carl.0]));
+    shard.change(change(bob, 2, GroupAdd, group, &[carl.0]));
     shard.run(send_to_group(carl, group, 3, "again"));
     assert_eq!(history(&shard, carl, group), Ok(vec![7, 8]));
     assert_eq!(history(&shard, ann, group), Ok((1..=8).collect()));
     for (kind, targets) in [
-        (GroupChangeKind::GroupAdd, vec![bob.0]),
-        (GroupChangeKind::GroupRemove, vec![bob.0]),
-        (GroupChangeKind::GroupLeave, vec![]),
+        (GroupAdd, vec![bob.0]),
+        (GroupRemove, vec![bob.0]),
+        (GroupLeave, vec![]),
     ] {
-        let reply = run(&mut shard, change(stranger, 9, kind, group, &targets));
+        let reply = shard.change(change(stranger, 9, kind, group, &targets));
         assert_eq!(reply, Reply::Refused(not_member(stranger.0)));
     }
     assert_eq!(
-        shard.run(send_to_group(stranger, group, 10, "x")),
-        Reply::Refused(not_member(stranger.0))
+        shard.refused(send_to_group(stranger, group, 10, "x")),
+        not_member(stranger.0)
     );
     let expected = Reply::Refused(not_member(bob.0));
-    let reply = run(
-        &mut shard,
-        change(bob, 9, GroupChangeKind::GroupRemove, group, &[ann.0]),
-    );
+    let reply = shard.change(change(bob, 9, GroupRemove, group, &[ann.0]));
     assert_eq!(reply, expected, "only the creator may remove others");
     shard.pump();
     assert_eq!(
@@ -168,7 +159,7 @@ fn member_sees_messages_from_join_to_leave() {
     assert!(entry_summaries(&shard, stranger).is_empty());
     let seen = thread(&shard, carl, group);
     assert_eq!((seen.group, seen.joined, seen.left, seen.unread), (true, 7, 0, 0));
-    run(&mut shard, change(carl, 4, GroupChangeKind::GroupLeave, group, &[]));
+    shard.change(change(carl, 4, GroupLeave, group, &[]));
     shard.pump();
     assert_eq!(thread(&shard, carl, group).left, 9);
     assert_eq!(history(&shard, stranger, group), Err(not_member(stranger.0)));
@@ -182,7 +173,7 @@ fn member_sees_messages_from_join_to_leave() {
 #[test]
 fn only_participants_read_direct_conversation() {
     let mut shard = Shard::alone();
-    let [ann, bob, stranger] = clients(&mut shard);
+    let [ann, bob, stranger] = shard.clients();
     let conversation = ids::conversation_id(ann.0, bob.0);
     let mut message = send_to_group(ann, 0, 1, "between us");
     if let Kind::Send(send) = &mut message {
@@ -207,19 +198,19 @@ fn only_participants_read_direct_conversation() {
 #[test]
 fn changes_are_idempotent_and_respect_size_limit() {
     let mut shard = Shard::alone();
-    let [ann, bob, carl] = clients(&mut shard);
+    let [ann, bob, carl] = shard.clients();
     let fill: Vec<u64> = (1..GROUP_MEMBERS_MAX - 1).map(|n| ids::user_id(1, 1000 + n)).collect();
     let group = create_group(&mut shard, ann, &fill);
-    let add = change(ann, 2, GroupChangeKind::GroupAdd, group, &[bob.0]);
+    let add = change(ann, 2, GroupAdd, group, &[bob.0]);
     let full = Reply::GroupChanged {
         conversation: group,
         position: 2,
         members: GROUP_MEMBERS_MAX,
         repeated: false,
     };
-    assert_eq!(run(&mut shard, add.clone()), full);
+    assert_eq!(shard.change(add.clone()), full);
     assert!(matches!(
-        run(&mut shard, add.clone()),
+        shard.change(add.clone()),
         Reply::GroupChanged {
             position: 2,
             repeated: true,
@@ -231,7 +222,7 @@ fn changes_are_idempotent_and_respect_size_limit() {
         ..add
     };
     assert_eq!(
-        run(&mut shard, other),
+        shard.change(other),
         Reply::Refused(Refused::ClientIdReused { client_id: 2 })
     );
     let before = shard.machine.audit(group, 0, 10).unwrap();
@@ -239,24 +230,21 @@ fn changes_are_idempotent_and_respect_size_limit() {
         conversation: group,
         max: GROUP_MEMBERS_MAX,
     };
-    let join = run(&mut shard, change(carl, 1, GroupChangeKind::GroupJoin, group, &[]));
+    let join = shard.change(change(carl, 1, GroupJoin, group, &[]));
     assert_eq!(join, Reply::Refused(too_many));
-    let leave_one_add_two = change(ann, 5, GroupChangeKind::GroupAdd, group, &[carl.0, ids::user_id(1, 9)]);
-    run(&mut shard, change(bob, 1, GroupChangeKind::GroupLeave, group, &[]));
+    let leave_one_add_two = change(ann, 5, GroupAdd, group, &[carl.0, ids::user_id(1, 9)]);
+    shard.change(change(bob, 1, GroupLeave, group, &[]));
     assert_eq!(
-        run(&mut shard, leave_one_add_two),
+        shard.change(leave_one_add_two),
         Reply::Refused(too_many),
         "the change is atomic"
     );
     let after = shard.machine.audit(group, 0, 10).unwrap();
     assert_eq!(after.members.len() + 1, before.members.len());
     assert!(after.members.iter().all(|it| it.user != carl.0));
-    let large = run(
-        &mut shard,
-        change(ann, 6, GroupChangeKind::GroupAdd, group, &vec![1; 201]),
-    );
+    let large = shard.change(change(ann, 6, GroupAdd, group, &vec![1; 201]));
     assert!(matches!(large, Reply::Refused(Refused::TooMany { .. })));
-    let nothing = run(&mut shard, change(ann, 7, GroupChangeKind::GroupAdd, group, &[ann.0]));
+    let nothing = shard.change(change(ann, 7, GroupAdd, group, &[ann.0]));
     assert!(
         matches!(
             nothing,
@@ -269,22 +257,19 @@ fn changes_are_idempotent_and_respect_size_limit() {
         "{nothing:?}"
     );
     // Retrying a no-op is still a no-op, whatever happened in between.
-    let again = change(ann, 12, GroupChangeKind::GroupAdd, group, &[fill[0]]);
-    run(&mut shard, again.clone());
-    run(
-        &mut shard,
-        change(ann, 13, GroupChangeKind::GroupRemove, group, &[fill[0]]),
-    );
+    let again = change(ann, 12, GroupAdd, group, &[fill[0]]);
+    shard.change(again.clone());
+    shard.change(change(ann, 13, GroupRemove, group, &[fill[0]]));
     assert!(matches!(
-        run(&mut shard, again),
+        shard.change(again),
         Reply::GroupChanged { repeated: true, .. }
     ));
     let now = shard.machine.audit(group, 0, 10).unwrap().members;
     assert!(now.iter().all(|it| it.user != fill[0]), "the user stays removed");
-    let none = run(&mut shard, change(ann, 8, GroupChangeKind::GroupAdd, 77, &[bob.0]));
+    let none = shard.change(change(ann, 8, GroupAdd, 77, &[bob.0]));
     assert_eq!(none, Reply::Refused(Refused::NoSuchConversation { conversation: 77 }));
     shard.run(fence(&[ann.2]));
-    let fenced = run(&mut shard, change(ann, 9, GroupChangeKind::GroupLeave, group, &[]));
+    let fenced = shard.change(change(ann, 9, GroupLeave, group, &[]));
     assert_eq!(fenced, Reply::Refused(Refused::SessionEnded { session: ann.2 }));
 }
 
@@ -306,10 +291,7 @@ fn group_message_uses_one_item_per_shard() {
     let group = ids::group_id(all[0], 1, 1);
     let home = ids::owner(group, shards) as usize;
     create_group(&mut homes[home], users[0], &all);
-    assert!(matches!(
-        homes[home].run(send_to_group(users[0], group, 2, "hello")),
-        Reply::Sent { position: 2, .. }
-    ));
+    assert_eq!(homes[home].sent(send_to_group(users[0], group, 2, "hello")).0, 2);
     assert_eq!(homes[home].machine.counts().outbox_backlog, 2 * u64::from(shards));
     for to in 0..shards {
         let items = homes[home].machine.outbox_pending(to, 0, 100).unwrap();
@@ -327,9 +309,8 @@ fn group_message_uses_one_item_per_shard() {
 
 #[test]
 fn nonexistent_members_use_little_storage() {
-    let mut shard = Shard::alone();
-    shard.run(Kind::SetVersion(SetVersionCommand { version: 2 }));
-    let [ann] = clients(&mut shard);
+    let mut shard = Shard::at_version(2);
+    let [ann] = shard.clients();
     let unknown_users: Vec<u64> = (1..GROUP_MEMBERS_MAX).map(|n| ids::user_id(0, 1_000_000 + n)).collect();
     let group = create_group(&mut shard, ann, &unknown_users);
     shard.pump();
@@ -355,9 +336,8 @@ fn nonexistent_members_use_little_storage() {
 
 #[test]
 fn large_body_is_shared_until_last_acknowledgement() {
-    let mut shard = Shard::alone();
-    shard.run(Kind::SetVersion(SetVersionCommand { version: 2 }));
-    let all: [Client; 40] = clients(&mut shard);
+    let mut shard = Shard::at_version(2);
+    let all: [Client; 40] = shard.clients();
     let users: Vec<u64> = all[1..].iter().map(|it| it.0).collect();
     let group = create_group(&mut shard, all[0], &users);
     shard.pump();
@@ -384,7 +364,7 @@ fn large_body_is_shared_until_last_acknowledgement() {
 #[test]
 fn receipts_are_monotonic_bounded_and_propagated() {
     let mut shard = Shard::alone();
-    let [ann, bob] = clients(&mut shard);
+    let [ann, bob] = shard.clients();
     let conversation = ids::conversation_id(ann.0, bob.0);
     let unknown = shard.run(receipt(bob, conversation, 1, 1));
     assert_eq!(unknown, Reply::Refused(Refused::NoSuchConversation { conversation }));
@@ -437,7 +417,7 @@ fn receipts_are_monotonic_bounded_and_propagated() {
 #[test]
 fn large_groups_store_receipts_without_pushing() {
     let mut shard = Shard::alone();
-    let [ann, bob] = clients(&mut shard);
+    let [ann, bob] = shard.clients();
     let mut users: Vec<u64> = (1..20).map(|n| ids::user_id(1, 1000 + n)).collect();
     users.push(bob.0);
     let group = create_group(&mut shard, ann, &users);
@@ -456,24 +436,14 @@ fn large_groups_store_receipts_without_pushing() {
 #[test]
 fn group_and_receipt_bugs_take_effect() {
     let run_with = |bug: Option<InjectedBug>| {
-        let mut shard = Shard::with(
-            0,
-            1,
-            Settings {
-                group_max: 3,
-                ..Settings::default()
-            },
-        );
-        let [ann, bob, carl, dora] = clients(&mut shard);
+        let mut shard = Shard::configured(|settings| settings.group_max = 3);
+        let [ann, bob, carl, dora] = shard.clients();
         shard.machine.set_injected_bugs(bug);
         let group = create_group(&mut shard, ann, &[bob.0]);
-        run(&mut shard, change(carl, 1, GroupChangeKind::GroupJoin, group, &[]));
+        shard.change(change(carl, 1, GroupJoin, group, &[]));
         shard.run(send_to_group(ann, group, 2, "one"));
-        let fourth = run(&mut shard, change(dora, 1, GroupChangeKind::GroupJoin, group, &[]));
-        run(
-            &mut shard,
-            change(ann, 3, GroupChangeKind::GroupRemove, group, &[bob.0]),
-        );
+        let fourth = shard.change(change(dora, 1, GroupJoin, group, &[]));
+        shard.change(change(ann, 3, GroupRemove, group, &[bob.0]));
         for n in 4..=23 {
             shard.run(send_to_group(ann, group, n, "more"));
         }
@@ -504,44 +474,42 @@ fn group_and_receipt_bugs_take_effect() {
 
 #[test]
 fn admin_right_passes_to_earliest_member() {
-    use GroupChangeKind::{GroupAdd, GroupJoin, GroupLeave, GroupRemove};
     for version in [1, 2] {
-        let mut shard = Shard::alone();
-        shard.run(Kind::SetVersion(SetVersionCommand { version }));
-        let [ann, cem, eve, mut dan, mut bob] = clients(&mut shard);
+        let mut shard = Shard::at_version(version);
+        let [ann, cem, eve, mut dan, mut bob] = shard.clients();
         if bob.0 < dan.0 {
             (bob, dan) = (dan, bob);
         }
         let id = create_group(&mut shard, ann, &[]);
         // Dan and Bob join together, and Dan has the lower id; Eve comes after them.
-        let (position, _) = expect_changed(&run(&mut shard, change(ann, 2, GroupAdd, id, &[bob.0, dan.0])));
-        expect_changed(&run(&mut shard, change(eve, 1, GroupJoin, id, &[])));
+        let (position, _) = expect_changed(&shard.change(change(ann, 2, GroupAdd, id, &[bob.0, dan.0])));
+        expect_changed(&shard.change(change(eve, 1, GroupJoin, id, &[])));
         assert_eq!(position, 2);
         assert_eq!(
-            run(&mut shard, change(dan, 1, GroupRemove, id, &[bob.0])),
+            shard.change(change(dan, 1, GroupRemove, id, &[bob.0])),
             not_member(id, dan)
         );
-        expect_changed(&run(&mut shard, change(ann, 3, GroupLeave, id, &[])));
-        let removed = run(&mut shard, change(dan, 2, GroupRemove, id, &[bob.0]));
+        expect_changed(&shard.change(change(ann, 3, GroupLeave, id, &[])));
+        let removed = shard.change(change(dan, 2, GroupRemove, id, &[bob.0]));
         if version == 1 {
             assert_eq!(removed, not_member(id, dan));
             continue;
         }
         expect_changed(&removed);
         assert_eq!(
-            run(&mut shard, change(eve, 2, GroupRemove, id, &[dan.0])),
+            shard.change(change(eve, 2, GroupRemove, id, &[dan.0])),
             not_member(id, eve)
         );
         // The returning creator is an ordinary member. After all leave, the next to join is the successor.
-        expect_changed(&run(&mut shard, change(ann, 4, GroupJoin, id, &[])));
+        expect_changed(&shard.change(change(ann, 4, GroupJoin, id, &[])));
         assert_eq!(
-            run(&mut shard, change(ann, 5, GroupRemove, id, &[eve.0])),
+            shard.change(change(ann, 5, GroupRemove, id, &[eve.0])),
             not_member(id, ann)
         );
         for (leaver, client_id) in [(dan, 3), (eve, 3), (ann, 6)] {
-            expect_changed(&run(&mut shard, change(leaver, client_id, GroupLeave, id, &[])));
+            expect_changed(&shard.change(change(leaver, client_id, GroupLeave, id, &[])));
         }
-        expect_changed(&run(&mut shard, change(cem, 1, GroupJoin, id, &[])));
+        expect_changed(&shard.change(change(cem, 1, GroupJoin, id, &[])));
         let history = shard.machine.audit(id, 0, 100).unwrap().messages;
         let successors: Vec<u64> = history.iter().map(|it| it.change.as_ref().unwrap().successor).collect();
         assert_eq!(successors, [0, 0, 0, dan.0, 0, 0, eve.0, ann.0, 0, cem.0]);

@@ -5,12 +5,17 @@ use crate::chat::{InjectedBug, Reply, ids};
 
 const MESSAGES: u64 = 205;
 
+/// Returns a shard, the accounts of Ann and Bob, and the session of Ann's device. Bob has no device yet.
+pub(super) fn two_users() -> (Shard, u64, u64, u64) {
+    let mut shard = Shard::alone();
+    let (ann, bob) = (shard.user("1111111"), shard.user("2222222"));
+    let session = shard.session(ann, 1, 1);
+    (shard, ann, bob, session)
+}
+
 /// Sends messages from Ann to Bob one at a time and returns Bob's deliveries as (sequence, client id, body).
 fn deliveries_with(bug: Option<InjectedBug>) -> Vec<(u64, u64, Vec<u8>)> {
-    let mut shard = Shard::alone();
-    let ann = shard.user("1111111");
-    let bob = shard.user("2222222");
-    let session = shard.session(ann, 1, 1);
+    let (mut shard, ann, bob, session) = two_users();
     shard.session(bob, 1, 1);
     shard.machine.set_injected_bugs(bug);
     for n in 1..=MESSAGES {
@@ -64,10 +69,7 @@ fn reorder_swaps_neighbours_and_loses_none() {
 
 #[test]
 fn last_held_delivery_is_released_after_timeout() {
-    let mut shard = Shard::alone();
-    let ann = shard.user("1111111");
-    let bob = shard.user("2222222");
-    let session = shard.session(ann, 1, 1);
+    let (mut shard, ann, bob, session) = two_users();
     shard.session(bob, 1, 1);
     shard.machine.set_injected_bugs(Some(InjectedBug::Reorder));
     for n in 1..=50 {
@@ -101,10 +103,7 @@ fn corrupt_changes_delivered_bodies() {
 
 #[test]
 fn dup_store_stores_retry_again() {
-    let mut shard = Shard::alone();
-    let ann = shard.user("1111111");
-    let bob = shard.user("2222222");
-    let session = shard.session(ann, 1, 1);
+    let (mut shard, ann, bob, session) = two_users();
     shard.machine.set_injected_bugs(Some(InjectedBug::DupStore));
     for position in 1..=2 {
         let conversation = ids::conversation_id(ann, bob);
@@ -124,10 +123,7 @@ fn store_twice_and_refuse_stored_take_effect() {
         (Some(InjectedBug::StoreTwice), 102, 0),
         (Some(InjectedBug::RefuseStored), 100, 1),
     ] {
-        let mut shard = Shard::alone();
-        let ann = shard.user("1111111");
-        let bob = shard.user("2222222");
-        let session = shard.session(ann, 1, 1);
+        let (mut shard, ann, bob, session) = two_users();
         shard.machine.set_injected_bugs(bug);
         let replies: Vec<Reply> = (1..=100)
             .map(|n| shard.run(send((ann, 1, session), bob, n, "x")))
@@ -161,10 +157,7 @@ fn invent_adds_unsent_messages_with_valid_hash() {
 #[test]
 fn shrink_history_hides_messages_after_relogin() {
     for (bug, ends) in [(None, [5, 5]), (Some(InjectedBug::ShrinkHistory), [5, 2])] {
-        let mut shard = Shard::alone();
-        let ann = shard.user("1111111");
-        let bob = shard.user("2222222");
-        let session = shard.session(ann, 1, 1);
+        let (mut shard, ann, bob, session) = two_users();
         shard.machine.set_injected_bugs(bug);
         for n in 1..=5 {
             shard.run(send((ann, 1, session), bob, n, "x"));
@@ -187,10 +180,7 @@ fn snapshot_bugs_omit_records() {
         (Some(InjectedBug::ForgetDedup), false, true),
         (Some(InjectedBug::LoseCursors), true, false),
     ] {
-        let mut shard = Shard::alone();
-        let ann = shard.user("1111111");
-        let bob = shard.user("2222222");
-        let session = shard.session(ann, 1, 1);
+        let (mut shard, ann, bob, session) = two_users();
         shard.session(bob, 1, 1);
         shard.run(send((ann, 1, session), bob, 1, "x"));
         shard.pump();

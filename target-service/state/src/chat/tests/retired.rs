@@ -1,6 +1,6 @@
 //! Tests of retiring a shard for a cluster move, and of aborting the move.
 
-use firedrill_proto::chat::v1::{RetireCommand, SetVersionCommand, command::Command as Kind};
+use firedrill_proto::chat::v1::{RetireCommand, command::Command as Kind};
 
 use super::support::{Shard, open, send, sign_up};
 use crate::chat::{Refused, Reply};
@@ -12,18 +12,15 @@ fn retire(operation: u64, serve_on: bool) -> Kind {
 #[test]
 fn retired_shard_is_immutable_until_abort() {
     let mut shard = Shard::alone();
-    assert!(matches!(
-        shard.run(retire(5, false)),
-        Reply::Refused(Refused::Malformed { .. })
-    ));
-    shard.run(Kind::SetVersion(SetVersionCommand { version: 2 }));
+    assert!(matches!(shard.refused(retire(5, false)), Refused::Malformed { .. }));
+    shard.upgrade(2);
     let (a, b) = (shard.user("15550001"), shard.user("15550002"));
     let session = shard.session(a, 1, 1);
     assert_eq!(shard.run(retire(5, false)), Reply::Retired);
     let stopped = shard.machine.content_digest().unwrap();
     shard.time_ms += 1000;
     for late in [sign_up("15550003"), open(a, 1, 2), send((a, 1, session), b, 1, "late")] {
-        assert_eq!(shard.run(late), Reply::Refused(Refused::Retired));
+        assert_eq!(shard.refused(late), Refused::Retired);
     }
     assert_eq!(shard.run(retire(5, false)), Reply::Retired);
     assert_eq!(
@@ -33,17 +30,13 @@ fn retired_shard_is_immutable_until_abort() {
     );
     shard.run(retire(5, true));
     assert_eq!((shard.machine.retired(), shard.machine.last_aborted_move()), (0, 5));
-    assert!(matches!(
-        shard.run(send((a, 1, session), b, 1, "again")),
-        Reply::Sent { .. }
-    ));
+    shard.sent(send((a, 1, session), b, 1, "again"));
     assert_ne!(shard.machine.content_digest().unwrap(), stopped);
 }
 
 #[test]
 fn retire_after_abort_is_ignored() {
-    let mut shard = Shard::alone();
-    shard.run(Kind::SetVersion(SetVersionCommand { version: 2 }));
+    let mut shard = Shard::at_version(2);
     // The abort may arrive before the retire command.
     for (order, retired) in [
         ((5, true), 0),
@@ -59,8 +52,7 @@ fn retire_after_abort_is_ignored() {
 
 #[test]
 fn restore_clears_move_state() {
-    let mut shard = Shard::alone();
-    shard.run(Kind::SetVersion(SetVersionCommand { version: 2 }));
+    let mut shard = Shard::at_version(2);
     shard.run(retire(4, true));
     shard.run(retire(5, false));
     assert_eq!((shard.machine.retired(), shard.machine.last_aborted_move()), (5, 4));

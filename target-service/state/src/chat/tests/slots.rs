@@ -4,13 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_proto::chat::v1::{
-    AcceptOutboxCommand, GroupChangeKind, GroupCommand, ReceiptCommand, SendCommand, SetVersionCommand, SlotCommand,
-    SlotStage, command::Command as Kind, slot_command::Act,
+    AcceptOutboxCommand, GroupChangeKind, GroupCommand, SlotCommand, SlotStage, command::Command as Kind,
+    slot_command::Act,
 };
 use rand::{RngExt as _, seq::IndexedRandom as _};
 use rand_chacha::ChaCha8Rng;
 
-use super::support::{Shard, fence, send, trim};
+use super::{
+    groups,
+    support::{Client, Shard, fence, send, trim},
+};
 use crate::{
     chat::{InjectedBug, Refused, Reply, Settings, SlotState, ids},
     env::Streams,
@@ -18,8 +21,6 @@ use crate::{
 
 const SHARDS: u32 = 3;
 const FREEZE_MS: u64 = 1000;
-
-type Client = (u64, u32, u64);
 
 /// A message's sender, recipient and, once acknowledged, position.
 type Sent = (Client, u64, Option<u64>);
@@ -52,7 +53,7 @@ impl World {
             violations: BTreeSet::new(),
         };
         for shard in &mut world.shards {
-            shard.run(Kind::SetVersion(SetVersionCommand { version: 2 }));
+            shard.upgrade(2);
             shard.machine.set_injected_bugs(bug);
         }
         for n in 0..6 {
@@ -134,14 +135,8 @@ impl World {
             .unwrap()
             .unwrap();
         if let Some(thread) = page.threads.choose(&mut self.rng) {
-            self.shards[shard].run(Kind::Receipt(ReceiptCommand {
-                user: of.0,
-                device: of.1,
-                session: of.2,
-                conversation: thread.conversation,
-                delivered: thread.last_position,
-                read: thread.last_position,
-            }));
+            let last = thread.last_position;
+            self.shards[shard].run(groups::receipt(of, thread.conversation, last, last));
         }
     }
 
@@ -511,30 +506,8 @@ fn group_moves_with_members_and_removal_list() {
         .find(moves)
         .expect("some client id gives a group in the moved slots");
     let group = ids::group_id(ann.0, ann.1, client_id);
-    let change = |client_id, kind: GroupChangeKind, users: &[u64]| {
-        Kind::ChangeGroup(GroupCommand {
-            actor: ann.0,
-            device: ann.1,
-            session: ann.2,
-            client_id,
-            kind: kind.into(),
-            conversation: group,
-            users: users.to_vec(),
-            open: true,
-            newest_session: 0,
-        })
-    };
-    let send_message = |from: Client, client_id| {
-        Kind::Send(SendCommand {
-            sender: from.0,
-            device: from.1,
-            session: from.2,
-            client_id,
-            body: b"hello".to_vec().into(),
-            group,
-            ..SendCommand::default()
-        })
-    };
+    let change = |client_id, kind, users: &[u64]| Kind::ChangeGroup(groups::change(ann, client_id, kind, group, users));
+    let send_message = |from, client_id| groups::send_to_group(from, group, client_id, "hello");
     let join = Kind::ChangeGroup(GroupCommand {
         actor: eve.0,
         device: eve.1,

@@ -3,12 +3,15 @@
 use std::sync::{Arc, Mutex};
 
 use firedrill_proto::chat::v1::{
-    AcceptOutboxCommand, AcknowledgeCommand, Command, FenceCommand, OpenSessionCommand, SendCommand, SignUpCommand,
-    TrimOutboxCommand, command::Command as Kind,
+    AcceptOutboxCommand, AcknowledgeCommand, Command, FenceCommand, OpenSessionCommand, SendCommand, SetVersionCommand,
+    SignUpCommand, TrimOutboxCommand, command::Command as Kind,
 };
 use redb::{Database, StorageBackend, backends::InMemoryBackend};
 
-use crate::chat::{Applied, Committed, Machine, Reply, Settings};
+use crate::chat::{Applied, Committed, Machine, Refused, Reply, Settings};
+
+/// A user, a device and its session.
+pub(super) type Client = (u64, u32, u64);
 
 pub(super) fn memory() -> Database {
     Database::builder().create_with_backend(InMemoryBackend::new()).unwrap()
@@ -36,6 +39,18 @@ impl Shard {
         Self::with(0, 1, Settings::default())
     }
 
+    pub(super) fn at_version(version: u32) -> Self {
+        let mut shard = Self::alone();
+        shard.upgrade(version);
+        shard
+    }
+
+    pub(super) fn configured(change: fn(&mut Settings)) -> Self {
+        let mut settings = Settings::default();
+        change(&mut settings);
+        Self::with(0, 1, settings)
+    }
+
     pub(super) fn with(shard: u32, shards: u32, settings: Settings) -> Self {
         Self {
             machine: Machine::open_with(memory(), shard, shards, settings).unwrap(),
@@ -59,6 +74,36 @@ impl Shard {
         assert_eq!(applied.outcomes.len(), 1);
         assert_eq!((applied.outcomes[0].proposer, applied.outcomes[0].ticket), (1, 7));
         applied.outcomes[0].reply.clone()
+    }
+
+    pub(super) fn upgrade(&mut self, version: u32) {
+        self.run(Kind::SetVersion(SetVersionCommand { version }));
+    }
+
+    /// Runs a command that must be refused.
+    #[track_caller]
+    pub(super) fn refused(&mut self, kind: Kind) -> Refused {
+        match self.run(kind) {
+            Reply::Refused(refused) => refused,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Runs a send that must succeed. Returns its position and whether it was a repeat.
+    #[track_caller]
+    pub(super) fn sent(&mut self, kind: Kind) -> (u64, bool) {
+        match self.run(kind) {
+            Reply::Sent { position, repeated, .. } => (position, repeated),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Signs up `N` users with one device each.
+    pub(super) fn clients<const N: usize>(&mut self) -> [Client; N] {
+        std::array::from_fn(|n| {
+            let user = self.user(&format!("555000{n}"));
+            (user, 1, self.session(user, 1, 1))
+        })
     }
 
     pub(super) fn user(&mut self, phone: &str) -> u64 {
