@@ -1,12 +1,10 @@
 //! Checks that a group member cannot read messages from before joining. A query result includes the log's last
 //! position, which identifies the membership span; the result must not start before that span.
 
-use std::collections::BTreeSet;
-
 use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
 use firedrill_core::history::{History, SystemView};
 
-use super::membership_leak::membership_spans;
+use super::membership_leak::{group_logs, membership_spans};
 use crate::history::{Answer, QueryResult, memberships};
 
 pub(crate) struct HistoryLeak;
@@ -24,12 +22,7 @@ impl Checker for HistoryLeak {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no user who joined a group after its creation read it");
-        let groups: BTreeSet<&str> = system
-            .items
-            .values()
-            .filter(|it| it.group)
-            .map(|it| it.log.as_str())
-            .collect();
+        let groups = group_logs(system);
         let memberships = memberships(system);
         for query in system.events::<QueryResult>() {
             let Answer::Log { log, last_position, .. } = &query.answer else {

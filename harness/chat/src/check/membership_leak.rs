@@ -1,6 +1,8 @@
 //! Checks that former and future group members receive nothing, and cannot read the group, while they are not members.
 //! Membership comes from the group's log, which orders joins and leaves with the messages.
 
+use std::collections::BTreeSet;
+
 use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
 use firedrill_core::history::{History, SystemView};
 
@@ -128,4 +130,10 @@ pub(crate) fn membership_spans(group: &Membership, user: u64) -> String {
     } else {
         membership_spans.join(" and ")
     }
+}
+
+/// Returns the logs of all groups to which a message was sent.
+pub(crate) fn group_logs(system: &SystemView) -> BTreeSet<&str> {
+    let in_groups = system.items.values().filter(|item| item.group);
+    in_groups.map(|item| item.log.as_str()).collect()
 }

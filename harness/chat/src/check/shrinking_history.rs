@@ -11,6 +11,7 @@ use firedrill_core::{
 };
 
 use super::marks::RunningMax;
+use super::membership_leak::group_logs;
 use crate::history::{Answer, Memberships, QueryResult, Thread, memberships};
 
 pub(crate) struct ShrinkingHistory;
@@ -43,12 +44,7 @@ impl Checker for ShrinkingHistory {
         for it in system.events::<QueryResult>() {
             told.entry((it.session, it.user, it.device)).or_default().push(it);
         }
-        let groups: BTreeSet<&str> = system
-            .items
-            .values()
-            .filter(|it| it.group)
-            .map(|it| it.log.as_str())
-            .collect();
+        let groups = group_logs(system);
         let memberships = memberships(system);
         for (session, answers) in &told {
             let mut seen = shown.remove(session).unwrap_or_default();

@@ -16,6 +16,10 @@ fn short_text() -> impl Strategy<Value = String> {
     proptest::collection::vec(proptest::sample::select(letters), 0..12).prop_map(String::from_iter)
 }
 
+fn few<S: Strategy>(element: S) -> impl Strategy<Value = Vec<S::Value>> {
+    proptest::collection::vec(element, 0..3)
+}
+
 fn nanos() -> impl Strategy<Value = Nanos> {
     any::<u64>().prop_map(Nanos)
 }
@@ -39,7 +43,7 @@ fn subject() -> impl Strategy<Value = ChatSubject> {
             short_text(),
             change_kind(),
             any::<[u64; 2]>(),
-            users(),
+            few(any::<u64>()),
             any::<(Option<u64>, Option<u64>)>()
         )
             .prop_map(
@@ -53,17 +57,12 @@ fn subject() -> impl Strategy<Value = ChatSubject> {
                     members
                 }
             ),
-        (
-            any::<u64>(),
-            proptest::collection::vec(short_text(), 0..3),
-            any::<Option<u64>>()
-        )
-            .prop_map(|(user, phones, added)| ChatSubject::Import { user, phones, added }),
+        (any::<u64>(), few(short_text()), any::<Option<u64>>()).prop_map(|(user, phones, added)| ChatSubject::Import {
+            user,
+            phones,
+            added
+        }),
     ]
-}
-
-fn users() -> impl Strategy<Value = Vec<u64>> {
-    proptest::collection::vec(any::<u64>(), 0..3)
 }
 
 fn change_kind() -> impl Strategy<Value = ChangeKind> {
@@ -77,12 +76,14 @@ fn change_kind() -> impl Strategy<Value = ChangeKind> {
 }
 
 fn group_change() -> impl Strategy<Value = GroupChange> {
-    (any::<[u64; 3]>(), change_kind(), users()).prop_map(|([position, actor, client_id], kind, users)| GroupChange {
-        position,
-        kind,
-        actor,
-        client_id,
-        users,
+    (any::<[u64; 3]>(), change_kind(), few(any::<u64>())).prop_map(|([position, actor, client_id], kind, users)| {
+        GroupChange {
+            position,
+            kind,
+            actor,
+            client_id,
+            users,
+        }
     })
 }
 
@@ -92,6 +93,15 @@ fn read_item() -> impl Strategy<Value = ReadItem> {
         author,
         item,
         hash,
+    })
+}
+
+fn contact() -> impl Strategy<Value = Contact> {
+    (short_text(), any::<(u64, bool, bool)>()).prop_map(|(phone, (user, imported, matched))| Contact {
+        phone,
+        user,
+        imported,
+        matched,
     })
 }
 
@@ -105,14 +115,7 @@ fn notice() -> impl Strategy<Value = Notice> {
             read,
             unread
         }),
-        (short_text(), any::<(u64, bool, bool)>()).prop_map(|(phone, (user, imported, matched))| Notice::Contact {
-            contact: Contact {
-                phone,
-                user,
-                imported,
-                matched
-            }
-        }),
+        contact().prop_map(|contact| Notice::Contact { contact }),
         Just(Notice::Other),
     ]
 }
@@ -139,30 +142,22 @@ fn thread() -> impl Strategy<Value = Thread> {
 }
 
 fn query_result() -> impl Strategy<Value = Event> {
-    let threads = (any::<(bool, bool)>(), proptest::collection::vec(thread(), 0..3))
-        .prop_map(|((current, more), threads)| Answer::Threads { current, more, threads });
+    let threads = (any::<(bool, bool)>(), few(thread())).prop_map(|((current, more), threads)| Answer::Threads {
+        current,
+        more,
+        threads,
+    });
     let online = any::<(u32, bool, u64)>().prop_map(|(device, online, owed)| OnlineStatus { device, online, owed });
-    let presence = (any::<u64>(), proptest::collection::vec(online, 0..3))
-        .prop_map(|(whose, devices)| Answer::Presence { whose, devices });
-    let log = (
-        short_text(),
-        any::<u64>(),
-        proptest::collection::vec(read_item(), 0..3),
-        proptest::collection::vec(group_change(), 0..3),
-    )
-        .prop_map(|(log, last_position, items, changes)| Answer::Log {
+    let presence = (any::<u64>(), few(online)).prop_map(|(whose, devices)| Answer::Presence { whose, devices });
+    let log = (short_text(), any::<u64>(), few(read_item()), few(group_change())).prop_map(
+        |(log, last_position, items, changes)| Answer::Log {
             log,
             last_position,
             items,
             changes,
-        });
-    let contact = (short_text(), any::<(u64, bool, bool)>()).prop_map(|(phone, (user, imported, matched))| Contact {
-        phone,
-        user,
-        imported,
-        matched,
-    });
-    let contacts = proptest::collection::vec(contact, 0..3).prop_map(|contacts| Answer::Contacts { contacts });
+        },
+    );
+    let contacts = few(contact()).prop_map(|contacts| Answer::Contacts { contacts });
     let answer = prop_oneof![log, contacts, threads, presence];
     (nanos(), nanos(), short_text(), any::<(u64, u64, u32)>(), answer).prop_map(
         |(began, ended, system, (session, user, device), answer)| {

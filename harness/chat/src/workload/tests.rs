@@ -76,6 +76,14 @@ struct Behaviour {
     stale_reader: bool,
 }
 
+impl Behaviour {
+    fn with(change: impl FnOnce(&mut Self)) -> Self {
+        let mut behaviour = Self::default();
+        change(&mut behaviour);
+        behaviour
+    }
+}
+
 #[derive(Default)]
 struct State {
     users: BTreeMap<String, u64>,
@@ -103,6 +111,15 @@ struct Inbox {
 }
 
 impl Service {
+    fn new(clock: RunClock, behaviour: Behaviour) -> Arc<Self> {
+        Arc::new(Self {
+            clock,
+            state: Mutex::default(),
+            cut: broadcast::Sender::new(4),
+            behaviour,
+        })
+    }
+
     fn refused(&self) -> Option<CallFailure> {
         let (from, to) = self.behaviour.dead?;
         let now = self.clock.now();
@@ -427,12 +444,7 @@ fn setup_system(
     behaviour: Behaviour,
     loads: Vec<LoadSpec>,
 ) -> (ChatWorkload, Arc<Service>) {
-    let service = Arc::new(Service {
-        clock,
-        state: Mutex::default(),
-        cut: broadcast::Sender::new(4),
-        behaviour,
-    });
+    let service = Service::new(clock, behaviour);
     let group = |zone: &str| ClientGroup {
         labels: BTreeMap::from([("zone".to_owned(), zone.to_owned())]),
         home: match zone {
@@ -460,10 +472,14 @@ fn setup_system(
     (workload.expect("a valid load"), service)
 }
 
-/// Prepares, sends for five seconds, and finishes as the controller does. Returns whether the workload drained.
-async fn run(workload: &mut ChatWorkload, service: &Service) -> bool {
+async fn start(workload: &mut ChatWorkload) {
     workload.prepare().await.expect("prepared");
     workload.start().await.expect("started");
+}
+
+/// Prepares, sends for five seconds, and finishes as the controller does. Returns whether the workload drained.
+async fn run(workload: &mut ChatWorkload, service: &Service) -> bool {
+    start(workload).await;
     let begin = service.clock.now();
     if let Some((from, _)) = service.behaviour.dead {
         service.clock.sleep_until(Nanos::from_millis(from)).await;
@@ -477,6 +493,13 @@ async fn run(workload: &mut ChatWorkload, service: &Service) -> bool {
     workload.read_back().await;
     workload.shut_down().await;
     drained
+}
+
+/// Runs `load` to its end, asserts that it drained, and returns the recording.
+async fn drained_run(behaviour: Behaviour, load: LoadSpec) -> Recorder {
+    let (mut workload, recorder, service) = setup(behaviour, load);
+    assert!(run(&mut workload, &service).await, "it drains");
+    recorder
 }
 
 fn ops(recorder: &Recorder, class: Class) -> Vec<Operation> {
@@ -499,13 +522,9 @@ fn delivered(recorder: &Recorder) -> Vec<Delivered> {
 
 #[tokio::test(start_paused = true)]
 async fn zone_affinity_keeps_operations_on_home_shards() {
-    let behaviour = Behaviour {
-        local: true,
-        ..Behaviour::default()
-    };
+    let behaviour = Behaviour::with(|it| it.local = true);
     let (mut workload, recorder, _service) = setup(behaviour, load());
-    workload.prepare().await.expect("prepared");
-    workload.start().await.expect("started");
+    start(&mut workload).await;
     workload.plan.engine.clock.sleep(Duration::from_secs(3)).await;
     workload.shut_down().await;
     let (mut sends, mut probed) = (0, BTreeSet::new());
@@ -634,10 +653,7 @@ async fn client_ids_increase_and_operations_repeat_by_seed() {
 
 #[tokio::test(start_paused = true)]
 async fn outage_records_retries_and_devices_reconnect() {
-    let behaviour = Behaviour {
-        dead: Some((3000, 4000)),
-        ..Behaviour::default()
-    };
+    let behaviour = Behaviour::with(|it| it.dead = Some((3000, 4000)));
     let (mut workload, recorder, service) = setup(behaviour, load());
     assert!(run(&mut workload, &service).await);
     let sends = ops(&recorder, Class::Send);
@@ -699,8 +715,7 @@ async fn duplicate_delivery_is_recorded_as_repeated() {
         repeats: true,
         ..Behaviour::default()
     };
-    let (mut workload, recorder, service) = setup(behaviour, load());
-    assert!(run(&mut workload, &service).await);
+    let recorder = drained_run(behaviour, load()).await;
     let delivered = delivered(&recorder);
     assert!(delivered.iter().filter(|delivered| delivered.repeated_on_wire).count() > 10);
     let mut seen = BTreeMap::new();
@@ -713,12 +728,8 @@ async fn duplicate_delivery_is_recorded_as_repeated() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_response_is_unknown_and_retry_is_deduplicated() {
-    let behaviour = Behaviour {
-        swallow_answer: Some(50),
-        ..Behaviour::default()
-    };
-    let (mut workload, recorder, service) = setup(behaviour, load());
-    assert!(run(&mut workload, &service).await);
+    let behaviour = Behaviour::with(|it| it.swallow_answer = Some(50));
+    let recorder = drained_run(behaviour, load()).await;
     let sends = ops(&recorder, Class::Send);
     let unknown: Vec<_> = sends.iter().filter(|op| op.outcome == Outcome::Unknown).collect();
     assert!(unknown.len() >= 10, "{}", unknown.len());
@@ -742,10 +753,7 @@ async fn lost_response_is_unknown_and_retry_is_deduplicated() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_delivery_stays_pending() {
-    let behaviour = Behaviour {
-        lose_delivery: Some(100),
-        ..Behaviour::default()
-    };
+    let behaviour = Behaviour::with(|it| it.lose_delivery = Some(100));
     let (mut workload, _, service) = setup(behaviour, load());
     assert!(!run(&mut workload, &service).await, "the drain must time out");
     let pending = workload.pending();
@@ -765,8 +773,7 @@ fn reads(recorder: &Recorder) -> (Vec<ReadBack>, Vec<ReadBack>) {
 
 #[tokio::test(start_paused = true)]
 async fn every_shard_is_read_during_the_load() {
-    let (mut workload, recorder, service) = setup(Behaviour::default(), load());
-    assert!(run(&mut workload, &service).await);
+    let recorder = drained_run(Behaviour::default(), load()).await;
     let (mid_run, read_back) = reads(&recorder);
     let ops = ops(&recorder, class::READ);
     assert_eq!(ops.len(), mid_run.len());
@@ -803,12 +810,8 @@ async fn every_shard_is_read_during_the_load() {
 
 #[tokio::test(start_paused = true)]
 async fn refused_read_has_no_result_and_is_not_retried() {
-    let behaviour = Behaviour {
-        dead: Some((3000, 4000)),
-        ..Behaviour::default()
-    };
-    let (mut workload, recorder, service) = setup(behaviour, load());
-    assert!(run(&mut workload, &service).await);
+    let behaviour = Behaviour::with(|it| it.dead = Some((3000, 4000)));
+    let recorder = drained_run(behaviour, load()).await;
     let ops = ops(&recorder, class::READ);
     let failed: Vec<_> = ops.iter().filter(|op| op.outcome == Outcome::Failed).collect();
     assert_eq!(failed.len() as u64, 2 * SHARDS, "a second of reads");
@@ -819,12 +822,8 @@ async fn refused_read_has_no_result_and_is_not_retried() {
 
 #[tokio::test(start_paused = true)]
 async fn stale_reader_uses_separate_sessions() {
-    let behaviour = Behaviour {
-        stale_reader: true,
-        ..Behaviour::default()
-    };
-    let (mut workload, recorder, service) = setup(behaviour, load());
-    assert!(run(&mut workload, &service).await);
+    let behaviour = Behaviour::with(|it| it.stale_reader = true);
+    let recorder = drained_run(behaviour, load()).await;
     let ops = ops(&recorder, class::READ);
     let mut by_session: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
     for op in &ops {
@@ -854,30 +853,22 @@ fn losses(recorder: &Recorder) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn device_reconnects_on_gap_and_recovers_message() {
-    let behaviour = Behaviour {
-        skip_sequence: Some(5),
-        ..Behaviour::default()
-    };
+    let behaviour = Behaviour::with(|it| it.skip_sequence = Some(5));
     let (mut workload, recorder, service) = setup(behaviour, load());
     assert!(
         run(&mut workload, &service).await,
         "the skipped message is delivered after a reconnect"
     );
     assert_eq!(losses(&recorder), [firedrill_core::history::LOST_REASON_GAP]);
-    let (mut workload, recorder, service) = setup(Behaviour::default(), load());
-    assert!(run(&mut workload, &service).await);
+    let recorder = drained_run(Behaviour::default(), load()).await;
     assert!(losses(&recorder).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_number_is_signed_up_again_after_the_load() {
     for forget_accounts in [None, Some(6000)] {
-        let behaviour = Behaviour {
-            forget_accounts,
-            ..Behaviour::default()
-        };
-        let (mut workload, recorder, service) = setup(behaviour, load());
-        assert!(run(&mut workload, &service).await);
+        let behaviour = Behaviour::with(|it| it.forget_accounts = forget_accounts);
+        let recorder = drained_run(behaviour, load()).await;
         let mut accounts: BTreeMap<String, Vec<Option<u64>>> = BTreeMap::new();
         for op in ops(&recorder, class::SIGN_UP) {
             assert_eq!((op.outcome, op.last), (Outcome::Ok, true));
@@ -897,10 +888,7 @@ async fn every_number_is_signed_up_again_after_the_load() {
 #[tokio::test(start_paused = true)]
 async fn digests_wait_for_convergence_with_timeout() {
     for (behind_ms, second) in [(7000, 100), (3_600_000, 90)] {
-        let behaviour = Behaviour {
-            replica_behind_ms: Some(behind_ms),
-            ..Behaviour::default()
-        };
+        let behaviour = Behaviour::with(|it| it.replica_behind_ms = Some(behind_ms));
         let (mut workload, recorder, service) = setup(behaviour, load());
         let began = service.clock.now();
         assert!(run(&mut workload, &service).await);
@@ -918,10 +906,7 @@ async fn digests_wait_for_convergence_with_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn load_is_open_loop_and_sheds_at_in_flight_limit() {
-    let behaviour = Behaviour {
-        slow_ms: 400,
-        ..Behaviour::default()
-    };
+    let behaviour = Behaviour::with(|it| it.slow_ms = 400);
     let mut spec = load();
     let (mut workload, recorder, service) = setup(behaviour, spec.clone());
     run(&mut workload, &service).await;
@@ -949,12 +934,8 @@ async fn load_is_open_loop_and_sheds_at_in_flight_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn log_ins_stay_below_the_services_limit() {
-    let behaviour = Behaviour {
-        log_ins_per_s: Some(20.0),
-        ..Behaviour::default()
-    };
-    let (mut workload, recorder, service) = setup(behaviour, load());
-    assert!(run(&mut workload, &service).await);
+    let behaviour = Behaviour::with(|it| it.log_ins_per_s = Some(20.0));
+    let recorder = drained_run(behaviour, load()).await;
     let log_ins = ops(&recorder, Class::LogIn);
     assert!(log_ins.iter().all(|op| op.outcome == Outcome::Ok), "none was refused");
     let took = log_ins[log_ins.len() - 1].done.since(log_ins[0].sent);
@@ -963,13 +944,9 @@ async fn log_ins_stay_below_the_services_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn operations_in_flight_at_shutdown_are_unknown() {
-    let behaviour = Behaviour {
-        swallow_answer: Some(1),
-        ..Behaviour::default()
-    };
+    let behaviour = Behaviour::with(|it| it.swallow_answer = Some(1));
     let (mut workload, recorder, service) = setup(behaviour, load());
-    workload.prepare().await.expect("prepared");
-    workload.start().await.expect("started");
+    start(&mut workload).await;
     service.clock.sleep(Duration::from_millis(300)).await;
     // Shut down without waiting, as on an interrupt.
     workload.shut_down().await;
@@ -992,15 +969,7 @@ async fn invalid_loads_are_rejected() {
     ] {
         let mut spec = load();
         change(&mut spec);
-        let reader: Arc<dyn ChatClient> = Client::new(
-            &Arc::new(Service {
-                clock: RunClock::start(),
-                state: Mutex::default(),
-                cut: broadcast::Sender::new(1),
-                behaviour: Behaviour::default(),
-            }),
-            false,
-        );
+        let reader: Arc<dyn ChatClient> = Client::new(&Service::new(RunClock::start(), Behaviour::default()), false);
         let config = ChatConfig {
             system: "main".to_owned(),
             number: 0,

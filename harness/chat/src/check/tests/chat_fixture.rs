@@ -6,10 +6,11 @@ use std::{
     time::Duration,
 };
 
+use firedrill_check::{Finding, all, evaluate};
 use firedrill_core::{
     base::Nanos,
     history::{
-        Event, Header, Notification, ReadItem, Subject,
+        Event, Header, History, Notification, ReadItem, SessionChange, SessionEvent, Subject,
         fixture::{DEVICES, Fixture},
     },
 };
@@ -145,6 +146,18 @@ impl ChatFixture {
         self.record_query(user, began, answer);
     }
 
+    /// Records a change of a device's session at `ms`.
+    pub(super) fn change_session(&mut self, (user, device): (u64, u32), ms: u64, change: SessionChange) {
+        self.events.push(Event::Session(SessionEvent {
+            at: Nanos::from_millis(ms),
+            system: "main".to_owned(),
+            session: session(user, device),
+            user,
+            device,
+            change,
+        }));
+    }
+
     /// Records `answer` as the result of a query that `user` started at `began`.
     pub(super) fn record_query(&mut self, user: u64, began: Nanos, answer: Answer) {
         self.events.push(Event::custom(QueryResult {
@@ -171,4 +184,10 @@ pub(super) fn header() -> Header {
         plan: serde_json::json!({ "systems": [{ "name": "main", "kind": "messaging" }] }),
         ..firedrill_core::history::fixture::header()
     }
+}
+
+/// Runs every check on the events of a fixture.
+pub(super) fn run_checks(events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
+    let history = History::new(header(), events);
+    evaluate(&history, all()).into_iter().map(|f| (f.name, f)).collect()
 }

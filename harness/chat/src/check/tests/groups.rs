@@ -1,7 +1,7 @@
 //! Tests the group membership and privacy checks on a valid history and on mutations of it.
 
 use super::{
-    chat_fixture::{ChatFixture, GROUP, LOAD_END, header},
+    chat_fixture::{ChatFixture, GROUP, LOAD_END, run_checks},
     *,
 };
 use crate::{
@@ -47,18 +47,12 @@ fn valid_events() -> (Vec<Event>, MessageIds) {
     (chat.finish(), ids)
 }
 
-fn run_checks(events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
-    let history = History::new(header(), events);
-    evaluate(&history, all()).into_iter().map(|f| (f.name, f)).collect()
-}
-
 /// The check that must catch a mutation, and the mutation.
 type Mutation = (&'static str, fn(&mut Vec<Event>, MessageIds));
 
 pub(super) const VIOLATIONS: &[Mutation] = &[
     ("own-device-staleness", |events, ids| {
-        events
-            .retain(|e| !matches!(e, Event::Delivered(s) if s.item == Some(ids.first) && s.user == 1 && s.device == 2));
+        drop_delivery(events, ids.first, (1, 2))
     }),
     ("cross-user-leak", |events, ids| also_deliver(events, ids.direct, 5)),
     ("membership-leak", |events, ids| also_deliver(events, ids.away, 3)),
@@ -75,8 +69,7 @@ pub(super) const VIOLATIONS: &[Mutation] = &[
         }
     }),
     ("missed-after-join", |events, ids| {
-        events
-            .retain(|e| !matches!(e, Event::Delivered(s) if s.item == Some(ids.first) && s.user == 4 && s.device == 2));
+        drop_delivery(events, ids.first, (4, 2))
     }),
     ("outsider-accepted", |events, ids| {
         let read = group_read(events);
@@ -100,6 +93,16 @@ fn violations(mutate: impl FnOnce(&mut Vec<Event>, MessageIds)) -> BTreeMap<&'st
     let found = run_checks(events).into_values();
     let failed = found.filter(|f| f.verdict == Verdict::Fail);
     failed.map(|f| (f.name, f.counterexample.unwrap_or_default())).collect()
+}
+
+/// Asserts that `check` failed with a counterexample that contains `expected`.
+#[track_caller]
+fn assert_reports(violations: &BTreeMap<&'static str, String>, check: &str, expected: &str) {
+    assert!(violations[check].contains(expected), "{violations:?}");
+}
+
+fn drop_delivery(events: &mut Vec<Event>, item: u64, device: (u64, u32)) {
+    events.retain(|e| !matches!(e, Event::Delivered(s) if s.item == Some(item) && (s.user, s.device) == device));
 }
 
 /// Appends a copy of a delivery of `item` to the stream of device 1 of `user`.
@@ -186,10 +189,7 @@ fn incomplete_group_read_is_inconclusive() {
 #[test]
 fn detects_leaked_direct_message() {
     let violations = violations_for("cross-user-leak");
-    assert!(
-        violations["cross-user-leak"].contains("user 5 is not a participant"),
-        "{violations:?}"
-    );
+    assert_reports(&violations, "cross-user-leak", "user 5 is not a participant");
     assert_eq!(violations.len(), 1, "{violations:?}");
 }
 
@@ -217,19 +217,13 @@ fn detects_notification_leaked_to_non_member() {
             ..noticed
         }));
     });
-    assert!(
-        violations["cross-user-leak"].contains("never a participant"),
-        "{violations:?}"
-    );
+    assert_reports(&violations, "cross-user-leak", "never a participant");
 }
 
 #[test]
 fn detects_delivery_to_removed_member() {
     let violations = violations_for("membership-leak");
-    assert!(
-        violations["membership-leak"].contains("from 1 to 5 and from 7 on"),
-        "{violations:?}"
-    );
+    assert_reports(&violations, "membership-leak", "from 1 to 5 and from 7 on");
     assert!(!violations.contains_key("cross-user-leak"));
 }
 
@@ -274,29 +268,20 @@ fn detects_read_by_removed_member() {
         items.retain(|it| it.position <= 6);
         changes.retain(|it| it.position <= 6);
     });
-    assert!(
-        violations["membership-leak"].contains("user 3 read c:900"),
-        "{violations:?}"
-    );
+    assert_reports(&violations, "membership-leak", "user 3 read c:900");
 }
 
 #[test]
 fn detects_read_of_messages_before_join() {
     let violations = violations_for("history-leak");
-    assert!(
-        violations["history-leak"].contains("from position 2 on"),
-        "{violations:?}"
-    );
+    assert_reports(&violations, "history-leak", "from position 2 on");
     assert_eq!(violations.len(), 1, "{violations:?}");
 }
 
 #[test]
 fn detects_missed_first_message_after_join() {
     let violations = violations_for("missed-after-join");
-    assert!(
-        violations["missed-after-join"].contains("lost from the middle"),
-        "{violations:?}"
-    );
+    assert_reports(&violations, "missed-after-join", "lost from the middle");
     assert!(
         violations.contains_key("lost-acked"),
         "a missed group message is also a lost write"
@@ -306,14 +291,8 @@ fn detects_missed_first_message_after_join() {
 #[test]
 fn own_device_staleness_ignores_sending_device() {
     let other = violations_for("own-device-staleness");
-    assert!(
-        other["own-device-staleness"].contains("device 2 of user 1"),
-        "{other:?}"
-    );
-    let own = violations(|events, ids| {
-        events
-            .retain(|e| !matches!(e, Event::Delivered(s) if s.item == Some(ids.first) && s.user == 1 && s.device == 1));
-    });
+    assert_reports(&other, "own-device-staleness", "device 2 of user 1");
+    let own = violations(|events, ids| drop_delivery(events, ids.first, (1, 1)));
     assert!(!own.contains_key("own-device-staleness"), "{own:?}");
     // The last message to user 1 may still be pending while a node reports a backlog.
     let (mut events, _) = valid_events();
@@ -360,10 +339,7 @@ fn pending_first_message_is_inconclusive() {
 #[test]
 fn detects_message_from_non_member() {
     let violations = violations_for("outsider-accepted");
-    assert!(
-        violations["outsider-accepted"].contains("group membership: never"),
-        "{violations:?}"
-    );
+    assert_reports(&violations, "outsider-accepted", "group membership: never");
 }
 
 #[test]
@@ -392,7 +368,7 @@ fn detects_lost_membership_change() {
             .retain(|change| change.get::<GroupChange>().unwrap().kind != ChangeKind::Join);
     });
     // The acknowledged position is now empty.
-    assert!(lost["lost-acked"].contains("joined (c:900)"), "{lost:?}");
+    assert_reports(&lost, "lost-acked", "joined (c:900)");
     // A no-op change reports the log's last position, which belongs to another entry.
     let mut chat = ChatFixture::of(2);
     chat.change(ChangeKind::Create, 1, &[2]);

@@ -1,9 +1,7 @@
 //! Tests `false-all-clear` on a run in which all users lose their sessions.
 
-use firedrill_core::history::SessionEvent;
-
 use super::{
-    chat_fixture::{ChatFixture, header, session},
+    chat_fixture::{ChatFixture, header},
     *,
 };
 use crate::check::false_all_clear::FalseAllClear;
@@ -37,16 +35,6 @@ fn outage_events(page: impl Fn(u64) -> Option<PageHealth>) -> Vec<Event> {
     let mut chat = ChatFixture::of(4);
     for user in 1..=4 {
         for device in 1..=2 {
-            let change = |ms, change| {
-                Event::Session(SessionEvent {
-                    at: Nanos::from_millis(ms),
-                    system: "main".to_owned(),
-                    session: session(user, device),
-                    user,
-                    device,
-                    change,
-                })
-            };
             let lost = SessionChange::Lost {
                 reason: "closed".to_owned(),
             };
@@ -54,9 +42,9 @@ fn outage_events(page: impl Fn(u64) -> Option<PageHealth>) -> Vec<Event> {
                 connection: 2,
                 after: 0,
             };
-            chat.events.push(change(LOST, lost));
+            chat.change_session((user, device), LOST, lost);
             let turn = (user - 1) * 2 + u64::from(device);
-            chat.events.push(change(BACK - (8 - turn) * 1000, back));
+            chat.change_session((user, device), BACK - (8 - turn) * 1000, back);
         }
     }
     let asked = (0..160).map(|n| n * 250);
@@ -135,27 +123,22 @@ fn not_exercised_without_an_outage() {
 
 #[test]
 fn all_clear_during_long_stall_fails() {
-    let script = Script {
-        outages: vec![OutageSpec::ms(4500, 5500, Effect::Stall)],
-        ..script()
+    let stalled_until = |to_ms| {
+        let script = Script {
+            outages: vec![OutageSpec::ms(4500, to_ms, Effect::Stall)],
+            ..script()
+        };
+        let mut events = script.events();
+        events.extend((0..60).map(|n| page_sample(n * 250, Some(PageHealth::AllClear))));
+        evaluate(&History::new(script.header(), events), &[&FalseAllClear]).remove(0)
     };
-    let mut events = script.events();
-    events.extend((0..60).map(|n| page_sample(n * 250, Some(PageHealth::AllClear))));
-    let history = History::new(script.header(), events);
-    let found = evaluate(&history, &[&FalseAllClear]).remove(0);
+    let found = stalled_until(5500);
     assert_eq!(
         found.verdict,
         Verdict::NotExercised,
         "the outage is shorter than the grace period: {found:?}"
     );
-    let long = Script {
-        outages: vec![OutageSpec::ms(4500, 12_000, Effect::Stall)],
-        ..script
-    };
-    let mut events = long.events();
-    events.extend((0..60).map(|n| page_sample(n * 250, Some(PageHealth::AllClear))));
-    let history = History::new(long.header(), events);
-    let found = evaluate(&history, &[&FalseAllClear]).remove(0);
+    let found = stalled_until(12_000);
     assert_eq!(found.verdict, Verdict::Fail, "{found:?}");
     assert!(
         found

@@ -1,9 +1,7 @@
 //! Tests the checks of conversation lists, marks and presence on a valid history and on mutations of it.
 
-use firedrill_core::history::SessionEvent;
-
 use super::{
-    chat_fixture::{ChatFixture, LOAD_END, header, session},
+    chat_fixture::{ChatFixture, LOAD_END, run_checks},
     *,
 };
 use crate::{
@@ -70,17 +68,6 @@ fn mark_read(chat: &mut ChatFixture, user: u64, asked: u64) {
     chat.notice(&BTreeSet::from([1, 2]), &receipt);
 }
 
-fn change_session(chat: &mut ChatFixture, ms: u64, change: SessionChange) {
-    chat.events.push(Event::Session(SessionEvent {
-        at: Nanos::from_millis(ms),
-        system: "main".to_owned(),
-        session: session(3, 2),
-        user: 3,
-        device: 2,
-        change,
-    }));
-}
-
 /// User 1 writes to user 2, who reads the message, and to user 3, whose second device is paused for a while.
 fn valid_events() -> Vec<Event> {
     let mut chat = ChatFixture::of(3);
@@ -106,8 +93,8 @@ fn valid_events() -> Vec<Event> {
     }
     assert!(message > 0);
     chat.send_direct(1, 3);
-    change_session(&mut chat, PAUSED.0, SessionChange::Paused);
-    change_session(&mut chat, PAUSED.1, SessionChange::Resumed);
+    chat.change_session((3, 2), PAUSED.0, SessionChange::Paused);
+    chat.change_session((3, 2), PAUSED.1, SessionChange::Resumed);
     for (ms, second) in [
         (PAUSED.0 + 5000, true),
         (PAUSED.0 + 14_000, false),
@@ -124,11 +111,6 @@ fn valid_events() -> Vec<Event> {
     let end = Nanos::from_millis(LOAD_END + 50);
     chat.record_query(3, end, list(vec![thread(OTHER_LOG, 0, 1)]));
     chat.finish()
-}
-
-fn run_checks(events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
-    let history = History::new(header(), events);
-    evaluate(&history, all()).into_iter().map(|f| (f.name, f)).collect()
 }
 
 fn told(events: &mut [Event], wanted: fn(&Answer) -> bool, nth: usize) -> &mut QueryResult {

@@ -104,8 +104,7 @@ pub(super) fn run_check(recorder: &Recorder, name: &str) -> check::Finding {
 
 #[tokio::test(start_paused = true)]
 async fn new_repeated_and_concurrent_sign_ups_are_verified() {
-    let (mut workload, recorder, service) = setup(Behaviour::default(), sign_up_load());
-    assert!(run(&mut workload, &service).await, "it drains");
+    let recorder = drained_run(Behaviour::default(), sign_up_load()).await;
     let mut tries: BTreeMap<String, Vec<Operation>> = BTreeMap::new();
     for operation in ops(&recorder, class::SIGN_UP) {
         if let Some(ChatSubject::Account { phone, .. }) = operation.subject.get() {
@@ -137,8 +136,7 @@ async fn new_repeated_and_concurrent_sign_ups_are_verified() {
 
 #[tokio::test(start_paused = true)]
 async fn every_contact_traces_to_an_import() {
-    let (mut workload, recorder, service) = setup(Behaviour::default(), contacts_load());
-    assert!(run(&mut workload, &service).await, "it drains");
+    let recorder = drained_run(Behaviour::default(), contacts_load()).await;
     let imports = ops(&recorder, class::CONTACTS).into_iter().filter(
         |op| matches!(op.subject.get(), Some(ChatSubject::Import { added: Some(added), phones, .. }) if *added > 0 && phones.len() > 1),
     );
@@ -186,10 +184,7 @@ async fn every_contact_traces_to_an_import() {
 
 #[tokio::test(start_paused = true)]
 async fn detects_phantom_contact() {
-    let behaviour = Behaviour {
-        phantom_contacts: true,
-        ..Behaviour::default()
-    };
+    let behaviour = Behaviour::with(|it| it.phantom_contacts = true);
     let (mut workload, recorder, service) = setup(behaviour, contacts_load());
     run(&mut workload, &service).await;
     let found = run_check(&recorder, "phantom-contact");

@@ -21,7 +21,7 @@ pub(super) struct Group {
     pub(super) changes: Vec<GroupChange>,
 }
 
-fn refusal(reason: &str) -> CallFailure {
+pub(super) fn refusal(reason: &str) -> CallFailure {
     CallFailure {
         retryable: false,
         ..CallFailure::refused(reason)
@@ -283,10 +283,7 @@ async fn group_load_covers_all_changes_and_reaches_members() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_group_delivery_stays_pending() {
-    let behaviour = Behaviour {
-        lose_delivery: Some(50),
-        ..Behaviour::default()
-    };
+    let behaviour = Behaviour::with(|it| it.lose_delivery = Some(50));
     let (mut workload, _, service) = setup(behaviour, group_load());
     assert!(!run(&mut workload, &service).await, "the drain must time out");
     assert!(workload.pending() > 0);

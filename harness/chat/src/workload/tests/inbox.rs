@@ -1,8 +1,9 @@
 //! The fake service's conversation lists, receipts and presence, and tests of their loads.
 
+use firedrill_check::Verdict;
 use firedrill_core::history::History;
 
-use super::*;
+use super::{group_chat::refusal, *};
 use crate::history::{Answer, ChatSubject, Marks, Membership, Notice, OnlineStatus, QueryResult, Thread};
 use crate::workload::client::{Caller, ConversationList, InboxClient};
 
@@ -49,10 +50,7 @@ impl InboxClient for Client {
         let state = lock(&self.service.state);
         let inbox = state.devices.get(&(caller.user, caller.device));
         if inbox.is_none_or(|inbox| inbox.session != caller.session) {
-            return AttemptResult::failed(CallFailure {
-                retryable: false,
-                ..CallFailure::refused("SESSION_ENDED")
-            });
+            return AttemptResult::failed(refusal("SESSION_ENDED"));
         }
         let list = ConversationList {
             current: !dead,
@@ -76,10 +74,7 @@ impl InboxClient for Client {
         let mut state = lock(&self.service.state);
         let log = format!("c:{conversation}");
         let Some(thread) = state.threads(caller.user).into_iter().find(|it| it.log == log) else {
-            return AttemptResult::failed(CallFailure {
-                retryable: false,
-                ..CallFailure::refused("NO_SUCH_CONVERSATION")
-            });
+            return AttemptResult::failed(refusal("NO_SUCH_CONVERSATION"));
         };
         let end = if self.service.behaviour.early_receipts {
             u64::MAX
@@ -176,32 +171,25 @@ async fn open_receipt_and_presence_loads_pass_checks() {
     );
     let found = run_checks(&recorder);
     for name in ["unread-count", "early-receipt", "receipt-regress", "shrinking-history"] {
-        assert_eq!(found[name].verdict, firedrill_check::Verdict::Pass, "{:?}", found[name]);
+        assert_eq!(found[name].verdict, Verdict::Pass, "{:?}", found[name]);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn detects_early_receipt() {
-    let behaviour = Behaviour {
-        early_receipts: true,
-        ..Behaviour::default()
-    };
+    let behaviour = Behaviour::with(|it| it.early_receipts = true);
     let (mut workload, recorder, service) = setup_all(behaviour, all_loads());
     run(&mut workload, &service).await;
     let found = run_checks(&recorder);
-    assert_eq!(found["early-receipt"].verdict, firedrill_check::Verdict::Fail);
+    assert_eq!(found["early-receipt"].verdict, Verdict::Fail);
 }
 
 #[tokio::test(start_paused = true)]
 async fn detects_paused_device_reported_online() {
     for ghosts in [false, true] {
-        let behaviour = Behaviour {
-            ghosts,
-            ..Behaviour::default()
-        };
+        let behaviour = Behaviour::with(|it| it.ghosts = ghosts);
         let (mut workload, recorder, service) = setup_all(behaviour, all_loads());
-        workload.prepare().await.expect("it prepares");
-        workload.start().await.expect("it starts");
+        start(&mut workload).await;
         let control = workload.control();
         control
             .pause()
@@ -221,21 +209,14 @@ async fn detects_paused_device_reported_online() {
         workload.read_back().await;
         workload.shut_down().await;
         let found = &run_checks(&recorder)["ghost-online"];
-        let expected = if ghosts {
-            firedrill_check::Verdict::Fail
-        } else {
-            firedrill_check::Verdict::Pass
-        };
+        let expected = if ghosts { Verdict::Fail } else { Verdict::Pass };
         assert_eq!(found.verdict, expected, "{found:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn open_during_restart_succeeds_after_login() {
-    let behaviour = Behaviour {
-        log_in_ms: 150,
-        ..Behaviour::default()
-    };
+    let behaviour = Behaviour::with(|it| it.log_in_ms = 150);
     let mut opening = reusing_load(class::OPEN);
     opening.retry = RetrySpec {
         attempts: 10,
@@ -243,8 +224,7 @@ async fn open_during_restart_succeeds_after_login() {
         ..RetrySpec::default()
     };
     let (mut workload, recorder, service) = setup_all(behaviour, vec![load(), opening]);
-    workload.prepare().await.expect("it prepares");
-    workload.start().await.expect("it starts");
+    start(&mut workload).await;
     let control = workload.control();
     service.clock.sleep(Duration::from_secs(1)).await;
     control.restart(1.0, service.clock).await.expect("all devices restart");
@@ -261,13 +241,9 @@ async fn open_during_restart_succeeds_after_login() {
 
 #[tokio::test(start_paused = true)]
 async fn restart_reaches_devices_in_reconnect_backoff() {
-    let behaviour = Behaviour {
-        dead: Some((3000, 9000)),
-        ..Behaviour::default()
-    };
+    let behaviour = Behaviour::with(|it| it.dead = Some((3000, 9000)));
     let (mut workload, recorder, service) = setup_all(behaviour, vec![load()]);
-    workload.prepare().await.expect("it prepares");
-    workload.start().await.expect("it starts");
+    start(&mut workload).await;
     service.clock.sleep_until(Nanos::from_millis(3000)).await;
     service.cut.send(()).expect("streams");
     service.clock.sleep_until(Nanos::from_millis(5000)).await;

@@ -44,17 +44,13 @@ async fn unserved_users_spill_over_once_and_some_return() {
     let (clock, streams) = (RunClock::start_virtual(), RngStreams::new(7));
     let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
     let trackers = UserTrackers::from_iter(route_into(&at_t, streams));
-    let dead = Behaviour {
-        dead: Some(DEAD),
-        ..Behaviour::default()
-    };
+    let dead = Behaviour::with(|it| it.dead = Some(DEAD));
     let (mut w, _) = setup_system(0, clock, &recorder, dead, vec![at_w]);
     let (mut t, _) = setup_system(1, clock, &recorder, Behaviour::default(), vec![at_t]);
     let all: [&mut ChatWorkload; 2] = [&mut w, &mut t];
     for workload in all {
         workload.track_users(&trackers);
-        workload.prepare().await.expect("prepared");
-        workload.start().await.expect("started");
+        start(workload).await;
     }
     assert!(
         clock.now() < Nanos::from_millis(DEAD.0),
