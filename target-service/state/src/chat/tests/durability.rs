@@ -69,6 +69,21 @@ fn installed_snapshot_is_complete_and_durable() {
     assert_eq!(other.digest().unwrap(), machine.digest().unwrap());
 }
 
+/// Calls `step` until it returns a result, which must take many steps, and applies an entry of `log` between steps.
+fn interleaved<T>(machine: &mut Machine, log: &[Committed], mut step: impl FnMut() -> Option<T>) -> T {
+    let mut steps = 0;
+    loop {
+        if let Some(result) = step() {
+            assert!(steps > 20, "{steps} steps");
+            return result;
+        }
+        if let Some(entry) = log.get(steps) {
+            machine.apply(std::slice::from_ref(entry)).unwrap();
+        }
+        steps += 1;
+    }
+}
+
 #[test]
 fn incremental_digest_reflects_state_at_start() {
     let log = long_log();

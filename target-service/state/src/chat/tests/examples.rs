@@ -1,6 +1,8 @@
 //! One example for each of the state machine's rules.
 
-use firedrill_proto::chat::v1::{AcceptOutboxCommand, Caller, HistoryRequest, OutboxItem, command::Command as Kind};
+use firedrill_proto::chat::v1::{
+    AcceptOutboxCommand, Caller, HistoryRequest, IssueCodeCommand, OutboxItem, SignUpCommand, command::Command as Kind,
+};
 
 use super::support::{Client, Shard, acknowledge, at, fence, memory, open, send, sign_up, trim};
 use crate::chat::{ChatError, Committed, Machine, Refused, Reply, Settings, ids, validate::DEVICES_MAX};
@@ -16,6 +18,24 @@ fn pair(change: fn(&mut Settings)) -> (Shard, Client, Client) {
     let ann = (ann, 1, shard.session(ann, 1, 1));
     let bob = (bob, 1, shard.session(bob, 1, 1));
     (shard, ann, bob)
+}
+
+const fn acknowledged(acknowledged: u64) -> Reply {
+    Reply::Acknowledged { acknowledged }
+}
+
+fn issue_code(phone: &str, code: &str, steady_ms: u64) -> Kind {
+    let (phone, code) = (phone.to_owned(), code.to_owned());
+    Kind::IssueCode(IssueCodeCommand { phone, code, steady_ms })
+}
+
+fn sign_up_verified(phone: &str, code: &str, steady_ms: u64) -> Kind {
+    Kind::SignUp(SignUpCommand {
+        phone: phone.to_owned(),
+        code: code.to_owned(),
+        verified: true,
+        steady_ms,
+    })
 }
 
 #[test]
