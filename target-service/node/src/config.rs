@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     admission::{Capacity, LoginRamp, Protections},
-    config_error::ConfigError,
+    config_error::{ConfigError, require},
     protocol::Versions,
     serving::session_key,
 };
@@ -342,6 +342,48 @@ mod peer_keys {
 }
 
 impl NodeConfig {
+    /// Creates a configuration from the required keys, with the defaults of the file format for all others.
+    #[must_use]
+    pub fn new(
+        node: u64,
+        peers: BTreeMap<u64, SocketAddr>,
+        [client_listen, peer_listen]: [SocketAddr; 2],
+        data_dir: PathBuf,
+        shards: u32,
+    ) -> Self {
+        Self {
+            node,
+            cluster: String::new(),
+            zone: String::new(),
+            peers,
+            initial_members: Vec::new(),
+            bootstrap: false,
+            bootstrap_permit: None,
+            backup_dir: None,
+            backup_bytes_per_second: default_backup_rate(),
+            client_listen,
+            peer_listen,
+            data_dir,
+            shards,
+            replication_factor: default_replication_factor(),
+            everywhere_up_to: default_everywhere_up_to(),
+            epoch: default_epoch(),
+            seed: 0,
+            session_key: String::new(),
+            inject_bug: InjectedBugs::default(),
+            volatile_write_cache: false,
+            timing: Timing::default(),
+            bounds: Bounds::default(),
+            retention: Retention::default(),
+            state: Settings::default(),
+            verification: Verification::default(),
+            capacity: Capacity::default(),
+            login_ramp: LoginRamp::default(),
+            protections: Protections::default(),
+            versions: Versions::default(),
+        }
+    }
+
     /// Parses and validates a configuration.
     ///
     /// # Errors
@@ -365,132 +407,64 @@ impl NodeConfig {
     /// # Errors
     /// Returns the first invalid key.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let bad = |key, value: String, remedy: &str| {
-            Err(ConfigError::Value {
-                key,
-                value,
-                remedy: remedy.to_owned(),
-            })
-        };
-        if self.node == 0 || self.peers.contains_key(&0) {
-            return bad("node", "0".to_owned(), "node ids start at 1");
+        let (peers, bounds, retention) = (&self.peers, &self.bounds, &self.retention);
+        let (node, shards, replicas) = (self.node, self.shards, self.replication_factor);
+        require(node != 0 && !peers.contains_key(&0), "node", 0, "node ids start at 1")?;
+        require(peers.contains_key(&node), "node", node, "peers must list this node too")?;
+        require(peers.len() <= 64, "peers", peers.len(), "at most 64 nodes")?;
+        for id in &self.initial_members {
+            let remedy = "peers must list every initial member, including those that were removed";
+            require(peers.contains_key(id), "initial_members", id, remedy)?;
         }
-        if !self.peers.contains_key(&self.node) {
-            return bad("node", self.node.to_string(), "peers must list this node too");
-        }
-        if self.peers.len() > 64 {
-            return bad("peers", self.peers.len().to_string(), "at most 64 nodes");
-        }
-        if let Some(unknown) = self.initial_members.iter().find(|id| !self.peers.contains_key(id)) {
-            return bad(
-                "initial_members",
-                unknown.to_string(),
-                "peers must list every initial member, including those that were removed",
-            );
-        }
-        if self.cluster.len() > 64 || !self.cluster.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return bad(
-                "cluster",
-                format!("{:?}", self.cluster),
-                "at most 64 ASCII letters, digits and punctuation marks",
-            );
-        }
-        if !self.session_key.is_empty() && !session_key::is_key(&self.session_key) {
-            let digits = self.session_key.len();
-            return bad(
-                "session_key",
-                format!("{digits} characters"),
-                "32 hexadecimal digits, or empty",
-            );
-        }
-        if self.shards == 0 || self.shards > 1024 {
-            return bad("shards", self.shards.to_string(), "between 1 and 1024");
-        }
-        if self.replication_factor == 0 || self.replication_factor > 7 {
-            return bad(
-                "replication_factor",
-                self.replication_factor.to_string(),
-                "between 1 and 7",
-            );
-        }
-        if self.epoch == 0 {
-            return bad(
-                "epoch",
-                "0".to_owned(),
-                "epochs start at 1; 0 is reserved for clients without a map",
-            );
-        }
+        let valid = self.cluster.len() <= 64 && self.cluster.bytes().all(|byte| byte.is_ascii_graphic());
+        let remedy = "at most 64 ASCII letters, digits and punctuation marks";
+        require(valid, "cluster", format!("{:?}", self.cluster), remedy)?;
+        let valid = self.session_key.is_empty() || session_key::is_key(&self.session_key);
+        let length = format!("{} characters", self.session_key.len());
+        require(valid, "session_key", length, "32 hexadecimal digits, or empty")?;
+        require((1..=1024).contains(&shards), "shards", shards, "between 1 and 1024")?;
+        let valid = (1..=7).contains(&replicas);
+        require(valid, "replication_factor", replicas, "between 1 and 7")?;
+        let remedy = "epochs start at 1; 0 is reserved for clients without a map";
+        require(self.epoch != 0, "epoch", 0, remedy)?;
         self.timing.check()?;
         self.capacity.check()?;
         self.versions.check()?;
         for (key, value) in [
-            ("bounds.inbox", self.bounds.inbox),
-            ("bounds.peer_inbox", self.bounds.peer_inbox),
-            ("bounds.proposals_per_shard", self.bounds.proposals_per_shard),
-            ("bounds.reads_per_shard", self.bounds.reads_per_shard),
-            ("bounds.streams", self.bounds.streams),
-            ("bounds.stream_queue", self.bounds.stream_queue),
-            ("bounds.inflight_messages", self.bounds.inflight_messages),
-            ("bounds.outbox_batch", self.bounds.outbox_batch),
+            ("bounds.inbox", bounds.inbox),
+            ("bounds.peer_inbox", bounds.peer_inbox),
+            ("bounds.proposals_per_shard", bounds.proposals_per_shard),
+            ("bounds.reads_per_shard", bounds.reads_per_shard),
+            ("bounds.streams", bounds.streams),
+            ("bounds.stream_queue", bounds.stream_queue),
+            ("bounds.inflight_messages", bounds.inflight_messages),
+            ("bounds.outbox_batch", bounds.outbox_batch),
             ("verification.waiting_max", self.verification.waiting_max),
         ] {
-            if value == 0 || value > 1 << 20 {
-                return bad(key, value.to_string(), "between 1 and 1048576");
-            }
+            require((1..=1 << 20).contains(&value), key, value, "between 1 and 1048576")?;
         }
-        if !(1..=GROUP_MEMBERS_MAX).contains(&self.bounds.group_members) {
-            return bad(
-                "bounds.group_members",
-                self.bounds.group_members.to_string(),
-                "between 1 and 200",
-            );
-        }
-        let catch_up = self.bounds.message_bytes * self.bounds.inflight_messages as u64;
-        if catch_up > CATCH_UP_BYTES_MAX {
-            return bad(
-                "bounds.message_bytes",
-                format!("{catch_up} bytes in {} messages", self.bounds.inflight_messages),
-                "at most 2097152 bytes in bounds.inflight_messages messages, which is half of the per-peer queue",
-            );
-        }
-        if self.bounds.uncommitted_bytes < self.bounds.message_bytes {
-            return bad(
-                "bounds.uncommitted_bytes",
-                self.bounds.uncommitted_bytes.to_string(),
-                "at least bounds.message_bytes",
-            );
-        }
+        let valid = (1..=GROUP_MEMBERS_MAX).contains(&bounds.group_members);
+        require(valid, "bounds.group_members", bounds.group_members, "between 1 and 200")?;
+        let catch_up = bounds.message_bytes * bounds.inflight_messages as u64;
+        let value = format!("{catch_up} bytes in {} messages", bounds.inflight_messages);
+        let remedy = "at most 2097152 bytes in bounds.inflight_messages messages, which is half of the per-peer queue";
+        require(catch_up <= CATCH_UP_BYTES_MAX, "bounds.message_bytes", value, remedy)?;
+        let (bytes, remedy) = (bounds.uncommitted_bytes, "at least bounds.message_bytes");
+        require(bytes >= bounds.message_bytes, "bounds.uncommitted_bytes", bytes, remedy)?;
         for (key, value) in [
             ("state.dedup_ms", self.state.dedup_ms),
             ("state.outbox_max", self.state.outbox_max),
             ("state.stream_max", self.state.stream_max),
             ("state.pending_max", self.state.pending_max),
+            ("bounds.outbox_bytes", bounds.outbox_bytes as u64),
+            ("bounds.peer_inbox_bytes", bounds.peer_inbox_bytes as u64),
+            ("retention.checkpoint_every", retention.checkpoint_every),
+            ("retention.checkpoint_bytes", retention.checkpoint_bytes),
         ] {
-            if value == 0 {
-                return bad(key, "0".to_owned(), "at least 1");
-            }
+            require(value != 0, key, 0, "at least 1")?;
         }
-        for (key, value) in [
-            ("bounds.outbox_bytes", self.bounds.outbox_bytes),
-            ("bounds.peer_inbox_bytes", self.bounds.peer_inbox_bytes),
-        ] {
-            if value == 0 {
-                return bad(key, "0".to_owned(), "at least 1");
-            }
-        }
-        for (key, value) in [
-            ("retention.checkpoint_every", self.retention.checkpoint_every),
-            ("retention.checkpoint_bytes", self.retention.checkpoint_bytes),
-        ] {
-            if value == 0 {
-                return bad(key, "0".to_owned(), "at least 1");
-            }
-        }
-        if !(64..=1 << 20).contains(&self.retention.chunk_bytes) {
-            let value = self.retention.chunk_bytes.to_string();
-            return bad("retention.chunk_bytes", value, "between 64 and 1048576");
-        }
-        Ok(())
+        let (bytes, remedy) = (retention.chunk_bytes, "between 64 and 1048576");
+        require((64..=1 << 20).contains(&bytes), "retention.chunk_bytes", bytes, remedy)
     }
 
     /// Returns the settings that must be the same on every node, by key. Peers compare them when they connect.
@@ -550,37 +524,16 @@ impl NodeConfig {
 
 impl Timing {
     fn check(&self) -> Result<(), ConfigError> {
-        let bad = |key, value: u64, remedy: &str| {
-            Err(ConfigError::Value {
-                key,
-                value: value.to_string(),
-                remedy: remedy.to_owned(),
-            })
-        };
-        if self.tick_ms == 0 || self.tick_ms > 1000 {
-            return bad("timing.tick_ms", self.tick_ms, "between 1 and 1000");
-        }
-        if self.heartbeat_ms < self.tick_ms {
-            return bad("timing.heartbeat_ms", self.heartbeat_ms, "at least one tick");
-        }
-        if self.election_ms_min < 2 * self.heartbeat_ms {
-            return bad(
-                "timing.election_ms_min",
-                self.election_ms_min,
-                "at least two heartbeats",
-            );
-        }
-        if self.election_ms_max < self.election_ms_min + 2 * self.tick_ms {
-            return bad(
-                "timing.election_ms_max",
-                self.election_ms_max,
-                "at least election_ms_min plus two ticks: without a spread, candidates collide forever",
-            );
-        }
-        if self.stream_heartbeat_ms == 0 || self.outbox_resend_ms == 0 {
-            return bad("timing.stream_heartbeat_ms or outbox_resend_ms", 0, "at least 1");
-        }
-        Ok(())
+        let (tick, heartbeat) = (self.tick_ms, self.heartbeat_ms);
+        let (min, max) = (self.election_ms_min, self.election_ms_max);
+        require((1..=1000).contains(&tick), "timing.tick_ms", tick, "between 1 and 1000")?;
+        require(heartbeat >= tick, "timing.heartbeat_ms", heartbeat, "at least one tick")?;
+        let remedy = "at least two heartbeats";
+        require(min >= 2 * heartbeat, "timing.election_ms_min", min, remedy)?;
+        let remedy = "at least election_ms_min plus two ticks: without a spread, candidates collide forever";
+        require(max >= min + 2 * tick, "timing.election_ms_max", max, remedy)?;
+        let valid = self.stream_heartbeat_ms != 0 && self.outbox_resend_ms != 0;
+        require(valid, "timing.stream_heartbeat_ms or outbox_resend_ms", 0, "at least 1")
     }
 
     /// Returns the length of a tick.

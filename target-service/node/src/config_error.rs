@@ -17,3 +17,12 @@ pub enum ConfigError {
         remedy: String,
     },
 }
+
+/// Fails with the given key, value and remedy unless the value is `valid`.
+pub(crate) fn require(valid: bool, key: &'static str, value: impl ToString, remedy: &str) -> Result<(), ConfigError> {
+    if valid {
+        return Ok(());
+    }
+    let (value, remedy) = (value.to_string(), remedy.to_owned());
+    Err(ConfigError::Value { key, value, remedy })
+}

@@ -43,7 +43,7 @@ impl Node {
     /// Runs the time-based bugs: `end-by-itself` exits, and `drag-along` tracks the leader of shard 0.
     pub(crate) fn tick_injected_bugs(&mut self) -> Result<(), NodeError> {
         let bugs = self.config.inject_bug;
-        let ticks = u32::try_from(self.ticks()).unwrap_or(u32::MAX);
+        let ticks = u32::try_from(self.ticks).unwrap_or(u32::MAX);
         let uptime = self.config.timing.tick().saturating_mul(ticks);
         let is_victim = bugs.has(InjectedBug::EndByItself) && self.config.node == 1;
         if is_victim && self.restarted && uptime >= EXIT_AFTER {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    config_error::ConfigError,
+    config_error::{ConfigError, require},
     serving::answer::{Answer, Reason, Refusal},
 };
 
@@ -158,24 +158,11 @@ impl Versions {
     }
 
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
-        let bad = |key, value: String, remedy: &str| {
-            Err(ConfigError::Value {
-                key,
-                value,
-                remedy: remedy.to_owned(),
-            })
-        };
-        if !(1..=Protocols::ALL.most).contains(&self.protocol) {
-            return bad("versions.protocol", self.protocol.to_string(), "1 or 2");
-        }
-        if self.build == Build::SecondBad && self.protocol != 2 {
-            return bad(
-                "versions.build",
-                format!("{:?}", self.build.as_str()),
-                "a build of version 2 needs versions.protocol = 2",
-            );
-        }
-        Ok(())
+        let known = (1..=Protocols::ALL.most).contains(&self.protocol);
+        require(known, "versions.protocol", self.protocol, "1 or 2")?;
+        let valid = self.build != Build::SecondBad || self.protocol == 2;
+        let remedy = "a build of version 2 needs versions.protocol = 2";
+        require(valid, "versions.build", format!("{:?}", self.build.as_str()), remedy)
     }
 }
 

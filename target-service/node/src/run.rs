@@ -100,16 +100,12 @@ pub async fn run(config: NodeConfig, deps: NodeDeps, mut inbox: Inbox) -> Result
             () = clock.sleep_until(wake) => {}
         }
         for _ in 0..PEER_BATCHES_MAX {
-            match inbox.peers.try_recv() {
-                Ok(message) => node.on_peer_event(message)?,
-                Err(_) => break,
-            }
+            let Ok(message) = inbox.peers.try_recv() else { break };
+            node.on_peer_event(message)?;
         }
         for _ in 0..CALLS_MAX {
-            match inbox.calls.try_recv() {
-                Ok(call) => node.receive(call, &inbox),
-                Err(_) => break,
-            }
+            let Ok(call) = inbox.calls.try_recv() else { break };
+            node.receive(call, &inbox);
         }
         node.serve(&inbox);
         node.timers()?;
@@ -455,11 +451,6 @@ impl Node {
         let now = self.clock.now();
         self.peers_stopping.retain(|_, until| *until > now);
         self.peers_stopping.keys().copied().collect()
-    }
-
-    /// Returns the number of ticks since startup.
-    pub(crate) const fn ticks(&self) -> u64 {
-        self.ticks
     }
 
     pub(crate) const fn is_stopping(&self) -> bool {

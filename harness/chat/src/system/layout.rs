@@ -73,12 +73,17 @@ pub(super) fn node_name(id: u64) -> NodeName {
 }
 
 pub(super) fn check(spec: &MessagingSpec) -> Result<(), SystemError> {
+    placeholder_config(spec, 1)?;
+    edge::check(spec)
+}
+
+/// Returns the validated configuration of `node`, with placeholders for its addresses and paths.
+fn placeholder_config(spec: &MessagingSpec, node: u64) -> Result<NodeConfig, SystemError> {
     let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let ids = 1..=u64::from(spec.nodes) + u64::from(spec.spares);
-    let peers: BTreeMap<u64, SocketAddr> = ids.map(|id| (id, loopback)).collect();
-    let text = config(spec, 0, 1, &peers, loopback, loopback, Path::new("data"))?;
-    NodeConfig::parse(&text).map_err(SystemError::other)?;
-    edge::check(spec)
+    let peers = ids.map(|id| (id, loopback)).collect();
+    let text = config(spec, 0, node, &peers, [loopback; 2], Path::new("data"))?;
+    NodeConfig::parse(&text).map_err(SystemError::other)
 }
 
 /// Builds the topology. Nodes are assigned to zones round-robin, with spares last. Shard s is hosted on consecutive
@@ -155,15 +160,8 @@ pub(super) async fn lay_out(
         let node_dir = dir.join(&node.name);
         std::fs::create_dir_all(&node_dir)
             .map_err(|e| failed_to(&format!("create {}", node_dir.display()), e.into()))?;
-        let text = config(
-            spec,
-            context.seed,
-            number,
-            &peers,
-            client_listen,
-            peer_listen,
-            &node_dir.join("data"),
-        )?;
+        let listen = [client_listen, peer_listen];
+        let text = config(spec, context.seed, number, &peers, listen, &node_dir.join("data"))?;
         // The first start consumes the permit, so a node that is wiped later cannot bootstrap a new cluster. Spares get
         // none.
         if number <= u64::from(spec.nodes) {
@@ -175,7 +173,7 @@ pub(super) async fn lay_out(
         let backups = node_dir.join(BACKUPS).join(format!("node-{number}"));
         let node_layout = NodeLayout {
             backups,
-            spec: node_spec(node, context.program, &file, node_dir, [client_listen, peer_listen]),
+            spec: node_spec(node, context.program, &file, node_dir, listen),
             config: file,
             id: number,
             client_listen,
@@ -249,8 +247,7 @@ fn config(
     seed: u64,
     node: u64,
     peers: &BTreeMap<u64, SocketAddr>,
-    client_listen: SocketAddr,
-    peer_listen: SocketAddr,
+    listen: [SocketAddr; 2],
     data_dir: &Path,
 ) -> Result<String, SystemError> {
     let invalid = |e: BoxError| SystemError::context("invalid node configuration", e);
@@ -260,8 +257,8 @@ fn config(
         .collect();
     let inject_bug: InjectedBugs = node_bugs.join("+").parse().map_err(SystemError::other)?;
     let mut zones = spec.zones.iter().cycle().skip(usize::try_from(node - 1).unwrap_or(0));
+
     let config = NodeConfig {
-        node,
         cluster: "firedrill".to_owned(),
         zone: zones.next().cloned().unwrap_or_default(),
         peers: peers.clone(),
@@ -269,14 +266,8 @@ fn config(
             0 => Vec::new(),
             _ => initial_members(spec).collect(),
         },
-        bootstrap: false,
         bootstrap_permit: Some(data_dir.with_file_name(PERMIT)),
         backup_dir: Some(data_dir.with_file_name(BACKUPS)),
-        backup_bytes_per_second: 8 << 20,
-        client_listen,
-        peer_listen,
-        data_dir: data_dir.to_owned(),
-        shards: spec.shards,
         replication_factor: spec.replicas.unwrap_or(REPLICATION_FACTOR),
         // An explicit replication factor also applies to small clusters.
         everywhere_up_to: if spec.replicas.is_some() {
@@ -284,20 +275,11 @@ fn config(
         } else {
             EVERYWHERE_UP_TO as usize
         },
-        epoch: 1,
         seed,
         session_key: format!("{seed:016x}{:016x}", !seed),
         inject_bug,
         volatile_write_cache: true,
-        timing: target_service::node::Timing::default(),
-        bounds: target_service::node::Bounds::default(),
-        retention: target_service::node::Retention::default(),
-        state: target_service::chat::Settings::default(),
-        verification: target_service::node::Verification::default(),
-        capacity: target_service::node::Capacity::default(),
-        login_ramp: target_service::node::LoginRamp::default(),
-        protections: target_service::node::Protections::default(),
-        versions: target_service::node::Versions::default(),
+        ..NodeConfig::new(node, peers.clone(), listen, data_dir.to_owned(), spec.shards)
     };
     let mut config = serde_json::to_value(config).map_err(|e| invalid(e.into()))?;
     if let Some(verification) = spec.verification {
@@ -404,21 +386,7 @@ pub(super) mod tests {
         let mut spec = spec();
         spec.settings.insert("capacity.per_second".to_owned(), 200.into());
         spec.capacity_by_zone.insert("b".to_owned(), 50);
-        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let capacity = |node| {
-            let text = config(
-                &spec,
-                0,
-                node,
-                &BTreeMap::from([(node, loopback)]),
-                loopback,
-                loopback,
-                Path::new("data"),
-            );
-            let config =
-                NodeConfig::parse(&text.expect("the configuration is generated")).expect("the configuration parses");
-            config.capacity.per_second
-        };
+        let capacity = |node| placeholder_config(&spec, node).unwrap().capacity.per_second;
         assert_eq!([capacity(1), capacity(2), capacity(3)], [200, 50, 200]);
     }
 
@@ -464,10 +432,7 @@ pub(super) mod tests {
             ["n1", "n2", "n3", "n4", "n5"]
         );
 
-        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let peers: BTreeMap<u64, SocketAddr> = (1..=8).map(|id| (id, loopback)).collect();
-        let text = config(&with_spares, 0, 8, &peers, loopback, loopback, Path::new("data")).unwrap();
-        let config = NodeConfig::parse(&text).unwrap();
+        let config = placeholder_config(&with_spares, 8).unwrap();
         assert_eq!(config.initial_members(), [1, 2, 3, 4, 5, 6]);
         assert_eq!((config.zone.as_str(), config.peers.len()), ("b", 8));
     }
@@ -514,13 +479,8 @@ pub(super) mod tests {
 
     #[test]
     fn login_limit_sets_small_burst() {
-        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let bounds = |login_per_s| {
-            let spec = MessagingSpec { login_per_s, ..spec() };
-            let peers = BTreeMap::from([(1, loopback)]);
-            let text = config(&spec, 0, 1, &peers, loopback, loopback, Path::new("data"));
-            let config =
-                NodeConfig::parse(&text.expect("the configuration is generated")).expect("the configuration parses");
+            let config = placeholder_config(&MessagingSpec { login_per_s, ..spec() }, 1).unwrap();
             (config.bounds.logins_per_second, config.bounds.login_burst)
         };
         assert_eq!(bounds(Some(394.0)), (132, 7));

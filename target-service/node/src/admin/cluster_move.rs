@@ -17,8 +17,7 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     admin::{
-        cluster_monitor::WARM_UP,
-        placement_replica::{PlacementReplica, PlacementWaiter as Decided},
+        placement_replica::{PlacementReplica, PlacementWaiter as Decided, started},
         restore::epoch_after_restore,
     },
     error::NodeError,
@@ -224,7 +223,7 @@ impl Node {
         if let Some(writer) = self.backups.running.as_mut().filter(|_| in_progress) {
             writer.extend_wait(self.clock.now());
         }
-        let retry = phase == Some(BackupPhase::Failed) && self.ticks().is_multiple_of(COPY_RETRY_TICKS);
+        let retry = phase == Some(BackupPhase::Failed) && self.ticks.is_multiple_of(COPY_RETRY_TICKS);
         if phase.is_none() || retry {
             self.begin_copy(it, copy_id(it.id));
         }
@@ -327,11 +326,7 @@ impl PlacementReplica {
         dry_run: bool,
         now: Duration,
     ) -> Answer<Result<Decision, StartOperationResponse>> {
-        self.admit()?;
-        if !self.monitor.is_warmed_up(now) {
-            let message = "this node just became the placement leader and does not yet know which nodes are up";
-            return Err(self.refusal(Reason::Overloaded, message).with_retry_after(WARM_UP));
-        }
+        self.admit_warmed_up(now)?;
         let requested = ClusterMove {
             cluster: requested.cluster,
             nodes: requested.nodes,
@@ -351,10 +346,7 @@ impl PlacementReplica {
             .check_cluster(&requested)
             .map_err(|reply| self.refused(reply))?;
         if let Some(known) = known {
-            return Ok(Err(StartOperationResponse {
-                operation: known.id,
-                ..StartOperationResponse::default()
-            }));
+            return Ok(Err(started(known.id)));
         }
         let map = self.machine.map();
         let writers = match placement::writers(map, &|node| self.monitor.is_up(node, now)) {
@@ -418,11 +410,7 @@ impl PlacementReplica {
             } else {
                 "the copy ran for"
             };
-            let abort = AbortMove {
-                operation: it.id,
-                reason: format!("{what} {timeout:?} without completing"),
-            };
-            return self.propose(Decision::Abort(abort), Decided::Advance(it.id));
+            return self.give_up(it.id, format!("{what} {timeout:?} without completing"));
         }
         let up = |node: u64| self.monitor.is_up(node, now);
         if it.writers.iter().all(|node| up(*node)) {

@@ -11,10 +11,7 @@ use firedrill_proto::chat::v1::{
 };
 
 use crate::{
-    admin::{
-        cluster_monitor::WARM_UP,
-        placement_replica::{PlacementReplica, PlacementWaiter},
-    },
+    admin::placement_replica::{PlacementReplica, PlacementWaiter, started},
     serving::answer::{Answer, Reason, Reply as To},
 };
 
@@ -105,18 +102,11 @@ impl PlacementReplica {
         dry_run: bool,
         now: Duration,
     ) -> Answer<Result<Command, StartOperationResponse>> {
-        self.admit()?;
+        self.admit_warmed_up(now)?;
         let invalid = |message: String| Err(self.refusal(Reason::Invalid, message));
-        if !self.monitor.is_warmed_up(now) {
-            let message = "this node just became the placement leader and does not yet know which nodes are up";
-            return Err(self.refusal(Reason::Overloaded, message).with_retry_after(WARM_UP));
-        }
         let nodes = match self.machine.check_migration(&requested) {
             Ok(Ok(active)) => {
-                return Ok(Err(StartOperationResponse {
-                    operation: active.id,
-                    ..StartOperationResponse::default()
-                }));
+                return Ok(Err(started(active.id)));
             }
             Ok(Err(nodes)) => nodes,
             Err(reply) => return Err(self.refused(reply)),
@@ -228,11 +218,7 @@ impl PlacementReplica {
                     let since = *self.monitor.progressed_at.entry(migration.id).or_insert(now);
                     let reason = obstacle.to_string();
                     if now.saturating_sub(since) >= STUCK_TIMEOUT {
-                        let abort = AbortMove {
-                            operation: migration.id,
-                            reason: format!("no progress for {STUCK_TIMEOUT:?}: {reason}"),
-                        };
-                        self.propose(Command::Abort(abort), PlacementWaiter::Advance(migration.id));
+                        self.give_up(migration.id, format!("no progress for {STUCK_TIMEOUT:?}: {reason}"));
                     }
                     self.monitor.waits.insert(migration.id, reason);
                 }
@@ -362,9 +348,6 @@ impl PlacementReplica {
             Reply::Cluster(it) => it.id,
             reply => return drop(to.send(Err(self.refused(reply)))),
         };
-        drop(to.send(Ok(StartOperationResponse {
-            operation,
-            ..StartOperationResponse::default()
-        })));
+        drop(to.send(Ok(started(operation))));
     }
 }

@@ -36,12 +36,7 @@ impl Node {
         if let Err(refused) = validate::fence(request.sessions.len()) {
             return self.refuse(waiting, &refused);
         }
-        let target = CallTarget {
-            shard: request.shard,
-            epoch: request.epoch,
-            deadline,
-            since: 0,
-        };
+        let target = CallTarget::new(request.shard, request.epoch, deadline);
         let command = FenceCommand {
             sessions: request.sessions,
         };
@@ -49,12 +44,7 @@ impl Node {
     }
 
     pub(crate) fn transfer(&mut self, request: &TransferLeaderRequest) -> Answer<TransferLeaderResponse> {
-        let target = CallTarget {
-            shard: request.shard,
-            epoch: 0,
-            deadline: None,
-            since: 0,
-        };
+        let target = CallTarget::new(request.shard, 0, None);
         self.admit(target, false)?;
         let stopping = self.stopping_peers();
         let Some(shard) = self.shards.get_mut(&request.shard) else {

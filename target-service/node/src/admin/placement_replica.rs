@@ -18,7 +18,7 @@ use firedrill_proto::chat::v1::{
 use prost::Message as _;
 
 use crate::{
-    admin::cluster_monitor::ClusterMonitor,
+    admin::cluster_monitor::{ClusterMonitor, WARM_UP},
     config::NodeConfig,
     replication::failover::Failover,
     serving::{
@@ -142,6 +142,22 @@ impl PlacementReplica {
             return Err(self.refusal(Reason::Overloaded, message).with_retry_after(RETRY_BUSY));
         }
         Ok(())
+    }
+
+    /// Like [`Self::admit`], for an operation that depends on which nodes are up.
+    pub(crate) fn admit_warmed_up(&self, now: Duration) -> Answer<()> {
+        self.admit()?;
+        if !self.monitor.is_warmed_up(now) {
+            let message = "this node just became the placement leader and does not yet know which nodes are up";
+            return Err(self.refusal(Reason::Overloaded, message).with_retry_after(WARM_UP));
+        }
+        Ok(())
+    }
+
+    /// Proposes to abort `operation` on the leader's own initiative.
+    pub(crate) fn give_up(&mut self, operation: u64, reason: String) {
+        let abort = Command::Abort(AbortMove { operation, reason });
+        self.propose(abort, PlacementWaiter::Advance(operation));
     }
 
     pub(crate) fn propose(&mut self, command: Command, waiter: PlacementWaiter) {
@@ -285,11 +301,7 @@ impl PlacementReplica {
             };
             self.propose(Command::Advance(advance), PlacementWaiter::Advance(id));
         } else if catching_up && !report.failed.is_empty() {
-            let abort = AbortMove {
-                operation: id,
-                reason: report.failed.clone(),
-            };
-            self.propose(Command::Abort(abort), PlacementWaiter::Advance(id));
+            self.give_up(id, report.failed.clone());
         }
     }
 
@@ -353,23 +365,16 @@ impl PlacementReplica {
     }
 
     fn answer(&self, waiter: PlacementWaiter, reply: Reply) {
+        let aborted = |to: To<AbortOperationResponse>, phase| drop(to.send(Ok(AbortOperationResponse { phase })));
         match (waiter, reply) {
             (PlacementWaiter::Move(to), Reply::Operation(it)) => {
                 drop(to.send(Ok(MoveReplicaResponse { operation: it.id })))
             }
             (PlacementWaiter::Start(to), reply) => self.reply_started(to, reply),
-            (PlacementWaiter::Abort(to), Reply::Migration(it)) => {
-                drop(to.send(Ok(AbortOperationResponse { phase: it.phase })))
-            }
-            (PlacementWaiter::Abort(to), Reply::Cluster(it)) => {
-                drop(to.send(Ok(AbortOperationResponse { phase: it.phase })))
-            }
-            (PlacementWaiter::Abort(to), Reply::Slots(it)) => {
-                drop(to.send(Ok(AbortOperationResponse { phase: it.phase })))
-            }
-            (PlacementWaiter::Abort(to), Reply::Operation(it)) => {
-                drop(to.send(Ok(AbortOperationResponse { phase: it.phase })))
-            }
+            (PlacementWaiter::Abort(to), Reply::Migration(it)) => aborted(to, it.phase),
+            (PlacementWaiter::Abort(to), Reply::Cluster(it)) => aborted(to, it.phase),
+            (PlacementWaiter::Abort(to), Reply::Slots(it)) => aborted(to, it.phase),
+            (PlacementWaiter::Abort(to), Reply::Operation(it)) => aborted(to, it.phase),
             (PlacementWaiter::Advance(_), _) => {}
             (waiter, reply) => waiter.refuse(self.refused(reply)),
         }
@@ -409,4 +414,12 @@ pub(crate) enum ReportAction {
     SendMap,
     /// Forward the report to this leader.
     Forward(u64),
+}
+
+/// Returns the response for an operation that has started.
+pub(crate) fn started(operation: u64) -> StartOperationResponse {
+    StartOperationResponse {
+        operation,
+        ..StartOperationResponse::default()
+    }
 }

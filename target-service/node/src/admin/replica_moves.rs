@@ -66,7 +66,7 @@ impl Node {
         {
             return Routes::from_map(map).without_slots();
         }
-        let _ = config;
+
         Routes::from_map(map)
     }
 
@@ -329,10 +329,7 @@ impl Node {
         }
         match &mut self.placement {
             Some(placement) => placement.move_replica(request, to),
-            None => {
-                let refusal = self.not_placement_member();
-                self.answer(to, Err(refusal));
-            }
+            None => self.answer(to, Err(self.not_placement_member())),
         }
     }
 
@@ -346,10 +343,7 @@ impl Node {
         let now = self.clock.now();
         match &mut self.placement {
             Some(placement) => placement.start(request, now, to),
-            None => {
-                let refusal = self.not_placement_member();
-                self.answer(to, Err(refusal));
-            }
+            None => self.answer(to, Err(self.not_placement_member())),
         }
     }
 

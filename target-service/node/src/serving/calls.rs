@@ -36,6 +36,18 @@ pub(crate) struct CallTarget {
     pub(crate) deadline: Option<Duration>,
 }
 
+impl CallTarget {
+    /// Returns a target on `shard` for which routes of any age are accepted.
+    pub(crate) const fn new(shard: u32, epoch: u64, deadline: Option<Duration>) -> Self {
+        Self {
+            shard,
+            epoch,
+            since: 0,
+            deadline,
+        }
+    }
+}
+
 impl Node {
     /// Handles a call: replies at once, or registers it to wait for a proposal or a read.
     pub(crate) fn call(&mut self, queued: QueuedCall, inbox: &Inbox) {
@@ -49,20 +61,13 @@ impl Node {
         let shards = self.routes.shards();
         match request {
             Request::Code(request, to) => {
-                let waiting = Waiter::RequestCode(to);
                 let target = match ids::phone_shard(&request.phone, shards) {
-                    Ok(shard) => CallTarget {
-                        shard,
-                        epoch: request.epoch,
-                        deadline,
-                        since: 0,
-                    },
-                    Err(refused) => return self.refuse(waiting, &refused),
+                    Ok(shard) => CallTarget::new(shard, request.epoch, deadline),
+                    Err(refused) => return self.refuse(Waiter::RequestCode(to), &refused),
                 };
                 if let Err(refusal) = self.admit(target, true) {
-                    return self.reject(waiting, refusal);
+                    return self.answer(to, Err(refusal));
                 }
-                let Waiter::RequestCode(to) = waiting else { return };
                 let code_request = CodeRequest {
                     phone: request.phone,
                     epoch: request.epoch,
@@ -77,12 +82,7 @@ impl Node {
                     Ok(shard) => shard,
                     Err(refused) => return self.refuse(waiting, &refused),
                 };
-                let target = CallTarget {
-                    shard,
-                    epoch: request.epoch,
-                    deadline,
-                    since: 0,
-                };
+                let target = CallTarget::new(shard, request.epoch, deadline);
                 let command = SignUpCommand {
                     phone: request.phone,
                     verified: self.config.verification.required,
@@ -111,9 +111,8 @@ impl Node {
             Request::Send(request, to) => self.send(request, deadline, Waiter::Send(to)),
             Request::Acknowledge(request, to) => {
                 let target = self.target_for_user(request.user, request.epoch, deadline);
-                let waiting = Waiter::Acknowledge(to);
                 if let Err(refused) = validate::own_device(request.user, request.device, target.shard, shards) {
-                    return self.refuse(waiting, &refused);
+                    return self.refuse(Waiter::Acknowledge(to), &refused);
                 }
                 let command = AcknowledgeCommand {
                     user: request.user,
@@ -121,18 +120,13 @@ impl Node {
                     session: request.session,
                     sequence: request.sequence,
                 };
-                if let Waiter::Acknowledge(to) = waiting
-                    && let Some(waiting) = self.handle_keepalive(target, &command, to)
-                {
+                if let Some(waiting) = self.handle_keepalive(target, &command, to) {
                     self.propose(target, command::Command::Acknowledge(command), waiting);
                 }
             }
             Request::Presence(request, to) => {
                 let target = self.target_for_user(request.user, request.epoch, deadline);
-                match self
-                    .admit(target, false)
-                    .and_then(|()| self.check_read_session(request.caller))
-                {
+                match self.admit_read(target, request.caller) {
                     Ok(()) => self.read(target.shard, PendingRead::Presence(request, to)),
                     Err(refusal) => self.answer(to, Err(refusal)),
                 }
@@ -210,10 +204,7 @@ impl Node {
             }
             Request::Members(request, to) => {
                 let target = self.target_for_conversation(request.group, request.epoch, deadline);
-                match self
-                    .admit(target, false)
-                    .and_then(|()| self.check_read_session(request.caller))
-                {
+                match self.admit_read(target, request.caller) {
                     Ok(()) => self.read(target.shard, PendingRead::Members(request, to)),
                     Err(refusal) => self.answer(to, Err(refusal)),
                 }
@@ -230,22 +221,13 @@ impl Node {
                     return;
                 };
                 let target = self.target_for_conversation(request.conversation, request.epoch, deadline);
-                match self
-                    .admit(target, false)
-                    .and_then(|()| self.check_read_session(request.caller))
-                {
+                match self.admit_read(target, request.caller) {
                     Ok(()) => self.read(target.shard, PendingRead::History(request, to)),
                     Err(refusal) => self.answer(to, Err(refusal)),
                 }
             }
-            Request::Routes(_, to) => {
-                let routes = self.routes_response();
-                self.answer(to, Ok(routes));
-            }
-            Request::Status(_, to) => {
-                let status = self.status(inbox);
-                self.answer(to, Ok(status));
-            }
+            Request::Routes(_, to) => self.answer(to, Ok(self.routes_response())),
+            Request::Status(_, to) => self.answer(to, Ok(self.status(inbox))),
             Request::TransferLeader(request, to) => {
                 let answer = self.transfer(&request);
                 self.answer(to, answer);
@@ -258,10 +240,7 @@ impl Node {
             Request::StartOperation(request, to) => self.start_operation(request, to),
             Request::AbortOperation(request, to) => match &mut self.placement {
                 Some(council) => council.abort(request, to),
-                None => {
-                    let refusal = self.not_placement_member();
-                    self.answer(to, Err(refusal));
-                }
+                None => self.answer(to, Err(self.not_placement_member())),
             },
             Request::RampLogins(request, to) => {
                 let answer = self.ramp_logins(&request);
@@ -273,6 +252,11 @@ impl Node {
             }
             Request::Digest(request, to) => self.digest(&request, to),
         }
+    }
+
+    fn admit_read(&self, target: CallTarget, caller: Option<Caller>) -> Answer<()> {
+        self.admit(target, false)?;
+        self.check_read_session(caller)
     }
 
     /// Returns whether a read is certain to reject the caller's session. Always false until this leader has applied an
@@ -444,12 +428,7 @@ impl Node {
 
     /// Returns the target of a call for a user.
     pub(crate) fn target_for_user(&self, id: u64, epoch: u64, deadline: Option<Duration>) -> CallTarget {
-        CallTarget {
-            shard: self.routes.owner(id),
-            epoch,
-            deadline,
-            since: 0,
-        }
+        CallTarget::new(self.routes.owner(id), epoch, deadline)
     }
 
     fn send(&mut self, request: SendRequest, deadline: Option<Duration>, waiting: Waiter) {

@@ -308,8 +308,7 @@ impl ClientApi for NodeHandle {
     }
 
     async fn set_verification(&self, request: SetVerificationRequest, call: Call) -> Answer<SetVerificationResponse> {
-        self.submit(call, |reply| Request::SetVerification(request, reply))
-            .await
+        self.submit(call, |to| Request::SetVerification(request, to)).await
     }
 
     async fn move_replica(&self, request: MoveReplicaRequest, call: Call) -> Answer<MoveReplicaResponse> {

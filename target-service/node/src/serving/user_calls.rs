@@ -117,12 +117,7 @@ impl Node {
             let waiter = Waiter::RequestCode(issue_code.to);
             match ids::phone_shard(&issue_code.phone, self.routes.shards()) {
                 Ok(shard) => {
-                    let target = CallTarget {
-                        shard,
-                        epoch: issue_code.epoch,
-                        deadline: issue_code.deadline,
-                        since: 0,
-                    };
+                    let target = CallTarget::new(shard, issue_code.epoch, issue_code.deadline);
                     let command = IssueCodeCommand {
                         phone: issue_code.phone,
                         code,

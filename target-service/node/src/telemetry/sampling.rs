@@ -26,10 +26,10 @@ fn queue_attributes(queue: impl Into<opentelemetry::StringValue>) -> [KeyValue; 
 impl Node {
     /// Samples the metrics every `SAMPLE_TICKS` ticks.
     pub(crate) fn measure(&mut self, inbox: &Inbox) {
-        if self.ticks() < self.instruments.sampled_at_tick + SAMPLE_TICKS {
+        if self.ticks < self.instruments.sampled_at_tick + SAMPLE_TICKS {
             return;
         }
-        self.instruments.sampled_at_tick = self.ticks();
+        self.instruments.sampled_at_tick = self.ticks;
         self.measure_queues(inbox);
         self.measure_refusals(inbox);
         self.measure_shards();

@@ -28,36 +28,11 @@ use crate::{
 /// Returns the configuration of node `node` in a cluster of `nodes` nodes and `shards` shards.
 pub(crate) fn config(node: u64, nodes: u64, shards: u32) -> NodeConfig {
     let at = SocketAddr::from(([127, 0, 0, 1], 1));
+    let peers = (1..=nodes).map(|id| (id, at)).collect();
     NodeConfig {
-        node,
-        cluster: String::new(),
-        zone: String::new(),
-        peers: (1..=nodes).map(|id| (id, at)).collect::<BTreeMap<_, _>>(),
-        initial_members: Vec::new(),
         bootstrap: true,
-        bootstrap_permit: None,
-        backup_dir: None,
-        backup_bytes_per_second: 8 << 20,
-        client_listen: at,
-        peer_listen: at,
-        data_dir: "unused".into(),
-        shards,
-        replication_factor: 3,
-        everywhere_up_to: 5,
-        epoch: 1,
         seed: 7,
-        session_key: String::new(),
-        inject_bug: None.into(),
-        timing: Default::default(),
-        bounds: Default::default(),
-        volatile_write_cache: false,
-        retention: Default::default(),
-        state: Default::default(),
-        verification: Default::default(),
-        capacity: Default::default(),
-        login_ramp: Default::default(),
-        protections: Default::default(),
-        versions: Default::default(),
+        ..NodeConfig::new(node, peers, [at, at], "unused".into(), shards)
     }
 }
 

@@ -16,7 +16,7 @@ use target_service::{
     client::{Attempt, CallError, ChannelOptions, Channels, Client, RetryPolicy, Subscription},
     env::{Clock, SimDisk, Streams},
     grpc::from_status,
-    node::{Bounds, NodeConfig, Reason, Retention, Timing, Verification},
+    node::{Bounds, NodeConfig, Reason},
     process::{Ended, RunningNode},
 };
 
@@ -72,36 +72,13 @@ impl Cluster {
     }
 
     fn config(&self, node: u64) -> NodeConfig {
+        let listen = [self.clients[&node], self.peers[&node]];
         NodeConfig {
-            node,
-            cluster: String::new(),
             zone: format!("zone-{node}"),
-            peers: self.peers.clone(),
-            initial_members: Vec::new(),
             bootstrap: true,
-            bootstrap_permit: None,
-            backup_dir: None,
-            backup_bytes_per_second: 8 << 20,
-            client_listen: self.clients[&node],
-            peer_listen: self.peers[&node],
-            data_dir: "on-no-real-disk".into(),
-            shards: 4,
-            replication_factor: 3,
-            everywhere_up_to: 5,
-            epoch: 1,
             seed: 11,
-            session_key: String::new(),
-            inject_bug: None.into(),
-            timing: Timing::default(),
             bounds: self.bounds.clone(),
-            volatile_write_cache: false,
-            retention: Retention::default(),
-            state: Default::default(),
-            verification: Verification::default(),
-            capacity: target_service::node::Capacity::default(),
-            login_ramp: target_service::node::LoginRamp::default(),
-            protections: target_service::node::Protections::default(),
-            versions: Default::default(),
+            ..NodeConfig::new(node, self.peers.clone(), listen, "on-no-real-disk".into(), 4)
         }
     }
 

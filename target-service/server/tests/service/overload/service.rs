@@ -120,13 +120,9 @@ pub(crate) fn long_call() -> Call {
 
 fn config(node: u64, count: u64) -> NodeConfig {
     let at = SocketAddr::from(([127, 0, 0, 1], 1));
-    let peers: BTreeMap<String, SocketAddr> = (1..=count).map(|peer| (peer.to_string(), at)).collect();
-    let mut config: NodeConfig = serde_json::from_value(serde_json::json!({
-        "node": node, "peers": peers, "client_listen": at, "peer_listen": at,
-        "data_dir": "unused", "shards": 1, "seed": 7,
-    }))
-    .expect("a configuration");
-    config.bootstrap = true;
+    let peers = (1..=count).map(|peer| (peer, at)).collect();
+    let mut config = NodeConfig::new(node, peers, [at, at], "unused".into(), 1);
+    (config.bootstrap, config.seed) = (true, 7);
     config.capacity = Capacity {
         per_second: CAPACITY,
         // A queue full of sends takes five times the client timeout to drain.
