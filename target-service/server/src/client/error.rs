@@ -1,6 +1,6 @@
 //! Errors of an attempt, classified by whether the request may have taken effect.
 
-use std::{error::Error as _, fmt, time::Duration};
+use std::{error::Error as _, time::Duration};
 
 use chat_node::{Reason, Refusal};
 use tonic::{Code, ConnectError, Status};
@@ -8,13 +8,16 @@ use tonic::{Code, ConnectError, Status};
 use crate::grpc::from_status;
 
 /// A failed attempt.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The service refused the request, which had no effect.
+    #[error("refused: {0}")]
     Refused(Refusal),
     /// No connection was made, so the request was never sent.
+    #[error("not sent: {0}")]
     NotSent(String),
     /// The request may have taken effect, or may still do so.
+    #[error("outcome unknown ({}): {message}", .cause.as_str())]
     Unknown {
         /// Why the outcome is unknown.
         cause: UnknownCause,
@@ -142,28 +145,9 @@ impl CallError {
     }
 }
 
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Refused(refusal) => write!(f, "refused: {refusal}"),
-            Self::NotSent(why) => write!(f, "not sent: {why}"),
-            Self::Unknown { cause, message } => write!(f, "outcome unknown ({}): {message}", cause.as_str()),
-        }
-    }
-}
-
-impl std::error::Error for CallError {}
-
 /// Returns whether `status` was caused by a failure to connect.
 fn never_connected(status: &Status) -> bool {
-    let mut source = status.source();
-    while let Some(error) = source {
-        if error.is::<ConnectError>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+    std::iter::successors(status.source(), |error| (*error).source()).any(|error| error.is::<ConnectError>())
 }
 
 #[cfg(test)]

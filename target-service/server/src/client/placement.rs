@@ -35,11 +35,7 @@ impl Client {
     /// # Errors
     /// Fails if the attempt fails.
     pub async fn abort_operation(&self, node: u64, operation: u64) -> Result<AbortOperationResponse, CallError> {
-        self.call_node(
-            node,
-            "/chat.v1.Admin/AbortOperation",
-            AbortOperationRequest { operation },
-        )
-        .await
+        let request = AbortOperationRequest { operation };
+        self.call_node(node, "/chat.v1.Admin/AbortOperation", request).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, num::NonZeroU32, time::Duration};
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     discovery::{DiscoveryOptions, HealthRule, PublisherOptions},
@@ -54,25 +54,6 @@ pub enum ConfigError {
     /// The number of nodes or of shards is 0.
     #[error("{0} nodes and {1} shards are configured, but the status page needs at least one of each")]
     NothingToMonitor(usize, u32),
-}
-
-/// A configuration that can be parsed and validated.
-pub(crate) trait Configuration: DeserializeOwned {
-    /// Validates the configuration.
-    ///
-    /// # Errors
-    /// Names the invalid key, its value and the remedy.
-    fn check(&self) -> Result<(), ConfigError>;
-
-    /// Parses and validates TOML text.
-    ///
-    /// # Errors
-    /// Describes the syntax error or the invalid setting.
-    fn parse(text: &str) -> Result<Self, ConfigError> {
-        let config: Self = toml::from_str(text)?;
-        config.check()?;
-        Ok(config)
-    }
 }
 
 /// Checks that each duration setting is in range.
@@ -188,7 +169,7 @@ const fn silence_ms_max() -> u64 {
     4_000
 }
 
-impl Configuration for GatewayConfig {
+impl GatewayConfig {
     fn check(&self) -> Result<(), ConfigError> {
         check_durations(&[
             ("lease_ms", self.lease_ms),
@@ -223,15 +204,14 @@ impl Configuration for GatewayConfig {
         }
         Ok(())
     }
-}
 
-impl GatewayConfig {
     /// Parses and validates TOML text.
     ///
     /// # Errors
     /// Describes the syntax error or the invalid setting.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        Configuration::parse(text)
+        let config: Self = toml::from_str(text)?;
+        config.check().map(|()| config)
     }
 
     /// Returns the registry member ids of the gateway at `index` in name order.
@@ -308,7 +288,7 @@ const fn negative_ttl_ms() -> u64 {
     5_000
 }
 
-impl Configuration for DiscoveryConfig {
+impl DiscoveryConfig {
     fn check(&self) -> Result<(), ConfigError> {
         for (name, guest) in &self.guests {
             if name.is_empty() {
@@ -325,15 +305,14 @@ impl Configuration for DiscoveryConfig {
             ("queue_ms", self.queue_ms),
         ])
     }
-}
 
-impl DiscoveryConfig {
     /// Parses and validates TOML text.
     ///
     /// # Errors
     /// Describes the syntax error or the invalid setting.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        Configuration::parse(text)
+        let config: Self = toml::from_str(text)?;
+        config.check().map(|()| config)
     }
 
     /// Returns each service's name and options. The primary service has an empty name.
@@ -414,7 +393,7 @@ const fn backlog_calm() -> u64 {
     50
 }
 
-impl Configuration for PageConfig {
+impl PageConfig {
     fn check(&self) -> Result<(), ConfigError> {
         check_durations(&[
             ("ask_ms", self.ask_ms),
@@ -434,15 +413,14 @@ impl Configuration for PageConfig {
         }
         Ok(())
     }
-}
 
-impl PageConfig {
     /// Parses and validates TOML text.
     ///
     /// # Errors
     /// Describes the syntax error or the invalid setting.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        Configuration::parse(text)
+        let config: Self = toml::from_str(text)?;
+        config.check().map(|()| config)
     }
 
     fn rule(&self) -> Rule {

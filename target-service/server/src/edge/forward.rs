@@ -217,29 +217,22 @@ fn stream_end_refusal(end: StreamEnd) -> Refusal {
 impl ClientApi for Forwarder {
     async fn request_code(&self, request: RequestCodeRequest, call: Call) -> Answer<RequestCodeResponse> {
         let phone = &request.phone;
-        self.forward(anonymous_user_id(phone), call, |store| async move {
-            store.request_code(phone).await
-        })
-        .await
+        let attempt = |store: Client| async move { store.request_code(phone).await };
+        self.forward(anonymous_user_id(phone), call, attempt).await
     }
 
     async fn sign_up(&self, request: SignUpRequest, call: Call) -> Answer<SignUpResponse> {
         let (phone, code) = (&request.phone, &request.code);
-        self.forward(anonymous_user_id(phone), call, |store| async move {
-            store.sign_up_verified(phone, code).await
-        })
-        .await
+        let attempt = |store: Client| async move { store.sign_up_verified(phone, code).await };
+        self.forward(anonymous_user_id(phone), call, attempt).await
     }
 
     async fn open_session(&self, request: OpenSessionRequest, call: Call) -> Answer<OpenSessionResponse> {
         self.registry.check_up_to_date()?;
-        let (user, device, nonce) = (request.user, request.device, request.client_nonce);
-        self.forward(user, call, |store| async move {
-            store
-                .open_session_verified(user, device, nonce, request.credential)
-                .await
-        })
-        .await
+        let (user, device) = (request.user, request.device);
+        let (nonce, credential) = (request.client_nonce, request.credential);
+        let attempt = |store: Client| async move { store.open_session_verified(user, device, nonce, credential).await };
+        self.forward(user, call, attempt).await
     }
 
     async fn send(&self, request: SendRequest, mut call: Call) -> Answer<SendResponse> {
@@ -303,26 +296,20 @@ impl ClientApi for Forwarder {
 
     async fn import_contacts(&self, request: ImportContactsRequest, call: Call) -> Answer<ImportContactsResponse> {
         let request = &request;
-        self.forward(user(request.caller), call, |store| async move {
-            store.import_contacts(request.clone()).await
-        })
-        .await
+        let attempt = |store: Client| async move { store.import_contacts(request.clone()).await };
+        self.forward(user(request.caller), call, attempt).await
     }
 
     async fn contacts(&self, request: ContactsRequest, call: Call) -> Answer<ContactsResponse> {
         let request = &request;
-        self.forward(user(request.caller), call, |store| async move {
-            store.contacts(request.clone()).await
-        })
-        .await
+        let attempt = |store: Client| async move { store.contacts(request.clone()).await };
+        self.forward(user(request.caller), call, attempt).await
     }
 
     async fn change_group(&self, request: ChangeGroupRequest, call: Call) -> Answer<ChangeGroupResponse> {
         let request = &request;
-        self.forward(user(request.caller), call, |store| async move {
-            store.change_group(request.clone()).await
-        })
-        .await
+        let attempt = |store: Client| async move { store.change_group(request.clone()).await };
+        self.forward(user(request.caller), call, attempt).await
     }
 
     async fn members(&self, request: MembersRequest, call: Call) -> Answer<MembersResponse> {

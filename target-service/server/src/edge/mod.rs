@@ -31,7 +31,7 @@ pub use page::serve_page;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Completes when the flag is set or its sender is dropped.
-async fn signalled(mut flag: tokio::sync::watch::Receiver<bool>) {
+pub(crate) async fn signalled(mut flag: tokio::sync::watch::Receiver<bool>) {
     let _ = flag.wait_for(|flag| *flag).await;
 }
 

@@ -6,7 +6,6 @@
 //! frozen. Requests are written only to established connections, so a failed dial proves that the request was not sent.
 
 use std::{
-    fmt,
     future::Future,
     io,
     pin::Pin,
@@ -20,7 +19,8 @@ use tokio::net::TcpStream;
 use tonic::codegen::{Service, http::Uri};
 
 /// Why a dial failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub enum DialError {
     /// The connection was refused, reset or closed before the first byte, so no server is running.
     Refused(String),
@@ -29,16 +29,6 @@ pub enum DialError {
     /// A local failure, such as no route, an unknown name or no free descriptors.
     Failed(String),
 }
-
-impl fmt::Display for DialError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Refused(message) | Self::TimedOut(message) | Self::Failed(message) => f.write_str(message),
-        }
-    }
-}
-
-impl std::error::Error for DialError {}
 
 /// Connects to `address` (`host:port`) and waits for the server's first byte, all within `timeout`.
 ///

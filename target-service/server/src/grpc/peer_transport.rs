@@ -298,10 +298,6 @@ enum ConnectionEnd {
 }
 
 impl<S: PeerSink> Dialler<S> {
-    fn entry(&self) -> Option<&Peer> {
-        self.transport.peers.get(&self.peer)
-    }
-
     async fn run(mut self) {
         let shared = self.transport.clone();
         let Some(entry) = shared.peers.get(&self.peer) else {
@@ -314,7 +310,7 @@ impl<S: PeerSink> Dialler<S> {
                 Ok(stream) => {
                     tracing::debug!(peer = self.peer, "connected");
                     self.seen_alive = true;
-                    match self.serve(stream).await {
+                    match self.serve(entry, stream).await {
                         ConnectionEnd::Finished => return,
                         ConnectionEnd::Broken => {}
                         ConnectionEnd::Gone => self.report_dead(),
@@ -367,10 +363,7 @@ impl<S: PeerSink> Dialler<S> {
     }
 
     /// Sends queued messages over `stream` until the connection ends.
-    async fn serve(&self, stream: TcpStream) -> ConnectionEnd {
-        let Some(entry) = self.entry() else {
-            return ConnectionEnd::Finished;
-        };
+    async fn serve(&self, entry: &Peer, stream: TcpStream) -> ConnectionEnd {
         let mut client = match self.client(stream).await {
             Ok(client) => client,
             Err(why) => {

@@ -2,7 +2,6 @@
 
 use std::{
     io::{self, Write as _},
-    net::TcpListener,
     process::ExitCode,
 };
 
@@ -12,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::{
     args::Args,
     exit::{USAGE, fail},
-    running::{Ended, RunningNode, StartError, grpc_runtime, real_disk},
+    running::{Ended, RunningNode, StartError, grpc_runtime},
     setup::SetupError,
     telemetry::Telemetry,
 };
@@ -54,17 +53,8 @@ pub fn run(args: &Args) -> ExitCode {
     drop(guard);
 
     let number = config.node;
-    let (client_listen, peer_listen) = (config.client_listen, config.peer_listen);
-    let listen = |key, address| {
-        let listener = TcpListener::bind(address);
-        listener.map_err(|source| StartError::Listen { key, address, source })
-    };
     let handle = grpc.handle().clone();
-    let disk = real_disk(&config);
-    let started = listen("client_listen", client_listen)
-        .and_then(|clients| Ok((clients, listen("peer_listen", peer_listen)?)))
-        .and_then(|(clients, peers)| RunningNode::start_with(config, clients, peers, disk, grpc));
-    let node = match started {
+    let node = match RunningNode::start_in(config, grpc) {
         Ok(node) => node,
         Err(StartError::Ended(ended)) => return finish(&ended),
         Err(error) => return fail(USAGE, &error),

@@ -22,8 +22,9 @@ use tokio::{
     task::JoinHandle,
 };
 
-use crate::grpc::{
-    ClientPlaneOptions, PeerFileError, PeerOptions, PeerTransport, PeerValidator, serve_clients, serve_peers,
+use crate::{
+    edge::signalled,
+    grpc::{ClientPlaneOptions, PeerFileError, PeerOptions, PeerTransport, PeerValidator, serve_clients, serve_peers},
 };
 
 /// Number of gRPC worker threads.
@@ -129,7 +130,7 @@ pub(super) fn grpc_runtime() -> Result<Runtime, StartError> {
 }
 
 /// Returns a function that opens the data directory, behind a volatile write cache if one is configured.
-pub(super) fn real_disk(config: &NodeConfig) -> impl FnOnce() -> Result<Arc<dyn Disk>, DiskError> + Send + use<> {
+fn real_disk(config: &NodeConfig) -> impl FnOnce() -> Result<Arc<dyn Disk>, DiskError> + Send + use<> {
     let (data_dir, volatile) = (config.data_dir.clone(), config.volatile_write_cache);
     move || {
         let disk = Arc::new(RealDisk::open(data_dir)?);
@@ -160,6 +161,11 @@ impl RunningNode {
     /// # Errors
     /// See [`StartError`].
     pub fn start(config: NodeConfig) -> Result<Self, StartError> {
+        Self::start_in(config, grpc_runtime()?)
+    }
+
+    /// Like [`RunningNode::start`], on an existing gRPC runtime.
+    pub(super) fn start_in(config: NodeConfig, grpc: Runtime) -> Result<Self, StartError> {
         let listen = |key, address| {
             let listener = StdListener::bind(address);
             listener.map_err(|source| StartError::Listen { key, address, source })
@@ -167,7 +173,7 @@ impl RunningNode {
         let clients = listen("client_listen", config.client_listen)?;
         let peers = listen("peer_listen", config.peer_listen)?;
         let disk = real_disk(&config);
-        Self::start_with(config, clients, peers, disk, grpc_runtime()?)
+        Self::start_with(config, clients, peers, Box::new(disk), grpc)
     }
 
     /// Like [`RunningNode::start`], but uses the given listeners and disk instead of the configured ones.
@@ -180,14 +186,14 @@ impl RunningNode {
         peers: StdListener,
         disk: Arc<dyn Disk>,
     ) -> Result<Self, StartError> {
-        Self::start_with(config, clients, peers, || Ok(disk), grpc_runtime()?)
+        Self::start_with(config, clients, peers, Box::new(|| Ok(disk)), grpc_runtime()?)
     }
 
-    pub(super) fn start_with(
+    fn start_with(
         config: NodeConfig,
         clients: StdListener,
         peers: StdListener,
-        disk: impl FnOnce() -> Result<Arc<dyn Disk>, DiskError> + Send + 'static,
+        disk: Box<dyn FnOnce() -> Result<Arc<dyn Disk>, DiskError> + Send>,
         grpc: Runtime,
     ) -> Result<Self, StartError> {
         let (clients, client_address) = listener(&grpc, clients, "client_listen", config.client_listen)?;
@@ -298,7 +304,7 @@ impl RunningNode {
             self.transport.clone(),
             options,
             self.handle.clone(),
-            wait_for_shutdown(shutdown_flag.clone()),
+            signalled(shutdown_flag.clone()),
         );
         grpc.spawn(async move {
             if let Err(error) = served.await {
@@ -306,12 +312,7 @@ impl RunningNode {
             }
         });
         let api = Arc::new(self.handle.clone());
-        let served = serve_clients(
-            clients,
-            api,
-            ClientPlaneOptions::default(),
-            wait_for_shutdown(shutdown_flag),
-        );
+        let served = serve_clients(clients, api, ClientPlaneOptions::default(), signalled(shutdown_flag));
         self.clients_done = Some(grpc.spawn(async move {
             if let Err(error) = served.await {
                 tracing::error!(%error, "the client plane's listener failed");
@@ -435,11 +436,6 @@ fn listener(
         Ok((TcpListener::from_std(listener)?, at))
     };
     adopt().map_err(|source| StartError::Listen { key, address, source })
-}
-
-async fn wait_for_shutdown(mut shutdown_flag: watch::Receiver<bool>) {
-    // A dropped sender also means shutdown.
-    let _ = shutdown_flag.wait_for(|shutdown_flag| *shutdown_flag).await;
 }
 
 async fn wait_for_end(mut ended: watch::Receiver<Option<Ended>>) -> Ended {

@@ -4,7 +4,7 @@
 use std::{
     error::Error,
     ffi::OsString,
-    io::{self},
+    io::{self, Write as _},
     process::ExitCode,
     sync::Arc,
     time::Duration,
