@@ -21,11 +21,14 @@ use target_service::{
     backup::{self, Manifest},
     client::{Client, backup_covers, backup_points},
     env::{Clock, Disk, RealDisk},
-    node::{NodeConfig, Progress, restore},
+    node::{Progress, restore},
 };
-use tokio::task::JoinSet;
 
-use super::layout::node_id;
+use super::{
+    layout::node_id,
+    nodes::{read_config, statuses},
+    operations::ids,
+};
 use firedrill_system::{
     AppliedIndexes, Backup, BackupApi, BackupProgress, RestoreSummary, SystemError, VerifiedBackup, WriterProgress,
     WriterState,
@@ -38,22 +41,14 @@ const ATTEMPT: u64 = 1;
 
 /// The backup API of the messaging service.
 pub(super) struct MessagingBackups {
-    direct: Client,
+    pub(super) direct: Client,
     /// Each node's backup directory, which has one subdirectory per backup.
-    dirs: BTreeMap<NodeName, PathBuf>,
+    pub(super) dirs: BTreeMap<NodeName, PathBuf>,
     /// The nodes' configuration files.
-    configs: BTreeMap<NodeName, PathBuf>,
+    pub(super) configs: BTreeMap<NodeName, PathBuf>,
 }
 
 impl MessagingBackups {
-    pub(super) const fn new(
-        direct: Client,
-        dirs: BTreeMap<NodeName, PathBuf>,
-        configs: BTreeMap<NodeName, PathBuf>,
-    ) -> Self {
-        Self { direct, dirs, configs }
-    }
-
     /// Returns each writer's directory for `backup`.
     fn shares(&self, backup: &Backup) -> Result<Vec<PathBuf>, SystemError> {
         let dir = |writer: &NodeName| {
@@ -68,17 +63,7 @@ impl MessagingBackups {
 
     /// Returns the status of every node that responds, with `writers` first and in order.
     async fn statuses(&self, writers: &[u64]) -> Vec<StatusResponse> {
-        let mut requests = JoinSet::new();
-        for node in self.direct.channels().nodes() {
-            let direct = self.direct.clone();
-            requests.spawn(async move { direct.status(node).await });
-        }
-        let mut reports = Vec::new();
-        while let Some(answer) = requests.join_next().await {
-            if let Ok(Ok(status)) = answer {
-                reports.push(status);
-            }
-        }
+        let mut reports = statuses(&self.direct).await;
         let rank = |node: u64| writers.iter().position(|it| *it == node).unwrap_or(usize::MAX);
         reports.sort_by_key(|status| (rank(status.node), status.node));
         reports
@@ -251,8 +236,7 @@ fn restore_node(
     read: &AtomicU64,
 ) -> Result<RestoreSummary, SystemError> {
     let failed_to = |what: &str, error: BoxError| SystemError::failed(format!("{what} {}", file.display()), error);
-    let text = std::fs::read_to_string(file).map_err(|error| failed_to("read", error.into()))?;
-    let mut config = NodeConfig::parse(&text).map_err(|error| failed_to("parse", error.into()))?;
+    let mut config = read_config(file)?;
     let mut from: Vec<Arc<dyn Disk>> = Vec::new();
     for share in shares {
         from.push(Arc::new(RealDisk::existing(share).map_err(SystemError::other)?));
@@ -293,11 +277,6 @@ fn restore_node(
         bytes,
         replayed: done.replayed,
     })
-}
-
-fn ids(nodes: &[NodeName]) -> Result<Vec<u64>, SystemError> {
-    let id = |node: &NodeName| node_id(node).ok_or_else(|| SystemError::Invalid(format!("unknown node {node}")));
-    nodes.iter().map(id).collect()
 }
 
 fn by_group(points: &[BackupPoint]) -> AppliedIndexes {

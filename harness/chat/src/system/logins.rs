@@ -7,8 +7,8 @@ use firedrill_proto::chat::v1::{LoginLimitStatus, RampLoginsRequest};
 use firedrill_system::SystemError;
 use target_service::client::{CallError, Client};
 
-use super::app_fault::LoginRamp;
 use super::layout::{node_name, per_node_limit};
+use super::{app_fault::LoginRamp, nodes::set_on_all};
 
 /// Timeout for one request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,25 +37,9 @@ fn request(nodes: u32, ramp: Option<&LoginRamp>) -> RampLoginsRequest {
 
 /// Sends the request to every node. A node that is down is skipped; it restarts with its configured limit.
 pub(super) async fn set(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>) -> Result<String, SystemError> {
-    let direct = direct.with_timeout(REQUEST_TIMEOUT);
-    let ids: Vec<u64> = direct.channels().nodes().collect();
-    let mut updated = Vec::new();
-    for node in ids {
-        match direct.ramp_logins(node, request(nodes, ramp)).await {
-            Ok(before) => updated.push(format!("{} (before: {})", node_name(node), rate(before.per_second))),
-            Err(CallError::NotSent(_)) => {}
-            Err(error) => {
-                return Err(SystemError::context(
-                    format!("{} rejected the login limit", node_name(node)),
-                    error,
-                ));
-            }
-        }
-    }
-    if updated.is_empty() {
-        return Err(SystemError::Unavailable("no node is reachable".to_owned()));
-    }
-    Ok(format!("applied on {}", updated.join(", ")))
+    let (direct, request) = (&direct.with_timeout(REQUEST_TIMEOUT), request(nodes, ramp));
+    let set = |node| async move { direct.ramp_logins(node, request).await.map(|it| rate(it.per_second)) };
+    set_on_all(direct, "the login limit", set).await
 }
 
 /// Polls node status until every running node reports the requested limit.

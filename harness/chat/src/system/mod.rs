@@ -11,6 +11,7 @@
 //! - `group_chat`, `contacts`, `inbox`: client calls for groups, address books, and conversation lists, receipts and
 //!   presence.
 //! - `operations`: starts and aborts admin operations; `progress`: polls them.
+//! - `nodes`: requests to all nodes, and their configuration files.
 //! - `logins`: the login rate limit fault.
 //! - `backups`: backup and restore.
 //! - `releases`: the release that a node runs.
@@ -33,6 +34,7 @@ mod inbox;
 mod layout;
 mod layout_context;
 mod logins;
+mod nodes;
 mod operations;
 mod progress;
 mod releases;
@@ -198,6 +200,17 @@ impl Messaging {
 
     fn layout_state(&self) -> Result<&Layout, SystemError> {
         self.layout_state.as_ref().ok_or_else(|| self.not_laid_out())
+    }
+
+    fn direct(&self) -> Result<&Client, SystemError> {
+        self.direct.as_ref().ok_or_else(|| self.not_laid_out())
+    }
+
+    fn config_file(&self, node: &str) -> Result<&Path, SystemError> {
+        let layout = self.layout_state()?.nodes.get(node);
+        Ok(&layout
+            .ok_or_else(|| SystemError::unknown_node(node, &self.name))?
+            .config)
     }
 
     fn not_laid_out(&self) -> SystemError {
@@ -530,10 +543,8 @@ impl System for Messaging {
 #[async_trait]
 impl Leadership for Messaging {
     async fn transfer_leader(&self, group: &str, to: &str) -> Result<(), SystemError> {
-        let direct = self.direct.as_ref().ok_or_else(|| self.not_laid_out())?;
-        let shard = group.strip_prefix("shard:").and_then(|shard| shard.parse().ok());
-        let shard: u32 = shard.ok_or_else(|| SystemError::Invalid(format!("unknown group {group}")))?;
-        let to = layout::node_id(to).ok_or_else(|| SystemError::Invalid(format!("unknown node {to}")))?;
+        let direct = self.direct()?;
+        let (shard, to) = (operations::shard(group)?, operations::id(to)?);
         // Refresh the shard map to learn the current leader.
         direct.refresh_routes().await.map_err(SystemError::other)?;
         let asked = direct.transfer_leader(shard, to).await;
@@ -544,13 +555,11 @@ impl Leadership for Messaging {
 #[async_trait]
 impl Membership for Messaging {
     async fn start_operation(&self, request: &AdminOperation) -> Result<AcceptedOperation, SystemError> {
-        let direct = self.direct.as_ref().ok_or_else(|| self.not_laid_out())?;
-        operations::start(direct, request).await
+        operations::start(self.direct()?, request).await
     }
 
     async fn abort_operation(&self, operation: u64) -> Result<String, SystemError> {
-        let direct = self.direct.as_ref().ok_or_else(|| self.not_laid_out())?;
-        operations::abort(direct, operation).await
+        operations::abort(self.direct()?, operation).await
     }
 
     async fn operation_status(&self, operation: u64) -> Option<OperationProgress> {
@@ -558,18 +567,13 @@ impl Membership for Messaging {
     }
 
     async fn wipe(&self, node: &str) -> Result<WipeOutcome, SystemError> {
-        let direct = self.direct.as_ref().ok_or_else(|| self.not_laid_out())?;
-        let layout_state = self.layout_state()?.nodes.get(node);
-        let layout_state = layout_state.ok_or_else(|| SystemError::unknown_node(node, &self.name))?;
-        wipe::wipe(direct, layout_state.config.clone()).await
+        wipe::wipe(self.direct()?, self.config_file(node)?.to_owned()).await
     }
 }
 
 impl Releases for Messaging {
     fn set_release(&self, node: &str, release: &str) -> Result<(), SystemError> {
-        let layout_state = self.layout_state()?.nodes.get(node);
-        let layout_state = layout_state.ok_or_else(|| SystemError::unknown_node(node, &self.name))?;
-        releases::set(&layout_state.config, release)
+        releases::set(self.config_file(node)?, release)
     }
 }
 
@@ -579,11 +583,8 @@ impl Backups for Messaging {
         let nodes = layout_state.nodes.iter();
         let backup_dirs = nodes.clone().map(|(name, node)| (name.clone(), node.backups.clone()));
         let configs = nodes.map(|(name, node)| (name.clone(), node.config.clone()));
-        Some(Arc::new(MessagingBackups::new(
-            direct,
-            backup_dirs.collect(),
-            configs.collect(),
-        )))
+        let (dirs, configs) = (backup_dirs.collect(), configs.collect());
+        Some(Arc::new(MessagingBackups { direct, dirs, configs }))
     }
 }
 
@@ -618,13 +619,7 @@ fn admin_client(context: InjectorContext<'_>) -> Result<(&Messaging, &Client), I
         .system
         .downcast_ref()
         .ok_or("the system is not the messaging service")?;
-    Ok((
-        system,
-        system
-            .direct
-            .as_ref()
-            .ok_or_else(|| SystemError::NotLaidOut(system.name.clone()))?,
-    ))
+    Ok((system, system.direct()?))
 }
 
 #[async_trait]

@@ -210,16 +210,16 @@ fn place(nodes: &[NodeName]) -> Result<Place, SystemError> {
     })
 }
 
-fn shard(group: &str) -> Result<u32, SystemError> {
+pub(super) fn shard(group: &str) -> Result<u32, SystemError> {
     let shard = group.strip_prefix("shard:").and_then(|shard| shard.parse().ok());
     shard.ok_or_else(|| SystemError::Invalid(format!("unknown group {group}")))
 }
 
-fn id(node: &str) -> Result<u64, SystemError> {
+pub(super) fn id(node: &str) -> Result<u64, SystemError> {
     node_id(node).ok_or_else(|| SystemError::Invalid(format!("unknown node {node}")))
 }
 
-fn ids(nodes: &[NodeName]) -> Result<Vec<u64>, SystemError> {
+pub(super) fn ids(nodes: &[NodeName]) -> Result<Vec<u64>, SystemError> {
     nodes.iter().map(|node| id(node)).collect()
 }
 

@@ -123,7 +123,7 @@ fn newest(node_reports: &[NodeReport], number: u64) -> Option<OperationProgress>
         .iter()
         .filter_map(|node_report| Some((node_report, find_operation(&node_report.placement, number)?)));
     let (node_report, known) = known.max_by_key(|(node_report, _)| node_report.rank())?;
-    let operation_progress = match known {
+    let progress = match known {
         FoundOperation::Move(status, it) => of_move(node_report, status, it),
         FoundOperation::Migration(status, it) => of_migration(node_reports, node_report, status, it),
         FoundOperation::Cluster(it) => of_cluster(node_reports, node_report, it),
@@ -139,7 +139,7 @@ fn newest(node_reports: &[NodeReport], number: u64) -> Option<OperationProgress>
         version: node_report.placement.version,
         from_coordinator: coordinator.as_ref() == Some(&node_report.node),
         coordinator,
-        ..operation_progress
+        ..progress
     })
 }
 
@@ -381,34 +381,24 @@ mod tests {
                 vec![move_status(5, OperationPhase::AddLearner, Some(9), 0)],
             ),
         ];
-        let operation_progress = newest(&node_reports, 5).unwrap();
-        assert_eq!(operation_progress.phase, "catch_up");
+        let progress = newest(&node_reports, 5).unwrap();
+        assert_eq!(progress.phase, "catch_up");
         assert_eq!(
-            (
-                operation_progress.done.items,
-                operation_progress.done.items_total,
-                operation_progress.done.bytes
-            ),
+            (progress.done.items, progress.done.items_total, progress.done.bytes),
             (6, 10, 700)
         );
         assert_eq!(
-            (operation_progress.source, operation_progress.target),
+            (progress.source, progress.target),
             (vec!["n2".to_owned()], vec!["n4".to_owned()])
         );
-        assert_eq!(operation_progress.coordinator.as_deref(), Some("n2"));
-        assert_eq!(
-            (operation_progress.version, operation_progress.from_coordinator),
-            (8, true)
-        );
-        assert_eq!(operation_progress.ended, None);
+        assert_eq!(progress.coordinator.as_deref(), Some("n2"));
+        assert_eq!((progress.version, progress.from_coordinator), (8, true));
+        assert_eq!(progress.ended, None);
         assert!(newest(&node_reports, 6).is_none());
         // Without the leader's report, a newer map may exist.
         let [follower, _, former] = node_reports;
-        let operation_progress = newest(&[follower, former], 5).unwrap();
-        assert_eq!(
-            (operation_progress.version, operation_progress.from_coordinator),
-            (8, false)
-        );
+        let progress = newest(&[follower, former], 5).unwrap();
+        assert_eq!((progress.version, progress.from_coordinator), (8, false));
     }
 
     #[test]
@@ -461,35 +451,31 @@ mod tests {
             move_status(9, OperationPhase::CatchUp, Some(4), 7),
             move_status(10, OperationPhase::CatchUp, Some(4), 6),
         ];
-        let operation_progress = migration_progress(many(drain(), OperationPhase::MoveReplicas), operations);
-        assert_eq!(operation_progress.phase, "move_replicas");
+        let progress = migration_progress(many(drain(), OperationPhase::MoveReplicas), operations);
+        assert_eq!(progress.phase, "move_replicas");
         let ProgressCounts {
             items,
             items_total,
             bytes,
-        } = operation_progress.done;
+        } = progress.done;
         assert_eq!((items, items_total, bytes), (3, 6, 2700));
         assert_eq!(
-            (operation_progress.source, operation_progress.target),
+            (progress.source, progress.target),
             (vec!["n2".into()], vec!["n4".into()])
         );
-        assert_eq!(operation_progress.waits_for.as_deref(), Some("shard 1 has no target"));
-        assert_eq!(operation_progress.coordinator.as_deref(), Some("n2"));
-        let moves: Vec<(u64, &str)> = operation_progress
-            .moves
-            .iter()
-            .map(|it| (it.number, &*it.phase))
-            .collect();
+        assert_eq!(progress.waits_for.as_deref(), Some("shard 1 has no target"));
+        assert_eq!(progress.coordinator.as_deref(), Some("n2"));
+        let moves: Vec<(u64, &str)> = progress.moves.iter().map(|it| (it.number, &*it.phase)).collect();
         assert_eq!(moves, [(8, DONE), (9, "catch_up")], "only this migration's moves");
-        let one = &operation_progress.moves[1];
+        let one = &progress.moves[1];
         assert_eq!((&*one.group, &*one.from, &*one.to), ("shard:1", "n2", "n4"));
     }
 
     #[test]
     fn between_moves_only_goal_nodes_are_involved() {
         let sources_and_targets = |goal: Goal, operations: Vec<OperationStatus>| {
-            let operation_progress = migration_progress(many(goal, OperationPhase::MoveReplicas), operations);
-            (operation_progress.source.join(" "), operation_progress.target.join(" "))
+            let progress = migration_progress(many(goal, OperationPhase::MoveReplicas), operations);
+            (progress.source.join(" "), progress.target.join(" "))
         };
         let over = || vec![move_status(8, OperationPhase::Done, None, 7)];
         assert_eq!(sources_and_targets(drain(), over()), ("n3".into(), String::new()));
@@ -511,10 +497,10 @@ mod tests {
             OperationPhase::MoveLeaders,
         );
         spread.wishes = vec![LeaderWish { shard: 1, to: 5 }];
-        let operation_progress = migration_progress(spread, Vec::new());
-        assert_eq!(operation_progress.phase, "move_leaders");
+        let progress = migration_progress(spread, Vec::new());
+        assert_eq!(progress.phase, "move_leaders");
         assert_eq!(
-            (operation_progress.source, operation_progress.target),
+            (progress.source, progress.target),
             (vec!["n2".into()], vec!["n5".into()])
         );
     }
@@ -582,20 +568,16 @@ mod tests {
             ..SlotHandOver::default()
         };
         // Reports from another shard or for an earlier handoff are ignored.
-        let operation_progress = handoff_progress(copying(), vec![report(2, 7, true), report(1, 7, false)]);
-        assert_eq!(operation_progress.phase, "copy");
+        let progress = handoff_progress(copying(), vec![report(2, 7, true), report(1, 7, false)]);
+        assert_eq!(progress.phase, "copy");
         assert_eq!(
-            (operation_progress.source, operation_progress.target),
+            (progress.source, progress.target),
             (vec!["n2".to_owned()], vec!["n3".to_owned()])
         );
         let amounts = |done: ProgressCounts| (done.items, done.items_total, done.bytes);
-        assert_eq!(
-            amounts(operation_progress.done),
-            (40, 0, 9000),
-            "the total is not known yet"
-        );
-        let operation_progress = handoff_progress(copying(), vec![report(1, 7, true)]);
-        assert_eq!(amounts(operation_progress.done), (40, 40, 9000));
+        assert_eq!(amounts(progress.done), (40, 0, 9000), "the total is not known yet");
+        let progress = handoff_progress(copying(), vec![report(1, 7, true)]);
+        assert_eq!(amounts(progress.done), (40, 40, 9000));
         assert_eq!(
             amounts(handoff_progress(copying(), vec![report(1, 6, true)]).done),
             (0, 0, 0)
@@ -609,8 +591,8 @@ mod tests {
             }],
             ..SlotHandOver::default()
         };
-        let operation_progress = handoff_progress(over, Vec::new());
-        assert_eq!(amounts(operation_progress.done), (44, 44, 9500));
-        assert_eq!(operation_progress.ended.unwrap().0, MigrationEnd::Completed);
+        let progress = handoff_progress(over, Vec::new());
+        assert_eq!(amounts(progress.done), (44, 44, 9500));
+        assert_eq!(progress.ended.unwrap().0, MigrationEnd::Completed);
     }
 }

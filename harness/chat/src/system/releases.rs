@@ -6,9 +6,9 @@ use std::path::Path;
 
 use firedrill_backend::BoxError;
 use firedrill_proto::chat::v1::StatusResponse;
-use target_service::node::{Build, NodeConfig};
+use target_service::node::Build;
 
-use super::SystemError;
+use super::{SystemError, nodes::read_config};
 
 /// Returns the release that a node's status reports.
 pub(super) fn from_status(status: &StatusResponse) -> String {
@@ -36,8 +36,7 @@ pub(super) fn settings(release: &str) -> Result<(u32, Build), SystemError> {
 /// Rewrites a node's configuration file so that it runs `release` from its next start.
 pub(super) fn set(file: &Path, release: &str) -> Result<(), SystemError> {
     let failed_to = |what: &str, error: BoxError| SystemError::failed(format!("{what} {}", file.display()), error);
-    let text = std::fs::read_to_string(file).map_err(|error| failed_to("read", error.into()))?;
-    let mut config = NodeConfig::parse(&text).map_err(|error| failed_to("parse", error.into()))?;
+    let mut config = read_config(file)?;
     (config.versions.protocol, config.versions.build) = settings(release)?;
     let text = config.to_toml().map_err(|error| failed_to("write", error.into()))?;
     // Replace the file atomically, because the node may start at any time.

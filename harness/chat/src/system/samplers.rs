@@ -24,12 +24,7 @@ pub(super) fn spawn(
     tasks: &mut JoinSet<()>,
 ) {
     if system.status_page.is_some() {
-        tasks.spawn(poll_status_page(
-            Arc::clone(system),
-            recorder.clone(),
-            clock,
-            stop.clone(),
-        ));
+        tasks.spawn(poll_status_page(system.clone(), recorder.clone(), clock, stop.clone()));
     }
     for gateway in &system.topology().gateways {
         let (system, recorder, mut stop) = (Arc::clone(system), recorder.clone(), stop.clone());
@@ -53,12 +48,7 @@ pub(super) fn spawn(
         });
     }
     if system.discovery.is_some() {
-        tasks.spawn(poll_discovery(
-            Arc::clone(system),
-            recorder.clone(),
-            clock,
-            stop.clone(),
-        ));
+        tasks.spawn(poll_discovery(system.clone(), recorder.clone(), clock, stop.clone()));
     }
 }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use firedrill_core::base::{RunClock, millis};
 use firedrill_proto::chat::v1::SetVerificationRequest;
 use firedrill_system::SystemError;
-use target_service::client::{CallError, Client};
+use target_service::client::Client;
 
-use super::layout::node_name;
+use super::nodes::set_on_all;
 
 /// Timeout for one request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,34 +29,16 @@ pub(super) struct ProviderSettings {
 
 /// Sends the settings to every node. A node that is down is skipped; it restarts with its configured settings.
 pub(super) async fn set(direct: &Client, settings: ProviderSettings) -> Result<String, SystemError> {
-    let direct = direct.with_timeout(REQUEST_TIMEOUT);
-    let nodes: Vec<u64> = direct.channels().nodes().collect();
-    let mut updated = Vec::new();
-    for node in nodes {
-        let request = SetVerificationRequest {
-            delay_ms: u64::try_from(settings.delay.as_millis()).unwrap_or(u64::MAX),
-            failing: settings.failing,
-        };
-        match direct.set_verification(node, request).await {
-            Ok(before) => updated.push(format!(
-                "{} (before: {} ms, failing {})",
-                node_name(node),
-                before.delay_ms,
-                before.failing
-            )),
-            Err(CallError::NotSent(_)) => {}
-            Err(error) => {
-                return Err(SystemError::context(
-                    format!("{} rejected the verification settings", node_name(node)),
-                    error,
-                ));
-            }
-        }
-    }
-    if updated.is_empty() {
-        return Err(SystemError::Unavailable("no node is reachable".to_owned()));
-    }
-    Ok(format!("applied on {}", updated.join(", ")))
+    let direct = &direct.with_timeout(REQUEST_TIMEOUT);
+    let request = SetVerificationRequest {
+        delay_ms: u64::try_from(settings.delay.as_millis()).unwrap_or(u64::MAX),
+        failing: settings.failing,
+    };
+    let set = |node| async move {
+        let before = direct.set_verification(node, request).await;
+        before.map(|before| format!("{} ms, failing {}", before.delay_ms, before.failing))
+    };
+    set_on_all(direct, "the verification settings", set).await
 }
 
 /// Requests codes as a new user would, until the response matches `settings`.

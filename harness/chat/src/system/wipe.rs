@@ -5,39 +5,26 @@ use std::{
     sync::Arc,
 };
 
-use firedrill_backend::BoxError;
 use firedrill_proto::chat::v1::StatusResponse;
 use target_service::{
     client::Client,
     env::{Disk, RealDisk},
-    node::{NodeConfig, WipeError, wipe as empty},
+    node::{WipeError, wipe as empty},
 };
-use tokio::task::JoinSet;
 
+use super::nodes::{read_config, statuses};
 use firedrill_system::{SystemError, WipeOutcome};
 
 /// Queries all nodes and wipes the stopped node's data directory if the cluster can do without it. Nodes that do not
 /// respond count as lost.
 pub(super) async fn wipe(direct: &Client, config: PathBuf) -> Result<WipeOutcome, SystemError> {
-    let mut requests = JoinSet::new();
-    for node in direct.channels().nodes() {
-        let direct = direct.clone();
-        requests.spawn(async move { direct.status(node).await });
-    }
-    let mut others = Vec::new();
-    while let Some(response) = requests.join_next().await {
-        if let Ok(Ok(status)) = response {
-            others.push(status);
-        }
-    }
+    let others = statuses(direct).await;
     let done = tokio::task::spawn_blocking(move || wipe_data_dir(&config, &others));
     done.await.map_err(SystemError::other)?
 }
 
 fn wipe_data_dir(file: &Path, others: &[StatusResponse]) -> Result<WipeOutcome, SystemError> {
-    let failed_to = |what: &str, error: BoxError| SystemError::failed(format!("{what} {}", file.display()), error);
-    let text = std::fs::read_to_string(file).map_err(|error| failed_to("read", error.into()))?;
-    let config = NodeConfig::parse(&text).map_err(|error| failed_to("parse", error.into()))?;
+    let config = read_config(file)?;
     // The disk stays locked until the wipe is done, so the node cannot start meanwhile.
     let disk = RealDisk::open(&config.data_dir).map_err(SystemError::other)?;
     let disk: Arc<dyn Disk> = Arc::new(disk);
