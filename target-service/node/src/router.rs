@@ -432,13 +432,8 @@ mod tests {
     fn rejects_incomplete_map() {
         let mut incomplete = routes(1, 3);
         incomplete.routes.remove(1);
-        assert!(
-            Router::new()
-                .install(&incomplete)
-                .unwrap_err()
-                .to_string()
-                .contains("shard 1")
-        );
+        let error = Router::new().install(&incomplete).unwrap_err();
+        assert!(error.to_string().contains("shard 1"), "{error}");
         assert!(Router::new().install(&RoutesResponse::default()).is_err());
     }
 

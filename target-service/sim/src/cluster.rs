@@ -18,7 +18,7 @@ use chat_state::{
     placement,
     storage::log::{Log, LogOptions},
 };
-use firedrill_proto::chat::v1::{AbortOperationRequest, MoveReplicaRequest, PlacementMap};
+use firedrill_proto::chat::v1::{AbortOperationRequest, MoveReplicaRequest, PlacementMap, TransferLeaderRequest};
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use tokio::{
@@ -458,7 +458,7 @@ impl Cluster {
             return false;
         };
         tokio::task::spawn_local(async move {
-            let request = firedrill_proto::chat::v1::TransferLeaderRequest { shard, to: 0 };
+            let request = TransferLeaderRequest { shard, to: 0 };
             // The node may no longer be the leader, in which case nothing happens.
             let _ = handle.transfer_leader(request, node::Call::default()).await;
         });

@@ -10,8 +10,8 @@ use std::{
 use chat_node::{Call, ClientApi as _, NodeHandle, Protocols, Reason};
 use chat_state::{chat::ids, env::Streams, placement};
 use firedrill_proto::chat::v1::{
-    AuditRequest, Caller as WireCaller, ContactsRequest, DigestRequest, FenceRequest, HistoryRequest, OpenRequest,
-    SendRequest, StatusRequest, StoredMessage,
+    AuditRequest, Caller as WireCaller, ContactsRequest, DigestRequest, FenceRequest, HistoryRequest, Member,
+    OpenRequest, SendRequest, StatusRequest, StoredMessage,
 };
 use tokio::{
     task::{JoinSet, LocalSet, spawn_local},
@@ -495,7 +495,7 @@ async fn wait_for_receipts(caller: &mut Caller, world: &World) {
                 .retry_until_ok(Home::Conversation(conversation), "audit", audit)
                 .await
                 .members;
-            let has_receipt = |it: &firedrill_proto::chat::v1::Member| it.delivered >= delivered && it.read >= read;
+            let has_receipt = |it: &Member| it.delivered >= delivered && it.read >= read;
             if members.iter().any(|it| it.user == user && has_receipt(it)) {
                 break;
             }

@@ -248,12 +248,8 @@ mod tests {
         };
         assert_eq!((it.cluster.as_str(), it.nodes[1].address.as_str()), ("of-n4-n5", "h:5"));
         assert_eq!(encoded.throttle.unwrap().bytes_per_second, 4096);
-        assert!(
-            request(&admin_operation(&[6]), &channels)
-                .unwrap_err()
-                .to_string()
-                .contains("n6")
-        );
+        let error = request(&admin_operation(&[6]), &channels).unwrap_err();
+        assert!(error.to_string().contains("n6"), "{error}");
     }
 
     fn names(ids: &[u64]) -> Vec<NodeName> {

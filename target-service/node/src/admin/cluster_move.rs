@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chat_state::{
     backup::{Manifest, Successor, WriterError},
+    injected_bug::InjectedBug,
     placement::{self, ClusterNext},
 };
 use firedrill_proto::chat::v1::{
@@ -93,11 +94,7 @@ fn frozen_for(it: &ClusterMove, wall_ms: u64) -> Duration {
 impl Node {
     /// Returns the move by which another cluster replaced this one, if any.
     pub(crate) fn moved(&self) -> Option<&ClusterMove> {
-        if self
-            .config
-            .inject_bug
-            .has(chat_state::injected_bug::InjectedBug::ServeAfterMove)
-        {
+        if self.config.inject_bug.has(InjectedBug::ServeAfterMove) {
             return None;
         }
         placement::moved_cluster(&self.map)
@@ -141,14 +138,7 @@ impl Node {
         };
         let stops = placement::must_retire(&it);
         let stops = match it.phase() {
-            OperationPhase::Done
-                if self
-                    .config
-                    .inject_bug
-                    .has(chat_state::injected_bug::InjectedBug::ServeAfterMove) =>
-            {
-                Some(false)
-            }
+            OperationPhase::Done if self.config.inject_bug.has(InjectedBug::ServeAfterMove) => Some(false),
             _ => stops,
         };
         let is_writer = it.writers.contains(&self.config.node);

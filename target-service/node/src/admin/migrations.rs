@@ -6,8 +6,8 @@ use std::time::Duration;
 use chat_state::placement::{self, Layout, NextMove, Obstacle, Reply};
 use firedrill_proto::chat::v1::{
     AbortMove, AdvanceMigration, BeginMigration, BeginMove, Migration, MigrationGoal, NoteNodes, OperationPhase,
-    PlacementNode, StartOperationRequest, StartOperationResponse, migration_goal::Goal, placement_command::Command,
-    start_operation_request::Operation,
+    PlacementCommand, PlacementNode, PlannedStep, StartOperationRequest, StartOperationResponse, Throttle,
+    migration_goal::Goal, placement_command::Command, start_operation_request::Operation,
 };
 
 use crate::{
@@ -79,7 +79,7 @@ impl PlacementReplica {
     fn start_move(&self, begin: &BeginMove, dry_run: bool) -> Answer<Result<Command, StartOperationResponse>> {
         self.admit()?;
         let active = self.machine.check(begin).map_err(|reply| self.refused(reply))?;
-        let step = firedrill_proto::chat::v1::PlannedStep {
+        let step = PlannedStep {
             shard: begin.shard,
             from: begin.from,
             to: begin.to,
@@ -98,7 +98,7 @@ impl PlacementReplica {
     fn start_migration(
         &self,
         requested: MigrationGoal,
-        throttle: firedrill_proto::chat::v1::Throttle,
+        throttle: Throttle,
         dry_run: bool,
         now: Duration,
     ) -> Answer<Result<Command, StartOperationResponse>> {
@@ -163,13 +163,13 @@ impl PlacementReplica {
         goal: &Goal,
         nodes: &[u64],
         now: Duration,
-    ) -> Result<Vec<firedrill_proto::chat::v1::PlannedStep>, Obstacle> {
+    ) -> Result<Vec<PlannedStep>, Obstacle> {
         let mut trial = self.machine.clone();
         let begin = BeginMigration {
             goal: Some(requested.clone()),
             ..BeginMigration::default()
         };
-        let command = firedrill_proto::chat::v1::PlacementCommand {
+        let command = PlacementCommand {
             command: Some(Command::BeginMigration(begin)),
             ..Default::default()
         };

@@ -3,11 +3,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use chat_state::placement::{self, Step};
+use chat_state::{
+    injected_bug::InjectedBug,
+    placement::{self, Step},
+};
 use firedrill_proto::chat::v1::{
-    LedShard, MigrationStatus, MoveReplicaRequest, MoveReplicaResponse, MoveReport, OperationPhase, OperationStatus,
-    PlacementMap, PlacementReport, PlacementStatus, StartOperationRequest, StartOperationResponse,
-    peer_message::Message, start_operation_request::Operation,
+    LedShard, Migration, MigrationStatus, MoveReplicaRequest, MoveReplicaResponse, MoveReport, OperationPhase,
+    OperationStatus, PlacementMap, PlacementOperation, PlacementReport, PlacementStatus, StartOperationRequest,
+    StartOperationResponse, peer_message::Message, start_operation_request::Operation,
 };
 
 use crate::{
@@ -59,11 +62,7 @@ impl Node {
 
     /// Returns the routes that this node derives from a map.
     pub(crate) fn routes_of(config: &NodeConfig, map: &PlacementMap) -> Routes {
-        if config
-            .inject_bug
-            .has(chat_state::injected_bug::InjectedBug::ServeBothSides)
-            && config.node % 2 == 1
-        {
+        if config.inject_bug.has(InjectedBug::ServeBothSides) && config.node % 2 == 1 {
             return Routes::from_map(map).without_slots();
         }
 
@@ -80,11 +79,7 @@ impl Node {
 
     /// Deletes the local replica after the shard's membership has dropped it. Waiting callers are redirected.
     fn remove_shard(&mut self, id: u32) -> Result<(), NodeError> {
-        if self
-            .config
-            .inject_bug
-            .has(chat_state::injected_bug::InjectedBug::ServeAfterRemoval)
-        {
+        if self.config.inject_bug.has(InjectedBug::ServeAfterRemoval) {
             return Ok(());
         }
         tracing::info!(shard = id, "removing replica");
@@ -365,11 +360,11 @@ impl Node {
 
     pub(crate) fn placement_status(&self) -> PlacementStatus {
         let placement = self.placement.as_ref();
-        let status = |operation: &firedrill_proto::chat::v1::PlacementOperation| OperationStatus {
+        let status = |operation: &PlacementOperation| OperationStatus {
             progress: placement.and_then(|placement| placement.progress(operation.id)),
             operation: Some(operation.clone()),
         };
-        let migration = |migration: &firedrill_proto::chat::v1::Migration| MigrationStatus {
+        let migration = |migration: &Migration| MigrationStatus {
             waits_for: placement
                 .and_then(|placement| placement.monitor.waits.get(&migration.id).cloned())
                 .unwrap_or_default(),

@@ -12,8 +12,8 @@ use chat_state::{
 use firedrill_proto::chat::v1::{
     AcceptOutboxCommand, AcknowledgeCommand, AuditRequest, AuditResponse, Command, ContactsRequest, ContactsResponse,
     HistoryRequest, HistoryResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse, OutboxAck,
-    OutboxBatch, PresenceRequest, PresenceResponse, SubscribeRequest, TrimOutboxCommand, TrimOutboxesCommand, command,
-    peer_message::Message,
+    OutboxBatch, PresenceRequest, PresenceResponse, ShardStatus, SubscribeRequest, TrimOutboxCommand,
+    TrimOutboxesCommand, command, peer_message::Message,
 };
 use prost::Message as _;
 use rand_chacha::ChaCha8Rng;
@@ -708,9 +708,9 @@ impl Shard {
     }
 
     /// Returns the shard's status.
-    pub(crate) fn status(&self) -> firedrill_proto::chat::v1::ShardStatus {
+    pub(crate) fn status(&self) -> ShardStatus {
         let counts: chat::Counts = self.machine.counts();
-        firedrill_proto::chat::v1::ShardStatus {
+        ShardStatus {
             shard: self.id,
             role: self.replica.role().into(),
             term: self.replica.term(),

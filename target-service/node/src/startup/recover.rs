@@ -6,6 +6,7 @@ use chat_state::{
     chat::{Machine, Settings},
     consensus::{Replica, ReplicaInit, Tuning},
     env::{Clock, Disk, Streams, read_all, replace},
+    injected_bug::InjectedBug,
     placement,
     storage::{
         self, StateDb, StorageError, catch_corruption,
@@ -233,9 +234,9 @@ pub(crate) fn open_machine(
     let machine = {
         let mut machine = machine;
         let bugs = config.inject_bug;
-        let diverges = bugs.has(chat_state::injected_bug::InjectedBug::Diverge) && config.node == 1;
+        let diverges = bugs.has(InjectedBug::Diverge) && config.node == 1;
         machine.set_injected_bugs(if diverges {
-            bugs.with(chat_state::injected_bug::InjectedBug::DropDelivery)
+            bugs.with(InjectedBug::DropDelivery)
         } else {
             bugs
         });

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use chat_state::{chat::ids, env::Disk as _};
-use firedrill_proto::chat::v1::{AbortOperationRequest, AuditRequest, MoveReplicaRequest, OperationPhase, SendRequest};
+use firedrill_proto::chat::v1::{
+    AbortOperationRequest, AuditRequest, DigestRequest, MoveReplicaRequest, OperationPhase, SendRequest,
+};
 
 use super::cluster::{Cluster, TestUser, assert_sequence, default_call, not_leader, rpc};
 use crate::{ClientApi as _, NodeConfig, NodeHandle, Reason};
@@ -85,7 +87,7 @@ pub(super) async fn held_by(cluster: &Cluster, holders: &[u64]) {
             }
             let mut ends = Vec::new();
             for node in holders.iter().filter(|node| cluster.nodes().contains(node)) {
-                let request = firedrill_proto::chat::v1::DigestRequest { shard: 0 };
+                let request = DigestRequest { shard: 0 };
                 let digest = cluster.handle(*node).digest(request, default_call()).await.ok()?;
                 ends.push((digest.applied, digest.digest));
             }

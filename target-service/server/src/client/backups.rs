@@ -114,18 +114,10 @@ mod tests {
             node_status(1, &[(0, 2, 1, 9), (1, 2, 1, 5)]),
             node_status(2, &[(0, 3, 3, 9), (1, 2, 1, 5)]),
         ];
-        assert!(
-            backup_covers(&partitioned, 1)
-                .unwrap_err()
-                .to_string()
-                .contains("node 3 leads shard 0")
-        );
+        let error = backup_covers(&partitioned, 1).unwrap_err();
+        assert!(error.to_string().contains("node 3 leads shard 0"), "{error}");
         let leaderless = [node_status(1, &[(0, 2, 1, 9), (1, 4, 0, 5)])];
-        assert!(
-            backup_covers(&leaderless, 1)
-                .unwrap_err()
-                .to_string()
-                .contains("shard 1 has no known leader")
-        );
+        let error = backup_covers(&leaderless, 1).unwrap_err();
+        assert!(error.to_string().contains("shard 1 has no known leader"), "{error}");
     }
 }

@@ -295,22 +295,10 @@ mod tests {
         disk.power_loss(&mut Streams::new(1).stream("power"));
         let reopened = validator(&disk);
         reopened.check(2, "c", 20).await.unwrap();
-        assert!(
-            reopened
-                .check(3, "c", 31)
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("different data directory")
-        );
-        assert!(
-            reopened
-                .check(2, "d", 20)
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("cluster \"d\"")
-        );
+        let error = reopened.check(3, "c", 31).await.unwrap_err();
+        assert!(error.to_string().contains("different data directory"), "{error}");
+        let error = reopened.check(2, "d", 20).await.unwrap_err();
+        assert!(error.to_string().contains("cluster \"d\""), "{error}");
     }
 
     #[tokio::test]

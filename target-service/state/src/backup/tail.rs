@@ -252,12 +252,8 @@ mod tests {
     fn gaps_and_torn_end_are_rejected() {
         let all = batches(&[2, 2]);
         let bytes = written(&all);
-        assert!(
-            read(&bytes[..bytes.len() - 1])
-                .unwrap_err()
-                .to_string()
-                .contains("beyond the end")
-        );
+        let error = read(&bytes[..bytes.len() - 1]).unwrap_err();
+        assert!(error.to_string().contains("beyond the end"), "{error}");
         let gap = written(&[all[0].clone(), all[2].clone()]);
         assert!(read(&gap).unwrap_err().to_string().contains("does not follow"));
         assert!(read(&[]).is_err());

@@ -1,7 +1,7 @@
 //! The stored record types. They are protobuf messages, so that later versions can add fields.
 
 use bytes::Bytes;
-use firedrill_proto::chat::v1::SlotStage;
+use firedrill_proto::chat::v1::{Delivery, SlotStage};
 use prost::Message;
 
 /// The record format version; other versions are rejected. 1 had a stream per device, 2 has a log per user, and 3 adds
@@ -364,5 +364,5 @@ pub(super) struct HeldDelivery {
     #[prost(uint64, tag = "1")]
     pub(super) time_ms: u64,
     #[prost(message, optional, tag = "2")]
-    pub(super) delivery: Option<firedrill_proto::chat::v1::Delivery>,
+    pub(super) delivery: Option<Delivery>,
 }

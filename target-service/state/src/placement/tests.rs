@@ -270,12 +270,8 @@ fn snapshot_round_trips_and_detects_corruption() {
     machine.apply(7, 2, begin(0, 3, 4));
     let bytes = machine.snapshot();
     assert_eq!(Machine::from_snapshot(&bytes, SHARDS as usize).unwrap(), machine);
-    assert!(
-        Machine::from_snapshot(&bytes, 2)
-            .unwrap_err()
-            .to_string()
-            .contains("3 shards")
-    );
+    let error = Machine::from_snapshot(&bytes, 2).unwrap_err();
+    assert!(error.to_string().contains("3 shards"), "{error}");
     for at in 0..bytes.len() {
         let mut damaged = bytes.to_vec();
         damaged[at] ^= 4;

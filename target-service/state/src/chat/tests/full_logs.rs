@@ -1,6 +1,6 @@
 //! Tests that a full user log does not block anyone else.
 
-use firedrill_proto::chat::v1::{GroupChangeKind, GroupCommand, command::Command as Kind};
+use firedrill_proto::chat::v1::{AcceptOutboxCommand, GroupChangeKind, GroupCommand, command::Command as Kind};
 
 use super::{
     groups::send_to_group,
@@ -91,7 +91,7 @@ fn absent_member_does_not_block_group() {
         assert!(matches!(reply, Reply::Sent { .. }), "{reply:?}");
         let after = shard.machine.accepted_through(0).unwrap();
         let items = shard.machine.outbox_pending(0, after, 10).unwrap();
-        let accept = firedrill_proto::chat::v1::AcceptOutboxCommand { from_shard: 0, items };
+        let accept = AcceptOutboxCommand { from_shard: 0, items };
         let applied = shard.apply(Kind::AcceptOutbox(accept));
         left_behind |= applied.left_behind.contains(&(bob.0, 1));
         shard.run(acknowledge(ann, client_id));

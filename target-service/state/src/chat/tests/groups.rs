@@ -1,7 +1,7 @@
 //! Tests of groups, receipts and the conversation list.
 
 use firedrill_proto::chat::v1::{
-    Caller,
+    AcceptOutboxCommand, Caller,
     GroupChangeKind::{self, GroupAdd, GroupCreate, GroupJoin, GroupLeave, GroupRemove},
     GroupCommand, HistoryRequest, Notice, ReceiptCommand, SendCommand, Thread,
     command::Command as Kind,
@@ -295,7 +295,7 @@ fn group_message_uses_one_item_per_shard() {
     assert_eq!(homes[home].machine.counts().outbox_backlog, 2 * u64::from(shards));
     for to in 0..shards {
         let items = homes[home].machine.outbox_pending(to, 0, 100).unwrap();
-        homes[to as usize].run(Kind::AcceptOutbox(firedrill_proto::chat::v1::AcceptOutboxCommand {
+        homes[to as usize].run(Kind::AcceptOutbox(AcceptOutboxCommand {
             from_shard: home as u32,
             items,
         }));
