@@ -74,6 +74,10 @@ impl From<u32> for Home {
 }
 
 impl World {
+    pub(crate) fn violation(&self, check: &'static str, what: String) {
+        self.records.borrow_mut().violation(check, what);
+    }
+
     /// Resolves `home` with the current placement map.
     pub(crate) fn shard(&self, home: Home) -> u32 {
         match home {
@@ -252,10 +256,7 @@ impl Caller {
     async fn failure(&mut self, what: &str, failure: &AttemptError) {
         if let Some(refusal) = failure.unexpected_refusal() {
             let what = format!("{what}: {refusal}");
-            self.world
-                .records
-                .borrow_mut()
-                .violation("refusals are justified", what);
+            self.world.violation("refusals are justified", what);
             self.pause(500..1000).await;
         }
         self.pause(5..60).await;

@@ -10,7 +10,7 @@ use std::{
 
 use chat_node as node;
 use chat_node::{
-    Bounds, ClientApi as _, NodeConfig, NodeDeps, NodeError, PLACEMENT, Retention, Timing, Verification, Versions,
+    Bounds, ClientApi as _, NodeConfig, NodeDeps, NodeError, PLACEMENT, Retention, Verification, Versions,
 };
 use chat_state::{
     chat::Settings,
@@ -209,37 +209,28 @@ impl Cluster {
 
     fn config(&self, id: u64, boot: u64) -> NodeConfig {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        let peers = (1..=self.options.nodes).map(|id| (id, address)).collect();
         NodeConfig {
-            node: id,
-            cluster: String::new(),
             zone: match self.options.cell {
                 Some(_) => matrix_cell::zone(id).to_owned(),
                 None => format!("zone-{id}"),
             },
-            peers: (1..=self.options.nodes).map(|id| (id, address)).collect(),
+
             initial_members: initial_members(&self.options).collect(),
             bootstrap: true,
-            bootstrap_permit: None,
-            backup_dir: None,
-            backup_bytes_per_second: 8 << 20,
-            client_listen: address,
-            peer_listen: address,
-            data_dir: "/".into(),
-            shards: self.options.shards,
-            replication_factor: 3,
+
             everywhere_up_to: if self.options.spread { 0 } else { 5 },
-            epoch: 1,
+
             // Each boot gets different random timeouts.
             seed: self.options.seed ^ boot.rotate_left(32),
-            session_key: String::new(),
+
             inject_bug: self.options.injected_bug.into(),
-            timing: Timing::default(),
+
             bounds: Bounds {
                 group_members: self.options.group_max,
                 ..Bounds::default()
             },
             // Small limits, so that checkpoints, rotation, purging and snapshots all happen within seconds.
-            volatile_write_cache: false,
             retention: Retention {
                 checkpoint_every: 25,
                 keep_behind: 15,
@@ -260,10 +251,7 @@ impl Cluster {
                 required: self.options.small_limits,
                 ..Verification::default()
             },
-            capacity: Default::default(),
-            login_ramp: Default::default(),
-            protections: Default::default(),
-            versions: Versions::default(),
+            ..NodeConfig::new(id, peers, [address; 2], "/".into(), self.options.shards)
         }
     }
 
@@ -287,8 +275,8 @@ impl Cluster {
         let panicked = ended.as_ref().is_err_and(JoinError::is_panic);
         // A killed node may report a disk error, which is not a violation.
         if panicked || (current && matches!(ended, Ok(Err(_))) && expected_error.is_none()) {
-            let mut records = self.world.records.borrow_mut();
-            records.violation("nodes end for a reason", format!("node {id} {what}"));
+            self.world
+                .violation("nodes end for a reason", format!("node {id} {what}"));
         }
         if current {
             inner.running.remove(&id);
@@ -339,8 +327,7 @@ impl Cluster {
         let mut log = match Log::open(disk, "log", LogOptions::default()) {
             Ok(log) => log,
             Err(error) => {
-                let mut records = self.world.records.borrow_mut();
-                return records.violation("logs survive", format!("node {id}: {error}"));
+                return self.world.violation("logs survive", format!("node {id}: {error}"));
             }
         };
         for shard in (0..self.options.shards).chain([PLACEMENT]) {
@@ -353,10 +340,7 @@ impl Cluster {
             };
             let violation = self.world.net.durability(|p| p.find_violation(id, shard, hard, last));
             if let Some(what) = violation {
-                self.world
-                    .records
-                    .borrow_mut()
-                    .violation("votes and acks are durable", what);
+                self.world.violation("votes and acks are durable", what);
             }
             let commit = hard.commit;
             for entry in log.entries(log.first_index(), commit + 1, None).unwrap_or_default() {

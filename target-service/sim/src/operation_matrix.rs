@@ -181,7 +181,7 @@ async fn take_over(world: &World, kind: OperationKind, requested: Operation, id:
     if retried_id != id && ended(&map(world), id).is_none() {
         let what =
             format!("operation {id} is still running, but repeating the request returned operation {retried_id}");
-        world.records.borrow_mut().violation("requests are idempotent", what);
+        world.violation("requests are idempotent", what);
     }
     let _ = timeout(END_TIMEOUT, until_ended(world, retried_id)).await;
 }

@@ -151,7 +151,7 @@ async fn run(options: &SimOptions) -> Outcome {
             map.migrations,
             map.operations.last()
         );
-        world.records.borrow_mut().violation("operations end", what);
+        world.violation("operations end", what);
     }
     // Liveness phase: heal everything, then require convergence.
     trace.event(format_args!("faults end"));
@@ -218,7 +218,7 @@ async fn run(options: &SimOptions) -> Outcome {
         cluster.check_disks();
     } else {
         let what = format!("{LIVENESS_TIMEOUT:?} after the faults ended, still waiting until {stage}");
-        world.records.borrow_mut().violation("liveness", what);
+        world.violation("liveness", what);
     }
     let syncs = cluster.syncs();
     trace.event(format_args!("finished after {syncs} syncs"));
@@ -415,10 +415,7 @@ async fn fence(caller: &mut Caller, world: &World) {
             Err(_) => world.clock.sleep(Duration::from_millis(30)).await,
             Ok(answer) => {
                 let what = format!("a fenced session sent at position {}", answer.position);
-                return world
-                    .records
-                    .borrow_mut()
-                    .violation("fenced sessions are refused", what);
+                return world.violation("fenced sessions are refused", what);
             }
         }
     }
@@ -447,7 +444,7 @@ async fn read_all(caller: &mut Caller, world: &World) -> Histories {
                         "read of conversation {conversation:x} ended at position {last} of {}",
                         slice.last_position
                     );
-                    world.records.borrow_mut().violation("histories are complete", what);
+                    world.violation("histories are complete", what);
                 }
                 break;
             }

@@ -132,14 +132,11 @@ async fn send_all(mut caller: Caller, device: Device, session: u64) {
             .record_attempt(key, recipient, 0, world.clock.now());
         let home = Home::Conversation(ids::conversation_id(device.0, recipient));
         let send = async |node: NodeHandle, call: Call, epoch: u64| {
-            node.send(
-                SendRequest {
-                    epoch,
-                    ..request.clone()
-                },
-                call,
-            )
-            .await
+            let request = SendRequest {
+                epoch,
+                ..request.clone()
+            };
+            node.send(request, call).await
         };
         let response = caller.retry_until_ok(home, "send", send).await;
         world.trace.event(format_args!(

@@ -261,7 +261,6 @@ fn config(
     let config = NodeConfig {
         cluster: "firedrill".to_owned(),
         zone: zones.next().cloned().unwrap_or_default(),
-        peers: peers.clone(),
         initial_members: match spec.spares {
             0 => Vec::new(),
             _ => initial_members(spec).collect(),

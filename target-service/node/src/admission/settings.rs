@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::config_error::ConfigError;
+use crate::config_error::{ConfigError, require};
 
 /// The cost of one call in each class, in percent of a send.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,26 +63,12 @@ impl Capacity {
     /// # Errors
     /// Returns the first invalid key.
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
-        let bad = |key, value: String, remedy: &str| {
-            Err(ConfigError::Value {
-                key,
-                value,
-                remedy: remedy.to_owned(),
-            })
-        };
-        if self.per_second > 1_000_000 {
-            return bad("capacity.per_second", self.per_second.to_string(), "at most 1000000");
-        }
-        if !(1..=60_000).contains(&self.queue_ms) {
-            return bad("capacity.queue_ms", self.queue_ms.to_string(), "between 1 and 60000");
-        }
-        if !(1..=1 << 20).contains(&self.queue_calls) {
-            return bad(
-                "capacity.queue_calls",
-                self.queue_calls.to_string(),
-                "between 1 and 1048576",
-            );
-        }
+        let (rate, ms, calls) = (self.per_second, self.queue_ms, self.queue_calls);
+        require(rate <= 1_000_000, "capacity.per_second", rate, "at most 1000000")?;
+        let valid = (1..=60_000).contains(&ms);
+        require(valid, "capacity.queue_ms", ms, "between 1 and 60000")?;
+        let valid = (1..=1 << 20).contains(&calls);
+        require(valid, "capacity.queue_calls", calls, "between 1 and 1048576")?;
         for (key, cost) in [
             ("capacity.costs.acknowledge", self.costs.acknowledge),
             ("capacity.costs.send", self.costs.send),
@@ -90,9 +76,8 @@ impl Capacity {
             ("capacity.costs.sync", self.costs.sync),
             ("capacity.costs.sign_up", self.costs.sign_up),
         ] {
-            if !(1..=10_000).contains(&cost) {
-                return bad(key, cost.to_string(), "between 1 and 10000 percent of a send");
-            }
+            let valid = (1..=10_000).contains(&cost);
+            require(valid, key, cost, "between 1 and 10000 percent of a send")?;
         }
         Ok(())
     }

@@ -9,7 +9,6 @@ use super::{
     migrations::{done, drain_zone, ended, migration, placement, start, start_throttled, zoned},
     replica_moves::{begin, spread},
 };
-use crate::ClientApi as _;
 
 /// Drops messages to `nodes` while still delivering messages from them.
 fn block_inbound(cluster: &Cluster, nodes: &[u64]) {

@@ -355,7 +355,8 @@ impl Client {
     /// Asks the leader of `shard` to transfer leadership to node `to`, or to the most up-to-date follower if `to` is 0.
     pub async fn transfer_leader(&self, shard: u32, to: u64) -> Attempt<TransferLeaderResponse> {
         let request = |_| TransferLeaderRequest { shard, to };
-        let attempt = self.call_leader(shard, "/chat.v1.Admin/TransferLeader", request).await;
+        let attempt: Attempt<TransferLeaderResponse> =
+            self.call_leader(shard, "/chat.v1.Admin/TransferLeader", request).await;
         if let (Some(target), Ok(answer)) = (attempt.target, &attempt.outcome) {
             self.router.record_transfer(target, answer.to);
         }

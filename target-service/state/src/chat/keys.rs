@@ -67,6 +67,11 @@ impl Key {
         self
     }
 
+    fn suffix(mut self, part: &[u8]) -> Self {
+        self.0.extend_from_slice(part);
+        self
+    }
+
     pub(super) fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -78,9 +83,7 @@ impl Key {
 
     /// Normalised phone number to user.
     pub(super) fn account_by_phone(phone: &str) -> Self {
-        let mut key = Self::of(Space::AccountByPhone);
-        key.0.extend_from_slice(phone.as_bytes());
-        key
+        Self::of(Space::AccountByPhone).suffix(phone.as_bytes())
     }
 
     /// An account.
@@ -105,16 +108,12 @@ impl Key {
 
     /// The verification code sent to a phone.
     pub(super) fn code(phone: &str) -> Self {
-        let mut key = Self::of(Space::Code);
-        key.0.extend_from_slice(phone.as_bytes());
-        key
+        Self::of(Space::Code).suffix(phone.as_bytes())
     }
 
     /// Index of verification codes in expiry order.
     pub(super) fn code_by_time(issued_ms: u64, phone: &str) -> Self {
-        let mut key = Self::of(Space::CodeByTime).u64(issued_ms);
-        key.0.extend_from_slice(phone.as_bytes());
-        key
+        Self::of(Space::CodeByTime).u64(issued_ms).suffix(phone.as_bytes())
     }
 
     /// Every code issued at or before `issued_ms`.
@@ -183,9 +182,7 @@ impl Key {
 
     /// A contact of a user.
     pub(super) fn contact(user: u64, phone: &str) -> Self {
-        let mut key = Self::of(Space::Contact).u64(user);
-        key.0.extend_from_slice(phone.as_bytes());
-        key
+        Self::of(Space::Contact).u64(user).suffix(phone.as_bytes())
     }
 
     /// The contacts of a user from `phone` on.
@@ -217,9 +214,9 @@ impl Key {
     }
 
     fn of_phone(space: Space, phone: &str) -> Self {
-        let mut key = Self::of(space).u32(u32::try_from(phone.len()).unwrap_or(u32::MAX));
-        key.0.extend_from_slice(phone.as_bytes());
-        key
+        Self::of(space)
+            .u32(u32::try_from(phone.len()).unwrap_or(u32::MAX))
+            .suffix(phone.as_bytes())
     }
 
     /// A large message body shared by users' logs.
@@ -279,9 +276,7 @@ impl Key {
 
     /// Marks a record that has changed since a handoff copied it.
     pub(super) fn changed(key: &[u8]) -> Self {
-        let mut it = Self::of(Space::Changed);
-        it.0.extend_from_slice(key);
-        it
+        Self::of(Space::Changed).suffix(key)
     }
 
     /// All such change marks.
@@ -311,9 +306,9 @@ impl Key {
 
     /// Index of those records in expiry order: a time followed by the [`Key::moved_dedup`] key.
     pub(super) fn moved_dedup_by_time(time_ms: u64, moved: &[u8]) -> Self {
-        let mut it = Self::of(Space::MovedDedupByTime).u64(time_ms);
-        it.0.extend_from_slice(moved.get(1..).unwrap_or_default());
-        it
+        Self::of(Space::MovedDedupByTime)
+            .u64(time_ms)
+            .suffix(moved.get(1..).unwrap_or_default())
     }
 
     /// That index up to and including `time_ms`.
