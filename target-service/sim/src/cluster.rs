@@ -215,17 +215,12 @@ impl Cluster {
                 Some(_) => matrix_cell::zone(id).to_owned(),
                 None => format!("zone-{id}"),
             },
-
             initial_members: initial_members(&self.options).collect(),
             bootstrap: true,
-
             everywhere_up_to: if self.options.spread { 0 } else { 5 },
-
             // Each boot gets different random timeouts.
             seed: self.options.seed ^ boot.rotate_left(32),
-
             inject_bug: self.options.injected_bug.into(),
-
             bounds: Bounds {
                 group_members: self.options.group_max,
                 ..Bounds::default()

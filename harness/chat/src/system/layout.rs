@@ -257,7 +257,6 @@ fn config(
         .collect();
     let inject_bug: InjectedBugs = node_bugs.join("+").parse().map_err(SystemError::other)?;
     let mut zones = spec.zones.iter().cycle().skip(usize::try_from(node - 1).unwrap_or(0));
-
     let config = NodeConfig {
         cluster: "firedrill".to_owned(),
         zone: zones.next().cloned().unwrap_or_default(),

@@ -65,7 +65,6 @@ impl Node {
         if config.inject_bug.has(InjectedBug::ServeBothSides) && config.node % 2 == 1 {
             return Routes::from_map(map).without_slots();
         }
-
         Routes::from_map(map)
     }
 
