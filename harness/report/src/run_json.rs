@@ -32,9 +32,7 @@ impl Output for RunJson {
     }
 
     fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-        let mut text = serde_json::to_vec_pretty(&document(analysis))?;
-        text.push(b'\n');
-        Ok(text)
+        Ok((document(analysis).to_json()? + "\n").into_bytes())
     }
 }
 
@@ -211,6 +209,14 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
 }
 
 impl RunDocument<'_> {
+    /// Returns the document as indented JSON.
+    ///
+    /// # Errors
+    /// Fails if a value cannot be serialized.
+    pub fn to_json(&self) -> serde_json::Result<String> {
+        serde_json::to_string_pretty(self)
+    }
+
     /// Returns the load totals as label and value, for a table.
     pub(crate) fn load_cells(&self) -> Vec<(&'static str, String)> {
         let load = &self.load;

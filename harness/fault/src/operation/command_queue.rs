@@ -6,7 +6,7 @@
 use std::sync::{Arc, atomic::AtomicU64};
 
 use firedrill_backend::NodeSignal;
-use firedrill_core::target::NodeName;
+use firedrill_core::{base::boxed, target::NodeName};
 use firedrill_system::{Backup, BackupApi, RestoreSummary};
 use tokio::sync::watch;
 
@@ -36,18 +36,14 @@ impl NodeCommandQueue {
     /// # Errors
     /// Fails if the exit is not observed.
     pub(super) async fn stop(&self, node: &str) -> Result<(), CommandError> {
-        let progress = self.progress.clone();
-        let command = |nodes: Nodes, node: String| async move {
-            if !nodes.backend.running().contains(&node) {
-                return Ok(());
+        let (nodes, progress, node) = (self.nodes.clone(), self.progress.clone(), node.to_owned());
+        let command = boxed(async move {
+            if nodes.backend.running().contains(&node) {
+                mark_began(&progress, nodes.signal(&[node], NodeSignal::Term).await?);
             }
-            let ended = nodes.signal(&[node], NodeSignal::Term).await?;
-            progress.send_modify(|current| {
-                current.began.get_or_insert(ended);
-            });
             Ok(())
-        };
-        self.run(command, node).await
+        });
+        self.run(command).await
     }
 
     /// Starts `node` and waits until it is ready. Does nothing if it is already running.
@@ -55,9 +51,7 @@ impl NodeCommandQueue {
     /// # Errors
     /// Fails if the node does not become ready.
     pub(super) async fn start(&self, node: &str) -> Result<Evidence, CommandError> {
-        let command =
-            |nodes: Nodes, node: String| async move { nodes.start(&[node]).await.map_err(CommandError::Start) };
-        self.run(command, node).await
+        self.start_all(&[node.to_owned()]).await
     }
 
     /// Kills the running `nodes` simultaneously and waits for them to exit.
@@ -65,20 +59,18 @@ impl NodeCommandQueue {
     /// # Errors
     /// Fails if an exit is not observed.
     pub(super) async fn kill_all(&self, nodes: &[NodeName]) -> Result<(), CommandError> {
-        let (progress, named) = (self.progress.clone(), nodes.to_vec());
-        let command = |nodes: Nodes, _: String| async move {
+        let (named, nodes, progress) = (nodes.to_vec(), self.nodes.clone(), self.progress.clone());
+        let command = boxed(async move {
             let running = nodes.backend.running();
             let named: Vec<NodeName> = named.into_iter().filter(|node| running.contains(node)).collect();
             let ended = match named.is_empty() {
                 true => nodes.nothing_to_undo(nodes.clock.now()),
                 false => nodes.signal(&named, NodeSignal::Kill).await?,
             };
-            progress.send_modify(|current| {
-                current.began.get_or_insert(ended);
-            });
+            mark_began(&progress, ended);
             Ok(())
-        };
-        self.run(command, "").await
+        });
+        self.run(command).await
     }
 
     /// Starts `nodes` concurrently and waits until they are ready.
@@ -86,9 +78,8 @@ impl NodeCommandQueue {
     /// # Errors
     /// Fails if a node does not become ready.
     pub(super) async fn start_all(&self, nodes: &[NodeName]) -> Result<Evidence, CommandError> {
-        let named = nodes.to_vec();
-        let command = |nodes: Nodes, _: String| async move { nodes.start(&named).await.map_err(CommandError::Start) };
-        self.run(command, "").await
+        let (named, nodes) = (nodes.to_vec(), self.nodes.clone());
+        self.run(boxed(async move { Ok(nodes.start(&named).await?) })).await
     }
 
     /// Replaces the data directory of a stopped node with the contents of `backup`.
@@ -103,26 +94,31 @@ impl NodeCommandQueue {
         bytes_read: &Arc<AtomicU64>,
     ) -> Result<RestoreSummary, CommandError> {
         let (backups, backup, bytes_read) = (Arc::clone(backups), backup.clone(), Arc::clone(bytes_read));
-        let command = |nodes: Nodes, node: String| async move {
+        let (nodes, node) = (self.nodes.clone(), node.to_owned());
+        let command = boxed(async move {
             if nodes.backend.running().contains(&node) {
                 return Err(CommandError::StillRunning(node));
             }
             Ok(backups.restore(&node, &backup, bytes_read).await?)
-        };
-        self.run(command, node).await
+        });
+        self.run(command).await
     }
 
-    async fn run<F, T>(&self, command: impl FnOnce(Nodes, String) -> F, node: &str) -> Result<T, CommandError>
-    where
-        F: Future<Output = Result<T, CommandError>> + Send + 'static,
-        T: Send + 'static,
-    {
+    async fn run<T: Send + 'static>(
+        &self,
+        command: impl Future<Output = Result<T, CommandError>> + Send + 'static,
+    ) -> Result<T, CommandError> {
         let guard = Arc::clone(&self.busy).lock_owned().await;
-        let command = command(self.nodes.clone(), node.to_owned());
         let task = tokio::spawn(async move {
             let _guard = guard;
             command.await
         });
         task.await?
     }
+}
+
+fn mark_began(progress: &watch::Sender<ObservedProgress>, evidence: Evidence) {
+    progress.send_modify(|current| {
+        current.began.get_or_insert(evidence);
+    });
 }

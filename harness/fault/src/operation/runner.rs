@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use firedrill_backend::{BoxError, journal::Journal};
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::{Nanos, RunClock, boxed},
     history::{FaultChange, MigrationChange, MigrationEnd, Recorder},
 };
 use firedrill_system::{
@@ -259,14 +259,14 @@ impl OperationRunner<'_> {
                     deadline: shared.deadline,
                 };
                 let AdminOperation::MoveCluster { to, bytes_per_second } = &request else {
-                    return Ok(tokio::spawn(watcher.run(request, operation, version)));
+                    return Ok(tokio::spawn(boxed(watcher.run(request, operation, version))));
                 };
                 // The system only prepares the copy. The harness, as the operator, opens the new cluster from it.
                 let (to, rate) = (to.clone(), *bytes_per_second);
                 let restore_state = move |from| RestoreCheckpoint::for_successors(to, from, rate);
                 let restore_controller =
                     self.restore_controller(RestoreCheckpoint::new(Vec::new(), None, None), shared)?;
-                tokio::spawn(async move {
+                tokio::spawn(boxed(async move {
                     let left = watcher.run(request, operation, version).await?;
                     match (left.end, left.operation) {
                         (MigrationEnd::Completed, Some(operation)) => {
@@ -284,7 +284,7 @@ impl OperationRunner<'_> {
                         }
                         _ => Ok(left),
                     }
-                })
+                }))
             }
             Checkpoint::Rolling(state) => {
                 let rollout_controller = RolloutController {
@@ -301,9 +301,9 @@ impl OperationRunner<'_> {
                     previous_poll: None,
                     state: *state,
                 };
-                tokio::spawn(rollout_controller.run())
+                tokio::spawn(boxed(rollout_controller.run()))
             }
-            Checkpoint::Restoring(state) => tokio::spawn(self.restore_controller(*state, shared)?.run()),
+            Checkpoint::Restoring(state) => tokio::spawn(boxed(self.restore_controller(*state, shared)?.run())),
             Checkpoint::Keeping(state) => {
                 let backup_controller = BackupController {
                     backups: self.backups()?,
@@ -315,7 +315,7 @@ impl OperationRunner<'_> {
                     deadline: shared.deadline,
                     state: *state,
                 };
-                tokio::spawn(backup_controller.run())
+                tokio::spawn(boxed(backup_controller.run()))
             }
         })
     }
@@ -360,7 +360,7 @@ impl OperationRunner<'_> {
                     reason: "the controller had already finished".to_owned(),
                 });
                 return match ended {
-                    Ok(ended) => Ok(tokio::spawn(async move { ended })),
+                    Ok(ended) => Ok(tokio::spawn(boxed(async move { ended }))),
                     Err(error) => Err(OperationError::ControllerAlreadyFailed(error)),
                 };
             }
@@ -394,14 +394,14 @@ impl OperationRunner<'_> {
             heal_after: interrupt.heal_after(),
             cancel: shared.cancel.clone(),
         };
-        tokio::spawn(async move { Ok(inject_interrupt.run().await?) })
+        tokio::spawn(boxed(async move { Ok(inject_interrupt.run().await?) }))
     }
 
     /// Aborts the operation, through the system or through the controller.
     fn abort_operation(&self, shared: &SharedState) -> InterruptTask {
         let (system, clock) = (Arc::clone(&self.context.nodes.system), self.context.clock);
         let (checkpoints, recorder, abort) = (Arc::clone(&shared.checkpoints), self.recorder(), shared.abort.clone());
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let record = |change| recorder.record_interrupt(("abort", "operation"), change);
             record(FaultChange::Requested);
             let result = match checkpoints.read().await? {
@@ -440,7 +440,7 @@ impl OperationRunner<'_> {
             });
             // No time is needed: an accepted abort and the final outcome show that the operation was still running.
             Ok(None)
-        })
+        }))
     }
 
     /// Starts any nodes that an unfinished operation may have left stopped.

@@ -14,7 +14,7 @@ use firedrill_backend::{
     sweep,
 };
 use firedrill_core::{
-    base::{Exit, Nanos, RunClock},
+    base::{Exit, Nanos, RunClock, boxed},
     history::{self, Event, FORMAT, HarnessEvent, HarnessKind, Header, Phase, Recorder, RecorderLimits},
 };
 use firedrill_report as report;
@@ -74,7 +74,7 @@ pub(super) fn spawn(launch: Launch) {
 
 pub(super) fn spawn_with(launch: Launch, execute: RunBody) {
     let ended = launch.ended.clone();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         let dir = launch.dir.clone();
         let outcome = catch_panic(run_to_completion(launch, execute))
             .await
@@ -83,7 +83,7 @@ pub(super) fn spawn_with(launch: Launch, execute: RunBody) {
                 failed(Exit::Internal, reason)
             });
         ended.send_replace(Some(outcome));
-    });
+    }));
 }
 
 fn failed(exit: Exit, reason: String) -> RunOutcome {
@@ -351,7 +351,7 @@ fn conclude(recorder: &Recorder, dir: &Path) -> Result<RunOutcome, RunFileError>
         reasons: analysis.reasons.clone(),
         summary: report::summary(&analysis, false),
         summary_coloured: report::summary(&analysis, true),
-        run_json: serde_json::to_string_pretty(&document).map_err(RunFileError::RunJson)?,
+        run_json: document.to_json().map_err(RunFileError::RunJson)?,
         ..RunOutcome::default()
     })
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, boxed},
     history::{
         self, Event, FaultChange, FaultEvent, HarnessKind, MigrationChange, MigrationEvent, PhaseEvent, ProgressCounts,
         Recorder,
@@ -101,10 +101,10 @@ impl Feed {
     #[must_use]
     pub fn follow(self) -> mpsc::Receiver<LiveEvent> {
         let (events, receiver) = mpsc::channel(BUFFER);
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             // An error means that the watcher disconnected.
             let _ = self.run(&events).await;
-        });
+        }));
         receiver
     }
 

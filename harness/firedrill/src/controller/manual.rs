@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::{Expr, Nanos, RunClock},
+    base::{Expr, Nanos, RunClock, boxed},
     history::{HarnessKind, History, Phase, Recorder},
 };
 use firedrill_recovery as recovery;
@@ -144,10 +144,10 @@ impl Run {
                     Action::Finish => break,
                     Action::Recovered { fault, timeout, reply } if watches.len() < WATCHES_MAX => {
                         let watch = RecoveryWatch::new(self, fault);
-                        watches.spawn(async move {
+                        watches.spawn(boxed(async move {
                             // The caller may have stopped waiting.
                             let _ = reply.send(watch.wait(timeout).await);
-                        });
+                        }));
                     }
                     other @ Action::Recovered { .. } => other.reject("too many concurrent waits for recovery"),
                     other => other.reject("the workload has already started and reached steady state; `start()` and `steady()` can \

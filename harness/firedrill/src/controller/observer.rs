@@ -7,7 +7,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{Nanos, RunClock, lock},
+    base::{Nanos, RunClock, boxed, lock},
     history::{Event, NodeStatus, Observed, Recorder},
     target::Observations,
 };
@@ -62,7 +62,7 @@ pub(super) fn observe(
             statuses: statuses.clone(),
             last_recorded: None,
         };
-        tasks.spawn(poller.run(stop.clone()));
+        tasks.spawn(boxed(poller.run(stop.clone())));
     }
     (statuses, tasks)
 }

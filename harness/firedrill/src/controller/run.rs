@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use firedrill_backend::journal::StateDir;
 use firedrill_core::{
-    base::{Nanos, RunClock, millis},
+    base::{Nanos, RunClock, boxed, millis},
     history::{Event, HarnessEvent, HarnessKind, Phase, PhaseEvent, Recorder},
 };
 use firedrill_fault::{Engine, FaultSpec};
@@ -247,10 +247,10 @@ impl Run {
             } => match self.prepare_manual_fault(&spec, system.as_deref()) {
                 Ok((id, engine)) => {
                     let clock = self.clock;
-                    self.channels.running_commands.spawn(async move {
+                    self.channels.running_commands.spawn(boxed(async move {
                         // The caller may have stopped waiting. The lease still ends the fault.
                         let _ = reply.send(inject(clock, engine, id, &spec, lease).await);
-                    });
+                    }));
                 }
                 Err(error) => {
                     let _ = reply.send(Err(error));
@@ -262,9 +262,9 @@ impl Run {
                     .iter()
                     .map(|deployment| deployment.engine.clone())
                     .collect();
-                self.channels.running_commands.spawn(async move {
+                self.channels.running_commands.spawn(boxed(async move {
                     let _ = reply.send(heal(&engines, fault.as_deref()).await);
-                });
+                }));
             }
         }
     }
@@ -308,10 +308,10 @@ async fn inject(
 ) -> Result<InjectedFault, RunError> {
     let (lease_engine, lease_id) = (engine.clone(), id.clone());
     // The lease ends the fault, even a flap in mid-burst. The engine ignores the heal if the fault has already ended.
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         clock.sleep(lease).await;
         let _ = lease_engine.heal(&lease_id).await;
-    });
+    }));
     let injection = engine
         .inject(&id, spec)
         .await

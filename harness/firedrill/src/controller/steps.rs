@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::{base::Nanos, history::HarnessKind};
+use firedrill_core::{
+    base::{Nanos, boxed},
+    history::HarnessKind,
+};
 use firedrill_fault::{FaultError, Injection};
 use firedrill_workload::steady;
 use tokio::task::JoinSet;
@@ -144,7 +147,7 @@ impl<'a> StepRunner<'a> {
             })?;
         let engine = self.run.deployments[deployment].engine.clone();
         let heal_at = step.heal_after_ms.map(|ms| planned.plus(Duration::from_millis(ms)));
-        self.tasks.spawn(async move {
+        self.tasks.spawn(boxed(async move {
             let result = engine.inject_at(&step.id, &step.fault, planned).await;
             TaskResult::Injected {
                 id: step.id,
@@ -152,7 +155,7 @@ impl<'a> StepRunner<'a> {
                 heal_at,
                 result,
             }
-        });
+        }));
         Ok(())
     }
 
@@ -164,10 +167,10 @@ impl<'a> StepRunner<'a> {
             }
             let ((_, id), deployment) = entry.remove_entry();
             let engine = self.run.deployments[deployment].engine.clone();
-            self.tasks.spawn(async move {
+            self.tasks.spawn(boxed(async move {
                 let result = engine.heal(&id).await;
                 TaskResult::Healed { id, result }
-            });
+            }));
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill_core::{
-    base::{Nanos, RngStreams, RunClock, lock},
+    base::{Nanos, RngStreams, RunClock, boxed, lock},
     history::ReadItem,
 };
 use firedrill_workload::{
@@ -165,7 +165,9 @@ impl OpClient for ScriptedClient {
         if let (true, Some(script)) = (self.has_reactions(), self.script.get()) {
             let (reaction_recorder, script, put) = (Arc::clone(&self.reaction_recorder), script.clone(), put.clone());
             // The task ends with the delivery, at most one outage later.
-            tokio::spawn(async move { reaction_recorder.deliver(&script, put, position).await });
+            tokio::spawn(boxed(
+                async move { reaction_recorder.deliver(&script, put, position).await },
+            ));
         }
         AttemptResult::ok(Some(position), Some(SHARD.to_owned()))
     }

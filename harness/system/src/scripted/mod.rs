@@ -21,7 +21,7 @@ pub use run::{ScriptedRun, ScriptedRunOutput, run_scripted};
 pub use script::Script;
 
 use firedrill_backend::{Backend, NodeSpec};
-use firedrill_core::target::Topology;
+use firedrill_core::{base::boxed, target::Topology};
 use firedrill_workload::{
     LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError, WorkloadStats,
     items::{ItemConfig, ItemWorkload},
@@ -145,14 +145,14 @@ impl Workload for ScriptedWorkload {
     async fn start(&mut self) -> Result<(), WorkloadError> {
         let script = self.client.begin();
         self.recorder_tasks
-            .spawn(self.outage_recorder.clone().record_outages(script.clone()));
+            .spawn(boxed(self.outage_recorder.clone().record_outages(script.clone())));
         if !script.reactions().is_empty() {
             let (reaction_recorder, session_script) = (Arc::clone(&self.reaction_recorder), script.clone());
             self.recorder_tasks
-                .spawn(async move { reaction_recorder.sessions(&session_script).await });
+                .spawn(boxed(async move { reaction_recorder.sessions(&session_script).await }));
             let reaction_recorder = Arc::clone(&self.reaction_recorder);
             self.recorder_tasks
-                .spawn(async move { reaction_recorder.roles(&script).await });
+                .spawn(boxed(async move { reaction_recorder.roles(&script).await }));
         }
         self.inner.start().await
     }
