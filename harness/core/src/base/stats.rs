@@ -69,12 +69,13 @@ pub fn median_interval(sorted: &[f64], confidence: f64) -> Option<Interval> {
     let n = sorted.len();
     let tail = (1.0 - confidence) / 2.0;
     // Increase k while P(fewer than k of n values are below the median) stays within the tail.
-    let mut probability = 0.5_f64.powf(n as f64);
+    // Logarithms are needed because 2^-n underflows from n = 1075.
+    let mut ln_probability = n as f64 * 0.5_f64.ln();
     let (mut below, mut k) = (0.0, 0);
-    while below + probability <= tail {
-        below += probability;
+    while below + ln_probability.exp() <= tail {
+        below += ln_probability.exp();
         k += 1;
-        probability *= (n - k + 1) as f64 / k as f64;
+        ln_probability += ((n - k + 1) as f64 / k as f64).ln();
         if 2 * k >= n {
             break;
         }
@@ -275,10 +276,15 @@ mod tests {
         assert_eq!(ends(median_interval(&up_to(5), 0.9)), Some((1.0, 5.0)));
         let censored = [1.0, 2.0, 3.0, 4.0, NEVER, NEVER];
         assert_eq!(ends(median_interval(&censored, 0.95)), Some((1.0, NEVER)));
-        assert!(
-            median_interval(&up_to(1000), 0.95).is_some(),
-            "large samples don't underflow"
-        );
+    }
+
+    #[test]
+    fn median_interval_of_large_sample_does_not_underflow() {
+        // Ranks from exact binomial sums.
+        for (n, low, high) in [(1000, 469, 532), (1075, 505, 571), (5000, 2431, 2570)] {
+            let found = ends(median_interval(&up_to(n), 0.95));
+            assert_eq!(found, Some((f64::from(low), f64::from(high))), "{n}");
+        }
     }
 
     #[test]
