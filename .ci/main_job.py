@@ -33,9 +33,9 @@ def complaints(run):
         if len(rows) != 1 or not isinstance(rows[0]["bound_ms"], (int, float)):
             yield f"no bounded recovery of {kind}: {rows}"
             continue
-        for figure in METRICS:
-            if not isinstance(rows[0][figure], (int, float)):
-                yield f"{kind}.{figure} is no figure: {rows[0][figure]}"
+        for metric in METRICS:
+            if not isinstance(rows[0][metric], (int, float)):
+                yield f"{kind}.{metric} is not a number: {rows[0][metric]}"
         steady, downtime = rows[0]["time_to_recover_ms"], rows[0]["downtime_ms"]
         if not isinstance(steady, (int, float)) or steady + rows[0]["bounds_ms"]["time_to_recover_ms"] < FLAP_MS:
             yield f"{kind}.time_to_recover is {steady}, but the flap lasts {FLAP_MS} ms"
