@@ -498,6 +498,22 @@ pub enum FaultChange {
     },
 }
 
+impl FaultChange {
+    /// Returns the name of the change, such as `heal requested`.
+    #[must_use]
+    pub const fn label(&self) -> &'static str {
+        match self {
+            Self::Requested => "requested",
+            Self::Installed { .. } => "installed",
+            Self::Skipped { .. } => "skipped",
+            Self::Indeterminate { .. } => "indeterminate",
+            Self::HealRequested => "heal requested",
+            Self::Healed { .. } => "healed",
+            Self::HealFailed { .. } => "heal failed",
+        }
+    }
+}
+
 /// A sample of a node's status, or of its failure to respond. Recorded on every change and at least once per second.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Observed {

@@ -231,14 +231,13 @@ impl SpanTracker {
                 .insert("firedrill.system".to_owned(), event.system.clone());
             open
         });
-        let (outcome, at, detail, ends) = match &event.change {
-            FaultChange::Requested => ("requested", event.at, String::new(), false),
-            FaultChange::Installed { effective, evidence } => ("installed", *effective, evidence.clone(), false),
-            FaultChange::Skipped { reason } => ("skipped", event.at, reason.clone(), true),
-            FaultChange::Indeterminate { reason } => ("indeterminate", event.at, reason.clone(), false),
-            FaultChange::HealRequested => ("heal requested", event.at, String::new(), false),
-            FaultChange::Healed { healed, evidence } => ("healed", *healed, evidence.clone(), true),
-            FaultChange::HealFailed { reason } => ("heal failed", event.at, reason.clone(), true),
+        let outcome = event.change.label();
+        let (at, detail, ends) = match &event.change {
+            FaultChange::Requested | FaultChange::HealRequested => (event.at, String::new(), false),
+            FaultChange::Installed { effective, evidence } => (*effective, evidence.clone(), false),
+            FaultChange::Indeterminate { reason } => (event.at, reason.clone(), false),
+            FaultChange::Healed { healed, evidence } => (*healed, evidence.clone(), true),
+            FaultChange::Skipped { reason } | FaultChange::HealFailed { reason } => (event.at, reason.clone(), true),
         };
         let attributes = BTreeMap::from([("firedrill.evidence".to_owned(), detail.clone())]);
         add_event(

@@ -1,13 +1,13 @@
 //! `add_nodes`: moves replicas and leaders onto empty nodes.
 
-use firedrill_backend::Capability;
 use firedrill_core::target::{NodeName, Target, Topology};
 use firedrill_system::{FILL_PHASES, Goal};
 
+use super::PLACEMENT_OPERATION;
 use crate::{
     operation::{Interrupt, check_node_list, goal_step},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
@@ -27,12 +27,9 @@ crate::register_fault!(AddNodes);
 impl FaultKind for AddNodes {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "add_nodes",
-        group: FaultGroup::Migration,
         summary: "moves replicas, then leaders, onto spare or drained nodes, via the placement group; nothing to heal",
-        evidence: "the placement group accepted the operation; it ends when a node's shard map reports its outcome",
         example: "add_nodes: { nodes: [n4] }",
-        needs: &[Capability::Placement, Capability::Observe],
-        heals: false,
+        ..PLACEMENT_OPERATION
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {

@@ -8,15 +8,13 @@ use firedrill_core::{
     target::{NodeName, Target, Topology},
 };
 use firedrill_system::{BACKUP_PHASES, ByteRate, VERIFYING};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::{
     operation::{
-        ExpectedOutcome, Interrupt, InterruptAction, KillTarget, OperationKind, OperationPlan, Trigger,
-        check_node_target, check_timeout, timeout,
+        Interrupt, InterruptAction, KillTarget, OperationKind, Trigger, check_node_target, check_timeout,
+        operation_step,
     },
-    resolve::{Action, ResolveContext, ResolvedFault},
+    resolve::{ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
@@ -24,31 +22,24 @@ use crate::{
 /// Maximum for `follow`. Nodes abandon a backup that is not finished within five minutes.
 const FOLLOW_MAX: HumanDuration = HumanDuration::from_secs(240);
 
-/// Backs up all shards into one directory per writing node, inside the run directory. Each shard's state is snapshotted
-/// at the start, and log entries applied afterwards are appended.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Backup {
-    /// Nodes that write the backup. Defaults to a small set that covers every shard.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub on: Option<Target>,
-    /// Write rate limit per node. Defaults to the nodes' configured limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<ByteRate>,
-    /// How long to keep appending log entries after the snapshots, at most 240s. Defaults to the minimum needed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub follow: Option<HumanDuration>,
+operation_step! {
+    /// Backs up all shards into one directory per writing node, inside the run directory. Each shard's state is snapshotted
+    /// at the start, and log entries applied afterwards are appended.
+    #[derive(Default)]
+    pub struct Backup {
+        /// Nodes that write the backup. Defaults to a small set that covers every shard.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub on: Option<Target>,
+        /// Write rate limit per node. Defaults to the nodes' configured limit.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub throttle: Option<ByteRate>,
+        /// How long to keep appending log entries after the snapshots, at most 240s. Defaults to the minimum needed.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub follow: Option<HumanDuration>,
+    }
     /// Fault to inject mid-operation. The trigger is a phase (`copying`, `following`) or a percentage of snapshots
     /// written. Supports `kill: source` (a writing node), `kill: controller` and `abort`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-    /// `any` otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
+    interrupt
 }
 
 crate::register_fault!(Backup);
@@ -104,23 +95,17 @@ impl FaultKind for Backup {
         let covering = writers(&nodes, context)?;
         let writers = if all { nodes } else { covering };
         let follow = self.follow.map(HumanDuration::get).unwrap_or_default();
+        let work = OperationKind::Backup {
+            // Data that one shard received from another must be in the backup of both.
+            held: writers.len() > 1 || !follow.is_zero(),
+            writers: writers.clone(),
+            bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
+            follow,
+        };
+        let needs = context.topology.groups.keys().cloned().collect();
         Ok(ResolvedFault {
-            targets: writers.clone(),
-            affected: Vec::new(),
-            needs: context.topology.groups.keys().cloned().collect(),
             not_running: if all { not_running } else { Vec::new() },
-            action: Action::Operation(Box::new(OperationPlan {
-                work: OperationKind::Backup {
-                    // Data that one shard received from another must be in the backup of both.
-                    held: writers.len() > 1 || !follow.is_zero(),
-                    writers,
-                    bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
-                    follow,
-                },
-                interrupt: self.interrupt.clone(),
-                timeout: timeout(self.timeout),
-                expected_outcome: ExpectedOutcome::or_default(self.expect_outcome, self.interrupt.as_ref()),
-            })),
+            ..self.common().resolve(work, writers, needs)
         })
     }
 

@@ -1,13 +1,13 @@
 //! `drain`: moves all leaders and replicas off some nodes or a zone.
 
-use firedrill_backend::Capability;
 use firedrill_core::target::{Target, Topology};
 use firedrill_system::{DRAIN_PHASES, Goal};
 
+use super::PLACEMENT_OPERATION;
 use crate::{
     operation::{Interrupt, check_node_target, goal_step, groups_held_by},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
@@ -30,12 +30,9 @@ crate::register_fault!(Drain);
 impl FaultKind for Drain {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "drain",
-        group: FaultGroup::Migration,
         summary: "moves leaders, then replicas, off some nodes or a zone, via the placement group; nothing to heal",
-        evidence: "the placement group accepted the operation; it ends when a node's shard map reports its outcome",
         example: "drain: { on: { node: n3 } }",
-        needs: &[Capability::Placement, Capability::Observe],
-        heals: false,
+        ..PLACEMENT_OPERATION
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {

@@ -2,16 +2,16 @@
 
 use std::{borrow::Cow, fmt};
 
-use firedrill_backend::Capability;
 use firedrill_core::target::{self, ShardRef, Target, Topology};
 use firedrill_system::{Goal, REPLICAS_PHASES};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::PLACEMENT_OPERATION;
 use crate::{
     operation::{Interrupt, check_node_target, goal_step, groups_held_by},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
@@ -36,12 +36,9 @@ crate::register_fault!(Migrate);
 impl FaultKind for Migrate {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "migrate",
-        group: FaultGroup::Migration,
         summary: "moves all replicas of some shards to other nodes, via the placement group; nothing to heal",
-        evidence: "the placement group accepted the operation; it ends when a node's shard map reports its outcome",
         example: "migrate: { shards: [0], to: { nodes: [n2, n3] } }",
-        needs: &[Capability::Placement, Capability::Observe],
-        heals: false,
+        ..PLACEMENT_OPERATION
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
@@ -141,12 +138,8 @@ impl<'de> Deserialize<'de> for Shards {
                     ))),
                 }
             }
-            fn visit_seq<A: de::SeqAccess<'de>>(self, mut shards: A) -> Result<Shards, A::Error> {
-                let mut found = Vec::new();
-                while let Some(shard) = shards.next_element()? {
-                    found.push(shard);
-                }
-                Ok(Shards::Listed(found))
+            fn visit_seq<A: de::SeqAccess<'de>>(self, shards: A) -> Result<Shards, A::Error> {
+                Vec::deserialize(de::value::SeqAccessDeserializer::new(shards)).map(Shards::Listed)
             }
         }
         deserializer.deserialize_any(ShardsVisitor)

@@ -19,3 +19,18 @@ pub(crate) mod transfer_leader;
 pub(crate) mod undrain_zone;
 pub(crate) mod upgrade;
 pub(crate) mod wipe;
+
+use firedrill_backend::Capability;
+
+use crate::spec::{FaultGroup, FaultKindInfo};
+
+/// What the operations of the placement group have in common. Each adds its name, summary and example.
+const PLACEMENT_OPERATION: FaultKindInfo = FaultKindInfo {
+    name: "",
+    group: FaultGroup::Migration,
+    summary: "",
+    evidence: "the placement group accepted the operation; it ends when a node's shard map reports its outcome",
+    example: "",
+    needs: &[Capability::Placement, Capability::Observe],
+    heals: false,
+};

@@ -1,47 +1,33 @@
 //! `move_cluster`: migrates the service to a new cluster.
 
 use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
+use firedrill_core::target::{Target, Topology};
 use firedrill_system::{AdminOperation, ByteRate, MOVE_CLUSTER_PHASES};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::{
     admin::backup::check_pace,
     operation::{
-        ExpectedOutcome, Interrupt, InterruptAction, KillTarget, OperationKind, OperationPlan, check_node_target,
-        check_timeout, timeout,
+        Interrupt, InterruptAction, KillTarget, OperationKind, check_node_target, check_timeout, operation_step,
     },
-    resolve::{Action, ResolveContext, ResolvedFault},
+    resolve::{ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
-/// Copies all data while the cluster serves, stops the cluster permanently, bootstraps a new one on spare nodes from
-/// the copy, and redirects clients to it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct MoveCluster {
-    /// Initial members of the new cluster. They must be spare nodes without replicas.
-    pub to: Target,
-    /// Rate limit per node for writing and reading the copy. Defaults to the nodes' configured limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<ByteRate>,
+operation_step! {
+    /// Copies all data while the cluster serves, stops the cluster permanently, bootstraps a new one on spare nodes from
+    /// the copy, and redirects clients to it.
+    pub struct MoveCluster {
+        /// Initial members of the new cluster. They must be spare nodes without replicas.
+        pub to: Target,
+        /// Rate limit per node for writing and reading the copy. Defaults to the nodes' configured limit.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub throttle: Option<ByteRate>,
+    }
     /// Fault to inject mid-operation. The trigger is a phase of the old cluster (`copy`, `freeze`, `drain`, `certify`),
     /// a phase of the new one (`stop`, `restore`, `start`, `lead`), or `aborting`. Supports `abort` and killing
     /// `source` (a copying node), `placement_leader` or `controller`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-    /// `any` otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
+    interrupt
 }
 
 crate::register_fault!(MoveCluster);
@@ -97,22 +83,13 @@ impl FaultKind for MoveCluster {
                 "{node} holds replicas of this cluster and cannot bootstrap a new one"
             )));
         }
-        Ok(ResolvedFault {
-            targets: to.clone(),
-            // No client is served between the freeze and the opening of the new cluster.
-            affected: Vec::new(),
-            needs: context.topology.groups.keys().cloned().collect(),
-            not_running: Vec::new(),
-            action: Action::Operation(Box::new(OperationPlan {
-                work: OperationKind::Delegated(AdminOperation::MoveCluster {
-                    to,
-                    bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
-                }),
-                interrupt: self.interrupt.clone(),
-                timeout: timeout(self.timeout),
-                expected_outcome: ExpectedOutcome::or_default(self.expect_outcome, self.interrupt.as_ref()),
-            })),
-        })
+        let work = OperationKind::Delegated(AdminOperation::MoveCluster {
+            to: to.clone(),
+            bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
+        });
+        // No client is served between the freeze and the opening of the new cluster.
+        let needs = context.topology.groups.keys().cloned().collect();
+        Ok(self.common().resolve(work, to, needs))
     }
 
     fn interrupt(&self) -> Option<&Interrupt> {

@@ -1,48 +1,33 @@
 //! `move_replica`: moves one replica of a shard to another node.
 
-use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{self, ShardRef, Target, Topology},
-};
+use firedrill_core::target::{self, ShardRef, Target, Topology};
 use firedrill_system::{AdminOperation, ByteRate, MOVE_PHASES};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
+use super::PLACEMENT_OPERATION;
 use crate::{
     admin::backup::check_pace,
-    operation::{
-        ExpectedOutcome, Interrupt, InterruptAction, OperationKind, OperationPlan, Trigger, check_timeout, timeout,
-    },
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    operation::{Interrupt, InterruptAction, OperationKind, Trigger, check_timeout, operation_step},
+    resolve::{ResolveContext, ResolvedFault},
+    spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
-/// Moves one replica of a shard to another node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct MoveReplica {
-    /// Shard number, starting at 0.
-    pub shard: u32,
-    /// Source: the first target node that holds a replica of the shard. Defaults to the shard's leader.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub from: Option<Target>,
-    /// Destination: the first target node that holds no replica of the shard.
-    pub to: Target,
-    /// Rate limit for sending the snapshot. Defaults to the nodes' configured limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<ByteRate>,
+operation_step! {
+    /// Moves one replica of a shard to another node.
+    pub struct MoveReplica {
+        /// Shard number, starting at 0.
+        pub shard: u32,
+        /// Source: the first target node that holds a replica of the shard. Defaults to the shard's leader.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub from: Option<Target>,
+        /// Destination: the first target node that holds no replica of the shard.
+        pub to: Target,
+        /// Rate limit for sending the snapshot. Defaults to the nodes' configured limit.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub throttle: Option<ByteRate>,
+    }
     /// Fault to inject mid-operation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-    /// `any` otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
+    interrupt
 }
 
 impl MoveReplica {
@@ -57,12 +42,9 @@ crate::register_fault!(MoveReplica);
 impl FaultKind for MoveReplica {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "move_replica",
-        group: FaultGroup::Migration,
         summary: "moves one replica of a shard to another node, via the placement group; nothing to heal",
-        evidence: "the placement group accepted the operation; it ends when a node's shard map reports its outcome",
         example: "move_replica: { shard: 0, to: all }",
-        needs: &[Capability::Placement, Capability::Observe],
-        heals: false,
+        ..PLACEMENT_OPERATION
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
@@ -103,23 +85,14 @@ impl FaultKind for MoveReplica {
                 to.join(", ")
             )));
         };
-        Ok(ResolvedFault {
-            targets: vec![source.clone(), destination.clone()],
-            affected: Vec::new(),
-            not_running: Vec::new(),
-            needs: vec![group.clone()],
-            action: Action::Operation(Box::new(OperationPlan {
-                work: OperationKind::Delegated(AdminOperation::MoveReplica {
-                    group,
-                    from: source.clone(),
-                    to: destination.clone(),
-                    bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
-                }),
-                interrupt: self.interrupt.clone(),
-                timeout: timeout(self.timeout),
-                expected_outcome: ExpectedOutcome::or_default(self.expect_outcome, self.interrupt.as_ref()),
-            })),
-        })
+        let work = OperationKind::Delegated(AdminOperation::MoveReplica {
+            group: group.clone(),
+            from: source.clone(),
+            to: destination.clone(),
+            bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
+        });
+        let targets = vec![source.clone(), destination.clone()];
+        Ok(self.common().resolve(work, targets, vec![group]))
     }
 
     fn interrupt(&self) -> Option<&Interrupt> {

@@ -1,13 +1,13 @@
 //! `rebalance`: spreads replicas evenly across nodes.
 
-use firedrill_backend::Capability;
 use firedrill_core::target::{Target, Topology};
 use firedrill_system::{Goal, REPLICAS_PHASES};
 
+use super::PLACEMENT_OPERATION;
 use crate::{
     operation::{Interrupt, goal_step},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
@@ -25,12 +25,9 @@ crate::register_fault!(Rebalance);
 impl FaultKind for Rebalance {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "rebalance",
-        group: FaultGroup::Migration,
         summary: "spreads replicas evenly across nodes, via the placement group; nothing to heal",
-        evidence: "the placement group accepted the operation; it ends when a node's shard map reports its outcome",
         example: "rebalance: {}",
-        needs: &[Capability::Placement, Capability::Observe],
-        heals: false,
+        ..PLACEMENT_OPERATION
     };
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {

@@ -1,13 +1,13 @@
 //! `remove_nodes`: drains nodes and removes them from the cluster permanently.
 
-use firedrill_backend::Capability;
 use firedrill_core::target::{NodeName, Target, Topology};
 use firedrill_system::{DRAIN_PHASES, Goal};
 
+use super::PLACEMENT_OPERATION;
 use crate::{
     operation::{Interrupt, check_node_list, goal_step, groups_held_by},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
@@ -30,12 +30,9 @@ crate::register_fault!(RemoveNodes);
 impl FaultKind for RemoveNodes {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "remove_nodes",
-        group: FaultGroup::Migration,
         summary: "drains nodes and removes them permanently, via the placement group; nothing to heal",
-        evidence: "the placement group accepted the operation; it ends when a node's shard map reports its outcome",
         example: "remove_nodes: { nodes: [n4] }",
-        needs: &[Capability::Placement, Capability::Observe],
-        heals: false,
+        ..PLACEMENT_OPERATION
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {

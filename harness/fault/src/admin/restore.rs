@@ -11,10 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     admin::backup::check_pace,
-    operation::{
-        ExpectedOutcome, Interrupt, InterruptAction, KillTarget, OperationKind, OperationPlan, check_timeout, timeout,
-    },
-    resolve::{Action, ResolveContext, ResolvedFault},
+    operation::{CommonOptions, ExpectedOutcome, Interrupt, InterruptAction, KillTarget, OperationKind, check_timeout},
+    resolve::{ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
@@ -74,21 +72,19 @@ impl FaultKind for Restore {
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let nodes = context.all_nodes();
+        let work = OperationKind::Restore {
+            nodes: nodes.clone(),
+            from: self.from.clone(),
+            bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
+        };
+        let options = CommonOptions {
+            interrupt: self.interrupt.as_ref(),
+            expected_outcome: self.expect_outcome.or(Some(ExpectedOutcome::Completed)),
+            timeout: self.timeout,
+        };
         Ok(ResolvedFault {
-            targets: nodes.clone(),
             affected: nodes.clone(),
-            needs: Vec::new(),
-            not_running: Vec::new(),
-            action: Action::Operation(Box::new(OperationPlan {
-                work: OperationKind::Restore {
-                    nodes,
-                    from: self.from.clone(),
-                    bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
-                },
-                interrupt: self.interrupt.clone(),
-                timeout: timeout(self.timeout),
-                expected_outcome: self.expect_outcome.unwrap_or(ExpectedOutcome::Completed),
-            })),
+            ..options.resolve(work, nodes, Vec::new())
         })
     }
 

@@ -1,19 +1,17 @@
 //! `split_shard`: moves conversations and their state from one shard to another.
 
-use firedrill_backend::Capability;
 use firedrill_core::{
     base::HumanDuration,
     target::{self, ShardRef, Target, Topology},
 };
 use firedrill_system::{AdminOperation, ByteRate, SPLIT_PHASES};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
+use super::PLACEMENT_OPERATION;
 use crate::{
     admin::backup::check_pace,
-    operation::{ExpectedOutcome, Interrupt, OperationKind, OperationPlan, Trigger, check_timeout, timeout},
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    operation::{Interrupt, OperationKind, Trigger, check_timeout, operation_step},
+    resolve::{ResolveContext, ResolvedFault},
+    spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
@@ -21,35 +19,27 @@ use crate::{
 const FREEZE_MIN: HumanDuration = HumanDuration::from_millis(100);
 const FREEZE_MAX: HumanDuration = HumanDuration::from_secs(60);
 
-/// Moves slots from one shard to another. Each slot holds a fraction of the conversations. Accounts do not move.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SplitShard {
-    /// Source shard, starting at 0.
-    pub shard: u32,
-    /// Destination shard.
-    pub to: u32,
-    /// Slots to move. Defaults to the upper half of the source shard's slots.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub slots: Vec<u32>,
-    /// Maximum time that writes are blocked at cut-over, from 100ms to 60s. If it is exceeded, the slots stay on the
-    /// source. Defaults to 5s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub freeze_max: Option<HumanDuration>,
-    /// Rate limit for copying while the source keeps serving. Defaults to unlimited.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<ByteRate>,
+operation_step! {
+    /// Moves slots from one shard to another. Each slot holds a fraction of the conversations. Accounts do not move.
+    pub struct SplitShard {
+        /// Source shard, starting at 0.
+        pub shard: u32,
+        /// Destination shard.
+        pub to: u32,
+        /// Slots to move. Defaults to the upper half of the source shard's slots.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pub slots: Vec<u32>,
+        /// Maximum time that writes are blocked at cut-over, from 100ms to 60s. If it is exceeded, the slots stay on the
+        /// source. Defaults to 5s.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub freeze_max: Option<HumanDuration>,
+        /// Rate limit for copying while the source keeps serving. Defaults to unlimited.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub throttle: Option<ByteRate>,
+    }
     /// Fault to inject mid-operation. The trigger is a phase (`prepare`, `copy`, `freeze`, `cut_over`, `clean`,
     /// `aborting`). `source` and `target` are the leaders of the two shards at that time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-    /// `any` otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
+    interrupt
 }
 
 const fn leader(shard: u32) -> Target {
@@ -61,12 +51,9 @@ crate::register_fault!(SplitShard);
 impl FaultKind for SplitShard {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "split_shard",
-        group: FaultGroup::Migration,
         summary: "moves conversations from one shard to another, via the placement group; nothing to heal",
-        evidence: "the placement group accepted the operation; it ends when a node's shard map reports its outcome",
         example: "split_shard: { shard: 0, to: 1 }",
-        needs: &[Capability::Placement, Capability::Observe],
-        heals: false,
+        ..PLACEMENT_OPERATION
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
@@ -116,24 +103,15 @@ impl FaultKind for SplitShard {
             }
         }
         let [from, to] = [self.shard, self.to].map(target::group_of);
-        Ok(ResolvedFault {
-            targets,
-            affected: Vec::new(),
-            not_running: Vec::new(),
-            needs: vec![from.clone(), to.clone()],
-            action: Action::Operation(Box::new(OperationPlan {
-                work: OperationKind::Delegated(AdminOperation::SplitShard {
-                    from,
-                    to,
-                    slots: self.slots.clone(),
-                    freeze_ms_max: self.freeze_max.map(HumanDuration::as_millis),
-                    bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
-                }),
-                interrupt: self.interrupt.clone(),
-                timeout: timeout(self.timeout),
-                expected_outcome: ExpectedOutcome::or_default(self.expect_outcome, self.interrupt.as_ref()),
-            })),
-        })
+        let needs = vec![from.clone(), to.clone()];
+        let work = OperationKind::Delegated(AdminOperation::SplitShard {
+            from,
+            to,
+            slots: self.slots.clone(),
+            freeze_ms_max: self.freeze_max.map(HumanDuration::as_millis),
+            bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
+        });
+        Ok(self.common().resolve(work, targets, needs))
     }
 
     fn interrupt(&self) -> Option<&Interrupt> {

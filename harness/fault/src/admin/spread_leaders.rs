@@ -1,13 +1,13 @@
 //! `spread_leaders`: spreads shard leaders evenly across zones and nodes.
 
-use firedrill_backend::Capability;
 use firedrill_core::target::{Target, Topology};
 use firedrill_system::{Goal, LEADERS_PHASES};
 
+use super::PLACEMENT_OPERATION;
 use crate::{
     operation::{Interrupt, goal_step},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
@@ -25,12 +25,9 @@ crate::register_fault!(SpreadLeaders);
 impl FaultKind for SpreadLeaders {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "spread_leaders",
-        group: FaultGroup::Migration,
         summary: "spreads leaders evenly across zones and their nodes, via the placement group; nothing to heal",
-        evidence: "the placement group accepted the operation; it ends when a node's shard map reports its outcome",
         example: "spread_leaders: {}",
-        needs: &[Capability::Placement, Capability::Observe],
-        heals: false,
+        ..PLACEMENT_OPERATION
     };
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {

@@ -1,16 +1,16 @@
 //! `undrain_zone`: moves replicas back to a drained zone, in stages.
 
-use firedrill_backend::Capability;
 use firedrill_core::{
     base::HumanDuration,
     target::{self, Target, Topology},
 };
 use firedrill_system::{FILL_PHASES, Goal};
 
+use super::PLACEMENT_OPERATION;
 use crate::{
     operation::{Interrupt, goal_step},
     resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
@@ -39,12 +39,9 @@ crate::register_fault!(UndrainZone);
 impl FaultKind for UndrainZone {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "undrain_zone",
-        group: FaultGroup::Migration,
         summary: "moves replicas, then leaders, back to a drained zone in stages, via the placement group; nothing to heal",
-        evidence: "the placement group accepted the operation; it ends when a node's shard map reports its outcome",
         example: "undrain_zone: { zone: a, stages: 2 }",
-        needs: &[Capability::Placement, Capability::Observe],
-        heals: false,
+        ..PLACEMENT_OPERATION
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {

@@ -1,49 +1,36 @@
 //! `upgrade`: a rolling upgrade in batches, with a health gate after each batch.
 
 use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_core::target::{Target, Topology};
 
 use crate::{
-    operation::{BatchSize, ExpectedOutcome, HealthGate, Interrupt, OnFailure, RolloutOptions, RolloutThrottle},
+    operation::{BatchSize, HealthGate, Interrupt, OnFailure, RolloutOptions, RolloutThrottle, operation_step},
     resolve::{ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
-/// A rolling upgrade. Works like `rolling_restart`, but restarts each node on another release.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Upgrade {
-    /// Release to run: `1`, `2` or `2-bad`.
-    pub to: String,
-    /// Nodes to upgrade. Defaults to all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub on: Option<Target>,
-    /// Batch size: a percentage such as `25%`, or `zone` for one zone per batch.
-    pub batch: BatchSize,
-    /// Health gate that must pass after each batch.
-    pub gate: HealthGate,
-    /// Action when the gate fails or a node does not recover. Defaults to `stop`.
-    #[serde(default)]
-    pub on_failure: OnFailure,
-    /// Pause between nodes. Defaults to none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<RolloutThrottle>,
+operation_step! {
+    /// A rolling upgrade. Works like `rolling_restart`, but restarts each node on another release.
+    pub struct Upgrade {
+        /// Release to run: `1`, `2` or `2-bad`.
+        pub to: String,
+        /// Nodes to upgrade. Defaults to all.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub on: Option<Target>,
+        /// Batch size: a percentage such as `25%`, or `zone` for one zone per batch.
+        pub batch: BatchSize,
+        /// Health gate that must pass after each batch.
+        pub gate: HealthGate,
+        /// Action when the gate fails or a node does not recover. Defaults to `stop`.
+        #[serde(default)]
+        pub on_failure: OnFailure,
+        /// Pause between nodes. Defaults to none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub throttle: Option<RolloutThrottle>,
+    }
     /// Fault to inject mid-operation. The trigger is a phase of any node's restart, or a percentage of nodes completed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-    /// `any` otherwise.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
+    interrupt
 }
 
 impl Upgrade {
@@ -55,9 +42,7 @@ impl Upgrade {
             gate: &self.gate,
             on_failure: self.on_failure,
             throttle: self.throttle,
-            interrupt: self.interrupt.as_ref(),
-            expected_outcome: self.expect_outcome,
-            timeout: self.timeout,
+            common: self.common(),
         }
     }
 }

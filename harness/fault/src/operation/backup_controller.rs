@@ -229,15 +229,7 @@ impl BackupController {
     }
 
     fn enter(&self, phase: &str, when: (Nanos, Nanos), done: ProgressCounts) {
-        let change = MigrationChange::Entered {
-            phase: phase.to_owned(),
-            done,
-        };
-        self.record(when, change);
-        self.progress.send_modify(|progress| {
-            progress.entered.push(phase.to_owned());
-            progress.done = done;
-        });
+        self.recorder.enter(&self.progress, phase, when, done);
     }
 
     fn record(&self, when: (Nanos, Nanos), change: MigrationChange) {

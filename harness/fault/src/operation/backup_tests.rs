@@ -136,25 +136,14 @@ fn setup(change: impl FnOnce(&mut ScriptedBackups)) -> (Arc<ScriptedBackups>, Ri
     (script, rig)
 }
 
-fn phases(rig: &Rig) -> Vec<String> {
-    rig.migration().phases.iter().map(|phase| phase.name.clone()).collect()
-}
-
-fn end(rig: &Rig) -> (MigrationEnd, String) {
-    let ended = rig.migration().ended.expect("the operation has ended");
-    (ended.0, ended.2)
-}
-
 #[tokio::test(start_paused = true)]
 async fn backup_uses_covering_nodes_and_verifies_files() {
     let (script, rig) = setup(|_| {});
     let done = rig.inject("backup: { follow: 2s }").await;
     assert_eq!((done.outcome, done.lasts), ("installed", false), "{done:?}");
     assert_eq!(done.targets, ["n1", "n2"], "the other nodes hold no replicas");
-    assert_eq!(phases(&rig), ["copying", "following", "verifying"]);
-    let (outcome, text) = end(&rig);
-    assert_eq!(outcome, MigrationEnd::Completed, "{text}");
-    assert!(text.contains("4 files with 250 bytes"), "{text}");
+    assert_eq!(rig.phases(), ["copying", "following", "verifying"]);
+    rig.assert_ended(MigrationEnd::Completed, &["4 files with 250 bytes"]);
     let finished = script
         .finished
         .lock()
@@ -167,8 +156,7 @@ async fn backup_uses_covering_nodes_and_verifies_files() {
     let early = finished.since(covers);
     assert!(covers <= finished && early <= Duration::from_millis(40), "{early:?}");
     assert_eq!(rig.migration().done().items, 2);
-    assert_eq!(rig.validity_problems(), Vec::<String>::new());
-    assert!(rig.is_clean());
+    rig.assert_valid_and_clean();
 }
 
 #[tokio::test(start_paused = true)]
@@ -178,13 +166,8 @@ async fn writer_restart_aborts_backup() {
         .inject("backup: { interrupt: { at: copying, with: { kill: source } }, expect_outcome: aborted }")
         .await;
     assert_eq!(done.outcome, "installed", "{done:?}");
-    let (outcome, text) = end(&rig);
-    assert_eq!(outcome, MigrationEnd::Aborted, "{text}");
-    assert!(
-        text.contains("n1 was restarted") && text.contains("no manifest.json"),
-        "{text}"
-    );
-    assert_eq!(phases(&rig), ["copying", "aborting"]);
+    rig.assert_ended(MigrationEnd::Aborted, &["n1 was restarted", "no manifest.json"]);
+    assert_eq!(rig.phases(), ["copying", "aborting"]);
     assert!(*script.aborted.lock().unwrap(), "the other writer is aborted too");
     assert!(rig.backend.running().contains("n1"), "n1 was restarted");
     assert_eq!(rig.validity_problems(), Vec::<String>::new());
@@ -194,22 +177,16 @@ async fn writer_restart_aborts_backup() {
 async fn abort_leaves_no_valid_backup() {
     for at in ["copying", "following"] {
         let (script, rig) = setup(|_| {});
-        let done = rig
-            .inject(&format!(
-                "backup: {{ follow: 2s, interrupt: {{ at: {at}, with: abort }} }}"
-            ))
-            .await;
+        let yaml = format!("backup: {{ follow: 2s, interrupt: {{ at: {at}, with: abort }} }}");
+        let done = rig.inject(&yaml).await;
         assert_eq!(done.outcome, "installed", "{done:?}");
-        let (outcome, text) = end(&rig);
-        assert_eq!(outcome, MigrationEnd::Aborted, "{text}");
-        assert!(
-            text.contains("an operator requested the abort") && text.contains("no manifest.json"),
-            "{text}"
+        rig.assert_ended(
+            MigrationEnd::Aborted,
+            &["an operator requested the abort", "no manifest.json"],
         );
         assert!(*script.aborted.lock().unwrap(), "{at}: the nodes were told to abort");
-        assert_eq!(phases(&rig).last().map(String::as_str), Some("aborting"));
-        assert_eq!(rig.validity_problems(), Vec::<String>::new());
-        assert!(rig.is_clean());
+        assert_eq!(rig.phases().last().map(String::as_str), Some("aborting"));
+        rig.assert_valid_and_clean();
     }
 }
 
@@ -224,9 +201,8 @@ async fn replacement_controller_resumes_backup() {
         assert_eq!(done.outcome, "installed", "{done:?}");
         assert_eq!(rig.migration().taken_over, 1, "{at}");
         assert_eq!(script.begun.lock().unwrap().len(), 1, "{at}");
-        assert_eq!(phases(&rig), ["copying", "following", "verifying"], "{at}");
-        assert_eq!(rig.validity_problems(), Vec::<String>::new());
-        assert!(rig.is_clean());
+        assert_eq!(rig.phases(), ["copying", "following", "verifying"], "{at}");
+        rig.assert_valid_and_clean();
     }
 }
 
@@ -235,7 +211,5 @@ async fn corrupt_files_fail_verification() {
     let (_, rig) = setup(|script| script.damaged = Some("the checksum of shard-0000.tail does not match"));
     let done = rig.inject("backup: {}").await;
     assert_eq!(done.outcome, "indeterminate", "{done:?}");
-    let (outcome, text) = end(&rig);
-    assert_eq!(outcome, MigrationEnd::Unknown);
-    assert!(text.contains("shard-0000.tail does not match"), "{text}");
+    rig.assert_ended(MigrationEnd::Unknown, &["shard-0000.tail does not match"]);
 }

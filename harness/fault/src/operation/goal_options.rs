@@ -2,18 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use firedrill_core::{
-    base::HumanDuration,
-    target::{self, NodeName, Target, Topology},
-};
+use firedrill_core::target::{self, NodeName, Target, Topology};
 use firedrill_system::{AdminOperation, Goal, MOVE_PHASES, MOVE_REPLICAS, Throttle};
 
-use super::{
-    interrupt::Interrupt,
-    plan::{ExpectedOutcome, OperationKind, OperationPlan, check_timeout, timeout},
-};
+use super::plan::{CommonOptions, OperationKind, check_timeout};
 use crate::{
-    resolve::{Action, ResolveContext, ResolvedFault},
+    resolve::{ResolveContext, ResolvedFault},
     spec_error::SpecError,
 };
 
@@ -21,15 +15,10 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GoalOptions<'a> {
     pub(crate) throttle: Option<Throttle>,
-    pub(crate) interrupt: Option<&'a Interrupt>,
-    pub(crate) expected_outcome: Option<ExpectedOutcome>,
-    pub(crate) timeout: Option<HumanDuration>,
+    pub(crate) common: CommonOptions<'a>,
 }
 
-/// Defines a step's struct with its own fields followed by the shared ones, and an `options` method that returns the
-/// latter. The doc comment before `interrupt` documents that field.
-///
-/// `#[serde(flatten)]` is not an option: it does not work with `deny_unknown_fields`.
+/// Like [`operation_step!`], and also adds a `throttle` field and an `options` method that returns [`GoalOptions`].
 macro_rules! goal_step {
     (
         $(#[$meta:meta])*
@@ -37,33 +26,23 @@ macro_rules! goal_step {
         $(#[$interrupt:meta])*
         interrupt
     ) => {
-        $(#[$meta])*
-        #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
-        #[serde(deny_unknown_fields)]
-        pub struct $name {
-            $($fields)*
-            /// Rate limits for the operation's moves.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            pub throttle: Option<firedrill_system::Throttle>,
+        $crate::operation::operation_step! {
+            $(#[$meta])*
+            pub struct $name {
+                $($fields)*
+                /// Rate limits for the operation's moves.
+                #[serde(default, skip_serializing_if = "Option::is_none")]
+                pub throttle: Option<firedrill_system::Throttle>,
+            }
             $(#[$interrupt])*
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            pub interrupt: Option<$crate::operation::Interrupt>,
-            /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-            /// `any` otherwise.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            pub expect_outcome: Option<$crate::operation::ExpectedOutcome>,
-            /// Timeout for the operation. Defaults to 60s.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            pub timeout: Option<firedrill_core::base::HumanDuration>,
+            interrupt
         }
 
         impl $name {
             const fn options(&self) -> $crate::operation::GoalOptions<'_> {
                 $crate::operation::GoalOptions {
                     throttle: self.throttle,
-                    interrupt: self.interrupt.as_ref(),
-                    expected_outcome: self.expect_outcome,
-                    timeout: self.timeout,
+                    common: self.common(),
                 }
             }
         }
@@ -75,11 +54,13 @@ impl GoalOptions<'_> {
     /// Validates the options for a goal with `phases`. If replicas move, the phases of a single move are also valid
     /// triggers.
     pub(crate) fn check(&self, phases: &[&str]) -> Result<(), SpecError> {
-        check_timeout(self.timeout)?;
+        check_timeout(self.common.timeout)?;
         if let Some(throttle) = self.throttle {
             check_throttle(throttle)?;
         }
-        let Some(interrupt) = self.interrupt else { return Ok(()) };
+        let Some(interrupt) = self.common.interrupt else {
+            return Ok(());
+        };
         let mut all = phases.to_vec();
         if phases.contains(&MOVE_REPLICAS) {
             all.extend(MOVE_PHASES.iter().filter(|phase| !phases.contains(phase)));
@@ -87,24 +68,11 @@ impl GoalOptions<'_> {
         interrupt.check(&all)
     }
 
-    /// Builds the operation for `goal`. `targets` is for display. `needs` lists the affected groups; empty means the
-    /// whole service.
+    /// Builds the operation for `goal`. See [`CommonOptions::resolve`] for the other arguments.
     pub(crate) fn resolve_goal(&self, goal: Goal, targets: Vec<NodeName>, needs: Vec<String>) -> ResolvedFault {
-        ResolvedFault {
-            targets,
-            affected: Vec::new(),
-            not_running: Vec::new(),
-            needs,
-            action: Action::Operation(Box::new(OperationPlan {
-                work: OperationKind::Delegated(AdminOperation::Migration {
-                    goal,
-                    throttle: self.throttle.unwrap_or_default(),
-                }),
-                interrupt: self.interrupt.cloned(),
-                timeout: timeout(self.timeout),
-                expected_outcome: ExpectedOutcome::or_default(self.expected_outcome, self.interrupt),
-            })),
-        }
+        let throttle = self.throttle.unwrap_or_default();
+        let work = OperationKind::Delegated(AdminOperation::Migration { goal, throttle });
+        self.common.resolve(work, targets, needs)
     }
 }
 

@@ -127,38 +127,20 @@ mod tests {
     #[test]
     fn invalid_gate_is_rejected() {
         assert_eq!(gate("none").check(), Ok(()));
-        assert_eq!(
-            gate("{ health: { require: [\"send.success >= 99%\"], for: 2s, timeout: 10s } }").check(),
-            Ok(())
-        );
-        assert_eq!(
-            gate("{ health: { require: [\"send.success >= 99%\"], for: 2s, timeout: 3s } }").check(),
-            Ok(())
-        );
-        for (yaml, expected) in [
-            ("{ health: { require: [], for: 2s, timeout: 10s } }", "gate: none"),
-            (
-                "{ health: { require: [\"send.success >= 99%\"], for: 20s, timeout: 10s } }",
-                "a second less than `timeout`",
-            ),
-            (
-                "{ health: { require: [\"send.success >= 99%\"], for: 3s, timeout: 3s } }",
-                "a second less than `timeout`",
-            ),
-            (
-                "{ health: { require: [\"send.success >= 99%\"], for: 0s, timeout: 10s } }",
-                "more than 0s",
-            ),
-            (
-                "{ health: { require: [\"send.time_to_recover < 2s\"], for: 1s, timeout: 10s } }",
-                "during the run",
-            ),
-            (
-                "{ health: { require: [\"send[zone:a].success >= 99%\"], for: 1s, timeout: 10s } }",
-                "across all clients",
-            ),
+        for timeout in ["10s", "3s"] {
+            let yaml = format!("{{ health: {{ require: [\"send.success >= 99%\"], for: 2s, timeout: {timeout} }} }}");
+            assert_eq!(gate(&yaml).check(), Ok(()));
+        }
+        for (require, lasts, timeout, expected) in [
+            ("", "2s", "10s", "gate: none"),
+            ("'send.success >= 99%'", "20s", "10s", "a second less than `timeout`"),
+            ("'send.success >= 99%'", "3s", "3s", "a second less than `timeout`"),
+            ("'send.success >= 99%'", "0s", "10s", "more than 0s"),
+            ("'send.time_to_recover < 2s'", "1s", "10s", "during the run"),
+            ("'send[zone:a].success >= 99%'", "1s", "10s", "across all clients"),
         ] {
-            let error = gate(yaml).check().unwrap_err().to_string();
+            let yaml = format!("{{ health: {{ require: [{require}], for: {lasts}, timeout: {timeout} }} }}");
+            let error = gate(&yaml).check().unwrap_err().to_string();
             assert!(error.contains(expected), "{yaml}: {error}");
         }
     }

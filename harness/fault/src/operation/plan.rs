@@ -11,7 +11,10 @@ use super::{
     interrupt::{Interrupt, InterruptAction},
     rollout::Rollout,
 };
-use crate::spec_error::SpecError;
+use crate::{
+    resolve::{Action, ResolvedFault},
+    spec_error::SpecError,
+};
 
 /// Default operation timeout.
 const DEFAULT_TIMEOUT: HumanDuration = HumanDuration::from_secs(60);
@@ -30,6 +33,74 @@ pub struct OperationPlan {
     /// The accepted outcome.
     pub expected_outcome: ExpectedOutcome,
 }
+
+/// The parameters that every admin operation has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommonOptions<'a> {
+    pub(crate) interrupt: Option<&'a Interrupt>,
+    pub(crate) expected_outcome: Option<ExpectedOutcome>,
+    pub(crate) timeout: Option<HumanDuration>,
+}
+
+impl CommonOptions<'_> {
+    /// Builds the fault that runs `work`. `targets` is for display. `needs` lists the affected groups; empty means the
+    /// whole service.
+    pub(crate) fn resolve(&self, work: OperationKind, targets: Vec<NodeName>, needs: Vec<String>) -> ResolvedFault {
+        ResolvedFault {
+            targets,
+            affected: Vec::new(),
+            not_running: Vec::new(),
+            needs,
+            action: Action::Operation(Box::new(OperationPlan {
+                work,
+                interrupt: self.interrupt.cloned(),
+                timeout: timeout(self.timeout),
+                expected_outcome: ExpectedOutcome::or_default(self.expected_outcome, self.interrupt),
+            })),
+        }
+    }
+}
+
+/// Defines a step's struct with its own fields followed by the common ones, and a `common` method that returns the
+/// latter. The doc comment before `interrupt` documents that field.
+///
+/// `#[serde(flatten)]` is not an option: it does not work with `deny_unknown_fields`.
+macro_rules! operation_step {
+    (
+        $(#[$meta:meta])*
+        pub struct $name:ident { $($fields:tt)* }
+        $(#[$interrupt:meta])*
+        interrupt
+    ) => {
+        $(#[$meta])*
+        #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+        #[serde(deny_unknown_fields)]
+        pub struct $name {
+            $($fields)*
+            $(#[$interrupt])*
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub interrupt: Option<$crate::operation::Interrupt>,
+            /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
+            /// `any` otherwise.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub expect_outcome: Option<$crate::operation::ExpectedOutcome>,
+            /// Timeout for the operation. Defaults to 60s.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub timeout: Option<firedrill_core::base::HumanDuration>,
+        }
+
+        impl $name {
+            const fn common(&self) -> $crate::operation::CommonOptions<'_> {
+                $crate::operation::CommonOptions {
+                    interrupt: self.interrupt.as_ref(),
+                    expected_outcome: self.expect_outcome,
+                    timeout: self.timeout,
+                }
+            }
+        }
+    };
+}
+pub(crate) use operation_step;
 
 /// The work that an operation does.
 #[derive(Clone, Debug, PartialEq)]

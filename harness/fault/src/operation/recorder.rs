@@ -2,10 +2,14 @@
 
 use firedrill_core::{
     base::{Nanos, RunClock},
-    history::{Event, FaultChange, FaultEvent, HarnessEvent, HarnessKind, MigrationChange, MigrationEvent, Recorder},
+    history::{
+        Event, FaultChange, FaultEvent, HarnessEvent, HarnessKind, MigrationChange, MigrationEvent, ProgressCounts,
+        Recorder,
+    },
 };
+use tokio::sync::watch;
 
-use super::interrupt::interrupt_id;
+use super::{interrupt::interrupt_id, progress::ObservedProgress};
 
 /// Records the events of one operation.
 #[derive(Clone)]
@@ -29,6 +33,25 @@ impl OperationRecorder {
             operation,
             change,
         }));
+    }
+
+    /// Records the start of a phase that the harness drives, and publishes it in `progress`.
+    pub(super) fn enter(
+        &self,
+        progress: &watch::Sender<ObservedProgress>,
+        phase: &str,
+        when: (Nanos, Nanos),
+        done: ProgressCounts,
+    ) {
+        let change = MigrationChange::Entered {
+            phase: phase.to_owned(),
+            done,
+        };
+        self.record(when, None, change);
+        progress.send_modify(|progress| {
+            progress.entered.push(phase.to_owned());
+            progress.done = done;
+        });
     }
 
     /// Records an event for an interrupt that does not go through the fault engine.

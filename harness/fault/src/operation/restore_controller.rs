@@ -161,16 +161,8 @@ impl RestoreController {
     }
 
     fn enter(&self, phase: &str) {
-        let (at, done) = (self.clock.now(), self.amounts());
-        let change = MigrationChange::Entered {
-            phase: phase.to_owned(),
-            done,
-        };
-        self.recorder.record((at, at), None, change);
-        self.progress.send_modify(|progress| {
-            progress.entered.push(phase.to_owned());
-            progress.done = done;
-        });
+        let at = self.clock.now();
+        self.recorder.enter(&self.progress, phase, (at, at), self.amounts());
     }
 
     fn amounts(&self) -> ProgressCounts {

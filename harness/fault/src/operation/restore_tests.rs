@@ -120,22 +120,16 @@ async fn restores_all_nodes_from_latest_backup() {
     let done = rig.inject("restore: { throttle: { bytes_per_second: 4096 } }").await;
     assert_eq!((done.outcome, done.lasts), ("installed", false), "{done:?}");
     let it = rig.migration();
-    let names: Vec<&str> = it.phases.iter().map(|phase| phase.name.as_str()).collect();
     let restores = ["restore n1", "restore n2", "restore n3", "restore n4"];
-    assert_eq!(names, [&["stop"], &restores[..], &["start", "lead"]].concat());
+    assert_eq!(rig.phases(), [&["stop"], &restores[..], &["start", "lead"]].concat());
     assert_eq!(it.begins_from.as_deref(), Some("2-backup"));
     assert_eq!((it.done().items, it.done().bytes), (4, 400));
-    let (outcome, _, text) = it.ended.expect("the operation has ended");
-    assert_eq!(outcome, MigrationEnd::Completed, "{text}");
-    assert!(
-        text.contains("3 initial members restored the same entries") && text.contains("21 entries"),
-        "{text}"
-    );
+    let reason = ["3 initial members restored the same entries", "21 entries"];
+    rig.assert_ended(MigrationEnd::Completed, &reason);
     assert_eq!(*script.restored.lock().unwrap(), ["n1", "n2", "n3", "n4"]);
     assert_eq!(*script.rate.lock().unwrap(), Some(4096));
     assert_eq!(rig.backend.running(), all_nodes());
-    assert_eq!(rig.validity_problems(), Vec::<String>::new());
-    assert!(rig.is_clean());
+    rig.assert_valid_and_clean();
 }
 
 #[tokio::test(start_paused = true)]
@@ -145,13 +139,8 @@ async fn replacement_controller_skips_finished_steps() {
         let yaml = format!("restore: {{ from: 1-backup, interrupt: {{ at: {at}, with: {{ kill: controller }} }} }}");
         let done = rig.inject(&yaml).await;
         assert_eq!(done.outcome, "installed", "{at}: {done:?}");
-        let it = rig.migration();
-        assert_eq!(it.begins_from.as_deref(), Some("1-backup"));
-        assert_eq!(
-            it.ended.map(|(outcome, ..)| outcome),
-            Some(MigrationEnd::Completed),
-            "{at}"
-        );
+        assert_eq!(rig.migration().begins_from.as_deref(), Some("1-backup"));
+        assert_eq!(rig.end().0, MigrationEnd::Completed, "{at}");
         let restored = script.restored.lock().unwrap().clone();
         let once: BTreeSet<&String> = restored.iter().collect();
         // The node being restored when the controller was killed is restored again.

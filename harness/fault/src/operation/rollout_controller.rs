@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, RunClock},
-    history::{MigrationChange, MigrationEnd, ProgressCounts},
+    history::{MigrationEnd, ProgressCounts},
     target::NodeName,
 };
 use firedrill_workload::WorkloadStats;
@@ -214,17 +214,9 @@ impl RolloutController {
     /// Records the start of `phase`. The time is exact, unless the previous phase ended on a polled condition, in which
     /// case it lies between the last two polls.
     pub(super) fn enter(&mut self, phase: &str) {
-        let (at, done) = (self.clock.now(), self.amounts());
+        let at = self.clock.now();
         let since = self.previous_poll.take().unwrap_or(at);
-        let change = MigrationChange::Entered {
-            phase: phase.to_owned(),
-            done,
-        };
-        self.recorder.record((at, since), None, change);
-        self.progress.send_modify(|progress| {
-            progress.entered.push(phase.to_owned());
-            progress.done = done;
-        });
+        self.recorder.enter(&self.progress, phase, (at, since), self.amounts());
     }
 
     fn amounts(&self) -> ProgressCounts {

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::{
-    base::{HumanDuration, did_you_mean},
+    base::did_you_mean,
     target::{self, Target, Topology},
 };
 
 use super::{
     health_gate::HealthGate,
-    interrupt::{Interrupt, InterruptAction, KillTarget, Trigger},
-    plan::{ExpectedOutcome, OperationKind, OperationPlan, check_timeout, timeout},
+    interrupt::{InterruptAction, KillTarget, Trigger},
+    plan::{CommonOptions, OperationKind, check_timeout, timeout},
     rollout::{BatchSize, OnFailure, ROLLBACK_PHASE, ROLLOUT_PHASES, ReleaseChange, Rollout, RolloutThrottle, steps},
 };
 use crate::{
-    resolve::{Action, ResolveContext, ResolvedFault},
+    resolve::{ResolveContext, ResolvedFault},
     spec_error::SpecError,
 };
 
@@ -28,9 +28,7 @@ pub(crate) struct RolloutOptions<'a> {
     pub(crate) gate: &'a HealthGate,
     pub(crate) on_failure: OnFailure,
     pub(crate) throttle: Option<RolloutThrottle>,
-    pub(crate) interrupt: Option<&'a Interrupt>,
-    pub(crate) expected_outcome: Option<ExpectedOutcome>,
-    pub(crate) timeout: Option<HumanDuration>,
+    pub(crate) common: CommonOptions<'a>,
 }
 
 impl RolloutOptions<'_> {
@@ -39,9 +37,9 @@ impl RolloutOptions<'_> {
             target::check(on, topology)?;
         }
         self.gate.check()?;
-        check_timeout(self.timeout)?;
+        check_timeout(self.common.timeout)?;
         if let Some(RolloutThrottle { pause }) = self.throttle
-            && (pause.get().is_zero() || pause.get() >= timeout(self.timeout))
+            && (pause.get().is_zero() || pause.get() >= timeout(self.common.timeout))
         {
             return Err(SpecError::Invalid(format!(
                 "`pause: {pause}` is out of range; use more than 0s and less than `timeout`, or remove `throttle`"
@@ -56,7 +54,7 @@ impl RolloutOptions<'_> {
                 did_you_mean(to, topology.releases.iter().map(String::as_str))
             )));
         }
-        if let Some(interrupt) = self.interrupt {
+        if let Some(interrupt) = self.common.interrupt {
             interrupt.check(ROLLOUT_PHASES)?;
             if interrupt.with == InterruptAction::Kill(KillTarget::PlacementLeader) {
                 return Err(SpecError::Invalid(
@@ -123,16 +121,9 @@ impl RolloutOptions<'_> {
             pause_ms: self.throttle.map_or(0, |throttle| throttle.pause.as_millis()),
         };
         Ok(ResolvedFault {
-            targets: nodes.clone(),
-            affected: nodes,
-            needs: Vec::new(),
+            affected: nodes.clone(),
             not_running,
-            action: Action::Operation(Box::new(OperationPlan {
-                work: OperationKind::Rollout(rollout),
-                interrupt: self.interrupt.cloned(),
-                timeout: timeout(self.timeout),
-                expected_outcome: ExpectedOutcome::or_default(self.expected_outcome, self.interrupt),
-            })),
+            ..self.common.resolve(OperationKind::Rollout(rollout), nodes, Vec::new())
         })
     }
 }

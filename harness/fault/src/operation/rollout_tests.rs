@@ -240,14 +240,7 @@ impl Releases for Fleet {
 /// Sends requests to each group's leader in a loop. Requests to a leader on `2-bad` fail or hang.
 async fn users(fleet: Arc<Fleet>, stats: WorkloadStats, clock: RunClock) {
     loop {
-        let leaders: Vec<String> = fleet
-            .leaders
-            .lock()
-            .unwrap()
-            .values()
-            .map(|(leader, _)| leader.clone())
-            .collect();
-        for leader in leaders {
+        for leader in leaders(&fleet) {
             let bad = fleet.releases.lock().unwrap()[&leader].1 == "2-bad";
             match (bad, fleet.quirks.hangs) {
                 (true, true) => stats.record_hanging(Class::Send),
@@ -259,23 +252,20 @@ async fn users(fleet: Arc<Fleet>, stats: WorkloadStats, clock: RunClock) {
     }
 }
 
-fn fleet(quirks: Quirks) -> (Arc<Fleet>, Rig) {
+fn fleet(change: impl FnOnce(&mut Quirks)) -> (Arc<Fleet>, Rig) {
+    let mut quirks = Quirks::default();
+    change(&mut quirks);
     let clock = RunClock::start_virtual();
     let mut topology = topology(&["shard:0", "shard:1", "shard:2"]);
     topology.nodes.truncate(3);
-    let nodes = ["n1", "n2", "n3"];
+    let nodes = ["n1", "n2", "n3"].map(str::to_owned);
+    let leaders = nodes
+        .iter()
+        .zip(0..)
+        .map(|(node, i)| (format!("shard:{i}"), (node.clone(), 1)));
     let fleet = Arc::new(Fleet {
-        releases: Mutex::new(
-            nodes
-                .iter()
-                .map(|node| ((*node).to_owned(), ("2".to_owned(), "2".to_owned())))
-                .collect(),
-        ),
-        leaders: Mutex::new(
-            (0..3)
-                .map(|i| (format!("shard:{i}"), (nodes[i].to_owned(), 1)))
-                .collect(),
-        ),
+        leaders: Mutex::new(leaders.collect()),
+        releases: Mutex::new(nodes.map(|node| (node, ("2".to_owned(), "2".to_owned()))).into()),
         topology,
         backend: Mutex::default(),
         clock,
@@ -294,67 +284,56 @@ fn fleet(quirks: Quirks) -> (Arc<Fleet>, Rig) {
 const GATE: &str = "gate: { health: { require: [\"send.success >= 95%\"], for: 1s, timeout: 4s } }";
 
 fn running_releases(fleet: &Fleet) -> Vec<String> {
-    fleet
-        .releases
-        .lock()
-        .unwrap()
-        .values()
-        .map(|(_, now)| now.clone())
-        .collect()
+    let releases = fleet.releases.lock().unwrap();
+    releases.values().map(|(_, now)| now.clone()).collect()
 }
 
 fn leaders(fleet: &Fleet) -> Vec<String> {
-    fleet
-        .leaders
-        .lock()
-        .unwrap()
-        .values()
-        .map(|(leader, _)| leader.clone())
-        .collect()
+    let leaders = fleet.leaders.lock().unwrap();
+    leaders.values().map(|(leader, _)| leader.clone()).collect()
 }
 
-fn end(rig: &Rig) -> (MigrationEnd, String) {
-    let (outcome, _, reason) = rig.migration().ended.expect("the operation has ended");
-    (outcome, reason)
+/// Returns a gated upgrade to `2-bad` that is expected to roll back.
+fn bad_upgrade() -> String {
+    format!("upgrade: {{ to: 2-bad, batch: 33%, {GATE}, on_failure: rollback, expect_outcome: aborted }}")
+}
+
+/// Returns an upgrade to release 1 without a gate that is expected to roll back. `options` is empty or starts with a
+/// comma.
+fn failing_upgrade(options: &str) -> String {
+    format!("upgrade: {{ {TO_1}, on_failure: rollback, expect_outcome: aborted{options} }}")
 }
 
 #[tokio::test(start_paused = true)]
 async fn restarts_every_node_and_restores_leaders() {
-    let (fleet, rig) = fleet(Quirks::default());
+    let (fleet, rig) = fleet(|_| {});
     let done = rig.inject(&format!("rolling_restart: {{ batch: 34%, {GATE} }}")).await;
     assert_eq!(done.outcome, "installed", "{done:?}");
-    assert_eq!(end(&rig).0, MigrationEnd::Completed);
+    assert_eq!(rig.end().0, MigrationEnd::Completed);
     assert_eq!(leaders(&fleet), ["n1", "n2", "n3"]);
-    let names: Vec<String> = rig.migration().phases.iter().map(|phase| phase.name.clone()).collect();
-    let of = |step: usize| {
-        let node = ["stop", "start", "catch_up", "lead"].map(|phase| format!("{phase} n{step}"));
-        node.into_iter().chain([format!("gate {step}")])
+    let restart = |node| {
+        ["stop", "start", "catch_up", "lead"]
+            .map(|phase| format!("{phase} {node}"))
+            .join(", ")
     };
     // 34% of three nodes gives batches of two and one.
-    let expected: Vec<String> = (1..=3)
-        .flat_map(of)
-        .filter(|name| *name != "gate 1" && *name != "gate 3")
-        .collect();
-    let expected: Vec<String> = expected
-        .into_iter()
-        .map(|name| if name == "gate 2" { "gate 1".to_owned() } else { name })
-        .chain(["gate 2".to_owned()])
-        .collect();
-    assert_eq!(names, expected);
-    assert_eq!(rig.backend.running().len(), 4);
-    assert!(
-        rig.is_clean() && rig.validity_problems().is_empty(),
-        "{:?}",
-        rig.validity_problems()
+    let expected = format!(
+        "{}, {}, gate 1, {}, gate 2",
+        restart("n1"),
+        restart("n2"),
+        restart("n3")
     );
+    assert_eq!(rig.phases().join(", "), expected);
+    assert_eq!(rig.backend.running().len(), 4);
+    rig.assert_valid_and_clean();
 }
 
 #[tokio::test(start_paused = true)]
 async fn throttle_pauses_rollout_but_not_rollback() {
-    let (_, rig) = fleet(Quirks::default());
+    let (_, rig) = fleet(|_| {});
     rig.inject("rolling_restart: { batch: 100%, gate: none, throttle: { pause: 3s } }")
         .await;
-    assert_eq!(end(&rig).0, MigrationEnd::Completed);
+    assert_eq!(rig.end().0, MigrationEnd::Completed);
     let it = rig.migration();
     let pauses: Vec<Duration> = it
         .phases
@@ -365,16 +344,9 @@ async fn throttle_pauses_rollout_but_not_rollback() {
     assert_eq!(pauses, [Duration::from_secs(3); 2], "two pauses for three nodes");
     assert!(it.phases[0].name.starts_with("stop"), "{:?}", it.phases);
 
-    let (_, rig) = fleet(Quirks {
-        lags: Some(("n3", "1")),
-        ..Quirks::default()
-    });
-    let pause = "throttle: { pause: 3s }";
-    rig.inject(&format!(
-        "upgrade: {{ {TO_1}, {pause}, on_failure: rollback, expect_outcome: aborted }}"
-    ))
-    .await;
-    assert_eq!(end(&rig).0, MigrationEnd::Aborted);
+    let (_, rig) = fleet(|it| it.lags = Some(("n3", "1")));
+    rig.inject(&failing_upgrade(", throttle: { pause: 3s }")).await;
+    assert_eq!(rig.end().0, MigrationEnd::Aborted);
     let phases = rig.migration().phases;
     let back = phases.iter().position(|phase| phase.name.starts_with("back")).unwrap();
     assert!(phases[back..].iter().all(|phase| phase.name != "pause"), "{phases:?}");
@@ -384,14 +356,14 @@ async fn throttle_pauses_rollout_but_not_rollback() {
 async fn abort_rolls_back_from_any_phase() {
     // Abort during a restart, between restarts and at a gate. Each time, all nodes return to the old release.
     for (at, touched) in [("start", 1), ("66%", 2), ("gate", 1)] {
-        let (fleet, rig) = fleet(Quirks::default());
+        let (fleet, rig) = fleet(|_| {});
         let done = rig
             .inject(&format!(
                 "upgrade: {{ to: \"1\", batch: 33%, {GATE}, interrupt: {{ at: {at}, with: abort }} }}"
             ))
             .await;
         assert_eq!(done.outcome, "installed", "{at}: {done:?}");
-        let (outcome, reason) = end(&rig);
+        let (outcome, reason) = rig.end();
         assert_eq!(outcome, MigrationEnd::Aborted, "{at}: {reason}");
         assert!(
             reason.contains("an operator requested the abort") && reason.contains(&format!("{touched} of 3 nodes")),
@@ -406,7 +378,7 @@ async fn abort_rolls_back_from_any_phase() {
 
 #[tokio::test(start_paused = true)]
 async fn replacement_controller_keeps_throttle() {
-    let (_, rig) = fleet(Quirks::default());
+    let (_, rig) = fleet(|_| {});
     let interrupt = "interrupt: { at: lead, with: { kill: controller } }";
     rig.inject(&format!(
         "rolling_restart: {{ batch: 100%, gate: none, throttle: {{ pause: 2s }}, {interrupt} }}"
@@ -420,53 +392,30 @@ async fn replacement_controller_keeps_throttle() {
 
 #[tokio::test(start_paused = true)]
 async fn bad_release_fails_first_gate_and_rolls_back() {
-    let (fleet, rig) = fleet(Quirks::default());
-    rig.inject(&format!(
-        "upgrade: {{ to: 2-bad, batch: 33%, {GATE}, on_failure: rollback, expect_outcome: aborted }}"
-    ))
-    .await;
-    let (outcome, reason) = end(&rig);
-    assert_eq!(outcome, MigrationEnd::Aborted);
-    assert!(
-        reason.contains("after batch 1") && reason.contains("send.success"),
-        "{reason}"
-    );
+    let (fleet, rig) = fleet(|_| {});
+    rig.inject(&bad_upgrade()).await;
+    rig.assert_ended(MigrationEnd::Aborted, &["after batch 1", "send.success"]);
     assert_eq!(running_releases(&fleet), ["2", "2", "2"]);
-    assert_eq!(rig.validity_problems(), Vec::<String>::new());
-    assert!(rig.is_clean());
+    rig.assert_valid_and_clean();
 }
 
 #[tokio::test(start_paused = true)]
 async fn system_tracks_rollout_and_rollback() {
-    let (fleet, rig) = fleet(Quirks {
-        cancel_delay: Some(Duration::ZERO),
-        ..Quirks::default()
-    });
-    rig.inject(&format!(
-        "upgrade: {{ to: 2-bad, batch: 33%, {GATE}, on_failure: rollback, expect_outcome: aborted }}"
-    ))
-    .await;
+    let (fleet, rig) = fleet(|it| it.cancel_delay = Some(Duration::ZERO));
+    rig.inject(&bad_upgrade()).await;
     let tracking_log = fleet.tracking_log.lock().unwrap().clone();
     assert_eq!(
         tracking_log,
         ["[[\"n1\"], [\"n2\"], [\"n3\"]] as 2-bad", "not 1", "[[\"n1\"]] as 2"]
     );
-    let (outcome, reason) = end(&rig);
-    assert_eq!(outcome, MigrationEnd::Aborted);
-    assert!(reason.contains("(operation 3)"), "{reason}");
+    rig.assert_ended(MigrationEnd::Aborted, &["(operation 3)"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn slow_tracking_does_not_delay_rollback() {
-    let (fleet, rig) = fleet(Quirks {
-        cancel_delay: Some(Duration::from_secs(60)),
-        ..Quirks::default()
-    });
-    rig.inject(&format!(
-        "upgrade: {{ to: 2-bad, batch: 33%, {GATE}, on_failure: rollback, expect_outcome: aborted }}"
-    ))
-    .await;
-    assert_eq!(end(&rig).0, MigrationEnd::Aborted);
+    let (fleet, rig) = fleet(|it| it.cancel_delay = Some(Duration::from_secs(60)));
+    rig.inject(&bad_upgrade()).await;
+    assert_eq!(rig.end().0, MigrationEnd::Aborted);
     assert_eq!(running_releases(&fleet), ["2", "2", "2"]);
     let it = rig.migration();
     let gate = it.phases.iter().find(|phase| phase.name == "gate 1").unwrap();
@@ -478,51 +427,39 @@ async fn slow_tracking_does_not_delay_rollback() {
 async fn failed_gate_stops_rollout_by_default() {
     // A stopped rollout is neither completed nor aborted.
     for ends in ["", ", expect_outcome: completed_or_aborted"] {
-        let (fleet, rig) = fleet(Quirks::default());
+        let (fleet, rig) = fleet(|_| {});
         rig.inject(&format!("upgrade: {{ to: 2-bad, batch: 33%, {GATE}{ends} }}"))
             .await;
-        assert_eq!(end(&rig).0, MigrationEnd::Stopped);
+        assert_eq!(rig.end().0, MigrationEnd::Stopped);
         assert_eq!(running_releases(&fleet), ["2-bad", "2", "2"]);
-        assert_eq!(
-            rig.validity_problems().len(),
-            1,
-            "the outcome is not the expected one: {:?}",
-            rig.validity_problems()
-        );
+        let problems = rig.validity_problems();
+        assert_eq!(problems.len(), 1, "the outcome is not the expected one: {problems:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn bad_release_reaches_all_nodes_without_gate() {
-    let (fleet, rig) = fleet(Quirks::default());
+    let (fleet, rig) = fleet(|_| {});
     rig.inject("upgrade: { to: 2-bad, batch: 33%, gate: none }").await;
-    assert_eq!(end(&rig).0, MigrationEnd::Completed);
+    assert_eq!(rig.end().0, MigrationEnd::Completed);
     assert_eq!(running_releases(&fleet), ["2-bad", "2-bad", "2-bad"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn lagging_node_fails_rollout() {
-    let (fleet, rig) = fleet(Quirks {
-        lags: Some(("n2", "1")),
-        ..Quirks::default()
-    });
+    let (fleet, rig) = fleet(|it| it.lags = Some(("n2", "1")));
     rig.inject(&format!(
         "upgrade: {{ to: \"1\", batch: 33%, {GATE}, expect_outcome: stopped }}"
     ))
     .await;
-    let (outcome, reason) = end(&rig);
-    assert_eq!(outcome, MigrationEnd::Stopped);
-    assert!(
-        reason.contains("n2 did not catch up") && reason.contains("behind in shard:0"),
-        "{reason}"
-    );
+    rig.assert_ended(MigrationEnd::Stopped, &["n2 did not catch up", "behind in shard:0"]);
     assert_eq!(running_releases(&fleet), ["1", "1", "2"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn replacement_controller_resumes_rollout() {
     for at in ["start", "lead", "gate", "50%"] {
-        let (fleet, rig) = fleet(Quirks::default());
+        let (fleet, rig) = fleet(|_| {});
         let yaml = format!(
             "upgrade: {{ to: \"1\", batch: 33%, {GATE}, interrupt: {{ at: {at}, with: {{ kill: controller }} }} }}"
         );
@@ -536,11 +473,7 @@ async fn replacement_controller_resumes_rollout() {
         let stops = it.phases.iter().filter(|phase| phase.name.starts_with("stop")).count();
         assert_eq!(stops, 3, "{at}: {:?}", it.phases);
         assert_eq!(leaders(&fleet), ["n1", "n2", "n3"], "{at}");
-        assert!(
-            rig.is_clean() && rig.validity_problems().is_empty(),
-            "{at}: {:?}",
-            rig.validity_problems()
-        );
+        rig.assert_valid_and_clean();
     }
 }
 
@@ -548,68 +481,42 @@ const TO_1: &str = "to: \"1\", batch: 33%, gate: none";
 
 #[tokio::test(start_paused = true)]
 async fn node_that_fails_its_restart_is_rolled_back() {
-    let (fleet, rig) = fleet(Quirks {
-        lags: Some(("n2", "1")),
-        ..Quirks::default()
-    });
-    rig.inject(&format!(
-        "upgrade: {{ {TO_1}, on_failure: rollback, expect_outcome: aborted }}"
-    ))
-    .await;
-    let (outcome, reason) = end(&rig);
-    assert_eq!(outcome, MigrationEnd::Aborted, "{reason}");
-    assert!(reason.contains("2 of 3 nodes restarted"), "{reason}");
+    let (fleet, rig) = fleet(|it| it.lags = Some(("n2", "1")));
+    rig.inject(&failing_upgrade("")).await;
+    rig.assert_ended(MigrationEnd::Aborted, &["2 of 3 nodes restarted"]);
     assert_eq!(running_releases(&fleet), ["2", "2", "2"]);
     assert_eq!(leaders(&fleet), ["n1", "n2", "n3"]);
-    assert!(
-        rig.is_clean() && rig.validity_problems().is_empty(),
-        "{:?}",
-        rig.validity_problems()
-    );
+    rig.assert_valid_and_clean();
 }
 
 #[tokio::test(start_paused = true)]
 async fn rollback_continues_past_failed_node() {
-    let (fleet, rig) = fleet(Quirks {
-        lags: Some(("n3", "1")),
-        stuck_release: Some(("n2", "2")),
-        ..Quirks::default()
+    let (fleet, rig) = fleet(|it| {
+        it.lags = Some(("n3", "1"));
+        it.stuck_release = Some(("n2", "2"));
     });
     rig.inject(&format!("upgrade: {{ {TO_1}, on_failure: rollback }}"))
         .await;
-    let (outcome, reason) = end(&rig);
-    assert_eq!(outcome, MigrationEnd::Stopped, "{reason}");
-    assert!(reason.contains("n2 was started on release 2 but reports 1"), "{reason}");
+    rig.assert_ended(MigrationEnd::Stopped, &["n2 was started on release 2 but reports 1"]);
     assert_eq!(running_releases(&fleet), ["2", "1", "2"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn replacement_controller_resumes_rollback() {
-    let (fleet, rig) = fleet(Quirks {
-        lags: Some(("n3", "1")),
-        ..Quirks::default()
-    });
-    let interrupt = "interrupt: { at: back, with: { kill: controller } }";
-    rig.inject(&format!(
-        "upgrade: {{ {TO_1}, on_failure: rollback, expect_outcome: aborted, {interrupt} }}"
+    let (fleet, rig) = fleet(|it| it.lags = Some(("n3", "1")));
+    rig.inject(&failing_upgrade(
+        ", interrupt: { at: back, with: { kill: controller } }",
     ))
     .await;
-    assert_eq!(end(&rig).0, MigrationEnd::Aborted);
+    assert_eq!(rig.end().0, MigrationEnd::Aborted);
     assert_eq!(rig.migration().taken_over, 1);
     assert_eq!(running_releases(&fleet), ["2", "2", "2"]);
-    assert!(
-        rig.is_clean() && rig.validity_problems().is_empty(),
-        "{:?}",
-        rig.validity_problems()
-    );
+    rig.assert_valid_and_clean();
 }
 
 #[tokio::test(start_paused = true)]
 async fn upgrade_is_skipped_if_release_is_unknown() {
-    let (_, rig) = fleet(Quirks {
-        hides_release: Some("n1"),
-        ..Quirks::default()
-    });
+    let (_, rig) = fleet(|it| it.hides_release = Some("n1"));
     let done = rig
         .inject(&format!("upgrade: {{ {TO_1}, on_failure: rollback }}"))
         .await;
@@ -619,10 +526,10 @@ async fn upgrade_is_skipped_if_release_is_unknown() {
 
 #[tokio::test(start_paused = true)]
 async fn stopped_node_is_skipped_and_reported() {
-    let (_, rig) = fleet(Quirks::default());
+    let (_, rig) = fleet(|_| {});
     rig.backend.signal(&["n3".to_owned()], NodeSignal::Kill).await.unwrap();
     rig.inject("rolling_restart: { batch: 100%, gate: none }").await;
-    assert_eq!(end(&rig).0, MigrationEnd::Completed);
+    assert_eq!(rig.end().0, MigrationEnd::Completed);
     assert!(!rig.backend.running().contains("n3"));
     let problems = rig.validity_problems();
     assert!(problems.len() == 1 && problems[0].contains("not n3"), "{problems:?}");
@@ -632,24 +539,16 @@ async fn stopped_node_is_skipped_and_reported() {
 async fn cancelled_rollout_leaves_no_node_down() {
     // Cancel while n1 is shutting down, then while n2 is.
     for wait in [1, 4] {
-        let (_, rig) = fleet(Quirks::default());
+        let (_, rig) = fleet(|_| {});
         *rig.backend.stop_time.lock().unwrap() = Some(Duration::from_secs(3));
-        let (done, _) = cancel_after(
-            &rig,
-            "rolling_restart: { batch: 33%, gate: none }",
-            Duration::from_secs(wait),
-        )
-        .await;
+        let yaml = "rolling_restart: { batch: 33%, gate: none }";
+        let (done, _) = cancel_after(&rig, yaml, Duration::from_secs(wait)).await;
         assert_eq!(done.outcome, "indeterminate", "{done:?}");
         assert_eq!(rig.backend.running().len(), 4, "after {wait} s");
         // No delayed command stops a node afterwards.
         RunClock::start_virtual().sleep(Duration::from_secs(10)).await;
         assert_eq!(rig.backend.running().len(), 4, "after {wait} s");
-        assert!(
-            rig.is_clean() && rig.validity_problems().is_empty(),
-            "{:?}",
-            rig.validity_problems()
-        );
+        rig.assert_valid_and_clean();
     }
 }
 
@@ -657,11 +556,11 @@ async fn cancelled_rollout_leaves_no_node_down() {
 async fn stopped_rollout_leaves_no_node_down() {
     // The start is retried once. If that also fails, the run is inconclusive.
     for (fails, running, problems) in [(1, 4, 0), (2, 3, 1)] {
-        let (_, rig) = fleet(Quirks::default());
+        let (_, rig) = fleet(|_| {});
         rig.backend.start_fails.lock().unwrap().insert("n2".to_owned(), fails);
         rig.inject("rolling_restart: { batch: 33%, gate: none, expect_outcome: stopped }")
             .await;
-        assert_eq!(end(&rig).0, MigrationEnd::Stopped);
+        assert_eq!(rig.end().0, MigrationEnd::Stopped);
         assert_eq!(rig.backend.running().len(), running);
         let reported = rig.validity_problems();
         assert_eq!(reported.len(), problems, "{reported:?}");
@@ -674,10 +573,7 @@ async fn stopped_rollout_leaves_no_node_down() {
 
 #[tokio::test(start_paused = true)]
 async fn controller_panic_leaves_no_node_down() {
-    let (_, rig) = fleet(Quirks {
-        panics: true,
-        ..Quirks::default()
-    });
+    let (_, rig) = fleet(|it| it.panics = true);
     let done = rig.inject(&format!("upgrade: {{ {TO_1} }}")).await;
     assert_eq!(done.outcome, "indeterminate", "{done:?}");
     assert!(done.evidence.contains("controller failed"), "{done:?}");
@@ -687,7 +583,7 @@ async fn controller_panic_leaves_no_node_down() {
 
 #[tokio::test(start_paused = true)]
 async fn rollout_is_not_installed_if_first_stop_fails() {
-    let (_, rig) = fleet(Quirks::default());
+    let (_, rig) = fleet(|_| {});
     *rig.backend.stop_time.lock().unwrap() = None;
     let done = rig
         .inject("rolling_restart: { batch: 33%, gate: none, expect_outcome: stopped }")
@@ -698,37 +594,23 @@ async fn rollout_is_not_installed_if_first_stop_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn hanging_release_fails_gate() {
-    let (fleet, rig) = fleet(Quirks {
-        hangs: true,
-        ..Quirks::default()
-    });
-    rig.inject(&format!(
-        "upgrade: {{ to: 2-bad, batch: 33%, {GATE}, on_failure: rollback, expect_outcome: aborted }}"
-    ))
-    .await;
-    let (outcome, reason) = end(&rig);
-    assert_eq!(outcome, MigrationEnd::Aborted);
-    assert!(reason.contains("after batch 1"), "{reason}");
+    let (fleet, rig) = fleet(|it| it.hangs = true);
+    rig.inject(&bad_upgrade()).await;
+    rig.assert_ended(MigrationEnd::Aborted, &["after batch 1"]);
     assert_eq!(running_releases(&fleet), ["2", "2", "2"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn roles_are_polled_until_node_answers() {
-    let (fleet, rig) = fleet(Quirks {
-        silent: Some(("n1", Nanos::from_millis(2000))),
-        ..Quirks::default()
-    });
+    let (fleet, rig) = fleet(|it| it.silent = Some(("n1", Nanos::from_millis(2000))));
     rig.inject("rolling_restart: { batch: 33%, gate: none }").await;
-    assert_eq!(end(&rig).0, MigrationEnd::Completed);
+    assert_eq!(rig.end().0, MigrationEnd::Completed);
     assert_eq!(leaders(&fleet), ["n1", "n2", "n3"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_with_unknown_roles_is_not_stopped() {
-    let (_, rig) = fleet(Quirks {
-        silent: Some(("n2", Nanos::from_millis(60_000))),
-        ..Quirks::default()
-    });
+    let (_, rig) = fleet(|it| it.silent = Some(("n2", Nanos::from_millis(60_000))));
     let done = rig
         .inject("rolling_restart: { batch: 33%, on: { nodes: [n2] }, gate: none }")
         .await;
@@ -739,59 +621,41 @@ async fn node_with_unknown_roles_is_not_stopped() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_leaders_do_not_imply_catch_up() {
-    let (_, rig) = fleet(Quirks {
-        lags: Some(("n1", "2")),
-        silences_others: Some("n1"),
-        ..Quirks::default()
+    let (_, rig) = fleet(|it| {
+        it.lags = Some(("n1", "2"));
+        it.silences_others = Some("n1");
     });
     rig.inject("rolling_restart: { batch: 33%, gate: none }").await;
-    let (outcome, reason) = end(&rig);
-    assert_eq!(outcome, MigrationEnd::Stopped, "{reason}");
-    assert!(
-        reason.contains("n1 did not catch up") && reason.contains("no node reports"),
-        "{reason}"
-    );
+    rig.assert_ended(MigrationEnd::Stopped, &["n1 did not catch up", "no node reports"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn canary_without_leaders_fails_gated_rollout() {
-    let rejects_leadership = || {
-        fleet(Quirks {
-            rejects_leadership: Some("n1"),
-            ..Quirks::default()
-        })
-    };
+    let rejects_leadership = || fleet(|it| it.rejects_leadership = Some("n1"));
     let (fleet, rig) = rejects_leadership();
     rig.inject(&format!("upgrade: {{ to: \"1\", batch: 33%, {GATE} }}"))
         .await;
-    let (outcome, reason) = end(&rig);
-    assert_eq!(outcome, MigrationEnd::Stopped, "{reason}");
-    assert!(reason.contains("n1 regained none of its leaders"), "{reason}");
+    rig.assert_ended(MigrationEnd::Stopped, &["n1 regained none of its leaders"]);
     assert_eq!(running_releases(&fleet), ["1", "2", "2"]);
     // Without a gate, other nodes may keep the leaders.
     let (_, rig) = rejects_leadership();
     rig.inject(&format!("upgrade: {{ {TO_1} }}")).await;
-    assert_eq!(end(&rig).0, MigrationEnd::Completed);
+    assert_eq!(rig.end().0, MigrationEnd::Completed);
 }
 
 #[tokio::test(start_paused = true)]
 async fn timeout_stops_rollout_before_next_node() {
-    let (fleet, rig) = fleet(Quirks::default());
+    let (fleet, rig) = fleet(|_| {});
     *rig.backend.stop_time.lock().unwrap() = Some(Duration::from_secs(2));
-    rig.inject(&format!(
-        "upgrade: {{ {TO_1}, timeout: 3s, on_failure: rollback, expect_outcome: aborted }}"
-    ))
-    .await;
-    let (outcome, reason) = end(&rig);
+    rig.inject(&failing_upgrade(", timeout: 3s")).await;
     // n1 and n2 take 4 s. The rollback has its own 3 s timeout.
-    assert_eq!(outcome, MigrationEnd::Aborted, "{reason}");
-    assert!(reason.contains("before restarting n3"), "{reason}");
+    rig.assert_ended(MigrationEnd::Aborted, &["before restarting n3"]);
     assert_eq!(running_releases(&fleet), ["2", "2", "2"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn late_completion_is_indeterminate() {
-    let (_, rig) = fleet(Quirks::default());
+    let (_, rig) = fleet(|_| {});
     *rig.backend.stop_time.lock().unwrap() = Some(Duration::from_secs(2));
     let done = rig
         .inject("rolling_restart: { batch: 33%, gate: none, timeout: 5s }")
@@ -802,10 +666,7 @@ async fn late_completion_is_indeterminate() {
 
 #[tokio::test(start_paused = true)]
 async fn polled_phase_end_is_bounded_by_poll_interval() {
-    let (_, rig) = fleet(Quirks {
-        catch_up_time: Duration::from_millis(205),
-        ..Quirks::default()
-    });
+    let (_, rig) = fleet(|it| it.catch_up_time = Duration::from_millis(205));
     rig.inject("rolling_restart: { batch: 33%, gate: none }").await;
     for phase in rig.migration().phases {
         let expected = if phase.name.starts_with("catch_up") { 10 } else { 0 };
@@ -819,13 +680,13 @@ async fn polled_phase_end_is_bounded_by_poll_interval() {
 
 #[tokio::test(start_paused = true)]
 async fn start_evidence_survives_controller_kill() {
-    let (_, rig) = fleet(Quirks::default());
+    let (_, rig) = fleet(|_| {});
     *rig.backend.stop_time.lock().unwrap() = Some(Duration::from_secs(3));
     let interrupt = "interrupt: { at: stop, with: { kill: controller } }";
     let done = rig
         .inject(&format!("rolling_restart: {{ batch: 33%, gate: none, {interrupt} }}"))
         .await;
-    assert_eq!(end(&rig).0, MigrationEnd::Completed);
+    assert_eq!(rig.end().0, MigrationEnd::Completed);
     assert_eq!(rig.migration().taken_over, 1);
     assert!(done.evidence.contains("n1"), "{done:?}");
     // n1 is stopped only once, so three nodes take 9 s.

@@ -62,14 +62,10 @@ impl RestoreCheckpoint {
     }
 
     /// Creates the state for nodes that replace a stopped cluster, using its copy `from`.
-    pub(super) const fn for_successors(nodes: Vec<NodeName>, from: String, bytes_per_second: Option<u64>) -> Self {
+    pub(super) fn for_successors(nodes: Vec<NodeName>, from: String, bytes_per_second: Option<u64>) -> Self {
         Self {
-            nodes,
-            from: Some(from),
-            bytes_per_second,
-            backup: None,
-            filled: Vec::new(),
             successors: true,
+            ..Self::new(nodes, Some(from), bytes_per_second)
         }
     }
 

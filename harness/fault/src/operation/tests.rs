@@ -17,8 +17,8 @@ use firedrill_backend::{
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock},
     history::{
-        Event, FaultChange, GroupStatus, HarnessKind, Header, Migration, MigrationEnd, NodeStatus, ProcessEvent,
-        ProgressCounts, Recorder, migrations,
+        Event, FaultChange, FaultEvent, GroupStatus, HarnessKind, Header, Migration, MigrationEnd, NodeStatus,
+        ProcessEvent, ProgressCounts, Recorder, migrations,
     },
     target::{Topology, TopologyNode},
 };
@@ -264,23 +264,14 @@ pub(super) fn fake_node_spec(node: &str) -> NodeSpec {
 }
 
 pub(super) fn topology(groups: &[&str]) -> Topology {
+    let node = |name: &str| TopologyNode {
+        name: name.to_owned(),
+        zone: String::new(),
+    };
+    let replicas = || names(&NODES[..3]).into_iter().collect();
     Topology {
-        nodes: NODES
-            .iter()
-            .map(|name| TopologyNode {
-                name: (*name).to_owned(),
-                zone: String::new(),
-            })
-            .collect(),
-        groups: groups
-            .iter()
-            .map(|group| {
-                (
-                    (*group).to_owned(),
-                    NODES.iter().take(3).map(|n| (*n).to_owned()).collect(),
-                )
-            })
-            .collect(),
+        nodes: NODES.map(node).into(),
+        groups: names(groups).into_iter().map(|group| (group, replicas())).collect(),
         ..Topology::default()
     }
 }
@@ -340,22 +331,51 @@ impl Rig {
         found.remove(0)
     }
 
-    /// Returns the names of the changes recorded for fault `id`.
-    pub(super) fn changes(&self, id: &str) -> Vec<&'static str> {
+    /// Returns the names of the operation's phases.
+    pub(super) fn phases(&self) -> Vec<String> {
+        self.migration().phases.into_iter().map(|phase| phase.name).collect()
+    }
+
+    /// Returns how the operation ended, and why.
+    pub(super) fn end(&self) -> (MigrationEnd, String) {
+        let (outcome, _, reason) = self.migration().ended.expect("the operation has ended");
+        (outcome, reason)
+    }
+
+    /// Asserts that the operation ended as `expected`, for a reason that contains all `fragments`.
+    #[track_caller]
+    pub(super) fn assert_ended(&self, expected: MigrationEnd, fragments: &[&str]) {
+        let (outcome, reason) = self.end();
+        assert_eq!(outcome, expected, "{reason}");
+        assert!(fragments.iter().all(|it| reason.contains(it)), "{reason}");
+    }
+
+    fn fault_events(&self, id: &str) -> Vec<FaultEvent> {
         let events = self.recorder.recorded().events.into_iter();
-        let names = events.filter_map(|event| match event {
-            Event::Fault(event) if event.id == id => Some(match event.change {
-                FaultChange::Requested => "requested",
-                FaultChange::Installed { .. } => "installed",
-                FaultChange::Skipped { .. } => "skipped",
-                FaultChange::Indeterminate { .. } => "indeterminate",
-                FaultChange::HealRequested => "heal requested",
-                FaultChange::Healed { .. } => "healed",
-                FaultChange::HealFailed { .. } => "heal failed",
-            }),
+        let own = events.filter_map(|event| match event {
+            Event::Fault(event) if event.id == id => Some(event),
             _ => None,
         });
-        names.collect()
+        own.collect()
+    }
+
+    /// Returns the names of the changes recorded for fault `id`.
+    pub(super) fn changes(&self, id: &str) -> Vec<&'static str> {
+        self.fault_events(id).iter().map(|event| event.change.label()).collect()
+    }
+
+    /// Asserts that n1 is killed as the third phase of the step `yaml` begins.
+    async fn assert_kills_n1_in_third_phase(&self, yaml: &str) {
+        let clock = RunClock::start_virtual();
+        let (done, at) = tokio::join!(self.inject(yaml), async {
+            while self.backend.running().contains("n1") {
+                clock.sleep(Duration::from_millis(1)).await;
+            }
+            clock.now().since(Nanos(0))
+        });
+        assert_eq!(done.outcome, "installed", "{done:?}");
+        assert!(at >= 2 * PHASE && at < 2 * PHASE + Duration::from_millis(60), "{at:?}");
+        assert_eq!(self.changes("1-it-interrupt"), HEALED_CHANGES);
     }
 
     /// Returns the recorded problems that make the run inconclusive.
@@ -371,6 +391,13 @@ impl Rig {
     /// Returns whether no fault is active and the journal has no open entry.
     pub(super) fn is_clean(&self) -> bool {
         self.engine.active().is_empty() && self.journal.outstanding().is_empty()
+    }
+
+    /// Asserts that the run is clean and has no validity problem.
+    #[track_caller]
+    pub(super) fn assert_valid_and_clean(&self) {
+        assert_eq!(self.validity_problems(), Vec::<String>::new());
+        assert!(self.is_clean());
     }
 }
 
@@ -411,6 +438,16 @@ fn setup_with(
 const SELF_ENDING_CHANGES: [&str; 3] = ["requested", "installed", "healed"];
 const HEALED_CHANGES: [&str; 4] = ["requested", "installed", "heal requested", "healed"];
 
+/// Returns a step that moves a replica to n4. `options` is empty or starts with a comma.
+fn move_replica(options: &str) -> String {
+    format!("move_replica: {{ shard: 0, to: {{ node: n4 }}{options} }}")
+}
+
+/// Returns such a step with an interrupt.
+fn interrupted(at: &str, with: &str) -> String {
+    move_replica(&format!(", interrupt: {{ at: {at}, with: {with} }}"))
+}
+
 #[tokio::test(start_paused = true)]
 async fn records_every_phase_of_an_operation() {
     let (_, rig) = setup(SCRIPT, Some(MigrationEnd::Completed));
@@ -418,8 +455,7 @@ async fn records_every_phase_of_an_operation() {
     assert_eq!((done.outcome, done.lasts), ("installed", false), "{done:?}");
     assert_eq!(rig.changes("1-it"), SELF_ENDING_CHANGES);
     let it = rig.migration();
-    let names: Vec<&str> = it.phases.iter().map(|phase| phase.name.as_str()).collect();
-    assert_eq!(names, SCRIPT);
+    assert_eq!(rig.phases(), SCRIPT);
     for phase in &it.phases {
         let lasted = phase.duration(Nanos(0));
         assert!(
@@ -431,68 +467,35 @@ async fn records_every_phase_of_an_operation() {
     assert_eq!(it.done().items, 4);
     assert_eq!(it.done().bytes, 400);
     assert_eq!(it.operation, Some(7));
-    assert_eq!(rig.validity_problems(), Vec::<String>::new());
-    assert!(rig.is_clean());
+    rig.assert_valid_and_clean();
 }
 
 #[tokio::test(start_paused = true)]
 async fn source_is_killed_in_phase_and_restarted() {
     let (_, rig) = setup(SCRIPT, Some(MigrationEnd::Completed));
-    let clock = RunClock::start_virtual();
-    let (done, at) = tokio::join!(
-        rig.inject(
-            "move_replica: { shard: 0, to: { node: n4 }, interrupt: { at: enter_joint, with: { kill: source }, heal_after: 3s } }"
-        ),
-        async {
-            while rig.backend.running().contains("n1") {
-                clock.sleep(Duration::from_millis(1)).await;
-            }
-            clock.now()
-        }
-    );
-    assert_eq!(done.outcome, "installed", "{done:?}");
-    let kill = at.since(Nanos(0));
-    assert!(
-        kill >= 2 * PHASE && kill < 2 * PHASE + Duration::from_millis(60),
-        "{kill:?}"
-    );
-    assert_eq!(rig.changes("1-it-interrupt"), HEALED_CHANGES);
+    let yaml = move_replica(", interrupt: { at: enter_joint, with: { kill: source }, heal_after: 3s }");
+    rig.assert_kills_n1_in_third_phase(&yaml).await;
     assert!(rig.backend.running().contains("n1"), "n1 was restarted");
-    let events = rig.recorder.recorded().events.into_iter();
-    let instants: Vec<Nanos> = events
-        .filter_map(|event| match event {
-            Event::Fault(event) if event.id == "1-it-interrupt" => match event.change {
-                FaultChange::Installed { effective, .. } => Some(effective),
-                FaultChange::Healed { healed, .. } => Some(healed),
-                _ => None,
-            },
-            _ => None,
-        })
-        .collect();
-    let [effective_at, healed] = instants[..] else {
-        panic!("{instants:?}");
+    let events = rig.fault_events("1-it-interrupt");
+    let (FaultChange::Installed { effective, .. }, FaultChange::Healed { healed, .. }) =
+        (&events[1].change, &events[3].change)
+    else {
+        panic!("{events:?}");
     };
-    assert_eq!(healed.since(effective_at), Duration::from_secs(3));
-    assert!(rig.is_clean());
-    assert_eq!(rig.validity_problems(), Vec::<String>::new());
+    assert_eq!(healed.since(*effective), Duration::from_secs(3));
+    rig.assert_valid_and_clean();
 }
 
 #[tokio::test(start_paused = true)]
 async fn abort_interrupt_expects_aborted_outcome() {
     let (_, rig) = setup(SCRIPT, Some(MigrationEnd::Completed));
-    let step = "move_replica: { shard: 0, to: { node: n4 }, interrupt: { at: catch_up, with: abort } }";
+    let step = &interrupted("catch_up", "abort");
     let done = rig.inject(step).await;
     assert_eq!(done.outcome, "installed", "{done:?}");
-    let it = rig.migration();
-    assert_eq!(
-        it.ended.as_ref().map(|(outcome, ..)| *outcome),
-        Some(MigrationEnd::Aborted)
-    );
-    let names: Vec<&str> = it.phases.iter().map(|phase| phase.name.as_str()).collect();
-    assert_eq!(names, ["add_learner", "catch_up", "aborting"]);
+    rig.assert_ended(MigrationEnd::Aborted, &[]);
+    assert_eq!(rig.phases(), ["add_learner", "catch_up", "aborting"]);
     assert_eq!(rig.changes("1-it-interrupt"), HEALED_CHANGES);
-    assert_eq!(rig.validity_problems(), Vec::<String>::new());
-    assert!(rig.is_clean());
+    rig.assert_valid_and_clean();
 
     // If the abort is rejected, the operation completes, which is not the expected outcome.
     let too_late = |system: &mut ScriptedSystem| system.abort_error = Some("the new replica is already a voter");
@@ -513,19 +516,12 @@ async fn abort_interrupt_expects_aborted_outcome() {
 #[tokio::test(start_paused = true)]
 async fn replacement_controller_does_not_repeat_request() {
     let (system, rig) = setup(SCRIPT, Some(MigrationEnd::Completed));
-    let done = rig
-        .inject("move_replica: { shard: 0, to: { node: n4 }, interrupt: { at: catch_up, with: { kill: controller } } }")
-        .await;
+    let done = rig.inject(&interrupted("catch_up", "{ kill: controller }")).await;
     assert_eq!(done.outcome, "installed", "{done:?}");
-    let it = rig.migration();
-    assert_eq!(it.taken_over, 1);
-    assert_eq!(
-        it.ended.as_ref().map(|(outcome, ..)| *outcome),
-        Some(MigrationEnd::Completed)
-    );
+    assert_eq!(rig.migration().taken_over, 1);
+    rig.assert_ended(MigrationEnd::Completed, &[]);
     assert_eq!(*system.asked.lock().unwrap(), 1);
-    let names: Vec<&str> = it.phases.iter().map(|phase| phase.name.as_str()).collect();
-    assert_eq!(names, SCRIPT, "a phase seen by both controllers is listed once");
+    assert_eq!(rig.phases(), SCRIPT, "a phase seen by both controllers is listed once");
     assert_eq!(rig.changes("1-it-interrupt"), HEALED_CHANGES);
     assert!(rig.is_clean());
 }
@@ -533,8 +529,7 @@ async fn replacement_controller_does_not_repeat_request() {
 #[tokio::test(start_paused = true)]
 async fn unfired_interrupt_is_inconclusive() {
     let (_, rig) = setup(SCRIPT, Some(MigrationEnd::Completed));
-    rig.inject("move_replica: { shard: 0, to: { node: n4 }, interrupt: { at: aborting, with: { kill: target } } }")
-        .await;
+    rig.inject(&interrupted("aborting", "{ kill: target }")).await;
     let validity_problems = rig.validity_problems();
     assert!(
         validity_problems.len() == 1 && validity_problems[0].contains("aborting"),
@@ -553,24 +548,17 @@ async fn unexpected_outcome_is_inconclusive() {
         (", expect_outcome: any", false),
     ] {
         let (_, rig) = setup(&["catch_up", "aborting"], aborted);
-        rig.inject(&format!("move_replica: {{ shard: 0, to: {{ node: n4 }}{ends} }}"))
-            .await;
+        rig.inject(&move_replica(ends)).await;
         assert_eq!(rig.changes("1-it"), SELF_ENDING_CHANGES, "{ends}");
-        assert_eq!(
-            !rig.validity_problems().is_empty(),
-            inconclusive,
-            "{ends}: {:?}",
-            rig.validity_problems()
-        );
+        let problems = rig.validity_problems();
+        assert_eq!(!problems.is_empty(), inconclusive, "{ends}: {problems:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn timed_out_operation_is_indeterminate() {
     let (_, rig) = setup(SCRIPT, None);
-    let done = rig
-        .inject("move_replica: { shard: 0, to: { node: n4 }, timeout: 5s }")
-        .await;
+    let done = rig.inject(&move_replica(", timeout: 5s")).await;
     assert_eq!(done.outcome, "indeterminate");
     assert!(done.evidence.contains("leave_joint"), "{done:?}");
     assert_eq!(rig.changes("1-it"), ["requested", "installed", "indeterminate"]);
@@ -580,17 +568,10 @@ async fn timed_out_operation_is_indeterminate() {
 #[tokio::test(start_paused = true)]
 async fn heal_all_cancels_running_operation() {
     let (_, rig) = setup(SCRIPT, None);
-    let clock = RunClock::start_virtual();
-    let (done, ()) = tokio::join!(
-        rig.inject("move_replica: { shard: 0, to: { node: n4 }, timeout: 1h }"),
-        async {
-            clock.sleep(Duration::from_secs(3)).await;
-            rig.engine.heal_all().await.unwrap();
-        }
-    );
+    let (done, took) = cancel_after(&rig, &move_replica(", timeout: 1h"), Duration::from_secs(3)).await;
     assert_eq!(done.outcome, "indeterminate");
     assert!(done.evidence.contains("was cancelled"), "{done:?}");
-    assert!(clock.now().since(Nanos(0)) < Duration::from_secs(4));
+    assert!(took < Duration::from_secs(4));
     assert!(rig.is_clean());
 }
 
@@ -606,16 +587,7 @@ async fn request_for(yaml: &str) -> (Goal, Throttle, Vec<String>, Vec<String>) {
     let done = rig.inject(yaml).await;
     assert_eq!(done.outcome, "installed", "{yaml}: {done:?}");
     assert_eq!(rig.validity_problems(), Vec::<String>::new(), "{yaml}");
-    let first = rig
-        .recorder
-        .recorded()
-        .events
-        .into_iter()
-        .find_map(|event| match event {
-            Event::Fault(event) if event.id == "1-it" => Some((event.targets, event.needs)),
-            _ => None,
-        });
-    let (targets, needs) = first.unwrap();
+    let FaultEvent { targets, needs, .. } = rig.fault_events("1-it").remove(0);
     match system.request.lock().unwrap().take() {
         Some(AdminOperation::Migration { goal, throttle }) => (goal, throttle, targets, needs),
         other => panic!("{yaml}: {other:?}"),
@@ -640,12 +612,8 @@ async fn split_shard_affects_both_shards() {
         bytes_per_second: Some(4096),
     };
     assert_eq!(asked, Some(expected));
-    let events = rig.recorder.recorded().events.into_iter();
-    let needs = events.filter_map(|event| match event {
-        Event::Fault(event) => Some(event.needs),
-        _ => None,
-    });
-    assert!(needs.into_iter().any(|needs| needs == [from.clone(), to.clone()]));
+    let needs = [from, to];
+    assert!(rig.fault_events("1-it").iter().any(|event| event.needs == needs));
     assert_eq!(rig.migration().phases.len(), 2);
 }
 
@@ -653,8 +621,7 @@ async fn split_shard_affects_both_shards() {
 async fn move_replica_passes_throttle() {
     for (throttle, expected) in [("", None), (", throttle: { bytes_per_second: 4096 }", Some(4096))] {
         let (system, rig) = setup(SCRIPT, Some(MigrationEnd::Completed));
-        rig.inject(&format!("move_replica: {{ shard: 0, to: {{ node: n4 }}{throttle} }}"))
-            .await;
+        rig.inject(&move_replica(throttle)).await;
         let asked = system.request.lock().unwrap().take();
         let Some(AdminOperation::MoveReplica { bytes_per_second, .. }) = asked else {
             panic!("{asked:?}");
@@ -666,7 +633,7 @@ async fn move_replica_passes_throttle() {
 #[tokio::test(start_paused = true)]
 async fn node_is_not_partitioned_from_itself() {
     let (_, rig) = setup_with(SCRIPT, Some(MigrationEnd::Completed), |it| it.one_node = true);
-    rig.inject("move_replica: { shard: 0, to: { node: n4 }, interrupt: { at: catch_up, with: { partition: source_from_target } } }")
+    rig.inject(&interrupted("catch_up", "{ partition: source_from_target }"))
         .await;
     let validity_problems = rig.validity_problems();
     assert!(
@@ -786,30 +753,12 @@ async fn percent_trigger_interrupts_multi_move_operation() {
         &["hand_over", "move_replicas", "move_replicas", "move_replicas"],
         Some(MigrationEnd::Completed),
     );
-    let clock = RunClock::start_virtual();
-    let (done, at) = tokio::join!(
-        rig.inject("drain: { on: { node: n1 }, interrupt: { at: 50%, with: { kill: source } } }"),
-        async {
-            while rig.backend.running().contains("n1") {
-                clock.sleep(Duration::from_millis(1)).await;
-            }
-            clock.now()
-        }
-    );
-    assert_eq!(done.outcome, "installed", "{done:?}");
-    // Two of the four items are done from this time on.
-    let kill = at.since(Nanos(0));
-    assert!(
-        kill >= 2 * PHASE && kill < 2 * PHASE + Duration::from_millis(60),
-        "{kill:?}"
-    );
-    assert_eq!(rig.changes("1-it-interrupt"), HEALED_CHANGES);
-    let it = rig.migration();
-    let phases: Vec<&str> = it.phases.iter().map(|phase| phase.name.as_str()).collect();
-    assert_eq!(phases, ["hand_over", "move_replicas"]);
-    assert_eq!(it.kind, "drain");
-    assert_eq!(rig.validity_problems(), Vec::<String>::new());
-    assert!(rig.is_clean());
+    // Two of the four items are done in the third phase.
+    let yaml = "drain: { on: { node: n1 }, interrupt: { at: 50%, with: { kill: source } } }";
+    rig.assert_kills_n1_in_third_phase(yaml).await;
+    assert_eq!(rig.phases(), ["hand_over", "move_replicas"]);
+    assert_eq!(rig.migration().kind, "drain");
+    rig.assert_valid_and_clean();
 }
 
 #[tokio::test(start_paused = true)]
@@ -834,18 +783,11 @@ async fn move_phase_interrupts_multi_move_operation() {
     let yaml = "migrate: { shards: [0], to: { node: n4 }, interrupt: { at: enter_joint, with: { kill: source } } }";
     let done = rig.inject(yaml).await;
     assert_eq!(done.outcome, "installed", "{done:?}");
-    let effective_at = rig
-        .recorder
-        .recorded()
-        .events
-        .into_iter()
-        .find_map(|event| match event {
-            Event::Fault(event) if event.id == "1-it-interrupt" => match event.change {
-                FaultChange::Installed { effective, .. } => Some((event.targets, effective)),
-                _ => None,
-            },
-            _ => None,
-        });
+    let mut events = rig.fault_events("1-it-interrupt").into_iter();
+    let effective_at = events.find_map(|event| match event.change {
+        FaultChange::Installed { effective, .. } => Some((event.targets, effective)),
+        _ => None,
+    });
     let (hit, at) = effective_at.unwrap();
     assert_eq!(hit, ["n3"], "the source of the matching move");
     let at = at.since(Nanos(0));
@@ -881,22 +823,16 @@ async fn replacement_controller_reads_goal_from_journal() {
 async fn stale_status_is_ignored() {
     let (_, rig) = setup_with(SCRIPT, Some(MigrationEnd::Completed), |it| it.behind = (1100, 1300));
     rig.inject("move_replica: { shard: 0, to: { node: n4 } }").await;
-    let names: Vec<String> = rig.migration().phases.into_iter().map(|phase| phase.name).collect();
-    assert_eq!(names, SCRIPT);
+    assert_eq!(rig.phases(), SCRIPT);
 }
 
 #[tokio::test(start_paused = true)]
 async fn replacement_controller_ignores_stale_status() {
     // The controller is killed in the third phase, and its replacement first gets a status that is one phase old.
     let (_, rig) = setup_with(SCRIPT, Some(MigrationEnd::Completed), |it| it.behind = (1020, 1200));
-    rig.inject(
-        "move_replica: { shard: 0, to: { node: n4 }, interrupt: { at: enter_joint, with: { kill: controller } } }",
-    )
-    .await;
-    let it = rig.migration();
-    assert_eq!(it.taken_over, 1);
-    let names: Vec<&str> = it.phases.iter().map(|phase| phase.name.as_str()).collect();
-    assert_eq!(names, SCRIPT, "phases never go backwards");
+    rig.inject(&interrupted("enter_joint", "{ kill: controller }")).await;
+    assert_eq!(rig.migration().taken_over, 1);
+    assert_eq!(rig.phases(), SCRIPT, "phases never go backwards");
 }
 
 #[tokio::test(start_paused = true)]
@@ -915,19 +851,11 @@ async fn late_interrupt_is_inconclusive() {
         let (_, rig) = setup_with(SCRIPT, Some(MigrationEnd::Completed), |it| {
             it.response_time = Duration::from_millis(response_time);
         });
-        rig.inject(
-            "move_replica: { shard: 0, to: { node: n4 }, interrupt: { at: leave_joint, with: { kill: target } } }",
-        )
-        .await;
+        rig.inject(&interrupted("leave_joint", "{ kill: target }")).await;
         assert_eq!(rig.changes("1-it-interrupt"), HEALED_CHANGES);
-        let validity_problems = rig.validity_problems();
-        assert_eq!(
-            validity_problems
-                .iter()
-                .any(|problem| problem.contains("may have ended")),
-            inconclusive,
-            "{validity_problems:?}"
-        );
+        let problems = rig.validity_problems();
+        let late = problems.iter().any(|problem| problem.contains("may have ended"));
+        assert_eq!(late, inconclusive, "{problems:?}");
     }
 }
 
@@ -968,20 +896,9 @@ async fn cancelled_operation_skips_its_interrupt() {
 async fn kill_targets_the_node_with_the_role() {
     for (victim, node) in [("source", "n1"), ("target", "n4"), ("placement_leader", "n2")] {
         let (_, rig) = setup(SCRIPT, Some(MigrationEnd::Completed));
-        let yaml = format!(
-            "move_replica: {{ shard: 0, to: {{ node: n4 }}, interrupt: {{ at: catch_up, with: {{ kill: {victim} }} }} }}"
-        );
-        rig.inject(&yaml).await;
-        let hit = rig
-            .recorder
-            .recorded()
-            .events
-            .into_iter()
-            .find_map(|event| match event {
-                Event::Fault(event) if event.id == "1-it-interrupt" => Some(event.targets),
-                _ => None,
-            });
-        assert_eq!(hit, Some(vec![node.to_owned()]), "{victim}");
+        rig.inject(&interrupted("catch_up", &format!("{{ kill: {victim} }}")))
+            .await;
+        assert_eq!(rig.fault_events("1-it-interrupt")[0].targets, [node], "{victim}");
         assert_eq!(rig.changes("1-it-interrupt"), HEALED_CHANGES, "{victim}");
     }
 }
