@@ -15,7 +15,8 @@ use firedrill_core::{
     history::{
         Class, Delivered, Event, FaultChange, HarnessEvent, HarnessKind, History, LOST_REASON_GAP, Observed, Outcome,
         Phase, ProcessChange, ProcessEvent, ReadBack, SessionChange, Subject,
-        fixture::{Fixture, apply_mutations, delivered_mut, op_mut, script, set_backlog},
+        build::{self, connected, current},
+        fixture::{Fixture, apply_mutations, delivered_mut, each, fault_mut, op_mut, read_mut, script, set_backlog},
         synthetic::{Effect, OutageSpec, Script},
     },
 };
@@ -34,6 +35,22 @@ fn findings(script: &Script, events: Vec<Event>) -> BTreeMap<&'static str, Findi
     evaluate(&history, all()).into_iter().map(|f| (f.name, f)).collect()
 }
 
+/// Returns the result of the check `name` on the events of [`script`] after `mutate`.
+fn check_mutated(name: &str, mutate: impl FnOnce(&mut Vec<Event>)) -> Finding {
+    let script = script();
+    let mut events = script.events();
+    mutate(&mut events);
+    findings(&script, events)[name].clone()
+}
+
+/// Asserts that `found` is a failure whose counterexample contains all `fragments`.
+#[track_caller]
+fn assert_violated(found: &Finding, fragments: &[&str]) {
+    assert_eq!(found.verdict, Verdict::Fail, "{found:?}");
+    let counterexample = found.counterexample.as_deref().unwrap_or_default();
+    assert!(fragments.iter().all(|it| counterexample.contains(it)), "{found:?}");
+}
+
 fn send_ok(event: &Event) -> Option<u64> {
     match event {
         Event::Op(op) if op.class == Class::Send && op.outcome == Outcome::Ok => match &op.subject {
@@ -50,10 +67,8 @@ fn acked(events: &[Event], n: usize) -> u64 {
 }
 
 fn remove_from_reads(events: &mut [Event], item: u64) {
-    for event in events {
-        if let Event::Read(read) = event {
-            read.items.retain(|i| i.item != Some(item));
-        }
+    for read in each(events, read_mut) {
+        read.items.retain(|i| i.item != Some(item));
     }
 }
 
@@ -189,20 +204,13 @@ const VIOLATIONS: &[Mutation] = &[
     }),
     ("stale", |events| {
         let item = acked(events, 10);
-        let early: Vec<Event> = events
-            .iter()
-            .filter_map(|e| match e {
-                Event::Read(read) => {
-                    let mut read = read.clone();
-                    read.began = read.began.minus(Duration::from_millis(100));
-                    read.ended = read.ended.minus(Duration::from_millis(100));
-                    read.items.retain(|i| i.item != Some(item));
-                    Some(Event::Read(read))
-                }
-                _ => None,
-            })
-            .collect();
-        events.extend(early);
+        let mut early: Vec<ReadBack> = each(events, read_mut).map(|read| read.clone()).collect();
+        for read in &mut early {
+            read.began = read.began.minus(Duration::from_millis(100));
+            read.ended = read.ended.minus(Duration::from_millis(100));
+            read.items.retain(|i| i.item != Some(item));
+        }
+        events.extend(early.into_iter().map(Event::Read));
     }),
     // A mid-run read lacks its third item.
     ("stale", |events| {
@@ -218,14 +226,10 @@ const VIOLATIONS: &[Mutation] = &[
         events.extend([Event::Read(known), Event::Read(read)]);
     }),
     ("duplicate-stored", |events| {
-        for event in events {
-            if let Event::Read(read) = event {
-                let mut again = read.items[3].clone();
-                again.position = read.items.len() as u64 + 1;
-                read.items.push(again);
-                return;
-            }
-        }
+        let read = each(events, read_mut).next().unwrap();
+        let mut again = read.items[3].clone();
+        again.position = read.items.len() as u64 + 1;
+        read.items.push(again);
     }),
     ("retry-duplicate", |events| {
         let mut unknown = BTreeSet::new();
@@ -248,7 +252,7 @@ const VIOLATIONS: &[Mutation] = &[
         assert!(retried.is_some());
     }),
     ("duplicate-delivered", |events| {
-        let shown = events.iter_mut().filter_map(delivered_mut).last().unwrap().clone();
+        let shown = each(events, delivered_mut).last().unwrap().clone();
         events.push(Event::Delivered(Delivered {
             at: shown.at.plus(Duration::from_millis(1)),
             sequence: shown.sequence + 1,
@@ -256,7 +260,7 @@ const VIOLATIONS: &[Mutation] = &[
         }));
     }),
     ("phantom", |events| {
-        events.iter_mut().filter_map(delivered_mut).next().unwrap().item = Some(77_777_777);
+        each(events, delivered_mut).next().unwrap().item = Some(77_777_777);
     }),
     ("aborted-read", |events| {
         let item = acked(events, 20);
@@ -267,47 +271,31 @@ const VIOLATIONS: &[Mutation] = &[
         }
     }),
     ("corrupted", |events| {
-        events.iter_mut().filter_map(delivered_mut).nth(5).unwrap().hash ^= 1;
+        each(events, delivered_mut).nth(5).unwrap().hash ^= 1;
     }),
     ("corrupted", |events| {
-        events.iter_mut().filter_map(delivered_mut).nth(5).unwrap().item = None;
+        each(events, delivered_mut).nth(5).unwrap().item = None;
     }),
     ("misattributed", |events| {
-        events.iter_mut().filter_map(delivered_mut).nth(5).unwrap().author ^= 4;
+        each(events, delivered_mut).nth(5).unwrap().author ^= 4;
     }),
-    ("divergent-order", |events| {
-        swap_bodies(events, |a, b| {
-            a.user == b.user && a.device == b.device && a.log == b.log && a.author == b.author
-        });
-    }),
-    ("sender-reorder", |events| {
-        swap_bodies(events, |a, b| {
-            a.user == b.user && a.device == b.device && a.log == b.log && a.author == b.author
-        });
-    }),
+    ("divergent-order", |events| swap_bodies(events)),
+    ("sender-reorder", |events| swap_bodies(events)),
     // In the log, a reply moves ahead of the message that it follows.
     ("causal-reorder", |events| {
-        let authors: BTreeMap<u64, u64> = events
-            .iter_mut()
-            .filter_map(delivered_mut)
+        let authors: BTreeMap<u64, u64> = each(events, delivered_mut)
             .filter_map(|s| Some((s.item?, s.author)))
             .collect();
-        for event in events {
-            if let Event::Read(read) = event {
-                let author = |n: usize, read: &firedrill_core::history::ReadBack| {
-                    authors.get(&read.items[n].item.unwrap()).copied()
-                };
-                let n = (0..read.items.len() - 20)
-                    .find(|n| author(*n, read) != author(n + 20, read))
-                    .unwrap();
-                let reply = read.items.remove(n + 20);
-                read.items.insert(n, reply);
-                return;
-            }
-        }
+        let read = each(events, read_mut).next().unwrap();
+        let author = |n: usize| authors.get(&read.items[n].item.unwrap());
+        let n = (0..read.items.len() - 20)
+            .find(|n| author(*n) != author(n + 20))
+            .unwrap();
+        let reply = read.items.remove(n + 20);
+        read.items.insert(n, reply);
     }),
     ("stream-regress", |events| {
-        let shown = events.iter_mut().filter_map(delivered_mut).nth(60).unwrap();
+        let shown = each(events, delivered_mut).nth(60).unwrap();
         shown.sequence = 1;
     }),
     // An entry repeats within one connection, and the device discards it.
@@ -327,10 +315,7 @@ const VIOLATIONS: &[Mutation] = &[
     }),
     ("stream-gap", |events| {
         let (user, device) = (2, 1);
-        let mine = events
-            .iter_mut()
-            .filter_map(delivered_mut)
-            .filter(|s| s.user == user && s.device == device);
+        let mine = each(events, delivered_mut).filter(|s| s.user == user && s.device == device);
         for shown in mine.skip(10) {
             shown.sequence += 1;
         }
@@ -340,30 +325,18 @@ const VIOLATIONS: &[Mutation] = &[
         let last = last_shown(events, 2, 1);
         let after = |ms| last.at.plus(Duration::from_millis(ms));
         lose_stream(events, after(1), "reset");
-        let connected = SessionChange::Connected {
-            connection: 2,
-            after: last.sequence,
-        };
-        push_session(events, after(2), connected);
+        push_session(events, after(2), connected(2, last.sequence));
         lose_stream(events, after(3), LOST_REASON_GAP);
     }),
     ("bad-resume", |events| {
         let last = last_shown(events, 2, 1);
         lose_stream(events, last.at, "reset");
-        push_session(
-            events,
-            last.at.plus(Duration::from_millis(2)),
-            SessionChange::Connected {
-                connection: 2,
-                after: last.sequence,
-            },
-        );
-        let sequence = last.sequence;
+        let reconnected = last.at.plus(Duration::from_millis(2));
+        push_session(events, reconnected, connected(2, last.sequence));
         let at = last.at.plus(Duration::from_millis(5));
         events.push(Event::Delivered(Delivered {
             at,
             connection: 2,
-            sequence,
             repeated_on_wire: true,
             ..last
         }));
@@ -371,36 +344,16 @@ const VIOLATIONS: &[Mutation] = &[
     ("false-current", |events| {
         let last = last_shown(events, 2, 1);
         let at = last.at.plus(Duration::from_millis(1));
-        push_session(
-            events,
-            at,
-            SessionChange::Current {
-                sequence: last.sequence - 1,
-                incarnation: 1,
-            },
-        );
+        push_session(events, at, current(last.sequence - 1, 1));
     }),
     // The account's other device received the message before this connection opened.
     ("false-current", |events| {
         let last = last_shown(events, 2, 1);
         events.retain(|e| !matches!(e, Event::Delivered(s) if s.item == last.item && s.device == 1));
-        lose_stream(events, last.at.plus(Duration::from_millis(40)), "reset");
-        push_session(
-            events,
-            last.at.plus(Duration::from_millis(50)),
-            SessionChange::Connected {
-                connection: 2,
-                after: last.sequence - 1,
-            },
-        );
-        push_session(
-            events,
-            last.at.plus(Duration::from_millis(60)),
-            SessionChange::Current {
-                sequence: last.sequence - 1,
-                incarnation: 1,
-            },
-        );
+        let after = |ms| last.at.plus(Duration::from_millis(ms));
+        lose_stream(events, after(40), "reset");
+        push_session(events, after(50), connected(2, last.sequence - 1));
+        push_session(events, after(60), current(last.sequence - 1, 1));
     }),
     ("consensus", |events| {
         groups(events, |node, _, group| group.leader |= node == "n2");
@@ -472,11 +425,7 @@ const INCONCLUSIVE: &[Mutation] = &[
         renumber_streams(events);
     }),
     ("lost-acked", |events| {
-        for event in events {
-            if let Event::Read(read) = event {
-                read.complete = false;
-            }
-        }
+        each(events, read_mut).for_each(|read| read.complete = false);
     }),
     // The last messages are undelivered, and the nodes still report a backlog.
     ("lost-acked", |events| {
@@ -491,7 +440,7 @@ const INCONCLUSIVE: &[Mutation] = &[
         not_drained(events);
     }),
     ("phantom", |events| {
-        events.iter_mut().filter_map(delivered_mut).next().unwrap().item = Some(77_777_777);
+        each(events, delivered_mut).next().unwrap().item = Some(77_777_777);
         events.retain(|e| !matches!(e, Event::Phase(p) if p.phase == Phase::TearDown));
     }),
     ("assumptions", |events| {
@@ -503,11 +452,7 @@ const INCONCLUSIVE: &[Mutation] = &[
     }),
     // A log has an entry ahead of the run's first write.
     ("assumptions", |events| {
-        let read = events.iter_mut().find_map(|event| match event {
-            Event::Read(read) if !read.items.is_empty() => Some(read),
-            _ => None,
-        });
-        let items = &mut read.unwrap().items;
+        let items = &mut each(events, read_mut).find(|it| !it.items.is_empty()).unwrap().items;
         for item in items.iter_mut() {
             item.position += 1;
         }
@@ -530,10 +475,7 @@ const INCONCLUSIVE: &[Mutation] = &[
             panic!("a device opened a stream")
         };
         again.at = again.at.plus(Duration::from_millis(500));
-        again.change = SessionChange::Connected {
-            connection: 2,
-            after: 0,
-        };
+        again.change = connected(2, 0);
         events.push(Event::Session(again));
     }),
     // One replica stays at a different index.
@@ -553,48 +495,37 @@ const INCONCLUSIVE: &[Mutation] = &[
     // One node never responds.
     ("consensus", |events| make_unresponsive(events, "n3", Nanos(0))),
     ("coverage", |events| {
-        for event in events {
-            if let Event::Fault(fault) = event
-                && matches!(fault.change, FaultChange::Installed { .. })
-            {
-                fault.change = FaultChange::Indeterminate {
-                    reason: "no probe came back".to_owned(),
-                };
-                return;
-            }
-        }
+        let installed = each(events, fault_mut).find(|it| matches!(it.change, FaultChange::Installed { .. }));
+        let reason = "no probe came back".to_owned();
+        installed.unwrap().change = FaultChange::Indeterminate { reason };
     }),
 ];
 
 #[test]
 fn lost_acked_identifies_affected_replicas() {
-    let script = script();
-    let counterexample = |odd: &str| {
-        let mut events = script.events();
-        let item = acked(&events, 100);
-        remove_from_reads(&mut events, item);
-        for op in events.iter_mut().filter_map(op_mut) {
-            op.needs = "shard:0".to_owned();
-        }
-        groups(&mut events, |node, _, group| {
-            if node == odd && group.digest != 0 {
-                group.digest += 1;
-            }
+    for (odd, expected) in [
+        ("nobody", "lost from the middle, on all replicas"),
+        ("n1", "on one replica only: n1, which served the read"),
+        ("n3", "on more than one replica: n3 differs"),
+    ] {
+        let found = check_mutated("lost-acked", |events| {
+            let item = acked(events, 100);
+            remove_from_reads(events, item);
+            each(events, op_mut).for_each(|op| op.needs = "shard:0".to_owned());
+            groups(events, |node, _, group| {
+                if node == odd && group.digest != 0 {
+                    group.digest += 1;
+                }
+            });
         });
-        let found = &findings(&script, events)["lost-acked"];
-        assert_eq!(found.verdict, Verdict::Fail, "{found:?}");
-        found.counterexample.clone().unwrap_or_default()
-    };
-    let all = counterexample("nobody");
-    assert!(all.contains("lost from the middle, on all replicas"), "{all}");
-    let one = counterexample("n1");
-    assert!(one.contains("on one replica only: n1, which served the read"), "{one}");
-    let others = counterexample("n3");
-    assert!(others.contains("on more than one replica: n3 differs"), "{others}");
+        assert_violated(&found, &[expected]);
+    }
 }
 
-/// Swaps the messages of two deliveries that match `same` and are far enough apart that their sends did not overlap.
-fn swap_bodies(events: &mut [Event], same: fn(&Delivered, &Delivered) -> bool) {
+/// Swaps two messages of one sender on one device, far enough apart that their sends did not overlap.
+fn swap_bodies(events: &mut [Event]) {
+    let same =
+        |a: &Delivered, b: &Delivered| (a.user, a.device, &a.log, a.author) == (b.user, b.device, &b.log, b.author);
     let shown: Vec<(usize, Delivered)> = events
         .iter()
         .enumerate()
@@ -640,14 +571,7 @@ fn lose_stream(events: &mut Vec<Event>, at: Nanos, reason: &str) {
 }
 
 fn push_session(events: &mut Vec<Event>, at: Nanos, change: SessionChange) {
-    events.push(Event::Session(firedrill_core::history::SessionEvent {
-        at,
-        system: "main".to_owned(),
-        session: 21,
-        user: 2,
-        device: 1,
-        change,
-    }));
+    events.push(build::session_event(at, 2, 1, change));
 }
 
 /// Makes `node` unresponsive starting at `from`.
@@ -855,16 +779,9 @@ fn consensus_names_dead_node_that_was_not_compared() {
     let script = script();
     let mut events = script.events();
     make_unresponsive(&mut events, "n2", Nanos::from_millis(12_000));
-    events.push(Event::Process(ProcessEvent {
-        at: Nanos::from_millis(12_000),
-        system: "main".to_owned(),
-        node: "n2".to_owned(),
-        pid: 7,
-        change: ProcessChange::Ended {
-            how: "signal 9".to_owned(),
-            asked_for: true,
-        },
-    }));
+    let how = "signal 9".to_owned();
+    let ended = ProcessChange::Ended { how, asked_for: true };
+    events.push(build::process(12_000, "n2", 7, ended));
     let found = &findings(&script, events)["consensus"];
     assert_eq!(found.verdict, Verdict::Unknown, "{found:?}");
     let reason = found.reason.as_deref().unwrap();
@@ -910,10 +827,7 @@ fn drain_timeout_may_belong_to_another_system() {
             Event::Session(s) if matches!(s.change, SessionChange::Current { .. }) => {
                 let mut told = s.clone();
                 told.at = Nanos::from_millis(15_000);
-                told.change = SessionChange::Current {
-                    sequence: 1_000_000,
-                    incarnation: 1,
-                };
+                told.change = current(1_000_000, 1);
                 Some(Event::Session(told))
             }
             _ => None,
@@ -980,11 +894,7 @@ fn mid_run_reads_are_incremental_and_not_final() {
     }
     let results_with = |reads: &[ReadBack], complete: bool| {
         let mut events = good.clone();
-        for event in &mut events {
-            if let Event::Read(read) = event {
-                read.complete = complete;
-            }
-        }
+        each(&mut events, read_mut).for_each(|read| read.complete = complete);
         events.extend(reads.iter().cloned().map(Event::Read));
         findings(&script, events)
     };

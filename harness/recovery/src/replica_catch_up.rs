@@ -122,7 +122,7 @@ fn active_moves<'a>(node: &'a str, status: &'a NodeStatus, group: &'a str) -> im
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::{GroupStatus, MovePhase, Observed, Placement};
+    use firedrill_core::history::{MovePhase, Placement, build};
 
     use super::*;
 
@@ -130,16 +130,9 @@ mod tests {
 
     /// Measures a fault from 1 s to 2 s. Four nodes report `status_at` every 200 ms.
     fn measure(status_at: impl Fn(&str, u64) -> Option<NodeStatus>) -> Measurement {
-        let status_at = &status_at;
-        let observed = (0..=30).map(|i| i * 200).flat_map(|ms| {
-            ["n1", "n2", "n3", "n4"].into_iter().map(move |node| Observed {
-                at: Nanos::from_millis(ms),
-                asked: None,
-                system: "main".to_owned(),
-                node: node.to_owned(),
-                status: status_at(node, ms),
-            })
-        });
+        let observed = (0..=30)
+            .map(|i| i * 200)
+            .flat_map(|ms| ["n1", "n2", "n3", "n4"].map(|node| build::observed(ms, node, status_at(node, ms))));
         let system = SystemView {
             observed: observed.collect(),
             ..SystemView::default()
@@ -159,30 +152,14 @@ mod tests {
 
     /// Returns the status of a replica that has applied `applied` entries, in a group that commits 100 per second.
     fn replica(ms: u64, applied: u64) -> NodeStatus {
-        NodeStatus {
-            groups: vec![GroupStatus {
-                group: "shard:0".to_owned(),
-                commit: ms / 10,
-                applied,
-                ..GroupStatus::default()
-            }],
-            ..NodeStatus::default()
-        }
+        build::status(|it| (it.commit, it.applied) = (ms / 10, applied))
     }
 
     /// Like `replica`, with a move from n1 to n4 in progress.
     fn moves(ms: u64, applied: u64) -> NodeStatus {
-        let it = Move {
-            id: 1,
-            group: "shard:0".to_owned(),
-            from: "n1".to_owned(),
-            to: "n4".to_owned(),
-            phase: MovePhase::UnderWay,
-            compared: None,
-        };
         NodeStatus {
             placement: Some(Placement {
-                moves: vec![it],
+                moves: vec![build::replica_move(1, "n1", "n4", MovePhase::UnderWay)],
                 ..Placement::default()
             }),
             ..replica(ms, applied)

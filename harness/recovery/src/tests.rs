@@ -6,7 +6,7 @@ use std::time::Duration;
 use firedrill_core::{
     base::{Nanos, RngStreams, millis},
     history::{
-        Event, FaultChange, History, NodeStatus, Observed, SessionChange, SessionEvent,
+        Event, FaultChange, History, NodeStatus, Observed, SessionChange, build,
         synthetic::{Effect, OutageSpec, Script},
     },
 };
@@ -55,16 +55,9 @@ fn each_fault_is_measured_from_its_own_start() {
         ..Script::default()
     };
     let rows = rows(&script.history());
-    assert_within_bound(
-        &row(&rows, "1-kill", "send", "all").time_to_recover_ms,
-        1000.0,
-        "the first",
-    );
-    assert_within_bound(
-        &row(&rows, "2-kill", "send", "all").time_to_recover_ms,
-        500.0,
-        "the second",
-    );
+    for (fault, truth) in [("1-kill", 1000.0), ("2-kill", 500.0)] {
+        assert_within_bound(&row(&rows, fault, "send", "all").time_to_recover_ms, truth, fault);
+    }
     let run = row(&rows, "run", "send", "all");
     assert_within_bound(&run.time_to_recover_ms, 5500.0, "the run's last recovery");
     assert_within_bound(&run.downtime_ms, 1500.0, "total downtime");
@@ -78,11 +71,8 @@ fn outage_that_outlasts_run_never_recovers() {
         outages: vec![OutageSpec::ms(5000, 60_000, Effect::Refuse)],
         ..Script::default()
     };
-    let events = script
-        .events()
-        .into_iter()
-        .filter(|e| !matches!(e, firedrill_core::history::Event::Fault(f) if matches!(f.change, FaultChange::Healed { .. })))
-        .collect();
+    let mut events = script.events();
+    events.retain(|e| !matches!(e, Event::Fault(f) if matches!(f.change, FaultChange::Healed { .. })));
     let rows = rows(&History::new(script.header(), events));
     let row = row(&rows, "1-kill", "send", "all");
     assert_eq!(row.time_to_recover_ms, Measurement::Never);
@@ -98,28 +88,14 @@ fn reconnects_count_until_the_fence() {
         ..Script::default()
     };
     let reconnect_after_load = |ms: u64| {
-        let change = |at, session, change| {
-            Event::Session(SessionEvent {
-                at,
-                system: "main".to_owned(),
-                session,
-                user: session / 10,
-                device: 0,
-                change,
-            })
-        };
         let mut events = script.events();
-        for session in (0..script.users).map(|user| user * 10) {
+        for user in 0..script.users {
             let lost = SessionChange::Lost {
                 reason: "reset".to_owned(),
             };
-            events.push(change(Nanos::from_millis(5100), session, lost));
+            events.push(build::session_event(Nanos::from_millis(5100), user, 0, lost));
             let at = script.load_end.plus(Duration::from_millis(ms));
-            let connected = SessionChange::Connected {
-                connection: 2,
-                after: 0,
-            };
-            events.push(change(at, session, connected));
+            events.push(build::session_event(at, user, 0, build::connected(2, 0)));
         }
         events.sort_by_key(Event::at);
         let rows = rows(&History::new(script.header(), events));
@@ -185,10 +161,8 @@ fn groups_have_their_own_rows() {
 struct Case {
     name: String,
     script: Script,
-    /// The time from the fault's effect to lasting recovery.
+    /// The time from the fault's effect to lasting recovery, which is also the total downtime.
     time_to_recover_ms: f64,
-    /// The total downtime, or `None` if the pauses of a flap make it ambiguous.
-    downtime_ms: Option<f64>,
     time_to_impact_ms: f64,
     /// The longest time without a success, or `None` if some operations always succeed.
     gap_ms: Option<f64>,
@@ -254,7 +228,6 @@ fn case(number: u64) -> Case {
             ..Script::default()
         },
         time_to_recover_ms: ms(length),
-        downtime_ms: Some(ms(length)),
         time_to_impact_ms: match effect {
             Effect::Stall | Effect::Slow(_) => 50.0,
             Effect::Refuse | Effect::Errors(_) => 0.0,
@@ -270,21 +243,12 @@ fn calibrate(numbers: std::ops::Range<u64>) {
         let row = row(&rows, "1-kill", "send", "all");
         let name = &case.name;
         let flaps = case.script.outages[0].on_off.is_some();
-        assert_within_bound(
-            &row.time_to_recover_ms,
-            case.time_to_recover_ms,
-            &format!("{name}: steady"),
-        );
-        assert_within_bound(
-            &row.time_to_impact_ms,
-            case.time_to_impact_ms,
-            &format!("{name}: impact"),
-        );
-        if let Some(downtime) = case.downtime_ms {
-            assert_within_bound(&row.downtime_ms, downtime, &format!("{name}: downtime"));
-        }
+        let check = |measurement, truth, what| assert_within_bound(measurement, truth, &format!("{name}: {what}"));
+        check(&row.time_to_recover_ms, case.time_to_recover_ms, "steady");
+        check(&row.time_to_impact_ms, case.time_to_impact_ms, "impact");
+        check(&row.downtime_ms, case.time_to_recover_ms, "downtime");
         if let Some(gap) = case.gap_ms {
-            assert_within_bound(&row.worst_gap_ms, gap, &format!("{name}: worst gap"));
+            check(&row.worst_gap_ms, gap, "worst gap");
         }
         let steady_bound = row.time_to_recover_ms.bound().unwrap_or_default();
         let dense = !(flaps || case.script.retries == 0);

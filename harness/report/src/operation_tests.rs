@@ -2,32 +2,18 @@
 
 use firedrill_core::{
     base::Nanos,
-    history::{Event, MigrationChange, MigrationEnd, MigrationEvent, Outcome, ProgressCounts, synthetic::Script},
+    history::{Event, MigrationChange, MigrationEnd, Outcome, ProgressCounts, build, synthetic::Script},
 };
 use serde_json::Value;
 
-use crate::{OUTPUTS, RunAnalysis, analyze_events, summary};
+use crate::{RunAnalysis, analyze_events, summary, tests::output};
 
 fn event(id: &str, at: u64, change: MigrationChange) -> Event {
-    Event::Migration(MigrationEvent {
-        at: Nanos::from_millis(at),
-        since: Nanos::from_millis(at - 7),
-        id: id.to_owned(),
-        kind: id[2..].to_owned(),
-        system: "main".to_owned(),
-        operation: None,
-        change,
-    })
+    Event::Migration(build::migration(id, None, at, 7, change))
 }
 
 fn entered(id: &str, at: u64, phase: &str) -> Event {
-    let done = ProgressCounts {
-        items: 1,
-        items_total: 3,
-        bytes: 4000,
-    };
-    let phase = phase.to_owned();
-    event(id, at, MigrationChange::Entered { phase, done })
+    event(id, at, build::entered(phase, build::progress(1, 3, 4000)))
 }
 
 /// Analyzes a history with one operation that runs from 5 s to 7 s, and one that starts at 8 s, causes a total outage
@@ -47,11 +33,7 @@ fn two_operations_with_budgets(budgets: &[&str]) -> RunAnalysis {
             op.outcome = Outcome::Failed;
         }
     }
-    let done = MigrationChange::Ended {
-        how: MigrationEnd::Completed,
-        done: ProgressCounts::default(),
-        reason: "the map <says> so".to_owned(),
-    };
+    let done = build::ended(MigrationEnd::Completed, ProgressCounts::default(), "the map <says> so");
     events.extend([
         entered("1-move_replica", 5000, "catch_up"),
         entered("1-move_replica", 6000, "enter_joint"),
@@ -82,11 +64,6 @@ fn evaluates_operation_budgets() {
     let own = analysis.budgets.iter().filter(|it| it.expr.starts_with("operation"));
     let found: Vec<_> = own.map(|it| (&*it.expr, it.verdict)).collect();
     assert_eq!(found, expected);
-}
-
-fn output(analysis: &RunAnalysis, name: &str) -> String {
-    let output = OUTPUTS.iter().find(|o| o.file_name() == name).unwrap();
-    String::from_utf8(output.render(analysis).unwrap()).unwrap()
 }
 
 #[test]

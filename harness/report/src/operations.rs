@@ -381,37 +381,22 @@ fn round(value: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use firedrill_core::history::{
-        Event, MigrationChange, MigrationEnd, MigrationEvent, Subject,
+        Event, MigrationChange, MigrationEnd, Subject, build,
         synthetic::{Effect, OutageSpec, Script},
     };
 
     use super::*;
 
     fn moved(at: u64, change: MigrationChange) -> Event {
-        Event::Migration(MigrationEvent {
-            at: Nanos::from_millis(at),
-            since: Nanos::from_millis(at - 5),
-            id: "1-move_replica".to_owned(),
-            kind: "move_replica".to_owned(),
-            system: "main".to_owned(),
-            operation: Some(3),
-            change,
-        })
+        Event::Migration(build::migration("1-move_replica", Some(3), at, 5, change))
     }
 
     fn entered(at: u64, phase: &str, items: u64) -> Event {
-        let done = ProgressCounts {
-            items,
-            items_total: 100,
-            bytes: items * 1000,
-        };
-        moved(
-            at,
-            MigrationChange::Entered {
-                phase: phase.to_owned(),
-                done,
-            },
-        )
+        moved(at, build::entered(phase, build::progress(items, 100, items * 1000)))
+    }
+
+    fn ended(at: u64, how: MigrationEnd) -> Event {
+        moved(at, build::ended(how, ProgressCounts::default(), ""))
     }
 
     /// Returns the metrics of a move that copies from 5 s to 7 s and cuts over until 7.5 s, with the given client
@@ -426,18 +411,10 @@ mod tests {
         events.iter_mut().for_each(change);
         events.push(entered(5000, "catch_up", 0));
         events.push(entered(7000, "enter_joint", 100));
-        let done = ProgressCounts {
-            items: 100,
-            items_total: 100,
-            bytes: 100_000,
-        };
+        let done = build::progress(100, 100, 100_000);
         events.push(moved(
             7500,
-            MigrationChange::Ended {
-                how: MigrationEnd::Completed,
-                done,
-                reason: "reported by n1".to_owned(),
-            },
+            build::ended(MigrationEnd::Completed, done, "reported by n1"),
         ));
         let history = History::new(script.header(), events);
         let mut found = operations(&history);
@@ -494,12 +471,7 @@ mod tests {
             events.push(shard_moved(5500, "catch_up"));
             events.push(shard_moved(6000, "enter_joint"));
             events.push(shard_moved(6400, "done"));
-            let done = MigrationChange::Ended {
-                how: MigrationEnd::Completed,
-                done: ProgressCounts::default(),
-                reason: String::new(),
-            };
-            events.push(moved(6500, done));
+            events.push(ended(6500, MigrationEnd::Completed));
             operations(&History::new(script.header(), events)).remove(0)
         };
         let own = compute_metrics("shard:0");
@@ -597,12 +569,7 @@ mod tests {
         for (at, phase) in [(5000, "copy"), (7000, "freeze"), (7150, "cut_over"), (7210, "clean")] {
             events.push(entered(at, phase, 10));
         }
-        let done = MigrationChange::Ended {
-            how: MigrationEnd::Completed,
-            done: ProgressCounts::default(),
-            reason: String::new(),
-        };
-        events.push(moved(7300, done));
+        events.push(ended(7300, MigrationEnd::Completed));
         for event in &mut events {
             if let Event::Migration(event) = event {
                 "split_shard".clone_into(&mut event.kind);
@@ -655,14 +622,7 @@ mod tests {
     fn reports_operation_without_observed_phases() {
         let script = Script::default();
         let mut events = script.events();
-        events.push(moved(
-            7500,
-            MigrationChange::Ended {
-                how: MigrationEnd::Unknown,
-                done: ProgressCounts::default(),
-                reason: "unknown to all nodes".to_owned(),
-            },
-        ));
+        events.push(ended(7500, MigrationEnd::Unknown));
         let found = operations(&History::new(script.header(), events));
         assert_eq!((found.len(), found[0].outcome), (1, "unknown"));
         assert!(found[0].phases.is_empty() && found[0].cut_over_gap_ms.is_none());

@@ -131,7 +131,7 @@ impl Replicas {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::{GroupStatus, MovePhase, NodeStatus, Placement};
+    use firedrill_core::history::{MovePhase, NodeStatus, Placement, build};
 
     use super::*;
 
@@ -142,13 +142,9 @@ mod tests {
     fn sampled_system(nodes: &[&str], status_at: impl Fn(&str, u64) -> Option<NodeStatus>) -> SystemView {
         let observed = (0..=25).flat_map(|i| {
             let status_at = &status_at;
-            nodes.iter().map(move |node| Observed {
-                at: Nanos::from_millis(i * 200),
-                asked: None,
-                system: "main".to_owned(),
-                node: (*node).to_owned(),
-                status: status_at(node, i * 200),
-            })
+            nodes
+                .iter()
+                .map(move |node| build::observed(i * 200, node, status_at(node, i * 200)))
         });
         SystemView {
             observed: observed.collect(),
@@ -159,15 +155,7 @@ mod tests {
     /// Returns the status of a node whose group commits 100 entries per second, and which has applied `applied` of
     /// them.
     fn status_with(ms: u64, applied: u64) -> NodeStatus {
-        NodeStatus {
-            groups: vec![GroupStatus {
-                group: "shard:0".to_owned(),
-                commit: ms / 10,
-                applied,
-                ..GroupStatus::default()
-            }],
-            ..NodeStatus::default()
-        }
+        build::status(|it| (it.commit, it.applied) = (ms / 10, applied))
     }
 
     const THREE: &[&str] = &["n1", "n2", "n3"];
@@ -179,14 +167,9 @@ mod tests {
         });
         let it = reduced_redundancy(&system, OPERATION_SPAN, UNTIL).unwrap();
         assert_eq!((it.duration.as_millis(), it.bound.as_millis()), (1000, 400));
-        assert_eq!(
-            reduced_redundancy(
-                &sampled_system(THREE, |_, ms| Some(status_with(ms, ms / 10))),
-                OPERATION_SPAN,
-                UNTIL
-            ),
-            Some(ReducedRedundancy::default())
-        );
+        let healthy = sampled_system(THREE, |_, ms| Some(status_with(ms, ms / 10)));
+        let it = reduced_redundancy(&healthy, OPERATION_SPAN, UNTIL);
+        assert_eq!(it, Some(ReducedRedundancy::default()));
     }
 
     #[test]
@@ -211,14 +194,7 @@ mod tests {
             if node == "n4" && ms < 1400 {
                 status.groups.clear();
             }
-            let it = Move {
-                id: 1,
-                group: "shard:0".to_owned(),
-                from: "n1".to_owned(),
-                to: "n4".to_owned(),
-                phase: MovePhase::UnderWay,
-                compared: None,
-            };
+            let it = build::replica_move(1, "n1", "n4", MovePhase::UnderWay);
             status.placement = Some(Placement {
                 epoch: 1,
                 moves: (ms >= 1200).then_some(it).into_iter().collect(),
@@ -245,12 +221,7 @@ mod tests {
         let system = sampled_system(THREE, |node, ms| {
             (node != "n2" || ms < 2000).then(|| status_with(ms, ms / 10))
         });
-        assert_eq!(
-            reduced_redundancy(&system, OPERATION_SPAN, UNTIL)
-                .unwrap()
-                .duration
-                .as_millis(),
-            3000
-        );
+        let it = reduced_redundancy(&system, OPERATION_SPAN, UNTIL).unwrap();
+        assert_eq!(it.duration.as_millis(), 3000);
     }
 }

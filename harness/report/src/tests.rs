@@ -6,7 +6,9 @@ use firedrill_check::Verdict;
 use firedrill_core::{
     base::{Exit, Nanos},
     history::{
-        Class, Event, FaultChange, HarnessEvent, HarnessKind, Outcome, Phase, ProcessChange, ProcessEvent,
+        Class, Event, FILE_NAME, FaultChange, HarnessEvent, HarnessKind, Outcome, Phase, ProcessChange, Recorder,
+        RecorderLimits, build,
+        fixture::{delivered_mut, each, fault_mut, op_mut, read_mut},
         synthetic::{Effect, OutageSpec, Script},
     },
 };
@@ -34,10 +36,26 @@ fn analyze_script(script: &Script) -> RunAnalysis {
     analyze_events(script.header(), script.events(), None)
 }
 
-fn with_event(script: &Script, event: Event) -> RunAnalysis {
+/// Analyzes [`script`] with `list` as the value of `expect.<key>`.
+fn expecting(key: &str, list: &[&str]) -> RunAnalysis {
+    analyze_script(&with_plan(script(), &format!("/expect/{key}"), json!(list)))
+}
+
+/// Analyzes the events of `script` after `edit`.
+fn edited(script: &Script, edit: impl FnOnce(&mut Vec<Event>)) -> RunAnalysis {
     let mut events = script.events();
-    events.push(event);
+    edit(&mut events);
     analyze_events(script.header(), events, None)
+}
+
+fn with_event(script: &Script, event: Event) -> RunAnalysis {
+    edited(script, |events| events.push(event))
+}
+
+#[track_caller]
+fn assert_reason(analysis: &RunAnalysis, expected: &str) {
+    let reasons = &analysis.reasons;
+    assert!(reasons.iter().any(|it| it.contains(expected)), "{reasons:?}");
 }
 
 fn harness(kind: HarnessKind) -> Event {
@@ -48,7 +66,7 @@ fn harness(kind: HarnessKind) -> Event {
     })
 }
 
-fn output(analysis: &RunAnalysis, name: &str) -> String {
+pub(crate) fn output(analysis: &RunAnalysis, name: &str) -> String {
     let output = OUTPUTS.iter().find(|o| o.file_name() == name).unwrap();
     String::from_utf8(output.render(analysis).unwrap()).unwrap()
 }
@@ -98,11 +116,7 @@ fn budget_passes_fails_or_is_inconclusive() {
 
 #[test]
 fn never_is_greater_than_any_limit() {
-    let analysis = analyze_script(&with_plan(
-        script(),
-        "/expect/slo",
-        json!(["send.p99 > 1s", "send.p99 < 1000s"]),
-    ));
+    let analysis = expecting("slo", &["send.p99 > 1s", "send.p99 < 1000s"]);
     let found = analysis.budgets.iter().filter(|it| it.expr.contains("p99"));
     let found: Vec<_> = found.map(|it| (it.actual, it.verdict)).collect();
     assert_eq!(
@@ -191,16 +205,13 @@ fn users_within_slo_counts_users_not_operations() {
 fn budget_limits_overload_rejection_latency() {
     let evaluate = |reason: &str, budget: &str| {
         let script = with_plan(script(), "/expect/slo", json!([budget]));
-        let mut events = script.events();
-        for event in &mut events {
-            if let Event::Op(attempt) = event
-                && attempt.outcome == Outcome::Failed
-            {
+        let analysis = edited(&script, |events| {
+            for attempt in each(events, op_mut).filter(|it| it.outcome == Outcome::Failed) {
                 attempt.error = Some(reason.to_owned());
                 attempt.done = attempt.sent.plus(Duration::from_millis(7));
             }
-        }
-        analyze_events(script.header(), events, None).budgets[0].verdict
+        });
+        analysis.budgets[0].verdict
     };
     assert_eq!(evaluate("OVERLOADED", "send.refused_p99 < 8ms"), BudgetVerdict::Pass);
     assert_eq!(evaluate("OVERLOADED", "send.refused_p99 < 5ms"), BudgetVerdict::Fail);
@@ -211,8 +222,7 @@ fn budget_limits_overload_rejection_latency() {
 /// Returns the verdict for `budget` after removing the events that match `remove`.
 fn budget_without(script: Script, budget: &str, remove: impl Fn(&Event) -> bool) -> BudgetVerdict {
     let script = with_plan(script, "/expect/recovery", json!([budget]));
-    let events = script.events().into_iter().filter(|event| !remove(event)).collect();
-    analyze_events(script.header(), events, None).budgets[0].verdict
+    edited(&script, |events| events.retain(|event| !remove(event))).budgets[0].verdict
 }
 
 #[test]
@@ -291,19 +301,14 @@ fn harness_problems_never_fail_the_system() {
         assert_eq!(analysis.exit(), Exit::Inconclusive, "{kind:?}");
         assert_eq!(analysis.verdict(), Verdict::Unknown);
     }
-    assert_eq!(
-        with_event(&script(), harness(HarnessKind::Failure)).exit(),
-        Exit::Internal
-    );
-    assert_eq!(
-        with_event(&script(), harness(HarnessKind::Interrupted)).exit(),
-        Exit::Interrupted
-    );
-    assert_eq!(
-        with_event(&script(), harness(HarnessKind::Dirty)).exit(),
-        Exit::HealFailed
-    );
-    assert_eq!(with_event(&script(), harness(HarnessKind::Note)).exit(), Exit::Pass);
+    for (kind, exit) in [
+        (HarnessKind::Failure, Exit::Internal),
+        (HarnessKind::Interrupted, Exit::Interrupted),
+        (HarnessKind::Dirty, Exit::HealFailed),
+        (HarnessKind::Note, Exit::Pass),
+    ] {
+        assert_eq!(with_event(&script(), harness(kind)).exit(), exit, "{kind:?}");
+    }
 }
 
 #[test]
@@ -370,28 +375,16 @@ fn distribution_counts_bursts_but_not_their_parent() {
         load_end: Nanos::from_millis(20_000),
         ..script()
     };
-    let mut events = three.events();
-    for event in &mut events {
-        if let Event::Fault(fault) = event {
-            fault.id = format!("1-kill.{}", &fault.id[..1]);
-        }
-    }
-    let analysis = analyze_events(three.header(), events, None);
+    let analysis = edited(&three, |events| {
+        each(events, fault_mut).for_each(|fault| fault.id = format!("1-kill.{}", &fault.id[..1]));
+    });
     assert_eq!(analysis.history.faults.len(), 4);
     assert_eq!(analysis.repeated[0].values_ms.len(), 3);
 }
 
 #[test]
 fn externally_frozen_node_is_inconclusive() {
-    let frozen = |at, asked_for| {
-        Event::Process(ProcessEvent {
-            at: Nanos::from_millis(at),
-            system: "main".to_owned(),
-            node: "n2".to_owned(),
-            pid: 7,
-            change: ProcessChange::Stopped { asked_for },
-        })
-    };
+    let frozen = |at, asked_for| build::process(at, "n2", 7, ProcessChange::Stopped { asked_for });
     let analysis = with_event(&script(), frozen(7000, false));
     assert_eq!(analysis.exit(), Exit::Inconclusive);
     let debug_output = format!("{analysis:?}");
@@ -407,12 +400,7 @@ fn externally_frozen_node_is_inconclusive() {
 #[test]
 fn harness_problem_does_not_hide_a_violation() {
     let mut events = script().events();
-    for event in &mut events {
-        if let Event::Delivered(shown) = event {
-            shown.hash ^= 1;
-            break;
-        }
-    }
+    each(&mut events, delivered_mut).next().unwrap().hash ^= 1;
     events.push(harness(HarnessKind::Stalled));
     let analysis = analyze_events(script().header(), events, Some("cut off"));
     assert_eq!(analysis.exits, [Exit::Violation, Exit::Inconclusive]);
@@ -421,19 +409,9 @@ fn harness_problem_does_not_hide_a_violation() {
 
 #[test]
 fn unexplained_outage_is_inconclusive() {
-    let script = script();
-    let events: Vec<Event> = script
-        .events()
-        .into_iter()
-        .filter(|e| !matches!(e, Event::Fault(_)))
-        .collect();
-    let analysis = analyze_events(script.header(), events, None);
+    let analysis = edited(&script(), |events| events.retain(|e| !matches!(e, Event::Fault(_))));
     assert_eq!(analysis.exit(), Exit::Inconclusive);
-    assert!(
-        analysis.reasons.iter().any(|r| r.contains("no fault explains it")),
-        "{:?}",
-        analysis.reasons
-    );
+    assert_reason(&analysis, "no fault explains it");
 }
 
 /// Analyzes two outages separated by `apart`, of which only the first has a fault.
@@ -456,11 +434,7 @@ fn second_without_a_fault(apart: Duration) -> RunAnalysis {
 fn only_outages_soon_after_a_fault_are_attributed_to_it() {
     let late = second_without_a_fault(Duration::from_secs(16));
     assert_eq!(late.exit(), Exit::Inconclusive);
-    assert!(
-        late.reasons.iter().any(|r| r.contains("no fault explains it")),
-        "{:?}",
-        late.reasons
-    );
+    assert_reason(&late, "no fault explains it");
     let wave = second_without_a_fault(Duration::from_secs(3));
     assert_eq!(wave.exit(), Exit::Pass, "{:?}", wave.reasons);
 }
@@ -513,11 +487,7 @@ fn too_few_operations_to_show_recovery_is_inconclusive() {
         ..script()
     });
     assert_eq!(analysis.exit(), Exit::Inconclusive);
-    assert!(
-        analysis.reasons.iter().any(|r| r.contains("too few operations (send)")),
-        "{:?}",
-        analysis.reasons
-    );
+    assert_reason(&analysis, "too few operations (send)");
 }
 
 #[test]
@@ -541,21 +511,18 @@ fn budget_within_error_bound_is_inconclusive() {
 #[test]
 fn unconfirmed_fault_or_failed_heal_does_not_pass() {
     let with_fault_change = |change: fn(&FaultChange) -> Option<FaultChange>| {
-        let mut events = script().events();
-        for event in &mut events {
-            if let Event::Fault(fault) = event
-                && let Some(other) = change(&fault.change)
-            {
-                fault.change = other;
+        edited(&script(), |events| {
+            for fault in each(events, fault_mut) {
+                if let Some(other) = change(&fault.change) {
+                    fault.change = other;
+                }
             }
-        }
-        analyze_events(script().header(), events, None)
+        })
     };
-    let reason = || "no answer".to_owned();
     let unproven = with_fault_change(|c| {
         matches!(c, FaultChange::Installed { .. }).then(|| FaultChange::Indeterminate { reason: "x".to_owned() })
     });
-    assert_eq!(unproven.exit(), Exit::Inconclusive, "{}", reason());
+    assert_eq!(unproven.exit(), Exit::Inconclusive);
     let dirty = with_fault_change(|c| {
         matches!(c, FaultChange::Healed { .. }).then(|| FaultChange::HealFailed { reason: "x".to_owned() })
     });
@@ -581,11 +548,7 @@ fn unconfirmed_heal_is_inconclusive() {
     events.retain(|e| !matches!(e, Event::Fault(f) if matches!(f.change, FaultChange::Healed { .. })));
     let analysis = analyze_events(script().header(), events, None);
     assert_eq!(analysis.exit(), Exit::Inconclusive);
-    assert!(
-        analysis.reasons.iter().any(|r| r.contains("never confirmed healed")),
-        "{:?}",
-        analysis.reasons
-    );
+    assert_reason(&analysis, "never confirmed healed");
 }
 
 #[test]
@@ -610,19 +573,11 @@ fn reports_generator_lag_and_shedding() {
         }
     }
     let lagging = analyze_events(script().header(), lagging, None);
-    assert!(
-        lagging.reasons.iter().any(|r| r.contains("lagged")),
-        "{:?}",
-        lagging.reasons
-    );
+    assert_reason(&lagging, "lagged");
     let limit = with_plan(script(), "/limits", json!({"shed_ratio": 0.000_001}));
     let shedding = analyze_events(limit.header(), shedding, None);
     assert!(shedding.load.shed > 0);
-    assert!(
-        shedding.reasons.iter().any(|r| r.contains("shed")),
-        "{:?}",
-        shedding.reasons
-    );
+    assert_reason(&shedding, "shed");
 }
 
 #[test]
@@ -634,20 +589,12 @@ fn too_little_traffic_is_inconclusive() {
     };
     let analysis = analyze_script(&sparse);
     assert_eq!(analysis.exit(), Exit::Inconclusive);
-    assert!(
-        analysis.reasons.iter().any(|r| r.contains("too little traffic")),
-        "{:?}",
-        analysis.reasons
-    );
+    assert_reason(&analysis, "too little traffic");
 }
 
 #[test]
 fn requested_check_must_be_exercised() {
-    let analysis = analyze_script(&with_plan(
-        script(),
-        "/expect/promises",
-        json!(["bad-resume", "lost-acked"]),
-    ));
+    let analysis = expecting("promises", &["bad-resume", "lost-acked"]);
     assert_eq!(
         analysis.exit(),
         Exit::Inconclusive,
@@ -674,11 +621,7 @@ fn run_without_recovery_does_not_pass() {
         ..script()
     });
     assert_ne!(analysis.exit(), Exit::Pass);
-    assert!(
-        analysis.reasons.iter().any(|r| r.contains("did not return")),
-        "{:?}",
-        analysis.reasons
-    );
+    assert_reason(&analysis, "did not return");
 }
 
 #[test]
@@ -712,11 +655,7 @@ fn run_json_matches_schema() {
 
 #[test]
 fn summary_starts_with_verdict_and_colour_is_optional() {
-    let analysis = analyze_script(&with_plan(
-        script(),
-        "/expect/recovery",
-        json!(["send.time_to_recover < 500ms"]),
-    ));
+    let analysis = expecting("recovery", &["send.time_to_recover < 500ms"]);
     let plain = summary(&analysis, false);
     assert!(
         plain.trim_start().starts_with("✘ FAIL: a budget is exceeded"),
@@ -733,17 +672,10 @@ fn summary_starts_with_verdict_and_colour_is_optional() {
 
 #[test]
 fn chart_is_self_contained_and_shades_faults() {
-    let with_fault = |id: &str| {
-        let script = script();
-        let mut events = script.events();
-        for event in &mut events {
-            if let Event::Fault(fault) = event {
-                fault.id = id.to_owned();
-            }
-        }
-        output(&analyze_events(script.header(), events, None), "chart.svg")
-    };
-    let svg = with_fault("1-<script>alert(1)</script>");
+    let analysis = edited(&script(), |events| {
+        each(events, fault_mut).for_each(|fault| fault.id = "1-<script>alert(1)</script>".to_owned());
+    });
+    let svg = output(&analysis, "chart.svg");
     assert!(svg.starts_with("<svg ") && svg.trim_end().ends_with("</svg>"));
     assert!(!svg.contains("<script"), "untrusted text is escaped");
     assert_eq!(svg.matches("opacity=\".13\"").count(), 1, "one fault is shaded");
@@ -768,11 +700,7 @@ fn html_is_self_contained_and_escapes_input() {
     let mut script = with_plan(script, "/scenario", json!("a<b"));
     script.plan["systems"][0]["name"] = json!("main");
     let mut events = script.events();
-    for event in &mut events {
-        if let Event::Fault(fault) = event {
-            fault.id = format!("1-{evil}");
-        }
-    }
+    each(&mut events, fault_mut).for_each(|fault| fault.id = format!("1-{evil}"));
     let page = output(&analyze_events(script.header(), events, None), "report.html");
     assert!(
         !page.contains("alert(1)</script>") && !page.contains("<script>alert"),
@@ -781,25 +709,15 @@ fn html_is_self_contained_and_escapes_input() {
     // The SVG namespace is only an identifier and is not fetched.
     let links = page.replace("http://www.w3.org/2000/svg", "");
     assert!(!links.contains("http://") && !links.contains("https://") && !links.contains("src="));
-    let data = page
-        .split("type=\"application/json\">")
-        .nth(1)
-        .unwrap()
-        .split("</script>")
-        .next()
-        .unwrap();
-    let data: Value = serde_json::from_str(data).unwrap();
+    let data = page.split("type=\"application/json\">").nth(1).unwrap();
+    let data: Value = serde_json::from_str(data.split("</script>").next().unwrap()).unwrap();
     assert!(data["systems"][0]["classes"].as_array().unwrap().len() >= 2);
     assert_eq!(data["faults"].as_array().unwrap().len(), 1);
 }
 
 #[test]
 fn junit_counts_failures_and_errors() {
-    let analysis = analyze_script(&with_plan(
-        script(),
-        "/expect/recovery",
-        json!(["send.time_to_recover < 500ms", "put.p99 < 1s"]),
-    ));
+    let analysis = expecting("recovery", &["send.time_to_recover < 500ms", "put.p99 < 1s"]);
     let xml = output(&analysis, "junit.xml");
     let report = quick_junit::Report::deserialize_from_str(&xml).unwrap();
     assert!(report.failures >= 2, "the budget and the run");
@@ -844,12 +762,7 @@ fn series_totals_match_the_history() {
 fn reanalysis_from_disk_gives_identical_output() {
     let dir = tempfile::tempdir().unwrap();
     let script = script();
-    let recorder = firedrill_core::history::Recorder::create(
-        &dir.path().join(firedrill_core::history::FILE_NAME),
-        script.header(),
-        firedrill_core::history::RecorderLimits::default(),
-    )
-    .unwrap();
+    let recorder = Recorder::create(&dir.path().join(FILE_NAME), script.header(), RecorderLimits::default()).unwrap();
     for event in script.events() {
         recorder.record(event);
     }
@@ -867,11 +780,7 @@ fn reanalysis_from_disk_gives_identical_output() {
             "{}: the same history gives the same bytes",
             output.file_name()
         );
-        assert!(
-            dir.path().join(output.file_name()).metadata().unwrap().len() > 100,
-            "{}",
-            output.file_name()
-        );
+        assert!(written.len() > 100, "{}", output.file_name());
         assert!(output.about().len() > 10);
     }
     let left: Vec<_> = std::fs::read_dir(dir.path())
@@ -954,11 +863,7 @@ fn trace_is_valid_otlp_with_nested_spans() {
     );
     assert_eq!(fault["status"], json!({"code": 1, "message": ""}));
     // The root span of a failed run has an error status.
-    let failed = analyze_script(&with_plan(
-        script(),
-        "/expect/recovery",
-        json!(["send.time_to_recover < 500ms"]),
-    ));
+    let failed = expecting("recovery", &["send.time_to_recover < 500ms"]);
     let failed: Value = serde_json::from_str(&output(&failed, "trace.otlp.json")).unwrap();
     let spans = failed["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap();
     assert_eq!(spans.last().unwrap()["status"], json!({"code": 2, "message": "fail"}));
@@ -1014,16 +919,14 @@ fn summary_leads_with_recovery_downtime_and_data_loss() {
 #[test]
 fn data_loss_counts_writes_and_is_never_zero_when_unchecked() {
     let mut events = script().events();
-    for event in &mut events {
-        if let Event::Read(read) = event {
-            read.items.pop();
-        }
+    for read in each(&mut events, read_mut) {
+        read.items.pop();
     }
     let lossy = analyze_events(script().header(), events.clone(), None);
     assert!(summary(&lossy, false).contains("writes lost  6 of "));
     events.retain(|event| !matches!(event, Event::Read(_)));
     let unread = analyze_events(script().header(), events, None);
-    let disabled = analyze_script(&with_plan(script(), "/expect/promises", json!(["phantom"])));
+    let disabled = expecting("promises", &["phantom"]);
     for analysis in [unread, disabled] {
         assert!(summary(&analysis, false).contains("data loss was not checked"));
         assert!(output(&analysis, "report.html").contains("data loss was not checked"));
@@ -1055,7 +958,7 @@ fn checker_that_this_program_lacks_is_inconclusive() {
     let mut header = script().header();
     header.registered_checks.push("my-check".to_owned());
     let recorded = crate::analyze_events(header, script().events(), None);
-    let listed = analyze_script(&with_plan(script(), "/expect/promises", json!(["phantom", "my-check"])));
+    let listed = expecting("promises", &["phantom", "my-check"]);
     for analysis in [recorded, listed] {
         assert_eq!(analysis.exit(), Exit::Inconclusive);
         assert!(analysis.reasons[0].starts_with("check my-check is not part of this program"));

@@ -56,26 +56,14 @@ fn clients_of_other_shards_are_checked() {
     let found = run_check(|_| {});
     assert_eq!((found.verdict, found.assertions), (Verdict::Pass, 1), "{found:?}");
     let found = run_check(failing("shard:1", FAULT_MS));
-    assert_eq!(found.verdict, Verdict::Fail);
-    let counterexample = found.counterexample.expect("a violation has a counterexample");
-    assert!(
-        counterexample.contains("on shard:1 by clients of zone:west"),
-        "{counterexample}"
-    );
+    assert_violated(&found, &["on shard:1 by clients of zone:west"]);
 }
 
 #[test]
 fn targeted_and_baseline_losses_are_ignored() {
-    assert_eq!(
-        run_check(failing("shard:0", FAULT_MS)).verdict,
-        Verdict::Pass,
-        "the fault targeted this shard"
-    );
-    assert_eq!(
-        run_check(failing("shard:1", 0)).verdict,
-        Verdict::Pass,
-        "the loss rate is unchanged"
-    );
+    // The fault targets shard 0, and a loss from the start is part of the baseline.
+    assert_eq!(run_check(failing("shard:0", FAULT_MS)).verdict, Verdict::Pass);
+    assert_eq!(run_check(failing("shard:1", 0)).verdict, Verdict::Pass);
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! Tests `ownership` on a run in which a shard moves from n1 to n4.
 
 use firedrill_core::history::{
-    Class, ClassInfo, FaultChange, FaultEvent, MigrationChange, MigrationEnd, MigrationEvent, Move, MovePhase,
-    NodeStatus, Observed, Operation, Outcome, Placement, ProgressCounts, ReplicaChecksums, ShardHandoff, Subject,
-    Trigger,
+    ClassInfo, FaultEvent, MigrationChange, MigrationEnd, Move, MovePhase, NodeStatus, Operation, Placement,
+    ProgressCounts, ReplicaChecksums, ShardHandoff, Trigger,
+    build::replica_move as moved,
     fixture::{LOAD_END, header},
 };
 
@@ -17,38 +17,36 @@ pub(super) const COVERED: [&str; 1] = ["ownership"];
 const DONE: u64 = 20_000;
 
 fn observed(node: &str, ms: u64, moves: Vec<Move>, leads: bool) -> Event {
-    let group = firedrill_core::history::GroupStatus {
-        group: "shard:0".to_owned(),
-        leader: leads,
-        term: 4,
-        ..firedrill_core::history::GroupStatus::default()
+    let status = NodeStatus {
+        placement: Some(Placement {
+            epoch: 3,
+            moves,
+            ..Placement::default()
+        }),
+        ..build::status(|it| (it.leader, it.term) = (leads, 4))
     };
     Event::Observed(Observed {
-        at: Nanos::from_millis(ms),
         asked: Some(Nanos::from_millis(ms - 1)),
-        system: "main".to_owned(),
-        node: node.to_owned(),
-        status: Some(NodeStatus {
-            groups: vec![group],
-            placement: Some(Placement {
-                epoch: 3,
-                moves,
-                ..Placement::default()
-            }),
-            ..NodeStatus::default()
-        }),
+        ..build::observed(ms, node, Some(status))
     })
 }
 
-fn moved(id: u64, from: &str, to: &str, phase: MovePhase) -> Move {
-    Move {
-        id,
-        group: "shard:0".to_owned(),
-        from: from.to_owned(),
-        to: to.to_owned(),
-        phase,
-        compared: None,
-    }
+/// Returns the first move, from n1 to n4, in `phase`.
+fn first_move(phase: MovePhase) -> Vec<Move> {
+    vec![moved(1, "n1", "n4", phase)]
+}
+
+/// Returns move 9, whose source has checksum 5.
+fn compared_move(phase: MovePhase, target: u64) -> Vec<Move> {
+    let compared = Some(ReplicaChecksums {
+        index: 77,
+        source: 5,
+        target,
+    });
+    vec![Move {
+        compared,
+        ..moved(9, "n2", "n5", phase)
+    }]
 }
 
 /// Reads that only the owner of a shard can serve.
@@ -74,15 +72,9 @@ fn read(fixture: &mut Fixture, ms: u64, responder: &str, outcome: Outcome) -> Op
 /// Builds a run with one read per second. After the move, `responder` answers with `outcome`.
 fn move_events(responder: &str, outcome: Outcome) -> Vec<Event> {
     let mut fixture = Fixture::of(2);
-    fixture.events.push(observed(
-        "n2",
-        DONE - 2000,
-        vec![moved(1, "n1", "n4", MovePhase::UnderWay)],
-        false,
-    ));
-    fixture
-        .events
-        .push(observed("n2", DONE, vec![moved(1, "n1", "n4", MovePhase::Done)], false));
+    for (ms, phase) in [(DONE - 2000, MovePhase::UnderWay), (DONE, MovePhase::Done)] {
+        fixture.events.push(observed("n2", ms, first_move(phase), false));
+    }
     for second in 3..LOAD_END / 1000 - 1 {
         let ms = second * 1000;
         let op = if ms > DONE {
@@ -110,51 +102,31 @@ fn old_owner_may_serve_until_move_is_done() {
 #[test]
 fn detects_old_owner_serving_after_move() {
     let found = run_check(move_events("n1", Outcome::Ok));
-    assert_eq!(found.verdict, Verdict::Fail, "{found:?}");
-    let counterexample = found.counterexample.unwrap_or_default();
-    assert!(
-        counterexample.contains("n1 answered a read of shard:0"),
-        "{counterexample}"
-    );
-    assert!(
-        counterexample.contains("moved from n1 to n4 by 20.000 s (epoch 3)"),
-        "{counterexample}"
-    );
+    let expected = [
+        "n1 answered a read of shard:0",
+        "moved from n1 to n4 by 20.000 s (epoch 3)",
+    ];
+    assert_violated(&found, &expected);
 }
 
 #[test]
 fn detects_unserved_shard_after_move() {
     let found = run_check(move_events("n1", Outcome::Failed));
-    assert_eq!((found.verdict, found.violated), (Verdict::Fail, 1), "{found:?}");
-    assert!(
-        found
-            .counterexample
-            .is_some_and(|counterexample| counterexample.contains("no node served shard:0"))
-    );
+    assert_violated(&found, &["no node served shard:0"]);
+    assert_eq!(found.violated, 1);
 }
 
 #[test]
 fn detects_old_owner_claiming_leadership() {
     let mut events = move_events("n4", Outcome::Ok);
-    let done = || vec![moved(1, "n1", "n4", MovePhase::Done)];
-    events.push(observed(
-        "n1",
-        DONE - 1000,
-        vec![moved(1, "n1", "n4", MovePhase::UnderWay)],
-        true,
-    ));
+    events.push(observed("n1", DONE - 1000, first_move(MovePhase::UnderWay), true));
     assert_eq!(
         run_check(events.clone()).verdict,
         Verdict::Pass,
         "it may lead until the move is done"
     );
-    events.push(observed("n1", DONE + 1000, done(), true));
-    let found = run_check(events);
-    assert!(
-        found
-            .counterexample
-            .is_some_and(|counterexample| counterexample.contains("n1 reported at 21.000 s that it leads"))
-    );
+    events.push(observed("n1", DONE + 1000, first_move(MovePhase::Done), true));
+    assert_violated(&run_check(events), &["n1 reported at 21.000 s that it leads"]);
 }
 
 #[test]
@@ -182,28 +154,12 @@ fn restore_resets_placement_and_move_ids() {
         (DONE + 300, MigrationChange::Entered { phase, done }),
         (DONE + 900, MigrationChange::Ended { how, done, reason }),
     ] {
-        events.push(Event::Migration(MigrationEvent {
-            at: Nanos::from_millis(ms),
-            since: Nanos::from_millis(ms),
-            id: "2-restore".to_owned(),
-            kind: "restore".to_owned(),
-            system: "main".to_owned(),
-            operation: None,
-            change,
-        }));
+        events.push(Event::Migration(build::migration("2-restore", None, ms, 0, change)));
     }
     let found = run_check(events.clone());
     assert_ne!(found.verdict, Verdict::Fail, "{found:?}");
-    let again = vec![moved(1, "n1", "n4", MovePhase::Done)];
-    events.push(observed("n2", DONE + 2000, again, false));
-    let found = run_check(events);
-    assert!(
-        found
-            .counterexample
-            .as_ref()
-            .is_some_and(|counterexample| counterexample.contains("moved from n1 to n4 by 22.000 s")),
-        "{found:?}"
-    );
+    events.push(observed("n2", DONE + 2000, first_move(MovePhase::Done), false));
+    assert_violated(&run_check(events), &["moved from n1 to n4 by 22.000 s"]);
 }
 
 #[test]
@@ -211,17 +167,8 @@ fn detects_replica_checksum_mismatch_even_if_aborted() {
     for phase in [MovePhase::Done, MovePhase::Aborted] {
         let with = |target| {
             let mut events = move_events("n4", Outcome::Ok);
-            let compared = Some(ReplicaChecksums {
-                index: 77,
-                source: 5,
-                target,
-            });
-            let it = Move {
-                compared,
-                ..moved(9, "n2", "n5", phase)
-            };
             // Repeated reports of the same comparison count once.
-            let reports = [DONE + 1000, DONE + 2000].map(|ms| observed("n3", ms, vec![it.clone()], false));
+            let reports = [DONE + 1000, DONE + 2000].map(|ms| observed("n3", ms, compared_move(phase, target), false));
             events.extend(reports);
             run_check(events)
         };
@@ -229,11 +176,7 @@ fn detects_replica_checksum_mismatch_even_if_aborted() {
         assert_eq!(same.verdict, Verdict::Pass, "{same:?}");
         assert_eq!((other.verdict, other.violated), (Verdict::Fail, 1), "{other:?}");
         assert_eq!(other.assertions, same.assertions);
-        let counterexample = other.counterexample.unwrap_or_default();
-        assert!(
-            counterexample.contains("shard:0 on n5") && counterexample.contains("entry 77"),
-            "{counterexample}"
-        );
+        assert_violated(&other, &["shard:0 on n5", "entry 77"]);
     }
 }
 
@@ -268,11 +211,7 @@ fn detects_handoff_checksum_mismatch() {
     assert_eq!((other.verdict, other.violated), (Verdict::Fail, 1), "{other:?}");
     let none = run_check(move_events("n4", Outcome::Ok)).assertions;
     assert_eq!((same.assertions, other.assertions), (none + 1, none + 1));
-    let counterexample = other.counterexample.unwrap_or_default();
-    assert!(
-        counterexample.contains("handed off to shard:1 from shard:0") && counterexample.contains("40 records"),
-        "{counterexample}"
-    );
+    assert_violated(&other, &["handed off to shard:1 from shard:0", "40 records"]);
 }
 
 #[test]
@@ -280,16 +219,8 @@ fn reused_move_id_is_checked_again() {
     let with = |second| {
         let mut events = move_events("n4", Outcome::Ok);
         for (ms, target) in [(DONE + 1000, 5), (DONE + 2000, second)] {
-            let compared = Some(ReplicaChecksums {
-                index: 77,
-                source: 5,
-                target,
-            });
-            let it = Move {
-                compared,
-                ..moved(9, "n2", "n5", MovePhase::Aborted)
-            };
-            events.push(with_handoff(observed("n3", ms, vec![it], false), 8, target));
+            let moves = compared_move(MovePhase::Aborted, target);
+            events.push(with_handoff(observed("n3", ms, moves, false), 8, target));
         }
         run_check(events)
     };
@@ -329,13 +260,7 @@ fn cluster_moves(responder: &str) -> Finding {
 fn detects_replaced_cluster_serving() {
     let found = cluster_moves("n4");
     assert_eq!(found.verdict, Verdict::Pass, "{found:?}");
-    let found = cluster_moves("n2");
-    assert_eq!(found.verdict, Verdict::Fail, "{found:?}");
-    let counterexample = found.counterexample.unwrap_or_default();
-    assert!(
-        counterexample.contains("replaced by the cluster of n4"),
-        "{counterexample}"
-    );
+    assert_violated(&cluster_moves("n2"), &["replaced by the cluster of n4"]);
 }
 
 #[test]
@@ -393,35 +318,17 @@ fn returning_replica_may_reset_commit_index_once() {
 /// Builds a handoff from shard 1 to shard 0, which n2 leads throughout. `responder` answers one read per second.
 fn handoff_events(responder: &str, how: MigrationEnd) -> Vec<Event> {
     let mut fixture = Fixture::of(2);
-    let event = |ms, change| {
-        Event::Migration(MigrationEvent {
-            at: Nanos::from_millis(ms),
-            since: Nanos::from_millis(ms - 5),
-            id: "1-split_shard".to_owned(),
-            kind: "split_shard".to_owned(),
-            system: "main".to_owned(),
-            operation: Some(3),
-            change,
-        })
-    };
-    fixture.events.push(Event::Fault(FaultEvent {
-        at: Nanos::from_millis(DONE - 1000),
-        id: "1-split_shard".to_owned(),
-        kind: "split_shard".to_owned(),
-        system: "main".to_owned(),
-        targets: Vec::new(),
-        needs: vec!["shard:1".to_owned(), "shard:0".to_owned()],
-        resolved: None,
-        change: FaultChange::Requested,
-    }));
-    let (phase, done) = ("copy".to_owned(), ProgressCounts::default());
-    fixture
-        .events
-        .push(event(DONE - 900, MigrationChange::Entered { phase, done }));
-    let reason = String::new();
-    fixture
-        .events
-        .push(event(DONE, MigrationChange::Ended { how, done, reason }));
+    let id = "1-split_shard";
+    let event = |ms, change| Event::Migration(build::migration(id, Some(3), ms, 5, change));
+    fixture.events.extend([
+        Event::Fault(FaultEvent {
+            targets: Vec::new(),
+            needs: vec!["shard:1".to_owned(), "shard:0".to_owned()],
+            ..build::fault(Nanos::from_millis(DONE - 1000), id, "", FaultChange::Requested)
+        }),
+        event(DONE - 900, build::entered("copy", ProgressCounts::default())),
+        event(DONE, build::ended(how, ProgressCounts::default(), "")),
+    ]);
     for second in 3..LOAD_END / 1000 - 1 {
         let ms = second * 1000;
         for node in ["n1", "n2"] {
@@ -438,12 +345,7 @@ fn detects_non_leader_serving_after_handoff() {
     let found = run_check(handoff_events("n2", MigrationEnd::Completed));
     assert_eq!(found.verdict, Verdict::Pass, "{found:?}");
     let found = run_check(handoff_events("n1", MigrationEnd::Completed));
-    assert_eq!(found.verdict, Verdict::Fail, "{found:?}");
-    let counterexample = found.counterexample.unwrap_or_default();
-    assert!(
-        counterexample.contains("n1 answered a read of shard:0") && counterexample.contains("n2 led it in term 4"),
-        "{counterexample}"
-    );
+    assert_violated(&found, &["n1 answered a read of shard:0", "n2 led it in term 4"]);
     // An aborted handoff is not checked.
     assert_eq!(run_check(handoff_events("n1", MigrationEnd::Aborted)).assertions, 0);
 }
@@ -483,11 +385,7 @@ fn detects_unserved_conversations_after_handoff() {
     assert_eq!(found.verdict, Verdict::Pass, "{found:?}");
     let found = with("c:7", Outcome::Failed);
     assert_eq!((found.verdict, found.violated), (Verdict::Fail, 1), "{found:?}");
-    let counterexample = found.counterexample.unwrap_or_default();
-    assert!(
-        counterexample.contains("no node served the conversations handed off to shard:0"),
-        "{counterexample}"
-    );
+    assert_violated(&found, &["no node served the conversations handed off to shard:0"]);
     // Conversations that were not handed off do not count.
     assert_eq!(with("c:8", Outcome::Failed).verdict, Verdict::Pass);
 }

@@ -2,36 +2,21 @@
 
 use firedrill_core::{
     base::Nanos,
-    history::{Event, MigrationChange, MigrationEnd, MigrationEvent, ProcessChange, ProcessEvent, ProgressCounts},
+    history::{Event, MigrationChange, MigrationEnd, ProcessChange, ProgressCounts, build},
 };
 
 use super::{acked, findings, groups, remove_from_reads, script};
 use crate::Verdict;
 
 fn migration(at: u64, id: &str, change: MigrationChange) -> Event {
-    Event::Migration(MigrationEvent {
-        at: Nanos::from_millis(at),
-        since: Nanos::from_millis(at),
-        id: id.to_owned(),
-        kind: id[2..].to_owned(),
-        system: "main".to_owned(),
-        operation: None,
-        change,
-    })
+    Event::Migration(build::migration(id, None, at, 0, change))
 }
 
 /// Returns a backup of everything acknowledged until `covers`, and a restore from it at 8 s.
 fn restored(covers: u64) -> Vec<Event> {
-    let entered = |phase: &str| MigrationChange::Entered {
-        phase: phase.to_owned(),
-        done: ProgressCounts::default(),
-    };
+    let entered = |phase| build::entered(phase, ProgressCounts::default());
     let until = Nanos::from_millis(covers);
-    let ended = || MigrationChange::Ended {
-        how: MigrationEnd::Completed,
-        done: ProgressCounts::default(),
-        reason: String::new(),
-    };
+    let ended = || build::ended(MigrationEnd::Completed, ProgressCounts::default(), "");
     let from = "1-backup".to_owned();
     vec![
         migration(500, "1-backup", entered("copying")),
@@ -100,13 +85,7 @@ fn commit_index_resets_after_restore() {
         });
         // The restore restarts every process.
         for node in ["n1", "n2", "n3"] {
-            events.push(Event::Process(ProcessEvent {
-                at: Nanos::from_millis(7950),
-                system: "main".to_owned(),
-                node: node.to_owned(),
-                pid: 9,
-                change: ProcessChange::Started,
-            }));
+            events.push(build::process(7950, node, 9, ProcessChange::Started));
         }
         if restore {
             events.extend(restored(7000));

@@ -2,7 +2,8 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Write as _},
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::TcpStream,
     path::{Path, PathBuf},
     process::{Child, Command, Output, Stdio},
     sync::mpsc,
@@ -109,6 +110,11 @@ impl Bench {
             .env_remove("OTEL_EXPORTER_OTLP_ENDPOINT")
             .stdin(Stdio::null());
         command
+    }
+
+    /// Runs the CLI with `args` to completion.
+    pub(crate) fn output(&self, args: &[&str]) -> Output {
+        self.firedrill(args).output().expect("the command starts")
     }
 
     /// Runs a scenario to completion, with output in `out`.
@@ -273,6 +279,26 @@ pub(crate) fn all_listening() -> std::collections::BTreeSet<String> {
         (*fields.get(3)? == LISTEN).then(|| fields.get(9).map(|inode| (*inode).to_owned()))?
     })
     .collect()
+}
+
+/// Sends back whatever arrives, until the connection ends.
+pub(crate) fn echo(mut stream: TcpStream) {
+    let mut bytes = [0; 1024];
+    while let Ok(count @ 1..) = stream.read(&mut bytes) {
+        if stream.write_all(&bytes[..count]).is_err() {
+            break;
+        }
+    }
+}
+
+/// Asserts that the command exited with `code` and that its output contains all `fragments`.
+#[track_caller]
+pub(crate) fn assert_output(output: &Output, code: i32, fragments: &[&str]) {
+    let message = text(output);
+    assert_eq!(output.status.code(), Some(code), "{message}");
+    for fragment in fragments {
+        assert!(message.contains(fragment), "`{fragment}` is not in:\n{message}");
+    }
 }
 
 /// Returns the command's standard output followed by its standard error.

@@ -6,7 +6,7 @@ mod kill_leader;
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{BufRead as _, BufReader},
     net::{Ipv4Addr, TcpListener, TcpStream},
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
@@ -18,7 +18,7 @@ use firedrill::{
     fault::Kill,
 };
 
-use crate::common::{assert_drill_passes, poll_until, processes_of, state_of};
+use crate::common::{assert_drill_passes, echo, poll_until, processes_of, state_of};
 
 /// Environment variable that makes the helper an echo server on this port.
 const ECHO: &str = "FIREDRILL_TEST_ECHO";
@@ -42,6 +42,10 @@ fn echo_cluster() -> Builder {
         .client(Client::Tcp)
         .lag_p99(secs(1))
         .hold(secs(1))
+}
+
+fn messages() -> SendMessages {
+    SendMessages::per_second(60).users(20)
 }
 
 fn pings() -> Request {
@@ -70,15 +74,6 @@ fn in_a_role() {
     }
 }
 
-fn echo(mut stream: TcpStream) {
-    let mut bytes = [0; 1024];
-    while let Ok(count @ 1..) = stream.read(&mut bytes) {
-        if stream.write_all(&bytes[..count]).is_err() {
-            break;
-        }
-    }
-}
-
 /// Drops an unfinished cluster and removes the run directory that it keeps.
 fn remove(cluster: Cluster) {
     let dir = cluster.dir().to_owned();
@@ -102,7 +97,7 @@ async fn killed_leader_recovers_and_pass_removes_run_dir() {
 
 async fn kill_a_leader() -> Result {
     let cluster = service().start().await?;
-    let load = cluster.load(SendMessages::per_second(60).users(20)).start().await?;
+    let load = cluster.load(messages()).start().await?;
     load.steady(secs(1)).await?;
     let fault = cluster.kill(Target::Leader).await?;
     let id = fault.id().to_owned();
@@ -125,11 +120,7 @@ async fn kill_a_leader() -> Result {
 #[tokio::test]
 async fn killed_majority_returns_never_recovered() {
     let cluster = service().start().await.unwrap();
-    let load = cluster
-        .load(SendMessages::per_second(60).users(20))
-        .start()
-        .await
-        .unwrap();
+    let load = cluster.load(messages()).start().await.unwrap();
     load.steady(secs(1)).await.unwrap();
     let fault = cluster.kill(Target::Majority).await.unwrap();
     let error = fault.recovered(secs(2)).await.unwrap_err();
@@ -182,11 +173,7 @@ fn panic_leaves_no_processes() {
             .unwrap();
         runtime.block_on(async {
             let cluster = service().start().await.unwrap();
-            let load = cluster
-                .load(SendMessages::per_second(60).users(20))
-                .start()
-                .await
-                .unwrap();
+            let load = cluster.load(messages()).start().await.unwrap();
             load.steady(secs(1)).await.unwrap();
             let _frozen = cluster.freeze(Target::AnyFollower).await.unwrap();
             captured = (processes_of(cluster.dir()), Some(cluster.dir().to_owned()));

@@ -10,7 +10,7 @@ use nix::{
 };
 use serde_json::Value;
 
-use crate::common::{Bench, conclusive, small, text};
+use crate::common::{Bench, assert_output, conclusive, small, text};
 
 const TRANSFER: &str = "  - at: 200ms\n    transfer_leader: { shard: 0, to: any_follower }";
 
@@ -18,14 +18,8 @@ const TRANSFER: &str = "  - at: 200ms\n    transfer_leader: { shard: 0, to: any_
 fn duplicate_run_is_a_usage_error() {
     let bench = Bench::new();
     bench.scenario(&small(TRANSFER));
-    let twice = bench.firedrill(&["run", "scenario.yaml", "scenario.yaml"]).output();
-    let twice = twice.expect("the command starts");
-    assert_eq!(twice.status.code(), Some(2), "{}", text(&twice));
-    assert!(
-        text(&twice).contains("small with seed 7 is requested twice"),
-        "{}",
-        text(&twice)
-    );
+    let twice = bench.output(&["run", "scenario.yaml", "scenario.yaml"]);
+    assert_output(&twice, 2, &["small with seed 7 is requested twice"]);
     assert!(!bench.path("runs").exists(), "no run should have started");
 }
 
@@ -33,10 +27,7 @@ fn duplicate_run_is_a_usage_error() {
 fn repeat_writes_one_document_and_a_batch_summary() {
     let bench = Bench::new();
     bench.scenario(&small(TRANSFER));
-    let run = bench
-        .firedrill(&["run", "scenario.yaml", "--repeat", "2", "--format", "json"])
-        .output();
-    let run = run.expect("the command starts");
+    let run = bench.output(&["run", "scenario.yaml", "--repeat", "2", "--format", "json"]);
     let document: Value =
         serde_json::from_slice(&run.stdout).unwrap_or_else(|error| panic!("{error}:\n{}", text(&run)));
     assert_eq!(document["exit_code"].as_i64(), run.status.code().map(i64::from));

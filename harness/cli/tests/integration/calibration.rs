@@ -289,25 +289,11 @@ fn class_of(outage: &Outage<'_>) -> &'static str {
 fn check_availability(all: &mut Calibration, rows: &[Row], outage: &Outage<'_>) {
     let row = row(rows, outage, class_of(outage));
     let truth = millis(outage.window.1.since(outage.window.0));
-    all.check_metric("time_to_recover", &row.time_to_recover_ms, truth, outage);
-    all.check_metric(
-        "time_to_recover_after_heal",
-        &row.time_to_recover_after_heal_ms,
-        0.0,
-        outage,
-    );
+    let mut check = |name, truth| all.check_metric(name, row.metric(name).unwrap(), truth, outage);
     let (downtime, relapses) = match outage.script.effect {
         ScriptedEffect::Flapping { on_ms, .. } => (millis(ms(3 * on_ms)), 2.0),
         _ => (truth, 0.0),
     };
-    all.check_metric("downtime", &row.downtime_ms, downtime, outage);
-    for metric in row
-        .time_to_recover_at_ms
-        .values()
-        .filter(|metric| metric.value().is_some())
-    {
-        all.check_metric("steady at another ratio", metric, truth, outage);
-    }
     let (impact, gap, share) = match &outage.script.effect {
         ScriptedEffect::Dead {} => (0.0, Some(truth), 1.0),
         ScriptedEffect::Silent {} => (SLOW_MS, Some(truth), 1.0),
@@ -318,29 +304,21 @@ fn check_availability(all: &mut Calibration, rows: &[Row], outage: &Outage<'_>) 
             (0.0, Some(on), 3.0 * on / truth)
         }
     };
-    all.check_metric("time_to_impact", &row.time_to_impact_ms, impact, outage);
+    let users = if uses_items(outage.scripted_run) { 1 } else { USERS };
+    check("time_to_recover", truth);
+    check("time_to_recover_after_heal", 0.0);
+    check("downtime", downtime);
+    check("time_to_impact", impact);
     if let Some(gap) = gap {
-        all.check_metric("worst_gap", &row.worst_gap_ms, gap, outage);
+        check("worst_gap", gap);
         // A dead or flapping target first succeeds again when its first down period ends.
-        all.check_metric("time_to_first_success", &row.time_to_first_success_ms, gap, outage);
+        check("time_to_first_success", gap);
     }
-    all.check_metric(
-        "time_to_first_success_after_heal",
-        &row.time_to_first_success_after_heal_ms,
-        0.0,
-        outage,
-    );
-    let users = if uses_items(outage.scripted_run) {
-        1.0
-    } else {
-        f64::from(USERS)
-    };
-    all.check_metric(
-        "lost_user_seconds",
-        &row.lost_user_seconds,
-        truth / 1e3 * share * users,
-        outage,
-    );
+    check("time_to_first_success_after_heal", 0.0);
+    check("lost_user_seconds", truth / 1e3 * share * f64::from(users));
+    for metric in row.time_to_recover_at_ms.values().filter(|it| it.value().is_some()) {
+        all.check_metric("steady at another ratio", metric, truth, outage);
+    }
     all.require(row.relapses.value() == Some(relapses), outage, || {
         format!("relapses: {:?}", row.relapses)
     });

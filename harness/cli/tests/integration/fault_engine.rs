@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{Read as _, Write as _},
+    io::Write as _,
     net::{Ipv4Addr, SocketAddr, TcpListener},
     path::Path,
     sync::{
@@ -25,7 +25,7 @@ use firedrill::{
         Engine, EngineParts, FaultError, FaultGroup, FaultKind, FaultKindInfo, FaultSpec, Injection, Injector,
         InjectorContext, InjectorError, ResolveContext, ResolvedFault, SpecError,
     },
-    history::{Event, FaultChange, GroupStatus, HarnessKind, Header, NodeStatus, ProcessEvent, Recorder},
+    history::{Event, FaultChange, HarnessKind, Header, NodeStatus, ProcessEvent, Recorder, build},
     system::{Leadership, OperatorTools, System, SystemError, Unsupported, WorkloadContext},
     target::{Target, Topology, TopologyNode},
     workload::{LoadSpec, Workload},
@@ -35,6 +35,8 @@ use tokio::{
     net::TcpStream,
     sync::broadcast,
 };
+
+use crate::common::echo;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -80,15 +82,7 @@ fn in_a_role() {
     println!("\nready");
     std::io::stdout().flush().unwrap();
     for stream in listener.incoming() {
-        let mut stream = stream.unwrap();
-        std::thread::spawn(move || {
-            let mut bytes = [0; 1024];
-            while let Ok(count @ 1..) = stream.read(&mut bytes) {
-                if stream.write_all(&bytes[..count]).is_err() {
-                    break;
-                }
-            }
-        });
+        std::thread::spawn(move || echo(stream.unwrap()));
     }
 }
 
@@ -164,15 +158,7 @@ impl System for EchoSystem {
         let Some((leader, term)) = self.change() else {
             return std::future::pending().await;
         };
-        Some(NodeStatus {
-            groups: vec![GroupStatus {
-                group: "shard:0".into(),
-                leader: leader == node,
-                term,
-                ..GroupStatus::default()
-            }],
-            ..NodeStatus::default()
-        })
+        Some(build::status(|it| (it.leader, it.term) = (leader == node, term)))
     }
 
     fn workload(&self, _: &[LoadSpec], _: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
@@ -381,18 +367,19 @@ impl Rig {
 
     /// Returns the state changes of fault `id`.
     fn changes(&self, id: &str) -> Vec<&'static str> {
-        let label = |change: &FaultChange| match change {
-            FaultChange::Requested => "requested",
-            FaultChange::Installed { .. } => "installed",
-            FaultChange::Skipped { .. } => "skipped",
-            FaultChange::Indeterminate { .. } => "indeterminate",
-            FaultChange::HealRequested => "heal requested",
-            FaultChange::Healed { .. } => "healed",
-            FaultChange::HealFailed { .. } => "heal failed",
-        };
-        let events = self.faults();
-        let of = events.iter().filter(|event| event.id == id);
-        of.map(|event| label(&event.change)).collect()
+        let of = self.faults().into_iter().filter(|event| event.id == id);
+        of.map(|event| event.change.label()).collect()
+    }
+
+    /// Waits until fault `id` has had `count` state changes.
+    async fn wait_for_changes(&self, id: &str, count: usize) {
+        let mut events = self.recorder.subscribe(0);
+        with_timeout(async {
+            while self.changes(id).len() < count {
+                events.next().await;
+            }
+        })
+        .await;
     }
 
     /// Returns the evidence for a fault's last heal.
@@ -559,11 +546,8 @@ async fn doubly_frozen_node_resumes_after_both_heals() {
     rig.inject("1-freeze", "freeze: { node: n1 }").await;
     rig.inject("2-freeze", "freeze: { node: n1 }").await;
     rig.heal("2-freeze").await;
-    assert!(
-        evidence_of(&rig, "2-freeze").contains("still frozen"),
-        "{}",
-        evidence_of(&rig, "2-freeze")
-    );
+    let evidence = rig.heal_evidence("2-freeze");
+    assert!(evidence.contains("still frozen"), "{evidence}");
     let mut stream = TcpStream::connect(rig.listens["n1"]).await.unwrap();
     stream.write_all(b"x").await.unwrap();
     let mut byte = [0];
@@ -574,16 +558,6 @@ async fn doubly_frozen_node_resumes_after_both_heals() {
     }
     rig.heal("1-freeze").await;
     with_timeout(stream.read_exact(&mut byte)).await.unwrap();
-}
-
-/// Returns the evidence for a fault's last heal.
-fn evidence_of(rig: &Rig, id: &str) -> String {
-    let heals = rig.faults().into_iter().filter(|event| event.id == id);
-    let mut texts = heals.filter_map(|event| match event.change {
-        FaultChange::Healed { evidence, .. } => Some(evidence),
-        _ => None,
-    });
-    texts.next_back().unwrap_or_default()
 }
 
 #[tokio::test]
@@ -785,13 +759,7 @@ async fn healing_flap_ends_current_and_future_bursts() {
     let flap = spec("flap: { partition: { all_nodes: true }, on: 60s, off: 30s, times: 9 }");
     let engine = rig.engine.clone();
     let flapping = tokio::spawn(async move { engine.inject("1-flap", &flap).await });
-    let mut events = rig.recorder.subscribe(0);
-    with_timeout(async {
-        while rig.changes("1-flap.1").len() < 2 {
-            events.next().await;
-        }
-    })
-    .await;
+    rig.wait_for_changes("1-flap.1", 2).await;
     with_timeout(rig.engine.heal_all()).await.unwrap();
     assert_eq!(with_timeout(flapping).await.unwrap().unwrap().outcome, "installed");
     assert_eq!(rig.changes("1-flap.1"), FULL_LIFECYCLE);
@@ -849,13 +817,7 @@ async fn heal_all_ends_until_repaired() {
     let outage = spec(&outage("in_band", "30m"));
     let engine = rig.engine.clone();
     let waiting = tokio::spawn(async move { engine.inject("1-until_repaired", &outage).await });
-    let mut events = rig.recorder.subscribe(0);
-    with_timeout(async {
-        while rig.changes("1-until_repaired").len() < 2 {
-            events.next().await;
-        }
-    })
-    .await;
+    rig.wait_for_changes("1-until_repaired", 2).await;
     with_timeout(rig.engine.heal_all()).await.unwrap();
     assert_eq!(with_timeout(waiting).await.unwrap().unwrap().outcome, "installed");
     assert_eq!(rig.changes("1-until_repaired"), FULL_LIFECYCLE);
@@ -983,17 +945,10 @@ async fn faults_heal_when_lease_expires() {
     rig.engine = rig.engine.clone().with_lease(Duration::from_secs(3));
     rig.inject("1-freeze", "freeze: { node: n1 }").await;
     rig.inject("2-isolate", "isolate: { target: { node: n3 } }").await;
-    let mut events = rig.recorder.subscribe(0);
-    with_timeout(async {
-        while rig.changes("1-freeze").len() < 4 || rig.changes("2-isolate").len() < 4 {
-            events.next().await;
-        }
-    })
-    .await;
-    assert_eq!(
-        (rig.changes("1-freeze"), rig.changes("2-isolate")),
-        (FULL_LIFECYCLE.into(), FULL_LIFECYCLE.into())
-    );
+    for id in ["1-freeze", "2-isolate"] {
+        rig.wait_for_changes(id, 4).await;
+        assert_eq!(rig.changes(id), FULL_LIFECYCLE, "{id}");
+    }
 }
 
 #[tokio::test]

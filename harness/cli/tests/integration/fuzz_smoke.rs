@@ -9,10 +9,10 @@ use std::{collections::BTreeMap, path::Path};
 use firedrill::{
     base::Nanos,
     history::{
-        Class, Delivered, Event, FORMAT, FaultChange, FaultEvent, GroupStatus, Header, MigrationChange, MigrationEnd,
-        MigrationEvent, Move, MovePhase, NodeStatus, Observed, Operation, Outcome, Phase, PhaseEvent, Placement,
-        ProcessChange, ProcessEvent, ProgressCounts, ReadBack, ReadItem, SessionChange, SessionEvent, ShardHandoff,
-        Subject, fuzz_read,
+        Class, Delivered, Event, FaultChange, FaultEvent, Header, MigrationEnd, MovePhase, NodeStatus, Observed,
+        Operation, Phase, Placement, ProcessChange, ReadBack, ReadItem, SessionEvent, ShardHandoff, Subject,
+        build::{self, phase},
+        fuzz_read,
     },
     scenario::fuzz_load,
 };
@@ -50,17 +50,16 @@ fn history() {
 
 /// Returns a serialized history with one event of each type.
 fn lines() -> Vec<u8> {
+    let plan = serde_json::json!({
+                "scenario": "corpus", "seed": 7, "backend": "process",
+                "systems": [{"name": "main", "kind": {"messaging": {}}}],
+                "steady": {"require": ["send.success >= 99.9%", "send.p99 < 50ms"]},
+                "expect": {"recovery": ["send.steady < 5s"], "promises": "all"},
+    });
     let header = Header {
-        format: FORMAT.to_owned(),
-        plan: serde_json::json!({
-            "scenario": "corpus", "seed": 7, "backend": "process",
-            "systems": [{"name": "main", "kind": {"messaging": {}}}],
-            "steady": {"require": ["send.success >= 99.9%", "send.p99 < 50ms"]},
-            "expect": {"recovery": ["send.steady < 5s"], "promises": "all"},
-        }),
         started: "2030-01-01T00:00:00Z".to_owned(),
         versions: BTreeMap::from([("firedrill".to_owned(), "0.1.0".to_owned())]),
-        registered_checks: Vec::new(),
+        ..Header::new(plan)
     };
     let mut lines = serde_json::to_vec(&header).expect("a header is JSON");
     for event in events() {
@@ -77,44 +76,27 @@ fn events() -> Vec<Event> {
     let at = Nanos::from_millis;
     let fault = |ms, change| {
         Event::Fault(FaultEvent {
-            at: at(ms),
-            id: "1-kill".to_owned(),
-            kind: "kill".to_owned(),
-            system: system(),
-            targets: vec!["n2".to_owned()],
             needs: vec!["shard:0".to_owned()],
-            resolved: None,
-            change,
+            ..build::fault(at(ms), "1-kill", "n2", change)
         })
     };
+    let migration = |ms, change| Event::Migration(build::migration("1-move_replica", Some(7), ms, 4, change));
+    let subject = Subject::Item {
+        item: 1,
+        log: log(),
+        author: 2,
+        recipients: vec![4],
+        group: false,
+        client_id: 1,
+        hash: 99,
+        position: Some(1),
+        repeated: Some(false),
+    };
     let operation = Operation {
-        id: 1,
-        attempt: 1,
-        last: true,
-        system: system(),
-        session: 3,
-        class: Class::Send,
-        needs: "shard:0".to_owned(),
         groups: BTreeMap::from([("zone".to_owned(), "europe".to_owned())]),
-        probe: false,
-        intended: at(1500),
         sent: at(1501),
         done: at(1510),
-        outcome: Outcome::Ok,
-        node: None,
-        answered_by: Some("n1".to_owned()),
-        error: None,
-        subject: Subject::Item {
-            item: 1,
-            log: log(),
-            author: 2,
-            recipients: vec![4],
-            group: false,
-            client_id: 1,
-            hash: 99,
-            position: Some(1),
-            repeated: Some(false),
-        },
+        ..build::operation(1, Class::Send, 3, at(1500), subject)
     };
     let session = |change| {
         Event::Session(SessionEvent {
@@ -127,25 +109,10 @@ fn events() -> Vec<Event> {
         })
     };
     let status = NodeStatus {
-        groups: vec![GroupStatus {
-            group: "shard:0".to_owned(),
-            leader: true,
-            term: 3,
-            commit: 9,
-            applied: 9,
-            digest: 12,
-        }],
         backlog: 1,
         placement: Some(Placement {
             epoch: 3,
-            moves: vec![Move {
-                id: 1,
-                group: "shard:0".to_owned(),
-                from: "n1".to_owned(),
-                to: "n4".to_owned(),
-                phase: MovePhase::Done,
-                compared: None,
-            }],
+            moves: vec![build::replica_move(1, "n1", "n4", MovePhase::Done)],
             hand_overs: vec![ShardHandoff {
                 id: 2,
                 from: "shard:0".to_owned(),
@@ -158,29 +125,13 @@ fn events() -> Vec<Event> {
         }),
         release: "2".to_owned(),
         gauges: BTreeMap::from([("inbox".to_owned(), 2.0)]),
-    };
-    let phase = |ms, phase| {
-        Event::Phase(PhaseEvent {
-            at: at(ms),
-            phase,
-            processor_ms: None,
-            host_idle_ms: None,
-        })
+        ..build::status(|it| (it.leader, it.term, it.commit, it.applied, it.digest) = (true, 3, 9, 9, 12))
     };
     vec![
         phase(0, Phase::Prepare),
-        Event::Process(ProcessEvent {
-            at: at(5),
-            system: system(),
-            node: "n1".to_owned(),
-            pid: 4711,
-            change: ProcessChange::Started,
-        }),
+        build::process(5, "n1", 4711, ProcessChange::Started),
         phase(1000, Phase::Steady),
-        session(SessionChange::Connected {
-            connection: 1,
-            after: 0,
-        }),
+        session(build::connected(1, 0)),
         Event::Op(Operation {
             id: 2,
             class: class::CONTACTS,
@@ -224,25 +175,13 @@ fn events() -> Vec<Event> {
             hash: 99,
             repeated_on_wire: false,
         }),
-        session(SessionChange::Current {
-            sequence: 1,
-            incarnation: 1,
-        }),
+        session(build::current(1, 1)),
         phase(2000, Phase::Disturb),
         fault(2100, FaultChange::Requested),
-        fault(
-            2105,
-            FaultChange::Installed {
-                effective: at(2102),
-                evidence: "gone".to_owned(),
-            },
-        ),
+        fault(2105, build::installed(at(2102))),
         Event::Observed(Observed {
-            at: at(2200),
             asked: Some(at(2199)),
-            system: system(),
-            node: "n1".to_owned(),
-            status: Some(status),
+            ..build::observed(2200, "n1", Some(status))
         }),
         Event::custom(StatusPageSample {
             asked: at(2250),
@@ -278,46 +217,12 @@ fn events() -> Vec<Event> {
                 dropped: 1,
             }),
         }),
-        Event::Migration(MigrationEvent {
-            at: at(2300),
-            since: at(2296),
-            id: "1-move_replica".to_owned(),
-            kind: "move_replica".to_owned(),
-            system: system(),
-            operation: Some(7),
-            change: MigrationChange::Entered {
-                phase: "catch_up".to_owned(),
-                done: ProgressCounts {
-                    items: 3,
-                    items_total: 9,
-                    bytes: 4096,
-                },
-            },
-        }),
-        Event::Migration(MigrationEvent {
-            at: at(2400),
-            since: at(2396),
-            id: "1-move_replica".to_owned(),
-            kind: "move_replica".to_owned(),
-            system: system(),
-            operation: Some(7),
-            change: MigrationChange::Ended {
-                how: MigrationEnd::Completed,
-                done: ProgressCounts {
-                    items: 9,
-                    items_total: 9,
-                    bytes: 8192,
-                },
-                reason: "n1 says so".to_owned(),
-            },
-        }),
-        fault(
-            3000,
-            FaultChange::Healed {
-                healed: at(2999),
-                evidence: "back".to_owned(),
-            },
+        migration(2300, build::entered("catch_up", build::progress(3, 9, 4096))),
+        migration(
+            2400,
+            build::ended(MigrationEnd::Completed, build::progress(9, 9, 8192), "n1 says so"),
         ),
+        fault(3000, build::healed(at(2999))),
         Event::Read(ReadBack {
             began: at(4000),
             ended: at(4010),

@@ -1,15 +1,10 @@
 //! Tests the exit codes and messages for input that is rejected before a run starts.
 
-use crate::common::{Bench, small, text};
+use crate::common::{Bench, assert_output, small};
 
 fn assert_rejected(yaml: &str, code: i32, expected: &[&str]) {
     let bench = Bench::new();
-    let output = bench.run(yaml);
-    let message = text(&output);
-    assert_eq!(output.status.code(), Some(code), "{message}");
-    for fragment in expected {
-        assert!(message.contains(fragment), "`{fragment}` is not in:\n{message}");
-    }
+    assert_output(&bench.run(yaml), code, expected);
     assert!(
         !bench.path("out").exists(),
         "a run directory was created for a rejected scenario"
@@ -69,16 +64,6 @@ fn invalid_migration_is_rejected_with_alternatives() {
 #[test]
 fn missing_file_exits_with_3_and_unknown_flag_with_2() {
     let bench = Bench::new();
-    let missing = bench
-        .firedrill(&["run", "nowhere.yaml"])
-        .output()
-        .expect("the command starts");
-    assert_eq!(missing.status.code(), Some(3), "{}", text(&missing));
-    assert!(text(&missing).contains("nowhere.yaml"));
-    let flag = bench
-        .firedrill(&["run", "--sede", "1"])
-        .output()
-        .expect("the command starts");
-    assert_eq!(flag.status.code(), Some(2), "{}", text(&flag));
-    assert!(text(&flag).contains("--seed"), "the intended flag is suggested");
+    assert_output(&bench.output(&["run", "nowhere.yaml"]), 3, &["nowhere.yaml"]);
+    assert_output(&bench.output(&["run", "--sede", "1"]), 2, &["--seed"]);
 }

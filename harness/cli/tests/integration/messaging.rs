@@ -15,8 +15,7 @@ use firedrill::{
     },
     base::{RngStreams, RunClock},
     history::{
-        self, Class, Event, FORMAT, Header, MigrationEnd, Operation, Outcome, ProgressCounts, Recorder, RecorderLimits,
-        Subject,
+        self, Class, Event, Header, MigrationEnd, Operation, Outcome, ProgressCounts, Recorder, RecorderLimits, Subject,
     },
     system::{AdminOperation, Goal, System, Throttle, WorkloadContext},
     target::{Observations, group_of, leader_of},
@@ -62,11 +61,8 @@ impl Cluster {
         }
         let history = dir.join(history::FILE_NAME);
         let header = Header {
-            format: FORMAT.to_owned(),
-            plan: serde_json::Value::Null,
             started: "2030-01-01T00:00:00Z".to_owned(),
-            versions: BTreeMap::new(),
-            registered_checks: Vec::new(),
+            ..Header::new(serde_json::Value::Null)
         };
         Self {
             backend,
@@ -230,13 +226,8 @@ async fn leader_kill_loses_no_acked_messages() {
 async fn full_power_loss_loses_no_acked_messages() {
     let dir = temp_dir();
     let (cluster, workload) = under_load(dir.path(), 0).await;
-    let nodes: Vec<String> = cluster
-        .system
-        .topology()
-        .nodes
-        .iter()
-        .map(|node| node.name.clone())
-        .collect();
+    let nodes = &cluster.system.topology().nodes;
+    let nodes: Vec<String> = nodes.iter().map(|node| node.name.clone()).collect();
     cluster.kill(&nodes).await;
     for node in &nodes {
         cluster.start_node(node).await;
@@ -255,13 +246,8 @@ async fn run_migration(cluster: &Cluster, goal: Goal) -> (MigrationEnd, Vec<Stri
 }
 
 async fn run_operation(cluster: &Cluster, request: AdminOperation) -> (MigrationEnd, Vec<String>, ProgressCounts) {
-    let accepted = cluster
-        .system
-        .membership()
-        .unwrap()
-        .start_operation(&request)
-        .await
-        .expect("taken");
+    let membership = cluster.system.membership().unwrap();
+    let accepted = membership.start_operation(&request).await.expect("taken");
     wait_for_operation(cluster, accepted.operation).await
 }
 
@@ -335,19 +321,9 @@ async fn rollout_detects_restarted_node() {
         },
         throttle: Throttle::default(),
     };
-    let accepted = cluster
-        .system
-        .membership()
-        .unwrap()
-        .start_operation(&request)
-        .await
-        .expect("taken");
-    let status = cluster
-        .system
-        .membership()
-        .unwrap()
-        .operation_status(accepted.operation)
-        .await;
+    let membership = cluster.system.membership().unwrap();
+    let accepted = membership.start_operation(&request).await.expect("taken");
+    let status = membership.operation_status(accepted.operation).await;
     assert!(
         status.is_none_or(|it| it.ended.is_none()),
         "the rollout must not end before the node restarts"

@@ -155,8 +155,7 @@ fn shipped_scenarios_are_available_outside_the_checkout() {
         ["explain", "whatsapp-2014-vlan"],
         ["list", "scenarios"],
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_firedrill"));
-        let output = command.args(args).current_dir(elsewhere.path()).output().unwrap();
+        let output = firedrill(elsewhere.path(), &args);
         let printed = String::from_utf8_lossy(&output.stdout);
         assert!(
             output.status.success() && printed.contains("whatsapp-2014-vlan"),

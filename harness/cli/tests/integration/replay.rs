@@ -6,7 +6,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::common::{conclusive, small, text};
+use crate::common::{assert_output, conclusive, small, text};
 
 const KILL: &str = "  - at: 500ms\n    kill: leader\n    heal_after: 1s";
 
@@ -22,8 +22,7 @@ fn check_agrees_with_run_and_replay_with_the_plan() {
     assert_eq!(run.status.code(), Some(0), "{}", text(&run));
     assert_eq!(original["faults"][0]["outcome"], "installed", "{}", text(&run));
 
-    let check = bench.firedrill(&["check", "out", "--format", "json"]).output();
-    let check = check.expect("the command starts");
+    let check = bench.output(&["check", "out", "--format", "json"]);
     assert_eq!(check.status.code(), run.status.code(), "{}", text(&check));
     assert_eq!(stdout(&check), original, "`check` and `run` disagree");
 
@@ -57,12 +56,6 @@ fn check_agrees_with_run_and_replay_with_the_plan() {
 
     bench.scenario(&small(&KILL.replace("500ms", "600ms")));
     for args in [&[][..], &["--run"][..]] {
-        let other = replay(args);
-        assert_eq!(other.status.code(), Some(3), "{}", text(&other));
-        assert!(
-            text(&other).contains("different") && text(&other).contains("600"),
-            "{}",
-            text(&other)
-        );
+        assert_output(&replay(args), 3, &["different", "600"]);
     }
 }

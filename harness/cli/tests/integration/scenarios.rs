@@ -18,22 +18,10 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(dir).expect("the directory exists") {
-        let path = entry.expect("the directory is readable").path();
-        if path.is_dir() {
-            walk(&path, found);
-        } else if path.extension().is_some_and(|extension| extension == "yaml") {
-            found.push(path);
-        }
-    }
-}
-
 /// Returns all scenarios, keyed by their path under `scenarios/`.
 fn all() -> BTreeMap<String, LoadedScenario> {
     let dir = root().join("scenarios");
-    let mut files = Vec::new();
-    walk(&dir, &mut files);
+    let files = scenario::files(&dir).expect("the directory is readable");
     let loaded = files.into_iter().map(|path| {
         let loaded = scenario::load(&path).unwrap_or_else(|error| panic!("{}", error.render(false)));
         let name = path

@@ -20,7 +20,7 @@ use nix::{
 use tonic::{Code, Status, transport::Channel};
 use tonic_types::StatusExt as _;
 
-use crate::common::{Bench, WAIT_TIMEOUT, poll_until, small, text};
+use crate::common::{Bench, WAIT_TIMEOUT, assert_output, poll_until, small, text};
 
 /// A controller running in a child process.
 struct Server {
@@ -415,10 +415,6 @@ async fn services(channel: &Channel) -> Vec<String> {
 #[test]
 fn only_loopback_is_served() {
     let bench = Bench::new();
-    let refused = bench
-        .firedrill(&["serve", "--listen", "0.0.0.0:0"])
-        .output()
-        .expect("the command starts");
-    assert_eq!(refused.status.code(), Some(2), "{}", text(&refused));
-    assert!(text(&refused).contains("not a loopback address"), "{}", text(&refused));
+    let refused = bench.output(&["serve", "--listen", "0.0.0.0:0"]);
+    assert_output(&refused, 2, &["not a loopback address"]);
 }

@@ -9,7 +9,10 @@ use std::{
 use fake_opentelemetry_collector::FakeCollectorServer;
 use firedrill::{
     base::Nanos,
-    history::{Event, FORMAT, FaultChange, FaultEvent, Header, Phase, PhaseEvent, TraceIds},
+    history::{
+        Event, FaultChange, Header, Phase, TraceIds,
+        build::{self, phase},
+    },
     telemetry::RunExporter,
 };
 
@@ -17,11 +20,8 @@ use firedrill::{
 async fn one_trace_with_a_span_for_each_phase_and_fault() {
     let mut collector = FakeCollectorServer::start().await.expect("a port on loopback is free");
     let header = Header {
-        format: FORMAT.to_owned(),
-        plan: serde_json::json!({"scenario": "leader-kill", "seed": 42, "backend": "process"}),
         started: "2026-01-01T00:00:00Z".to_owned(),
-        versions: BTreeMap::new(),
-        registered_checks: Vec::new(),
+        ..Header::new(serde_json::json!({"scenario": "leader-kill", "seed": 42, "backend": "process"}))
     };
     let mut mirror = RunExporter::start(&header, SystemTime::UNIX_EPOCH, Some(&collector.endpoint()))
         .expect("the endpoint is a URL");
@@ -60,45 +60,13 @@ async fn one_trace_with_a_span_for_each_phase_and_fault() {
 }
 
 fn events() -> Vec<Event> {
-    let phase = |at, phase| {
-        Event::Phase(PhaseEvent {
-            at: Nanos::from_millis(at),
-            phase,
-            processor_ms: None,
-            host_idle_ms: None,
-        })
-    };
-    let fault = |at, change| {
-        Event::Fault(FaultEvent {
-            at: Nanos::from_millis(at),
-            id: "1-kill".to_owned(),
-            kind: "kill".to_owned(),
-            system: "messaging".to_owned(),
-            targets: vec!["n2".to_owned()],
-            needs: vec!["shard:0".to_owned()],
-            resolved: None,
-            change,
-        })
-    };
-    let evidence = "gone".to_owned();
+    let fault = |ms, change| Event::Fault(build::fault(Nanos::from_millis(ms), "1-kill", "n2", change));
     vec![
         phase(0, Phase::Steady),
         phase(10, Phase::Disturb),
         fault(20, FaultChange::Requested),
-        fault(
-            22,
-            FaultChange::Installed {
-                effective: Nanos::from_millis(21),
-                evidence: evidence.clone(),
-            },
-        ),
-        fault(
-            40,
-            FaultChange::Healed {
-                healed: Nanos::from_millis(39),
-                evidence,
-            },
-        ),
+        fault(22, build::installed(Nanos::from_millis(21))),
+        fault(40, build::healed(Nanos::from_millis(39))),
     ]
 }
 

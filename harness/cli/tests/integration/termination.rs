@@ -13,13 +13,25 @@ use nix::{
 };
 
 use crate::common::{
-    Bench, Running, WAIT_TIMEOUT, all_listening, listening, poll_until, processes_of, small, state_of, text,
+    Bench, Running, WAIT_TIMEOUT, all_listening, assert_output, listening, poll_until, processes_of, small, state_of,
+    text,
 };
 
 const FREEZE: &str = "  - at: 500ms\n    freeze: leader\n    heal_after: 60s";
 
 fn signal(pid: u32, signal: Signal) {
     kill(Pid::from_raw(i32::try_from(pid).expect("a process id")), signal).expect("it is ours");
+}
+
+/// Starts a run and waits until one of its nodes is frozen. Also returns the pids of the nodes.
+fn start_frozen(bench: &Bench) -> (Running, Vec<u32>) {
+    let mut run = bench.start(&small(FREEZE));
+    run.until("1-freeze installed");
+    let nodes = processes_of(&bench.path("out"));
+    assert_eq!(nodes.len(), 3, "three nodes run");
+    let frozen = nodes.iter().any(|pid| state_of(*pid) == Some('T'));
+    assert!(frozen, "one of them is frozen");
+    (run, nodes)
 }
 
 #[test]
@@ -34,14 +46,7 @@ fn sigterm_heals_and_cleans_up() {
 
 fn assert_signal_heals_and_cleans_up(stop_signal: Signal) {
     let bench = Bench::new();
-    let mut run = bench.start(&small(FREEZE));
-    run.until("1-freeze installed");
-    let nodes = processes_of(&bench.path("out"));
-    assert_eq!(nodes.len(), 3, "three nodes run");
-    assert!(
-        nodes.iter().any(|pid| state_of(*pid) == Some('T')),
-        "one of them is frozen"
-    );
+    let (mut run, nodes) = start_frozen(&bench);
     let pids: Vec<u32> = nodes.iter().copied().chain([run.child.id()]).collect();
     let sockets = listening(&pids);
     assert!(sockets.len() > nodes.len(), "nodes and links listen: {sockets:?}");
@@ -72,21 +77,13 @@ fn assert_clean(bench: &Bench) {
     names.sort();
     names.retain(|name| name != "state");
     assert_eq!(names, ["out", "scenario.yaml"]);
-    let sweep = bench.firedrill(&["heal"]).output().expect("the command starts");
-    assert_eq!(sweep.status.code(), Some(0), "{}", text(&sweep));
+    assert_output(&bench.output(&["heal"]), 0, &[]);
 }
 
 #[test]
 fn nodes_die_with_killed_harness_and_heal_cleans_up() {
     let bench = Bench::new();
-    let mut run = bench.start(&small(FREEZE));
-    run.until("1-freeze installed");
-    let nodes = processes_of(&bench.path("out"));
-    assert_eq!(nodes.len(), 3, "three nodes run");
-    assert!(
-        nodes.iter().any(|pid| state_of(*pid) == Some('T')),
-        "one of them is frozen"
-    );
+    let (mut run, nodes) = start_frozen(&bench);
     let began = RunClock::start();
     signal(run.child.id(), Signal::SIGKILL);
     let gone = poll_until(|| nodes.iter().all(|pid| matches!(state_of(*pid), None | Some('Z'))));
@@ -94,14 +91,8 @@ fn nodes_die_with_killed_harness_and_heal_cleans_up() {
     assert!(gone, "nodes outlived a killed harness: {nodes:?}");
     assert!(took < Nanos(1_000_000_000), "the last node exited after {took:?}");
     run.wait();
-    let heal = bench.firedrill(&["heal"]).output().expect("the command starts");
-    assert_eq!(heal.status.code(), Some(0), "{}", text(&heal));
-    assert!(
-        text(&heal).contains("run small-"),
-        "the output should name the run that was cleaned up:\n{}",
-        text(&heal)
-    );
-    let again = bench.firedrill(&["heal"]).output().expect("the command starts");
+    assert_output(&bench.output(&["heal"]), 0, &["run small-"]);
+    let again = bench.output(&["heal"]);
     assert!(
         text(&again).contains("nothing to heal"),
         "a second heal should find nothing:\n{}",
@@ -143,7 +134,7 @@ fn agent_kills_orphans_of_killed_run() {
     assert!(poll_until(|| orphan.try_wait().expect("it is our child").is_some()));
     signal(agent.child.id(), Signal::SIGTERM);
     assert_eq!(agent.wait(), 0);
-    let heal = bench.firedrill(&["heal"]).output().expect("the command starts");
+    let heal = bench.output(&["heal"]);
     assert!(text(&heal).contains("nothing to heal"), "{}", text(&heal));
 }
 

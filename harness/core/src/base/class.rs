@@ -3,9 +3,9 @@
 
 use std::{cmp::Ordering, fmt, sync::LazyLock};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::suggest::did_you_mean;
+use super::{suggest::did_you_mean, text_value::deserialize_text};
 use crate::registry::merge;
 
 /// A class of operations. Classes are ordered as in reports, and constants of this type can be used in patterns.
@@ -210,17 +210,7 @@ impl Serialize for Class {
 
 impl<'de> Deserialize<'de> for Class {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct NameVisitor;
-        impl de::Visitor<'_> for NameVisitor {
-            type Value = Class;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("the name of an operation class")
-            }
-            fn visit_str<E: de::Error>(self, name: &str) -> Result<Class, E> {
-                name.parse().map_err(E::custom)
-            }
-        }
-        deserializer.deserialize_str(NameVisitor)
+        deserialize_text(deserializer, "the name of an operation class")
     }
 }
 

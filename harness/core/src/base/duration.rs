@@ -4,7 +4,7 @@ use super::text_value::InvalidValue;
 use std::{borrow::Cow, fmt, str::FromStr, time::Duration};
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The maximum duration in a scenario: one day.
 pub const DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -86,18 +86,7 @@ impl Serialize for HumanDuration {
 
 impl<'de> Deserialize<'de> for HumanDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // A visitor, unlike deserializing to a `String`, keeps the scalar's position in errors.
-        struct Text;
-        impl de::Visitor<'_> for Text {
-            type Value = HumanDuration;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a duration such as 500ms, 2s or 1m")
-            }
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<HumanDuration, E> {
-                text.parse().map_err(E::custom)
-            }
-        }
-        deserializer.deserialize_str(Text)
+        super::deserialize_text(deserializer, "a duration such as 500ms, 2s or 1m")
     }
 }
 

@@ -39,4 +39,4 @@ pub use suggest::{closest, did_you_mean};
 pub use sync_time::sync_times;
 pub use task::boxed;
 pub use template::{Field, Template, TemplateError};
-pub use text_value::InvalidValue;
+pub use text_value::{InvalidValue, deserialize_text};

@@ -39,9 +39,7 @@ impl Header {
         Self {
             format: FORMAT.to_owned(),
             plan,
-            started: String::new(),
-            versions: BTreeMap::new(),
-            registered_checks: Vec::new(),
+            ..Self::default()
         }
     }
 }
@@ -201,6 +199,19 @@ pub struct PhaseEvent {
     /// Idle time of all the host's processors since it booted, in milliseconds. `None` if the kernel does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_idle_ms: Option<f64>,
+}
+
+impl PhaseEvent {
+    /// Creates an event without CPU times.
+    #[must_use]
+    pub const fn new(at: Nanos, phase: Phase) -> Self {
+        Self {
+            at,
+            phase,
+            processor_ms: None,
+            host_idle_ms: None,
+        }
+    }
 }
 
 /// The outcome of an attempt. An unknown outcome is recorded explicitly.

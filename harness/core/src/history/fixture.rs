@@ -5,9 +5,10 @@ use std::{
     time::Duration,
 };
 
+pub use super::build::session;
 use super::{
-    Class, Custom, CustomChange, Delivered, Event, FaultChange, GroupStatus, Header, NodeStatus, Observed, Operation,
-    Outcome, Phase, PhaseEvent, ReadBack, ReadItem, SessionChange, SessionEvent, Subject,
+    Class, Custom, CustomChange, Delivered, Event, FaultChange, Header, Operation, Outcome, Phase, ReadBack, ReadItem,
+    Subject, build,
     synthetic::{Effect, OutageSpec, Script},
 };
 use crate::base::Nanos;
@@ -44,27 +45,12 @@ impl Fixture {
             (Phase::ReadBack, LOAD_END + 200),
             (Phase::TearDown, LOAD_END + 900),
         ] {
-            let at = Nanos::from_millis(ms);
-            fixture.events.push(Event::Phase(PhaseEvent {
-                at,
-                phase,
-                processor_ms: None,
-                host_idle_ms: None,
-            }));
+            fixture.events.push(build::phase(ms, phase));
         }
         for user in 1..=user_count {
             for device in 1..=DEVICES {
-                fixture.events.push(Event::Session(SessionEvent {
-                    at: Nanos::from_millis(150),
-                    system: "main".to_owned(),
-                    session: session(user, device),
-                    user,
-                    device,
-                    change: SessionChange::Connected {
-                        connection: 1,
-                        after: 0,
-                    },
-                }));
+                let connected = build::session_event(Nanos::from_millis(150), user, device, build::connected(1, 0));
+                fixture.events.push(connected);
             }
         }
         fixture
@@ -81,23 +67,8 @@ impl Fixture {
         self.next_id += 1;
         let sent = self.tick();
         Operation {
-            id,
-            attempt: 1,
-            last: true,
-            system: "main".to_owned(),
-            session: session(user, 1),
-            class,
-            needs: "shard:0".to_owned(),
-            groups: BTreeMap::new(),
-            probe: false,
-            intended: sent,
-            sent,
             done: sent.plus(Duration::from_millis(2)),
-            outcome: Outcome::Ok,
-            node: None,
-            answered_by: Some("n1".to_owned()),
-            error: None,
-            subject,
+            ..build::operation(id, class, session(user, 1), sent, subject)
         }
     }
 
@@ -186,33 +157,13 @@ impl Fixture {
 
     /// Ends the run with empty backlogs, and returns its events.
     pub fn finish(mut self) -> Vec<Event> {
-        let status = NodeStatus {
-            groups: vec![GroupStatus {
-                group: "shard:0".to_owned(),
-                leader: true,
-                applied: 5,
-                digest: 77,
-                ..GroupStatus::default()
-            }],
-            ..NodeStatus::default()
-        };
         for (node, leader) in [("n1", true), ("n2", false)] {
-            let mut status = status.clone();
-            status.groups[0].leader = leader;
-            self.events.push(Event::Observed(Observed {
-                at: Nanos::from_millis(LOAD_END + 350),
-                asked: None,
-                system: "main".to_owned(),
-                node: node.to_owned(),
-                status: Some(status),
-            }));
+            let status = build::status(|it| (it.leader, it.applied, it.digest) = (leader, 5, 77));
+            let observed = build::observed(LOAD_END + 350, node, Some(status));
+            self.events.push(Event::Observed(observed));
         }
         self.events
     }
-}
-
-pub const fn session(user: u64, device: u32) -> u64 {
-    user * 10 + device as u64
 }
 
 pub fn header() -> Header {
@@ -249,6 +200,28 @@ pub fn op_mut(event: &mut Event) -> Option<&mut Operation> {
     }
 }
 
+/// Returns the events of one variant, given a function such as [`op_mut`].
+pub fn each<'a, T: 'a>(
+    events: &'a mut [Event],
+    select: fn(&mut Event) -> Option<&mut T>,
+) -> impl Iterator<Item = &'a mut T> {
+    events.iter_mut().filter_map(select)
+}
+
+pub fn read_mut(event: &mut Event) -> Option<&mut ReadBack> {
+    match event {
+        Event::Read(read) => Some(read),
+        _ => None,
+    }
+}
+
+pub fn fault_mut(event: &mut Event) -> Option<&mut super::FaultEvent> {
+    match event {
+        Event::Fault(fault) => Some(fault),
+        _ => None,
+    }
+}
+
 /// Sets the backlog that every node reports.
 pub fn set_backlog(events: &mut [Event], pending: u64) {
     for event in events {
@@ -273,26 +246,11 @@ pub fn apply_mutations(events: &mut Vec<Event>, mutations: &[(usize, u8, u64)]) 
             }
             (1, Event::Delivered(s)) => (s.at, s.sequence, s.position) = (time, *value, u64::MAX),
             (1, Event::Op(o)) => (o.done, o.sent) = (time, Nanos(u64::MAX - 1)),
-            (1, Event::Fault(f)) => {
-                f.change = FaultChange::Installed {
-                    effective: time,
-                    evidence: String::new(),
-                }
-            }
+            (1, Event::Fault(f)) => f.change = build::installed(time),
             (2, Event::Delivered(s)) => (s.item, s.user, s.device) = (Some(*value), *value, u32::MAX),
             (2, Event::Op(o)) => (o.intended, o.outcome) = (time, Outcome::Unknown),
-            (2, Event::Fault(f)) => {
-                f.change = FaultChange::Healed {
-                    healed: time,
-                    evidence: String::new(),
-                }
-            }
-            (3, Event::Session(s)) => {
-                s.change = SessionChange::Connected {
-                    connection: 9,
-                    after: u64::MAX,
-                }
-            }
+            (2, Event::Fault(f)) => f.change = build::healed(time),
+            (3, Event::Session(s)) => s.change = build::connected(9, u64::MAX),
             (3, Event::Read(r)) => (r.began, r.ended) = (time, Nanos(0)),
             (3, Event::Phase(p)) => p.at = time,
             (4, _) => {

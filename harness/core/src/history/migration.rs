@@ -403,57 +403,31 @@ impl MigrationBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::build::{self, entered};
 
     fn event(at: u64, since: u64, change: MigrationChange) -> MigrationEvent {
-        MigrationEvent {
-            at: Nanos::from_millis(at),
-            since: Nanos::from_millis(since),
-            id: "1-move_replica".to_owned(),
-            kind: "move_replica".to_owned(),
-            system: "main".to_owned(),
-            operation: Some(7),
-            change,
-        }
+        build::migration("1-move_replica", Some(7), at, at - since, change)
     }
 
     const fn amounts(items: u64, bytes: u64) -> ProgressCounts {
-        ProgressCounts {
-            items,
-            items_total: 100,
-            bytes,
-        }
-    }
-
-    fn entered(phase: &str, done: ProgressCounts) -> MigrationChange {
-        MigrationChange::Entered {
-            phase: phase.to_owned(),
-            done,
-        }
+        build::progress(items, 100, bytes)
     }
 
     #[test]
     fn phases_are_contiguous_and_have_error_bounds() {
+        let advanced = |done| MigrationChange::Advanced { done };
+        let ended = build::ended(
+            MigrationEnd::Completed,
+            amounts(100, 9000),
+            "confirmed by the placement map",
+        );
         let found = migrations(&[
             event(10, 8, entered("add_learner", amounts(0, 0))),
             event(30, 25, entered("catch_up", amounts(0, 0))),
-            event(
-                60,
-                55,
-                MigrationChange::Advanced {
-                    done: amounts(40, 4000),
-                },
-            ),
+            event(60, 55, advanced(amounts(40, 4000))),
             // A different node was polled, and it is behind.
-            event(70, 65, MigrationChange::Advanced { done: amounts(10, 0) }),
-            event(
-                90,
-                80,
-                MigrationChange::Ended {
-                    how: MigrationEnd::Completed,
-                    done: amounts(100, 9000),
-                    reason: "confirmed by the placement map".to_owned(),
-                },
-            ),
+            event(70, 65, advanced(amounts(10, 0))),
+            event(90, 80, ended),
         ]);
         assert_eq!(found.len(), 1);
         let one = &found[0];
@@ -545,17 +519,9 @@ mod tests {
     fn unfinished_operation_has_no_end() {
         let mut second = event(30, 29, entered("stop n1", amounts(0, 0)));
         second.id = "2-upgrade".to_owned();
-        let found = migrations(&[
-            event(10, 8, entered("add_learner", amounts(0, 0))),
-            second,
-            event(
-                50,
-                50,
-                MigrationChange::TakenOver {
-                    found: "operation 7".to_owned(),
-                },
-            ),
-        ]);
+        let found = "operation 7".to_owned();
+        let taken_over = event(50, 50, MigrationChange::TakenOver { found });
+        let found = migrations(&[event(10, 8, entered("add_learner", amounts(0, 0))), second, taken_over]);
         assert_eq!(found.len(), 2);
         assert_eq!((found[0].taken_over, found[1].taken_over), (1, 0));
         assert!(found.iter().all(|it| it.ended.is_none() && it.phases[0].to.is_none()));

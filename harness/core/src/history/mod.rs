@@ -6,6 +6,9 @@
 //!
 //! An extension adds its own events with [`register_payload!`], and interprets them with a [`HistoryExtension`].
 
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod build;
 mod custom;
 mod event;
 mod extension;

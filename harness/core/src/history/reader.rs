@@ -92,15 +92,7 @@ pub enum FormatError {
 /// Fails if the file is unreadable, is not a history, has an unsupported version, is corrupt before its tail, or
 /// exceeds the default [`ReadLimits`].
 pub fn read(path: &Path) -> Result<RecordedHistory, HistoryError> {
-    let io = |source| HistoryError::Io {
-        path: path.to_owned(),
-        source,
-    };
-    let file = File::open(path).map_err(io)?;
-    read_from(file, ReadLimits::default()).map_err(|problem| HistoryError::Malformed {
-        path: path.to_owned(),
-        problem,
-    })
+    read_file(path, |file| read_from(file, ReadLimits::default()))
 }
 
 /// Reads only the header of the history at `path`.
@@ -108,16 +100,15 @@ pub fn read(path: &Path) -> Result<RecordedHistory, HistoryError> {
 /// # Errors
 /// Same as [`read`], for the header only.
 pub fn read_header(path: &Path) -> Result<Header, HistoryError> {
-    let io = |source| HistoryError::Io {
-        path: path.to_owned(),
-        source,
-    };
-    let file = File::open(path).map_err(io)?;
-    let header = Lines::open(file, ReadLimits::default()).and_then(|mut lines| lines.header());
-    header.map_err(|problem| HistoryError::Malformed {
-        path: path.to_owned(),
-        problem,
-    })
+    read_file(path, |file| Lines::open(file, ReadLimits::default())?.header())
+}
+
+fn read_file<T>(path: &Path, parse: fn(File) -> Result<T, FormatError>) -> Result<T, HistoryError> {
+    let path = path.to_owned();
+    match File::open(&path) {
+        Ok(file) => parse(file).map_err(|problem| HistoryError::Malformed { path, problem }),
+        Err(source) => Err(HistoryError::Io { path, source }),
+    }
 }
 
 /// Reads a history from compressed bytes.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
-use super::{Event, FaultChange, FaultEvent, Header, NodeStatus, Observed, Phase, PhaseEvent, ProcessChange};
+use super::{Event, FaultChange, FaultEvent, Header, NodeStatus, Phase, PhaseEvent, ProcessChange};
 use crate::base::Nanos;
 
 /// The ids of a run's trace.
@@ -130,50 +130,34 @@ impl SpanTracker {
     /// Processes the next event and returns the spans that it ended.
     pub fn on_event(&mut self, event: &Event) -> Vec<SpanRecord> {
         match event {
-            Event::Phase(event) => self.on_phase(event),
-            Event::Fault(event) => self.on_fault(event),
-            Event::Observed(Observed {
-                at,
-                system,
-                node,
-                status: Some(status),
-                ..
-            }) => {
-                self.on_status(*at, system, node, status);
-                Vec::new()
+            Event::Phase(event) => return self.on_phase(event),
+            Event::Fault(event) => return self.on_fault(event),
+            Event::Observed(sample) => {
+                if let Some(status) = &sample.status {
+                    self.on_status(sample.at, &sample.system, &sample.node, status);
+                }
             }
             Event::Process(event) => {
-                let mut attributes = BTreeMap::from([
-                    ("firedrill.node".to_owned(), event.node.clone()),
-                    ("firedrill.system".to_owned(), event.system.clone()),
-                ]);
-                let name = match &event.change {
-                    ProcessChange::Started => "process started",
-                    ProcessChange::Stopped { asked_for } => {
-                        attributes.insert("firedrill.asked_for".to_owned(), asked_for.to_string());
-                        "process stopped"
-                    }
-                    ProcessChange::Continued => "process resumed",
+                let mut attributes = attributes([("node", &event.node), ("system", &event.system)]);
+                let (name, asked_for) = match &event.change {
+                    ProcessChange::Started => ("process started", None),
+                    ProcessChange::Stopped { asked_for } => ("process stopped", Some(asked_for)),
+                    ProcessChange::Continued => ("process resumed", None),
                     ProcessChange::Ended { how, asked_for } => {
                         attributes.insert("firedrill.how".to_owned(), how.clone());
-                        attributes.insert("firedrill.asked_for".to_owned(), asked_for.to_string());
-                        "process ended"
+                        ("process ended", Some(asked_for))
                     }
                 };
-                self.add_root_event(event.at, name, attributes);
-                Vec::new()
+                attributes.extend(asked_for.map(|it| ("firedrill.asked_for".to_owned(), it.to_string())));
+                add_event(&mut self.root, event.at, name, attributes);
             }
             Event::Harness(event) => {
-                let attributes = BTreeMap::from([("firedrill.text".to_owned(), event.text.clone())]);
-                self.add_root_event(
-                    event.at,
-                    &format!("harness {:?}", event.kind).to_lowercase(),
-                    attributes,
-                );
-                Vec::new()
+                let name = format!("harness {:?}", event.kind).to_lowercase();
+                add_event(&mut self.root, event.at, &name, attributes([("text", &event.text)]));
             }
-            _ => Vec::new(),
+            _ => {}
         }
+        Vec::new()
     }
 
     /// Ends all open spans at `at` and returns them. The root span comes last and carries `verdict`.
@@ -223,12 +207,11 @@ impl SpanTracker {
                 format!("firedrill.fault {}", event.kind),
                 event.at,
             );
-            open.attributes
-                .insert("firedrill.fault.id".to_owned(), event.id.clone());
-            open.attributes
-                .insert("firedrill.fault.targets".to_owned(), event.targets.join(","));
-            open.attributes
-                .insert("firedrill.system".to_owned(), event.system.clone());
+            open.attributes = attributes([
+                ("fault.id", &event.id),
+                ("fault.targets", &event.targets.join(",")),
+                ("system", &event.system),
+            ]);
             open
         });
         let outcome = event.change.label();
@@ -239,15 +222,7 @@ impl SpanTracker {
             FaultChange::Healed { healed, evidence } => (*healed, evidence.clone(), true),
             FaultChange::Skipped { reason } | FaultChange::HealFailed { reason } => (event.at, reason.clone(), true),
         };
-        let attributes = BTreeMap::from([("firedrill.evidence".to_owned(), detail.clone())]);
-        add_event(
-            open,
-            SpanEvent {
-                at,
-                name: outcome.to_owned(),
-                attributes,
-            },
-        );
+        add_event(open, at, outcome, attributes([("evidence", &detail)]));
         match &event.change {
             FaultChange::Installed { effective, .. } => {
                 // The span starts when the fault took effect, not when it was requested.
@@ -277,25 +252,15 @@ impl SpanTracker {
                 continue;
             }
             self.leaders.insert(key, (node.to_owned(), group.term));
-            let attributes = BTreeMap::from([
-                ("firedrill.system".to_owned(), system.to_owned()),
-                ("firedrill.group".to_owned(), group.group.clone()),
-                ("firedrill.node".to_owned(), node.to_owned()),
-                ("firedrill.term".to_owned(), group.term.to_string()),
+            let term = group.term.to_string();
+            let attributes = attributes([
+                ("system", system),
+                ("group", &group.group),
+                ("node", node),
+                ("term", &term),
             ]);
-            self.add_root_event(at, "leader", attributes);
+            add_event(&mut self.root, at, "leader", attributes);
         }
-    }
-
-    fn add_root_event(&mut self, at: Nanos, name: &str, attributes: BTreeMap<String, String>) {
-        add_event(
-            &mut self.root,
-            SpanEvent {
-                at,
-                name: name.to_owned(),
-                attributes,
-            },
-        );
     }
 }
 
@@ -354,9 +319,17 @@ fn span(id: u64, parent: u64, name: String, start: Nanos) -> SpanRecord {
     }
 }
 
-fn add_event(span: &mut SpanRecord, event: SpanEvent) {
+/// Builds attributes in the `firedrill.` namespace.
+fn attributes<const N: usize>(entries: [(&str, &str); N]) -> BTreeMap<String, String> {
+    entries
+        .map(|(key, value)| (format!("firedrill.{key}"), value.to_owned()))
+        .into()
+}
+
+fn add_event(span: &mut SpanRecord, at: Nanos, name: &str, attributes: BTreeMap<String, String>) {
     if span.events.len() < EVENTS_MAX {
-        span.events.push(event);
+        let name = name.to_owned();
+        span.events.push(SpanEvent { at, name, attributes });
     } else {
         let dropped = span
             .attributes
@@ -369,28 +342,14 @@ fn add_event(span: &mut SpanRecord, event: SpanEvent) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::{Observed, build};
 
     fn header() -> Header {
-        Header {
-            format: super::super::FORMAT.to_owned(),
-            plan: serde_json::json!({"scenario": "x", "seed": 7, "backend": "process"}),
-            started: "2026-01-01T00:00:00Z".to_owned(),
-            versions: BTreeMap::new(),
-            registered_checks: Vec::new(),
-        }
+        Header::new(serde_json::json!({"scenario": "x", "seed": 7, "backend": "process"}))
     }
 
     fn fault(at: u64, change: FaultChange) -> Event {
-        Event::Fault(FaultEvent {
-            at: Nanos(at),
-            id: "1-kill".to_owned(),
-            kind: "kill".to_owned(),
-            system: "messaging".to_owned(),
-            targets: vec!["n2".to_owned()],
-            needs: Vec::new(),
-            resolved: None,
-            change,
-        })
+        Event::Fault(build::fault(Nanos(at), "1-kill", "n2", change))
     }
 
     #[test]
@@ -398,22 +357,10 @@ mod tests {
         let mut tracker = SpanTracker::new(&header());
         assert!(tracker.on_event(&fault(10, FaultChange::Requested)).is_empty());
         assert_eq!(tracker.faults_active(), 0, "a requested fault is not yet active");
-        tracker.on_event(&fault(
-            14,
-            FaultChange::Installed {
-                effective: Nanos(12),
-                evidence: "gone".to_owned(),
-            },
-        ));
+        tracker.on_event(&fault(14, build::installed(Nanos(12))));
         assert_eq!(tracker.faults_active(), 1);
         tracker.on_event(&fault(20, FaultChange::HealRequested));
-        let ended = tracker.on_event(&fault(
-            26,
-            FaultChange::Healed {
-                healed: Nanos(25),
-                evidence: "up".to_owned(),
-            },
-        ));
+        let ended = tracker.on_event(&fault(26, build::healed(Nanos(25))));
         assert_eq!(tracker.faults_active(), 0);
         assert_eq!(ended.len(), 1);
         assert_eq!(
@@ -428,21 +375,11 @@ mod tests {
     fn leaders_are_tracked_per_system() {
         let mut tracker = SpanTracker::new(&header());
         for (at, system, term) in [(1, "w", 9), (2, "t", 1), (3, "w", 9), (4, "t", 2)] {
-            let status = NodeStatus {
-                groups: vec![crate::history::GroupStatus {
-                    group: "shard:0".to_owned(),
-                    leader: true,
-                    term,
-                    ..crate::history::GroupStatus::default()
-                }],
-                ..NodeStatus::default()
-            };
+            let status = build::status(|it| (it.leader, it.term) = (true, term));
             tracker.on_event(&Event::Observed(Observed {
                 at: Nanos(at),
-                asked: None,
                 system: system.to_owned(),
-                node: "n1".to_owned(),
-                status: Some(status),
+                ..build::observed(0, "n1", Some(status))
             }));
         }
         let spans = tracker.finish(Nanos(5), "pass");
@@ -459,27 +396,14 @@ mod tests {
     fn phases_are_contiguous_within_root_span() {
         let mut tracker = SpanTracker::new(&header());
         let ids = tracker.ids();
-        let phase = |at, phase| {
-            Event::Phase(PhaseEvent {
-                at: Nanos(at),
-                phase,
-                processor_ms: None,
-                host_idle_ms: None,
-            })
-        };
+        let phase = |at, phase| Event::Phase(PhaseEvent::new(Nanos(at), phase));
         assert!(tracker.on_event(&phase(1, Phase::WarmUp)).is_empty());
         let ended = tracker.on_event(&phase(5, Phase::Disturb));
         assert_eq!(
             (ended[0].name.as_str(), ended[0].start, ended[0].end),
             ("firedrill.phase warm_up", Nanos(1), Nanos(5))
         );
-        tracker.on_event(&fault(
-            6,
-            FaultChange::Installed {
-                effective: Nanos(6),
-                evidence: String::new(),
-            },
-        ));
+        tracker.on_event(&fault(6, build::installed(Nanos(6))));
         let rest = tracker.finish(Nanos(9), "fail");
         assert_eq!(rest.len(), 3);
         let root = rest.last().unwrap();
@@ -508,14 +432,7 @@ mod tests {
     fn excess_span_events_are_dropped_and_counted() {
         let mut open = span(1, 0, "x".to_owned(), Nanos(0));
         for at in 0..u64::try_from(EVENTS_MAX).unwrap() + 3 {
-            add_event(
-                &mut open,
-                SpanEvent {
-                    at: Nanos(at),
-                    name: "e".to_owned(),
-                    attributes: BTreeMap::new(),
-                },
-            );
+            add_event(&mut open, Nanos(at), "e", BTreeMap::new());
         }
         assert_eq!(open.events.len(), EVENTS_MAX);
         assert_eq!(open.attributes["firedrill.events_dropped"], "3");

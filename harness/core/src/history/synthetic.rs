@@ -6,8 +6,8 @@ use rand::Rng as _;
 use serde_json::json;
 
 use super::{
-    Class, Delivered, Event, FaultChange, FaultEvent, GroupStatus, Header, History, NodeStatus, Observed, Operation,
-    Outcome, Phase, PhaseEvent, ProcessChange, ProcessEvent, ReadBack, ReadItem, SessionChange, SessionEvent, Subject,
+    Class, Delivered, Event, FaultChange, Header, History, Operation, Outcome, Phase, PhaseEvent, ProcessChange,
+    ReadBack, ReadItem, SessionChange, Subject, build,
 };
 use crate::base::{Nanos, RngStreams};
 
@@ -138,11 +138,8 @@ impl Script {
 
     pub fn header(&self) -> Header {
         Header {
-            format: super::FORMAT.to_owned(),
-            plan: self.plan.clone(),
             started: "2026-01-01T00:00:00Z".to_owned(),
-            versions: BTreeMap::new(),
-            registered_checks: Vec::new(),
+            ..Header::new(self.plan.clone())
         }
     }
 
@@ -185,52 +182,22 @@ impl Script {
             (Phase::ReadBack, after(3100)),
             (Phase::TearDown, after(4000)),
         ] {
-            events.push(Event::Phase(PhaseEvent {
-                at,
-                phase,
-                processor_ms: None,
-                host_idle_ms: None,
-            }));
+            events.push(Event::Phase(PhaseEvent::new(at, phase)));
         }
         for user in 0..self.users {
             for device in 0..self.devices {
-                let session = user * 10 + u64::from(device);
+                let session = build::session(user, device);
                 let at = Nanos::from_millis(100 + user);
-                events.push(Event::Op(operation(
-                    2_000_000 + session,
-                    Class::LogIn,
-                    session,
-                    at,
-                    Subject::Device {
-                        user,
-                        device,
-                        session: Some(session),
-                    },
-                )));
-                let mut push = |at, change| {
-                    events.push(Event::Session(SessionEvent {
-                        at,
-                        system: "main".to_owned(),
-                        session,
-                        user,
-                        device,
-                        change,
-                    }));
+                let subject = Subject::Device {
+                    user,
+                    device,
+                    session: Some(session),
                 };
-                push(
-                    Nanos::from_millis(200 + user),
-                    SessionChange::Connected {
-                        connection: 1,
-                        after: 0,
-                    },
-                );
-                push(
-                    Nanos::from_millis(250 + user),
-                    SessionChange::Current {
-                        sequence: 0,
-                        incarnation: 1,
-                    },
-                );
+                let log_in = operation(2_000_000 + session, Class::LogIn, session, at, subject);
+                events.push(Event::Op(log_in));
+                let mut push = |at, change| events.push(build::session_event(at, user, device, change));
+                push(Nanos::from_millis(200 + user), build::connected(1, 0));
+                push(Nanos::from_millis(250 + user), build::current(0, 1));
                 push(after(3050), SessionChange::Fenced);
             }
         }
@@ -241,71 +208,27 @@ impl Script {
 
     fn faults(&self, events: &mut Vec<Event>) {
         for (number, outage) in self.outages.iter().enumerate() {
-            let mut push = |at, change| {
-                events.push(Event::Fault(FaultEvent {
-                    at,
-                    id: format!("{}-kill", number + 1),
-                    kind: "kill".to_owned(),
-                    system: "main".to_owned(),
-                    targets: vec!["n1".to_owned()],
-                    needs: Vec::new(),
-                    resolved: None,
-                    change,
-                }));
-            };
+            let id = format!("{}-kill", number + 1);
+            let mut push = |at, change| events.push(Event::Fault(build::fault(at, &id, "n1", change)));
             push(outage.from.minus(Duration::from_millis(1)), FaultChange::Requested);
-            let (effective, healed) = (outage.from, outage.to);
-            push(
-                effective,
-                FaultChange::Installed {
-                    effective,
-                    evidence: "gone".to_owned(),
-                },
-            );
-            push(healed.minus(Duration::from_millis(1)), FaultChange::HealRequested);
-            push(
-                healed,
-                FaultChange::Healed {
-                    healed,
-                    evidence: "back".to_owned(),
-                },
-            );
+            push(outage.from, build::installed(outage.from));
+            push(outage.to.minus(Duration::from_millis(1)), FaultChange::HealRequested);
+            push(outage.to, build::healed(outage.to));
         }
     }
 
     fn status(&self, events: &mut Vec<Event>) {
         let end = self.load_end.plus(Duration::from_millis(3900));
         for node in ["n1", "n2", "n3"] {
-            events.push(Event::Process(ProcessEvent {
-                at: Nanos(0),
-                system: "main".to_owned(),
-                node: node.to_owned(),
-                pid: 7,
-                change: ProcessChange::Started,
-            }));
+            events.push(build::process(0, node, 7, ProcessChange::Started));
             let mut at = Nanos::from_millis(300);
             while at < end {
-                let index = at.0 / 1_000_000;
-                events.push(Event::Observed(Observed {
-                    at,
-                    asked: None,
-                    system: "main".to_owned(),
-                    node: node.to_owned(),
-                    status: Some(NodeStatus {
-                        groups: vec![GroupStatus {
-                            group: "shard:0".to_owned(),
-                            leader: node == "n1",
-                            term: 1,
-                            commit: index,
-                            applied: index,
-                            digest: if at > self.load_end { index * 31 + 7 } else { 0 },
-                        }],
-                        backlog: 0,
-                        placement: None,
-                        release: String::new(),
-                        gauges: BTreeMap::new(),
-                    }),
-                }));
+                let ms = at.0 / 1_000_000;
+                let status = build::status(|it| {
+                    (it.leader, it.term, it.commit, it.applied) = (node == "n1", 1, ms, ms);
+                    it.digest = if at > self.load_end { ms * 31 + 7 } else { 0 };
+                });
+                events.push(Event::Observed(build::observed(ms, node, Some(status))));
                 at = at.plus(Duration::from_millis(200));
             }
         }
@@ -494,22 +417,7 @@ fn operation(id: u64, class: Class, session: u64, at: Nanos, subject: Subject) -
         "west"
     };
     Operation {
-        id,
-        attempt: 1,
-        last: true,
-        system: "main".to_owned(),
-        session,
-        class,
-        needs: "shard:0".to_owned(),
         groups: BTreeMap::from([("zone".to_owned(), zone.to_owned())]),
-        probe: false,
-        intended: at,
-        sent: at,
-        done: at.plus(Duration::from_millis(1)),
-        outcome: Outcome::Ok,
-        node: None,
-        answered_by: Some("n1".to_owned()),
-        error: None,
-        subject,
+        ..build::operation(id, class, session, at, subject)
     }
 }

@@ -9,11 +9,9 @@ use crate::base::Nanos;
 
 fn header() -> Header {
     Header {
-        format: FORMAT.to_owned(),
-        plan: serde_json::json!({ "scenario": "quiet", "seed": 7 }),
         started: "2030-01-01T00:00:00Z".to_owned(),
         versions: BTreeMap::from([("firedrill".to_owned(), "0.1.0".to_owned())]),
-        registered_checks: Vec::new(),
+        ..Header::new(serde_json::json!({ "scenario": "quiet", "seed": 7 }))
     }
 }
 
@@ -286,14 +284,7 @@ fn rest() -> impl Strategy<Value = Event> {
             },
         })
     });
-    let phase = nanos().prop_map(|at| {
-        Event::Phase(PhaseEvent {
-            at,
-            phase: Phase::Disturb,
-            processor_ms: None,
-            host_idle_ms: None,
-        })
-    });
+    let phase = nanos().prop_map(|at| Event::Phase(PhaseEvent::new(at, Phase::Disturb)));
     prop_oneof![shown, fault, session, read, process, phase, any::<u64>().prop_map(note)]
 }
 
@@ -352,8 +343,10 @@ proptest! {
     }
 }
 
-fn compressed(lines: &[&str]) -> Vec<u8> {
-    zstd::encode_all(lines.concat().as_bytes(), 1).expect("packed")
+/// Returns the error from reading `lines`.
+fn read_error(lines: &[&str], limits: ReadLimits) -> String {
+    let compressed = zstd::encode_all(lines.concat().as_bytes(), 1).expect("packed");
+    read_from(&compressed[..], limits).expect_err("refused").to_string()
 }
 
 #[test]
@@ -376,26 +369,14 @@ fn flushed_events_are_readable_before_finish() {
 fn errors_name_bad_versions_and_records() {
     let head = serde_json::to_string(&header()).expect("JSON") + "\n";
     let later = head.replace("/v1", "/v2");
-    let error = read_from(&compressed(&[&later])[..], ReadLimits::default())
-        .expect_err("refused")
-        .to_string();
+    let error = read_error(&[&later], ReadLimits::default());
     assert!(
         error.contains("firedrill.history/v2") && error.contains(FORMAT),
         "{error}"
     );
-    let error = read_from(
-        &compressed(&[&head, "{\"type\":\"op\"}\n", "{}\n"])[..],
-        ReadLimits::default(),
-    );
-    assert!(
-        error
-            .expect_err("refused")
-            .to_string()
-            .starts_with("record 2: not an event")
-    );
-    let error = read_from(&compressed(&[])[..], ReadLimits::default())
-        .expect_err("refused")
-        .to_string();
+    let error = read_error(&[&head, "{\"type\":\"op\"}\n", "{}\n"], ReadLimits::default());
+    assert!(error.starts_with("record 2: not an event"), "{error}");
+    let error = read_error(&[], ReadLimits::default());
     assert!(error.contains("empty"), "{error}");
 }
 
@@ -467,15 +448,10 @@ fn limits_apply_to_decompressed_data() {
         total_bytes: 1 << 30,
         events: 10,
     };
-    let error = read_from(&compressed(&[&head, &long])[..], limits)
-        .expect_err("refused")
-        .to_string();
+    let error = read_error(&[&head, &long], limits);
     assert!(error.contains("4096"), "{error}");
     let line = serde_json::to_string(&note(1)).expect("JSON") + "\n";
-    let error = read_from(&compressed(&[&head, &line.repeat(11)])[..], limits)
-        .expect_err("refused")
-        .to_string();
-    assert_eq!(error, "more than 10 events");
+    assert_eq!(read_error(&[&head, &line.repeat(11)], limits), "more than 10 events");
 }
 
 #[test]

@@ -293,32 +293,22 @@ impl Phases {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::build;
 
     fn event(at: u64, id: &str, change: FaultChange) -> FaultEvent {
-        FaultEvent {
-            at: Nanos::from_millis(at),
-            id: id.to_owned(),
-            kind: "flap".to_owned(),
-            system: "main".to_owned(),
-            targets: vec![format!("n{at}")],
-            needs: vec!["shard:1".to_owned()],
-            resolved: None,
-            change,
-        }
+        build::fault(Nanos::from_millis(at), id, &format!("n{at}"), change)
     }
 
     fn installed(at: u64) -> FaultChange {
-        FaultChange::Installed {
-            effective: Nanos::from_millis(at),
-            evidence: "seen".to_owned(),
-        }
+        build::installed(Nanos::from_millis(at))
     }
 
     fn heal(at: u64) -> FaultChange {
-        FaultChange::Healed {
-            healed: Nanos::from_millis(at),
-            evidence: String::new(),
-        }
+        build::healed(Nanos::from_millis(at))
+    }
+
+    fn at(phase: Phase, ms: u64) -> PhaseEvent {
+        PhaseEvent::new(Nanos::from_millis(ms), phase)
     }
 
     #[test]
@@ -337,11 +327,7 @@ mod tests {
         ];
         assert_eq!(Phases::new(&events).processors(), Some(0.25));
         assert_eq!(Phases::new(&events).idle_processors(), Some(2.0));
-        let silent = events.map(|event| PhaseEvent {
-            processor_ms: None,
-            host_idle_ms: None,
-            ..event
-        });
+        let silent = events.map(|event| PhaseEvent::new(event.at, event.phase));
         assert_eq!(Phases::new(&silent).processors(), None);
     }
 
@@ -406,12 +392,6 @@ mod tests {
 
     #[test]
     fn phase_ends_when_next_begins() {
-        let at = |phase, ms| PhaseEvent {
-            at: Nanos::from_millis(ms),
-            phase,
-            processor_ms: None,
-            host_idle_ms: None,
-        };
         let phases = Phases::new(&[at(Phase::Steady, 5), at(Phase::Disturb, 9), at(Phase::Drain, 20)]);
         let end = Nanos::from_millis(30);
         assert_eq!(
@@ -425,12 +405,6 @@ mod tests {
 
     #[test]
     fn lost_steady_state_counts_as_warm_up() {
-        let at = |phase, ms| PhaseEvent {
-            at: Nanos::from_millis(ms),
-            phase,
-            processor_ms: None,
-            host_idle_ms: None,
-        };
         let broken = [at(Phase::WarmUp, 1), at(Phase::Steady, 5), at(Phase::WarmUp, 7)];
         let phases = Phases::new(&broken);
         assert_eq!(phases.start(Phase::Steady), None);

@@ -15,7 +15,7 @@ use firedrill_backend::{
 };
 use firedrill_core::{
     base::{Exit, Nanos, RunClock, boxed},
-    history::{self, Event, FORMAT, HarnessEvent, HarnessKind, Header, Phase, Recorder, RecorderLimits},
+    history::{self, Event, HarnessEvent, HarnessKind, Header, Phase, Recorder, RecorderLimits},
 };
 use firedrill_report as report;
 use firedrill_workload::StallWatch;
@@ -374,17 +374,13 @@ fn header(plan: &Plan, origin: SystemTime) -> Result<Header, RunFileError> {
         ),
     ];
     Ok(Header {
-        format: FORMAT.to_owned(),
-        plan: serde_json::to_value(plan).map_err(RunFileError::PlanJson)?,
         registered_checks: firedrill_check::registered_names()
             .into_iter()
             .map(str::to_owned)
             .collect(),
         started: started.to_string(),
-        versions: versions
-            .into_iter()
-            .map(|(name, version)| (name.to_owned(), version))
-            .collect(),
+        versions: versions.map(|(name, version)| (name.to_owned(), version)).into(),
+        ..Header::new(serde_json::to_value(plan).map_err(RunFileError::PlanJson)?)
     })
 }
 

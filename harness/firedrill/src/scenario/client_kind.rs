@@ -2,10 +2,12 @@
 
 use std::borrow::Cow;
 
-use firedrill_core::base::did_you_mean;
+use firedrill_core::base::deserialize_text;
 use firedrill_system::clients::{self, ClientInfo};
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Deserializer, Serialize, de};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::names::{UnknownName, names_schema};
 
 /// The client that sends load to a command system, by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -59,52 +61,9 @@ impl std::str::FromStr for ClientKind {
     }
 }
 
-/// A name that is not in a registry.
-#[derive(Debug, thiserror::Error)]
-#[error("unknown value `{name}`; {hint}")]
-pub struct UnknownName {
-    name: String,
-    hint: String,
-}
-
-impl UnknownName {
-    /// Returns the entry of `known` that equals `name`.
-    pub(super) fn find(name: &str, known: impl Iterator<Item = &'static str> + Clone) -> Result<&'static str, Self> {
-        known.clone().find(|known| *known == name).ok_or_else(|| Self {
-            name: name.to_owned(),
-            hint: did_you_mean(name, known.map(|known| -> &str { known })),
-        })
-    }
-}
-
-/// Parses a name inside a visitor, so that an error has the name's location.
-pub(super) fn deserialize_name<'de, D, T>(deserializer: D) -> Result<T, D::Error>
-where
-    D: Deserializer<'de>,
-    T: std::str::FromStr<Err = UnknownName>,
-{
-    struct NameVisitor<T>(std::marker::PhantomData<T>);
-    impl<T: std::str::FromStr<Err = UnknownName>> de::Visitor<'_> for NameVisitor<T> {
-        type Value = T;
-        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("a name")
-        }
-        fn visit_str<E: de::Error>(self, name: &str) -> Result<T, E> {
-            name.parse().map_err(E::custom)
-        }
-    }
-    deserializer.deserialize_str(NameVisitor(std::marker::PhantomData))
-}
-
-/// Returns the schema of a choice between names, each with its description.
-pub(super) fn names_schema(description: &str, names: impl Iterator<Item = (&'static str, &'static str)>) -> Schema {
-    let choice = |(name, description)| json_schema!({ "type": "string", "const": name, "description": description });
-    json_schema!({ "description": description, "oneOf": names.map(choice).collect::<Vec<_>>() })
-}
-
 impl<'de> Deserialize<'de> for ClientKind {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserialize_name(deserializer)
+        deserialize_text(deserializer, "a name")
     }
 }
 

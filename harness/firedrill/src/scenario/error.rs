@@ -102,14 +102,8 @@ impl std::error::Error for ScenarioError {}
 impl ScenarioError {
     /// Creates an error that concerns the whole file.
     pub(super) fn for_file(path: &str, message: impl Into<String>, help: &str) -> Self {
-        let problem = Problem {
-            line: 0,
-            column: 0,
-            message: message.into(),
-            help: Some(help.to_owned()),
-            span: None,
-            source: Arc::new(NamedSource::new(path, String::new())),
-        };
+        let source = Arc::new(NamedSource::new(path, String::new()));
+        let problem = Problem::new(&source, None, message.into(), Some(help.to_owned()));
         Self {
             path: path.to_owned(),
             problems: vec![problem],

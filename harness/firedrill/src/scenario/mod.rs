@@ -14,6 +14,7 @@ mod load;
 mod load_kind;
 mod locate;
 mod model;
+mod names;
 mod paths;
 mod profile;
 mod provenance;
@@ -26,7 +27,7 @@ mod system_kind;
 mod units;
 pub mod v1;
 
-pub use client_kind::{ClientKind, UnknownName};
+pub use client_kind::ClientKind;
 pub use error::{Problem, ScenarioError};
 pub use files::files;
 pub use incident::{Incident, Milestone};
@@ -38,6 +39,7 @@ pub use model::{
     CheckSelection, ExpectEntry, ProfileEntry, Ratio, Ratios, SCALED, Scenario, ScopeEntry, SettleEntry, SteadyEntry,
     VERSION, ValidityEntry,
 };
+pub use names::UnknownName;
 pub use paths::{covers, numbers};
 pub use provenance::{Provenance, ProvenanceEntry};
 pub use reader::{BYTES_MAX, LoadedScenario, fuzz_load, load, read};

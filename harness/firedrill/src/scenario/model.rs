@@ -102,32 +102,22 @@ pub struct ScopeEntry {
 
 /// The steady-state conditions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct SteadyEntry {
     /// How long the conditions must hold continuously. Defaults to 3s.
-    #[serde(default = "steady_for", rename = "for")]
+    #[serde(rename = "for")]
     pub lasts: HumanDuration,
     /// Timeout, after which the run is inconclusive. Defaults to 30s.
-    #[serde(default = "steady_timeout")]
     pub timeout: HumanDuration,
     /// Conditions, each evaluated over the last second. Defaults to `<class>.success >= 99%` for each load.
-    #[serde(default)]
     pub require: Vec<Expr>,
-}
-
-const fn steady_for() -> HumanDuration {
-    HumanDuration::from_secs(3)
-}
-
-const fn steady_timeout() -> HumanDuration {
-    HumanDuration::from_secs(30)
 }
 
 impl Default for SteadyEntry {
     fn default() -> Self {
         Self {
-            lasts: steady_for(),
-            timeout: steady_timeout(),
+            lasts: HumanDuration::from_secs(3),
+            timeout: HumanDuration::from_secs(30),
             require: Vec::new(),
         }
     }
@@ -135,30 +125,20 @@ impl Default for SteadyEntry {
 
 /// When the system counts as recovered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct SettleEntry {
     /// How long metrics must stay at the baseline continuously. Defaults to 2s.
-    #[serde(default = "settle_hold")]
     pub stable_for: HumanDuration,
     /// Maximum wait after the last heal for metrics to return to the baseline, replicas to catch up, and 99% of the
     /// sessions connected before the first step to reconnect. Defaults to 30s.
-    #[serde(default = "settle_timeout")]
     pub timeout: HumanDuration,
-}
-
-const fn settle_hold() -> HumanDuration {
-    HumanDuration::from_secs(2)
-}
-
-const fn settle_timeout() -> HumanDuration {
-    HumanDuration::from_secs(30)
 }
 
 impl Default for SettleEntry {
     fn default() -> Self {
         Self {
-            stable_for: settle_hold(),
-            timeout: settle_timeout(),
+            stable_for: HumanDuration::from_secs(2),
+            timeout: HumanDuration::from_secs(30),
         }
     }
 }
@@ -230,12 +210,8 @@ impl<'de> Deserialize<'de> for CheckSelection {
                     "`{text}` is neither `all` nor a list: write [{text}] for one check"
                 )))
             }
-            fn visit_seq<A: de::SeqAccess<'de>>(self, mut names: A) -> Result<CheckSelection, A::Error> {
-                let mut found = Vec::new();
-                while let Some(name) = names.next_element()? {
-                    found.push(name);
-                }
-                Ok(CheckSelection::Listed(found))
+            fn visit_seq<A: de::SeqAccess<'de>>(self, names: A) -> Result<CheckSelection, A::Error> {
+                Vec::deserialize(de::value::SeqAccessDeserializer::new(names)).map(CheckSelection::Listed)
             }
         }
         deserializer.deserialize_any(SelectionVisitor)
@@ -256,37 +232,22 @@ impl JsonSchema for CheckSelection {
 
 /// Load-generator thresholds beyond which the run is inconclusive.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct ValidityEntry {
     /// Maximum 99th percentile of the generator's send lag. Defaults to 25ms.
-    #[serde(default = "lag_p99")]
     pub lag_p99: HumanDuration,
     /// Maximum percentage of offered operations that the generator may shed at its in-flight limit. Defaults to 0.1.
-    #[serde(default = "shed_percent")]
     pub shed_percent: f64,
     /// Minimum number of operations that a phase needs to be evaluated. Defaults to 20.
-    #[serde(default = "min_operations")]
     pub min_operations: u32,
-}
-
-const fn lag_p99() -> HumanDuration {
-    HumanDuration::from_millis(25)
-}
-
-const fn shed_percent() -> f64 {
-    0.1
-}
-
-const fn min_operations() -> u32 {
-    20
 }
 
 impl Default for ValidityEntry {
     fn default() -> Self {
         Self {
-            lag_p99: lag_p99(),
-            shed_percent: shed_percent(),
-            min_operations: min_operations(),
+            lag_p99: HumanDuration::from_millis(25),
+            shed_percent: 0.1,
+            min_operations: 20,
         }
     }
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{SettingsError, parse_settings},
+    base::{SettingsError, deserialize_text, parse_settings},
     history::Class,
     registry::{inventory, merge},
     target::Topology,
@@ -23,8 +23,8 @@ use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use super::{
-    client_kind::{UnknownName, deserialize_name, names_schema},
     model::Scenario,
+    names::{UnknownName, names_schema},
     rules::Findings,
     system::{COMMON_KEYS, FIELDS, SystemEntry},
 };
@@ -206,7 +206,7 @@ impl std::str::FromStr for SystemKind {
 
 impl<'de> Deserialize<'de> for SystemKind {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserialize_name(deserializer)
+        deserialize_text(deserializer, "a name")
     }
 }
 

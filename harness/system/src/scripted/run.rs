@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock},
-    history::{Event, FORMAT, Header, Phase, PhaseEvent, RecordedHistory, Recorder},
+    history::{Event, Header, Phase, PhaseEvent, RecordedHistory, Recorder},
 };
 use firedrill_workload::{LoadSpec, Workload as _};
 
@@ -60,21 +60,10 @@ pub fn run_scripted(scripted_run: &ScriptedRun) -> Result<ScriptedRunOutput, Sys
 async fn run(scripted_run: &ScriptedRun) -> Result<ScriptedRunOutput, SystemError> {
     let clock = RunClock::start_virtual();
     let recorder = Recorder::in_memory(Header {
-        format: FORMAT.to_owned(),
-        plan: scripted_run.plan.clone(),
         started: "1970-01-01T00:00:00Z".to_owned(),
-        versions: std::collections::BTreeMap::new(),
-        registered_checks: Vec::new(),
+        ..Header::new(scripted_run.plan.clone())
     });
-    let phase = |phase| {
-        let at = clock.now();
-        recorder.record(Event::Phase(PhaseEvent {
-            at,
-            phase,
-            processor_ms: None,
-            host_idle_ms: None,
-        }));
-    };
+    let phase = |phase| recorder.record(Event::Phase(PhaseEvent::new(clock.now(), phase)));
     let system = Scripted::new(&scripted_run.load.system, &scripted_run.target)?;
     let context = WorkloadContext {
         recorder: recorder.clone(),

@@ -1,17 +1,28 @@
 //! Checks that mitigation and negative scenarios use the same workload and system as their outage, so that the results
 //! are comparable.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::time::Duration;
 
 use firedrill::{
     fault::{RestartClients, UntilRepaired, Upgrade},
-    scenario::{self, SystemEntry},
+    scenario::{self, LoadedScenario, Scenario, SystemEntry},
 };
 
 use super::{COLD_START, chat, outages_dir};
+
+/// Loads the scenario `name`, a path relative to the outages without its extension.
+fn load(name: &str) -> LoadedScenario {
+    let path = outages_dir().join(format!("{name}.yaml"));
+    scenario::load(&path).unwrap_or_else(|error| panic!("{}", error.render(false)))
+}
+
+#[track_caller]
+fn assert_same_setup(variant: &Scenario, outage: &Scenario) {
+    let name = &variant.name;
+    assert_eq!(variant.systems(), outage.systems(), "{name}");
+    assert_eq!((&variant.load, variant.seed), (&outage.load, outage.seed), "{name}");
+    assert_eq!(variant.steady_state, outage.steady_state, "{name}");
+}
 
 /// Sets `key` in `mitigation` to its value in `outage`. Returns whether they differed.
 fn revert(mitigation: &mut SystemEntry, outage: &SystemEntry, key: &str) -> bool {
@@ -41,40 +52,24 @@ const MITIGATIONS: &[(&str, &str, Option<&str>)] = &[
 
 #[test]
 fn mitigation_shares_load_and_system_with_outage() {
-    let read = |path: PathBuf| {
-        let loaded = scenario::load(&path).unwrap_or_else(|error| panic!("{}", error.render(false)));
-        loaded.scenario
-    };
     for (name, of, key) in MITIGATIONS {
-        let mut mitigation = read(outages_dir().join(format!("../mitigations/{name}.yaml")));
-        let outage = read(outages_dir().join(format!("{of}.yaml")));
+        let mut mitigation = load(&format!("../mitigations/{name}")).scenario;
+        let outage = load(of).scenario;
         let several = mitigation.systems.iter_mut().flat_map(|systems| systems.values_mut());
         for (mitigation, (_, outage)) in mitigation.system.iter_mut().chain(several).zip(outage.systems()) {
             if let Some(key) = key {
                 revert(mitigation, outage, key);
             }
         }
-        assert_eq!(
-            (&mitigation.system, &mitigation.systems),
-            (&outage.system, &outage.systems),
-            "{name}"
-        );
-        assert_eq!(
-            (&mitigation.load, mitigation.seed),
-            (&outage.load, outage.seed),
-            "{name}"
-        );
-        assert_eq!(mitigation.steady_state, outage.steady_state, "{name}");
+        assert_same_setup(&mitigation, &outage);
     }
 }
 
 #[test]
 fn mitigation_differs_from_outage_only_in_its_fix() {
-    let mitigations = outages_dir().join("../mitigations");
-    let read = |path: &Path| scenario::load(path).unwrap_or_else(|error| panic!("{}", error.render(false)));
-    let gate = read(&mitigations.join("whatsapp-2017-health-gate.yaml")).scenario;
-    let outage = read(&outages_dir().join("whatsapp-2017-bad-update.yaml")).scenario;
-    let build = |scenario: &scenario::Scenario| {
+    let gate = load("../mitigations/whatsapp-2017-health-gate").scenario;
+    let outage = load("whatsapp-2017-bad-update").scenario;
+    let build = |scenario: &Scenario| {
         let upgrade = scenario.steps[0]
             .fault
             .get::<Upgrade>()
@@ -83,58 +78,44 @@ fn mitigation_differs_from_outage_only_in_its_fix() {
     };
     assert_eq!(build(&gate), build(&outage));
 
-    let backbone = read(&outages_dir().join("meta-2021-backbone.yaml"));
+    let backbone = load("meta-2021-backbone");
     let ramped = backbone.clone().in_profile("ramped");
     let ramped = ramped
         .unwrap_or_else(|error| panic!("{}", error.render(false)))
         .scenario;
-    let same = read(&mitigations.join("meta-2021-ramped-return.yaml")).scenario;
+    let same = load("../mitigations/meta-2021-ramped-return").scenario;
     assert_eq!((&ramped.system, &ramped.load), (&same.system, &same.load));
     assert_eq!((&ramped.steps, &ramped.expect), (&same.steps, &same.expect));
 
-    let outage = backbone.scenario;
-    for name in ["meta-2021-ramped-return.yaml", "meta-2021-fail-static.yaml"] {
-        let mut mitigation = read(&mitigations.join(name)).scenario;
+    for (name, of, keys) in [
+        (
+            "meta-2021-ramped-return",
+            "meta-2021-backbone",
+            &["discovery", "login_limit"][..],
+        ),
+        ("meta-2021-fail-static", "meta-2021-backbone", &["discovery"]),
+        (
+            "telegram-2014-reserve-capacity",
+            "telegram-2014-surge",
+            &["capacity_by_zone"],
+        ),
+    ] {
+        let mut mitigation = load(&format!("../mitigations/{name}")).scenario;
+        let outage = load(of).scenario;
         let (system, original) = (mitigation.system.as_mut().unwrap(), outage.system.as_ref().unwrap());
-        assert!(
-            revert(system, original, "discovery"),
-            "{name} must change the discovery settings"
-        );
-        // The ramped return also changes the log-in limit.
-        if name.contains("ramped") {
-            assert!(revert(system, original, "login_limit"), "{name}");
+        for key in keys {
+            assert!(revert(system, original, key), "{name} must change `{key}`");
         }
-        assert_eq!(
-            (&mitigation.system, &mitigation.load),
-            (&outage.system, &outage.load),
-            "{name}"
-        );
-        assert_eq!(
-            (&mitigation.steps, mitigation.seed),
-            (&outage.steps, outage.seed),
-            "{name}"
-        );
-        assert_eq!(mitigation.steady_state, outage.steady_state, "{name}");
+        assert_same_setup(&mitigation, &outage);
+        assert_eq!(mitigation.steps, outage.steps, "{name}");
     }
-
-    let outage = read(&outages_dir().join("telegram-2014-surge.yaml")).scenario;
-    let mut mitigation = read(&mitigations.join("telegram-2014-reserve-capacity.yaml")).scenario;
-    let (system, original) = (mitigation.system.as_mut().unwrap(), outage.system.as_ref().unwrap());
-    assert!(
-        revert(system, original, "capacity_by_zone"),
-        "the mitigation must change Europe's capacity"
-    );
-    assert_eq!((&mitigation.system, &mitigation.load), (&outage.system, &outage.load));
-    assert_eq!((&mitigation.steps, mitigation.seed), (&outage.steps, outage.seed));
-    assert_eq!(mitigation.steady_state, outage.steady_state);
 }
 
 /// Clients must restart after recovery has finished. Otherwise their load merges into the first dip, and the second dip
 /// cannot be used to compare recovery strategies.
 #[test]
 fn clients_restart_after_recovery_in_every_profile() {
-    let backbone = scenario::load(&outages_dir().join("meta-2021-backbone.yaml"));
-    let sizes = backbone.and_then(|loaded| loaded.all_profiles());
+    let sizes = load("meta-2021-backbone").all_profiles();
     for loaded in sizes.unwrap_or_else(|error| panic!("{}", error.render(false))) {
         let scenario = &loaded.scenario;
         let repaired = scenario.steps.iter().find_map(|step| step.fault.get::<UntilRepaired>());
@@ -162,11 +143,9 @@ fn clients_restart_after_recovery_in_every_profile() {
 
 #[test]
 fn negative_scenario_omits_only_the_fix() {
-    let read = |path: &Path| scenario::load(path).unwrap_or_else(|error| panic!("{}", error.render(false)));
-    let outage = read(&outages_dir().join("telegram-2014-surge.yaml")).scenario;
-    let twin = read(&outages_dir().join("../negative/telegram-2014-no-server-added.yaml")).scenario;
-    assert_eq!((&twin.system, &twin.load), (&outage.system, &outage.load));
-    assert_eq!((&twin.steady_state, twin.seed), (&outage.steady_state, outage.seed));
+    let outage = load("telegram-2014-surge").scenario;
+    let twin = load("../negative/telegram-2014-no-server-added").scenario;
+    assert_same_setup(&twin, &outage);
     assert_eq!(
         twin.steps,
         outage.steps[..1],

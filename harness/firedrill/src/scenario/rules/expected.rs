@@ -2,7 +2,7 @@
 
 use firedrill_check as check;
 use firedrill_core::base::{
-    Exit, Expr, did_you_mean,
+    Exit, Expr, HumanDuration, did_you_mean,
     expr::{EVERY_FAULT, OPERATION, SELECTORS, Scope},
 };
 use firedrill_fault::FaultGroup;
@@ -18,16 +18,7 @@ use crate::scenario::{
 
 pub(super) fn steady(scenario: &Scenario, findings: &mut Findings<'_>) {
     let steady = &scenario.steady_state;
-    findings.check(
-        !steady.lasts.get().is_zero() && steady.lasts <= steady.timeout,
-        "steady_state.for",
-        || {
-            format!(
-                "`for: {}` is out of range; use more than 0s and at most `timeout`, which is {}",
-                steady.lasts, steady.timeout
-            )
-        },
-    );
+    check_hold("steady_state", "for", steady.lasts, steady.timeout, findings);
     for (i, expr) in steady.require.iter().enumerate() {
         let path = format!("steady_state.require[{i}]");
         expression(scenario, expr, Scope::Service, &path, findings);
@@ -49,16 +40,15 @@ pub(super) fn steady(scenario: &Scenario, findings: &mut Findings<'_>) {
         }
     }
     let settle = &scenario.settle;
-    findings.check(
-        !settle.stable_for.get().is_zero() && settle.stable_for <= settle.timeout,
-        "settle.stable_for",
-        || {
-            format!(
-                "`stable_for: {}` is out of range; use more than 0s and at most `timeout`, which is {}",
-                settle.stable_for, settle.timeout
-            )
-        },
-    );
+    check_hold("settle", "stable_for", settle.stable_for, settle.timeout, findings);
+}
+
+/// Checks the time for which the conditions of `section` must hold.
+fn check_hold(section: &str, key: &str, hold: HumanDuration, timeout: HumanDuration, findings: &mut Findings<'_>) {
+    let valid = !hold.get().is_zero() && hold <= timeout;
+    findings.check(valid, &format!("{section}.{key}"), || {
+        format!("`{key}: {hold}` is out of range; use more than 0s and at most `timeout`, which is {timeout}")
+    });
 }
 
 pub(super) fn expectations(scenario: &Scenario, findings: &mut Findings<'_>) {
