@@ -4,12 +4,11 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use firedrill_backend::{SweepReport, journal::StateDir, sweep};
 use firedrill_core::base::{Exit, RunClock};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::{
     heal,
     output::{Format, note, out, out_json},
-    runtime,
+    runtime::{self, Signals},
 };
 
 /// Interval between sweeps. Runs register in the state directory, so one that starts and dies between two sweeps is
@@ -48,19 +47,13 @@ pub(crate) fn main(args: &Args) -> Exit {
             return Exit::Internal;
         }
     };
-    let format = args.format;
-    runtime::block_on(async move {
-        match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
-            (Ok(interrupt), Ok(terminate)) => watch(&state, format, interrupt, terminate).await,
-            (Err(error), _) | (_, Err(error)) => {
-                note(&format!("failed to listen for signals: {error}"));
-                Exit::Internal
-            }
-        }
-    })
+    runtime::block_on(watch(&state, args.format))
 }
 
-async fn watch(state: &StateDir, format: Format, mut interrupt: Signal, mut terminate: Signal) -> Exit {
+async fn watch(state: &StateDir, format: Format) -> Exit {
+    let Some(mut signals) = Signals::listen_or_report() else {
+        return Exit::Internal;
+    };
     let clock = RunClock::start();
     let mut leftovers = Leftovers::default();
     note("watching for abandoned runs on this machine; press Ctrl-C to stop");
@@ -78,11 +71,10 @@ async fn watch(state: &StateDir, format: Format, mut interrupt: Signal, mut term
             Err(error) => note(&format!("firedrill agent: {error}")),
         }
         tokio::select! {
-            biased;
-            _ = interrupt.recv() => break,
-            _ = terminate.recv() => break,
-            () = clock.sleep(SWEEP_INTERVAL) => {}
-        }
+                    biased;
+        _ = signals.next() => break,
+                    () = clock.sleep(SWEEP_INTERVAL) => {}
+                }
     }
     if leftovers.left.is_empty() {
         Exit::Pass

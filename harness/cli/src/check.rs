@@ -156,12 +156,10 @@ fn collect(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> io::Result<()>
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::{
-        Recorder, RecorderLimits,
-        synthetic::{Effect, OutageSpec, Script},
-    };
+    use firedrill_core::history::synthetic::{Effect, OutageSpec, Script};
 
     use super::*;
+    use crate::tests::run_in;
 
     #[test]
     fn search_fails_instead_of_skipping_deep_runs() {
@@ -172,15 +170,6 @@ mod tests {
         }
         let error = find_runs(root.path()).unwrap_err().to_string();
         assert!(error.contains("deep is beyond the limit"), "{error}");
-    }
-
-    fn run_in(dir: &Path, script: &Script) {
-        fs::create_dir_all(dir).unwrap();
-        let recorder = Recorder::create(&dir.join(FILE_NAME), script.header(), RecorderLimits::default()).unwrap();
-        for event in script.events() {
-            recorder.record(event);
-        }
-        recorder.finish().unwrap();
     }
 
     fn check(dirs: &[&Path], format: Format) -> Exit {

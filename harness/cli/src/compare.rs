@@ -155,12 +155,13 @@ mod tests {
     use firedrill_core::{
         base::Nanos,
         history::{
-            FILE_NAME, Recorder, RecorderLimits,
+            FILE_NAME,
             synthetic::{Effect, OutageSpec, Script},
         },
     };
 
     use super::*;
+    use crate::tests::run_in;
 
     /// Writes `count` runs with an outage of about `outage_ms`, varied by seed.
     fn runs_in(dir: &Path, outage_ms: u64, count: u64) {
@@ -174,13 +175,7 @@ mod tests {
                 load_end: Nanos::from_millis(11_000),
                 ..Script::default()
             };
-            let dir = dir.join("scripted").join(seed.to_string());
-            fs::create_dir_all(&dir).unwrap();
-            let recorder = Recorder::create(&dir.join(FILE_NAME), script.header(), RecorderLimits::default()).unwrap();
-            for event in script.events() {
-                recorder.record(event);
-            }
-            recorder.finish().unwrap();
+            run_in(&dir.join("scripted").join(seed.to_string()), &script);
         }
     }
 

@@ -81,20 +81,15 @@ pub(crate) struct Report<'a> {
     left: &'a [String],
 }
 
-impl<'a> Report<'a> {
-    fn of(swept: &'a SweepReport) -> Self {
-        Self {
-            run: &swept.run,
-            under_way: swept.owned,
-            killed: &swept.killed,
-            undone: &swept.undone,
-            left: &swept.left,
-        }
-    }
-}
-
-pub(crate) fn reports(swept: &[SweepReport]) -> Vec<Report<'_>> {
-    swept.iter().map(Report::of).collect()
+pub(crate) fn reports<'a>(swept: &'a [SweepReport]) -> Vec<Report<'a>> {
+    let report = |run: &'a SweepReport| Report {
+        run: &run.run,
+        under_way: run.owned,
+        killed: &run.killed,
+        undone: &run.undone,
+        left: &run.left,
+    };
+    swept.iter().map(report).collect()
 }
 
 pub(crate) fn text(swept: &[SweepReport]) -> String {

@@ -20,7 +20,6 @@ use firedrill_core::{base::Exit, history};
 use firedrill_proto::firedrill::v1::{
     AbortRunRequest, RunEnded, StartRunRequest, WatchRunRequest, controller_client::ControllerClient, run_event::Event,
 };
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tonic::transport::Channel;
 use tonic_types::StatusExt as _;
 
@@ -28,7 +27,8 @@ use crate::{
     batch::{self, Job},
     github, grpc,
     output::{Format, colour, differences, note, out, out_json},
-    runtime, scenarios,
+    runtime::{self, Signals},
+    scenarios,
     watch::ProgressDisplay,
 };
 
@@ -418,45 +418,6 @@ async fn connect_controller(url: Option<&str>) -> Result<(ControllerClient<Chann
     }
 }
 
-/// Counts SIGINT and SIGTERM over the lifetime of the command.
-pub(crate) struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-    count: u32,
-}
-
-impl Signals {
-    pub(crate) fn listen() -> std::io::Result<Self> {
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            count: 0,
-        })
-    }
-
-    /// Waits for the next signal and returns the total so far.
-    async fn next(&mut self) -> u32 {
-        tokio::select! {
-            biased;
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-        self.count += 1;
-        self.count
-    }
-
-    /// Returns whether any signal has arrived.
-    pub(crate) fn any_received(&mut self) -> bool {
-        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-        for signal in [&mut self.interrupt, &mut self.terminate] {
-            if signal.poll_recv(&mut context).is_ready() {
-                self.count += 1;
-            }
-        }
-        self.count > 0
-    }
-}
-
 /// Runs `job` on an embedded controller without progress output. Returns the exit code and the final event.
 ///
 /// # Errors
@@ -559,31 +520,26 @@ fn describe_unhealed(dir: &Path) -> String {
             .map(|read| read.outstanding)
             .unwrap_or_default()
         {
-            match act {
+            let line = match act {
                 JournalAction::Fault { id, targets, .. } => {
-                    text.push_str(&format!("\n  fault {id} on {} was not healed", targets.join(", ")));
+                    format!("fault {id} on {} was not healed", targets.join(", "))
                 }
-                JournalAction::Mount { at, .. } => {
-                    text.push_str(&format!("\n  {} stays mounted but is no longer usable", at.display()))
-                }
+                JournalAction::Mount { at, .. } => format!("{} stays mounted but is no longer usable", at.display()),
                 JournalAction::Containers { system } => {
-                    text.push_str(&format!(
-                        "\n  the containers of system {system} are removed after this process exits"
-                    ));
+                    format!("the containers of system {system} are removed after this process exits")
                 }
-                JournalAction::Compose { file, .. } => {
-                    text.push_str(&format!(
-                        "\n  the resources defined in {} are removed after this process exits",
-                        file.display()
-                    ));
-                }
+                JournalAction::Compose { file, .. } => format!(
+                    "the resources defined in {} are removed after this process exits",
+                    file.display()
+                ),
                 JournalAction::Disturb { container, .. } => {
-                    text.push_str(&format!(
-                        "\n  container {container} is restored after this process exits"
-                    ));
+                    format!("container {container} is restored after this process exits")
                 }
-                JournalAction::Start { .. } | JournalAction::Started { .. } | JournalAction::Operation { .. } => {}
-            }
+                JournalAction::Start { .. } | JournalAction::Started { .. } | JournalAction::Operation { .. } => {
+                    continue;
+                }
+            };
+            text.push_str(&format!("\n  {line}"));
         }
     }
     text + &format!(

@@ -1,6 +1,9 @@
 //! The tokio runtime for asynchronous subcommands.
 
+use std::pin::Pin;
+
 use firedrill_core::base::Exit;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::output::note;
 
@@ -9,16 +12,62 @@ const WORKERS: usize = 2;
 
 /// Runs `work` to completion.
 pub(crate) fn block_on(work: impl Future<Output = Exit>) -> Exit {
+    // Boxed because a run's future is too large for the main thread's stack.
+    let work: Pin<Box<dyn Future<Output = Exit>>> = Box::pin(work);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .enable_all()
         .build();
     match runtime {
-        // Boxed because a run's future is too large for the main thread's stack.
-        Ok(runtime) => runtime.block_on(Box::pin(work)),
+        Ok(runtime) => runtime.block_on(work),
         Err(error) => {
             note(&format!("failed to start the runtime: {error}"));
             Exit::Internal
         }
+    }
+}
+
+/// Counts SIGINT and SIGTERM over the lifetime of the command.
+pub(crate) struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+    count: u32,
+}
+
+impl Signals {
+    pub(crate) fn listen() -> std::io::Result<Self> {
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+            count: 0,
+        })
+    }
+
+    /// Like [`Signals::listen`], but prints the error.
+    pub(crate) fn listen_or_report() -> Option<Self> {
+        let report = |error: &std::io::Error| note(&format!("failed to listen for signals: {error}"));
+        Self::listen().inspect_err(report).ok()
+    }
+
+    /// Waits for the next signal and returns the total so far.
+    pub(crate) async fn next(&mut self) -> u32 {
+        tokio::select! {
+        biased;
+        _ = self.interrupt.recv() => {}
+        _ = self.terminate.recv() => {}
+        }
+        self.count += 1;
+        self.count
+    }
+
+    /// Returns whether any signal has arrived.
+    pub(crate) fn any_received(&mut self) -> bool {
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        for signal in [&mut self.interrupt, &mut self.terminate] {
+            if signal.poll_recv(&mut context).is_ready() {
+                self.count += 1;
+            }
+        }
+        self.count > 0
     }
 }

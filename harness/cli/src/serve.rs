@@ -4,12 +4,11 @@ use std::net::SocketAddr;
 
 use firedrill::controller::Controller;
 use firedrill_core::base::Exit;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
     grpc,
     output::{note, out},
-    runtime,
+    runtime::{self, Signals},
 };
 
 const EXAMPLES: &str = "\
@@ -46,41 +45,23 @@ pub(crate) fn main(args: &Args) -> Exit {
 }
 
 async fn serve(address: SocketAddr, scope: grpc::ListenScope) -> Exit {
-    let (mut interrupt, mut terminate) = match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
-        (Ok(interrupt), Ok(terminate)) => (interrupt, terminate),
-        (Err(error), _) | (_, Err(error)) => {
-            note(&format!("failed to listen for signals: {error}"));
-            return Exit::Internal;
-        }
+    let Some(mut signals) = Signals::listen_or_report() else {
+        return Exit::Internal;
     };
     let controller = Controller::new();
     let shutdown_handle = controller.clone();
     // End the runs first: the server waits for its streams, and a watch stream ends only with its run.
     let shutdown = async move {
-        tokio::select! {
-            biased;
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
+        signals.next().await;
         shutdown_handle.shut_down().await;
     };
-    let result = grpc::serve(
-        controller,
-        address,
-        scope,
-        |bound| out(&format!("listening {bound}\n")),
-        shutdown,
-    )
-    .await;
-    match result {
-        Ok(()) => Exit::Pass,
-        Err(error @ grpc::ServeError::NotLoopback(_)) => {
-            note(&format!("failed to {error}"));
-            Exit::Usage
-        }
-        Err(error) => {
-            note(&format!("failed to {error}"));
-            Exit::Internal
-        }
+    let on_bound = |bound| out(&format!("listening {bound}\n"));
+    let Err(error) = grpc::serve(controller, address, scope, on_bound, shutdown).await else {
+        return Exit::Pass;
+    };
+    note(&format!("failed to {error}"));
+    match error {
+        grpc::ServeError::NotLoopback(_) => Exit::Usage,
+        _ => Exit::Internal,
     }
 }

@@ -1,8 +1,21 @@
 //! Tests of the command-line interface as a whole.
 
+use std::path::Path;
+
 use clap::Parser as _;
+use firedrill_core::history::{FILE_NAME, Recorder, RecorderLimits, synthetic::Script};
 
 use crate::*;
+
+/// Writes the history of `script` into the run directory `dir`.
+pub(crate) fn run_in(dir: &Path, script: &Script) {
+    std::fs::create_dir_all(dir).unwrap();
+    let recorder = Recorder::create(&dir.join(FILE_NAME), script.header(), RecorderLimits::default()).unwrap();
+    for event in script.events() {
+        recorder.record(event);
+    }
+    recorder.finish().unwrap();
+}
 
 #[test]
 fn command_definition_is_valid() {

@@ -61,9 +61,7 @@ impl ProgressDisplay {
         };
         Self {
             screen,
-            phase: String::new(),
-            active: BTreeMap::new(),
-            operations: BTreeMap::new(),
+            ..Self::silent()
         }
     }
 

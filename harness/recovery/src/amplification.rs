@@ -6,7 +6,7 @@ use firedrill_core::{
     history::{Class, LogicalOp},
 };
 
-use crate::{episode::Episode, measurement::Measurement};
+use crate::{episode::Episode, measurement::Measurement, sample::count};
 
 /// Minimum number of operations for a meaningful mean.
 const OPERATIONS_MIN: usize = 20;
@@ -33,9 +33,4 @@ pub(crate) fn amplification<'a>(
         // One operation at each edge may belong to the other side.
         bound: rounded(mean(2.0 * f64::from(max_attempts.saturating_sub(1)))),
     }
-}
-
-#[expect(clippy::cast_precision_loss, reason = "operation counts are far below 2^52")]
-const fn count(number: usize) -> f64 {
-    number as f64
 }

@@ -11,7 +11,7 @@ use firedrill_core::{
     history::{Class, History, Phase, p99_max_ms},
 };
 
-use crate::sample::{ALL_CLIENTS, Sample};
+use crate::sample::{ALL_CLIENTS, Sample, count};
 
 /// The default minimum success ratio.
 const SUCCESS_MIN: f64 = 0.999;
@@ -50,8 +50,7 @@ impl Baseline {
             return None;
         }
         latencies.sort_unstable();
-        #[expect(clippy::cast_precision_loss, reason = "operation counts are far below 2^52")]
-        let success = latencies.len() as f64 / operations as f64;
+        let success = count(latencies.len()) / count(operations);
         let p99 = firedrill_core::base::stats::percentile(&latencies, 99)?;
         let configured = configured(history, system, class, group);
         Some(Self {

@@ -4,7 +4,12 @@ use std::time::Duration;
 
 use firedrill_core::base::Nanos;
 
-use crate::{baseline::Baseline, measurement::Measurement, outage::OPERATIONS_MIN, sample::Sample};
+use crate::{
+    baseline::Baseline,
+    measurement::Measurement,
+    outage::OPERATIONS_MIN,
+    sample::{Sample, count},
+};
 
 /// Returns the largest fraction of bad operations in any full `stable_for` window between `recovered` and `end`. `samples`
 /// must be sorted by `intended`.
@@ -49,20 +54,12 @@ pub(crate) fn second_dip(
     })
 }
 
-#[expect(clippy::cast_precision_loss, reason = "operation counts are far below 2^52")]
-const fn count(number: usize) -> f64 {
-    number as f64
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::{at, sample};
 
     const HOLD: Duration = Duration::from_secs(2);
-
-    const fn at(ms: u64) -> Nanos {
-        Nanos::from_millis(ms)
-    }
 
     fn baseline() -> Baseline {
         Baseline {
@@ -76,20 +73,7 @@ mod tests {
 
     /// Returns one operation every 20 ms for `total_ms`. Those for which `fails` returns true fail.
     fn generate(total_ms: u64, fails: impl Fn(u64) -> bool) -> Vec<Sample> {
-        (0..total_ms / 20)
-            .map(|n| Sample {
-                intended: at(n * 20),
-                sent: at(n * 20),
-                done: at(n * 20 + 1),
-                ok: !fails(n * 20),
-                session: 1,
-                needs: String::new(),
-                probe: false,
-                first_error: None,
-                log: None,
-                lag: Duration::ZERO,
-            })
-            .collect()
+        (0..total_ms / 20).map(|n| sample(n * 20, 1, !fails(n * 20))).collect()
     }
 
     fn dip(samples: &[Sample], recovered: u64, end: u64) -> Measurement {

@@ -164,10 +164,7 @@ fn whole_run(history: &History, confirmed: &[&FaultWindow], load_end: Nanos) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const fn at(ms: u64) -> Nanos {
-        Nanos::from_millis(ms)
-    }
+    use crate::tests::at;
 
     fn fault(id: &str, from: u64, to: Option<u64>) -> FaultWindow {
         FaultWindow {

@@ -40,6 +40,7 @@ mod tests {
     use firedrill_core::history::CustomEvent;
 
     use super::*;
+    use crate::tests::{at, episode};
 
     /// A poll that takes 1 ms. `healthy` is `None` if there was no response.
     #[derive(Debug, PartialEq, serde::Serialize)]
@@ -86,7 +87,6 @@ mod tests {
 
     #[test]
     fn all_clear_counts_only_if_it_lasts() {
-        let at = Nanos::from_millis;
         let system = |reports: &[(u64, Option<bool>)]| SystemView {
             custom: reports
                 .iter()
@@ -94,16 +94,7 @@ mod tests {
                 .collect(),
             ..SystemView::default()
         };
-        let episode = Episode {
-            fault: "1-kill".to_owned(),
-            effective: at(1000),
-            watched_from: at(1000),
-            healed: Some(at(2000)),
-            heals: true,
-            horizon: at(9000),
-            needs: Vec::new(),
-            others: Vec::new(),
-        };
+        let episode = episode(1000, Some(2000), 9000);
         let measure = |reports: &[(u64, Option<bool>)]| all_clear(&system(reports), &episode, episode.healed, at(9000));
         let (clear, degraded) = (Some(true), Some(false));
         let back = measure(&[

@@ -237,32 +237,21 @@ fn median_spacing(samples: &[&Sample]) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests;
 
     fn sample(at: u64, latency: u64, ok: bool, session: u64, probe: bool, needs: &str) -> Sample {
         Sample {
-            intended: Nanos::from_millis(at),
-            sent: Nanos::from_millis(at),
-            done: Nanos::from_millis(at + latency),
-            ok,
             session,
             needs: needs.to_owned(),
             probe,
-            log: None,
-            first_error: None,
-            lag: Duration::ZERO,
+            ..tests::sample(at, latency, ok)
         }
     }
 
     fn episode(needs: &[&str]) -> Episode {
         Episode {
-            fault: "1".to_owned(),
-            effective: Nanos::from_millis(1000),
-            watched_from: Nanos::from_millis(1000),
-            healed: None,
-            heals: true,
-            horizon: Nanos::from_millis(5000),
             needs: needs.iter().map(|n| (*n).to_owned()).collect(),
-            others: Vec::new(),
+            ..tests::episode(1000, None, 5000)
         }
     }
 

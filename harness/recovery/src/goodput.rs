@@ -8,7 +8,11 @@ use firedrill_core::{
     history::{History, Phase},
 };
 
-use crate::{episode::Episode, measurement::Measurement, sample::Sample};
+use crate::{
+    episode::Episode,
+    measurement::Measurement,
+    sample::{Sample, count},
+};
 
 /// Minimum number of successes in the steady phase for a meaningful ratio.
 const SUCCESSES_MIN: usize = 20;
@@ -57,37 +61,16 @@ fn delayed_across(samples: &[Sample], edge: Nanos) -> usize {
     samples.iter().filter(crossed).count()
 }
 
-#[expect(clippy::cast_precision_loss, reason = "operation counts are far below 2^52")]
-const fn count(number: usize) -> f64 {
-    number as f64
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-
-    const fn at(ms: u64) -> Nanos {
-        Nanos::from_millis(ms)
-    }
+    use crate::tests::{at, sample};
 
     /// Returns one operation every 10 ms. One in every `of` succeeds, and each completes `late` ms after its scheduled
     /// time.
     fn samples(from: u64, to: u64, of: u64, late: u64) -> Vec<Sample> {
-        let sample = |ms: u64| Sample {
-            intended: at(ms),
-            sent: at(ms),
-            done: at(ms + late),
-            ok: (ms / 10).is_multiple_of(of),
-            session: 1,
-            needs: String::new(),
-            probe: false,
-            first_error: None,
-            log: None,
-            lag: Duration::ZERO,
-        };
-        (from / 10..to / 10).map(|n| sample(n * 10)).collect()
+        let sample = |n: u64| sample(n * 10, late, n.is_multiple_of(of));
+        (from / 10..to / 10).map(sample).collect()
     }
 
     fn assert_near(measurement: Measurement, expected: f64) {

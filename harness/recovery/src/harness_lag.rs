@@ -79,10 +79,7 @@ impl HarnessLag {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const fn at(ms: u64) -> Nanos {
-        Nanos::from_millis(ms)
-    }
+    use crate::tests::at;
 
     /// One operation every 10 ms. Those due in a stall from 1000 to 1200 ms are sent when it ends.
     fn with_stall() -> HarnessLag {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use firedrill_core::base::Nanos;
 
-use crate::measurement::Measurement;
+use crate::{measurement::Measurement, sample::count};
 
 /// The z-score at which an interval misses once in 10,000 times.
 const Z: f64 = 3.89;
@@ -51,11 +51,6 @@ fn wilson_interval(fraction: f64, operations: usize) -> (f64, f64) {
     let middle = (fraction + z2 / (2.0 * n)) / (1.0 + z2 / n);
     let error = Z * (fraction * (1.0 - fraction) / n + z2 / (4.0 * n * n)).sqrt() / (1.0 + z2 / n);
     ((middle - error).max(0.0), (middle + error).min(1.0))
-}
-
-#[expect(clippy::cast_precision_loss, reason = "operation counts are far below 2^52")]
-const fn count(number: usize) -> f64 {
-    number as f64
 }
 
 #[cfg(test)]

@@ -12,7 +12,10 @@ use std::{ops::Range, time::Duration};
 
 use firedrill_core::base::Nanos;
 
-use crate::{baseline::Baseline, sample::Sample};
+use crate::{
+    baseline::Baseline,
+    sample::{Sample, count},
+};
 
 /// Minimum number of operations for evaluating a window.
 pub const OPERATIONS_MIN: usize = 10;
@@ -204,11 +207,6 @@ fn tolerated(operations: usize, success_min: f64) -> usize {
     tolerated
 }
 
-#[expect(clippy::cast_precision_loss, reason = "operation counts are far below 2^52")]
-const fn count(operations: usize) -> f64 {
-    operations as f64
-}
-
 fn ratio(part: usize, whole: usize) -> f64 {
     if whole == 0 { 0.0 } else { count(part) / count(whole) }
 }
@@ -296,6 +294,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::tests::sample;
 
     const HOLD: Duration = Duration::from_secs(2);
 
@@ -311,23 +310,11 @@ mod tests {
 
     /// Returns one operation every `gap_ms` for `total_ms`. Those for which `bad` returns true fail.
     fn generate(gap_ms: u64, total_ms: u64, bad: impl Fn(u64) -> bool) -> Vec<Sample> {
-        (0..total_ms / gap_ms)
-            .map(|n| {
-                let at = n * gap_ms;
-                Sample {
-                    intended: Nanos::from_millis(at),
-                    sent: Nanos::from_millis(at),
-                    done: Nanos::from_millis(at + 2),
-                    ok: !bad(at),
-                    session: n % 7,
-                    needs: String::new(),
-                    probe: false,
-                    first_error: None,
-                    log: None,
-                    lag: Duration::ZERO,
-                }
-            })
-            .collect()
+        let sample = |n: u64| Sample {
+            session: n % 7,
+            ..sample(n * gap_ms, 2, !bad(n * gap_ms))
+        };
+        (0..total_ms / gap_ms).map(sample).collect()
     }
 
     fn found(samples: &[Sample], total_ms: u64) -> Vec<(f64, Option<f64>)> {

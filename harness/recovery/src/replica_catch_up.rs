@@ -45,7 +45,7 @@ pub(crate) fn replica_catch_up(system: &SystemView, episode: &Episode, heal: Opt
     for observed in &system.observed {
         let asked = observed.asked.unwrap_or(observed.at);
         if observed.at <= healed {
-            for group in observed.status.iter().flat_map(|status| &status.groups) {
+            for group in observed.groups() {
                 let known = committed.entry(&group.group).or_default();
                 known.lower = known.lower.max(group.commit);
                 known.upper = known.lower;
@@ -125,8 +125,7 @@ mod tests {
     use firedrill_core::history::{MovePhase, Placement, build};
 
     use super::*;
-
-    const HEALED: Nanos = Nanos::from_millis(2000);
+    use crate::tests::episode;
 
     /// Measures a fault from 1 s to 2 s. Four nodes report `status_at` every 200 ms.
     fn measure(status_at: impl Fn(&str, u64) -> Option<NodeStatus>) -> Measurement {
@@ -137,17 +136,8 @@ mod tests {
             observed: observed.collect(),
             ..SystemView::default()
         };
-        let episode = Episode {
-            fault: "1-kill".to_owned(),
-            effective: Nanos::from_millis(1000),
-            watched_from: Nanos::from_millis(1000),
-            healed: Some(HEALED),
-            heals: true,
-            horizon: Nanos::from_millis(6000),
-            needs: Vec::new(),
-            others: Vec::new(),
-        };
-        replica_catch_up(&system, &episode, Some(HEALED))
+        let episode = episode(1000, Some(2000), 6000);
+        replica_catch_up(&system, &episode, episode.healed)
     }
 
     /// Returns the status of a replica that has applied `applied` entries, in a group that commits 100 per second.

@@ -21,7 +21,7 @@ use crate::{
     outage::{OPERATIONS_MIN, Outage},
     replica_catch_up::replica_catch_up,
     row::Row,
-    sample::{ALL_CLIENTS, Sample},
+    sample::{ALL_CLIENTS, Sample, count},
     status::{StatusContext, sessions_back},
 };
 
@@ -471,9 +471,4 @@ impl RowBuilder<'_> {
         let each = self.outages_by_threshold.iter();
         each.map(|(name, ratio, found)| (*name, told(*ratio, found))).collect()
     }
-}
-
-#[expect(clippy::cast_precision_loss, reason = "operation and user counts are far below 2^52")]
-const fn count(number: usize) -> f64 {
-    number as f64
 }

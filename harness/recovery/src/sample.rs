@@ -45,6 +45,12 @@ impl Sample {
     }
 }
 
+/// Converts a number of operations for use in a ratio.
+#[expect(clippy::cast_precision_loss, reason = "operation counts are far below 2^52")]
+pub(crate) const fn count(number: usize) -> f64 {
+    number as f64
+}
+
 /// Returns the classes that have operations during the load, in a fixed order. Excludes those that serve the checkers,
 /// which are too few for a baseline.
 #[must_use]

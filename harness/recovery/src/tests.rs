@@ -12,9 +12,43 @@ use firedrill_core::{
 };
 use rand::Rng as _;
 
-use crate::{Measurement, Row, rows};
+use crate::{Episode, Measurement, Row, Sample, rows};
 
 mod shapes;
+
+pub(crate) const fn at(ms: u64) -> Nanos {
+    Nanos::from_millis(ms)
+}
+
+/// Returns an operation that was sent on time at `ms` and completed `latency_ms` later.
+pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample {
+    Sample {
+        intended: at(ms),
+        sent: at(ms),
+        done: at(ms + latency_ms),
+        ok,
+        session: 1,
+        needs: String::new(),
+        probe: false,
+        log: None,
+        first_error: None,
+        lag: Duration::ZERO,
+    }
+}
+
+/// Returns the episode of a single fault that affects all shards.
+pub(crate) fn episode(effective_ms: u64, healed_ms: Option<u64>, horizon_ms: u64) -> Episode {
+    Episode {
+        fault: "1-kill".to_owned(),
+        effective: at(effective_ms),
+        watched_from: at(effective_ms),
+        healed: healed_ms.map(at),
+        heals: true,
+        horizon: at(horizon_ms),
+        needs: Vec::new(),
+        others: Vec::new(),
+    }
+}
 
 fn row<'a>(rows: &'a [Row], fault: &str, class: &str, group: &str) -> &'a Row {
     rows.iter()

@@ -199,25 +199,16 @@ fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
         }
     }
     for finding in &analysis.findings {
-        let name = finding.name;
+        let (name, reason) = (finding.name, finding.reason.as_deref().unwrap_or_default());
         match finding.verdict {
             Verdict::Fail => {
                 let counterexample = finding.counterexample.as_deref().unwrap_or_default();
                 failures.push((Exit::Violation, format!("check {name} is violated: {counterexample}")));
             }
             Verdict::Unknown => {
-                let reason = finding.reason.as_deref().unwrap_or_default();
                 failures.push((Exit::Inconclusive, format!("check {name} is inconclusive: {reason}")));
             }
-            Verdict::NotExercised
-                if analysis
-                    .history
-                    .facts
-                    .checks
-                    .as_ref()
-                    .is_some_and(|p| p.iter().any(|n| n == name)) =>
-            {
-                let reason = finding.reason.as_deref().unwrap_or_default();
+            Verdict::NotExercised if analysis.history.facts.checks.iter().flatten().any(|it| it == name) => {
                 failures.push((
                     Exit::Inconclusive,
                     format!("check {name} was requested but not exercised: {reason}"),
@@ -234,18 +225,13 @@ fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
     }
     for budget in &analysis.budgets {
         match budget.verdict {
-            BudgetVerdict::Fail => failures.push((
-                Exit::Budget,
-                match budget.actual.value() {
-                    Some(_) if !budget.why.is_empty() => format!(
-                        "budget {} is exceeded: {} ({})",
-                        budget.expr,
-                        budget.format_actual(),
-                        budget.why
-                    ),
-                    _ => format!("budget {} is exceeded: {}", budget.expr, budget.format_actual()),
-                },
-            )),
+            BudgetVerdict::Fail => {
+                let mut reason = format!("budget {} is exceeded: {}", budget.expr, budget.format_actual());
+                if budget.actual.value().is_some() && !budget.why.is_empty() {
+                    reason = format!("{reason} ({})", budget.why);
+                }
+                failures.push((Exit::Budget, reason));
+            }
             BudgetVerdict::Unknown => failures.push((
                 Exit::Inconclusive,
                 format!("budget {} is inconclusive: {}", budget.expr, budget.why),

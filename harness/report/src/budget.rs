@@ -298,12 +298,7 @@ fn service_metric(history: &History, system: &str, expr: &Expr) -> Measurement {
         return Measurement::Unresolved;
     }
     match expr.metric.name {
-        "success" => {
-            let ok = samples.iter().filter(|s| s.ok).count();
-            #[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
-            let ratio = ok as f64 / samples.len() as f64;
-            Measurement::count((ratio * 1e6).floor() / 1e6)
-        }
+        "success" => ratio(samples.iter().filter(|s| s.ok).count(), samples.len()),
         "users_within_slo" => users_within_slo(&samples),
         "p50" => percentile(&samples, 500),
         "p90" => percentile(&samples, 900),
@@ -343,9 +338,13 @@ fn users_within_slo(samples: &[Sample]) -> Measurement {
         return Measurement::Unresolved;
     }
     let served = users.values().filter(|(failed, all)| failed * 1000 <= *all).count();
-    #[expect(clippy::cast_precision_loss, reason = "there are far fewer users than 2^52")]
-    let ratio = served as f64 / users.len() as f64;
-    Measurement::count((ratio * 1e6).floor() / 1e6)
+    ratio(served, users.len())
+}
+
+/// Returns `part / whole`, rounded down to millionths.
+#[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
+fn ratio(part: usize, whole: usize) -> Measurement {
+    Measurement::count((part as f64 / whole as f64 * 1e6).floor() / 1e6)
 }
 
 /// Returns the latency at the given quantile, in thousandths. Failed operations count as infinitely slow.

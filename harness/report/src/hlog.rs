@@ -1,7 +1,10 @@
 //! Generates latency.hlog, an HdrHistogram interval log with one histogram per second and class. Latencies are in
 //! microseconds from the scheduled time.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    time::Duration,
+};
 
 use firedrill_core::{
     base::Nanos,
@@ -63,10 +66,8 @@ fn histograms(history: &History) -> Result<BTreeMap<(u64, Class), Histogram<u64>
     let mut record = |class: Class, intended: Nanos, done: Nanos| -> Result<(), RenderError> {
         let second = intended.since(Nanos(0)).as_secs().min(SECONDS_MAX);
         let known = match histograms.entry((second, class)) {
-            std::collections::btree_map::Entry::Occupied(known) => known.into_mut(),
-            std::collections::btree_map::Entry::Vacant(new) => {
-                new.insert(Histogram::<u64>::new_with_bounds(1, HIGHEST_US, 3)?)
-            }
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Histogram::<u64>::new_with_bounds(1, HIGHEST_US, 3)?),
         };
         let us = u64::try_from(done.since(intended).as_micros()).unwrap_or(u64::MAX);
         known.saturating_record(us.max(1));

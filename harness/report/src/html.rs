@@ -1,6 +1,6 @@
 //! Generates report.html, a self-contained page that loads no external resources.
 
-use firedrill_check::Verdict;
+use firedrill_check::{Finding, Verdict};
 use firedrill_core::{base::Nanos, history::Phase};
 use firedrill_recovery::Row;
 use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
@@ -131,9 +131,9 @@ fn distributions(analysis: &RunAnalysis) -> Vec<Distribution> {
 }
 
 /// Formats a ratio as a percentage.
-fn share(figure: &firedrill_recovery::Measurement) -> String {
+fn share(ratio: &firedrill_recovery::Measurement) -> String {
     let percent = |share: f64| format!("{:.1} %", share * 100.0);
-    figure.value().map_or_else(|| figure.human(), percent)
+    ratio.value().map_or_else(|| ratio.human(), percent)
 }
 
 fn count(value: Option<f64>) -> String {
@@ -150,28 +150,25 @@ struct CheckCells {
 }
 
 fn check_cells(analysis: &RunAnalysis) -> Vec<CheckCells> {
-    let mut cells: Vec<(Verdict, CheckCells)> = analysis
+    let exercised = analysis
         .findings
         .iter()
-        .filter(|finding| finding.verdict != Verdict::NotExercised)
-        .map(|finding| {
-            let about = firedrill_check::checker_named(finding.name).map_or("", |p| p.description());
-            let text = finding.counterexample.as_deref().or(finding.reason.as_deref());
-            (
-                finding.verdict,
-                CheckCells {
-                    name: finding.name,
-                    about,
-                    verdict: finding.verdict.as_str(),
-                    assertions: finding.assertions,
-                    text: text.unwrap_or_default().to_owned(),
-                },
-            )
-        })
-        .collect();
+        .filter(|it| it.verdict != Verdict::NotExercised);
+    let mut findings: Vec<&Finding> = exercised.collect();
     // List violated and inconclusive checks first.
-    cells.sort_by_key(|(verdict, _)| std::cmp::Reverse(*verdict));
-    cells.into_iter().map(|(_, cells)| cells).collect()
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
+    let cells = |finding: &Finding| CheckCells {
+        name: finding.name,
+        about: firedrill_check::checker_named(finding.name).map_or("", |p| p.description()),
+        verdict: finding.verdict.as_str(),
+        assertions: finding.assertions,
+        text: finding
+            .counterexample
+            .clone()
+            .or(finding.reason.clone())
+            .unwrap_or_default(),
+    };
+    findings.into_iter().map(cells).collect()
 }
 
 #[derive(Serialize)]
@@ -384,12 +381,8 @@ fn data(analysis: &RunAnalysis) -> Result<Value, minijinja::Error> {
                 .iter()
                 .map(|(class, buckets)| {
                     let baseline = found.and_then(|f| f.baselines.get(class));
-                    class_data(
-                        class.name(),
-                        buckets,
-                        width_ms,
-                        baseline.map(|b| firedrill_core::base::millis(b.p99_max)),
-                    )
+                    let band_ms = baseline.map(|b| firedrill_core::base::millis(b.p99_max));
+                    class_data(class.name(), buckets, width_ms, band_ms)
                 })
                 .collect();
             let gaps = found

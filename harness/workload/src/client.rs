@@ -41,9 +41,16 @@ impl CallFailure {
     pub fn unknown(reason: impl Into<String>) -> Self {
         Self {
             definitely_failed: false,
-            reason: reason.into(),
-            retryable: true,
-            retry_after: None,
+            ..Self::refused(reason)
+        }
+    }
+
+    /// Creates a failure that definitely had no effect, and that a retry cannot fix.
+    #[must_use]
+    pub fn rejected(reason: impl Into<String>) -> Self {
+        Self {
+            retryable: false,
+            ..Self::refused(reason)
         }
     }
 
@@ -81,6 +88,14 @@ impl<T> AttemptResult<T> {
         Self {
             result: Err(failure),
             answered_by: None,
+        }
+    }
+
+    /// Converts the response of a success.
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> AttemptResult<U> {
+        AttemptResult {
+            result: self.result.map(convert),
+            answered_by: self.answered_by,
         }
     }
 }
@@ -149,8 +164,6 @@ pub trait OpClient: Send + Sync + 'static {
 }
 
 fn unsupported<T>(method: &str) -> AttemptResult<T> {
-    AttemptResult::failed(CallFailure {
-        retryable: false,
-        ..CallFailure::refused(format!("the client does not implement `{method}`"))
-    })
+    let reason = format!("the client does not implement `{method}`");
+    AttemptResult::failed(CallFailure::rejected(reason))
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, millis, stats::percentile},
     history::{Class, Outcome},
 };
 use hdrhistogram::Histogram;
@@ -160,8 +160,8 @@ impl ClassMeter {
         ClassProgress {
             recent: self.recent.len() as u64,
             success: (all > 0).then(|| served as f64 / all as f64),
-            p50_ms: quantile(&took, 50).map(firedrill_core::base::millis),
-            p99_ms: quantile(&took, 99).map(firedrill_core::base::millis),
+            p50_ms: percentile(&took, 50).map(millis),
+            p99_ms: percentile(&took, 99).map(millis),
             ..self.totals
         }
     }
@@ -179,12 +179,6 @@ fn record(times_us: &mut Histogram<u64>, time: Duration) {
 #[expect(clippy::cast_precision_loss, reason = "at most 6e8")]
 fn p99_ms(times_us: &Histogram<u64>) -> f64 {
     times_us.value_at_quantile(0.99) as f64 / 1e3
-}
-
-/// Returns the smallest value that `percent` percent of the values do not exceed.
-fn quantile(sorted: &[Duration], percent: usize) -> Option<Duration> {
-    let rank = (sorted.len() * percent).div_ceil(100);
-    sorted.get(rank.max(1) - 1).copied()
 }
 
 #[cfg(test)]

@@ -23,8 +23,6 @@ pub struct Schedule {
     start: f64,
     /// Number of instants returned so far.
     emitted: u64,
-    /// Integral of the rate up to the next instant, in operations. Used for ramps and steps.
-    area: f64,
     /// The last instant, in nanoseconds after the start. Used for Poisson schedules.
     drawn: f64,
 }
@@ -55,7 +53,6 @@ impl Schedule {
             rng: streams.stream(name),
             start: float(start),
             emitted: 0,
-            area: 0.0,
             drawn: 0.0,
         })
     }
@@ -73,9 +70,7 @@ impl Schedule {
                 self.drawn
             }
             ScheduleSpec::Ramp { .. } | ScheduleSpec::Steps { .. } => {
-                let at = instant_of_area(&self.spec, self.area) * SECOND;
-                self.area = count(self.emitted);
-                at
+                instant_of_area(&self.spec, count(index)) * SECOND
             }
         };
         nanos(self.start + after)
@@ -321,22 +316,11 @@ mod tests {
 
     #[test]
     fn invalid_rates_are_rejected() {
-        for per_s in [0.0, -1.0, f64::NAN, f64::INFINITY, 2e6] {
-            let spec = ScheduleSpec::Constant { per_s };
-            assert!(
-                Schedule::new(&spec, Nanos(0), &RngStreams::new(1), "x").is_err(),
-                "{per_s}"
-            );
+        let constant = [0.0, -1.0, f64::NAN, f64::INFINITY, 2e6].map(|per_s| ScheduleSpec::Constant { per_s });
+        for spec in constant.into_iter().chain([ScheduleSpec::Steps { steps: vec![] }]) {
+            let schedule = Schedule::new(&spec, Nanos(0), &RngStreams::new(1), "x");
+            assert!(schedule.is_err(), "{spec:?}");
         }
-        assert!(
-            Schedule::new(
-                &ScheduleSpec::Steps { steps: vec![] },
-                Nanos(0),
-                &RngStreams::new(1),
-                "x"
-            )
-            .is_err()
-        );
     }
 
     fn any_spec() -> impl Strategy<Value = ScheduleSpec> {

@@ -166,15 +166,10 @@ mod tests {
     #[test]
     fn all_conditions_must_hold() {
         let wanted = conditions(&["send.success >= 99.9%", "send.p99 < 50ms"]);
-        assert!(unmet(&single_system(progress(Some(1.0), Some(12.0))), &wanted).is_empty());
-        assert_eq!(
-            unmet(&single_system(progress(Some(0.99), Some(12.0))), &wanted).len(),
-            1
-        );
-        assert_eq!(
-            unmet(&single_system(progress(Some(0.99), Some(50.0))), &wanted).len(),
-            2
-        );
+        for (success, p99_ms, count) in [(1.0, 12.0, 0), (0.99, 12.0, 1), (0.99, 50.0, 2)] {
+            let systems = single_system(progress(Some(success), Some(p99_ms)));
+            assert_eq!(unmet(&systems, &wanted).len(), count, "{success}, {p99_ms} ms");
+        }
     }
 
     #[test]

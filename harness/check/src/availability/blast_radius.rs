@@ -12,7 +12,7 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{FaultOutcome, FaultWindow, History, LogicalOp, Outcome, Phase, SystemView},
+    history::{FaultOutcome, FaultWindow, History, LogicalOp, Observed, Outcome, Phase, SystemView},
 };
 
 use crate::{CheckAccumulator, Checker, describe};
@@ -163,7 +163,7 @@ fn affected<'a>(history: &'a History, system: &'a SystemView) -> Result<Affected
 /// Returns whether a node ever reported holding a replica. Other processes, such as gateways, route to all shards.
 fn holds_replicas(system: &SystemView, node: &str) -> bool {
     let mut samples = system.observed.iter().filter(|it| it.node == node);
-    samples.any(|it| it.status.as_ref().is_some_and(|status| !status.groups.is_empty()))
+    samples.any(|it| !it.groups().is_empty())
 }
 
 /// Returns the shards that the fault's targets may have led when it took effect.
@@ -172,7 +172,7 @@ fn led_shards<'a>(system: &'a SystemView, fault: &'a FaultWindow) -> impl Iterat
     let samples = system.observed.iter().filter(move |it| {
         fault.targets.contains(&it.node) && it.at <= hit && hit.since(it.at) <= LEADER_REPORT_MAX_AGE
     });
-    let groups = samples.flat_map(|it| it.status.iter().flat_map(|status| &status.groups));
+    let groups = samples.flat_map(Observed::groups);
     groups.filter(|group| group.leader).map(|group| group.group.clone())
 }
 

@@ -8,10 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
     base::Nanos,
-    history::{GroupStatus, History, Observed, Phase, ProcessChange, SystemView},
+    history::{History, Observed, Phase, ProcessChange, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, cluster::ownership, describe};
+use crate::{
+    CheckAccumulator, Checker,
+    cluster::{group_reports, ownership},
+    describe,
+};
 
 pub(crate) struct Consensus;
 
@@ -32,13 +36,6 @@ impl Checker for Consensus {
         check_digests_match(system, tally);
         check_all_replicas_compared(history, system, tally);
     }
-}
-
-fn group_reports(system: &SystemView) -> impl Iterator<Item = (&Observed, &GroupStatus)> {
-    system
-        .observed
-        .iter()
-        .flat_map(|o| o.status.iter().flat_map(move |s| s.groups.iter().map(move |g| (o, g))))
 }
 
 /// Checks that each term has one leader. A restore reuses terms from the backup, so each incarnation is checked

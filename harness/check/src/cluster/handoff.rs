@@ -12,7 +12,11 @@ use firedrill_core::{
     history::{History, Migration, MigrationEnd, Operation, Outcome, SystemView},
 };
 
-use crate::{CheckAccumulator, cluster::served::check_any_served, describe};
+use crate::{
+    CheckAccumulator,
+    cluster::{group_reports, placements, served::check_any_served},
+    describe,
+};
 
 /// The fault kind that hands off conversations.
 const SPLIT_KIND: &str = "split_shard";
@@ -38,9 +42,8 @@ struct TermReport {
 pub(crate) fn check_checksums(system: &SystemView, tally: &mut CheckAccumulator) {
     // Ids can be reused after a restore, so the key includes the checksums.
     let mut checked = BTreeSet::new();
-    for observed in &system.observed {
-        let placement = observed.status.as_ref().and_then(|status| status.placement.as_ref());
-        for it in placement.into_iter().flat_map(|placement| &placement.hand_overs) {
+    for (observed, placement) in placements(system) {
+        for it in &placement.hand_overs {
             if !checked.insert((it.id, &it.from, &it.to, it.records, it.source, it.target)) {
                 continue;
             }
@@ -174,20 +177,18 @@ type Leaders<'a> = BTreeMap<(&'a str, u64), &'a str>;
 /// Returns the term reports per node and shard in time order, and the leader per shard and term.
 fn term_reports(system: &SystemView) -> (TermReports<'_>, Leaders<'_>) {
     let (mut term_reports, mut leaders) = (TermReports::new(), Leaders::new());
-    for observed in &system.observed {
-        for group in observed.status.iter().flat_map(|status| &status.groups) {
-            let report = TermReport {
-                asked: observed.asked.unwrap_or(observed.at),
-                answered: observed.at,
-                term: group.term,
-            };
-            term_reports
-                .entry((&observed.node, &group.group))
-                .or_default()
-                .push(report);
-            if group.leader {
-                leaders.insert((&group.group, group.term), &observed.node);
-            }
+    for (observed, group) in group_reports(system) {
+        let report = TermReport {
+            asked: observed.asked.unwrap_or(observed.at),
+            answered: observed.at,
+            term: group.term,
+        };
+        term_reports
+            .entry((&observed.node, &group.group))
+            .or_default()
+            .push(report);
+        if group.leader {
+            leaders.insert((&group.group, group.term), &observed.node);
         }
     }
     term_reports

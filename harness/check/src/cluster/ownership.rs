@@ -14,7 +14,7 @@ use firedrill_core::{
 
 use crate::{
     CheckAccumulator, Checker,
-    cluster::{handoff, served::check_any_served},
+    cluster::{handoff, placements, served::check_any_served},
     describe,
 };
 
@@ -83,10 +83,9 @@ fn incarnation(history: &History, system: &SystemView, at: Nanos) -> usize {
 /// Returns each move by incarnation and id, with the time of the first status request that reported it.
 fn first_reported<'a>(history: &History, system: &'a SystemView) -> BTreeMap<(usize, u64), (Nanos, &'a Move)> {
     let mut first: BTreeMap<(usize, u64), (Nanos, &Move)> = BTreeMap::new();
-    for observed in &system.observed {
-        let placement = observed.status.as_ref().and_then(|status| status.placement.as_ref());
+    for (observed, placement) in placements(system) {
         let incarnation = incarnation(history, system, observed.at);
-        for it in placement.into_iter().flat_map(|placement| &placement.moves) {
+        for it in &placement.moves {
             let asked = observed.asked.unwrap_or(observed.at);
             let known = first.entry((incarnation, it.id)).or_insert((asked, it));
             known.0 = known.0.min(asked);
@@ -109,10 +108,7 @@ pub(crate) fn arrivals<'a>(history: &History, system: &'a SystemView) -> BTreeMa
 fn completed_moves<'a>(history: &History, system: &'a SystemView) -> Vec<CompletedMove<'a>> {
     let mut done: BTreeMap<(usize, u64), CompletedMove<'_>> = BTreeMap::new();
     let first = first_reported(history, system);
-    for observed in &system.observed {
-        let Some(placement) = observed.status.as_ref().and_then(|status| status.placement.as_ref()) else {
-            continue;
-        };
+    for (observed, placement) in placements(system) {
         let incarnation = incarnation(history, system, observed.at);
         for it in &placement.moves {
             if it.phase == MovePhase::Done {
@@ -143,11 +139,7 @@ fn completed_moves<'a>(history: &History, system: &'a SystemView) -> Vec<Complet
 /// Returns the (group, node) pairs that are no longer replicas: sources of completed moves, targets of aborted moves,
 /// and nodes of a replaced cluster.
 pub(crate) fn left(system: &SystemView) -> BTreeSet<(&str, &str)> {
-    let describe = system
-        .observed
-        .iter()
-        .filter_map(|it| it.status.as_ref()?.placement.as_ref());
-    let over = describe.flat_map(|placement| &placement.moves);
+    let over = placements(system).flat_map(|(_, placement)| &placement.moves);
     let over = over.filter(|it| matches!(it.phase, MovePhase::Done | MovePhase::Aborted));
     let by_number: BTreeMap<u64, &Move> = over.map(|it| (it.id, it)).collect();
     let mut left = BTreeSet::new();
@@ -163,7 +155,7 @@ pub(crate) fn left(system: &SystemView) -> BTreeSet<(&str, &str)> {
     let clusters = replaced_clusters(system);
     let nodes: BTreeSet<&str> = clusters.iter().flat_map(|it| it.nodes.iter().copied()).collect();
     for observed in system.observed.iter().filter(|it| nodes.contains(it.node.as_str())) {
-        let held = observed.status.iter().flat_map(|status| &status.groups);
+        let held = observed.groups().iter();
         left.extend(held.map(|group| (group.group.as_str(), observed.node.as_str())));
     }
     left
@@ -174,9 +166,8 @@ pub(crate) fn left(system: &SystemView) -> BTreeSet<(&str, &str)> {
 fn check_checksums(system: &SystemView, tally: &mut CheckAccumulator) {
     // Ids can be reused after a restore, so the key includes the checksums.
     let mut checked = BTreeSet::new();
-    for observed in &system.observed {
-        let placement = observed.status.as_ref().and_then(|status| status.placement.as_ref());
-        for it in placement.into_iter().flat_map(|placement| &placement.moves) {
+    for (observed, placement) in placements(system) {
+        for it in &placement.moves {
             let Some(ReplicaChecksums { index, source, target }) = it.compared else {
                 continue;
             };
@@ -208,11 +199,11 @@ struct ReplacedCluster<'a> {
 
 fn replaced_clusters(system: &SystemView) -> Vec<ReplacedCluster<'_>> {
     let mut left: BTreeMap<&[String], ReplacedCluster<'_>> = BTreeMap::new();
-    for observed in &system.observed {
-        let placement = observed.status.as_ref().and_then(|status| status.placement.as_ref());
-        let Some(successors) = placement.map(|it| it.successors.as_slice()).filter(|it| !it.is_empty()) else {
+    for (observed, placement) in placements(system) {
+        let successors = placement.successors.as_slice();
+        if successors.is_empty() {
             continue;
-        };
+        }
         let known = left.entry(successors).or_insert(ReplacedCluster {
             at: observed.at,
             nodes: BTreeSet::new(),

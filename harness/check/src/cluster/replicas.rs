@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
     base::Nanos,
-    history::{GroupStatus, History, Observed, SystemView},
+    history::{History, SystemView},
 };
+
+use crate::cluster::group_reports;
 
 /// How the digests of a group's replicas compared after the load.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +38,7 @@ impl ReplicaAgreement {
         let mut holders: BTreeSet<&str> = BTreeSet::new();
         let mut digests_by_index: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
         let mut leader: Option<(u64, Nanos, &str)> = None;
-        for (observed, status) in report(system, group).filter(|(o, _)| o.at < until) {
+        for (observed, status) in group_reports(system).filter(|(o, it)| it.group == group && o.at < until) {
             holders.insert(&observed.node);
             if status.leader {
                 leader = leader.max(Some((status.term, observed.at, &observed.node)));
@@ -92,17 +94,9 @@ impl ReplicaAgreement {
     }
 }
 
-fn report<'a>(system: &'a SystemView, group: &'a str) -> impl Iterator<Item = (&'a Observed, &'a GroupStatus)> {
-    let of_group = move |observed: &'a Observed| {
-        let status = observed.status.iter().flat_map(|status| &status.groups);
-        status.filter(move |it| it.group == group).map(move |it| (observed, it))
-    };
-    system.observed.iter().flat_map(of_group)
-}
-
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::{Event, synthetic::Script};
+    use firedrill_core::history::{Event, GroupStatus, synthetic::Script};
 
     use super::*;
 

@@ -20,7 +20,7 @@ pub const INVALID_SCENARIO: &str = "INVALID_SCENARIO";
 pub const CAPABILITY_MISSING: &str = "CAPABILITY_MISSING";
 
 /// Converts `error` to a gRPC status with the reason in its details.
-pub(super) fn to_status(error: &RunError) -> Status {
+pub(super) fn to_status(error: RunError) -> Status {
     let (code, reason) = match error {
         RunError::Invalid(_) => (Code::InvalidArgument, INVALID_SCENARIO),
         RunError::CapabilityMissing(_) => (Code::FailedPrecondition, CAPABILITY_MISSING),
@@ -85,22 +85,13 @@ fn operation_changed(it: OperationUpdate) -> wire::OperationChanged {
 }
 
 fn run_ended(ended: RunOutcome) -> wire::RunEnded {
-    let RunOutcome {
-        verdict,
-        exit_code,
-        reasons,
-        run_json,
-        summary,
-        summary_coloured,
-        ..
-    } = ended;
     wire::RunEnded {
-        verdict,
-        exit_code,
-        reasons,
-        run_json,
-        summary,
-        summary_coloured,
+        verdict: ended.verdict,
+        exit_code: ended.exit_code,
+        reasons: ended.reasons,
+        run_json: ended.run_json,
+        summary: ended.summary,
+        summary_coloured: ended.summary_coloured,
     }
 }
 

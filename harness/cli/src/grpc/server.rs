@@ -17,7 +17,7 @@ use tokio_stream::{
 };
 use tonic::{Request, Response, Status, transport::server::Router};
 
-use super::convert;
+use super::convert::{self, to_status};
 
 /// Maximum lease of a manually injected fault, in milliseconds.
 const LEASE_MS_MAX: u32 = 600_000;
@@ -73,14 +73,9 @@ pub async fn serve(
     if scope == ListenScope::Loopback && !address.ip().is_loopback() {
         return Err(ServeError::NotLoopback(address));
     }
-    let listener = TcpListener::bind(address)
-        .await
-        .map_err(|source| ServeError::Listen { address, source })?;
-    on_bound(
-        listener
-            .local_addr()
-            .map_err(|source| ServeError::Listen { address, source })?,
-    );
+    let listen_error = |source| ServeError::Listen { address, source };
+    let listener = TcpListener::bind(address).await.map_err(listen_error)?;
+    on_bound(listener.local_addr().map_err(listen_error)?);
     let router = router(controller).await?;
     router
         .serve_with_incoming_shutdown(TcpListenerStream::new(listener), shutdown)
@@ -128,10 +123,7 @@ impl Wire for ControllerService {
             backend: request.backend,
             dir: (!request.out_dir.is_empty()).then(|| PathBuf::from(request.out_dir)),
         };
-        let info = self
-            .controller
-            .start(request)
-            .map_err(|error| convert::to_status(&error))?;
+        let info = self.controller.start(request).map_err(to_status)?;
         Ok(Response::new(wire::StartRunResponse {
             run: info.id,
             dir: info.dir.display().to_string(),
@@ -142,10 +134,7 @@ impl Wire for ControllerService {
         &self,
         request: Request<wire::WatchRunRequest>,
     ) -> Result<Response<Self::WatchRunStream>, Status> {
-        let feed = self
-            .controller
-            .feed(&request.into_inner().run)
-            .map_err(|error| convert::to_status(&error))?;
+        let feed = self.controller.feed(&request.into_inner().run).map_err(to_status)?;
         let events = ReceiverStream::new(feed.follow()).map(|event| Ok(convert::event(event)));
         Ok(Response::new(Box::pin(events)))
     }
@@ -154,17 +143,12 @@ impl Wire for ControllerService {
         &self,
         request: Request<wire::AbortRunRequest>,
     ) -> Result<Response<wire::AbortRunResponse>, Status> {
-        self.controller
-            .abort(&request.into_inner().run)
-            .map_err(|error| convert::to_status(&error))?;
+        self.controller.abort(&request.into_inner().run).map_err(to_status)?;
         Ok(Response::new(wire::AbortRunResponse {}))
     }
 
     async fn get_run(&self, request: Request<wire::GetRunRequest>) -> Result<Response<wire::Run>, Status> {
-        let info = self
-            .controller
-            .get(&request.into_inner().run)
-            .map_err(|error| convert::to_status(&error))?;
+        let info = self.controller.get(&request.into_inner().run).map_err(to_status)?;
         Ok(Response::new(convert::run(info)))
     }
 
@@ -184,14 +168,11 @@ impl Wire for ControllerService {
                  expires",
                 request.lease_ms
             );
-            return Err(convert::to_status(&RunError::Invalid(text)));
+            return Err(to_status(RunError::Invalid(text)));
         }
         let lease = Duration::from_millis(u64::from(request.lease_ms));
-        let injected = self
-            .controller
-            .inject(&request.run, &request.step_yaml, lease)
-            .await
-            .map_err(|error| convert::to_status(&error))?;
+        let injected = self.controller.inject(&request.run, &request.step_yaml, lease).await;
+        let injected = injected.map_err(to_status)?;
         Ok(Response::new(wire::InjectResponse {
             fault: injected.id,
             outcome: injected.outcome,
@@ -203,11 +184,7 @@ impl Wire for ControllerService {
     async fn heal(&self, request: Request<wire::HealRequest>) -> Result<Response<wire::HealResponse>, Status> {
         let request = request.into_inner();
         let fault = (!request.fault.is_empty()).then_some(request.fault.as_str());
-        let healed = self
-            .controller
-            .heal(&request.run, fault)
-            .await
-            .map_err(|error| convert::to_status(&error))?;
+        let healed = self.controller.heal(&request.run, fault).await.map_err(to_status)?;
         Ok(Response::new(wire::HealResponse { healed }))
     }
 

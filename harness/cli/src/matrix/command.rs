@@ -21,8 +21,8 @@ use crate::{
     batch::{self, Job, OutputDirError},
     error::FileError,
     output::{Format, github, note, out, out_json},
-    run::{self, Signals},
-    runtime,
+    run,
+    runtime::{self, Signals},
 };
 
 const EXAMPLES: &str = "\

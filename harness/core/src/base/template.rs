@@ -1,7 +1,5 @@
 //! String templates with placeholders such as `{name}` or `{port:client}`. `{{` and `}}` are literal braces.
 
-use std::fmt::Write as _;
-
 /// A parsed template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Template {
@@ -102,11 +100,7 @@ impl Template {
         for piece in &self.pieces {
             match piece {
                 Piece::Text(text) => filled.push_str(text),
-                Piece::Field(field) => {
-                    let value = fill(field).ok_or_else(|| field.clone())?;
-                    // Writing to a `String` cannot fail.
-                    let _ = filled.write_str(&value);
-                }
+                Piece::Field(field) => filled.push_str(&fill(field).ok_or_else(|| field.clone())?),
             }
         }
         Ok(filled)

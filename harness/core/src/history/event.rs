@@ -542,6 +542,12 @@ pub struct Observed {
 }
 
 impl Observed {
+    /// Returns the replica groups that the node reported; none if it did not respond.
+    #[must_use]
+    pub fn groups(&self) -> &[GroupStatus] {
+        self.status.as_ref().map_or(&[], |status| &status.groups)
+    }
+
     /// Returns whether this sample is certainly no older than `earlier`.
     #[must_use]
     pub fn is_after(&self, earlier: &Self) -> bool {

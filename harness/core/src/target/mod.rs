@@ -311,9 +311,6 @@ pub fn resolve(
     rng: &mut impl Rng,
 ) -> Result<Vec<NodeName>, TargetError> {
     check(target, topology)?;
-    if let Target::Gateway(name) = target {
-        return Ok(vec![topology.gateway(name)?]);
-    }
     let nodes = topology.nodes.len();
     let chosen: Vec<NodeName> = match target {
         Target::All => topology.names(),
@@ -341,7 +338,8 @@ pub fn resolve(
         Target::Zone(zone) => in_zone(topology, zone)?,
         Target::Node(name) => vec![topology.node(name)?],
         Target::Nodes(names) => names.clone(),
-        Target::Gateway(name) => vec![topology.gateway(name)?],
+        // Gateways are not among the nodes, by which the result is ordered below.
+        Target::Gateway(name) => return Ok(vec![topology.gateway(name)?]),
         Target::Random(count) => sample(topology.names(), random_count(*count, nodes)?, rng),
     };
     let chosen: BTreeSet<NodeName> = chosen.into_iter().collect();

@@ -33,10 +33,6 @@ impl Topology {
         self.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
-    pub(super) fn known(&self) -> String {
-        self.names().join(", ")
-    }
-
     pub(super) fn node(&self, name: &str) -> Result<NodeName, TargetError> {
         self.nodes
             .iter()
@@ -44,7 +40,7 @@ impl Topology {
             .map(|node| node.name.clone())
             .ok_or_else(|| TargetError::UnknownNode {
                 name: name.to_owned(),
-                known: self.known(),
+                known: self.names().join(", "),
             })
     }
 

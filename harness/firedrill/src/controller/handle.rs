@@ -3,23 +3,17 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use firedrill_backend::journal::StateDir;
-use firedrill_core::history::Recorder;
 use firedrill_fault::{FaultSpec, LEASE};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
     error::RunError,
     lifecycle,
-    live::{Feed, RunOutcome, Tick},
+    live::Feed,
     requests::{Action, Addresses, Command, InjectedFault, ManualDriver, RecoveryStatus, Reply},
-    run::Launch,
-    run_dir,
+    run::{Launch, QUEUE_MAX, RunControls},
 };
 use crate::plan::{self, Plan};
-
-/// Capacity of the action queue and of the command queue.
-const QUEUE_MAX: usize = 16;
 
 /// Parameters of a run driven from test code.
 #[derive(Debug)]
@@ -47,10 +41,8 @@ pub enum RunHandleError {
 #[derive(Debug)]
 pub struct RunHandle {
     actions: mpsc::Sender<Action>,
-    commands: mpsc::Sender<Command>,
     up: watch::Receiver<Option<Addresses>>,
-    stop: watch::Sender<bool>,
-    feed: Feed,
+    controls: RunControls,
 }
 
 impl RunHandle {
@@ -63,50 +55,22 @@ impl RunHandle {
         if let Some(missing) = plan::missing(&plan) {
             return Err(RunError::CapabilityMissing(missing));
         }
-        let state = StateDir::of_user().map_err(|error| RunError::Failure(error.to_string()))?;
-        let dir = run_dir::create(Some(dir), &plan.scenario, plan.seed)
-            .map_err(|error| RunError::Failure(error.to_string()))?;
+        let (mut launch, controls) = Launch::prepare(plan, Some(dir))?;
         let (actions, action) = mpsc::channel(QUEUE_MAX);
-        let (commands, inbox) = mpsc::channel(QUEUE_MAX);
         let (up_tx, up) = watch::channel(None);
-        let (stop, stopped) = watch::channel(false);
-        let (recorder_tx, recorder) = watch::channel(None::<Recorder>);
-        let (progress_tx, progress) = watch::channel(Tick::default());
-        let (ended_tx, ended) = watch::channel(None::<RunOutcome>);
-        lifecycle::spawn(Launch {
-            plan,
-            dir: dir.clone(),
-            state,
-            recorder: recorder_tx,
-            progress: progress_tx,
-            phase: watch::Sender::new(None),
-            ended: ended_tx,
-            stopped,
-            commands: inbox,
-            driver: Some(ManualDriver {
-                actions: action,
-                up: up_tx,
-                program,
-            }),
+        launch.driver = Some(ManualDriver {
+            actions: action,
+            up: up_tx,
+            program,
         });
-        Ok(Self {
-            actions,
-            commands,
-            up,
-            stop,
-            feed: Feed {
-                dir,
-                recorder,
-                progress,
-                ended,
-            },
-        })
+        lifecycle::spawn(launch);
+        Ok(Self { actions, up, controls })
     }
 
     /// Returns the run's live feed.
     #[must_use]
     pub fn feed(&self) -> Feed {
-        self.feed.clone()
+        self.controls.feed.clone()
     }
 
     /// Waits until every node is ready and returns their listen addresses.
@@ -148,7 +112,7 @@ impl RunHandle {
             lease: LEASE,
             reply,
         };
-        self.commands.send(command).await.map_err(|_| RunHandleError::Ended)?;
+        send(&self.controls.commands, command).await?;
         Ok(answer.await.map_err(|_| RunHandleError::Ended)??)
     }
 
@@ -160,7 +124,7 @@ impl RunHandle {
         let (reply, answer) = oneshot::channel();
         let fault = Some(fault.to_owned());
         let command = Command::Heal { fault, reply };
-        self.commands.send(command).await.map_err(|_| RunHandleError::Ended)?;
+        send(&self.controls.commands, command).await?;
         match answer.await.map_err(|_| RunHandleError::Ended)? {
             Ok(_) | Err(RunError::NoSuchFault(_)) => Ok(()),
             Err(error) => Err(error.into()),
@@ -172,7 +136,7 @@ impl RunHandle {
     pub fn heal_soon(&self, fault: &str) {
         let (reply, _) = oneshot::channel();
         let fault = Some(fault.to_owned());
-        let _ = self.commands.try_send(Command::Heal { fault, reply });
+        let _ = self.controls.commands.try_send(Command::Heal { fault, reply });
     }
 
     /// Waits until the workload has recovered from `fault` and stayed steady for the plan's `settle.stable_for`. `timeout`
@@ -191,23 +155,21 @@ impl RunHandle {
     /// # Errors
     /// Fails if the run has already ended.
     pub async fn finish(&self) -> Result<(), RunHandleError> {
-        self.actions
-            .send(Action::Finish)
-            .await
-            .map_err(|_| RunHandleError::Ended)
+        send(&self.actions, Action::Finish).await
     }
 
     /// Asks the run to heal, tear down and end.
     pub fn stop(&self) {
-        self.stop.send_replace(true);
+        self.controls.stop.send_replace(true);
     }
 
     async fn request<T>(&self, action: impl FnOnce(Reply<T>) -> Action) -> Result<T, RunHandleError> {
         let (reply, answer) = oneshot::channel();
-        self.actions
-            .send(action(reply))
-            .await
-            .map_err(|_| RunHandleError::Ended)?;
+        send(&self.actions, action(reply)).await?;
         Ok(answer.await.map_err(|_| RunHandleError::Ended)??)
     }
+}
+
+async fn send<T>(queue: &mpsc::Sender<T>, message: T) -> Result<(), RunHandleError> {
+    queue.send(message).await.map_err(|_| RunHandleError::Ended)
 }

@@ -18,8 +18,9 @@ use tokio::{
 use super::{
     deployment::Deployment,
     error::{Halt, RunError},
-    live::{RunOutcome, Tick},
+    live::{Feed, RunOutcome, Tick},
     requests::{Command, InjectedFault, ManualDriver},
+    run_dir,
 };
 use crate::plan::Plan;
 
@@ -28,6 +29,8 @@ pub(super) const TICK: Duration = Duration::from_millis(100);
 
 /// Interval at which progress is published to watchers.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
+/// Capacity of a run's command queue and action queue.
+pub(super) const QUEUE_MAX: usize = 16;
 
 /// Everything needed to start a run.
 pub(super) struct Launch {
@@ -43,6 +46,50 @@ pub(super) struct Launch {
     pub(super) commands: mpsc::Receiver<Command>,
     /// Set if test code drives the run instead of the plan's steps.
     pub(super) driver: Option<ManualDriver>,
+}
+
+/// The channels through which a run's owner watches, commands and stops it.
+#[derive(Debug)]
+pub(super) struct RunControls {
+    pub(super) feed: Feed,
+    pub(super) phase: watch::Receiver<Option<Phase>>,
+    pub(super) commands: mpsc::Sender<Command>,
+    pub(super) stop: watch::Sender<bool>,
+}
+
+impl Launch {
+    /// Creates the run directory and the channels of a run that follows its plan's steps.
+    pub(super) fn prepare(plan: Plan, dir: Option<PathBuf>) -> Result<(Self, RunControls), RunError> {
+        let state = StateDir::of_user().map_err(|error| RunError::Failure(error.to_string()))?;
+        let dir =
+            run_dir::create(dir, &plan.scenario, plan.seed).map_err(|error| RunError::Failure(error.to_string()))?;
+        let (stop, stopped) = watch::channel(false);
+        let (commands, inbox) = mpsc::channel(QUEUE_MAX);
+        let launch = Self {
+            plan,
+            dir: dir.clone(),
+            state,
+            recorder: watch::Sender::new(None),
+            progress: watch::Sender::new(Tick::default()),
+            phase: watch::Sender::new(None),
+            ended: watch::Sender::new(None),
+            stopped,
+            commands: inbox,
+            driver: None,
+        };
+        let controls = RunControls {
+            feed: Feed {
+                dir,
+                recorder: launch.recorder.subscribe(),
+                progress: launch.progress.subscribe(),
+                ended: launch.ended.subscribe(),
+            },
+            phase: launch.phase.subscribe(),
+            commands,
+            stop,
+        };
+        Ok((launch, controls))
+    }
 }
 
 /// The state of a run in progress.

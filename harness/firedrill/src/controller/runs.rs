@@ -7,27 +7,21 @@ use std::{
     time::Duration,
 };
 
-use firedrill_backend::journal::StateDir;
-use firedrill_core::{
-    base::lock,
-    history::{Recorder, phase_name},
-};
+use firedrill_core::{base::lock, history::phase_name};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
     error::RunError,
     lifecycle,
-    live::{Feed, RunOutcome, Tick},
+    live::Feed,
     requests::{Command, InjectedFault},
-    run::Launch,
+    run::{Launch, RunControls},
 };
 use crate::{
     plan::{self, Plan, PlanError},
     scenario::{self, Step},
 };
 
-/// Capacity of a run's command queue.
-const COMMANDS_MAX: usize = 16;
 /// Maximum number of runs kept in the registry. The oldest finished runs are evicted first.
 const RUNS_MAX: usize = 64;
 
@@ -76,11 +70,7 @@ pub struct Controller {
 #[derive(Debug)]
 struct Entry {
     scenario: String,
-    dir: PathBuf,
-    feed: Feed,
-    phase: watch::Receiver<Option<firedrill_core::history::Phase>>,
-    commands: mpsc::Sender<Command>,
-    stop: watch::Sender<bool>,
+    controls: RunControls,
 }
 
 impl Controller {
@@ -120,7 +110,10 @@ impl Controller {
 
     fn launch(&self, plan: Plan, dir: Option<PathBuf>) -> Result<RunInfo, RunError> {
         let mut runs = lock(&self.runs);
-        if let Some((id, entry)) = runs.iter().find(|(_, entry)| entry.feed.ended.borrow().is_none()) {
+        if let Some((id, entry)) = runs
+            .iter()
+            .find(|(_, entry)| entry.controls.feed.ended.borrow().is_none())
+        {
             let text = format!(
                 "run `{id}` ({}) is in progress, and concurrent runs would distort each other's measurements; \
                  wait for it or abort it",
@@ -131,43 +124,13 @@ impl Controller {
         while runs.len() >= RUNS_MAX {
             runs.pop_first();
         }
-        let state = StateDir::of_user().map_err(|error| RunError::Failure(error.to_string()))?;
-        let dir = super::run_dir::create(dir, &plan.scenario, plan.seed)
-            .map_err(|error| RunError::Failure(error.to_string()))?;
-        let (recorder_tx, recorder) = watch::channel(None::<Recorder>);
-        let (progress_tx, progress) = watch::channel(Tick::default());
-        let (ended_tx, ended) = watch::channel(None::<RunOutcome>);
-        let (phase_tx, phase) = watch::channel(None);
-        let (stop, stopped) = watch::channel(false);
-        let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
+        let scenario = plan.scenario.clone();
+        let (launch, controls) = Launch::prepare(plan, dir)?;
         let id = runs.last_key_value().map_or(1, |(id, _)| id + 1);
-        let entry = Entry {
-            scenario: plan.scenario.clone(),
-            dir: dir.clone(),
-            feed: Feed {
-                dir: dir.clone(),
-                recorder,
-                progress,
-                ended,
-            },
-            phase,
-            commands,
-            stop,
-        };
+        let entry = Entry { scenario, controls };
         let info = entry.info(id);
         runs.insert(id, entry);
-        lifecycle::spawn(Launch {
-            plan,
-            dir,
-            state,
-            recorder: recorder_tx,
-            progress: progress_tx,
-            phase: phase_tx,
-            ended: ended_tx,
-            stopped,
-            commands: inbox,
-            driver: None,
-        });
+        lifecycle::spawn(launch);
         Ok(info)
     }
 
@@ -176,7 +139,7 @@ impl Controller {
     /// # Errors
     /// Fails if the run is unknown.
     pub fn feed(&self, id: &str) -> Result<Feed, RunError> {
-        self.with(id, |_, entry| entry.feed.clone())
+        self.with(id, |_, entry| entry.controls.feed.clone())
     }
 
     /// Returns the status of a run.
@@ -199,7 +162,7 @@ impl Controller {
     /// Fails if the run is unknown.
     pub fn abort(&self, id: &str) -> Result<(), RunError> {
         self.with(id, |_, entry| {
-            entry.stop.send_replace(true);
+            entry.controls.stop.send_replace(true);
         })
     }
 
@@ -235,8 +198,8 @@ impl Controller {
             let runs = lock(&self.runs);
             runs.values()
                 .map(|entry| {
-                    entry.stop.send_replace(true);
-                    entry.feed.clone()
+                    entry.controls.stop.send_replace(true);
+                    entry.controls.feed.clone()
                 })
                 .collect()
         };
@@ -251,7 +214,7 @@ impl Controller {
         id: &str,
         command: impl FnOnce(oneshot::Sender<Result<T, RunError>>) -> Command,
     ) -> Result<T, RunError> {
-        let commands = self.with(id, |_, entry| entry.commands.clone())?;
+        let commands = self.with(id, |_, entry| entry.controls.commands.clone())?;
         let (reply, answer) = oneshot::channel();
         let unavailable = || {
             RunError::WrongPhase(format!(
@@ -295,7 +258,7 @@ fn lease_of(step: &Step, lease: Duration) -> Result<Duration, RunError> {
 
 impl Entry {
     fn info(&self, id: u64) -> RunInfo {
-        let ended = self.feed.ended.borrow().clone();
+        let ended = self.controls.feed.ended.borrow().clone();
         RunInfo {
             id: id.to_string(),
             scenario: self.scenario.clone(),
@@ -304,8 +267,8 @@ impl Entry {
                 Some(ended) if ended.interrupted => "aborted",
                 Some(_) => "ended",
             },
-            dir: self.dir.clone(),
-            phase: self.phase.borrow().map(phase_name).unwrap_or_default(),
+            dir: self.controls.feed.dir.clone(),
+            phase: self.controls.phase.borrow().map(phase_name).unwrap_or_default(),
             exit_code: ended.as_ref().map_or(0, |ended| ended.exit_code),
             verdict: ended.map(|ended| ended.verdict).unwrap_or_default(),
         }

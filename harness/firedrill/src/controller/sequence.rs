@@ -46,12 +46,9 @@ impl Run {
     }
 
     pub(super) async fn start_systems(&mut self) -> Result<(), Halt> {
-        let Self {
-            deployments, channels, ..
-        } = self;
-        channels
+        self.channels
             .unless_stopped(async {
-                for deployment in deployments {
+                for deployment in &mut self.deployments {
                     deployment.start().await?;
                 }
                 Ok(())
@@ -60,12 +57,9 @@ impl Run {
     }
 
     pub(super) async fn prepare_load(&mut self) -> Result<(), Halt> {
-        let Self {
-            deployments, channels, ..
-        } = self;
-        channels
+        self.channels
             .unless_stopped(async {
-                for deployment in deployments {
+                for deployment in &mut self.deployments {
                     deployment.arrange().await?;
                     deployment.workload.prepare().await?;
                 }
@@ -174,12 +168,9 @@ impl Run {
     async fn drain(&mut self) -> Result<(), Halt> {
         // A manually injected fault may still be active and block pending deliveries.
         self.heal_all().await?;
-        let Self {
-            deployments, channels, ..
-        } = &mut *self;
-        channels
+        self.channels
             .unless_stopped(async {
-                for deployment in deployments {
+                for deployment in &mut self.deployments {
                     deployment.workload.stop_sending().await;
                 }
                 Ok(())
@@ -190,11 +181,8 @@ impl Run {
         for index in 0..self.deployments.len() {
             loop {
                 let remaining = deadline.since(self.clock.now());
-                let Self {
-                    deployments, channels, ..
-                } = &mut *self;
-                let slice = deployments[index].workload.drain(remaining.min(DRAIN_SLICE));
-                let drained = channels.unless_stopped(async { Ok(slice.await) }).await?;
+                let slice = self.deployments[index].workload.drain(remaining.min(DRAIN_SLICE));
+                let drained = self.channels.unless_stopped(async { Ok(slice.await) }).await?;
                 self.publish_progress();
                 if drained {
                     break;
@@ -213,11 +201,9 @@ impl Run {
 
     async fn fence(&mut self) -> Result<(), Halt> {
         for index in 0..self.deployments.len() {
-            let Self {
-                deployments, channels, ..
-            } = &mut *self;
-            let fenced = channels
-                .unless_stopped(async { Ok(deployments[index].workload.fence().await) })
+            let fenced = self
+                .channels
+                .unless_stopped(async { Ok(self.deployments[index].workload.fence().await) })
                 .await?;
             if let Err(error) = fenced {
                 self.note(
@@ -231,11 +217,9 @@ impl Run {
 
     async fn read_back(&mut self) -> Result<(), Halt> {
         for index in 0..self.deployments.len() {
-            let Self {
-                deployments, channels, ..
-            } = &mut *self;
-            let read = channels
-                .unless_stopped(async { Ok(deployments[index].workload.read_back().await) })
+            let read = self
+                .channels
+                .unless_stopped(async { Ok(self.deployments[index].workload.read_back().await) })
                 .await?;
             if read.incomplete > 0 {
                 let text = format!(

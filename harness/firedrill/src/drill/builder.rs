@@ -233,10 +233,7 @@ impl Builder {
         let mut plan = draft.plan(&[], &[])?;
         plan.loads.clear();
         let run_thread = RunThread::start(plan, program)?;
-        let addresses = match run_thread.run().up().await {
-            Ok(addresses) => addresses,
-            Err(error) => return Err(run_thread.explain(error).await),
-        };
+        let addresses = run_thread.explain(run_thread.run().up().await).await?;
         Ok(Cluster::new(run_thread, draft, addresses))
     }
 

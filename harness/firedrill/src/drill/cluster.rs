@@ -168,10 +168,8 @@ impl Cluster {
     pub async fn inject(&self, fault: impl Into<FaultSpec>) -> Result<Fault<'_>> {
         let fault = fault.into();
         self.check(&fault)?;
-        let injected = match self.run_thread.run().inject(fault).await {
-            Ok(injected) => injected,
-            Err(error) => return Err(self.run_thread.explain(error).await),
-        };
+        let injected = self.run_thread.run().inject(fault).await;
+        let injected = self.run_thread.explain(injected).await?;
         if injected.outcome == INSTALLED {
             return Ok(Fault::new(&self.run_thread, injected));
         }

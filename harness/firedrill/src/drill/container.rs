@@ -358,13 +358,8 @@ impl ContainerFault<'_> {
                     return self.container.restore(applied).await.map_err(from_backend_error);
                 }
                 Some(Undo::Limits(applied)) => {
-                    return self
-                        .container
-                        .external
-                        .restore_limits(applied)
-                        .await
-                        .map(drop)
-                        .map_err(from_backend_error);
+                    let restored = self.container.external.restore_limits(applied).await;
+                    return restored.map(drop).map_err(from_backend_error);
                 }
                 _ => return Ok(()),
             },

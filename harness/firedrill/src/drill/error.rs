@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use firedrill_core::base::Exit;
 
 use super::recovery::Recovery;
-use crate::controller::{RunError, RunHandleError, RunOutcome};
+use crate::controller::{RunError, RunOutcome};
 
 /// The result of a drill or of a call within it.
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;
@@ -92,14 +92,6 @@ impl From<RunError> for Error {
             RunError::Failure(_) => Self::Harness(message),
             _ => Self::Invalid(message),
         }
-    }
-}
-
-/// Returns the error of a rejected or failed call, or `None` if the call failed because the run ended.
-pub(super) fn call_error(error: RunHandleError) -> Option<Error> {
-    match error {
-        RunHandleError::Ended => None,
-        RunHandleError::Run(error) => Some(error.into()),
     }
 }
 

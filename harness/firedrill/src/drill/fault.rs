@@ -46,10 +46,8 @@ impl<'a> Fault<'a> {
     /// # Errors
     /// Returns [`Error::NeverRecovered`], with the metrics so far, if the workload does not recover in time.
     pub async fn recovered(&self, timeout: Duration) -> Result<Recovery> {
-        let status = match self.run_thread.run().recovered(self.id(), timeout).await {
-            Ok(status) => status,
-            Err(error) => return Err(self.run_thread.explain(error).await),
-        };
+        let status = self.run_thread.run().recovered(self.id(), timeout).await;
+        let status = self.run_thread.explain(status).await?;
         let recovery = Recovery::new(self.id(), self.targets(), status.rows);
         if status.recovered {
             return Ok(recovery);
@@ -67,10 +65,7 @@ impl<'a> Fault<'a> {
     pub async fn heal(mut self) -> Result<()> {
         self.healed = true;
         let healed = self.run_thread.run().heal(self.id()).await;
-        match healed {
-            Ok(()) => Ok(()),
-            Err(error) => Err(self.run_thread.explain(error).await),
-        }
+        self.run_thread.explain(healed).await
     }
 }
 

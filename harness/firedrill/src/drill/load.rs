@@ -185,14 +185,10 @@ impl<'a> LoadBuilder<'a> {
         let Self { cluster, entries } = self;
         let plan = cluster.draft().plan(&entries, &[])?;
         let run_thread = cluster.run_thread();
-        match run_thread.run().load(plan).await {
-            Ok(()) => {
-                *cluster.loads() = entries;
-                run_thread.mark_loaded();
-                Ok(Load { cluster })
-            }
-            Err(error) => Err(run_thread.explain(error).await),
-        }
+        run_thread.explain(run_thread.run().load(plan).await).await?;
+        *cluster.loads() = entries;
+        run_thread.mark_loaded();
+        Ok(Load { cluster })
     }
 }
 
@@ -211,10 +207,7 @@ impl Load<'_> {
     /// Returns [`Error::Inconclusive`] if steady state is not reached. This ends the run.
     pub async fn steady(&self, duration: Duration) -> Result<()> {
         let run_thread = self.cluster.run_thread();
-        match run_thread.run().steady(duration).await {
-            Ok(()) => Ok(()),
-            Err(error) => Err(run_thread.explain(error).await),
-        }
+        run_thread.explain(run_thread.run().steady(duration).await).await
     }
 
     /// Heals all faults, waits for the workload to settle, stops it, drains pending deliveries, reads the data back,
@@ -224,9 +217,7 @@ impl Load<'_> {
     /// Fails if the run ended early. Failed checks are reported by [`Run::verdict`] instead.
     pub async fn finish(self) -> Result<Run> {
         let run_thread = self.cluster.run_thread();
-        if let Err(error) = run_thread.run().finish().await {
-            return Err(run_thread.explain(error).await);
-        }
+        run_thread.explain(run_thread.run().finish().await).await?;
         let ended = run_thread.ended().await;
         let read_error = |reason: String| Error::Harness(run_thread.report(&[reason]));
         if ended.run_json.is_empty() {

@@ -14,7 +14,7 @@ use std::{
 
 use firedrill_core::base::Exit;
 
-use super::{Error, Result, error::call_error, interrupt::SignalGuard};
+use super::{Error, Result, interrupt::SignalGuard};
 use crate::{
     controller::{ManualRunRequest, RunError, RunHandle, RunHandleError, RunOutcome, create_test_run_dir},
     plan::Plan,
@@ -96,14 +96,14 @@ impl RunThread {
         })
     }
 
-    /// Converts the error of a handle call. If the run has ended, the error describes its outcome.
-    pub(super) async fn explain(&self, error: RunHandleError) -> Error {
-        match call_error(error) {
-            Some(error) => error,
-            None => {
+    /// Converts the error of a handle call, if any. If the run has ended, the error describes its outcome.
+    pub(super) async fn explain<T>(&self, result: Result<T, RunHandleError>) -> Result<T> {
+        match result {
+            Ok(value) => Ok(value),
+            Err(RunHandleError::Run(error)) => Err(error.into()),
+            Err(RunHandleError::Ended) => {
                 let ended = self.ended().await;
-                let reported = self.report(&ended.reasons);
-                Error::from_outcome(&ended, reported)
+                Err(Error::from_outcome(&ended, self.report(&ended.reasons)))
             }
         }
     }

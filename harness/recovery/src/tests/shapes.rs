@@ -4,10 +4,6 @@ use firedrill_core::history::Class;
 
 use super::*;
 
-const fn at(ms: u64) -> Nanos {
-    Nanos::from_millis(ms)
-}
-
 fn script(windows: &[(u64, u64)]) -> Script {
     let refuse = |(from, to): &(u64, u64)| OutageSpec::ms(*from, *to, Effect::Refuse);
     Script {

@@ -77,10 +77,7 @@ fn classify(status: &Status) -> CallFailure {
     }
     match status.code() {
         // The node does not know the service, so a retry cannot help.
-        Code::NotFound | Code::Unimplemented => CallFailure {
-            retryable: false,
-            ..CallFailure::refused(format!("{:?}", status.code()))
-        },
+        Code::NotFound | Code::Unimplemented => CallFailure::rejected(format!("{:?}", status.code())),
         code => CallFailure::unknown(format!("{code:?}")),
     }
 }

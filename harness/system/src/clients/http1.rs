@@ -182,8 +182,6 @@ fn request(
             request = request.header(name, value);
         }
     }
-    request.body(Full::from(body.clone())).map_err(|_| CallFailure {
-        retryable: false,
-        ..CallFailure::refused("invalid method, path or header")
-    })
+    let request = request.body(Full::from(body.clone()));
+    request.map_err(|_| CallFailure::rejected("invalid method, path or header"))
 }

@@ -233,10 +233,7 @@ fn address_of(primary: &Value) -> Option<SocketAddr> {
 fn classify(error: &str) -> CallFailure {
     let reason = error.split([' ', ':']).next().unwrap_or_default();
     match reason {
-        "FENCED" => CallFailure {
-            retryable: false,
-            ..CallFailure::refused("fenced")
-        },
+        "FENCED" => CallFailure::rejected("fenced"),
         _ if REFUSALS.contains(&reason) => CallFailure::refused(reason),
         _ => CallFailure::unknown(reason),
     }
@@ -254,23 +251,15 @@ impl OpClient for Redis {
             &[item.as_bytes(), &put.body],
         ]
         .concat();
-        let AttemptResult { result, answered_by } = self.call_primary(route, &args).await;
-        let place = result.map(|reply| match reply {
+        self.call_primary(route, &args).await.map(|reply| match reply {
             Value::Int(place) => u64::try_from(place).ok(),
             _ => None,
-        });
-        AttemptResult {
-            result: place,
-            answered_by,
-        }
+        })
     }
 
     async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
-        let AttemptResult { result, answered_by } = self
-            .call_primary(&Route::default(), &[b"SET", FENCE.as_bytes(), b"1"])
-            .await;
-        let result = result.map(drop);
-        AttemptResult { result, answered_by }
+        let args: [&[u8]; 3] = [b"SET", FENCE.as_bytes(), b"1"];
+        self.call_primary(&Route::default(), &args).await.map(drop)
     }
 
     async fn read(&self, log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {

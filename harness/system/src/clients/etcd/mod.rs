@@ -181,10 +181,7 @@ impl OpClient for Etcd {
         let answered_by = answered.answered_by;
         match answered.result.map(|response| create_revision(&response)) {
             Ok(Some(position)) => AttemptResult::ok(Some(position), answered_by),
-            Ok(None) => AttemptResult::failed(CallFailure {
-                retryable: false,
-                ..CallFailure::refused("fenced")
-            }),
+            Ok(None) => AttemptResult::failed(CallFailure::rejected("fenced")),
             Err(failure) => AttemptResult::failed(failure),
         }
     }
@@ -196,10 +193,7 @@ impl OpClient for Etcd {
             ..RangeRequest::default()
         };
         let answered: AttemptResult<RangeResponse> = self.call(route, "/etcdserverpb.KV/Range", request_body).await;
-        AttemptResult {
-            result: answered.result.map(drop),
-            answered_by: answered.answered_by,
-        }
+        answered.map(drop)
     }
 
     async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
@@ -209,10 +203,7 @@ impl OpClient for Etcd {
         };
         let answered: AttemptResult<PutResponse> =
             self.call(&Route::default(), "/etcdserverpb.KV/Put", request_body).await;
-        AttemptResult {
-            result: answered.result.map(|_| ()),
-            answered_by: answered.answered_by,
-        }
+        answered.map(drop)
     }
 
     async fn read(&self, log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
@@ -240,10 +231,7 @@ fn classify(status: &Status) -> CallFailure {
     let reason: String = status.message().chars().take(REASON_MAX).collect();
     match status.code() {
         Code::ResourceExhausted => CallFailure::refused(reason),
-        Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated => CallFailure {
-            retryable: false,
-            ..CallFailure::refused(reason)
-        },
+        Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated => CallFailure::rejected(reason),
         _ => CallFailure::unknown(reason),
     }
 }

@@ -106,10 +106,8 @@ fn translate(answer: &StatusResponse) -> NodeStatus {
     let gauges = [("db_bytes".to_owned(), answer.db_size as f64)];
     NodeStatus {
         groups: vec![group],
-        backlog: 0,
-        placement: None,
-        release: String::new(),
         gauges: gauges.into(),
+        ..NodeStatus::default()
     }
 }
 
