@@ -113,128 +113,91 @@ fn transfer_leader() -> FaultSpec {
     })
 }
 
-const BOTH: &[u32] = &[300, 1000];
+/// The case from which the other messaging cases differ.
+const MESSAGING: Row = Row {
+    name: "messaging: leader killed",
+    system: Kind::Messaging,
+    fault: || FaultSpec::from(Kill(leader_of_shard())),
+    signal: NewLeaderSignal::SentLater,
+    rates: &[300, 1000],
+    retried: false,
+    rounds: 50,
+    rounds_quick: 1,
+};
+
+/// The case from which the other etcd cases differ.
+const ETCD: Row = Row {
+    name: "etcd, defaults: leader killed",
+    system: Kind::EtcdDefaults,
+    fault: || FaultSpec::from(Kill(Target::Leader)),
+    rates: &[1000],
+    rounds: 10,
+    ..MESSAGING
+};
 
 /// All cases.
 pub(crate) const ROWS: &[Row] = &[
     Row {
-        name: "messaging: leader killed",
-        system: Kind::Messaging,
-        fault: || FaultSpec::from(Kill(leader_of_shard())),
-        signal: NewLeaderSignal::SentLater,
-        rates: BOTH,
-        retried: false,
-        rounds: 50,
         rounds_quick: 2,
+        ..MESSAGING
     },
     Row {
         name: "messaging: leader cut off from all",
-        system: Kind::Messaging,
         fault: || isolate(Plane::All),
-        signal: NewLeaderSignal::SentLater,
-        rates: BOTH,
-        retried: false,
-        rounds: 50,
-        rounds_quick: 1,
+        ..MESSAGING
     },
     Row {
         name: "messaging: leader cut off from nodes",
-        system: Kind::Messaging,
         fault: || isolate(Plane::Peer),
         signal: NewLeaderSignal::OtherNode,
-        rates: BOTH,
-        retried: false,
-        rounds: 50,
-        rounds_quick: 1,
+        ..MESSAGING
     },
     Row {
         name: "messaging: leader stopped",
-        system: Kind::Messaging,
         fault: || FaultSpec::from(Stop(leader_of_shard())),
         signal: NewLeaderSignal::OtherNode,
-        rates: BOTH,
-        retried: false,
-        rounds: 50,
-        rounds_quick: 1,
+        ..MESSAGING
     },
     Row {
         name: "messaging: leader frozen",
-        system: Kind::Messaging,
         fault: || FaultSpec::from(Freeze(leader_of_shard())),
-        signal: NewLeaderSignal::SentLater,
-        rates: BOTH,
-        retried: false,
-        rounds: 50,
-        rounds_quick: 1,
+        ..MESSAGING
     },
     Row {
         name: "messaging: leader stopped, writes repeated",
-        system: Kind::Messaging,
         fault: || FaultSpec::from(Stop(leader_of_shard())),
         signal: NewLeaderSignal::OtherNode,
-        rates: BOTH,
         retried: true,
-        rounds: 50,
-        rounds_quick: 1,
+        ..MESSAGING
     },
     Row {
         name: "messaging: leader hands over, writes repeated",
-        system: Kind::Messaging,
         fault: transfer_leader,
         signal: NewLeaderSignal::OtherNode,
-        rates: BOTH,
         retried: true,
-        rounds: 50,
-        rounds_quick: 1,
+        ..MESSAGING
     },
     Row {
         name: "messaging: leader hands over",
-        system: Kind::Messaging,
         fault: transfer_leader,
         signal: NewLeaderSignal::OtherNode,
-        rates: BOTH,
-        retried: false,
-        rounds: 50,
-        rounds_quick: 1,
+        ..MESSAGING
     },
-    Row {
-        name: "etcd, defaults: leader killed",
-        system: Kind::EtcdDefaults,
-        fault: || FaultSpec::from(Kill(Target::Leader)),
-        signal: NewLeaderSignal::SentLater,
-        rates: &[1000],
-        retried: false,
-        rounds: 10,
-        rounds_quick: 1,
-    },
+    ETCD,
     Row {
         name: "etcd, equal timeouts: leader killed",
         system: Kind::EtcdEqual,
-        fault: || FaultSpec::from(Kill(Target::Leader)),
-        signal: NewLeaderSignal::SentLater,
-        rates: &[1000],
-        retried: false,
-        rounds: 10,
-        rounds_quick: 1,
+        ..ETCD
     },
     Row {
         name: "etcd, defaults: leader cut off from all",
-        system: Kind::EtcdDefaults,
         fault: || isolate_leader(Plane::All),
-        signal: NewLeaderSignal::SentLater,
-        rates: &[1000],
-        retried: false,
-        rounds: 10,
-        rounds_quick: 1,
+        ..ETCD
     },
     Row {
         name: "etcd, equal timeouts: leader cut off from all",
         system: Kind::EtcdEqual,
         fault: || isolate_leader(Plane::All),
-        signal: NewLeaderSignal::SentLater,
-        rates: &[1000],
-        retried: false,
-        rounds: 10,
-        rounds_quick: 1,
+        ..ETCD
     },
 ];

@@ -7,8 +7,8 @@ use std::{
 
 pub use super::build::session;
 use super::{
-    Class, Custom, CustomChange, Delivered, Event, FaultChange, Header, Operation, Outcome, Phase, ReadBack, ReadItem,
-    Subject, build,
+    Class, Custom, CustomChange, Delivered, Event, Header, Operation, Outcome, Phase, ReadBack, ReadItem, Subject,
+    build,
     synthetic::{Effect, OutageSpec, Script},
 };
 use crate::base::Nanos;

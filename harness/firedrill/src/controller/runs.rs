@@ -8,7 +8,7 @@ use std::{
 };
 
 use firedrill_core::{base::lock, history::phase_name};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::{
     error::RunError,
