@@ -210,16 +210,16 @@ fn place(nodes: &[NodeName]) -> Result<Place, SystemError> {
     })
 }
 
-fn shard(group: &str) -> Result<u32, SystemError> {
+pub(super) fn shard(group: &str) -> Result<u32, SystemError> {
     let shard = group.strip_prefix("shard:").and_then(|shard| shard.parse().ok());
     shard.ok_or_else(|| SystemError::Invalid(format!("unknown group {group}")))
 }
 
-fn id(node: &str) -> Result<u64, SystemError> {
+pub(super) fn id(node: &str) -> Result<u64, SystemError> {
     node_id(node).ok_or_else(|| SystemError::Invalid(format!("unknown node {node}")))
 }
 
-fn ids(nodes: &[NodeName]) -> Result<Vec<u64>, SystemError> {
+pub(super) fn ids(nodes: &[NodeName]) -> Result<Vec<u64>, SystemError> {
     nodes.iter().map(|node| id(node)).collect()
 }
 
@@ -248,12 +248,8 @@ mod tests {
         };
         assert_eq!((it.cluster.as_str(), it.nodes[1].address.as_str()), ("of-n4-n5", "h:5"));
         assert_eq!(encoded.throttle.unwrap().bytes_per_second, 4096);
-        assert!(
-            request(&admin_operation(&[6]), &channels)
-                .unwrap_err()
-                .to_string()
-                .contains("n6")
-        );
+        let error = request(&admin_operation(&[6]), &channels).unwrap_err();
+        assert!(error.to_string().contains("n6"), "{error}");
     }
 
     fn names(ids: &[u64]) -> Vec<NodeName> {

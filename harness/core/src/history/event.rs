@@ -39,9 +39,7 @@ impl Header {
         Self {
             format: FORMAT.to_owned(),
             plan,
-            started: String::new(),
-            versions: BTreeMap::new(),
-            registered_checks: Vec::new(),
+            ..Self::default()
         }
     }
 }
@@ -201,6 +199,19 @@ pub struct PhaseEvent {
     /// Idle time of all the host's processors since it booted, in milliseconds. `None` if the kernel does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_idle_ms: Option<f64>,
+}
+
+impl PhaseEvent {
+    /// Creates an event without CPU times.
+    #[must_use]
+    pub const fn new(at: Nanos, phase: Phase) -> Self {
+        Self {
+            at,
+            phase,
+            processor_ms: None,
+            host_idle_ms: None,
+        }
+    }
 }
 
 /// The outcome of an attempt. An unknown outcome is recorded explicitly.
@@ -498,6 +509,22 @@ pub enum FaultChange {
     },
 }
 
+impl FaultChange {
+    /// Returns the name of the change, such as `heal requested`.
+    #[must_use]
+    pub const fn label(&self) -> &'static str {
+        match self {
+            Self::Requested => "requested",
+            Self::Installed { .. } => "installed",
+            Self::Skipped { .. } => "skipped",
+            Self::Indeterminate { .. } => "indeterminate",
+            Self::HealRequested => "heal requested",
+            Self::Healed { .. } => "healed",
+            Self::HealFailed { .. } => "heal failed",
+        }
+    }
+}
+
 /// A sample of a node's status, or of its failure to respond. Recorded on every change and at least once per second.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Observed {
@@ -515,6 +542,12 @@ pub struct Observed {
 }
 
 impl Observed {
+    /// Returns the replica groups that the node reported; none if it did not respond.
+    #[must_use]
+    pub fn groups(&self) -> &[GroupStatus] {
+        self.status.as_ref().map_or(&[], |status| &status.groups)
+    }
+
     /// Returns whether this sample is certainly no older than `earlier`.
     #[must_use]
     pub fn is_after(&self, earlier: &Self) -> bool {

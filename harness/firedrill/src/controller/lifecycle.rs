@@ -14,8 +14,8 @@ use firedrill_backend::{
     sweep,
 };
 use firedrill_core::{
-    base::{Exit, Nanos, RunClock},
-    history::{self, Event, FORMAT, HarnessEvent, HarnessKind, Header, Phase, Recorder, RecorderLimits},
+    base::{Exit, Nanos, RunClock, boxed},
+    history::{self, Event, HarnessEvent, HarnessKind, Header, Phase, Recorder, RecorderLimits},
 };
 use firedrill_report as report;
 use firedrill_workload::StallWatch;
@@ -74,7 +74,7 @@ pub(super) fn spawn(launch: Launch) {
 
 pub(super) fn spawn_with(launch: Launch, execute: RunBody) {
     let ended = launch.ended.clone();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         let dir = launch.dir.clone();
         let outcome = catch_panic(run_to_completion(launch, execute))
             .await
@@ -83,7 +83,7 @@ pub(super) fn spawn_with(launch: Launch, execute: RunBody) {
                 failed(Exit::Internal, reason)
             });
         ended.send_replace(Some(outcome));
-    });
+    }));
 }
 
 fn failed(exit: Exit, reason: String) -> RunOutcome {
@@ -351,7 +351,7 @@ fn conclude(recorder: &Recorder, dir: &Path) -> Result<RunOutcome, RunFileError>
         reasons: analysis.reasons.clone(),
         summary: report::summary(&analysis, false),
         summary_coloured: report::summary(&analysis, true),
-        run_json: serde_json::to_string_pretty(&document).map_err(RunFileError::RunJson)?,
+        run_json: document.to_json().map_err(RunFileError::RunJson)?,
         ..RunOutcome::default()
     })
 }
@@ -374,17 +374,13 @@ fn header(plan: &Plan, origin: SystemTime) -> Result<Header, RunFileError> {
         ),
     ];
     Ok(Header {
-        format: FORMAT.to_owned(),
-        plan: serde_json::to_value(plan).map_err(RunFileError::PlanJson)?,
         registered_checks: firedrill_check::registered_names()
             .into_iter()
             .map(str::to_owned)
             .collect(),
         started: started.to_string(),
-        versions: versions
-            .into_iter()
-            .map(|(name, version)| (name.to_owned(), version))
-            .collect(),
+        versions: versions.map(|(name, version)| (name.to_owned(), version)).into(),
+        ..Header::new(serde_json::to_value(plan).map_err(RunFileError::PlanJson)?)
     })
 }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use firedrill_backend::journal::StateDir;
 use firedrill_core::{
-    base::{Nanos, RunClock, millis},
+    base::{Nanos, RunClock, boxed, millis},
     history::{Event, HarnessEvent, HarnessKind, Phase, PhaseEvent, Recorder},
 };
 use firedrill_fault::{Engine, FaultSpec};
@@ -18,8 +18,9 @@ use tokio::{
 use super::{
     deployment::Deployment,
     error::{Halt, RunError},
-    live::{RunOutcome, Tick},
+    live::{Feed, RunOutcome, Tick},
     requests::{Command, InjectedFault, ManualDriver},
+    run_dir,
 };
 use crate::plan::Plan;
 
@@ -28,6 +29,8 @@ pub(super) const TICK: Duration = Duration::from_millis(100);
 
 /// Interval at which progress is published to watchers.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
+/// Capacity of a run's command queue and action queue.
+pub(super) const QUEUE_MAX: usize = 16;
 
 /// Everything needed to start a run.
 pub(super) struct Launch {
@@ -43,6 +46,50 @@ pub(super) struct Launch {
     pub(super) commands: mpsc::Receiver<Command>,
     /// Set if test code drives the run instead of the plan's steps.
     pub(super) driver: Option<ManualDriver>,
+}
+
+/// The channels through which a run's owner watches, commands and stops it.
+#[derive(Debug)]
+pub(super) struct RunControls {
+    pub(super) feed: Feed,
+    pub(super) phase: watch::Receiver<Option<Phase>>,
+    pub(super) commands: mpsc::Sender<Command>,
+    pub(super) stop: watch::Sender<bool>,
+}
+
+impl Launch {
+    /// Creates the run directory and the channels of a run that follows its plan's steps.
+    pub(super) fn prepare(plan: Plan, dir: Option<PathBuf>) -> Result<(Self, RunControls), RunError> {
+        let state = StateDir::of_user().map_err(|error| RunError::Failure(error.to_string()))?;
+        let dir =
+            run_dir::create(dir, &plan.scenario, plan.seed).map_err(|error| RunError::Failure(error.to_string()))?;
+        let (stop, stopped) = watch::channel(false);
+        let (commands, inbox) = mpsc::channel(QUEUE_MAX);
+        let launch = Self {
+            plan,
+            dir: dir.clone(),
+            state,
+            recorder: watch::Sender::new(None),
+            progress: watch::Sender::new(Tick::default()),
+            phase: watch::Sender::new(None),
+            ended: watch::Sender::new(None),
+            stopped,
+            commands: inbox,
+            driver: None,
+        };
+        let controls = RunControls {
+            feed: Feed {
+                dir,
+                recorder: launch.recorder.subscribe(),
+                progress: launch.progress.subscribe(),
+                ended: launch.ended.subscribe(),
+            },
+            phase: launch.phase.subscribe(),
+            commands,
+            stop,
+        };
+        Ok((launch, controls))
+    }
 }
 
 /// The state of a run in progress.
@@ -247,10 +294,10 @@ impl Run {
             } => match self.prepare_manual_fault(&spec, system.as_deref()) {
                 Ok((id, engine)) => {
                     let clock = self.clock;
-                    self.channels.running_commands.spawn(async move {
+                    self.channels.running_commands.spawn(boxed(async move {
                         // The caller may have stopped waiting. The lease still ends the fault.
                         let _ = reply.send(inject(clock, engine, id, &spec, lease).await);
-                    });
+                    }));
                 }
                 Err(error) => {
                     let _ = reply.send(Err(error));
@@ -262,9 +309,9 @@ impl Run {
                     .iter()
                     .map(|deployment| deployment.engine.clone())
                     .collect();
-                self.channels.running_commands.spawn(async move {
+                self.channels.running_commands.spawn(boxed(async move {
                     let _ = reply.send(heal(&engines, fault.as_deref()).await);
-                });
+                }));
             }
         }
     }
@@ -308,10 +355,10 @@ async fn inject(
 ) -> Result<InjectedFault, RunError> {
     let (lease_engine, lease_id) = (engine.clone(), id.clone());
     // The lease ends the fault, even a flap in mid-burst. The engine ignores the heal if the fault has already ended.
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         clock.sleep(lease).await;
         let _ = lease_engine.heal(&lease_id).await;
-    });
+    }));
     let injection = engine
         .inject(&id, spec)
         .await

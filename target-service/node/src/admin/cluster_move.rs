@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chat_state::{
     backup::{Manifest, Successor, WriterError},
+    injected_bug::InjectedBug,
     placement::{self, ClusterNext},
 };
 use firedrill_proto::chat::v1::{
@@ -17,8 +18,7 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     admin::{
-        cluster_monitor::WARM_UP,
-        placement_replica::{PlacementReplica, PlacementWaiter as Decided},
+        placement_replica::{PlacementReplica, PlacementWaiter as Decided, started},
         restore::epoch_after_restore,
     },
     error::NodeError,
@@ -94,11 +94,7 @@ fn frozen_for(it: &ClusterMove, wall_ms: u64) -> Duration {
 impl Node {
     /// Returns the move by which another cluster replaced this one, if any.
     pub(crate) fn moved(&self) -> Option<&ClusterMove> {
-        if self
-            .config
-            .inject_bug
-            .has(chat_state::injected_bug::InjectedBug::ServeAfterMove)
-        {
+        if self.config.inject_bug.has(InjectedBug::ServeAfterMove) {
             return None;
         }
         placement::moved_cluster(&self.map)
@@ -142,14 +138,7 @@ impl Node {
         };
         let stops = placement::must_retire(&it);
         let stops = match it.phase() {
-            OperationPhase::Done
-                if self
-                    .config
-                    .inject_bug
-                    .has(chat_state::injected_bug::InjectedBug::ServeAfterMove) =>
-            {
-                Some(false)
-            }
+            OperationPhase::Done if self.config.inject_bug.has(InjectedBug::ServeAfterMove) => Some(false),
             _ => stops,
         };
         let is_writer = it.writers.contains(&self.config.node);
@@ -224,7 +213,7 @@ impl Node {
         if let Some(writer) = self.backups.running.as_mut().filter(|_| in_progress) {
             writer.extend_wait(self.clock.now());
         }
-        let retry = phase == Some(BackupPhase::Failed) && self.ticks().is_multiple_of(COPY_RETRY_TICKS);
+        let retry = phase == Some(BackupPhase::Failed) && self.ticks.is_multiple_of(COPY_RETRY_TICKS);
         if phase.is_none() || retry {
             self.begin_copy(it, copy_id(it.id));
         }
@@ -327,11 +316,7 @@ impl PlacementReplica {
         dry_run: bool,
         now: Duration,
     ) -> Answer<Result<Decision, StartOperationResponse>> {
-        self.admit()?;
-        if !self.monitor.is_warmed_up(now) {
-            let message = "this node just became the placement leader and does not yet know which nodes are up";
-            return Err(self.refusal(Reason::Overloaded, message).with_retry_after(WARM_UP));
-        }
+        self.admit_warmed_up(now)?;
         let requested = ClusterMove {
             cluster: requested.cluster,
             nodes: requested.nodes,
@@ -351,10 +336,7 @@ impl PlacementReplica {
             .check_cluster(&requested)
             .map_err(|reply| self.refused(reply))?;
         if let Some(known) = known {
-            return Ok(Err(StartOperationResponse {
-                operation: known.id,
-                ..StartOperationResponse::default()
-            }));
+            return Ok(Err(started(known.id)));
         }
         let map = self.machine.map();
         let writers = match placement::writers(map, &|node| self.monitor.is_up(node, now)) {
@@ -418,11 +400,7 @@ impl PlacementReplica {
             } else {
                 "the copy ran for"
             };
-            let abort = AbortMove {
-                operation: it.id,
-                reason: format!("{what} {timeout:?} without completing"),
-            };
-            return self.propose(Decision::Abort(abort), Decided::Advance(it.id));
+            return self.give_up(it.id, format!("{what} {timeout:?} without completing"));
         }
         let up = |node: u64| self.monitor.is_up(node, now);
         if it.writers.iter().all(|node| up(*node)) {

@@ -6,15 +6,12 @@ use std::time::Duration;
 use chat_state::placement::{self, Layout, NextMove, Obstacle, Reply};
 use firedrill_proto::chat::v1::{
     AbortMove, AdvanceMigration, BeginMigration, BeginMove, Migration, MigrationGoal, NoteNodes, OperationPhase,
-    PlacementNode, StartOperationRequest, StartOperationResponse, migration_goal::Goal, placement_command::Command,
-    start_operation_request::Operation,
+    PlacementCommand, PlacementNode, PlannedStep, StartOperationRequest, StartOperationResponse, Throttle,
+    migration_goal::Goal, placement_command::Command, start_operation_request::Operation,
 };
 
 use crate::{
-    admin::{
-        cluster_monitor::WARM_UP,
-        placement_replica::{PlacementReplica, PlacementWaiter},
-    },
+    admin::placement_replica::{PlacementReplica, PlacementWaiter, started},
     serving::answer::{Answer, Reason, Reply as To},
 };
 
@@ -82,7 +79,7 @@ impl PlacementReplica {
     fn start_move(&self, begin: &BeginMove, dry_run: bool) -> Answer<Result<Command, StartOperationResponse>> {
         self.admit()?;
         let active = self.machine.check(begin).map_err(|reply| self.refused(reply))?;
-        let step = firedrill_proto::chat::v1::PlannedStep {
+        let step = PlannedStep {
             shard: begin.shard,
             from: begin.from,
             to: begin.to,
@@ -101,22 +98,15 @@ impl PlacementReplica {
     fn start_migration(
         &self,
         requested: MigrationGoal,
-        throttle: firedrill_proto::chat::v1::Throttle,
+        throttle: Throttle,
         dry_run: bool,
         now: Duration,
     ) -> Answer<Result<Command, StartOperationResponse>> {
-        self.admit()?;
+        self.admit_warmed_up(now)?;
         let invalid = |message: String| Err(self.refusal(Reason::Invalid, message));
-        if !self.monitor.is_warmed_up(now) {
-            let message = "this node just became the placement leader and does not yet know which nodes are up";
-            return Err(self.refusal(Reason::Overloaded, message).with_retry_after(WARM_UP));
-        }
         let nodes = match self.machine.check_migration(&requested) {
             Ok(Ok(active)) => {
-                return Ok(Err(StartOperationResponse {
-                    operation: active.id,
-                    ..StartOperationResponse::default()
-                }));
+                return Ok(Err(started(active.id)));
             }
             Ok(Err(nodes)) => nodes,
             Err(reply) => return Err(self.refused(reply)),
@@ -173,13 +163,13 @@ impl PlacementReplica {
         goal: &Goal,
         nodes: &[u64],
         now: Duration,
-    ) -> Result<Vec<firedrill_proto::chat::v1::PlannedStep>, Obstacle> {
+    ) -> Result<Vec<PlannedStep>, Obstacle> {
         let mut trial = self.machine.clone();
         let begin = BeginMigration {
             goal: Some(requested.clone()),
             ..BeginMigration::default()
         };
-        let command = firedrill_proto::chat::v1::PlacementCommand {
+        let command = PlacementCommand {
             command: Some(Command::BeginMigration(begin)),
             ..Default::default()
         };
@@ -228,11 +218,7 @@ impl PlacementReplica {
                     let since = *self.monitor.progressed_at.entry(migration.id).or_insert(now);
                     let reason = obstacle.to_string();
                     if now.saturating_sub(since) >= STUCK_TIMEOUT {
-                        let abort = AbortMove {
-                            operation: migration.id,
-                            reason: format!("no progress for {STUCK_TIMEOUT:?}: {reason}"),
-                        };
-                        self.propose(Command::Abort(abort), PlacementWaiter::Advance(migration.id));
+                        self.give_up(migration.id, format!("no progress for {STUCK_TIMEOUT:?}: {reason}"));
                     }
                     self.monitor.waits.insert(migration.id, reason);
                 }
@@ -362,9 +348,6 @@ impl PlacementReplica {
             Reply::Cluster(it) => it.id,
             reply => return drop(to.send(Err(self.refused(reply)))),
         };
-        drop(to.send(Ok(StartOperationResponse {
-            operation,
-            ..StartOperationResponse::default()
-        })));
+        drop(to.send(Ok(started(operation))));
     }
 }

@@ -9,14 +9,14 @@ use std::{
 };
 
 use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, Caller, HistoryRequest, Role, SendRequest, SubscribeRequest, messaging_client::MessagingClient,
-    subscribe_event::Event,
+    AcknowledgeRequest, Caller, HistoryRequest, Role, SendRequest, SendResponse, SubscribeRequest,
+    messaging_client::MessagingClient, subscribe_event::Event,
 };
 use target_service::{
     client::{Attempt, CallError, ChannelOptions, Channels, Client, RetryPolicy, Subscription},
     env::{Clock, SimDisk, Streams},
     grpc::from_status,
-    node::{Bounds, NodeConfig, Reason, Retention, Timing, Verification},
+    node::{Bounds, NodeConfig, Reason},
     process::{Ended, RunningNode},
 };
 
@@ -72,36 +72,13 @@ impl Cluster {
     }
 
     fn config(&self, node: u64) -> NodeConfig {
+        let listen = [self.clients[&node], self.peers[&node]];
         NodeConfig {
-            node,
-            cluster: String::new(),
             zone: format!("zone-{node}"),
-            peers: self.peers.clone(),
-            initial_members: Vec::new(),
             bootstrap: true,
-            bootstrap_permit: None,
-            backup_dir: None,
-            backup_bytes_per_second: 8 << 20,
-            client_listen: self.clients[&node],
-            peer_listen: self.peers[&node],
-            data_dir: "on-no-real-disk".into(),
-            shards: 4,
-            replication_factor: 3,
-            everywhere_up_to: 5,
-            epoch: 1,
             seed: 11,
-            session_key: String::new(),
-            inject_bug: None.into(),
-            timing: Timing::default(),
             bounds: self.bounds.clone(),
-            volatile_write_cache: false,
-            retention: Retention::default(),
-            state: Default::default(),
-            verification: Verification::default(),
-            capacity: target_service::node::Capacity::default(),
-            login_ramp: target_service::node::LoginRamp::default(),
-            protections: target_service::node::Protections::default(),
-            versions: Default::default(),
+            ..NodeConfig::new(node, self.peers.clone(), listen, "on-no-real-disk".into(), 4)
         }
     }
 
@@ -150,7 +127,7 @@ impl Cluster {
             .session
     }
 
-    async fn send(&self, from: (u64, u64), to: u64, client_id: u64) -> u64 {
+    async fn send(&self, from: (u64, u64), to: u64, client_id: u64) -> SendResponse {
         let request = SendRequest {
             sender: from.0,
             device: 1,
@@ -160,9 +137,23 @@ impl Cluster {
             body: format!("message {client_id}").into_bytes().into(),
             ..SendRequest::default()
         };
-        self.retry(async |client| client.send(request.clone()).await)
-            .await
-            .position
+        self.retry(async |client| client.send(request.clone()).await).await
+    }
+
+    /// Asserts that `conversation` holds the messages with client ids `1..=last` in order, as read by `reader`.
+    async fn assert_stored(&self, (user, session): (u64, u64), conversation: u64, last: u64) {
+        let read = HistoryRequest {
+            conversation,
+            caller: Some(Caller {
+                user,
+                device: 1,
+                session,
+            }),
+            ..HistoryRequest::default()
+        };
+        let page = self.retry(async |client| client.history(read).await).await;
+        let stored: Vec<_> = page.messages.iter().map(|it| (it.position, it.client_id)).collect();
+        assert_eq!(stored, (1..=last).map(|n| (n, n)).collect::<Vec<_>>());
     }
 
     async fn subscribe(&self, user: u64, device: u32, session: u64, after: u64) -> Subscription {
@@ -240,7 +231,7 @@ fn devices_receive_in_order_and_resume_from_cursor() {
             streams.push(cluster.subscribe(bob, device, session, 0).await);
         }
         for client_id in 1..=20 {
-            assert_eq!(cluster.send(from, bob, client_id).await, client_id);
+            assert_eq!(cluster.send(from, bob, client_id).await.position, client_id);
         }
         for stream in &mut streams {
             assert_eq!(deliveries(stream, 20).await, expected(1..=20));
@@ -269,33 +260,9 @@ fn devices_receive_in_order_and_resume_from_cursor() {
         assert_eq!(deliveries(&mut resumed, 10).await, expected(11..=20));
 
         // A retried send returns the original response.
-        let again = SendRequest {
-            sender: ann,
-            device: 1,
-            session: from.1,
-            recipient: bob,
-            client_id: 7,
-            body: "message 7".into(),
-            ..SendRequest::default()
-        };
-        let again = cluster.retry(async |client| client.send(again.clone()).await).await;
+        let again = cluster.send(from, bob, 7).await;
         assert_eq!((again.position, again.repeated), (7, true));
-        let read = HistoryRequest {
-            conversation: again.conversation,
-            caller: Some(Caller {
-                user: ann,
-                device: 1,
-                session: from.1,
-            }),
-            ..HistoryRequest::default()
-        };
-        let page = cluster.retry(async |client| client.history(read).await).await;
-        let positions: Vec<_> = page
-            .messages
-            .iter()
-            .map(|message| (message.position, message.client_id))
-            .collect();
-        assert_eq!(positions, (1..=20).map(|n| (n, n)).collect::<Vec<_>>());
+        cluster.assert_stored(from, again.conversation, 20).await;
     });
 }
 
@@ -327,24 +294,8 @@ fn leader_stop_and_crash_lose_no_acked_sends() {
     send(&cluster, 21..=30);
     cluster.restart(killed);
 
-    let page = cluster.wait(async |cluster| {
-        let read = HistoryRequest {
-            conversation: target_service::chat::ids::conversation_id(ann, bob),
-            caller: Some(Caller {
-                user: ann,
-                device: 1,
-                session: from.1,
-            }),
-            ..HistoryRequest::default()
-        };
-        cluster.retry(async |client| client.history(read).await).await
-    });
-    let ids: Vec<_> = page
-        .messages
-        .iter()
-        .map(|message| (message.position, message.client_id))
-        .collect();
-    assert_eq!(ids, (1..=30).map(|n| (n, n)).collect::<Vec<_>>());
+    let conversation = target_service::chat::ids::conversation_id(ann, bob);
+    cluster.wait(async |cluster| cluster.assert_stored(from, conversation, 30).await);
 }
 
 #[test]
