@@ -92,7 +92,7 @@ async fn measure(bench: &Bench) -> Result<()> {
         .await?
         .map(Distribution::of);
     for (name, path) in PATHS.iter().zip(&paths) {
-        table.row(name, path.cells());
+        table.row(*name, path.cells());
     }
     let [direct, proxy, namespaces] = paths.map(|path| path.at(500).unwrap_or_default().as_secs_f64());
     let ratio = (namespaces - direct) / (proxy - direct);

@@ -66,7 +66,7 @@ fn answer(
     let mut mode = [0];
     stream.read_exact(&mut mode)?;
     match &mode {
-        b"e" => io::copy(&mut stream, &mut &*stream).map(drop),
+        b"e" => io::copy(&mut { stream }, &mut { stream }).map(drop),
         b"r" => SockRef::from(stream).set_linger(Some(Duration::ZERO)),
         b"n" => {
             // Note how the connection ends, for the next `?`.
