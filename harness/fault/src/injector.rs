@@ -28,8 +28,8 @@ pub struct InjectorContext<'a> {
 /// heal. If injection fails, the run is inconclusive; if healing fails, so does its cleanup. A fault whose
 /// [`heals`](crate::FaultKindInfo::heals) is false is only injected.
 ///
-/// Faults of one kind cannot overlap on a target, because healing one would end both. The run is then inconclusive,
-/// unless the later one [replaces](Self::replaces_earlier) the earlier.
+/// Faults of one kind cannot overlap on a target, because healing one would end both. The later one is not applied,
+/// and the run is inconclusive. Faults that change one shared setting must therefore name a common target.
 ///
 /// If the harness dies, cleanup only ends the nodes that the run started. An injector must not change anything that
 /// outlives them.
@@ -47,12 +47,6 @@ pub trait Injector: fmt::Debug + Send + Sync {
     /// # Errors
     /// Fails if the target is not in that state.
     async fn verify(&self, context: InjectorContext<'_>, active: bool) -> Result<String, InjectorError>;
-
-    /// Returns whether this fault is meant to replace an active one of its kind, as the next stage of a ramp is. Healing
-    /// either then ends both.
-    fn replaces_earlier(&self) -> bool {
-        false
-    }
 }
 
 /// Time for an injector to set and verify a fault.

@@ -83,7 +83,9 @@ impl FaultKind for Discovery {
             (_, _, Some(ttl)) => DiscoveryOverride::Ttl(ttl.get()),
             _ => DiscoveryOverride::Empty,
         };
-        let targets = self.withdraw.clone().unwrap_or_else(|| vec!["directory".to_owned()]);
+        // The service holds one override, so any two of these faults overlap.
+        let mut targets = vec!["directory".to_owned()];
+        targets.extend(self.withdraw.iter().flatten().cloned());
         Ok(ResolvedFault::custom(AppFault::Discovery(mode), targets))
     }
 
@@ -94,7 +96,7 @@ impl FaultKind for Discovery {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::target::TopologyNode;
+    use firedrill_core::{base::RngStreams, target::TopologyNode};
 
     use super::*;
 
@@ -105,6 +107,21 @@ mod tests {
                 zone: "a".to_owned(),
             }],
             ..Topology::default()
+        }
+    }
+
+    #[test]
+    fn all_overrides_share_a_target() {
+        for yaml in ["answer: poison", "withdraw: [gw-a-1]", "ttl: 30s"] {
+            let spec: Discovery = serde_saphyr::from_str(yaml).expect("valid YAML");
+            let resolved = spec.resolve(&mut ResolveContext {
+                topology: &topology(),
+                statuses: &Default::default(),
+                running: &Default::default(),
+                links: &[],
+                rng: &mut RngStreams::new(1).stream("test"),
+            });
+            assert_eq!(resolved.expect("resolved").targets[0], "directory", "{yaml}");
         }
     }
 

@@ -589,11 +589,6 @@ impl Backups for Messaging {
 
 #[async_trait]
 impl Injector for AppFault {
-    // The service holds one setting of each kind.
-    fn replaces_earlier(&self) -> bool {
-        true
-    }
-
     async fn set(&self, context: InjectorContext<'_>, on: bool) -> Result<String, InjectorError> {
         let (system, direct) = admin_client(context)?;
         Ok(match self {

@@ -735,12 +735,12 @@ impl Injector for Switch {
 }
 
 #[tokio::test]
-async fn custom_fault_is_indeterminate_without_effect_or_when_it_overlaps() {
+async fn custom_fault_is_not_installed_without_effect_or_when_it_overlaps() {
     let rig = Rig::new("e7c").await;
     for (id, node, broken, outcome) in [
         ("1-switch", "n1", false, "installed"),
         ("2-switch", "n2", false, "installed"),
-        ("3-switch", "n1", false, "indeterminate"),
+        ("3-switch", "n1", false, "skipped"),
         ("4-switch", "n3", true, "indeterminate"),
     ] {
         let (node, on) = (node.to_owned(), Arc::default());

@@ -30,6 +30,8 @@ pub(super) enum InjectionOutcome {
         ended: Evidence,
     },
     Unverified(String),
+    /// The action was not attempted, so it must not be undone.
+    Rejected(String),
 }
 
 /// A client fault was applied to a system without a workload.
@@ -131,9 +133,10 @@ impl Shared {
                 .map_or_else(unverified, InjectionOutcome::Active),
                 Err(error) => unverified(error),
             },
-            Action::Custom(action) if !action.injector.replaces_earlier() && self.overlaps_same_kind(fault) => {
-                InjectionOutcome::Unverified(format!("another `{}` is still active on the same target", fault.kind))
-            }
+            Action::Custom(_) if self.overlaps_same_kind(fault) => InjectionOutcome::Rejected(format!(
+                "another `{}` is still active on the same target; heal it before this one starts",
+                fault.kind
+            )),
             Action::Custom(action) => match action.run(self.injector_context(), true).await {
                 Ok(evidence) if action.heals => InjectionOutcome::Active(evidence),
                 Ok(began) => InjectionOutcome::Finished {

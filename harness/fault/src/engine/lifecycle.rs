@@ -142,7 +142,10 @@ impl Shared {
         self.record_change(fault, &fault.id, FaultChange::Requested);
         *stage = Stage::Applied;
         let applied = self.apply(fault).await;
-        if matches!(applied, InjectionOutcome::Finished { .. }) {
+        if matches!(
+            applied,
+            InjectionOutcome::Finished { .. } | InjectionOutcome::Rejected(_)
+        ) {
             // Otherwise a waiting heal would undo and record it a second time.
             *stage = Stage::Undone;
         }
@@ -158,6 +161,11 @@ impl Shared {
                 self.record_healed(fault, &fault.id, ended);
                 self.unregister(fault);
                 return injection("installed", false, Some(began.at), began.text);
+            }
+            InjectionOutcome::Rejected(reason) => {
+                self.record_change(fault, &fault.id, FaultChange::Skipped { reason: reason.clone() });
+                self.unregister(fault);
+                return injection("skipped", false, None, reason);
             }
             InjectionOutcome::Unverified(reason) => {
                 self.record_change(fault, &fault.id, FaultChange::Indeterminate { reason: reason.clone() });

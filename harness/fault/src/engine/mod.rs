@@ -5,6 +5,8 @@ mod active;
 mod armed;
 mod bursts;
 mod events;
+#[cfg(test)]
+mod injector_tests;
 mod lifecycle;
 mod operation;
 mod repairs;

@@ -49,7 +49,7 @@ mod rollout_tracking;
 mod runner;
 mod state;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod watcher;
 
 pub(crate) use error::OperationError;

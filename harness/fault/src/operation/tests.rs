@@ -286,8 +286,8 @@ pub(super) fn topology(groups: &[&str]) -> Topology {
 }
 
 /// An engine with a fake backend, a recorder and a journal.
-pub(super) struct Rig {
-    pub(super) engine: Engine,
+pub(crate) struct Rig {
+    pub(crate) engine: Engine,
     pub(super) recorder: Recorder,
     pub(super) backend: Arc<FakeBackend>,
     journal: Journal,
@@ -341,7 +341,7 @@ impl Rig {
     }
 
     /// Returns the names of the changes recorded for fault `id`.
-    pub(super) fn changes(&self, id: &str) -> Vec<&'static str> {
+    pub(crate) fn changes(&self, id: &str) -> Vec<&'static str> {
         let events = self.recorder.recorded().events.into_iter();
         let names = events.filter_map(|event| match event {
             Event::Fault(event) if event.id == id => Some(match event.change {
@@ -369,12 +369,17 @@ impl Rig {
     }
 
     /// Returns whether no fault is active and the journal has no open entry.
-    pub(super) fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         self.engine.active().is_empty() && self.journal.outstanding().is_empty()
     }
 }
 
 const SCRIPT: &[&str] = &["add_learner", "catch_up", "enter_joint", "leave_joint"];
+
+/// Returns an engine for four nodes, in virtual time.
+pub(crate) fn rig() -> Rig {
+    setup(SCRIPT, None).1
+}
 
 fn setup(script: &'static [&'static str], end: Option<MigrationEnd>) -> (Arc<ScriptedSystem>, Rig) {
     setup_with(script, end, |_| {})

@@ -1,0 +1,128 @@
+//! Tests of how the engine runs an [`Injector`], in virtual time.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use firedrill_core::{
+    base::RunClock,
+    target::{Target, Topology},
+};
+
+use crate::{
+    FaultError, FaultGroup, FaultKind, FaultKindInfo, Injection, Injector, InjectorContext, InjectorError,
+    ResolveContext, ResolvedFault, SpecError,
+    operation::tests::{Rig, rig},
+};
+
+/// A fault that logs each `set`. Its `verify` never returns for the state `hangs_when`.
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+struct Switch<const HEALS: bool> {
+    hangs_when: Option<bool>,
+    #[serde(skip)]
+    log: Arc<Mutex<Vec<bool>>>,
+}
+
+impl<const HEALS: bool> Switch<HEALS> {
+    async fn inject(&self, rig: &Rig, id: &str) -> Injection {
+        rig.engine.inject(id, &self.clone().into()).await.unwrap()
+    }
+
+    fn log(&self) -> Vec<bool> {
+        self.log.lock().unwrap().clone()
+    }
+}
+
+impl<const HEALS: bool> FaultKind for Switch<HEALS> {
+    const INFO: FaultKindInfo = FaultKindInfo {
+        name: "switch",
+        group: FaultGroup::Dependency,
+        summary: "",
+        evidence: "",
+        example: "",
+        needs: &[],
+        heals: HEALS,
+    };
+
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
+        Ok(())
+    }
+
+    fn targets(&self) -> Vec<&Target> {
+        Vec::new()
+    }
+
+    fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        Ok(ResolvedFault::custom(self.clone(), vec!["setting".to_owned()]))
+    }
+}
+
+#[async_trait::async_trait]
+impl<const HEALS: bool> Injector for Switch<HEALS> {
+    async fn set(&self, _: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
+        self.log.lock().unwrap().push(active);
+        Ok("set".to_owned())
+    }
+
+    async fn verify(&self, _: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
+        if self.hangs_when == Some(active) {
+            std::future::pending::<()>().await;
+        }
+        Ok("seen".to_owned())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overlapping_fault_is_skipped_and_its_heal_leaves_the_first_active() {
+    let (rig, switch) = (rig(), Switch::<true>::default());
+    assert_eq!(switch.inject(&rig, "1").await.outcome, "installed");
+    let second = switch.inject(&rig, "2").await;
+    assert!(second.evidence.contains("still active"), "{second:?}");
+    rig.engine.heal("2").await.unwrap();
+    assert_eq!(rig.changes("2"), ["requested", "skipped"]);
+    assert_eq!(switch.log(), [true]);
+    rig.engine.heal("1").await.unwrap();
+    assert_eq!(switch.inject(&rig, "3").await.outcome, "installed");
+    assert_eq!(switch.log(), [true, false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_shot_fault_ends_at_once_and_is_never_turned_off() {
+    let (rig, switch) = (rig(), Switch::<false>::default());
+    for id in ["1", "2"] {
+        assert!(!switch.inject(&rig, id).await.lasts);
+        assert_eq!(rig.changes(id), ["requested", "installed", "healed"]);
+        assert!(rig.is_clean());
+    }
+    rig.engine.heal_all().await.unwrap();
+    assert_eq!(switch.log(), [true, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn injection_that_hangs_is_indeterminate_and_still_healed() {
+    let (rig, clock) = (rig(), RunClock::start_virtual());
+    let switch = Switch::<true> {
+        hangs_when: Some(true),
+        ..Switch::default()
+    };
+    let injection = switch.inject(&rig, "1").await;
+    assert_eq!(injection.outcome, "indeterminate");
+    assert!(injection.evidence.contains("within 60s"), "{injection:?}");
+    assert!(Duration::from_nanos(clock.now().0) >= Duration::from_secs(60));
+    rig.engine.heal_all().await.unwrap();
+    assert_eq!(switch.log(), [true, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn heal_that_hangs_fails_and_leaves_the_fault_active() {
+    let rig = rig();
+    let switch = Switch::<true> {
+        hangs_when: Some(false),
+        ..Switch::default()
+    };
+    switch.inject(&rig, "1").await;
+    let healed = rig.engine.heal("1").await;
+    assert!(matches!(healed, Err(FaultError::HealFailed(_))), "{healed:?}");
+    assert_eq!(rig.engine.active(), ["1"]);
+}
