@@ -23,6 +23,10 @@ pub enum Capability {
     Limits,
     /// A node's unsynced writes are lost when it dies.
     VolatileDisk,
+    /// Each node has a FUSE disk, whose calls can be delayed or failed.
+    FuseDisk,
+    /// The backend can shift a node's wall clock.
+    WallClock,
     /// The system reports its leaders.
     Observe,
     /// The system can transfer leadership on request.
@@ -58,6 +62,8 @@ impl Capability {
             Self::Connections => "connections",
             Self::Limits => "limits",
             Self::VolatileDisk => "volatile_disk",
+            Self::FuseDisk => "fuse_disk",
+            Self::WallClock => "wall_clock",
             Self::Observe => "observe",
             Self::LeaderTransfer => "leader_transfer",
             Self::Load => "load",

@@ -5,6 +5,7 @@
 //! unsupported faults are rejected before the run.
 
 mod capability;
+pub mod clock;
 mod config;
 mod connect;
 pub mod disk;
@@ -24,7 +25,7 @@ mod registry;
 mod socket_owner;
 mod sweep;
 
-use std::{collections::BTreeSet, net::SocketAddr, path::Path};
+use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc};
 
 use async_trait::async_trait;
 use tokio::sync::broadcast;
@@ -187,6 +188,39 @@ pub trait Backend: Send + Sync {
     async fn limit(&self, node: &str, _limits: NodeLimits) -> Result<SignalEvidence, BackendError> {
         Err(BackendError::Limit(format!(
             "backend `{}` cannot limit the resources of node `{node}`",
+            self.name()
+        )))
+    }
+
+    /// Returns the faults of a node's FUSE disk. They persist across restarts and power losses.
+    ///
+    /// # Errors
+    /// Fails if the node was never started with such a disk.
+    fn disk_faults(&self, node: &str) -> Result<Arc<disk::DiskFaults>, BackendError> {
+        Err(BackendError::Limit(format!(
+            "backend `{}` has no FUSE disk for node `{node}`",
+            self.name()
+        )))
+    }
+
+    /// Returns the wall clocks of the nodes.
+    ///
+    /// # Errors
+    /// Fails if the backend cannot shift clocks.
+    fn wall_clocks(&self) -> Result<&clock::WallClocks, BackendError> {
+        Err(BackendError::Limit(format!(
+            "backend `{}` cannot shift the clocks of nodes",
+            self.name()
+        )))
+    }
+
+    /// Returns the host pids of a node's program and its descendants.
+    ///
+    /// # Errors
+    /// Fails if the node is not running or the backend cannot list its processes.
+    fn pids(&self, node: &str) -> Result<Vec<u32>, BackendError> {
+        Err(BackendError::Limit(format!(
+            "backend `{}` cannot list the processes of node `{node}`",
             self.name()
         )))
     }

@@ -69,6 +69,19 @@ pub fn group_states(group: u32) -> String {
     states.into_iter().collect()
 }
 
+/// Returns the members of the process group that `leader` leads, and their descendants.
+pub(crate) fn family_of(leader: u32) -> Vec<u32> {
+    let stats = all().into_iter().filter_map(|pid| Some((pid, stat(pid)?)));
+    let (mut family, mut others): (Vec<_>, Vec<_>) = stats.partition(|(_, stat)| stat.pgrp.try_into() == Ok(leader));
+    while let Some(child) = others
+        .iter()
+        .position(|(_, other)| family.iter().any(|(_, member)| member.pid == other.ppid))
+    {
+        family.push(others.swap_remove(child));
+    }
+    family.into_iter().map(|(pid, _)| pid).collect()
+}
+
 /// Returns the run id of a process, or `None` if it has no marker, has exited or belongs to another user.
 #[must_use]
 pub fn marker_of(pid: u32) -> Option<String> {

@@ -112,6 +112,7 @@ fn checks(dir: &Path) -> Vec<Check> {
         docker(),
         compose(),
         fuse(),
+        libfaketime(),
     ]
 }
 
@@ -289,7 +290,16 @@ fn fuse() -> Check {
     match disk::available() {
         Ok(()) => check("FUSE", Status::Ok, "per-node disks can be mounted"),
         Err(why) => check("FUSE", Status::Optional, why.to_string())
-            .remedy("required for `disk:` in a command system, which simulates power loss for an external system"),
+            .remedy("required for `disk:` in a command system, which simulates power loss and disk faults"),
+    }
+}
+
+fn libfaketime() -> Check {
+    match backend::clock::library() {
+        Ok(path) => check("libfaketime", Status::Ok, path.display().to_string()),
+        Err(why) => {
+            check("libfaketime", Status::Optional, why.to_string()).remedy("required for `clock_skew` and `clock_jump`")
+        }
     }
 }
 
@@ -301,7 +311,7 @@ mod tests {
     fn all_checks_report_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let checks = checks(dir.path());
-        assert_eq!(checks.len(), 11);
+        assert_eq!(checks.len(), 12);
         for check in &checks {
             assert!(!check.found.is_empty(), "{check:?}");
             assert!(

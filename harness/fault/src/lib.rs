@@ -40,6 +40,8 @@ pub use client::disconnect::{Disconnect, Reconnect};
 pub use client::load::Load;
 pub use client::pause_clients::PauseClients;
 pub use client::restart_clients::RestartClients;
+pub use clock::{jump::ClockJump, offset::ClockOffset, skew::ClockSkew};
+pub use disk::{delay::DiskDelay, error::DiskError, full::DiskFull};
 pub use engine::{ArmedFault, Engine, EngineParts, FaultError, Injection, LEASE};
 pub use evidence::Evidence;
 #[doc(hidden)]
@@ -62,6 +64,7 @@ pub use operation::{
     interrupt_id,
 };
 pub use process::cold_start::ColdStart;
+pub use process::crash_loop::CrashLoop;
 pub use process::freeze::Freeze;
 pub use process::kill::Kill;
 pub use process::limit::Limit;
@@ -76,6 +79,8 @@ pub use spec_error::SpecError;
 
 mod admin;
 mod client;
+mod clock;
+mod disk;
 mod network;
 mod process;
 #[cfg(test)]

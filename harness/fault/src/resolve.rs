@@ -6,11 +6,12 @@ use std::{
     time::Duration,
 };
 
-use firedrill_backend::{Direction, Endpoint, LinkId, LinkRule, NodeLimits, Plane};
+use firedrill_backend::{Direction, Endpoint, LinkId, LinkRule, NodeLimits, Plane, disk::DiskFault};
 use firedrill_core::target::{self, NodeName, Observations, Target, Topology};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
+    clock::offset::ClockOffset,
     injector::{CustomAction, Injector},
     network::repair::Repair,
     operation::OperationPlan,
@@ -95,6 +96,21 @@ pub enum Action {
         /// Limits per node.
         limits: NodeLimits,
     },
+    /// Kills and restarts these nodes repeatedly. Healed by leaving them running.
+    CrashLoop {
+        /// Nodes to kill.
+        nodes: Vec<NodeName>,
+        /// Time from ready until the next kill.
+        up: Duration,
+        /// Time from a kill until the restart.
+        down: Duration,
+    },
+    /// Applies a fault to the disks of these nodes. Healed by removing it and restarting the nodes that it made exit.
+    Disk(Vec<NodeName>, DiskFault),
+    /// Adds an offset to the wall clocks of these nodes. Healed by removing it.
+    ClockSkew(Vec<NodeName>, ClockOffset),
+    /// Adds an offset to the wall clocks of these nodes for the rest of the run.
+    ClockJump(Vec<NodeName>, ClockOffset),
     /// Stops these nodes gracefully and restarts them immediately.
     Restart(Vec<NodeName>),
     /// Applies link rules. Healed by removing them.
@@ -207,7 +223,7 @@ impl ResolveContext<'_> {
     pub fn on_running(
         &mut self,
         target: &Target,
-        action: fn(Vec<NodeName>) -> Action,
+        action: impl FnOnce(Vec<NodeName>) -> Action,
     ) -> Result<ResolvedFault, SpecError> {
         let named = self.nodes_and_gateways(target)?;
         let (running, not_running): (Vec<_>, Vec<_>) =

@@ -20,6 +20,10 @@ pub enum FaultGroup {
     Process,
     /// Power failures.
     Power,
+    /// Slow, failing or full disks.
+    Disk,
+    /// Wrong wall clocks.
+    Clock,
     /// Network faults between nodes, or between clients and nodes.
     Network,
     /// Leadership changes.
@@ -43,6 +47,8 @@ impl FaultGroup {
         match self {
             Self::Process => "process",
             Self::Power => "power",
+            Self::Disk => "disk",
+            Self::Clock => "clock",
             Self::Network => "network",
             Self::Consensus => "consensus",
             Self::Client => "client",

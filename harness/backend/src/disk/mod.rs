@@ -28,6 +28,7 @@
 //! - `volatile`: the state that programs see.
 //! - `durable`: persistence to the backing directory.
 //! - `power`: power loss.
+//! - `faults`: delays, errors and a full disk.
 //! - `serve`: FUSE request handlers.
 //! - `mount`: mounting, unmounting and finding mounts.
 
@@ -39,6 +40,7 @@
 mod content;
 mod durable;
 mod errno;
+mod faults;
 mod inode;
 mod mount;
 mod namespace;
@@ -56,7 +58,13 @@ mod serve {
     #[derive(Debug)]
     pub(super) struct BackgroundSession;
 
-    pub(super) fn spawn(_: Arc<super::Disk>, _: &Path, _: String, _: SyncSender<()>) -> io::Result<BackgroundSession> {
+    pub(super) fn spawn(
+        _: Arc<super::Disk>,
+        _: Arc<super::DiskFaults>,
+        _: &Path,
+        _: String,
+        _: SyncSender<()>,
+    ) -> io::Result<BackgroundSession> {
         Err(io::Error::other(
             "this build has no volatile disks; enable the `fuse` feature",
         ))
@@ -66,6 +74,7 @@ mod serve {
 mod tests;
 mod volatile;
 
+pub use faults::{DiskCall, DiskFault, DiskFaults, DiskHits};
 pub use mount::{DiskSpec, FuseUnavailable, MountedDisk, available, mounted_by, unmount};
 pub use power::{Disk, PowerLoss};
 pub use volatile::Unsynced;

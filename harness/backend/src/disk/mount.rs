@@ -23,6 +23,7 @@ use nix::{
 use procfs::process::MountInfo;
 
 use super::{
+    faults::DiskFaults,
     power::Disk,
     serve::{BackgroundSession, spawn},
     volatile::Volatile,
@@ -65,13 +66,18 @@ impl MountedDisk {
     /// # Errors
     /// Fails if the directories are unusable or the kernel rejects the mount.
     pub fn new(spec: &DiskSpec, run: &str) -> io::Result<Self> {
+        Self::with_faults(spec, run, Arc::default())
+    }
+
+    /// Mounts a disk whose calls are subject to `faults`.
+    pub(crate) fn with_faults(spec: &DiskSpec, run: &str, faults: Arc<DiskFaults>) -> io::Result<Self> {
         fs::create_dir_all(&spec.backing)?;
         fs::create_dir_all(&spec.mount)?;
         let mut volatile = Volatile::empty(spec.backing.clone(), spec.honour_fsync, super::volatile::wall_clock);
         volatile.scan()?;
         let disk = Disk::new(volatile);
         let (end, ended) = sync_channel(1);
-        let session = spawn(Arc::clone(&disk), &spec.mount, format!("{SOURCE}{run}"), end)?;
+        let session = spawn(Arc::clone(&disk), faults, &spec.mount, format!("{SOURCE}{run}"), end)?;
         Ok(Self {
             disk,
             at: spec.mount.clone(),

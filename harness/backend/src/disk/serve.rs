@@ -28,6 +28,7 @@ use nix::{
 
 use super::{
     errno::ToErrno as _,
+    faults::{DiskCall, DiskFaults},
     inode::Kind,
     namespace::Ino,
     power::Disk,
@@ -47,6 +48,7 @@ const REGULAR: u32 = 0o100_000;
 /// The FUSE server of one disk.
 pub(super) struct Server {
     disk: Arc<Disk>,
+    faults: Arc<DiskFaults>,
     /// Snapshots of the directories being read, by handle.
     listings: Mutex<BTreeMap<u64, Vec<Entry>>>,
     handles: AtomicU64,
@@ -65,6 +67,7 @@ const THREADS: usize = 4;
 /// Mounts `disk` at `at` and serves it on background threads. `end` is signalled when they stop.
 pub(super) fn spawn(
     disk: Arc<Disk>,
+    faults: Arc<DiskFaults>,
     at: &std::path::Path,
     source: String,
     end: SyncSender<()>,
@@ -83,14 +86,15 @@ pub(super) fn spawn(
     if nix::unistd::geteuid().is_root() {
         config.acl = fuser::SessionACL::All;
     }
-    let server = Server::new(disk, end);
+    let server = Server::new(disk, faults, end);
     fuser::Session::new(server, at, &config)?.spawn()
 }
 
 impl Server {
-    pub(super) const fn new(disk: Arc<Disk>, end: SyncSender<()>) -> Self {
+    pub(super) const fn new(disk: Arc<Disk>, faults: Arc<DiskFaults>, end: SyncSender<()>) -> Self {
         Self {
             disk,
+            faults,
             listings: Mutex::new(BTreeMap::new()),
             handles: AtomicU64::new(1),
             end,
@@ -113,6 +117,30 @@ impl Server {
             backing.sync_all().errno()?;
         }
         Ok(())
+    }
+
+    /// Delays or fails `call` as the active faults require.
+    fn admit(&self, call: DiskCall) -> FsResult<()> {
+        // A fault's error goes through the disk, so that no process sees it during a power loss.
+        self.faults.admit(call).or_else(|errno| self.disk.with(|_| Err(errno)))
+    }
+
+    fn sync_inode(&self, ino: INodeNo, data_only: bool) -> FsResult<()> {
+        self.admit(DiskCall::Fsync)?;
+        self.sync(|disk| disk.sync(ino.0), data_only)
+    }
+
+    /// Fails if the disk is full and the file would have to grow to reach `len`.
+    fn check_growth(&self, disk: &Volatile, ino: INodeNo, len: u64) -> FsResult<()> {
+        if len > disk.node(ino.0)?.len() {
+            self.faults.allocate()?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::entry`], for an operation that needs space for a new inode.
+    fn new_entry(&self, reply: ReplyEntry, operation: impl FnOnce(&mut Volatile) -> FsResult<Ino>) {
+        self.entry(reply, |disk| self.faults.allocate().and_then(|()| operation(disk)));
     }
 
     /// Runs `operation` and replies with the resulting inode, incrementing its lookup count.
@@ -252,6 +280,7 @@ impl Filesystem for Server {
             mtime: mtime.map(time),
         };
         let result = self.disk.with(|disk| {
+            self.check_growth(disk, ino, size.unwrap_or(0))?;
             disk.set(ino.0, set)?;
             attr(disk, ino.0)
         });
@@ -284,12 +313,12 @@ impl Filesystem for Server {
             return;
         }
         let create_attrs = create_attrs(request, mode, umask);
-        self.entry(reply, |disk| disk.make_file(parent.0, name, create_attrs));
+        self.new_entry(reply, |disk| disk.make_file(parent.0, name, create_attrs));
     }
 
     fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
         let create_attrs = create_attrs(request, mode, umask);
-        self.entry(reply, |disk| disk.make_dir(parent.0, name, create_attrs));
+        self.new_entry(reply, |disk| disk.make_dir(parent.0, name, create_attrs));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -302,7 +331,7 @@ impl Filesystem for Server {
 
     fn symlink(&self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
         let create_attrs = create_attrs(request, 0o777, 0);
-        self.entry(reply, |disk| {
+        self.new_entry(reply, |disk| {
             disk.make_symlink(parent.0, name, target.as_os_str(), create_attrs)
         });
     }
@@ -354,6 +383,7 @@ impl Filesystem for Server {
     ) {
         let create_attrs = create_attrs(request, mode, umask);
         let created = self.disk.with(|disk| {
+            self.faults.allocate()?;
             let ino = disk.make_file(parent.0, name, create_attrs)?;
             let node = disk.node_mut(ino)?;
             node.lookups += 1;
@@ -378,7 +408,8 @@ impl Filesystem for Server {
         reply: ReplyData,
     ) {
         let size = usize::try_from(size).unwrap_or(usize::MAX);
-        match self.disk.with(|disk| disk.read(ino.0, offset, size)) {
+        let admitted = self.admit(DiskCall::Read);
+        match admitted.and_then(|()| self.disk.with(|disk| disk.read(ino.0, offset, size))) {
             Ok(bytes) => reply.data(&bytes),
             Err(errno) => reply.error(code(errno)),
         }
@@ -399,10 +430,11 @@ impl Filesystem for Server {
         // O_SYNC includes this flag.
         let synchronous = flags.0 & OFlag::O_DSYNC.bits() != 0;
         let write = |disk: &mut Volatile| {
+            self.check_growth(disk, ino, offset.saturating_add(data.len() as u64))?;
             disk.write(ino.0, offset, data)?;
             if synchronous { disk.sync(ino.0) } else { Ok(None) }
         };
-        match self.sync(write, true) {
+        match self.admit(DiskCall::Write).and_then(|()| self.sync(write, true)) {
             Ok(()) => reply.written(u32::try_from(data.len()).unwrap_or(u32::MAX)),
             Err(errno) => reply.error(code(errno)),
         }
@@ -426,11 +458,11 @@ impl Filesystem for Server {
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, data_only: bool, reply: ReplyEmpty) {
-        reply_empty(reply, self.sync(|disk| disk.sync(ino.0), data_only));
+        reply_empty(reply, self.sync_inode(ino, data_only));
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, data_only: bool, reply: ReplyEmpty) {
-        reply_empty(reply, self.sync(|disk| disk.sync(ino.0), data_only));
+        reply_empty(reply, self.sync_inode(ino, data_only));
     }
 
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -470,11 +502,13 @@ impl Filesystem for Server {
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         let backing = self.disk.with(|disk| statvfs(&disk.root));
+        let full = self.faults.report_full();
+        let free = |count| if full { 0 } else { count };
         match backing {
             Ok(stat) => reply.statfs(
                 stat.blocks(),
-                stat.blocks_free(),
-                stat.blocks_available(),
+                free(stat.blocks_free()),
+                free(stat.blocks_available()),
                 stat.files(),
                 stat.files_free(),
                 u32::try_from(stat.block_size()).unwrap_or(4096),
@@ -507,6 +541,9 @@ impl Filesystem for Server {
             return;
         };
         let result = self.disk.with(|disk| {
+            if !flags.contains(FallocateFlags::FALLOC_FL_PUNCH_HOLE) {
+                self.check_growth(disk, ino, end)?;
+            }
             if flags.intersects(zeros) {
                 disk.zero(ino.0, offset, end)?;
             }

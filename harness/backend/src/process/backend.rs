@@ -29,6 +29,8 @@ use super::{
 use crate::{
     Backend, BackendConfig, BackendError, Capability, Direction, LinkId, LinkRule, NodeSignal, NodeSpec, Plane,
     ProbeResult, SignalEvidence, Started, TearDownReport,
+    clock::WallClocks,
+    disk::DiskFaults,
     journal::{Journal, JournalError},
     link_net::LinkNet,
     ready::StartFailure,
@@ -53,6 +55,7 @@ pub struct ProcessBackend {
     pub(super) ports: Mutex<Ports>,
     pub(super) nodes: Arc<Mutex<BTreeMap<String, Node>>>,
     pub(super) disks: Arc<Disks>,
+    clocks: WallClocks,
     pub(super) events: broadcast::Sender<ProcessEvent>,
     pub(super) closed: AtomicBool,
 }
@@ -80,6 +83,7 @@ impl ProcessBackend {
             ports: Mutex::default(),
             nodes: Arc::default(),
             disks: Arc::default(),
+            clocks: WallClocks::default(),
             events: broadcast::Sender::new(EVENTS),
             closed: AtomicBool::new(false),
             config,
@@ -205,6 +209,7 @@ impl Backend for ProcessBackend {
         if self.closed.load(Ordering::Acquire) {
             return Err(BackendError::Closed);
         }
+        let node = &self.clocks.preload(node)?;
         self.claim(&node.name)?;
         let launched = self.launch(node).await;
         let mut launched = match launched {
@@ -271,6 +276,7 @@ impl Backend for ProcessBackend {
         if let Some(outage) = &mut outage {
             outage.killed();
         }
+        self.disks.after_signal(nodes, signal);
         if let Some(error) = errors.pop() {
             return Err(error);
         }
@@ -290,6 +296,18 @@ impl Backend for ProcessBackend {
             }
         }
         Ok(observed)
+    }
+
+    fn disk_faults(&self, node: &str) -> Result<Arc<DiskFaults>, BackendError> {
+        self.disks.faults(node)
+    }
+
+    fn wall_clocks(&self) -> Result<&WallClocks, BackendError> {
+        Ok(&self.clocks)
+    }
+
+    fn pids(&self, node: &str) -> Result<Vec<u32>, BackendError> {
+        Ok(crate::procfs::family_of(self.running(node)?.0.pid))
     }
 
     async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
@@ -362,6 +380,7 @@ pub(super) const CAPABILITIES: &[Capability] = &[
     Capability::Delay,
     Capability::Bandwidth,
     Capability::Connections,
+    Capability::WallClock,
 ];
 
 /// Returns the pids of the running nodes, by name.

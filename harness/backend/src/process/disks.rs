@@ -1,13 +1,16 @@
 //! Manages the nodes' volatile disks. A disk is mounted before its node first starts, survives kills and restarts, and
 //! is unmounted on power loss.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
 
 use firedrill_core::base::lock;
 
 use crate::{
-    BackendError, NodeSpec,
-    disk::{DiskSpec, MountedDisk, PowerLoss, Unsynced},
+    BackendError, NodeSignal, NodeSpec,
+    disk::{DiskFaults, DiskSpec, MountedDisk, PowerLoss, Unsynced},
     journal::{Journal, JournalAction},
 };
 
@@ -15,6 +18,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Disks {
     mounted: Mutex<BTreeMap<String, Entry>>,
+    /// Kept apart from the mounts, because faults outlast a power loss.
+    faults: Mutex<BTreeMap<String, Arc<DiskFaults>>>,
 }
 
 #[derive(Debug)]
@@ -43,7 +48,8 @@ impl Disks {
             what: format!("{} {}", error.what, error.path.display()),
             source: error.source,
         })?;
-        match MountedDisk::new(spec, journal.run()) {
+        let faults = Arc::clone(lock(&self.faults).entry(node.name.clone()).or_default());
+        match MountedDisk::with_faults(spec, journal.run(), faults) {
             Ok(disk) => {
                 let spec = spec.clone();
                 lock(&self.mounted).insert(node.name.clone(), Entry { disk, spec, seq });
@@ -56,6 +62,21 @@ impl Disks {
                     what: format!("mount the disk of node `{}` at {}", node.name, spec.mount.display()),
                     source,
                 })
+            }
+        }
+    }
+
+    /// Returns the faults of the disk of `node`.
+    pub(super) fn faults(&self, node: &str) -> Result<Arc<DiskFaults>, BackendError> {
+        let faults = lock(&self.faults).get(node).cloned();
+        faults.ok_or_else(|| BackendError::Limit(format!("node `{node}` has no FUSE disk; set `disk: volatile`")))
+    }
+
+    /// Ends the delayed calls of killed nodes, because a process cannot exit while it waits for a FUSE reply.
+    pub(super) fn after_signal(&self, nodes: &[String], signal: NodeSignal) {
+        if matches!(signal, NodeSignal::Kill | NodeSignal::PowerLoss) {
+            for faults in nodes.iter().filter_map(|node| self.faults(node).ok()) {
+                faults.release_delayed();
             }
         }
     }

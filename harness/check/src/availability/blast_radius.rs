@@ -22,7 +22,20 @@ const OPERATIONS_MIN: u64 = 20;
 /// A node that reported leadership this recently before a fault may still have been the leader.
 const LEADER_REPORT_MAX_AGE: Duration = Duration::from_secs(5);
 /// Fault kinds that target nodes and affect clients only through the shards that those nodes lead.
-const NODE_FAULTS: &[&str] = &["kill", "freeze", "limit", "power_loss", "stop", "restart"];
+const NODE_FAULTS: &[&str] = &[
+    "kill",
+    "freeze",
+    "limit",
+    "power_loss",
+    "stop",
+    "restart",
+    "crash_loop",
+    "disk_delay",
+    "disk_error",
+    "disk_full",
+    "clock_skew",
+    "clock_jump",
+];
 
 pub(crate) struct BlastRadius;
 

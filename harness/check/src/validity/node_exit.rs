@@ -1,8 +1,11 @@
-//! Checks that no process of the system exited unless the run stopped it.
+//! Checks that no process of the system exited unless the run stopped it or failed its disk.
 
-use firedrill_core::history::{History, ProcessChange, SystemView};
+use firedrill_core::history::{History, ProcessChange, ProcessEvent, SystemView};
 
 use crate::{CheckAccumulator, Checker, describe};
+
+/// Faults to which exiting is a correct response. Their heal restarts the node.
+const FAIL_STOP_FAULTS: &[&str] = &["disk_error", "disk_full"];
 
 pub(crate) struct NodeExit;
 
@@ -23,7 +26,7 @@ impl Checker for NodeExit {
                 ProcessChange::Started => tally.add_assertions(1),
                 ProcessChange::Stopped { .. } | ProcessChange::Continued => {}
                 ProcessChange::Ended { how, asked_for } => {
-                    if !asked_for && process.at < tear_down {
+                    if !asked_for && process.at < tear_down && !disk_was_failing(history, process) {
                         tally.violated(process.at, || {
                             format!(
                                 "{} (pid {}) exited unexpectedly at {}: {how}",
@@ -35,6 +38,69 @@ impl Checker for NodeExit {
                     }
                 }
             }
+        }
+    }
+}
+
+fn disk_was_failing(history: &History, exit: &ProcessEvent) -> bool {
+    history.faults_of(&exit.system).any(|fault| {
+        FAIL_STOP_FAULTS.contains(&fault.kind.as_str())
+            && fault.targets.contains(&exit.node)
+            && fault.effective.is_some_and(|from| from <= exit.at)
+            && fault.healed.is_none_or(|to| exit.at <= to)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use firedrill_core::{
+        base::Nanos,
+        history::{
+            Event,
+            fixture::script,
+            synthetic::{Effect, OutageSpec, Script},
+        },
+    };
+
+    use super::*;
+    use crate::Verdict;
+
+    /// Returns the verdict if `node` exits at `ms`, with a fault of `kind` on n1 from 6 s to 8 s.
+    fn verdict(kind: &str, node: &str, ms: u64) -> Verdict {
+        let script = Script {
+            outages: vec![OutageSpec::ms(6000, 8000, Effect::Slow(1.0))],
+            ..script()
+        };
+        let mut events = script.events();
+        for event in &mut events {
+            if let Event::Fault(fault) = event {
+                (fault.kind, fault.targets) = (kind.to_owned(), vec!["n1".to_owned()]);
+            }
+        }
+        events.push(Event::Process(ProcessEvent {
+            at: Nanos::from_millis(ms),
+            system: "main".to_owned(),
+            node: node.to_owned(),
+            pid: 1,
+            change: ProcessChange::Ended {
+                how: "exit 1".to_owned(),
+                asked_for: false,
+            },
+        }));
+        crate::evaluate(&History::new(script.header(), events), &[&NodeExit])[0].verdict
+    }
+
+    #[test]
+    fn only_a_node_whose_disk_is_failing_may_exit() {
+        assert_eq!(verdict("disk_error", "n1", 7000), Verdict::NotExercised);
+        assert_eq!(verdict("disk_full", "n1", 7000), Verdict::NotExercised);
+        for (kind, node, ms) in [
+            ("disk_delay", "n1", 7000),
+            ("disk_error", "n2", 7000),
+            ("disk_error", "n1", 5000),
+            ("disk_error", "n1", 9000),
+        ] {
+            assert_eq!(verdict(kind, node, ms), Verdict::Fail, "{kind} {node} {ms}");
         }
     }
 }

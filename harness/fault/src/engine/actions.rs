@@ -85,6 +85,24 @@ impl Shared {
                     InjectionOutcome::Active(Evidence { at, ..evidence })
                 })
             }
+            Action::CrashLoop { nodes, up, down } => self
+                .start_crash_loop(fault, nodes, *up, *down)
+                .await
+                .map_or_else(unverified, InjectionOutcome::Active),
+            Action::Disk(nodes, disk_fault) => self
+                .impair_disks(fault, nodes, disk_fault)
+                .map_or_else(unverified, InjectionOutcome::Active),
+            Action::ClockSkew(nodes, offset) => self
+                .skew_clocks(fault, nodes, *offset)
+                .await
+                .map_or_else(unverified, InjectionOutcome::Active),
+            Action::ClockJump(nodes, offset) => match self.step_clocks(fault, nodes, *offset).await {
+                Ok(began) => InjectionOutcome::Finished {
+                    ended: self.nodes.nothing_to_undo(began.at),
+                    began,
+                },
+                Err(error) => unverified(error),
+            },
             Action::Restart(nodes) => match self.nodes.signal(nodes, NodeSignal::Term).await {
                 Err(error) => unverified(error),
                 Ok(began) => match self.nodes.start(nodes).await {
@@ -195,6 +213,9 @@ impl Shared {
                 let lifted = self.limit(nodes).await;
                 lifted.map_err(HealError::dirty)
             }
+            Action::CrashLoop { nodes, .. } => self.end_crash_loop(fault, nodes).await,
+            Action::Disk(nodes, disk_fault) => self.repair_disks(fault, nodes, disk_fault).await,
+            Action::ClockSkew(nodes, _) => self.correct_clocks(fault, nodes).await.map_err(HealError::dirty),
             Action::LinkRules(rules) | Action::Flap { rules, .. } | Action::UntilRepaired { rules, .. } => {
                 self.network.lift(&fault.id, rules).await.map_err(HealError::dirty)
             }
@@ -223,6 +244,7 @@ impl Shared {
                 Ok(Evidence { at, text })
             }
             Action::TransferLeader { .. }
+            | Action::ClockJump(..)
             | Action::RestartClients { .. }
             | Action::Wipe { .. }
             | Action::Custom(_)

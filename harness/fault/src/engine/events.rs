@@ -51,15 +51,19 @@ impl Shared {
         if not_running.is_empty() {
             return;
         }
+        let (applied, skipped) = (fault.resolved.targets.join(", "), not_running.join(", "));
+        self.record_inconclusive(
+            fault,
+            &format!("was applied to {applied} but not {skipped} (not running)"),
+        );
+    }
+
+    /// Marks the run inconclusive because `fault` did less than planned. `problem` follows the fault's ID.
+    pub(super) fn record_inconclusive(&self, fault: &ActiveFault, problem: &str) {
         self.recorder.record(Event::Harness(HarnessEvent {
             at: self.clock.now(),
             kind: HarnessKind::NotTriggered,
-            text: format!(
-                "fault {} was applied to {} but not {} (not running)",
-                fault.id,
-                fault.resolved.targets.join(", "),
-                not_running.join(", ")
-            ),
+            text: format!("fault {} {problem}", fault.id),
         }));
     }
 

@@ -4,6 +4,9 @@ mod actions;
 mod active;
 mod armed;
 mod bursts;
+mod clocks;
+mod crash_loop;
+mod disks;
 mod events;
 #[cfg(test)]
 mod injector_tests;
@@ -21,6 +24,7 @@ use active::ActiveFault;
 pub use armed::ArmedFault;
 use firedrill_backend::{
     Backend, BackendError,
+    clock::ClockWatch,
     journal::{Journal, JournalError},
 };
 use firedrill_core::{
@@ -30,7 +34,7 @@ use firedrill_core::{
 };
 use firedrill_system::System;
 use firedrill_workload::{WorkloadControl, WorkloadStats};
-use tokio::sync::watch;
+use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
     network::links::Network,
@@ -115,6 +119,10 @@ struct Shared {
     active: Mutex<BTreeMap<String, Arc<ActiveFault>>>,
     frozen: Mutex<FreezeTracker>,
     limited: Mutex<LimitTracker>,
+    /// The task of each crash loop, by fault ID.
+    crash_loops: Mutex<BTreeMap<String, JoinHandle<crash_loop::Crashes>>>,
+    /// For each clock skew, by fault ID, one watch per node.
+    clock_watches: Mutex<BTreeMap<String, Vec<ClockWatch>>>,
     /// Controls the clients, if there is a workload.
     control: OnceLock<Arc<WorkloadControl>>,
     /// Live workload statistics, if there is a workload.
@@ -145,6 +153,8 @@ impl Engine {
                 active: Mutex::default(),
                 frozen: Mutex::default(),
                 limited: Mutex::default(),
+                crash_loops: Mutex::default(),
+                clock_watches: Mutex::default(),
                 control: OnceLock::new(),
                 stats: OnceLock::new(),
                 registering: watch::Sender::new(0),

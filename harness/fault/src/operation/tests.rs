@@ -34,13 +34,13 @@ use crate::{Engine, EngineParts, FaultSpec, Injection};
 const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 
 /// A backend without processes. Nodes stop on request and start immediately.
-pub(super) struct FakeBackend {
+pub(crate) struct FakeBackend {
     clock: RunClock,
     running: Mutex<BTreeSet<String>>,
     /// Duration of a graceful stop, or `None` to make it fail.
     pub(super) stop_time: Mutex<Option<Duration>>,
     /// Number of upcoming starts that fail, by node.
-    pub(super) start_fails: Mutex<BTreeMap<String, u32>>,
+    pub(crate) start_fails: Mutex<BTreeMap<String, u32>>,
 }
 
 #[async_trait]
@@ -289,7 +289,7 @@ pub(super) fn topology(groups: &[&str]) -> Topology {
 pub(crate) struct Rig {
     pub(crate) engine: Engine,
     pub(super) recorder: Recorder,
-    pub(super) backend: Arc<FakeBackend>,
+    pub(crate) backend: Arc<FakeBackend>,
     journal: Journal,
     _dir: tempfile::TempDir,
 }
@@ -322,7 +322,7 @@ impl Rig {
         }
     }
 
-    pub(super) async fn inject(&self, yaml: &str) -> Injection {
+    pub(crate) async fn inject(&self, yaml: &str) -> Injection {
         let spec: FaultSpec = serde_saphyr::from_str(yaml).unwrap();
         self.engine.inject("1-it", &spec).await.unwrap()
     }
@@ -359,7 +359,7 @@ impl Rig {
     }
 
     /// Returns the recorded problems that make the run inconclusive.
-    pub(super) fn validity_problems(&self) -> Vec<String> {
+    pub(crate) fn validity_problems(&self) -> Vec<String> {
         let events = self.recorder.recorded().events.into_iter();
         let validity_problems = events.filter_map(|event| match event {
             Event::Harness(event) if event.kind == HarnessKind::NotTriggered => Some(event.text),

@@ -61,15 +61,11 @@ impl FaultKind for Limit {
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let mut resolved = context.on_running(&self.target, Action::Freeze)?;
-        resolved.action = Action::Limit {
-            nodes: resolved.affected.clone(),
-            limits: NodeLimits {
-                cpu_percent: self.cpu_percent,
-                memory_bytes: self.memory_mib.map(|mib| u64::from(mib) << 20),
-            },
+        let limits = NodeLimits {
+            cpu_percent: self.cpu_percent,
+            memory_bytes: self.memory_mib.map(|mib| u64::from(mib) << 20),
         };
-        Ok(resolved)
+        context.on_running(&self.target, |nodes| Action::Limit { nodes, limits })
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod cold_start;
 pub(crate) mod count_guard;
+pub(crate) mod crash_loop;
 pub(crate) mod freeze;
 pub(crate) mod freeze_tracker;
 pub(crate) mod kill;

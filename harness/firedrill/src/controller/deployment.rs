@@ -101,6 +101,9 @@ impl Deployment {
                 .map_err(|error| Halt::Failed(format!("failed to create {}: {error}", path.display())))?;
         }
         let backend = backend(&plan.backend, &spec.name, logs, &context).await?;
+        if plan.shifts_clocks(&spec.name) {
+            backend.wall_clocks()?.enable(&dir.join(".clocks"))?;
+        }
         let processes = tokio::spawn(record_processes(Arc::clone(&backend), context.clone()));
         let mut system = crate::plan::build_system(spec, plan.seed, program)?;
         for other in &earlier {

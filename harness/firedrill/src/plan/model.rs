@@ -2,6 +2,7 @@
 //!
 //! The plan is stored in the header of a history, so its serialized keys are those of history format version 1.
 
+use firedrill_backend::Capability;
 use firedrill_core::base::{Expr, RngStreams};
 use firedrill_fault::{FaultSpec, Flap, UntilRepaired};
 use firedrill_system::SystemSpec;
@@ -89,7 +90,7 @@ pub struct SteadyPlan {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StepPlan {
-    /// The fault's ID: the 1-based step number and the fault kind, such as `2-kill`.
+    /// The fault's ID: the 1-based step number and the fault kind, such as `2-kill`, or `2-kill-3` for a repetition.
     pub id: String,
     /// When the step starts.
     pub at: Start,
@@ -286,6 +287,12 @@ impl Plan {
             end = end.max(now.saturating_add(step.duration_ms()));
         }
         end
+    }
+
+    /// Returns whether a step shifts the clock of a node of `system`.
+    pub(crate) fn shifts_clocks(&self, system: &str) -> bool {
+        let mut steps = self.steps.iter().filter(|step| step.system == system);
+        steps.any(|step| step.fault.needs().contains(&Capability::WallClock))
     }
 
     /// Serializes the plan as YAML, for display and replay.

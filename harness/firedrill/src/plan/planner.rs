@@ -125,6 +125,9 @@ fn plan_step(
         let names: Vec<&str> = missing.iter().map(|capability| capability.name()).collect();
         let remedy = match backend_with(&missing, system) {
             Some(other) => format!("use `--backend {}`", other.name),
+            None if missing.contains(&Capability::FuseDisk) => {
+                "use a system of kind command with `disk: volatile`, on `--backend process`".to_owned()
+            }
             None => "see `firedrill list backends`".to_owned(),
         };
         return Err(PlanError::Capability(format!(

@@ -56,6 +56,10 @@ pub fn missing(plan: &Plan) -> Option<String> {
     (backend.missing)(&images)
         .or_else(|| on_host.find_map(system::missing))
         .or_else(|| needs_links.then(backend.missing_for_links).flatten())
+        .or_else(|| {
+            let mut shifted = plan.systems.iter().filter(|spec| plan.shifts_clocks(&spec.name));
+            shifted.find_map(system::missing_for_clock_faults)
+        })
 }
 
 const fn command(spec: &SystemSpec) -> Option<&CommandSpec> {

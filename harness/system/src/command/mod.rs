@@ -30,7 +30,7 @@ use crate::{
     clients::{self, ClientInfo, ClientNode, StatusProbe},
 };
 
-pub use program::missing;
+pub use program::{missing, missing_for_clock_faults};
 
 /// Timeout for a node status query.
 const OBSERVE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -201,6 +201,7 @@ impl System for Command {
         observe
             .into_iter()
             .chain(self.spec.disk.map(|_| Capability::VolatileDisk))
+            .chain(self.spec.disk.map(|_| Capability::FuseDisk))
             .collect()
     }
 }

@@ -48,6 +48,25 @@ pub fn missing(spec: &SystemSpec) -> Option<String> {
     })
 }
 
+/// Returns why the clocks of the nodes of `spec` cannot be shifted on this host, if that is known before the run.
+#[must_use]
+pub fn missing_for_clock_faults(spec: &SystemSpec) -> Option<String> {
+    let unsupported = || {
+        let SystemKind::Command(command) = &spec.kind else {
+            return None;
+        };
+        let describe = |name: &str| Some(format!("`{name}` {}", backend::clock::unsupported(&find(name)?)?));
+        // A script may choose among several programs, so it is refused only if none of them can work.
+        let executed: Option<Vec<String>> = exec_targets(command).into_iter().map(describe).collect();
+        describe(command.command.first()?).or_else(|| executed?.into_iter().next())
+    };
+    let reason = unsupported().or_else(|| Some(backend::clock::library().err()?.to_string()))?;
+    Some(format!(
+        "the clocks of system `{}` cannot be shifted: {reason}",
+        spec.name
+    ))
+}
+
 fn missing_program(system: &str, command: &CommandSpec) -> Option<String> {
     let program = first_missing_program(command, |program| find(program).is_some())?;
     let remedy = INSTALL

@@ -1,0 +1,181 @@
+//! Shifts the wall clocks of nodes that run as host processes, by preloading libfaketime.
+//!
+//! The library reads a node's offset from a file on every call for the wall-clock time. A new offset therefore applies
+//! at once, and a read of the file is evidence that the node saw it. Monotonic clocks are not affected.
+
+mod library;
+mod program;
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::fd::OwnedFd,
+    path::{Path, PathBuf},
+    sync::{Mutex, OnceLock},
+};
+
+use firedrill_core::base::lock;
+pub use library::{LibraryMissing, library};
+pub use program::unsupported;
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+
+use crate::{BackendError, NodeSpec};
+
+/// File name of the library in the clocks' directory.
+const LIBRARY: &str = "libfaketime.so";
+
+/// The wall clocks of a backend's nodes.
+#[derive(Debug, Default)]
+pub struct WallClocks {
+    /// Holds the library and the offset files. Unset unless clock faults are enabled.
+    dir: OnceLock<PathBuf>,
+    nodes: Mutex<BTreeMap<String, NodeClock>>,
+}
+
+#[derive(Debug)]
+struct NodeClock {
+    file: PathBuf,
+    disk: Option<PathBuf>,
+    /// The offset of each fault, in milliseconds.
+    offsets: BTreeMap<String, i64>,
+}
+
+/// Tells whether a node has read its wall clock since an offset was set.
+#[derive(Debug)]
+pub struct ClockWatch(OwnedFd);
+
+impl WallClocks {
+    /// Preloads libfaketime into all nodes that start from now on. `dir` is created and must be private to this backend.
+    ///
+    /// # Errors
+    /// Fails if the library is not installed or `dir` is unusable.
+    pub fn enable(&self, dir: &Path) -> Result<(), BackendError> {
+        let install = || {
+            fs::create_dir_all(dir)?;
+            // The kernel reports mapped files by their canonical path.
+            let dir = dir.canonicalize()?;
+            library::install(&dir.join(LIBRARY)).map(|()| dir)
+        };
+        let dir = install().map_err(failed(format!("install libfaketime in {}", dir.display())))?;
+        self.dir.get_or_init(|| dir);
+        Ok(())
+    }
+
+    /// Returns `node` with the environment that gives it its own clock, if clock faults are enabled.
+    pub(crate) fn preload(&self, node: &NodeSpec) -> Result<NodeSpec, BackendError> {
+        let mut node = node.clone();
+        let Some(dir) = self.dir.get() else { return Ok(node) };
+        let file = dir.join(&node.name).join("offset");
+        let mut nodes = lock(&self.nodes);
+        if !nodes.contains_key(&node.name) {
+            let clock = NodeClock {
+                file: file.clone(),
+                disk: node.disk.as_ref().map(|disk| disk.mount.clone()),
+                offsets: BTreeMap::new(),
+            };
+            let written = fs::create_dir_all(dir.join(&node.name)).and_then(|()| clock.write());
+            written.map_err(failed(format!("write {}", file.display())))?;
+            nodes.insert(node.name.clone(), clock);
+        }
+        let others = node
+            .env
+            .remove("LD_PRELOAD")
+            .or_else(|| std::env::var("LD_PRELOAD").ok());
+        let preload = format!("{} {}", dir.join(LIBRARY).display(), others.unwrap_or_default());
+        let file = file.to_string_lossy();
+        let own = [("LD_PRELOAD", preload.trim_end()), ("FAKETIME_TIMESTAMP_FILE", &*file)];
+        let settings = own.into_iter().chain(library::SETTINGS);
+        node.env
+            .extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        Ok(node)
+    }
+
+    /// Sets the offset that fault `id` adds to the clock of `node`, in milliseconds. It persists across restarts.
+    ///
+    /// # Errors
+    /// Fails if the node was started without libfaketime or its offset file cannot be written.
+    pub fn set(&self, node: &str, id: &str, offset_ms: i64) -> Result<(), BackendError> {
+        self.with(node, |clock| {
+            clock.offsets.insert(id.to_owned(), offset_ms);
+            clock.write()
+        })
+    }
+
+    /// Removes the offset of fault `id` from the clock of `node`, if it has one.
+    ///
+    /// # Errors
+    /// Fails if the offset file cannot be written.
+    pub fn clear(&self, node: &str, id: &str) -> Result<(), BackendError> {
+        let mut nodes = lock(&self.nodes);
+        let Some(clock) = nodes.get_mut(node) else {
+            return Ok(());
+        };
+        clock.offsets.remove(id);
+        clock
+            .write()
+            .map_err(failed(format!("correct the clock of node `{node}`")))
+    }
+
+    /// Starts watching for `node` to read its wall clock with the current offset.
+    ///
+    /// # Errors
+    /// Fails if the node was started without libfaketime or the user has no inotify instance left.
+    pub fn watch(&self, node: &str) -> Result<ClockWatch, BackendError> {
+        self.with(node, |clock| {
+            let watch = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
+            // Watches the directory, because another fault may replace the file.
+            inotify::add_watch(
+                &watch,
+                clock.file.with_file_name(""),
+                WatchFlags::ACCESS | WatchFlags::ONESHOT,
+            )?;
+            Ok(ClockWatch(watch))
+        })
+    }
+
+    /// Describes the first of `pids`, the processes of `node`, that cannot see its clock offset. Blocks briefly.
+    ///
+    /// # Errors
+    /// Fails if the node was started without libfaketime.
+    pub fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {
+        let disk = self.with(node, |clock| Ok(clock.disk.clone()))?;
+        let library = self.dir.get().map(|dir| dir.join(LIBRARY)).unwrap_or_default();
+        Ok(pids
+            .iter()
+            .find_map(|pid| program::unaffected(*pid, &library, disk.as_deref())))
+    }
+
+    fn with<T>(&self, node: &str, action: impl FnOnce(&mut NodeClock) -> io::Result<T>) -> Result<T, BackendError> {
+        let mut nodes = lock(&self.nodes);
+        let clock = nodes.get_mut(node).ok_or_else(|| {
+            BackendError::Limit(format!(
+                "node `{node}` was started without libfaketime; a clock fault must be in the scenario's `steps`"
+            ))
+        })?;
+        action(clock).map_err(failed(format!("set or watch the clock of node `{node}`")))
+    }
+}
+
+impl NodeClock {
+    /// Writes the sum of the offsets, in seconds.
+    fn write(&self) -> io::Result<()> {
+        let ms: i64 = self.offsets.values().sum();
+        let (sign, ms) = (if ms < 0 { '-' } else { '+' }, ms.unsigned_abs());
+        // Replaced atomically, so that the library never reads a partial offset.
+        let next = self.file.with_extension("next");
+        fs::write(&next, format!("{sign}{}.{:03}\n", ms / 1000, ms % 1000))?;
+        fs::rename(next, &self.file)
+    }
+}
+
+impl ClockWatch {
+    /// Returns whether the node has read the clock.
+    #[must_use]
+    pub fn was_read(&self) -> bool {
+        rustix::io::ioctl_fionread(&self.0).is_ok_and(|pending| pending > 0)
+    }
+}
+
+fn failed(what: String) -> impl FnOnce(io::Error) -> BackendError {
+    move |source| BackendError::Os { what, source }
+}

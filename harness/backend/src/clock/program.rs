@@ -1,0 +1,98 @@
+//! Recognises programs and processes whose clock libfaketime cannot shift.
+
+use std::{
+    fs::{self, File},
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+use elf::{ElfStream, abi::PT_INTERP, endian::AnyEndian};
+
+/// Returns why libfaketime cannot work for the executable at `path`, as a predicate such as `is statically linked`.
+/// Returns `None` if it can, or if that is unknown, as for a script.
+#[must_use]
+pub fn unsupported(path: &Path) -> Option<&'static str> {
+    let mut elf = ElfStream::<AnyEndian, _>::open_stream(File::open(path).ok()?).ok()?;
+    let dynamic = elf.segments().iter().any(|segment| segment.p_type == PT_INTERP);
+    let mut section = |name| elf.section_header_by_name(name).ok().flatten().copied();
+    if section(".go.buildinfo")
+        .or_else(|| section(".note.go.buildid"))
+        .is_some()
+    {
+        return Some("is a Go program, which reads the clock without the C library");
+    }
+    if !dynamic {
+        return Some("is statically linked");
+    }
+    let names = section(".dynstr")?;
+    let mut names = elf.section_data(&names).ok()?.0.split(|byte| *byte == 0);
+    names
+        .any(|name| name.starts_with(b"libjemalloc.so"))
+        .then_some("links libjemalloc, with which libfaketime deadlocks at startup")
+}
+
+/// Describes why process `pid` does not get its time from `library`. Returns `None` if it does, or has exited. Programs
+/// below `disk` are not opened, because the harness serves that file system itself.
+pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Option<String> {
+    let proc = PathBuf::from(format!("/proc/{pid}"));
+    let exe = proc.join("exe");
+    let (program, maps) = match fs::read_link(&exe).and_then(|program| Ok((program, fs::read(proc.join("maps"))?))) {
+        Ok(found) => found,
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            return Some(format!("process {pid} cannot be inspected ({error})"));
+        }
+        Err(_) => return None,
+    };
+    let loaded = String::from_utf8_lossy(&maps).contains(&*library.to_string_lossy());
+    let reason = if disk.is_some_and(|disk| program.starts_with(disk)) {
+        "is on the FUSE disk and cannot be inspected"
+    } else if let Some(reason) = unsupported(&exe) {
+        reason
+    } else if loaded || maps.is_empty() {
+        return None;
+    } else {
+        "has not loaded libfaketime; it must keep LD_PRELOAD and be allowed to execute files in the run directory"
+    };
+    Some(format!("`{}` (pid {pid}) {reason}", program.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the result for a copy of the shell after `edit`.
+    fn edited(edit: impl FnOnce(&mut [u8])) -> Option<&'static str> {
+        let mut bytes = fs::read("/bin/sh").unwrap();
+        edit(&mut bytes);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, bytes).unwrap();
+        unsupported(file.path())
+    }
+
+    /// Overwrites the first occurrence of `old`, and what follows if `new` is longer.
+    fn overwrite(bytes: &mut [u8], old: &[u8], new: &[u8]) {
+        let at = bytes.windows(old.len()).position(|window| window == old).unwrap();
+        bytes[at..at + new.len()].copy_from_slice(new);
+    }
+
+    #[test]
+    fn recognises_static_go_and_jemalloc_programs() {
+        assert_eq!(edited(|_| {}), None);
+        assert_eq!(edited(|bytes| bytes[..2].copy_from_slice(b"#!")), None);
+        // Sets the number of program headers to 0, which removes the interpreter.
+        assert_eq!(edited(|bytes| bytes[56..58].fill(0)), Some("is statically linked"));
+        let go = edited(|bytes| overwrite(bytes, b".gnu.version_r\0", b".go.buildinfo\0"));
+        assert!(go.unwrap().contains("Go program"));
+        let jemalloc = edited(|bytes| overwrite(bytes, b"libc.so.6\0", b"libjemalloc.so.2\0"));
+        assert!(jemalloc.unwrap().contains("libjemalloc"));
+    }
+
+    #[test]
+    fn process_without_the_library_is_unaffected() {
+        let own = std::process::id();
+        let reason = unaffected(own, Path::new("/run/libfaketime.so"), None).unwrap();
+        assert!(reason.contains("has not loaded libfaketime"), "{reason}");
+        assert_eq!(unaffected(own, &std::env::current_exe().unwrap(), None), None);
+        assert_eq!(unaffected(u32::MAX, Path::new("/run/libfaketime.so"), None), None);
+    }
+}

@@ -1,0 +1,70 @@
+//! `disk_delay`: slows down the target's disks.
+
+use firedrill_backend::{
+    Capability,
+    disk::{DiskCall, DiskFault},
+};
+use firedrill_core::{
+    base::HumanDuration,
+    target::{self, Target, Topology},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    resolve::{Action, ResolveContext, ResolvedFault},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
+};
+
+/// Longest delay of one call.
+const DELAY_MAX: HumanDuration = HumanDuration::from_secs(3600);
+
+/// Delays calls to the disk of each target node. The delays of overlapping faults add up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DiskDelay {
+    /// Nodes whose disks are slow.
+    pub target: Target,
+    /// Delay of each call, at most 1h. The heal ends the delays in progress.
+    pub delay: HumanDuration,
+    /// Calls to delay: any of `read`, `write` and `fsync`. Defaults to all.
+    #[serde(default = "super::all_calls")]
+    pub calls: Vec<DiskCall>,
+}
+
+crate::register_fault!(DiskDelay);
+
+impl FaultKind for DiskDelay {
+    const INFO: FaultKindInfo = FaultKindInfo {
+        name: "disk_delay",
+        group: FaultGroup::Disk,
+        summary: "delays the reads, writes and fsyncs of nodes",
+        evidence: "each node's disk counts the calls that it delayed; none makes the run inconclusive",
+        example: "disk_delay: { target: leader, delay: 200ms, calls: [fsync] }",
+        needs: &[Capability::FuseDisk],
+        heals: true,
+    };
+
+    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
+        target::check(&self.target, topology)?;
+        if self.delay.get().is_zero() || self.delay > DELAY_MAX {
+            return Err(SpecError::Invalid(format!(
+                "`delay: {}` is out of range; use more than 0s and at most {DELAY_MAX}",
+                self.delay
+            )));
+        }
+        super::check_calls(&self.calls)
+    }
+
+    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        let (calls, delay) = (self.calls.clone(), self.delay.get());
+        context.on_running(&self.target, |nodes| {
+            Action::Disk(nodes, DiskFault::Delay { calls, delay })
+        })
+    }
+
+    fn targets(&self) -> Vec<&Target> {
+        vec![&self.target]
+    }
+}

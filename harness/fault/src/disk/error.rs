@@ -1,0 +1,69 @@
+//! `disk_error`: fails calls to the target's disks.
+
+use firedrill_backend::{
+    Capability,
+    disk::{DiskCall, DiskFault},
+};
+use firedrill_core::target::{self, Target, Topology};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    resolve::{Action, ResolveContext, ResolvedFault},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
+};
+
+/// Fails calls to the disk of each target node with EIO. A node may exit in response; the heal then restarts it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DiskError {
+    /// Nodes whose disks fail.
+    pub target: Target,
+    /// Percentage of the calls that fail: 1 to 100. Defaults to 100.
+    #[serde(default = "every_call")]
+    pub percent: u32,
+    /// Calls to fail: any of `read`, `write` and `fsync`. Defaults to all.
+    #[serde(default = "super::all_calls")]
+    pub calls: Vec<DiskCall>,
+}
+
+crate::register_fault!(DiskError);
+
+impl FaultKind for DiskError {
+    const INFO: FaultKindInfo = FaultKindInfo {
+        name: "disk_error",
+        group: FaultGroup::Disk,
+        summary: "fails the reads, writes and fsyncs of nodes with EIO; the heal restarts a node that exited",
+        evidence: "each node's disk counts the calls that it failed; none makes the run inconclusive",
+        example: "disk_error: { target: leader, percent: 10, calls: [write, fsync] }",
+        needs: &[Capability::FuseDisk],
+        heals: true,
+    };
+
+    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
+        target::check(&self.target, topology)?;
+        if !(1..=100).contains(&self.percent) {
+            return Err(SpecError::Invalid(format!(
+                "`percent: {}` is out of range; use 1 to 100",
+                self.percent
+            )));
+        }
+        super::check_calls(&self.calls)
+    }
+
+    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        let (calls, percent) = (self.calls.clone(), self.percent);
+        context.on_running(&self.target, |nodes| {
+            Action::Disk(nodes, DiskFault::Error { calls, percent })
+        })
+    }
+
+    fn targets(&self) -> Vec<&Target> {
+        vec![&self.target]
+    }
+}
+
+const fn every_call() -> u32 {
+    100
+}

@@ -1,0 +1,47 @@
+//! `disk_full`: leaves no free space on the target's disks.
+
+use firedrill_backend::{Capability, disk::DiskFault};
+use firedrill_core::target::{self, Target, Topology};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    resolve::{Action, ResolveContext, ResolvedFault},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
+};
+
+/// Fails calls that create or grow a file with ENOSPC, and reports no free space. Overwriting still works. A node may
+/// exit in response; the heal then restarts it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DiskFull {
+    /// Nodes whose disks are full.
+    pub target: Target,
+}
+
+crate::register_fault!(DiskFull);
+
+impl FaultKind for DiskFull {
+    const INFO: FaultKindInfo = FaultKindInfo {
+        name: "disk_full",
+        group: FaultGroup::Disk,
+        summary: "fails calls that need disk space with ENOSPC; the heal restarts a node that exited",
+        evidence: "each node's disk counts the calls that found it full; none makes the run inconclusive",
+        example: "disk_full: { target: leader }",
+        needs: &[Capability::FuseDisk],
+        heals: true,
+    };
+
+    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
+        Ok(target::check(&self.target, topology)?)
+    }
+
+    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        context.on_running(&self.target, |nodes| Action::Disk(nodes, DiskFault::Full))
+    }
+
+    fn targets(&self) -> Vec<&Target> {
+        vec![&self.target]
+    }
+}

@@ -1,0 +1,94 @@
+//! Applies and heals disk faults, and checks that the nodes met them.
+
+use std::time::Duration;
+
+use firedrill_backend::{BackendError, disk::DiskFault};
+use firedrill_core::target::NodeName;
+
+use super::{Shared, active::ActiveFault};
+use crate::{evidence::Evidence, process::nodes::HealError, resolve::Action};
+
+/// How long after the heal a node may still exit because of a failed call.
+const EXIT_GRACE: Duration = Duration::from_millis(500);
+
+impl Shared {
+    pub(super) fn impair_disks(
+        &self,
+        fault: &ActiveFault,
+        nodes: &[NodeName],
+        disk_fault: &DiskFault,
+    ) -> Result<Evidence, BackendError> {
+        let at = self.clock.now();
+        for node in nodes {
+            let rng = self.streams.stream(&format!("disk:{}:{node}", fault.id));
+            self.nodes
+                .backend
+                .disk_faults(node)?
+                .add(&fault.id, disk_fault.clone(), rng);
+        }
+        let text = format!("set on the disk of {}", nodes.join(", "));
+        Ok(Evidence { at, text })
+    }
+
+    pub(super) async fn repair_disks(
+        &self,
+        fault: &ActiveFault,
+        nodes: &[NodeName],
+        disk_fault: &DiskFault,
+    ) -> Result<Evidence, HealError> {
+        let mut parts = Vec::new();
+        for node in nodes {
+            // If there is no disk, the injection has already failed.
+            let Ok(disk) = self.nodes.backend.disk_faults(node) else {
+                continue;
+            };
+            let hits = disk.remove(&fault.id);
+            let counts: Vec<String> = hits.iter().map(|(call, count)| format!("{count} {call}")).collect();
+            let text = if counts.is_empty() {
+                let problem = format!(
+                    "had no effect on {node}, which made no affected disk call; keep its data in `{{disk}}`, and send \
+                     load that reaches the disk during the fault"
+                );
+                self.record_inconclusive(fault, &problem);
+                format!("{node}: no call affected")
+            } else {
+                format!("{node}: calls affected: {}", counts.join(", "))
+            };
+            let at = self.clock.now();
+            parts.push(Evidence { at, text });
+        }
+        if fails_calls(disk_fault) {
+            self.clock.sleep(EXIT_GRACE).await;
+            let running = self.nodes.backend.running();
+            let exited = |node: &&NodeName| !running.contains(*node) && !self.is_kept_down(node);
+            let exited: Vec<NodeName> = nodes.iter().filter(exited).cloned().collect();
+            if !exited.is_empty() {
+                let Evidence { at, text } = self.nodes.start(&exited).await?;
+                let text = format!("{} exited and was restarted; {text}", exited.join(", "));
+                parts.push(Evidence { at, text });
+            }
+        }
+        Ok(Evidence::combine(parts, self.clock.now()))
+    }
+
+    /// Returns whether a fault that is not being healed is responsible for restarting `node`.
+    fn is_kept_down(&self, node: &NodeName) -> bool {
+        self.active().values().any(|other| {
+            let restarts = match &other.resolved.action {
+                Action::Disk(_, disk_fault) => fails_calls(disk_fault),
+                Action::Kill(_)
+                | Action::PowerLoss(_)
+                | Action::Stop(_)
+                | Action::StopAll(_)
+                | Action::Restart(_)
+                | Action::CrashLoop { .. } => true,
+                _ => false,
+            };
+            restarts && !*other.cancel.borrow() && other.resolved.affected.contains(node)
+        })
+    }
+}
+
+const fn fails_calls(fault: &DiskFault) -> bool {
+    !matches!(fault, DiskFault::Delay { .. })
+}
