@@ -13,6 +13,7 @@ mod invalid_input;
 mod messaging;
 mod offline;
 mod ratios;
+mod repeated_steps;
 mod replay;
 mod scenarios;
 mod serve;

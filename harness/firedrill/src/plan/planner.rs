@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use firedrill_backend as backend;
 use firedrill_backend::Capability;
 use firedrill_core::{
-    base::{Expr, did_you_mean},
+    base::{Expr, RngStreams, did_you_mean},
     history::Class,
 };
 use firedrill_system::SystemSpec;
 use firedrill_workload::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};
+use rand::RngExt as _;
 
 use super::{
     error::PlanError,
@@ -40,19 +41,31 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
     })?;
     let systems = systems(scenario, &loaded.path)?;
     let capabilities = capabilities(&systems)?;
-    let steps: Vec<StepPlan> = scenario
-        .fault_ids()
-        .into_iter()
-        .zip(&scenario.steps)
-        .map(|(id, step)| plan_step(scenario, backend, &capabilities, id, step))
-        .collect::<Result<_, _>>()?;
+    let seed = seed.or(scenario.seed).unwrap_or(1);
+    let mut steps = Vec::new();
+    for (id, step, earlier) in scenario.faults() {
+        let mut planned = plan_step(scenario, backend, &capabilities, id, step)?;
+        if let (Start::At { ms }, Some(every)) = (&mut planned.at, step.every) {
+            let mut rng = RngStreams::new(seed).stream(&format!("jitter:{}", planned.id));
+            let jitter = rng.random_range(0..=step.jitter.map_or(0, |it| it.as_millis()));
+            *ms += every.as_millis() * u64::from(earlier) + jitter;
+        }
+        steps.push(planned);
+    }
+    // Repetitions interleave with later steps, but not across a step that waits for an event.
+    for timed in steps.split_mut(|step| matches!(step.at, Start::When { .. })) {
+        timed.sort_by_key(|step| match step.at {
+            Start::At { ms } => ms,
+            Start::When { .. } => 0,
+        });
+    }
     Ok(Plan {
         schema: SCHEMA.to_owned(),
         scenario: scenario.name.to_string(),
         path: loaded.path.clone(),
         profile: scenario.profile.clone(),
         description: scenario.description.trim().to_owned(),
-        seed: seed.or(scenario.seed).unwrap_or(1),
+        seed,
         backend: backend.name.to_owned(),
         systems,
         loads: scenario

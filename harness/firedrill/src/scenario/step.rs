@@ -23,6 +23,12 @@ pub struct Step {
     pub fault: FaultSpec,
     /// Duration of the fault. Defaults to the end of the steps.
     pub heal_after: Option<HumanDuration>,
+    /// Interval between repetitions.
+    pub every: Option<HumanDuration>,
+    /// Number of repetitions, including the first.
+    pub times: Option<u32>,
+    /// Maximum random delay of each repetition.
+    pub jitter: Option<HumanDuration>,
     /// Name of the system, if there are several.
     pub system: Option<String>,
 }
@@ -48,7 +54,7 @@ pub enum WhenEvent {
 }
 
 /// The keys of a step other than fault kinds.
-const KEYS: &[&str] = &["at", "when", "heal_after", "system"];
+const KEYS: &[&str] = &["at", "when", "heal_after", "every", "times", "jitter", "system"];
 
 /// Returns all keys of a step, with the fault kinds first.
 fn keys() -> Vec<&'static str> {
@@ -76,6 +82,15 @@ impl Serialize for Step {
         }
         if let Some(heal_after) = &self.heal_after {
             map.serialize_entry("heal_after", heal_after)?;
+        }
+        if let Some(every) = &self.every {
+            map.serialize_entry("every", every)?;
+        }
+        if let Some(times) = &self.times {
+            map.serialize_entry("times", times)?;
+        }
+        if let Some(jitter) = &self.jitter {
+            map.serialize_entry("jitter", jitter)?;
         }
         if let Some(system) = &self.system {
             map.serialize_entry("system", system)?;
@@ -142,6 +157,7 @@ impl<'de> Deserialize<'de> for Step {
             }
             fn visit_map<A: de::MapAccess<'de>>(self, mut map: A) -> Result<Step, A::Error> {
                 let (mut at, mut when, mut heal_after, mut system) = (None, None, None, None);
+                let (mut every, mut times, mut jitter) = (None, None, None);
                 let mut fault: Option<FaultSpec> = None;
                 loop {
                     let kind = fault.as_ref().map(FaultSpec::kind);
@@ -152,6 +168,9 @@ impl<'de> Deserialize<'de> for Step {
                         "at" => at = Some(map.next_value()?),
                         "when" => when = Some(map.next_value()?),
                         "heal_after" => heal_after = Some(map.next_value()?),
+                        "every" => every = Some(map.next_value()?),
+                        "times" => times = Some(map.next_value()?),
+                        "jitter" => jitter = Some(map.next_value()?),
                         "system" => system = Some(map.next_value()?),
                         kind => {
                             let parameters: Value = map.next_value()?;
@@ -172,6 +191,9 @@ impl<'de> Deserialize<'de> for Step {
                     when,
                     fault,
                     heal_after,
+                    every,
+                    times,
+                    jitter,
                     system,
                 })
             }
@@ -187,6 +209,7 @@ impl JsonSchema for Step {
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         let duration = generator.subschema_for::<HumanDuration>();
         let when = generator.subschema_for::<When>();
+        let times = generator.subschema_for::<u32>();
         let mut properties = serde_json::Map::new();
         let mut kinds = Vec::new();
         for kind in fault::all() {
@@ -207,6 +230,21 @@ impl JsonSchema for Step {
                 "Duration of the fault. Defaults to the end of the steps.",
             ),
             ("when", &when, "The event that starts the step."),
+            (
+                "every",
+                &duration,
+                "Repeats the step at this interval from `at`. Targets are selected anew each time.",
+            ),
+            (
+                "times",
+                &times,
+                "Number of repetitions, including the first. Their fault IDs are `1-kill-1`, `1-kill-2` and so on.",
+            ),
+            (
+                "jitter",
+                &duration,
+                "Delays each repetition by a random time up to this, drawn from the seed. Defaults to 0s.",
+            ),
         ] {
             let mut schema = schema.clone();
             schema.insert("description".to_owned(), text.into());

@@ -1,5 +1,8 @@
 //! Validates the `steps` section.
 
+use std::time::Duration;
+
+use firedrill_core::base::{DURATION_MAX, HumanDuration};
 use firedrill_fault::Flap;
 
 use super::{findings::Findings, systems::named_system};
@@ -7,12 +10,22 @@ use crate::scenario::{model::Scenario, step::Step};
 
 /// Maximum steps per scenario.
 const STEPS_MAX: usize = 100;
+/// Maximum faults per scenario, counting each repetition.
+pub(super) const FAULTS_MAX: u32 = 1000;
 
 pub(super) fn steps(scenario: &Scenario, findings: &mut Findings<'_>) {
     findings.check(scenario.steps.len() <= STEPS_MAX, "steps", || {
         format!("{} steps are too many; use at most {STEPS_MAX}", scenario.steps.len())
     });
-    let mut before = None;
+    let faults: u64 = scenario
+        .steps
+        .iter()
+        .map(|step| u64::from(step.times.unwrap_or(1)))
+        .sum();
+    findings.check(faults <= FAULTS_MAX.into(), "steps", || {
+        format!("{faults} faults are too many; lower `times` to get at most {FAULTS_MAX} in all")
+    });
+    let (mut before, mut last_start) = (None, None);
     for (i, step) in scenario.steps.iter().enumerate() {
         let path = format!("steps[{i}]");
         one_step(scenario, step, &path, findings);
@@ -21,8 +34,47 @@ pub(super) fn steps(scenario: &Scenario, findings: &mut Findings<'_>) {
                 format!("`at: {at}` is earlier than the preceding step at {before}; list steps in chronological order")
             });
         }
-        before = step.at.or(before);
+        last_start = last_start.max(repetition(step, &path, findings));
+        // An event is awaited only after all earlier faults have begun.
+        before = step.at.or(before.max(last_start));
     }
+}
+
+/// Validates `every`, `times` and `jitter`. Returns the latest start of the last repetition, if the step repeats.
+fn repetition(step: &Step, path: &str, findings: &mut Findings<'_>) -> Option<HumanDuration> {
+    if (step.every, step.times, step.jitter) == (None, None, None) {
+        return None;
+    }
+    let (Some(at), Some(every), Some(times @ 1..)) = (step.at, step.every, step.times) else {
+        findings.add(
+            path,
+            "a repeated step needs `at`, `every` and `times` of at least 1, such as `at: 1s, every: 5s, times: 10`",
+        );
+        return None;
+    };
+    let lasts = match step.fault.get::<Flap>() {
+        Some(flap) => Some(Duration::from_millis(flap.duration_ms())),
+        None if step.fault.info().heals => step.heal_after.map(HumanDuration::get),
+        None => Some(Duration::ZERO),
+    };
+    let Some(lasts) = lasts else {
+        let kind = step.fault.kind();
+        findings.add(
+            path,
+            format!("a repeated `{kind}` must end before the next one; add `heal_after`"),
+        );
+        return None;
+    };
+    let jitter = step.jitter.map_or(Duration::ZERO, HumanDuration::get);
+    let (path, needed) = (format!("{path}.every"), lasts + jitter);
+    findings.check(every.get() > needed, &path, || {
+        format!("`every: {every}` is too short; use more than {needed:?}, the fault's duration plus `jitter`")
+    });
+    let last = at.get() + every.get() * (times - 1) + jitter;
+    findings.check(last <= DURATION_MAX, &path, || {
+        format!("{times} repetitions every {every} take more than a day; lower `every` or `times`")
+    });
+    u64::try_from(last.as_millis()).ok().map(HumanDuration::from_millis)
 }
 
 fn one_step(scenario: &Scenario, step: &Step, path: &str, findings: &mut Findings<'_>) {

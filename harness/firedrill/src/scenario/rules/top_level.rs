@@ -8,6 +8,7 @@ use super::{expected, findings::Findings, incident, loads, profiles, steps, syst
 use crate::scenario::{
     model::{Scenario, VERSION},
     paths::value_at,
+    step::Step,
     system::SystemEntry,
 };
 
@@ -92,22 +93,30 @@ impl Scenario {
     }
 
     /// Returns the fault IDs in step order. An ID is the step number, starting at 1, and the fault kind, such as
-    /// `2-kill`.
+    /// `2-kill`. A repeated step has one for each repetition, such as `2-kill-3`.
     #[must_use]
     pub fn fault_ids(&self) -> Vec<String> {
-        self.steps
-            .iter()
-            .enumerate()
-            .map(|(i, step)| format!("{}-{}", i + 1, step.fault.kind()))
-            .collect()
+        self.faults().map(|(id, ..)| id).collect()
     }
 
     /// Returns the IDs of the interrupt faults, such as `2-move_replica-interrupt`.
     #[must_use]
     pub fn interrupt_ids(&self) -> Vec<String> {
-        let ids = self.fault_ids().into_iter().zip(&self.steps);
-        ids.filter(|(_, step)| step.fault.interrupt().is_some())
-            .map(|(id, _)| fault::interrupt_id(&id))
+        self.faults()
+            .filter(|(_, step, _)| step.fault.interrupt().is_some())
+            .map(|(id, ..)| fault::interrupt_id(&id))
             .collect()
+    }
+
+    /// Returns each fault's ID, its step, and the number of earlier repetitions of that step.
+    pub(crate) fn faults(&self) -> impl Iterator<Item = (String, &Step, u32)> {
+        (1..).zip(&self.steps).flat_map(|(number, step): (u32, _)| {
+            let id = format!("{number}-{}", step.fault.kind());
+            // Validation also calls this, before `times` is known to be in range.
+            (0..step.times.unwrap_or(1).min(steps::FAULTS_MAX)).map(move |earlier| match step.times {
+                Some(_) => (format!("{id}-{}", earlier + 1), step, earlier),
+                None => (id.clone(), step, earlier),
+            })
+        })
     }
 }
