@@ -30,6 +30,7 @@ install_tools() {
     strip:binutils python3:python3; do
     command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
   done
+  compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(libfaketime)
   if [ "${#missing[@]}" -gt 0 ]; then
     [ "$(id -u)" = 0 ] || sudo=(sudo)
     "${sudo[@]}" apt-get update -qq

@@ -27,6 +27,7 @@ mod redis;
 #[cfg(feature = "docker")]
 mod residue;
 mod roles;
+mod server_faults;
 #[cfg(feature = "docker")]
 mod user_data;
 
@@ -114,12 +115,14 @@ fn main() -> ExitCode {
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 
-/// Returns the tests of the process backend that need etcd, Redis or FUSE.
+/// Returns the tests of the process backend that need etcd, Redis, FUSE or libfaketime.
 fn host_trials() -> Vec<Trial> {
     let process = backend::find("process").unwrap();
     let (no_etcd, no_redis) = (missing_program("etcd"), missing_program("redis-server"));
     let no_fuse = backend::disk::available().err().map(|error| error.to_string());
     let no_etcd_or_fuse = no_etcd.as_ref().or(no_fuse.as_ref());
+    let no_faketime = backend::clock::library().err().map(|error| error.to_string());
+    let no_etcd_or_faketime = no_etcd.as_ref().or(no_faketime.as_ref());
     macro_rules! named {
         ($missing:expr, $test:path) => {
             trial(stringify!($test).to_owned(), $missing, $test)
@@ -141,6 +144,35 @@ fn host_trials() -> Vec<Trial> {
         named!(None, http::node_that_restarts_broken_fails_the_run),
         named!(None, http::load_returns_to_a_restarted_node),
         named!(None, http::missing_header_is_named_in_every_report),
+        named!(
+            no_fuse.as_ref(),
+            server_faults::disk_faults_affect_exactly_the_reported_calls
+        ),
+        named!(
+            no_fuse.as_ref(),
+            server_faults::stalled_node_can_be_killed_and_exited_node_is_restarted
+        ),
+        named!(
+            no_fuse.as_ref(),
+            server_faults::disk_fault_without_affected_calls_is_inconclusive
+        ),
+        named!(
+            no_faketime.as_ref(),
+            server_faults::clock_faults_shift_only_the_wall_clock_of_their_target
+        ),
+        named!(
+            no_faketime.as_ref(),
+            server_faults::clock_fault_that_is_not_seen_is_inconclusive
+        ),
+        named!(
+            no_etcd_or_faketime,
+            server_faults::go_program_is_refused_or_inconclusive
+        ),
+        named!(None, server_faults::unsupported_faults_are_refused_by_name),
+        named!(
+            None,
+            server_faults::crash_loop_and_repeated_kill_restart_the_node_each_time
+        ),
         named!(None, etcd::missing_program_is_named),
         named!(no_etcd.as_ref(), etcd::replaces_killed_leader),
         named!(no_redis.as_ref(), redis::loses_acked_writes_only_without_aof, async),
