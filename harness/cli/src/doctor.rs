@@ -113,6 +113,7 @@ fn checks(dir: &Path) -> Vec<Check> {
         docker(),
         compose(),
         fuse(),
+        libfaketime(),
     ]
 }
 
@@ -299,7 +300,16 @@ fn fuse() -> Check {
     match disk::available() {
         Ok(()) => check("FUSE", Status::Ok, "per-node disks can be mounted"),
         Err(why) => check("FUSE", Status::Optional, why.to_string())
-            .remedy("required for `disk:` in a command system, which simulates power loss for an external system"),
+            .remedy("required for `disk:` in a command system, which simulates power loss and disk faults"),
+    }
+}
+
+fn libfaketime() -> Check {
+    match backend::clock::library() {
+        Ok(path) => check("libfaketime", Status::Ok, path.display().to_string()),
+        Err(why) => {
+            check("libfaketime", Status::Optional, why.to_string()).remedy("required for `clock_skew` and `clock_jump`")
+        }
     }
 }
 

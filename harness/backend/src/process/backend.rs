@@ -28,6 +28,8 @@ use super::{
 use crate::{
     Backend, BackendConfig, BackendError, Capability, Direction, IsolationSpec, LinkId, LinkRule, NodeSignal, NodeSpec,
     Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
+    clock::WallClocks,
+    disk::DiskFaults,
     journal::{Journal, JournalError},
     link_net::LinkNet,
     namespace::Network,
@@ -56,6 +58,7 @@ pub struct ProcessBackend {
     pub(super) ports: Mutex<Ports>,
     pub(super) nodes: Arc<Mutex<BTreeMap<String, Node>>>,
     pub(super) disks: Arc<Disks>,
+    clocks: WallClocks,
     pub(super) events: broadcast::Sender<ProcessEvent>,
     pub(super) closed: AtomicBool,
 }
@@ -83,6 +86,7 @@ impl ProcessBackend {
             ports: Mutex::default(),
             nodes: Arc::default(),
             disks: Arc::default(),
+            clocks: WallClocks::default(),
             events: broadcast::Sender::new(EVENTS),
             closed: AtomicBool::new(false),
             config,
@@ -273,6 +277,7 @@ impl Backend for ProcessBackend {
         if self.closed.load(Ordering::Acquire) {
             return Err(BackendError::Closed);
         }
+        let node = &self.clocks.preload(node)?;
         self.claim(&node.name)?;
         let launched = self.launch(node).await;
         let mut launched = match launched {
@@ -339,6 +344,7 @@ impl Backend for ProcessBackend {
         if let Some(outage) = &mut outage {
             outage.killed();
         }
+        self.disks.after_signal(nodes, signal);
         let mut observed = Vec::with_capacity(nodes.len());
         for (node, (process, listens)) in nodes.iter().zip(&found) {
             observed.push(self.evidence(node, process, listens, signal, sent).await?);
@@ -355,6 +361,18 @@ impl Backend for ProcessBackend {
             }
         }
         Ok(observed)
+    }
+
+    fn disk_faults(&self, node: &str) -> Result<Arc<DiskFaults>, BackendError> {
+        self.disks.faults(node)
+    }
+
+    fn wall_clocks(&self) -> Result<&WallClocks, BackendError> {
+        Ok(&self.clocks)
+    }
+
+    fn pids(&self, node: &str) -> Result<Vec<u32>, BackendError> {
+        Ok(self.running(node)?.0.pids())
     }
 
     async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
@@ -460,6 +478,7 @@ pub(super) const CAPABILITIES: &[Capability] = &[
     Capability::Delay,
     Capability::Bandwidth,
     Capability::Connections,
+    Capability::WallClock,
 ];
 
 /// Returns the pids of the running nodes' supervisors, by node name.

@@ -30,6 +30,8 @@ pub(super) enum InjectionOutcome {
         ended: Evidence,
     },
     Unverified(String),
+    /// The action was not attempted, so it must not be undone.
+    Rejected(String),
 }
 
 /// A client fault was applied to a system without a workload.
@@ -83,6 +85,24 @@ impl Shared {
                     InjectionOutcome::Active(Evidence { at, ..evidence })
                 })
             }
+            Action::CrashLoop { nodes, up, down } => self
+                .start_crash_loop(fault, nodes, *up, *down)
+                .await
+                .map_or_else(unverified, InjectionOutcome::Active),
+            Action::Disk(nodes, disk_fault) => self
+                .impair_disks(fault, nodes, disk_fault)
+                .map_or_else(unverified, InjectionOutcome::Active),
+            Action::ClockSkew(nodes, offset) => self
+                .skew_clocks(fault, nodes, *offset)
+                .await
+                .map_or_else(unverified, InjectionOutcome::Active),
+            Action::ClockJump(nodes, offset) => match self.step_clocks(fault, nodes, *offset).await {
+                Ok(began) => InjectionOutcome::Finished {
+                    ended: self.nodes.nothing_to_undo(began.at),
+                    began,
+                },
+                Err(error) => unverified(error),
+            },
             Action::Restart(nodes) => match self.nodes.signal(nodes, NodeSignal::Term).await {
                 Err(error) => unverified(error),
                 Ok(began) => match self.nodes.start(nodes).await {
@@ -131,9 +151,10 @@ impl Shared {
                 .map_or_else(unverified, InjectionOutcome::Active),
                 Err(error) => unverified(error),
             },
-            Action::Custom(action) if !action.injector.replaces_earlier() && self.overlaps_same_kind(fault) => {
-                InjectionOutcome::Unverified(format!("another `{}` is still active on the same target", fault.kind))
-            }
+            Action::Custom(_) if self.overlaps_same_kind(fault) => InjectionOutcome::Rejected(format!(
+                "another `{}` is still active on the same target; heal it before this one starts",
+                fault.kind
+            )),
             Action::Custom(action) => match action.run(self.injector_context(), true).await {
                 Ok(evidence) if action.heals => InjectionOutcome::Active(evidence),
                 Ok(began) => InjectionOutcome::Finished {
@@ -192,6 +213,9 @@ impl Shared {
                 let lifted = self.limit(nodes).await;
                 lifted.map_err(HealError::dirty)
             }
+            Action::CrashLoop { nodes, .. } => self.end_crash_loop(fault, nodes).await,
+            Action::Disk(nodes, disk_fault) => self.repair_disks(fault, nodes, disk_fault).await,
+            Action::ClockSkew(nodes, _) => self.correct_clocks(fault, nodes).await.map_err(HealError::dirty),
             Action::LinkRules(rules) | Action::Flap { rules, .. } | Action::UntilRepaired { rules, .. } => {
                 self.network.lift(&fault.id, rules).await.map_err(HealError::dirty)
             }
@@ -220,6 +244,7 @@ impl Shared {
                 Ok(Evidence { at, text })
             }
             Action::TransferLeader { .. }
+            | Action::ClockJump(..)
             | Action::RestartClients { .. }
             | Action::Wipe { .. }
             | Action::Custom(_)

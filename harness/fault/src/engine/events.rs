@@ -51,18 +51,20 @@ impl Shared {
         if not_running.is_empty() {
             return;
         }
-        self.record_missed(format!(
-            "fault {} was applied to {} but not {} (not running)",
-            fault.id,
-            fault.resolved.targets.join(", "),
-            not_running.join(", ")
-        ));
+        let (applied, skipped) = (fault.resolved.targets.join(", "), not_running.join(", "));
+        self.record_inconclusive(
+            fault,
+            &format!("was applied to {applied} but not {skipped} (not running)"),
+        );
     }
 
-    /// Marks the run inconclusive because a fault did not hit what it was meant to.
-    pub(super) fn record_missed(&self, text: String) {
-        let (at, kind) = (self.clock.now(), HarnessKind::NotTriggered);
-        self.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
+    /// Marks the run inconclusive because `fault` did less than planned. `problem` follows the fault's ID.
+    pub(super) fn record_inconclusive(&self, fault: &ActiveFault, problem: &str) {
+        self.recorder.record(Event::Harness(HarnessEvent {
+            at: self.clock.now(),
+            kind: HarnessKind::NotTriggered,
+            text: format!("fault {} {problem}", fault.id),
+        }));
     }
 
     pub(super) fn record_installed(&self, fault: &ActiveFault, id: &str, evidence: &Evidence) {

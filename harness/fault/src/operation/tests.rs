@@ -34,13 +34,13 @@ use crate::{Engine, EngineParts, FaultSpec, Injection};
 const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 
 /// A backend without processes. Nodes stop on request and start immediately.
-pub(super) struct FakeBackend {
+pub(crate) struct FakeBackend {
     clock: RunClock,
     running: Mutex<BTreeSet<String>>,
     /// Duration of a graceful stop, or `None` to make it fail.
     pub(super) stop_time: Mutex<Option<Duration>>,
     /// Number of upcoming starts that fail, by node.
-    pub(super) start_fails: Mutex<BTreeMap<String, u32>>,
+    pub(crate) start_fails: Mutex<BTreeMap<String, u32>>,
 }
 
 #[async_trait]
@@ -280,10 +280,10 @@ pub(super) fn topology(groups: &[&str]) -> Topology {
 }
 
 /// An engine with a fake backend, a recorder and a journal.
-pub(super) struct Rig {
-    pub(super) engine: Engine,
+pub(crate) struct Rig {
+    pub(crate) engine: Engine,
     pub(super) recorder: Recorder,
-    pub(super) backend: Arc<FakeBackend>,
+    pub(crate) backend: Arc<FakeBackend>,
     journal: Journal,
     _dir: tempfile::TempDir,
 }
@@ -316,7 +316,7 @@ impl Rig {
         }
     }
 
-    pub(super) async fn inject(&self, yaml: &str) -> Injection {
+    pub(crate) async fn inject(&self, yaml: &str) -> Injection {
         let spec: FaultSpec = serde_saphyr::from_str(yaml).unwrap();
         self.engine.inject("1-it", &spec).await.unwrap()
     }
@@ -363,7 +363,7 @@ impl Rig {
     }
 
     /// Returns the names of the changes recorded for fault `id`.
-    pub(super) fn changes(&self, id: &str) -> Vec<&'static str> {
+    pub(crate) fn changes(&self, id: &str) -> Vec<&'static str> {
         self.fault_events(id).iter().map(|event| event.change.label()).collect()
     }
 
@@ -382,7 +382,7 @@ impl Rig {
     }
 
     /// Returns the recorded problems that make the run inconclusive.
-    pub(super) fn validity_problems(&self) -> Vec<String> {
+    pub(crate) fn validity_problems(&self) -> Vec<String> {
         let events = self.recorder.recorded().events.into_iter();
         let validity_problems = events.filter_map(|event| match event {
             Event::Harness(event) if event.kind == HarnessKind::NotTriggered => Some(event.text),
@@ -392,7 +392,7 @@ impl Rig {
     }
 
     /// Returns whether no fault is active and the journal has no open entry.
-    pub(super) fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         self.engine.active().is_empty() && self.journal.outstanding().is_empty()
     }
 
@@ -405,6 +405,11 @@ impl Rig {
 }
 
 const SCRIPT: &[&str] = &["add_learner", "catch_up", "enter_joint", "leave_joint"];
+
+/// Returns an engine for four nodes, in virtual time.
+pub(crate) fn rig() -> Rig {
+    setup(SCRIPT, None).1
+}
 
 fn setup(script: &'static [&'static str], end: Option<MigrationEnd>) -> (Arc<ScriptedSystem>, Rig) {
     setup_with(script, end, |_| {})

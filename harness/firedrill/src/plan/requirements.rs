@@ -57,6 +57,10 @@ pub fn missing(plan: &Plan) -> Option<String> {
         .or_else(|| plan.systems.iter().find_map(|spec| missing_namespaces(plan, spec)))
         .or_else(|| on_host.find_map(system::missing))
         .or_else(|| needs_links.then(backend.missing_for_links).flatten())
+        .or_else(|| {
+            let mut shifted = plan.systems.iter().filter(|spec| plan.shifts_clocks(&spec.name));
+            shifted.find_map(system::missing_for_clock_faults)
+        })
 }
 
 /// Explains why the nodes of `system` are connected by proxies, if `plan` could give them namespaces but does not.

@@ -33,7 +33,7 @@ use crate::{
 };
 
 pub use network::{needs_namespaces, why_not_isolated};
-pub use program::missing;
+pub use program::{missing, missing_for_clock_faults};
 
 /// Timeout for a node status query.
 const OBSERVE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -211,6 +211,7 @@ impl System for Command {
         observe
             .into_iter()
             .chain(self.spec.disk.map(|_| Capability::VolatileDisk))
+            .chain(self.spec.disk.map(|_| Capability::FuseDisk))
             // Whether the host has namespaces is checked with the other requirements of a plan.
             .chain([Capability::Packets])
             .collect()
