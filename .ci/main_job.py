@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Holds a run of the main job to what the README says of it: main_job.py RUN_FOLDER.
+"""Checks a run of the README's scenario against the README's claims. Usage: main_job.py RUN_DIRECTORY
 
-The exit code alone would not do: a run whose load was thin, or whose faults were few, can pass as well.
+The exit code is not enough, because a run with little load or few faults can pass too.
 """
 
 import json
@@ -16,13 +16,13 @@ KEPT = ["lost-acked", "duplicate-stored", "duplicate-delivered", "retry-duplicat
 METRICS = ["time_to_first_success_ms", "time_to_recover_ms", "time_to_first_success_after_heal_ms", "time_to_recover_after_heal_ms", "worst_gap_ms"]
 
 
-def complaints(run):
-    """Everything in `run` that is not as it must be."""
+def problems(run):
+    """Yields each claim that `run` does not meet."""
     if (run["exit_code"], run["verdict"]) != (0, "pass"):
         yield f"exit code {run['exit_code']}, verdict {run['verdict']}: {run['reasons']}"
     proven = [fault for fault in run["faults"] if fault["outcome"] == "installed" and fault["evidence"]]
     if len(proven) < FAULTS_MIN:
-        yield f"{len(proven)} faults with evidence, {FAULTS_MIN} or more are wanted"
+        yield f"{len(proven)} faults with evidence, {FAULTS_MIN} or more are required"
     checks = {check["name"]: check for check in run["checks"]}
     for name in KEPT:
         check = checks.get(name, {})
@@ -47,7 +47,7 @@ def complaints(run):
         yield f"acknowledged writes were lost or not checked: {loss}"
     load = run["load"]
     if load["ok"] <= SENDS_MIN:
-        yield f"{load['ok']} sends acknowledged, more than {SENDS_MIN} are wanted"
+        yield f"{load['ok']} sends acknowledged, more than {SENDS_MIN} are required"
 
 
 def main():
@@ -55,7 +55,7 @@ def main():
         sys.exit(__doc__)
     file = pathlib.Path(sys.argv[1]) / "run.json"
     run = json.loads(file.read_text())
-    wrong = list(complaints(run))
+    wrong = list(problems(run))
     lag = run["load"]["lag_p99_ms"]
     print(f"main job: the generator lagged by {lag} ms at p99")
     for what in wrong:

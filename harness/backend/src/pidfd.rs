@@ -6,7 +6,7 @@ use std::{io, os::fd::OwnedFd, time::Duration};
 use firedrill_core::base::RunClock;
 use rustix::{
     io::Errno,
-    process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal},
+    process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal},
 };
 use tokio::io::unix::AsyncFd;
 
@@ -48,6 +48,20 @@ impl PidFd {
             biased;
             exited = self.wait() => exited.is_ok(),
             () = clock.sleep(timeout) => false,
+        }
+    }
+}
+
+/// Makes the kernel drop the queued data of a process's sockets when it dies. By default the kernel goes on sending it,
+/// which a machine without power cannot.
+pub(crate) fn discard_unsent_data_on_exit(pid: u32) {
+    let Some(Ok(process)) = Pid::from_raw(pid.cast_signed()).map(|pid| pidfd_open(pid, PidfdFlags::empty())) else {
+        return;
+    };
+    for (descriptor, _) in crate::procfs::sockets_of(pid) {
+        // The process may have closed it meanwhile.
+        if let Ok(socket) = pidfd_getfd(&process, descriptor, PidfdGetfdFlags::empty()) {
+            let _ = socket2::SockRef::from(&socket).set_linger(Some(Duration::ZERO));
         }
     }
 }

@@ -164,12 +164,12 @@ fn variable_of(pid: u32, name: &str) -> Option<String> {
         .ok()
 }
 
-/// Returns the inodes of the sockets that a process has open.
-pub(crate) fn sockets_of(pid: u32) -> impl Iterator<Item = u64> {
+/// Returns the descriptors and inodes of the sockets that a process has open.
+pub(crate) fn sockets_of(pid: u32) -> impl Iterator<Item = (i32, u64)> {
     let descriptors = process(pid).and_then(|process| process.fd().ok());
     let descriptors = descriptors.into_iter().flatten().flatten();
     descriptors.filter_map(|descriptor| match descriptor.target {
-        FDTarget::Socket(inode) => Some(inode),
+        FDTarget::Socket(inode) => Some((descriptor.fd, inode)),
         _ => None,
     })
 }

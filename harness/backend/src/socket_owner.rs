@@ -27,7 +27,7 @@ pub(crate) fn find_dialling_node(
     let table = procfs::ProcessTable::read();
     let owns = |root: u32| {
         let mut sockets = table.descendants(root).into_iter().flat_map(procfs::sockets_of);
-        sockets.any(|open| open == inode)
+        sockets.any(|(_, open)| open == inode)
     };
     nodes
         .iter()

@@ -50,7 +50,7 @@ impl fmt::Display for Effect {
 /// An amount of traffic. Packet filters count packets and their bytes; proxies count connections and stream bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
-    /// IP packets. A TCP segment that the kernel has not split yet counts once.
+    /// IP packets.
     pub packets: u64,
     /// TCP connections.
     pub connections: u64,
@@ -122,7 +122,7 @@ impl fmt::Display for Count {
     }
 }
 
-/// Traffic that escaped a rule.
+/// Traffic that was not treated as a rule says, usually because it took another path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bypass {
     /// When it was last seen.

@@ -28,7 +28,7 @@ pub fn unsupported(path: &Path) -> Option<&'static str> {
     let mut names = elf.section_data(&names).ok()?.0.split(|byte| *byte == 0);
     names
         .any(|name| name.starts_with(b"libjemalloc.so"))
-        .then_some("links libjemalloc, with which libfaketime deadlocks at startup")
+        .then_some("links libjemalloc, which libfaketime does not support")
 }
 
 /// Describes why process `pid` does not get its time from `library`. Returns `None` if it does, or has exited. Programs

@@ -88,10 +88,10 @@ impl Filter {
             .map(drop)
     }
 
-    /// Returns the packets dropped since the last call, by counter name. Probes are not counted.
-    pub(super) async fn take_counts(&mut self) -> io::Result<Vec<(String, Count)>> {
+    /// Returns the packets dropped so far, by counter name. Probes are not counted.
+    pub(super) async fn counts(&mut self) -> io::Result<Vec<(String, Count)>> {
         Ok(parse_counters(
-            &self.command(&format!("reset counters table {}", self.table())).await?,
+            &self.command(&format!("list counters table {}", self.table())).await?,
         ))
     }
 

@@ -60,8 +60,8 @@ pub(super) struct PeerLinks {
     filters: BTreeMap<String, (u32, Filter)>,
     /// The pid of each node when the rules were last applied.
     enforced: BTreeMap<String, Option<u32>>,
-    /// The dropped packets that have been read from the filters, by receiver and counter name.
-    dropped: BTreeMap<(String, String), crate::Count>,
+    /// The dropped packets that have been read from the filters, by receiver and counter name, and then by pid.
+    dropped: BTreeMap<(String, String), BTreeMap<u32, crate::Count>>,
     /// Number of probes sent. Each carries its number, so that a late one is not mistaken for another.
     probes: u64,
 }
@@ -182,12 +182,15 @@ impl PeerLinks {
     }
 
     async fn read_counters(&mut self, node: &str) -> Result<(), BackendError> {
-        let Some((_, filter)) = self.filters.get_mut(node) else {
+        let Some((pid, filter)) = self.filters.get_mut(node) else {
             return Ok(());
         };
-        let counts = filter.take_counts().await;
+        let counts = filter.counts().await;
         for (counter, count) in counts.map_err(os_error(&format!("read the packet counters of node `{node}`")))? {
-            *self.dropped.entry((node.to_owned(), counter)).or_default() += count;
+            self.dropped
+                .entry((node.to_owned(), counter))
+                .or_default()
+                .insert(*pid, count);
         }
         Ok(())
     }
@@ -201,11 +204,14 @@ impl PeerLinks {
     ) -> Result<Traffic, BackendError> {
         check_links_exist(nodes, halves.iter().map(|(link, _)| link))?;
         let mut sum = Traffic::default();
-        for (from, to) in halves.iter().map(|(link, direction)| flow(link, *direction)) {
+        for (from, to) in BTreeSet::from_iter(halves.iter().map(|(link, direction)| flow(link, *direction))) {
             self.read_counters(&to).await?;
             for effect in [Effect::Blocked, Effect::Lost] {
                 let dropped = self.dropped.get(&(to.clone(), counter_name(&from, effect)));
-                sum.add(effect, dropped.copied().unwrap_or_default());
+                dropped
+                    .into_iter()
+                    .flatten()
+                    .for_each(|(_, count)| sum.add(effect, *count));
             }
             let found = self
                 .bypass(nodes, &from, &to)

@@ -11,8 +11,6 @@ pub(super) const BROADCAST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 255);
 pub(super) const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 /// The last byte of the gateway's MAC address, and of the switch's own.
 pub(super) const OUTSIDE: u8 = 0xff;
-/// Ports that can be reserved per node.
-const RESERVED_PORTS: u16 = 32;
 
 pub(super) type Mac = [u8; 6];
 
@@ -33,10 +31,9 @@ pub(super) const fn diverted_mac(node: NodeIndex) -> Mac {
     [0x02, 0xfd, 0, 0, 1, node]
 }
 
-/// Returns the ports that can be reserved for a node. No other node has them, so the port identifies the node.
-pub(super) const fn reserved_ports(node: NodeIndex) -> RangeInclusive<u16> {
-    let first = 21_000 + node as u16 * RESERVED_PORTS;
-    first..=first + RESERVED_PORTS - 1
+/// Returns the number of the routing table that leads to a node.
+pub(super) const fn table(node: NodeIndex) -> u8 {
+    100 + node
 }
 
 /// Returns a node's share of the ephemeral ports.

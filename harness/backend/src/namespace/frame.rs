@@ -12,7 +12,7 @@ use super::addresses::{NodeIndex, OUTSIDE, mac};
 const OFFLOAD_HEADER: usize = 10;
 /// Offset of the IP header.
 const IP: usize = OFFLOAD_HEADER + 14;
-/// Size of the largest frame, which holds TCP data that the kernel has not split into segments yet.
+/// Size of the largest frame.
 pub(super) const BYTES_MAX: usize = IP + (1 << 16);
 /// The start of every UDP datagram that the harness sends as a probe.
 pub(super) const PROBE: &[u8] = b"firedrill probe ";

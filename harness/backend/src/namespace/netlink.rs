@@ -9,11 +9,11 @@ use std::{
 };
 
 use nix::libc::{
-    AF_BRIDGE, AF_INET, AF_NETLINK, IFA_ADDRESS, IFA_BROADCAST, IFA_LOCAL, IFF_UP, IFLA_ADDRESS, IFLA_IFNAME,
-    IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, IFLA_NET_NS_FD, IFLA_PROTINFO, NDA_DST, NDA_LLADDR,
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NTF_MASTER, NUD_NOARP, NUD_PERMANENT, RT_TABLE_LOCAL,
-    RTA_GATEWAY, RTA_PREFSRC, RTM_DELRULE, RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE, RTM_NEWRULE,
-    RTM_SETLINK, RTN_UNICAST, RTPROT_BOOT,
+    AF_BRIDGE, AF_INET, AF_NETLINK, IFA_ADDRESS, IFA_BROADCAST, IFA_LOCAL, IFF_UP, IFLA_ADDRESS, IFLA_GSO_MAX_SEGS,
+    IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, IFLA_MTU, IFLA_NET_NS_FD, IFLA_PROTINFO,
+    NDA_DST, NDA_LLADDR, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NTF_MASTER, NUD_NOARP, NUD_PERMANENT,
+    RT_TABLE_LOCAL, RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_PREFSRC, RTM_DELRULE, RTM_NEWADDR, RTM_NEWLINK,
+    RTM_NEWNEIGH, RTM_NEWROUTE, RTM_NEWRULE, RTM_SETLINK, RTN_UNICAST, RTPROT_BOOT,
 };
 use socket2::{Domain, Socket, Type};
 
@@ -25,6 +25,7 @@ const IFLA_BR_MCAST_SNOOPING: u16 = 23;
 const IFLA_BRPORT_LEARNING: u16 = 8;
 /// `IFLA_BRPORT_UNICAST_FLOOD`, `IFLA_BRPORT_MCAST_FLOOD` and `IFLA_BRPORT_BCAST_FLOOD`.
 const IFLA_BRPORT_FLOODS: [u16; 3] = [9, 27, 30];
+const RTAX_ADVMSS: u16 = 8;
 const FR_ACT_TO_TBL: u8 = 1;
 const FRA_DST: u16 = 1;
 const FRA_IIFNAME: u16 = 3;
@@ -71,6 +72,17 @@ impl Netlink {
         self.request(RTM_NEWLINK, NLM_F_CREATE, &[named(port, true), master, kind])
     }
 
+    pub(super) fn set_mtu(&self, device: u32, mtu: u32) -> io::Result<()> {
+        let mtu = attribute(IFLA_MTU, &mtu.to_ne_bytes());
+        self.request(RTM_SETLINK, 0, &[link(0, device, false), mtu])
+    }
+
+    /// Makes the kernel split TCP data into single segments before it leaves through `device`.
+    pub(super) fn disable_segmentation_offload(&self, device: u32) -> io::Result<()> {
+        let one = attribute(IFLA_GSO_MAX_SEGS, &1_u32.to_ne_bytes());
+        self.request(RTM_SETLINK, 0, &[link(0, device, false), one])
+    }
+
     pub(super) fn set_up(&self, device: u32) -> io::Result<()> {
         self.request(RTM_SETLINK, 0, &[link(0, device, true)])
     }
@@ -107,11 +119,33 @@ impl Netlink {
         self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, &parts)
     }
 
-    pub(super) fn add_default_route(&self, table: u8, via: Ipv4Addr, source: Ipv4Addr) -> io::Result<()> {
+    /// Adds a route to `network`, which is an address and a prefix length. TCP on it uses Ethernet's segment size.
+    pub(super) fn add_route(
+        &self,
+        table: u8,
+        network: (Ipv4Addr, u8),
+        via: Ipv4Addr,
+        source: Ipv4Addr,
+    ) -> io::Result<()> {
         let parts = [
-            vec![AF_INET as u8, 0, 0, 0, table, RTPROT_BOOT, 0, RTN_UNICAST, 0, 0, 0, 0],
+            vec![
+                AF_INET as u8,
+                network.1,
+                0,
+                0,
+                table,
+                RTPROT_BOOT,
+                0,
+                RTN_UNICAST,
+                0,
+                0,
+                0,
+                0,
+            ],
+            attribute(RTA_DST, &network.0.octets()),
             attribute(RTA_GATEWAY, &via.octets()),
             attribute(RTA_PREFSRC, &source.octets()),
+            attribute(RTA_METRICS, &attribute(RTAX_ADVMSS, &1460_u32.to_ne_bytes())),
         ];
         self.request(RTM_NEWROUTE, NLM_F_CREATE, &parts)
     }

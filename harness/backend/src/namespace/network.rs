@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{
-    addresses::{self, NodeIndex, diverted_mac, ip, mac},
+    addresses::{NodeIndex, diverted_mac, ephemeral_ports, ip, mac, table},
     egress,
     entry::NodeEntry,
     frame::PROBE,
@@ -38,6 +38,7 @@ const CARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The namespaces and packet network of one system. Dropping it removes them.
 pub(crate) struct Network {
     nodes: Vec<String>,
+    shared_loopback: bool,
     holder: Arc<Holder>,
     switch: Switch,
     clock: RunClock,
@@ -48,8 +49,6 @@ pub(crate) struct Network {
 struct State {
     /// Each node's routing socket.
     netlink: Vec<Netlink>,
-    /// The number of ports reserved for each node.
-    reserved: Vec<usize>,
     /// The rules of each open link, by direction.
     links: BTreeMap<LinkId, [LinkRule; 2]>,
 }
@@ -76,12 +75,12 @@ impl Network {
         }
         let network = Self {
             nodes: spec.nodes.clone(),
+            shared_loopback: spec.shared_loopback,
             holder,
             switch: Switch::start(socket, Shaper::new(count, streams), clock)?,
             clock,
             state: Mutex::new(State {
                 netlink,
-                reserved: vec![0; count.into()],
                 links: BTreeMap::new(),
             }),
             _egress: relays,
@@ -112,17 +111,19 @@ impl Network {
         Ok(self.holder.entry(self.index(node)?))
     }
 
-    /// Reserves loopback ports, at which all nodes reach `node`.
-    pub(crate) fn reserve(&self, node: &str, count: usize) -> Result<Vec<u16>, BackendError> {
-        let index = self.index(node)?;
-        let reserved = &mut lock(&self.state).reserved[usize::from(index)];
-        let all = addresses::reserved_ports(index);
-        if *reserved + count > all.len() {
-            let limit = format!("node `{node}` can have at most {} ports; remove some", all.len());
-            return Err(BackendError::Limit(limit));
+    /// Makes all nodes reach `node` at these ports of 127.0.0.1, if they share their loopback.
+    pub(crate) fn assign_ports(&self, node: &str, ports: &[u16]) -> Result<(), BackendError> {
+        let (node, count, state) = (self.index(node)?, self.nodes.len() as u8, lock(&self.state));
+        for peer in (0..count).filter(|peer| self.shared_loopback && *peer != node) {
+            let [at_node, at_peer] = [node, peer].map(|it| &state.netlink[usize::from(it)]);
+            let mut ports = ports.iter().map(|port| *port..=*port);
+            let routed = ports.try_for_each(|port| {
+                at_peer.route_loopback_ports(table(node), None, port.clone())?;
+                at_node.route_loopback_ports(table(peer), Some(port), ephemeral_ports(peer, count))
+            });
+            routed.map_err(BackendError::os("route a loopback port to its node"))?;
         }
-        *reserved += count;
-        Ok(all.skip(*reserved - count).take(count).collect())
+        Ok(())
     }
 
     /// Returns a dialer that connects from inside a node. It tries loopback first, where servers ask for no
@@ -206,6 +207,7 @@ impl Network {
         for pair in pairs.collect::<Result<BTreeSet<_>, _>>()? {
             sum.merge(&self.switch.traffic(pair));
         }
+        sum.bypass = self.switch.overflow().filter(|_| !halves.is_empty());
         Ok(sum)
     }
 

@@ -13,8 +13,9 @@ use socket2::Socket;
 use super::{
     frame::{self, Frame},
     shaper::{Pair, Shaper},
+    wiring::take_overflows,
 };
-use crate::{LinkRule, Traffic};
+use crate::{Bypass, LinkRule, Traffic};
 
 /// Frames handled per turn, so that a flood cannot keep rules from changing.
 const BATCH: usize = 64;
@@ -23,6 +24,7 @@ const BATCH: usize = 64;
 pub(super) struct Switch {
     shared: Arc<Shared>,
     waker: UnixStream,
+    overflow: Mutex<Option<Bypass>>,
 }
 
 struct Shared {
@@ -43,7 +45,12 @@ impl Switch {
         std::thread::Builder::new()
             .name(name)
             .spawn(move || thread.run(&woken))?;
-        Ok(Self { shared, waker })
+        let overflow = Mutex::default();
+        Ok(Self {
+            shared,
+            waker,
+            overflow,
+        })
     }
 
     /// Sets the rules of several paths at once.
@@ -55,6 +62,17 @@ impl Switch {
         self.shared.send_due(&mut shaper);
         // If the buffer is full, the thread is about to wake anyway.
         let _ = (&self.waker).write(&[0]);
+    }
+
+    /// Describes the last time that frames were lost because the switch could not keep up.
+    pub(super) fn overflow(&self) -> Option<Bypass> {
+        let mut last = lock(&self.overflow);
+        if let lost @ 1.. = take_overflows(&self.shared.socket) {
+            let text = format!("the harness lost {lost} packets between nodes; raise the sysctl net.core.rmem_max");
+            let seen = self.shared.clock.now();
+            *last = Some(Bypass { seen, text });
+        }
+        last.clone()
     }
 
     pub(super) fn traffic(&self, pair: Pair) -> Traffic {

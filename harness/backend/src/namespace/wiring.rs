@@ -28,11 +28,14 @@ pub(super) const ETH0: u32 = 100;
 const LOOPBACK: u32 = 1;
 /// Index of the switch's interface, beside the bridge.
 const SWITCH: u32 = 102;
-/// The routing table that leads to node 0. Those of the other nodes follow.
-const FIRST_TABLE: u8 = 100;
+/// Index of the bridge port that leads to the switch.
+const TO_SWITCH: u32 = 101;
+/// The MTU with a shared loopback. Fragments have no ports to be routed by, so there must be none.
+const LOOPBACK_MTU: u32 = 65_535;
 /// Requested receive buffer of the switch. Without root, the kernel caps it at `net.core.rmem_max`.
 const SWITCH_BUFFER_BYTES: i32 = 32 << 20;
 /// From linux/if_packet.h.
+const PACKET_STATISTICS: i32 = 6;
 const PACKET_VNET_HDR: i32 = 15;
 
 fn device(index: u32, name: impl Into<String>) -> Device {
@@ -48,9 +51,12 @@ pub(super) fn build(spec: &IsolationSpec) -> io::Result<(Socket, Vec<File>)> {
     let bridge = device(100, "bridge");
     hub.add_bridge(&bridge).to("create a bridge")?;
     let switch = (&device(SWITCH, "switch"), mac(OUTSIDE));
-    hub.add_veth((&bridge, &device(101, "to-switch")), switch, None)
+    hub.add_veth((&bridge, &device(TO_SWITCH, "to-switch")), switch, None)
         .to("create a veth pair")?;
     hub.set_up(SWITCH)?;
+    hub.disable_segmentation_offload(TO_SWITCH)?;
+    hub.set_mtu(SWITCH, LOOPBACK_MTU)?;
+    hub.set_mtu(TO_SWITCH, LOOPBACK_MTU)?;
     let socket = packet_socket().to("open a packet socket")?;
 
     let mut namespaces = Vec::new();
@@ -61,6 +67,7 @@ pub(super) fn build(spec: &IsolationSpec) -> io::Result<(Socket, Vec<File>)> {
         let port = device(110 + u32::from(node), format!("to-node{node}"));
         let interface = (&device(ETH0, "eth0"), mac(node));
         hub.add_veth((&bridge, &port), interface, Some(namespace.as_raw_fd()))?;
+        hub.set_mtu(port.index, LOOPBACK_MTU)?;
         hub.bind_port(port.index, mac(node)).to("configure a bridge port")?;
         configure(node, spec).to("configure a node's addresses and routes")?;
         namespaces.push(namespace);
@@ -78,7 +85,7 @@ fn configure(node: NodeIndex, spec: &IsolationSpec) -> io::Result<()> {
     netlink.set_up(ETH0)?;
     netlink.add_address(ETH0, ip(node), true)?;
     netlink.set_neighbour(ETH0, GATEWAY, diverted_mac(OUTSIDE))?;
-    netlink.add_default_route(libc::RT_TABLE_MAIN, GATEWAY, ip(node))?;
+    netlink.add_route(libc::RT_TABLE_MAIN, (Ipv4Addr::UNSPECIFIED, 0), GATEWAY, ip(node))?;
     for service in spec.egress.iter().filter(|it| !it.address.ip().is_loopback()) {
         netlink.add_address(LOOPBACK, *service.address.ip(), false)?;
     }
@@ -97,12 +104,12 @@ fn configure(node: NodeIndex, spec: &IsolationSpec) -> io::Result<()> {
         sysctl(&format!("conf/all/{name}"), value)?;
         sysctl(&format!("conf/eth0/{name}"), value)?;
     }
+    netlink.set_mtu(ETH0, LOOPBACK_MTU)?;
     for peer in peers {
-        let table = FIRST_TABLE + peer;
-        netlink.add_default_route(table, ip(peer), Ipv4Addr::LOCALHOST)?;
-        netlink.route_loopback_ports(table, None, addresses::reserved_ports(peer))?;
-        let own = Some(addresses::reserved_ports(node));
-        netlink.route_loopback_ports(table, own, addresses::ephemeral_ports(peer, nodes))?;
+        let loopback = Ipv4Addr::LOCALHOST;
+        netlink.add_route(addresses::table(peer), (loopback, 32), ip(peer), loopback)?;
+        // Keeps TCP segments to the peer's own address small too.
+        netlink.add_route(libc::RT_TABLE_MAIN, (ip(peer), 32), ip(peer), ip(node))?;
     }
     netlink.demote_local_table()
 }
@@ -117,6 +124,15 @@ fn disable_ipv6() {
     let _ = fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
 }
 
+/// Returns how many frames a packet socket had no room for since the last call.
+pub(super) fn take_overflows(socket: &Socket) -> u32 {
+    let (mut received_and_dropped, mut length) = ([0_u32; 2], 8);
+    let (socket, value) = (socket.as_raw_fd(), received_and_dropped.as_mut_ptr().cast());
+    // SAFETY: the pointers describe the two local variables, and the array has the layout of `tpacket_stats`.
+    unsafe { libc::getsockopt(socket, libc::SOL_PACKET, PACKET_STATISTICS, value, &raw mut length) };
+    received_and_dropped[1]
+}
+
 /// Opens a socket that sends and receives the IPv4 frames of the switch's interface.
 fn packet_socket() -> io::Result<Socket> {
     let socket = Socket::new(Domain::PACKET, Type::from(libc::SOCK_RAW), None)?;
@@ -125,7 +141,7 @@ fn packet_socket() -> io::Result<Socket> {
         let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const value).cast(), 4) };
         nix::errno::Errno::result(result)
     };
-    // veth leaves checksums and segmentation to the receiver. This header carries that state through the switch.
+    // veth leaves checksums to the receiver. This header carries that state through the switch.
     set(libc::SOL_PACKET, PACKET_VNET_HDR, 1)?;
     set(libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, SWITCH_BUFFER_BYTES)
         .or_else(|_| set(libc::SOL_SOCKET, libc::SO_RCVBUF, SWITCH_BUFFER_BYTES))?;

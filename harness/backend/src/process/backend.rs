@@ -33,6 +33,7 @@ use crate::{
     journal::{Journal, JournalError},
     link_net::LinkNet,
     namespace::Network,
+    pidfd,
     ready::StartFailure,
     socket_owner::find_dialling_node,
 };
@@ -234,10 +235,11 @@ impl Backend for ProcessBackend {
     }
 
     async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
-        let ports = match self.network() {
-            Some(network) => network.reserve(node, planes.len())?,
-            None => lock(&self.ports).reserve(planes.len())?,
-        };
+        // Also with namespaces, ports are unique on the host, because programs name files in /tmp after them.
+        let ports = lock(&self.ports).reserve(planes.len())?;
+        if let Some(network) = self.network() {
+            network.assign_ports(node, &ports)?;
+        }
         if !self.nodes().contains_key(node) {
             self.net.is_up(node).send_replace(false);
         }
@@ -299,6 +301,9 @@ impl Backend for ProcessBackend {
         } else {
             self.ready(node, &mut launched).await
         };
+        if ready.is_ok() {
+            self.watch_for_crash(node, Arc::clone(&launched.process));
+        }
         match ready {
             Ok((ready, line)) => Ok(Started {
                 pid: launched.process.pid,
@@ -327,6 +332,10 @@ impl Backend for ProcessBackend {
 
     async fn signal(&self, nodes: &[String], signal: NodeSignal) -> Result<Vec<SignalEvidence>, BackendError> {
         let found: Vec<_> = nodes.iter().map(|node| self.running(node)).collect::<Result<_, _>>()?;
+        if signal == NodeSignal::PowerLoss && self.external.load(Ordering::Acquire) {
+            let pids = found.iter().flat_map(|(process, _)| process.pids());
+            pids.for_each(pidfd::discard_unsent_data_on_exit);
+        }
         let sent = self.config.clock.now();
         let mut outage = (signal == NodeSignal::PowerLoss).then(|| self.disks.power_loss(nodes));
         let number = |process: &Process| match signal {

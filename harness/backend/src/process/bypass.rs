@@ -17,7 +17,7 @@ pub(super) fn scan(nodes: &BTreeMap<String, u32>) -> Vec<BypassReport> {
     let mut owners = BTreeMap::new();
     for (name, root) in nodes {
         let sockets = table.descendants(*root).into_iter().flat_map(sockets_of);
-        owners.extend(sockets.map(|inode| (inode, name)));
+        owners.extend(sockets.map(|(_, inode)| (inode, name)));
     }
     let plain = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
     let owned = |inode, local, remote| Some(((plain(local), plain(remote)), *owners.get(&inode)?));

@@ -1,7 +1,7 @@
 //! Watches and signals the processes of one node: its first process and all descendants.
 //!
-//! The node runs until its last process exits, so a program may daemonise. If the first process fails although no stop
-//! was requested, the node has crashed, and its remaining processes are killed.
+//! The node runs until its last process exits, so a program may daemonise. After a crash, helper processes must not
+//! keep it alive, so they are killed.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +19,7 @@ use nix::{
     sys::signal::{Signal, killpg},
     unistd::Pid,
 };
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::supervisor::{Launch, Report, SUPERVISOR};
 use crate::{
@@ -109,6 +109,8 @@ pub(super) struct Process {
     channel: Arc<Channel>,
     state: watch::Sender<ProcessState>,
     signals: Mutex<SignalState>,
+    /// Notified when the first process or an orphan exits.
+    pub(super) exits: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -117,6 +119,7 @@ struct SignalState {
     ended: bool,
     /// Whether the run requested the exit.
     exit_requested: bool,
+    stop_requested: bool,
     /// The process groups that have received the stop signal.
     stopping: BTreeSet<u32>,
     /// Requested stops that the kernel has not reported yet. SIGCONT does not clear this, because it may be sent before
@@ -139,6 +142,7 @@ impl Process {
             channel: Arc::clone(&spawned.helper.channel),
             state: watch::Sender::new(ProcessState::Running(clock.now())),
             signals: Mutex::default(),
+            exits: Notify::new(),
         });
         let watched = Arc::clone(&process);
         std::thread::Builder::new()
@@ -194,8 +198,8 @@ impl Process {
             Signal::SIGSTOP => signals.stops_requested += 1,
             Signal::SIGKILL => signals.exit_requested = true,
             _ => {
-                signals.exit_requested = true;
-                signals.stopping = BTreeSet::from([self.pid]);
+                (signals.exit_requested, signals.stop_requested) = (true, true);
+                signals.stopping = BTreeSet::from_iter((!signals.first_exited).then_some(self.pid));
             }
         }
         if !signals.first_exited && !signals.ended {
@@ -204,8 +208,8 @@ impl Process {
         }
     }
 
-    /// Sends `signal` to the other processes. The stop signal goes only to those without a parent in the node, because
-    /// a server shuts down its own children in the order that it needs.
+    /// Sends `signal` to the other processes. The stop signal goes only to orphans, once the first process has exited,
+    /// because a server shuts down its own children in the order that it needs.
     pub(super) fn signal_rest(&self, signal: Signal) {
         let mut signals = lock(&self.signals);
         if signals.ended {
@@ -213,6 +217,9 @@ impl Process {
         }
         if matches!(signal, Signal::SIGKILL | Signal::SIGSTOP | Signal::SIGCONT) {
             return procfs::signal_descendants(self.supervisor, signal);
+        }
+        if !signals.first_exited {
+            return;
         }
         for group in ProcessTable::read().groups_of_children(self.supervisor) {
             if signals.stopping.insert(group) {
@@ -224,6 +231,14 @@ impl Process {
     pub(super) fn signal(&self, signal: Signal) {
         self.signal_first(signal);
         self.signal_rest(signal);
+    }
+
+    /// Kills what is left of a node whose server has exited, unless the run has asked it to exit.
+    pub(super) fn end_after_crash(&self) {
+        let signals = lock(&self.signals);
+        if !signals.exit_requested && !signals.ended {
+            procfs::signal_descendants(self.supervisor, Signal::SIGKILL);
+        }
     }
 
     /// Makes the supervisor kill the node, as if the harness had died.
@@ -246,15 +261,16 @@ impl Process {
                 }
                 Ok(Report::Exited { failed }) => {
                     let _ = self.channel.set_timeout(Some(ORPHAN_INTERVAL));
-                    let mut signals = lock(&self.signals);
-                    signals.first_exited = true;
-                    if failed && !signals.exit_requested {
-                        procfs::signal_descendants(self.supervisor, Signal::SIGKILL);
+                    lock(&self.signals).first_exited = true;
+                    if failed {
+                        self.end_after_crash();
                     }
+                    self.exits.notify_one();
                 }
+                Ok(Report::OrphanExited) => self.exits.notify_one(),
                 Ok(Report::Empty { at, how }) => return (at, how),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    let stopping = !lock(&self.signals).stopping.is_empty();
+                    let stopping = lock(&self.signals).stop_requested;
                     if stopping {
                         self.signal_rest(self.stop_signal());
                     }

@@ -3,6 +3,7 @@
 use std::{
     process::Stdio,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use firedrill_core::{
@@ -18,11 +19,15 @@ use super::{
 };
 use crate::{
     BackendError, NodeSpec, Ready,
+    connect::{ConnectOutcome, connect},
     journal::{Journal, JournalAction},
     node_log::NodeLog,
     procfs::{MARKER, ProcessId, SYSTEM},
     ready::{StartFailure, until_ready},
 };
+
+/// How long a server may close its ports while it replaces one of its processes.
+const REOPEN_TIME: Duration = Duration::from_millis(500);
 
 impl ProcessBackend {
     /// Spawns and watches the process, without waiting for readiness.
@@ -124,6 +129,35 @@ impl ProcessBackend {
             log,
             log_from,
         })
+    }
+
+    /// Ends a ready node when one of its processes has exited and all of its ports stay closed. Otherwise a helper
+    /// process would hide that the server is gone.
+    pub(super) fn watch_for_crash(&self, spec: &NodeSpec, process: Arc<Process>) {
+        if spec.listens.is_empty() {
+            return;
+        }
+        let (listens, dialer, clock) = (spec.listens.clone(), self.net.dialer(&spec.name), self.config.clock);
+        let mut state = process.state();
+        let watch = async move {
+            'exits: loop {
+                process.exits.notified().await;
+                clock.sleep(REOPEN_TIME).await;
+                for address in &listens {
+                    if !matches!(connect(*address, &dialer, clock).await, ConnectOutcome::Refused) {
+                        continue 'exits;
+                    }
+                }
+                process.end_after_crash();
+            }
+        };
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = state.wait_for(|state| matches!(state, ProcessState::Ended { .. })) => {}
+                () = watch => {}
+            }
+        });
     }
 
     /// Waits until the node is ready, or returns why it is not.

@@ -63,6 +63,8 @@ pub(super) enum Report {
     Continued(Nanos),
     /// The first process has exited. `failed` is false for status 0.
     Exited { failed: bool },
+    /// A process without a parent in the node has exited.
+    OrphanExited,
     /// No descendant is left. `how` describes the first process's exit if it failed, and otherwise the last exit.
     Empty { at: Nanos, how: String },
 }
@@ -143,10 +145,12 @@ fn reap(first: Pid, clock: RunClock, report: impl Fn(Report)) {
         };
         if !first_failed {
             how = exit;
-            if pid == first {
-                first_failed = how != "exit 0";
-                report(Report::Exited { failed: first_failed });
-            }
+        }
+        if pid == first {
+            first_failed = how != "exit 0";
+            report(Report::Exited { failed: first_failed });
+        } else {
+            report(Report::OrphanExited);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::{
     net::{Shutdown, SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _, UdpSocket},
     os::unix::process::CommandExt as _,
     process::Command,
-    sync::{Mutex, mpsc},
+    sync::{Mutex, OnceLock, mpsc},
     thread,
     time::Duration,
 };
@@ -18,6 +18,9 @@ use crate::roles::{ROLE, print_line};
 const PATIENT: Duration = Duration::from_secs(20);
 /// Timeout for what may never happen.
 const BRIEF: Duration = Duration::from_secs(1);
+
+/// A connection that stays open between requests.
+static HELD: OnceLock<TcpStream> = OnceLock::new();
 
 /// Runs the node. Each line on `control` is a behaviour and a peer address, and is answered with the result.
 pub(super) fn run(control: &str, peer: &str) {
@@ -145,6 +148,9 @@ fn attempt(behaviour: &str, peer: &str) -> io::Result<String> {
         "udp" => Ok(format!("{:?}", datagrams(address, 1, 1)?)),
         "udp-fragments" => Ok(format!("{:?}", datagrams(address, 1, 8000)?)),
         "udp-burst" => Ok(format!("{:?}", datagrams(address, 50, 1)?)),
+        "exit" => std::process::exit(0),
+        "hold" => open(b"n").map(|stream| HELD.set(stream)).map(|_| "held".to_owned()),
+        "write-held" => HELD.get().unwrap().write_all(b"unsent").map(|()| "written".to_owned()),
         "hostname" => Ok(nix::unistd::gethostname()?.to_string_lossy().into_owned()),
         _ => panic!("no behaviour {behaviour}"),
     }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use firedrill::backend::{
     self, Direction, Effect, Egress, IsolationSpec, LinkId, LinkRule, NodeSignal, NodeSpec, Traffic, procfs,
 };
+use firedrill::history::ProcessChange;
 use libtest_mimic::Trial;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -37,6 +38,8 @@ pub(super) fn trials() -> Vec<Trial> {
     }
     add!(sockets_behave_as_without_the_harness: OwnAddress, Loopback, Proxy);
     add!(faults_hit_daemonised_descendants: Loopback, Proxy);
+    add!(server_exit_ends_node_despite_helper: Loopback, Proxy);
+    add!(power_loss_discards_unsent_data: Loopback);
     add!(rules_act_on_tcp_and_udp_packets: OwnAddress, Loopback);
     add!(nodes_have_host_names_and_reach_listed_services: OwnAddress);
     add!(connect_check_during_a_cut_is_a_bypass: Proxy);
@@ -168,7 +171,7 @@ async fn sockets_behave_as_without_the_harness(bench: &Bench, mode: Mode) {
 
     let expected: &[&str] = match mode {
         Mode::OwnAddress => &["source"],
-        Mode::Loopback => &["closed UDP port", "udp-fragments"],
+        Mode::Loopback => &["closed UDP port"],
         Mode::Proxy => &["closed port", "udp", "udp-burst", "udp-fragments"],
     };
     assert_eq!(Vec::from_iter(differences.keys()), expected, "{differences:?}");
@@ -180,18 +183,22 @@ async fn faults_hit_daemonised_descendants(bench: &Bench, mode: Mode) {
     let program = std::mem::replace(&mut node.program, "/bin/sh".into());
     // The shell exits at once. The server is the child of an orphan in another session.
     let script = r#"setsid sh -c '"$0"; true' "$0" &"#;
-    node.args = vec!["-c".to_owned(), script.to_owned(), program.display().to_string()];
     let (backend, n1) = (&bench.backend, ["n1".to_owned()]);
     // The marker in their environment finds the processes independently of the process tree.
     let states = || {
         let marked = procfs::marked(bench.journal.run());
         String::from_iter(marked.iter().map(|process| procfs::thread_states(process.pid)))
     };
-    for ending in [NodeSignal::Kill, NodeSignal::Term] {
+    for (script, ending) in [
+        (script, NodeSignal::Kill),
+        (script, NodeSignal::Term),
+        (r#""$0" &"#, NodeSignal::Term),
+    ] {
+        node.args = vec!["-c".to_owned(), script.to_owned(), program.display().to_string()];
         backend.start(&node).await.unwrap();
         backend.signal(&n1, NodeSignal::Stop).await.unwrap();
         assert!(
-            states().len() >= 3 && states().chars().all(|it| it == 'T'),
+            states().len() >= 2 && states().chars().all(|it| it == 'T'),
             "{}",
             states()
         );
@@ -201,6 +208,42 @@ async fn faults_hit_daemonised_descendants(bench: &Bench, mode: Mode) {
         backend.signal(&n1, ending).await.unwrap();
         assert_eq!(states(), "");
     }
+}
+
+async fn server_exit_ends_node_despite_helper(bench: &Bench, mode: Mode) {
+    let [mut node, _] = prepare(bench, mode, Vec::new()).await;
+    let program = std::mem::replace(&mut node.program, "/bin/sh".into());
+    let script = r#"sleep 600 & "$0" &"#;
+    node.args = vec!["-c".to_owned(), script.to_owned(), program.display().to_string()];
+    let mut events = bench.backend.process_events();
+    bench.backend.start(&node).await.unwrap();
+    let control = bench.backend.expose("n1", node.listens[0]).await.unwrap();
+    let mut stream = TcpStream::connect(control).await.unwrap();
+    stream.write_all(b"exit 127.0.0.1:1\n").await.unwrap();
+    events.recv().await.unwrap();
+    let change = with_timeout(events.recv()).await.unwrap().change;
+    assert!(
+        matches!(change, ProcessChange::Ended { asked_for: false, .. }),
+        "{change:?}"
+    );
+    assert_eq!(procfs::marked(bench.journal.run()), []);
+}
+
+async fn power_loss_discards_unsent_data(bench: &Bench, mode: Mode) {
+    let pair = Pair::start(bench, mode, Vec::new()).await;
+    assert_eq!(pair.observe("hold").await, "held");
+    pair.set(|rule| rule.cut = true).await;
+    assert_eq!(pair.observe("write-held").await, "written");
+    bench
+        .backend
+        .signal(&["n1".to_owned()], NodeSignal::PowerLoss)
+        .await
+        .unwrap();
+    // After a plain kill, n1's kernel retransmits the data within 250 ms.
+    bench.clock.sleep(Duration::from_millis(50)).await;
+    let before = pair.traffic().await;
+    bench.clock.sleep(Duration::from_secs(1)).await;
+    assert_eq!(pair.traffic().await, before);
 }
 
 async fn rules_act_on_tcp_and_udp_packets(bench: &Bench, mode: Mode) {

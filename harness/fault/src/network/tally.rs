@@ -42,7 +42,7 @@ impl Tally {
     /// Returns why surviving the fault proves nothing, if that is so.
     pub(super) fn problem(self) -> Option<String> {
         if let Some(bypass) = self.bypass {
-            return Some(format!("did not cover all traffic: {bypass}"));
+            return Some(format!("did not act as planned: {bypass}"));
         }
         let (effect, _) = self.affected.into_iter().find(|(_, count)| count.is_zero())?;
         Some(format!(

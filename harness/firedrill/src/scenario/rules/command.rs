@@ -65,6 +65,11 @@ pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<
         findings.check(valid, &format!("{path}.egress[{i}]"), || {
             format!("`{target}` is not a host and port; write it like `localhost:5432`")
         });
+        let mut own = system.listens.iter().flatten().map(|(_, own)| own.to_string());
+        let taken = port.is_some_and(|(_, port)| own.any(|own| own == port));
+        findings.check(!taken, &format!("{path}.egress[{i}]"), || {
+            format!("nodes listen on the port of `{target}` themselves; give them another one in `listens`")
+        });
     }
     let listens = format!("{path}.listens");
     for name in system.listens.iter().flatten().map(|(name, _)| name) {
