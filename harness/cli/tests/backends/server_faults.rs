@@ -113,6 +113,7 @@ fn scenario(task: &str, steps: Value) -> Value {
     });
     if ["disk", "fail-stop"].contains(&task) {
         scenario["system"]["disk"] = "volatile".into();
+        scenario["system"]["env"]["DATA"] = "{disk}".into();
     }
     scenario
 }
