@@ -321,7 +321,7 @@ mod tests {
     fn all_checks_report_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let checks = checks(dir.path());
-        assert_eq!(checks.len(), 12);
+        assert_eq!(checks.len(), 13);
         for check in &checks {
             assert!(!check.found.is_empty(), "{check:?}");
             assert!(

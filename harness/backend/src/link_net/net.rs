@@ -129,6 +129,12 @@ impl LinkNet {
         self.with_node(node, |it| it.is_up.clone())
     }
 
+    /// Waits until the listeners have acted on earlier changes of [`LinkNet::is_up`].
+    pub(crate) async fn sync_listeners(&self) {
+        // The link thread runs tasks in the order in which they were woken.
+        let _ = self.on_link_thread(async {}).await;
+    }
+
     /// Opens a link to `upstream` that listens on the local address `on`. Returns the address to dial.
     ///
     /// # Errors

@@ -29,6 +29,7 @@ impl ProcessBackend {
             }
             NodeSignal::Kill | NodeSignal::PowerLoss | NodeSignal::Term => {
                 let (at, how) = self.until_ended(node, process, signal, sent).await?;
+                self.net.sync_listeners().await;
                 let (ports, since) = all_refuse(node, listens, &self.net.dialer(node), self.config.clock).await?;
                 let text = format!(
                     "process {} and all its descendants are gone ({how}){ports}",

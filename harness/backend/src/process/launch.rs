@@ -177,6 +177,7 @@ impl ProcessBackend {
                 _ => "exit status unknown".to_owned(),
             }
         };
+        self.net.sync_listeners().await;
         until_ready(
             spec,
             &self.net.dialer(&spec.name),

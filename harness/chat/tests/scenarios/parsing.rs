@@ -509,9 +509,10 @@ load:
             "`volumes` requires an image",
         ),
         ("command: [server], image: i, volumes: { data: . }", "such as `/data`"),
+        ("command: [server], egress: [db]", "write it like `localhost:5432`"),
         (
-            "command: [server], image: i, listens: { client: 80 }",
-            "remove it or `listens`",
+            "command: [server], listens: { client: 80 }, egress: ['localhost:80']",
+            "give them another one in `listens`",
         ),
         (
             "image: i, ports: [client], listens: { clint: 80 }",

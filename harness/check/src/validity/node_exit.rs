@@ -92,8 +92,8 @@ mod tests {
 
     #[test]
     fn only_a_node_whose_disk_is_failing_may_exit() {
-        assert_eq!(verdict("disk_error", "n1", 7000), Verdict::NotExercised);
-        assert_eq!(verdict("disk_full", "n1", 7000), Verdict::NotExercised);
+        assert_eq!(verdict("disk_error", "n1", 7000), Verdict::Pass);
+        assert_eq!(verdict("disk_full", "n1", 7000), Verdict::Pass);
         for (kind, node, ms) in [
             ("disk_delay", "n1", 7000),
             ("disk_error", "n2", 7000),

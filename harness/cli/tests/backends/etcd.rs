@@ -65,7 +65,7 @@ pub(crate) fn replaces_killed_leader() {
         assert!(
             fault["evidence"]
                 .as_str()
-                .is_some_and(|evidence| evidence.contains("is gone")),
+                .is_some_and(|evidence| evidence.contains("are gone")),
             "{fault}"
         );
     }

@@ -171,11 +171,11 @@ pub(super) fn disk_faults_affect_exactly_the_reported_calls() {
     );
 
     let failed = count(&n2, "fsync: Input/output error");
-    assert_eq!(failed, count(&n2, "error "), "{n2}");
+    assert_eq!(failed, count(&n2, "(os error"), "{n2}");
     assert!(reports("2-disk_error", format!("{failed} fsync")), "{n2}");
 
     let (refused, reported) = (count(&n3, "append: No space left"), count(&n3, "statfs: no space"));
-    assert_eq!(refused, count(&n3, "error "), "{n3}");
+    assert_eq!(refused, count(&n3, "(os error"), "{n3}");
     assert!(
         reports("3-disk_full", format!("{refused} allocate, {reported} statfs")),
         "{n3}"
