@@ -93,7 +93,7 @@ impl ProcessBackend {
             let reached = if frozen {
                 states.chars().all(stopped)
             } else {
-                !states.contains('T')
+                !states.contains(['T', 't'])
             };
             // Wait for the supervisor's report too, which the next signal would erase.
             let first = procfs::thread_states(process.pid);

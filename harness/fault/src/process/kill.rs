@@ -23,7 +23,7 @@ impl FaultKind for Kill {
         name: "kill",
         group: FaultGroup::Process,
         summary: "sends SIGKILL; the heal restarts the node",
-        evidence: "the process is gone from the process table and its ports refuse connections",
+        evidence: "all processes of the node have exited and its ports refuse connections",
         example: "kill: leader",
         needs: &[Capability::Processes],
         heals: true,
