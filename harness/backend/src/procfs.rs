@@ -4,6 +4,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     fs, io,
+    os::unix::fs::DirEntryExt as _,
+    sync::OnceLock,
 };
 
 use nix::{
@@ -66,6 +68,21 @@ pub fn thread_states(pid: u32) -> String {
     states.into_iter().collect()
 }
 
+/// The processes that are older than every node. See [`skip_earlier_processes`].
+static EARLIER: OnceLock<BTreeSet<(u32, u64)>> = OnceLock::new();
+
+/// Leaves the other processes that exist now out of later snapshots. Call this before starting a node. Reading them all
+/// takes milliseconds, which would delay the failover that a kill is meant to measure.
+pub(crate) fn skip_earlier_processes() {
+    EARLIER.get_or_init(|| entries().filter(|(pid, _)| *pid != std::process::id()).collect());
+}
+
+/// Returns the pid of each process and the inode of its directory. A process that reuses a pid gets another inode.
+fn entries() -> impl Iterator<Item = (u32, u64)> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.ino())))
+}
+
 /// A snapshot of the process tree, without zombies.
 pub(crate) struct ProcessTable {
     /// The pid and process group of each child, by parent.
@@ -75,8 +92,8 @@ pub(crate) struct ProcessTable {
 impl ProcessTable {
     pub(crate) fn read() -> Self {
         let mut children = BTreeMap::<_, Vec<_>>::new();
-        let processes = procfs::process::all_processes().into_iter().flatten().flatten();
-        for stat in processes.filter_map(|process| process.stat().ok()) {
+        let is_new = |entry: &(u32, u64)| EARLIER.get().is_none_or(|earlier| !earlier.contains(entry));
+        for stat in entries().filter(is_new).filter_map(|(pid, _)| stat(pid)) {
             // A process whose main thread has exited shows as a zombie while its other threads run.
             if stat.state != 'Z' || stat.num_threads > 1 {
                 let [parent, pid, group] = [stat.ppid, stat.pid, stat.pgrp].map(i32::cast_unsigned);
@@ -177,10 +194,7 @@ pub(crate) fn sockets_of(pid: u32) -> impl Iterator<Item = (i32, u64)> {
 /// Returns the pids of all processes.
 #[must_use]
 pub fn all() -> Vec<u32> {
-    let processes = procfs::process::all_processes().into_iter().flatten();
-    processes
-        .filter_map(|process| process.ok()?.pid.try_into().ok())
-        .collect()
+    entries().map(|(pid, _)| pid).collect()
 }
 
 /// Returns the processes that carry the marker of `run`, sorted by pid.

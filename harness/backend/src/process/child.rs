@@ -73,6 +73,7 @@ impl Drop for HelperProcess {
 impl Spawned {
     /// Starts a program under a supervisor. `redirect` sets its output. Blocks.
     pub(super) fn new(launch: &Launch, redirect: impl FnOnce(&mut Command)) -> io::Result<Self> {
+        procfs::skip_earlier_processes();
         let (child, channel) = SUPERVISOR.spawn(redirect)?;
         let channel = Arc::new(channel);
         let mut helper = HelperProcess { child, channel };
