@@ -28,7 +28,7 @@ pub use backup::{
     VERIFYING, VerifiedBackup, WriterProgress, WriterState, cluster_move_backup_id,
 };
 pub use capabilities::{Backups, Leadership, Membership, OperatorTools, Releases, capabilities};
-pub use command::{Command, missing, missing_for_clock_faults, needs_namespaces, why_not_isolated};
+pub use command::{Command, ambiguous_port, missing, missing_for_clock_faults, needs_namespaces, why_not_isolated};
 pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;
 pub use spec::{

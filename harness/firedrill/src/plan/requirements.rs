@@ -77,6 +77,16 @@ pub fn proxy_fallback(plan: &Plan, system: &SystemSpec) -> Option<String> {
 
 fn missing_namespaces(plan: &Plan, spec: &SystemSpec) -> Option<String> {
     let (command, on_host) = (command(spec)?, plan.backend == "process");
+    if on_host
+        && system::why_not_isolated(command).is_none()
+        && let Some(port) = system::ambiguous_port(command, &backend::procfs::listening_ports())
+    {
+        return Some(format!(
+            "system `{}` names loopback port {port}, on which this host listens too; add `egress: [\"localhost:{port}\"]` \
+             to use the host's service, or put the port in `ports` and `listens` if each node has its own",
+            spec.name
+        ));
+    }
     let mut steps = plan.steps.iter().filter(|step| step.system == spec.name);
     let step = steps.find(|step| step.fault.needs().contains(&Capability::Packets));
     let setting = system::needs_namespaces(command).filter(|_| on_host);

@@ -85,7 +85,7 @@ pub struct SystemEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub isolation: Option<Isolation>,
     /// command: TCP services outside the system that nodes in namespaces may reach, such as `["localhost:5432"]`. OTLP
-    /// collectors need not be listed, nor loopback addresses that appear in `command` or `env`.
+    /// collectors need not be listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub egress: Option<Vec<String>>,
     /// command: the readiness probe.

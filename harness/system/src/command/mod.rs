@@ -32,7 +32,7 @@ use crate::{
     clients::{self, ClientInfo, ClientNode, StatusProbe},
 };
 
-pub use network::{needs_namespaces, why_not_isolated};
+pub use network::{ambiguous_port, needs_namespaces, why_not_isolated};
 pub use program::{missing, missing_for_clock_faults};
 
 /// Timeout for a node status query.

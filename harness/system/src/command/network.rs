@@ -40,7 +40,7 @@ pub(super) async fn isolation(spec: &CommandSpec, nodes: Vec<String>) -> Result<
     let listed = spec.egress.iter().map(|target| (target.clone(), true));
     let environment =
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let implied = implied_egress(spec, environment, &listening_ports());
+    let implied = collectors(spec, environment, &listening_ports());
     for (target, required) in listed.chain(implied.into_iter().map(|target| (target, false))) {
         match resolve(&target).await {
             Some(service) if egress.iter().any(|known| known.address == service.address) => {}
@@ -70,27 +70,41 @@ async fn resolve(target: &str) -> Option<Egress> {
     Some(Egress { host, address })
 }
 
-/// Returns the services that nodes reach without being listed in `egress`, as `host:port`: OTLP collectors, and the
-/// loopback addresses in the command and environment on which the host is `listening`.
-fn implied_egress(
+/// Returns the OTLP collectors, as `host:port`. Nodes reach them without an entry in `egress`.
+fn collectors(
     spec: &CommandSpec,
     environment: impl Iterator<Item = (String, String)>,
     listening: &BTreeSet<u16>,
 ) -> BTreeSet<String> {
-    let is_endpoint = |name: &str| name.starts_with("OTEL_EXPORTER_OTLP") && name.ends_with("_ENDPOINT");
     let endpoints = environment
         .chain(spec.env.clone())
-        .filter(|(name, _)| is_endpoint(name));
+        .filter(|(name, _)| is_collector(name));
     let mut found: BTreeSet<(String, u16)> = endpoints.filter_map(|(_, url)| host_and_port(&url)).collect();
-    let texts = spec.command.iter().chain(spec.env.values());
-    let after_loopback = texts.flat_map(|text| ["127.0.0.1:", "localhost:"].map(|host| text.split(host).skip(1)));
-    let written = after_loopback
-        .flatten()
-        .filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok());
-    let on_host = written.chain(OTLP_PORTS).filter(|port| listening.contains(port));
+    let on_host = OTLP_PORTS.into_iter().filter(|port| listening.contains(port));
     found.extend(on_host.map(|port| ("localhost".to_owned(), port)));
     found.retain(|(host, port)| !spec.nodes.contains_key(host) && spec.listens.values().all(|own| own != port));
     found.into_iter().map(|(host, port)| format!("{host}:{port}")).collect()
+}
+
+fn is_collector(variable: &str) -> bool {
+    variable.starts_with("OTEL_EXPORTER_OTLP") && variable.ends_with("_ENDPOINT")
+}
+
+/// Returns a loopback port in the command or environment that could mean either a node's own service or one on which
+/// the host is `listening`. A wrong guess would either break the node or let it change the host's data.
+#[must_use]
+pub fn ambiguous_port(spec: &CommandSpec, listening: &BTreeSet<u16>) -> Option<u16> {
+    let values = spec.env.iter().filter(|(name, _)| !is_collector(name));
+    let texts = spec.command.iter().chain(values.map(|(_, value)| value));
+    let after_loopback = texts.flat_map(|text| ["127.0.0.1:", "localhost:"].map(|host| text.split(host).skip(1)));
+    let is_declared = |port: &u16| {
+        let in_egress = spec.egress.iter().any(|it| it.ends_with(&format!(":{port}")));
+        in_egress || OTLP_PORTS.contains(port) || spec.listens.values().any(|own| own == port)
+    };
+    after_loopback
+        .flatten()
+        .filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok())
+        .find(|port| listening.contains(port) && !is_declared(port))
 }
 
 fn host_and_port(url: &str) -> Option<(String, u16)> {
@@ -104,8 +118,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn collectors_and_named_host_services_are_reachable_unless_nodes_use_the_port() {
-        let spec = CommandSpec {
+    fn only_collectors_are_reachable_without_being_listed() {
+        let mut spec = CommandSpec {
             command: vec!["--db=pg://localhost:5432/x --own=127.0.0.1:6379 --admin=127.0.0.1:9000".to_owned()],
             listens: [("client".to_owned(), 6379)].into(),
             ..CommandSpec::default()
@@ -117,10 +131,11 @@ mod tests {
         let environment = environment
             .into_iter()
             .map(|(name, url)| (name.to_owned(), url.to_owned()));
-        let found = implied_egress(&spec, environment, &[22, 4317, 5432, 6379].into());
-        assert_eq!(
-            Vec::from_iter(found),
-            ["localhost:4317", "localhost:5432", "otel.test:443"]
-        );
+        let listening = [22, 4317, 5432, 6379].into();
+        let found = collectors(&spec, environment, &listening);
+        assert_eq!(Vec::from_iter(found), ["localhost:4317", "otel.test:443"]);
+        assert_eq!(ambiguous_port(&spec, &listening), Some(5432));
+        spec.egress.push("localhost:5432".to_owned());
+        assert_eq!(ambiguous_port(&spec, &listening), None);
     }
 }
