@@ -96,23 +96,25 @@ async fn measure(bench: &Bench) -> Result<()> {
     }
     let [direct, proxy, namespaces] = paths.map(|path| path.at(500).unwrap_or_default().as_secs_f64());
     let ratio = (namespaces - direct) / (proxy - direct);
-    table.note(&format!(
+    table.note(format!(
         "At the median, namespaces add {ratio:.2} times what the proxy adds."
     ));
     bench.print(&table);
 
-    let (link, rule) = (LinkId::between("n3", "n2"), LinkRule::default());
-    backend.open_link(link.clone(), ([0; 4], 0).into()).await?;
-    let slow = LinkRule { delay: DELAY, ..rule };
-    backend.set_rules(&[(link, Direction::Forward, slow)]).await?;
-    let [.., delayed] = run("n3", bench.args.rounds(10, 1000).min(1000).to_string()).await?;
-    let errors = delayed.into_iter().map(|took| took.abs_diff(DELAY));
-    let mut table = Table::new(
-        format!("Round trip with {DELAY:?} of one-way delay, minus that delay"),
-        &head,
-    );
-    table.row("namespaces", Distribution::of(errors.collect()).cells());
-    bench.print(&table);
+    if bench.args.wants("delay") {
+        let (link, rule) = (LinkId::between("n3", "n2"), LinkRule::default());
+        backend.open_link(link.clone(), ([0; 4], 0).into()).await?;
+        let slow = LinkRule { delay: DELAY, ..rule };
+        backend.set_rules(&[(link, Direction::Forward, slow)]).await?;
+        let [.., delayed] = run("n3", bench.args.rounds(10, 1000).min(1000).to_string()).await?;
+        let errors = delayed.into_iter().map(|took| took.abs_diff(DELAY));
+        let mut table = Table::new(
+            format!("Round trip with {DELAY:?} of one-way delay, minus that delay"),
+            &head,
+        );
+        table.row("namespaces", Distribution::of(errors.collect()).cells());
+        bench.print(&table);
+    }
     backend.tear_down().await?;
     Ok(())
 }
