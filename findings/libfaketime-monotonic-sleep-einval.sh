@@ -14,8 +14,8 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
 apt-get download -qq libfaketime=0.9.10-2.1 2>/dev/null
-dpkg-deb --extract libfaketime_*.deb root
-library=$(find "$work/root" -name libfaketimeMT.so.1)
+dpkg-deb --extract libfaketime_*.deb unpacked
+library=$(find "$work/unpacked" -name libfaketimeMT.so.1)
 
 try() {
   env LD_PRELOAD="$library" FAKETIME=+0 "$@" /usr/bin/python3 -c 'import time; time.sleep(0.01); print("slept")' 2>&1 |

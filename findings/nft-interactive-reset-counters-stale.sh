@@ -14,8 +14,8 @@ trap 'rm -rf "$dir"' EXIT
 cd "$dir"
 version=$(apt-cache madison nftables | awk '$3 ~ /^1\.0\.6-/ { print $3; exit }')
 apt-get download -qq "nftables=$version" "libnftables1=$version" iproute2 2>/dev/null
-for package in *.deb; do dpkg-deb --extract "$package" root; done
-export PATH=$dir/root/usr/sbin:$dir/root/bin:$PATH LD_LIBRARY_PATH=$dir/root/usr/lib/$(uname -m)-linux-gnu HOME=$dir
+for package in *.deb; do dpkg-deb --extract "$package" unpacked; done
+export PATH=$dir/unpacked/usr/sbin:$dir/unpacked/bin:$PATH LD_LIBRARY_PATH=$dir/unpacked/usr/lib/$(uname -m)-linux-gnu HOME=$dir
 
 cat >count.sh <<'SH'
 ip link set lo up

@@ -233,7 +233,7 @@ impl JsonSchema for Step {
             (
                 "every",
                 &duration,
-                "Repeats the step at this interval from `at`. Targets are selected anew each time.",
+                "Repeats the step at this interval from `at`. Targets are selected again each time.",
             ),
             (
                 "times",
