@@ -56,7 +56,7 @@ impl WallClocks {
             let dir = dir.canonicalize()?;
             library::install(&dir.join(LIBRARY)).map(|()| dir)
         };
-        let dir = install().map_err(failed(format!("install libfaketime in {}", dir.display())))?;
+        let dir = install().map_err(BackendError::os(&format!("install libfaketime in {}", dir.display())))?;
         self.dir.get_or_init(|| dir);
         Ok(())
     }
@@ -74,7 +74,7 @@ impl WallClocks {
                 offsets: BTreeMap::new(),
             };
             let written = fs::create_dir_all(dir.join(&node.name)).and_then(|()| clock.write());
-            written.map_err(failed(format!("write {}", file.display())))?;
+            written.map_err(BackendError::os(&format!("write {}", file.display())))?;
             nodes.insert(node.name.clone(), clock);
         }
         let others = node
@@ -113,7 +113,7 @@ impl WallClocks {
         clock.offsets.remove(id);
         clock
             .write()
-            .map_err(failed(format!("correct the clock of node `{node}`")))
+            .map_err(BackendError::os(&format!("correct the clock of node `{node}`")))
     }
 
     /// Starts watching for `node` to read its wall clock with the current offset.
@@ -152,7 +152,7 @@ impl WallClocks {
                 "node `{node}` was started without libfaketime; a clock fault must be in the scenario's `steps`"
             ))
         })?;
-        action(clock).map_err(failed(format!("set or watch the clock of node `{node}`")))
+        action(clock).map_err(BackendError::os(&format!("set or watch the clock of node `{node}`")))
     }
 }
 
@@ -174,8 +174,4 @@ impl ClockWatch {
     pub fn was_read(&self) -> bool {
         rustix::io::ioctl_fionread(&self.0).is_ok_and(|pending| pending > 0)
     }
-}
-
-fn failed(what: String) -> impl FnOnce(io::Error) -> BackendError {
-    move |source| BackendError::Os { what, source }
 }

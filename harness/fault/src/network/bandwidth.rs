@@ -1,7 +1,7 @@
 //! `bandwidth`: limits the throughput of links.
 
 use firedrill_backend::{Capability, LinkRule, Plane};
-use firedrill_core::target::{self, Target, Topology};
+use firedrill_core::target::{Target, Topology};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -45,8 +45,7 @@ impl FaultKind for Bandwidth {
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        target::check(&self.from, topology)?;
-        target::check(&self.to, topology)?;
+        super::check_targets(self, topology)?;
         if BYTES_PER_SECOND.contains(&self.bytes_per_second) {
             return Ok(());
         }

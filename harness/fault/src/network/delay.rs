@@ -3,7 +3,7 @@
 use firedrill_backend::{Capability, LinkRule, Plane};
 use firedrill_core::{
     base::HumanDuration,
-    target::{self, Target, Topology},
+    target::{Target, Topology},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -51,8 +51,7 @@ impl FaultKind for Delay {
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        target::check(&self.from, topology)?;
-        target::check(&self.to, topology)?;
+        super::check_targets(self, topology)?;
         // With jitter alone, the probe byte might not be delayed at all.
         if self.delay.get().is_zero() {
             return Err(SpecError::Invalid(

@@ -62,9 +62,10 @@ impl Network {
     /// effect.
     pub(crate) async fn apply(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Nanos, LinkError> {
         let counters = self.traffic(rules).await?;
-        let mut tally = lock(&self.tallies).remove(id).unwrap_or_default();
-        tally.begin(self.clock.now(), counters);
-        lock(&self.tallies).insert(id.to_owned(), tally);
+        lock(&self.tallies)
+            .entry(id.to_owned())
+            .or_default()
+            .begin(self.clock.now(), counters);
         let merged: Vec<_> = {
             let mut active = lock(&self.active);
             for (half, rule) in rules {

@@ -1,7 +1,7 @@
 //! `loss`: packet loss.
 
 use firedrill_backend::{LinkRule, Plane};
-use firedrill_core::target::{self, Target, Topology};
+use firedrill_core::target::{Target, Topology};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -44,8 +44,7 @@ impl FaultKind for Loss {
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        target::check(&self.from, topology)?;
-        target::check(&self.to, topology)?;
+        super::check_targets(self, topology)?;
         if (1..=PERCENT_MAX).contains(&self.percent) {
             return Ok(());
         }
