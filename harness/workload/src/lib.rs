@@ -27,6 +27,7 @@ mod spec;
 mod stall;
 mod stats;
 pub mod steady;
+pub mod trace_context;
 mod user_tracker;
 
 use std::{

@@ -32,6 +32,7 @@ pub mod synthetic;
 #[cfg(test)]
 mod tests;
 mod thresholds;
+mod trace_context;
 mod view;
 mod windows;
 mod writer;
@@ -54,6 +55,7 @@ pub use recorder::{Recorder, RecorderLimits, Subscription};
 pub use spans::{EVENTS_MAX, SpanEvent, SpanRecord, SpanTracker, Trace, TraceIds, phase_name};
 pub use stream::Entry;
 pub use thresholds::{min_recovered_sessions, p99_max_ms};
+pub use trace_context::TraceContext;
 pub use view::{Delivery, Device, DeviceEvent, History, SystemView};
 pub use windows::{FaultOutcome, FaultWindow, Phases, fault_windows};
 
