@@ -12,7 +12,10 @@ use firedrill_core::{base::lock, history::NodeStatus, target::group_of};
 use firedrill_proto::chat::v1::{
     AcknowledgeRequest, HistoryRequest, SendRequest, SubscribeRequest, subscribe_event::Event,
 };
-use firedrill_workload::client::{AttemptResult, CallFailure};
+use firedrill_workload::{
+    client::{AttemptResult, CallFailure},
+    trace_context,
+};
 use target_service::{
     chat::ids,
     client::{Attempt, CallError, ChannelOptions, Channels, Client, GatewayPool, StreamEnd, Subscription},
@@ -43,8 +46,8 @@ const WRONG_CODE: &str = "WRONG_CODE";
 pub(super) enum EntryPoint {
     /// Directly to the nodes.
     Nodes(Client),
-    /// Through discovered gateways, with the W3C `traceparent` for the calls.
-    Gateways(GatewayPool, String),
+    /// Through discovered gateways.
+    Gateways(GatewayPool),
 }
 
 /// The client for one call, and the gateway endpoint that it uses, if any.
@@ -105,14 +108,14 @@ impl ChatOverGrpc {
     pub(super) async fn call_client(&self, lane: u64, timeout: Duration) -> CallClient {
         let entry = match &self.entry_point {
             EntryPoint::Nodes(client) => CallClient {
-                client: client.on_lane(lane).with_timeout(timeout),
+                client: traced(client.on_lane(lane).with_timeout(timeout)),
                 endpoint: None,
             },
-            EntryPoint::Gateways(gateways, traceparent) => match gateways.endpoint(lane).await {
+            EntryPoint::Gateways(gateways) => match gateways.endpoint(lane).await {
                 Ok(gateway) => {
                     let client = gateway.client.with_timeout(timeout).with_silence_max(SILENCE_MAX);
                     CallClient {
-                        client: client.with_traceparent(traceparent),
+                        client: traced(client),
                         endpoint: Some(gateway.endpoint),
                     }
                 }
@@ -143,7 +146,7 @@ impl ChatOverGrpc {
             EntryPoint::Nodes(_) => self.call_client(0, timeout).await,
             // Gateways do not forward admin calls.
             EntryPoint::Gateways(..) => CallClient {
-                client: self.direct.with_timeout(timeout),
+                client: traced(self.direct.with_timeout(timeout)),
                 endpoint: None,
             },
         };
@@ -173,7 +176,7 @@ impl ChatOverGrpc {
     }
 
     fn report_gateway_outcome<T>(&self, entry: &CallClient, outcome: &Result<T, CallError>) {
-        if let (EntryPoint::Gateways(gateways, _), Some(endpoint)) = (&self.entry_point, &entry.endpoint) {
+        if let (EntryPoint::Gateways(gateways), Some(endpoint)) = (&self.entry_point, &entry.endpoint) {
             gateways.record_outcome(endpoint, outcome);
         }
     }
@@ -201,6 +204,14 @@ impl ChatOverGrpc {
                 answered_by: answered_by.filter(|_| matches!(error, CallError::Refused(_))),
             },
         }
+    }
+}
+
+/// Makes the calls of `client` part of the current attempt's trace, if there is one.
+fn traced(client: Client) -> Client {
+    match trace_context::current() {
+        Some(attempt) => client.with_traceparent(&attempt.to_string()),
+        None => client,
     }
 }
 

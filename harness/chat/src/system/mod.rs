@@ -63,7 +63,7 @@ use async_trait::async_trait;
 use firedrill_backend::{Backend, Capability, Endpoint, LinkId, NodeSpec};
 use firedrill_core::{
     base::RunClock,
-    history::{NodeStatus, TraceIds},
+    history::NodeStatus,
     target::{NodeName, Topology},
 };
 use firedrill_workload::{LoadSpec, Workload};
@@ -218,16 +218,8 @@ impl Messaging {
     }
 
     /// Creates a client with an empty leader cache.
-    fn client(
-        &self,
-        channels: Channels,
-        direct: &Client,
-        traceparent: &str,
-        protocols: Protocols,
-    ) -> Arc<ChatOverGrpc> {
-        let client = Client::new(channels)
-            .with_traceparent(traceparent)
-            .with_protocols(protocols);
+    fn client(&self, channels: Channels, direct: &Client, protocols: Protocols) -> Arc<ChatOverGrpc> {
+        let client = Client::new(channels).with_protocols(protocols);
         self.client_for(EntryPoint::Nodes(client), direct)
     }
 
@@ -238,14 +230,14 @@ impl Messaging {
 
     /// Creates the reader that never refreshes its shard map, if the spec asks for one. It uses the first client
     /// group's links.
-    fn stale_reader(&self, layout_state: &Layout, direct: &Client, trace: TraceIds) -> Option<Arc<dyn ChatClient>> {
+    fn stale_reader(&self, layout_state: &Layout, direct: &Client) -> Option<Arc<dyn ChatClient>> {
         let (_, addresses) = layout_state
             .client_links
             .iter()
             .next()
             .filter(|_| self.spec.stale_reader)?;
         let channels = Channels::new(addresses.clone(), ChannelOptions::default());
-        let entry_point = EntryPoint::Nodes(Client::new(channels).with_traceparent(&trace.traceparent()));
+        let entry_point = EntryPoint::Nodes(Client::new(channels));
         let client = ChatOverGrpc::new(entry_point, direct.clone(), &self.spec, Arc::clone(&self.shard_map));
         Some(Arc::new(client.with_frozen_shard_map()))
     }
@@ -277,14 +269,9 @@ impl Messaging {
     }
 
     /// Like [`Self::clients`], but each group connects through its own gateway pool.
-    fn through_gateways(
-        &self,
-        edge: &EdgeLayout,
-        direct: &Client,
-        traceparent: &str,
-    ) -> (Vec<ClientGroup>, Option<Arc<ChatOverGrpc>>) {
+    fn through_gateways(&self, edge: &EdgeLayout, direct: &Client) -> (Vec<ClientGroup>, Option<Arc<ChatOverGrpc>>) {
         let client = |group: &str| {
-            let entry_point = EntryPoint::Gateways(edge.gateway_pool(group)?, traceparent.to_owned());
+            let entry_point = EntryPoint::Gateways(edge.gateway_pool(group)?);
             Some(self.client_for(entry_point, direct))
         };
         let all = layout::client_groups(&self.spec);
@@ -299,18 +286,10 @@ impl Messaging {
         (groups.collect(), all.first().and_then(|group| client(group)))
     }
 
-    /// Creates the clients of each user group, and a reader that shares the first group's links. Their calls join the
-    /// run's trace, so node spans can be correlated with faults.
-    fn clients(
-        &self,
-        layout_state: &Layout,
-        direct: &Client,
-        trace: TraceIds,
-    ) -> (Vec<ClientGroup>, Option<Arc<ChatOverGrpc>>) {
-        let traceparent = trace.traceparent();
-        let direct = direct.with_traceparent(&traceparent);
+    /// Creates the clients of each user group, and a reader that shares the first group's links.
+    fn clients(&self, layout_state: &Layout, direct: &Client) -> (Vec<ClientGroup>, Option<Arc<ChatOverGrpc>>) {
         if let Some(edge) = &layout_state.edge {
-            return self.through_gateways(edge, &direct, &traceparent);
+            return self.through_gateways(edge, direct);
         }
         let mut reader = None;
         // A cohort appears several times in the assignment cycle, but gets only one pair of clients per zone.
@@ -323,7 +302,7 @@ impl Messaging {
                     let channels = || Channels::new(addresses.clone(), ChannelOptions::default());
                     let (channels, devices) = (channels(), channels());
                     let protocols = cohorts::protocols(cohort);
-                    let client = |channels| self.client(channels, &direct, &traceparent, protocols);
+                    let client = |channels| self.client(channels, direct, protocols);
                     reader.get_or_insert_with(|| client(channels.clone()));
                     (client(channels), client(devices))
                 });
@@ -476,13 +455,8 @@ impl System for Messaging {
             .direct
             .as_ref()
             .ok_or_else(|| SystemError::Invalid("no direct client for the nodes".to_owned()))?;
-        let header = context.recorder.header();
-        let header = header.ok_or_else(|| {
-            SystemError::Invalid("the history has no header yet, so trace IDs cannot be derived".into())
-        })?;
-        let trace = TraceIds::of(header);
-        let stale_reader = self.stale_reader(layout_state, direct, trace);
-        let (groups, reader) = self.clients(layout_state, direct, trace);
+        let stale_reader = self.stale_reader(layout_state, direct);
+        let (groups, reader) = self.clients(layout_state, direct);
         let workload = ChatWorkload::new(ChatConfig {
             system: self.name.clone(),
             number: context.number,
