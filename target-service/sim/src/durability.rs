@@ -98,6 +98,7 @@ mod tests {
         PeerMessage {
             shard: 0,
             message: Some(Message::Raft(raft)),
+            traces: Vec::new(),
         }
     }
 

@@ -162,6 +162,7 @@ mod tests {
         PeerMessage {
             shard: 0,
             message: Some(Message::Raft(raft)),
+            traces: Vec::new(),
         }
     }
 

@@ -9,7 +9,7 @@ use chat_state::{
     placement,
     storage::log::WriteBatch,
 };
-use firedrill_proto::chat::v1::{LogEntry, PeerMessage};
+use firedrill_proto::chat::v1::LogEntry;
 
 use crate::{error::NodeError, serving::routes::PLACEMENT, startup::recover, state::Node};
 
@@ -21,8 +21,8 @@ impl Node {
     /// Runs one round. Returns whether another is needed.
     pub(crate) fn flush(&mut self) -> Result<bool, NodeError> {
         let me = self.net.me();
-        for PeerMessage { shard, message } in self.net.take_local() {
-            let handled = self.on_peer_message(me, PeerMessage { shard, message });
+        for message in self.net.take_local() {
+            let handled = self.on_peer_message(me, message);
             self.quarantine_on_damage(handled)?;
         }
         for shard in self.shards.values_mut() {

@@ -37,6 +37,7 @@ impl Net {
         let message = PeerMessage {
             shard,
             message: Some(message),
+            traces: Vec::new(),
         };
         if to != self.me {
             self.out.entry(to).or_default().push(message);

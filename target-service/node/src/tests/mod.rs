@@ -462,6 +462,7 @@ async fn malformed_peer_messages_do_not_crash_or_block_node() {
         let message = PeerMessage {
             shard: 0,
             message: Some(message),
+            traces: Vec::new(),
         };
         cluster.handle(to).deliver(from, vec![message]);
     };
@@ -559,6 +560,7 @@ async fn noise_from_peers_is_ignored() {
                 let wrapped = PeerMessage {
                     shard: 0,
                     message: Some(Message::Raft(message)),
+                    traces: Vec::new(),
                 };
                 let receiver = if to == leader { leader } else { follower };
                 cluster

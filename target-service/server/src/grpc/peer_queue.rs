@@ -243,6 +243,7 @@ mod tests {
                 items: vec![item],
                 ..OutboxBatch::default()
             })),
+            traces: Vec::new(),
         }
     }
 
@@ -299,6 +300,7 @@ mod tests {
         PeerMessage {
             shard,
             message: Some(Message::Raft(raft)),
+            traces: Vec::new(),
         }
     }
 
@@ -310,6 +312,7 @@ mod tests {
                 kind: RaftMessageKind::Heartbeat.into(),
                 ..RaftMessage::default()
             })),
+            traces: Vec::new(),
         };
         let queue = PeerQueue::default();
         queue.push((1..=9).map(heartbeat).collect());
@@ -390,6 +393,7 @@ mod tests {
             queue.push(vec![PeerMessage {
                 shard: 3,
                 message: Some(ack),
+                traces: Vec::new(),
             }]);
         });
         assert_eq!(frame.expect("a frame").messages[0].shard, 3);

@@ -45,6 +45,7 @@ fn message(term: u64) -> PeerMessage {
             term,
             ..Goodbye::default()
         })),
+        traces: Vec::new(),
     }
 }
 
