@@ -13,7 +13,8 @@ x-node: &node
   restart: unless-stopped
   stop_grace_period: 10s
   environment: &telemetry
-    OTEL_EXPORTER_OTLP_ENDPOINT: ${OTEL_EXPORTER_OTLP_ENDPOINT:-}
+    # The collector exists only in the telemetry profile. Without it, exports fail and nothing else changes.
+    OTEL_EXPORTER_OTLP_ENDPOINT: ${FIREDRILL_COLLECTOR-http://collector:4317}
   depends_on:
     founding:
       condition: service_completed_successfully
@@ -66,9 +67,10 @@ services:
     stop_grace_period: 30s
     # Reaps orphaned node processes.
     init: true
-    command: ["firedrill", "serve", "--anywhere", "--listen", "0.0.0.0:7700"]
+    command: ["firedrill", "serve", "--anywhere", "--listen", "0.0.0.0:7700", "--metrics-listen", "0.0.0.0:9464"]
     environment:
       <<: *telemetry
+      FIREDRILL_COLLECTOR_OPTIONAL: "true"
       FIREDRILL_STATE_DIR: /data/state
     volumes: ["runs:/data"]
     networks: [clients]
@@ -81,6 +83,7 @@ services:
     command: ["--config=/etc/otel/collector.yaml"]
     volumes: ["./docker/telemetry:/etc/otel:ro"]
     networks: [clients]
+    ports: ["127.0.0.1:4317:4317", "127.0.0.1:4318:4318"]
   jaeger:
     profiles: [telemetry]
     image: jaegertracing/all-in-one:1.64.0
@@ -89,15 +92,19 @@ services:
   prometheus:
     profiles: [telemetry]
     image: prom/prometheus:v3.0.1
-    command: ["--config.file=/etc/prometheus/prometheus.yaml"]
+    command: ["--config.file=/etc/prometheus/prometheus.yaml", "--enable-feature=exemplar-storage"]
     volumes: ["./docker/telemetry:/etc/prometheus:ro"]
     networks: [clients]
     ports: ["127.0.0.1:9090:9090"]
   grafana:
     profiles: [telemetry]
     image: grafana/grafana:11.4.0
-    environment: { GF_AUTH_ANONYMOUS_ENABLED: "true", GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer }
-    volumes: ["./docker/telemetry/grafana:/etc/grafana/provisioning/datasources:ro"]
+    environment:
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      # A viewer cannot open the trace behind an exemplar.
+      GF_AUTH_ANONYMOUS_ORG_ROLE: Editor
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/provisioning/dashboards/run.json
+    volumes: ["./docker/telemetry/grafana:/etc/grafana/provisioning:ro"]
     networks: [clients]
     ports: ["127.0.0.1:3000:3000"]
 

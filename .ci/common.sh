@@ -5,8 +5,9 @@ export CARGO_TARGET_DIR="${CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/firedrill/c
 export CARGO_INCREMENTAL=0
 # With CI set, a test whose tool is missing fails instead of being skipped.
 export CI=true
-PATH=$PATH:/usr/sbin:$CARGO_TARGET_DIR/tools/bin
+PATH=$PATH:/usr/sbin:$CARGO_TARGET_DIR/tools/bin:$CARGO_TARGET_DIR/jaeger/bin
 firedrill=$CARGO_TARGET_DIR/release/firedrill
+python=$CARGO_TARGET_DIR/python/bin/python
 
 # Stalls of a shared disk would show as outages, so runs write to memory.
 if [ -w /dev/shm ]; then export TMPDIR=/dev/shm; fi
@@ -31,6 +32,8 @@ install_tools() {
     command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
   done
   compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(libfaketime)
+  command -v prometheus >/dev/null || missing+=(prometheus)
+  python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
   if [ "${#missing[@]}" -gt 0 ]; then
     [ "$(id -u)" = 0 ] || sudo=(sudo)
     "${sudo[@]}" apt-get update -qq
@@ -40,6 +43,10 @@ install_tools() {
     micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/tools" --channel conda-forge cargo-deny ||
       cargo install --locked --root "$CARGO_TARGET_DIR/tools" cargo-deny
   fi
+  command -v jaeger-all-in-one >/dev/null ||
+    micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/jaeger" --channel conda-forge jaeger-all-in-one=1.31.0
+  [ -x "$python" ] || python3 -m venv "$CARGO_TARGET_DIR/python"
+  "$python" -m pip install --quiet --disable-pip-version-check --requirement docker/telemetry/requirements.txt
   docker/base-image.sh
   # The default container network may have no route to Debian's packages.
   docker build --quiet --network host --tag firedrill-redis:local docker/redis

@@ -13,11 +13,13 @@ mod convert;
 mod doctor;
 mod error;
 mod explain;
+mod export;
 mod github;
 mod heal;
 mod list;
 mod man;
 mod matrix;
+mod metrics;
 mod new;
 mod output;
 mod plan;
@@ -87,6 +89,8 @@ enum Command {
     Check(check::Args),
     /// Regenerate a run's report files from its history
     Report(report::Args),
+    /// Send the traces and final metrics of earlier runs to an OpenTelemetry collector
+    Export(export::Args),
     /// Compare the recovery metrics of two sets of runs
     Compare(compare::Args),
     /// List faults, targets, systems, backends, checks or scenarios
@@ -152,6 +156,7 @@ fn dispatch(command: Command) -> Exit {
         Command::Plan(args) => plan::main(&args),
         Command::Check(args) => check::main(&args),
         Command::Report(args) => report::main(&args),
+        Command::Export(args) => export::main(&args),
         Command::Compare(args) => compare::main(&args),
         Command::List(args) => list::main(&args),
         Command::Explain(args) => explain::main(&args),

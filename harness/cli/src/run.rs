@@ -4,6 +4,7 @@
 
 use std::{
     io::IsTerminal as _,
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
@@ -25,7 +26,7 @@ use tonic_types::StatusExt as _;
 
 use crate::{
     batch::{self, Job},
-    github, grpc,
+    github, grpc, metrics,
     output::{Format, colour, differences, note, out, out_json},
     runtime::{self, Signals},
     scenarios,
@@ -45,6 +46,8 @@ Examples:
                                             run nine seeds; repeat the command to continue after an interruption
   firedrill run leader-kill --controller http://localhost:7700
                                             use a running controller (docker-compose up starts one)
+  firedrill run leader-kill --metrics-listen 127.0.0.1:9464
+                                            let Prometheus scrape the run; OTEL_EXPORTER_OTLP_ENDPOINT exports traces
   firedrill run scenarios/fault/*.yaml --format github
                                             in CI: annotate the failed expectation of each run that did not pass,
                                             and add all runs to the job summary
@@ -92,6 +95,9 @@ pub(crate) struct Args {
     /// Use the controller at http://HOST:PORT instead of this process; output directories are then on that machine
     #[arg(long, value_name = "URL")]
     controller: Option<String>,
+    /// Serve metrics to Prometheus at http://ADDRESS/metrics, and wait for one more scrape before exiting
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "controller")]
+    metrics_listen: Option<SocketAddr>,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -109,6 +115,7 @@ impl Args {
             out,
             resume: false,
             controller: None,
+            metrics_listen: None,
             format,
         }
     }
@@ -282,6 +289,10 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
             return Exit::Internal;
         }
     };
+    let endpoint = match metrics::listen(args.metrics_listen) {
+        Ok(endpoint) => endpoint,
+        Err(exit) => return exit,
+    };
     let (mut client, embedded) = match connect_controller(args.controller.as_deref()).await {
         Ok(connection) => connection,
         Err(error) => {
@@ -353,6 +364,9 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
     }
     if args.format == Format::Json {
         out_json(&batch::document(&done, summary, several));
+    }
+    if let Some(endpoint) = endpoint {
+        metrics::wait_for_last_scrape(&endpoint, &mut signals).await;
     }
     match written {
         Ok(()) => exit,
@@ -460,6 +474,10 @@ async fn run_job(
             .map(|dir| dir.display().to_string())
             .unwrap_or_default(),
     };
+    let mut request = tonic::Request::new(request);
+    if let Some(parent) = std::env::var("TRACEPARENT").ok().and_then(|it| it.parse().ok()) {
+        request.metadata_mut().insert("traceparent", parent);
+    }
     let started = client.start_run(request).await?.into_inner();
     let run = started.run;
     let dir = PathBuf::from(started.dir);

@@ -6,7 +6,7 @@ use firedrill::controller::Controller;
 use firedrill_core::base::Exit;
 
 use crate::{
-    grpc,
+    grpc, metrics,
     output::{note, out},
     runtime::{self, Signals},
 };
@@ -34,6 +34,9 @@ pub(crate) struct Args {
     /// Allow a non-loopback address; any client that can connect can then start programs on this machine
     #[arg(long)]
     anywhere: bool,
+    /// Serve the runs' metrics to Prometheus at http://ADDRESS/metrics
+    #[arg(long, value_name = "ADDRESS")]
+    metrics_listen: Option<SocketAddr>,
 }
 
 pub(crate) fn main(args: &Args) -> Exit {
@@ -41,7 +44,10 @@ pub(crate) fn main(args: &Args) -> Exit {
         true => grpc::ListenScope::Anywhere,
         false => grpc::ListenScope::Loopback,
     };
-    runtime::block_on(serve(args.listen, scope))
+    match metrics::listen(args.metrics_listen) {
+        Ok(_) => runtime::block_on(serve(args.listen, scope)),
+        Err(exit) => exit,
+    }
 }
 
 async fn serve(address: SocketAddr, scope: grpc::ListenScope) -> Exit {

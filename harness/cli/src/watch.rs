@@ -115,6 +115,10 @@ impl ProgressDisplay {
                 self.redraw(event.at_ms);
             }
             Some(Event::Progress(progress)) => self.on_progress(event.at_ms, progress),
+            // The result does not mention telemetry, so this warning is shown in every format.
+            Some(Event::Note(note)) if matches!(self.screen, Screen::Silent) && note.text.starts_with("telemetry ") => {
+                crate::output::note(&format!("warning: {}", note.text));
+            }
             Some(Event::Note(note)) => {
                 let mark = if note.level == "warning" { "warning: " } else { "" };
                 self.log_line(event.at_ms, &format!("{mark}{}", note.text));

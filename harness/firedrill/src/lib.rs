@@ -7,8 +7,6 @@ mod embedded;
 pub mod plan;
 pub mod scenario;
 pub mod suite;
-#[cfg(feature = "otlp")]
-pub mod telemetry;
 
 pub use embedded::run_node;
 pub use firedrill_backend as backend;
@@ -18,4 +16,6 @@ pub use firedrill_fault as fault;
 pub use firedrill_recovery as recovery;
 pub use firedrill_report as report;
 pub use firedrill_system as system;
+#[cfg(feature = "otlp")]
+pub use firedrill_telemetry as telemetry;
 pub use firedrill_workload as workload;

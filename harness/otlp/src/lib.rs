@@ -8,9 +8,8 @@ mod health;
 mod settings;
 mod transport;
 
-use opentelemetry_otlp::{
-    MetricExporter, Protocol, SpanExporter, WithExportConfig as _, WithHttpConfig as _, WithTonicConfig as _,
-};
+pub use opentelemetry_otlp::{MetricExporter, SpanExporter};
+use opentelemetry_otlp::{Protocol, WithExportConfig as _, WithHttpConfig as _, WithTonicConfig as _};
 
 pub use health::{Health, Monitored};
 use settings::Settings;

@@ -37,6 +37,7 @@ pub(crate) fn http_client(settings: &Settings) -> Result<OnRuntime, SetupError> 
     })
 }
 
+#[expect(deprecated, reason = "ring lacks post-quantum algorithms, but builds without CMake")]
 fn http_tls(settings: &Settings) -> Result<ClientConfig, Box<dyn Error + Send + Sync>> {
     let certificates = |pem| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     let mut roots = RootCertStore::empty();

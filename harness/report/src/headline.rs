@@ -70,7 +70,10 @@ fn loss_verdict(analysis: &RunAnalysis) -> Option<Verdict> {
 }
 
 /// Returns the counts of acknowledged and lost writes, or the reason why data loss was not checked.
-pub(crate) fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str> {
+///
+/// # Errors
+/// Fails if no write was acknowledged, the check was not requested, or nothing was read back.
+pub fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str> {
     let loss = DataLoss::count(&analysis.history);
     if loss.acknowledged == 0 {
         Err("no write that can be read back was acknowledged")

@@ -36,6 +36,7 @@ mod spread;
 mod terminal;
 #[cfg(test)]
 mod tests;
+pub mod trace;
 mod validity;
 
 pub use analysis::{RunAnalysis, analyze, analyze_events};
@@ -45,6 +46,7 @@ pub use extension::{Registered, ReportExtension, Section};
 pub use files::{ALL as OUTPUTS, write_all};
 #[doc(hidden)]
 pub use firedrill_core::registry::inventory;
+pub use headline::data_loss;
 pub use load::LoadSummary;
 pub use output::Output;
 pub use readings::{Key, METRICS, Reading, Readings, RelabelError, Unit};

@@ -1,21 +1,18 @@
 //! Generates trace.otlp.json: the run's spans in OTLP/JSON, which collectors and trace viewers can import directly. The
 //! file depends only on the history, so regenerating it gives the same bytes.
 
-use firedrill_core::{
-    base::Nanos,
-    history::{Header, SpanRecord},
-};
+use firedrill_core::base::Nanos;
 use opentelemetry_proto::tonic::{
     common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
     resource::v1::Resource,
     trace::v1::{
         ResourceSpans, ScopeSpans, Span, Status, TracesData,
-        span::{Event, SpanKind},
+        span::{Event, Link},
         status::StatusCode,
     },
 };
 
-use crate::{analysis::RunAnalysis, output::Output, render_error::RenderError};
+use crate::{analysis::RunAnalysis, output::Output, render_error::RenderError, trace};
 
 /// Writes trace.otlp.json.
 pub(crate) struct TraceJson;
@@ -26,33 +23,31 @@ impl Output for TraceJson {
     }
 
     fn about(&self) -> &'static str {
-        "the run as an OTLP/JSON trace, with a span for each phase and fault"
+        "the run as an OTLP/JSON trace, with a span for each phase, fault and outage"
     }
 
     fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-        let history = &analysis.history;
-        let origin = origin(&history.header)?;
-        let trace = history.trace.ids().trace;
-        let spans = history.trace.spans(history.ended, analysis.verdict().as_str());
+        let header = &analysis.history.header;
+        let origin = trace::origin(header)?;
+        let version = header.versions.get("firedrill").map_or("", String::as_str);
+        let spans = trace::run_trace(analysis).into_iter();
         let scope_spans = ScopeSpans {
             scope: Some(InstrumentationScope {
                 name: "firedrill".to_owned(),
-                version: history.header.versions.get("firedrill").cloned().unwrap_or_default(),
+                version: version.to_owned(),
                 ..InstrumentationScope::default()
             }),
-            spans: spans
-                .into_iter()
-                .map(|span| convert_span(span, trace, origin))
-                .collect(),
-            ..ScopeSpans::default()
+            spans: spans.map(|span| convert_span(span, origin)).collect(),
+            schema_url: trace::SCHEMA_URL.to_owned(),
         };
-        let resource = Resource {
-            attributes: attributes([("service.name".to_owned(), "firedrill".to_owned())]),
-            ..Resource::default()
-        };
+        let service = [("service.name", "firedrill"), ("service.version", version)];
+        let resource = service.into_iter().chain(trace::run_attributes(header));
         let document = TracesData {
             resource_spans: vec![ResourceSpans {
-                resource: Some(resource),
+                resource: Some(Resource {
+                    attributes: attributes(resource.map(|(name, value)| (name.to_owned(), value.into()))),
+                    ..Resource::default()
+                }),
                 scope_spans: vec![scope_spans],
                 ..ResourceSpans::default()
             }],
@@ -63,50 +58,49 @@ impl Output for TraceJson {
     }
 }
 
-/// Returns the wall-clock start of the run, in nanoseconds since the Unix epoch.
-fn origin(header: &Header) -> Result<i128, RenderError> {
-    let started: jiff::Timestamp = header.started.parse().map_err(|source| RenderError::StartTime {
-        started: header.started.clone(),
-        source,
-    })?;
-    Ok(started.as_nanosecond())
-}
-
-fn convert_span(span: SpanRecord, trace: u128, origin: i128) -> Span {
-    let wall = |at: Nanos| u64::try_from((origin + i128::from(at.0)).max(0)).unwrap_or(u64::MAX);
-    let events = span.events.into_iter().map(|event| Event {
-        time_unix_nano: wall(event.at),
-        name: event.name,
-        attributes: attributes(event.attributes),
+fn convert_span(span: trace::Span, origin: u64) -> Span {
+    let wall = |at: Nanos| origin.saturating_add(at.0);
+    let events = span.events.into_iter().map(|(at, name, entries)| Event {
+        time_unix_nano: wall(at),
+        name: name.to_owned(),
+        attributes: attributes(entries),
         ..Event::default()
     });
-    let code = span.error.as_ref().map_or(StatusCode::Ok, |_| StatusCode::Error);
+    let links = span.links.iter().map(|link| Link {
+        trace_id: link.trace.to_be_bytes().into(),
+        span_id: link.span.to_be_bytes().into(),
+        ..Link::default()
+    });
     Span {
-        trace_id: trace.to_be_bytes().into(),
-        span_id: span.id.to_be_bytes().into(),
-        parent_span_id: match span.parent {
-            0 => Vec::new(),
-            parent => parent.to_be_bytes().into(),
-        },
+        trace_id: span.context.trace.to_be_bytes().into(),
+        span_id: span.context.span.to_be_bytes().into(),
+        parent_span_id: span.parent.map_or_else(Vec::new, |id| id.to_be_bytes().into()),
         name: span.name,
-        kind: SpanKind::Internal.into(),
+        kind: span.kind as i32,
         start_time_unix_nano: wall(span.start),
         end_time_unix_nano: wall(span.end),
         attributes: attributes(span.attributes),
         events: events.collect(),
-        status: Some(Status {
-            code: code.into(),
-            message: span.error.unwrap_or_default(),
+        dropped_events_count: span.events_dropped,
+        links: links.collect(),
+        status: span.error.map(|message| Status {
+            code: StatusCode::Error.into(),
+            message,
         }),
         ..Span::default()
     }
 }
 
-fn attributes(entries: impl IntoIterator<Item = (String, String)>) -> Vec<KeyValue> {
+fn attributes(entries: impl IntoIterator<Item = (String, trace::Value)>) -> Vec<KeyValue> {
     let attribute = |(key, value)| KeyValue {
         key,
         value: Some(AnyValue {
-            value: Some(Value::StringValue(value)),
+            value: Some(match value {
+                trace::Value::Text(text) => Value::StringValue(text),
+                trace::Value::Integer(number) => Value::IntValue(number),
+                trace::Value::Float(number) => Value::DoubleValue(number),
+                trace::Value::Bool(flag) => Value::BoolValue(flag),
+            }),
         }),
         ..KeyValue::default()
     };

@@ -45,6 +45,9 @@ pub struct RunDocument<'a> {
     seed: u64,
     backend: &'a str,
     started: &'a str,
+    run_id: &'a str,
+    /// The id of the run's trace, as 32 hexadecimal digits.
+    trace_id: String,
     duration_ms: f64,
     verdict: &'static str,
     exit_code: u8,
@@ -147,6 +150,8 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
         seed: facts.seed,
         backend: &facts.backend,
         started: &analysis.history.header.started,
+        run_id: analysis.history.header.run_label(),
+        trace_id: format!("{:032x}", analysis.history.trace_ids.trace),
         duration_ms: ms(Some(analysis.history.ended)).unwrap_or_default(),
         verdict: analysis.verdict().as_str(),
         exit_code: analysis.exit().code(),

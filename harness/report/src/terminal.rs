@@ -511,5 +511,11 @@ fn footer(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::R
     for line in extension::sections(&analysis.history).flat_map(|it| it.lines) {
         writeln!(out, "  {line}")?;
     }
+    writeln!(
+        out,
+        "  {} {:032x}",
+        style.dim("trace:"),
+        analysis.history.trace_ids.trace
+    )?;
     writeln!(out, "  {} {}", style.dim("reproduce:"), analysis.reproduce())
 }

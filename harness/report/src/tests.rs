@@ -828,7 +828,7 @@ fn trace_is_valid_otlp_with_nested_spans() {
     assert_eq!(by_id.len(), spans.len(), "no id twice");
     let roots: Vec<&Value> = spans.iter().filter(|s| s["parentSpanId"] == "").collect();
     assert_eq!(roots.len(), 1);
-    assert_eq!(text_of(roots[0], "name"), "firedrill.run");
+    assert!(text_of(roots[0], "name").starts_with("firedrill.run "));
     // The start time comes from the script's header.
     assert_eq!(nanos(roots[0], "startTimeUnixNano"), 1_767_225_600_000_000_000);
     for span in spans {
@@ -850,23 +850,28 @@ fn trace_is_valid_otlp_with_nested_spans() {
         (named("firedrill.phase disturb"), named("firedrill.fault kill")),
         (1, 1)
     );
-    let fault = spans
-        .iter()
-        .find(|s| text_of(s, "name") == "firedrill.fault kill")
-        .unwrap();
-    assert!(
-        fault["events"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .all(|e| nanos(e, "timeUnixNano") > 0)
+    let run: Value = serde_json::from_str(&output(&analysis, "run.json")).unwrap();
+    assert_eq!(run["trace_id"], roots[0]["traceId"]);
+    assert!(summary(&analysis, false).contains(run["trace_id"].as_str().unwrap()));
+    let find = |name: &str| spans.iter().find(|s| text_of(s, "name") == name).unwrap();
+    let (fault, outage) = (find("firedrill.fault kill"), find("firedrill.outage send"));
+    assert_eq!(outage["links"][0]["spanId"], fault["spanId"]);
+    let mut attributes = outage["attributes"].as_array().unwrap().iter();
+    let recovery = attributes.find(|it| it["key"] == "firedrill.recovery.time_to_recover_ms");
+    let mut rows = run["recovery"].as_array().unwrap().iter();
+    let row = rows.find(|row| row["fault"] == run["faults"][0]["id"] && row["class"] == "send");
+    assert_eq!(
+        recovery.unwrap()["value"]["doubleValue"],
+        row.unwrap()["time_to_recover_ms"]
     );
-    assert_eq!(fault["status"], json!({"code": 1, "message": ""}));
+    let length = nanos(outage, "endTimeUnixNano") - nanos(outage, "startTimeUnixNano");
+    assert!(length.abs_diff(1_200_000_000) < 20_000_000, "{length}");
+    assert!(roots[0]["status"].is_null());
     // The root span of a failed run has an error status.
     let failed = expecting("recovery", &["send.time_to_recover < 500ms"]);
     let failed: Value = serde_json::from_str(&output(&failed, "trace.otlp.json")).unwrap();
     let spans = failed["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap();
-    assert_eq!(spans.last().unwrap()["status"], json!({"code": 2, "message": "fail"}));
+    assert_eq!(spans.last().unwrap()["status"]["code"], 2);
 }
 
 #[cfg(feature = "otlp")]

@@ -1,1 +1,14 @@
-//! Exports a run as traces and metrics.
+//! Exports a run as OpenTelemetry traces and metrics, and serves the metrics to Prometheus. See docs/telemetry.md.
+//!
+//! Everything here is derived from the history, so it cannot affect a run. [`LiveExport`] follows a run on its own
+//! thread, and [`export`] sends a finished one. Both choose the same spans.
+
+mod collector;
+mod endpoint;
+mod export;
+mod metrics;
+mod operations;
+
+pub use endpoint::MetricsEndpoint;
+pub use export::{ClientState, ExportError, LiveExport, export};
+pub use metrics::{METRICS, Metric};

@@ -12,7 +12,10 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock, lock},
-    history::{Class, Event, Operation, Outcome, Recorder, Subject, Trigger, is_application_error},
+    history::{
+        Class, Event, Header, Operation, Outcome, Recorder, Subject, TraceContext, TraceIds, Trigger,
+        is_application_error,
+    },
 };
 use tokio::sync::watch;
 
@@ -24,6 +27,7 @@ use crate::{
     retry::{RetryBudget, back_off},
     spec::RetrySpec,
     stats::WorkloadStats,
+    trace_context::{ATTEMPT, Sampler},
     user_tracker::UserTracker,
 };
 
@@ -102,6 +106,8 @@ pub struct Engine {
     open: Mutex<BTreeMap<(u64, u32), Operation>>,
     in_flight: watch::Sender<u64>,
     stopping: AtomicBool,
+    trace_ids: TraceIds,
+    sampler: Mutex<Sampler>,
 }
 
 /// Counts one operation as in flight until dropped.
@@ -142,6 +148,8 @@ impl Engine {
     pub fn new(system: &str, number: u16, recorder: Recorder, clock: RunClock, streams: RngStreams) -> Arc<Self> {
         Arc::new(Self {
             system: system.to_owned(),
+            trace_ids: TraceIds::of(recorder.header().unwrap_or(&Header::default())),
+            sampler: Mutex::default(),
             recorder,
             clock,
             streams,
@@ -252,9 +260,10 @@ impl Engine {
         if let Some(tracker) = tracker {
             Arc::clone(tracker).started(intent.session, intent.intended, self.clock);
         }
-        let mut attempt = 1;
+        let (mut attempt, mut traced) = (1, false);
         loop {
-            let (attempt_result, mut operation) = self.attempt(intent, attempt, policy.timeout, &call).await;
+            traced = traced || lock(&self.sampler).sample(intent, attempt, self.clock.now());
+            let (attempt_result, mut operation) = self.attempt(intent, attempt, traced, policy.timeout, &call).await;
             operation.node = route.take_node();
             let wait = match &attempt_result.result {
                 Err(failure) if idempotent || failure.definitely_failed => {
@@ -280,6 +289,7 @@ impl Engine {
         &self,
         intent: &Intent,
         attempt: u32,
+        traced: bool,
         timeout: Duration,
         call: &C,
     ) -> (AttemptResult<A>, Operation)
@@ -288,12 +298,19 @@ impl Engine {
         F: Future<Output = AttemptResult<A>>,
     {
         let sent = self.clock.now();
-        let operation = self.operation(intent, attempt, sent);
+        let operation = Operation {
+            traced,
+            ..self.operation(intent, attempt, sent)
+        };
+        let context = TraceContext {
+            sampled: traced,
+            ..self.trace_ids.operation(intent.id, attempt.into())
+        };
         if attempt == 1 && !Self::is_setup(intent) {
             self.meter().lagged(sent.since(intent.intended));
         }
         lock(&self.open).insert((intent.id, attempt), operation.clone());
-        let attempt_result = match tokio::time::timeout(timeout, call()).await {
+        let attempt_result = match tokio::time::timeout(timeout, ATTEMPT.scope(context, async { call().await })).await {
             Ok(attempt_result) => attempt_result,
             Err(_) => AttemptResult::failed(CallFailure::unknown("deadline")),
         };
@@ -392,6 +409,7 @@ impl Engine {
             needs: intent.needs.clone(),
             groups: intent.groups.clone(),
             probe: intent.probe,
+            traced: false,
             intended: intent.intended,
             sent: now,
             done: now,
@@ -430,12 +448,9 @@ fn is_served<A>(result: &Result<A, CallFailure>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::Header;
-
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn hanging_operation_counts_until_cancelled() {
+    fn engine() -> (Arc<Engine>, Intent, AttemptPolicy) {
         let clock = RunClock::start_virtual();
         let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
         let engine = Engine::new("main", 1, recorder, clock, RngStreams::new(1));
@@ -454,6 +469,40 @@ mod tests {
             timeout: Duration::from_secs(60),
             budget: None,
         };
+        (engine, intent, policy)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn retry_is_sampled_after_the_budget_for_first_attempts_is_spent() {
+        let (engine, intent, policy) = engine();
+        let seen = Mutex::new(Vec::new());
+        for id in 1..=8 {
+            let call = || async {
+                let mut seen = lock(&seen);
+                seen.push(crate::trace_context::current().unwrap());
+                match seen.len() {
+                    8 => AttemptResult::failed(CallFailure::refused("down")),
+                    _ => AttemptResult::ok((), None),
+                }
+            };
+            let intent = Intent { id, ..intent.clone() };
+            engine.perform(&intent, &policy, call).await.unwrap();
+        }
+        let seen = lock(&seen);
+        let sampled: Vec<_> = seen.iter().map(|context| u8::from(context.sampled)).collect();
+        assert_eq!(sampled, [1, 1, 1, 1, 1, 0, 0, 0, 1]);
+        assert_eq!(seen[8], engine.trace_ids.operation(8, 2));
+        let events = engine.recorder.recorded().events;
+        let traced = events
+            .iter()
+            .map(|it| u8::from(matches!(it, Event::Op(op) if op.traced)));
+        assert_eq!(Vec::from_iter(traced), sampled);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hanging_operation_counts_until_cancelled() {
+        let (engine, intent, policy) = engine();
+        let clock = engine.clock;
         let success = || engine.stats().progress().classes[&Class::Request].success;
         tokio::select! {
             biased;

@@ -1,6 +1,21 @@
 //! Gives clients the W3C trace context of the attempt that they are making.
+//!
+//! The system must be told whether to record spans before the outcome is known. Retries get the larger share, because
+//! they follow a failure.
 
-use firedrill_core::history::TraceContext;
+use std::collections::BTreeMap;
+
+use firedrill_core::{
+    base::{Nanos, RateLimit},
+    history::{Class, TraceContext, Trigger},
+};
+
+use crate::engine::Intent;
+
+/// First attempts sampled per second and class.
+const FIRST_ATTEMPTS_PER_S: u32 = 5;
+/// Operations per second and class that are sampled from a retry onwards.
+const RETRIES_PER_S: u32 = 20;
 
 tokio::task_local! {
     pub(crate) static ATTEMPT: TraceContext;
@@ -11,4 +26,30 @@ tokio::task_local! {
 #[must_use]
 pub fn current() -> Option<TraceContext> {
     ATTEMPT.try_with(|context| *context).ok()
+}
+
+/// Runs `work` with `context` as the [`current`] one.
+pub async fn scope<T>(context: TraceContext, work: impl Future<Output = T>) -> T {
+    ATTEMPT.scope(context, work).await
+}
+
+/// Chooses the attempts for which the system records spans.
+#[derive(Debug, Default)]
+pub(crate) struct Sampler {
+    /// By class and whether the attempt is a retry.
+    limits: BTreeMap<(Class, bool), RateLimit>,
+}
+
+impl Sampler {
+    pub(crate) fn sample(&mut self, intent: &Intent, attempt: u32, now: Nanos) -> bool {
+        if intent.probe || intent.class.info().trigger == Trigger::Check {
+            return false;
+        }
+        let is_retry = attempt > 1;
+        let per_s = if is_retry { RETRIES_PER_S } else { FIRST_ATTEMPTS_PER_S };
+        self.limits
+            .entry((intent.class, is_retry))
+            .or_default()
+            .admit(now, per_s)
+    }
 }

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, path::PathBuf, pin::Pin, time::Duration};
 
 use firedrill::controller::{Controller, RunError, StartRequest};
+use firedrill_core::history::TraceContext;
 use firedrill_proto::{
     DESCRIPTORS,
     firedrill::{
@@ -115,8 +116,11 @@ impl Wire for ControllerService {
         &self,
         request: Request<wire::StartRunRequest>,
     ) -> Result<Response<wire::StartRunResponse>, Status> {
+        let parent = request.metadata().get("traceparent");
+        let parent = parent.and_then(|value| TraceContext::parse(value.to_str().ok()?));
         let request = request.into_inner();
         let request = StartRequest {
+            parent,
             yaml: request.scenario_yaml,
             path: request.scenario_path,
             seed: request.seed,

@@ -1,180 +1,285 @@
-//! Tests the traces and metrics that an OpenTelemetry collector receives from a run.
+//! Tests what a collector receives from the command, and that a bad collector changes nothing else.
 
-#[cfg(feature = "messaging")]
 use std::{
-    collections::BTreeMap,
-    time::{Duration, SystemTime},
+    collections::BTreeSet,
+    convert::Infallible,
+    fs,
+    net::SocketAddr,
+    process::{Command, Output},
+    sync::{Arc, Mutex},
+    time::Duration,
 };
 
-use fake_opentelemetry_collector::FakeCollectorServer;
-use firedrill::{
-    base::Nanos,
-    history::{
-        Event, FaultChange, Header, Phase, TraceIds,
-        build::{self, phase},
-    },
-    telemetry::RunExporter,
+use fake_opentelemetry_collector::{ExportedMetric, ExportedSpan, FakeCollectorServer};
+use firedrill::history::{
+    FILE_NAME, Recorder, RecorderLimits,
+    synthetic::{Effect, OutageSpec, Script},
+};
+use http_body_util::BodyExt as _;
+use hyper::{Request, body::Incoming, http::request::Parts};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::{
+    TlsAcceptor,
+    rustls::{RootCertStore, ServerConfig, pki_types::PrivateKeyDer, server::WebPkiClientVerifier},
 };
 
-#[tokio::test(flavor = "multi_thread")]
-async fn one_trace_with_a_span_for_each_phase_and_fault() {
-    let mut collector = FakeCollectorServer::start().await.expect("a port on loopback is free");
-    let header = Header {
-        started: "2026-01-01T00:00:00Z".to_owned(),
-        ..Header::new(serde_json::json!({"scenario": "leader-kill", "seed": 42, "backend": "process"}))
-    };
-    let mut mirror = RunExporter::start(&header, SystemTime::UNIX_EPOCH, Some(&collector.endpoint()))
-        .expect("the endpoint is a URL");
-    for event in events() {
-        mirror.on_event(&event);
-    }
-    let dropped = mirror.finish(Nanos::from_millis(90), "pass").await;
-    assert_eq!(dropped, 0);
+use crate::common::{Bench, conclusive, small, text};
 
-    let spans = collector.exported_spans(4, Duration::from_secs(20)).await;
-    let ids = TraceIds::of(&header);
-    let names: Vec<&str> = spans.iter().map(|span| span.name.as_str()).collect();
-    assert_eq!(
-        names,
-        [
-            "firedrill.phase steady",
-            "firedrill.fault kill",
-            "firedrill.phase disturb",
-            "firedrill.run"
-        ]
-    );
-    for span in &spans {
-        assert_eq!(span.trace_id, format!("{:032x}", ids.trace));
-    }
-    let root = format!("{:016x}", ids.root);
-    assert!(spans[..3].iter().all(|span| span.parent_span_id == root), "{spans:#?}");
-    assert_eq!(spans[3].span_id, root);
-    let fault = &spans[1];
-    assert!(
-        fault.attributes["firedrill.fault.targets"].contains("n2"),
-        "{:?}",
-        fault.attributes
-    );
-    let steps: Vec<&str> = fault.events.iter().map(|event| event.name.as_str()).collect();
-    assert_eq!(steps, ["requested", "installed", "healed"]);
-}
+const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
+const KILL: &str = "  - at: 1s\n    kill: leader\n    heal_after: 1s";
+const CALLER_TRACE: &str = "0123456789abcdef0123456789abcdef";
+const CALLER_SPAN: &str = "00000000000000ab";
 
-fn events() -> Vec<Event> {
-    let fault = |ms, change| Event::Fault(build::fault(Nanos::from_millis(ms), "1-kill", "n2", change));
-    vec![
-        phase(0, Phase::Steady),
-        phase(10, Phase::Disturb),
-        fault(20, FaultChange::Requested),
-        fault(22, build::installed(Nanos::from_millis(21))),
-        fault(40, build::healed(Nanos::from_millis(39))),
-    ]
-}
-
-/// In a real run, the nodes add sampled call spans to the run's trace and export their metrics.
-#[cfg(feature = "messaging")]
-#[tokio::test(flavor = "multi_thread")]
-async fn nodes_export_sampled_spans_and_all_metrics() {
-    use crate::common::{Bench, WAIT_TIMEOUT, small};
-
-    let mut collector = FakeCollectorServer::start().await.expect("a port on loopback is free");
-    let bench = Bench::new();
-    let scenario = bench.scenario(&small("  - at: 1s\n    kill: leader\n    heal_after: 1s"));
-    let scenario = scenario.to_str().expect("a temporary path is text");
-    let mut command = bench.firedrill(&["run", scenario, "--out", "out"]);
-    command
-        .env("OTEL_EXPORTER_OTLP_ENDPOINT", collector.endpoint())
-        .env("OTEL_METRIC_EXPORT_INTERVAL", "1000")
-        .env_remove("OTEL_METRICS_EXPORTER")
-        .env_remove("OTEL_TRACES_SAMPLER")
-        .env_remove("OTEL_SDK_DISABLED");
-    let mut run = tokio::process::Command::from(command)
-        .kill_on_drop(true)
-        .spawn()
-        .expect("the command starts");
-    let mut spans = Vec::new();
-    let mut metrics = Vec::new();
-    let status = tokio::time::timeout(WAIT_TIMEOUT, async {
+/// Runs `command` to its end, and returns what `collector` received meanwhile.
+async fn collect(
+    command: Command,
+    collector: &mut FakeCollectorServer,
+) -> (Output, Vec<ExportedSpan>, Vec<ExportedMetric>) {
+    let mut command = tokio::process::Command::from(command);
+    let run = tokio::spawn(command.kill_on_drop(true).output());
+    let (mut spans, mut metrics) = (Vec::new(), Vec::new());
+    let drain = async {
+        // The collector's queues are small and block the exporters unless drained.
         loop {
-            // The collector's queues are small and block the exporters unless drained.
+            let (ended, before) = (run.is_finished(), spans.len());
             spans.extend(collector.exported_spans(1, Duration::from_millis(100)).await);
             metrics.extend(collector.exported_metrics(0, Duration::ZERO).await);
-            if let Some(status) = run.try_wait().expect("it is our child") {
-                return status;
+            if ended && spans.len() == before {
+                break;
             }
         }
-    });
-    let status = status.await.expect("a small run ends");
-    spans.extend(collector.exported_spans(1, Duration::from_millis(100)).await);
-    let report = bench.run_json();
-    assert!(status.success(), "{:#}", report["reasons"]);
+    };
+    let drained = tokio::time::timeout(crate::common::WAIT_TIMEOUT, drain).await;
+    drained.expect("the command ends");
+    (run.await.unwrap().unwrap(), spans, metrics)
+}
 
-    let by_id: BTreeMap<&str, _> = spans.iter().map(|span| (span.span_id.as_str(), span)).collect();
-    let root = spans
-        .iter()
-        .find(|span| span.name == "firedrill.run")
-        .expect("the root");
-    assert_eq!(root.parent_span_id, "");
-    for name in ["firedrill.phase disturb", "firedrill.fault kill"] {
-        let span = spans.iter().find(|span| span.name == name).expect(name);
-        assert_eq!((&span.trace_id, &span.parent_span_id), (&root.trace_id, &root.span_id));
-    }
-    let calls: Vec<_> = spans.iter().filter(|span| span.name.starts_with("chat.")).collect();
-    for call in &calls {
-        assert_eq!(call.kind, "SPAN_KIND_SERVER");
-        assert_eq!((&call.trace_id, &call.parent_span_id), (&root.trace_id, &root.span_id));
-    }
-    assert!(
-        calls.iter().any(|call| call.name == "chat.send"),
-        "no node exported a send span"
-    );
-    let steps = spans.iter().filter(|span| span.name == "propose");
-    let known = steps.filter_map(|step| by_id.get(step.parent_span_id.as_str()));
-    assert!(
-        known.clone().count() > 0 && known.clone().all(|call| call.name.starts_with("chat.")),
-        "each propose span is a child of its call"
-    );
-    // The run directory holds the same trace, without the nodes' spans.
-    let file = std::fs::read(bench.path("out/trace.otlp.json")).expect("it is written");
-    let file: serde_json::Value = serde_json::from_slice(&file).expect("it is JSON");
-    let recorded = file["resourceSpans"][0]["scopeSpans"][0]["spans"]
-        .as_array()
-        .expect("spans");
-    let in_file: BTreeMap<&str, &str> = recorded
-        .iter()
-        .map(|span| {
-            (
-                span["spanId"].as_str().unwrap_or(""),
-                span["name"].as_str().unwrap_or(""),
-            )
-        })
-        .collect();
-    let sent = spans.iter().filter(|span| span.name.starts_with("firedrill."));
-    let sent: BTreeMap<&str, &str> = sent.map(|span| (span.span_id.as_str(), span.name.as_str())).collect();
-    assert_eq!(in_file, sent);
-    assert_eq!(recorded[0]["traceId"], root.trace_id.as_str());
+fn run_command(bench: &Bench, endpoint: &str) -> Command {
+    let scenario = bench.scenario(&small(KILL));
+    let mut command = bench.firedrill(&["run", scenario.to_str().unwrap(), "--out", "out"]);
+    command.env(ENDPOINT, endpoint);
+    command
+}
 
-    let exported: BTreeMap<&str, &str> = metrics
-        .iter()
-        .flat_map(|it| &it.metrics)
-        .map(|it| (it.name.as_str(), it.unit.as_str()))
-        .collect();
-    let listed = target_service::node::METRICS.iter().map(|it| (it.name, it.unit));
-    let missing: Vec<_> = listed.filter(|(name, unit)| exported.get(name) != Some(unit)).collect();
-    assert!(
-        missing.is_empty(),
-        "not exported with their units: {missing:?} of {exported:?}"
-    );
-    let unlisted = exported.keys().filter(|name| name.starts_with("chat."));
-    assert_eq!(unlisted.count(), target_service::node::METRICS.len(), "{exported:?}");
+/// Returns the ids of the spans that the harness made.
+fn harness_spans(spans: &[ExportedSpan]) -> BTreeSet<(&str, &str)> {
+    let is_own = |span: &&ExportedSpan| {
+        let marks = ["firedrill.outcome", "firedrill.session"];
+        span.name.starts_with("firedrill.") || marks.iter().any(|it| span.attributes.contains_key(*it))
+    };
+    let own = spans.iter().filter(is_own);
+    own.map(|span| (span.trace_id.as_str(), span.span_id.as_str()))
+        .collect()
+}
 
-    // Three nodes plus one restart. Each may export a burst of 20 calls and then 20 per second.
-    let seconds = report["duration_ms"].as_f64().expect("a number") / 1000.0;
-    let limit = (4.0 + 3.0 * seconds) * 20.0;
-    assert!((calls.len() as f64) <= limit, "{} calls in {seconds} s", calls.len());
+#[tokio::test(flavor = "multi_thread")]
+async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
+    let mut collector = FakeCollectorServer::start().await.unwrap();
+    let bench = Bench::new();
+    let mut command = run_command(&bench, &collector.endpoint());
+    command.env("TRACEPARENT", format!("00-{CALLER_TRACE}-{CALLER_SPAN}-01"));
+    let (output, spans, metrics) = collect(command, &mut collector).await;
     assert!(
-        calls
+        output.status.success() && !text(&output).contains("telemetry"),
+        "{}",
+        text(&output)
+    );
+    assert_eq!(bench.run_json()["trace_id"], CALLER_TRACE);
+
+    let (run, operations): (Vec<_>, Vec<_>) = spans.iter().partition(|span| span.trace_id == CALLER_TRACE);
+    let named = |name: &str| run.iter().find(|span| span.name == name).expect(name);
+    assert_eq!(named("firedrill.run small").parent_span_id, CALLER_SPAN);
+    assert_eq!(
+        named("firedrill.fault kill").parent_span_id,
+        named("firedrill.run small").span_id
+    );
+    assert!(run.iter().all(|span| span.name.starts_with("firedrill.")), "{run:#?}");
+    let attempts = operations.iter().filter(|span| span.name == "send attempt");
+    let attempts: BTreeSet<_> = attempts.map(|span| &span.span_id).collect();
+    let is_served = |span: &&ExportedSpan| span.kind == "SPAN_KIND_SERVER" && attempts.contains(&span.parent_span_id);
+    assert!(
+        operations.iter().any(is_served),
+        "no node's span is the child of an attempt"
+    );
+    let fault = &named("firedrill.fault kill").span_id;
+    assert!(
+        operations
             .iter()
-            .any(|call| call.attributes.contains_key("firedrill.calls_left_out")),
-        "the load exceeds the sampling limit, so omitted calls must be reported"
+            .flat_map(|span| &span.links)
+            .any(|link| link.span_id == *fault)
     );
+
+    let exported = metrics.iter().flat_map(|it| &it.metrics);
+    let exported: BTreeSet<_> = exported.map(|it| (it.name.as_str(), it.unit.as_str())).collect();
+    let nodes = target_service::node::METRICS.iter().map(|it| (it.name, it.unit));
+    let harness = firedrill::telemetry::METRICS.iter().map(|it| (it.name, it.unit));
+    // This run has no migration, and whether an attempt fails is chance.
+    let is_certain = |(name, _): &(&str, &str)| !name.contains("migration") && !name.ends_with("errors");
+    let expected: BTreeSet<_> = nodes.chain(harness).filter(is_certain).collect();
+    assert_eq!(
+        exported.into_iter().filter(is_certain).collect::<BTreeSet<_>>(),
+        expected
+    );
+
+    let mut command = bench.firedrill(&["export", "out"]);
+    command.env(ENDPOINT, collector.endpoint());
+    let (output, again, _) = collect(command, &mut collector).await;
+    assert!(output.status.success(), "{}", text(&output));
+    assert_eq!(harness_spans(&again).len(), again.len());
+    assert_eq!(harness_spans(&again), harness_spans(&spans));
+}
+
+#[test]
+fn bad_collector_costs_one_warning_and_not_the_verdict() {
+    // The kernel accepts connections to it, and nothing ever answers.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap();
+    for (endpoint, cause) in [
+        (format!("https://{address}"), "collector"),
+        (address.to_string(), "expected a URL"),
+    ] {
+        let (_, output) = conclusive(|bench| run_command(bench, &endpoint).output().unwrap());
+        let text = text(&output);
+        let warnings: Vec<_> = text
+            .lines()
+            .filter(|line| line.contains("warning: telemetry"))
+            .collect();
+        assert!(output.status.success(), "{text}");
+        assert!(matches!(warnings[..], [line] if line.contains(cause)), "{text}");
+    }
+}
+
+/// Returns a directory whose `out` holds a run with an outage.
+fn finished_run() -> Bench {
+    let bench = Bench::new();
+    let script = Script {
+        outages: vec![OutageSpec::ms(5000, 6000, Effect::Refuse)],
+        ..Script::default()
+    };
+    fs::create_dir(bench.path("out")).unwrap();
+    let recorder = Recorder::create(
+        &bench.path("out").join(FILE_NAME),
+        script.header(),
+        RecorderLimits::default(),
+    )
+    .unwrap();
+    script.events().into_iter().for_each(|event| recorder.record(event));
+    recorder.finish().unwrap();
+    bench
+}
+
+/// Serves each connection to a new loopback port with `serve`.
+async fn server<F: Future<Output = ()> + Send + 'static>(
+    serve: impl Fn(TcpStream) -> F + Send + 'static,
+) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(serve(stream));
+        }
+    });
+    address
+}
+
+/// Starts an OTLP/HTTP collector that keeps the head of each request.
+async fn http_collector() -> (SocketAddr, Arc<Mutex<Vec<Parts>>>) {
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let kept = Arc::clone(&requests);
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        let (head, body) = request.into_parts();
+        kept.lock().unwrap().push(head);
+        async move {
+            body.collect().await.unwrap();
+            Ok::<_, Infallible>(hyper::Response::new(String::new()))
+        }
+    });
+    let serve = move |stream| {
+        let io = hyper_util::rt::TokioIo::new(stream);
+        let connection = hyper::server::conn::http1::Builder::new().serve_connection(io, service.clone());
+        async move { drop(connection.await) }
+    };
+    (server(serve).await, requests)
+}
+
+/// Puts mutual TLS in front of `plain`, and writes server.pem, client.pem and client.key. Returns the URL.
+#[expect(deprecated, reason = "ring is the only provider in this build")]
+async fn with_tls(plain: SocketAddr, bench: &Bench) -> String {
+    let generate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let (own, client) = (generate(), generate());
+    fs::write(bench.path("server.pem"), own.cert.pem()).unwrap();
+    fs::write(bench.path("client.pem"), client.cert.pem()).unwrap();
+    fs::write(bench.path("client.key"), client.signing_key.serialize_pem()).unwrap();
+    let mut clients = RootCertStore::empty();
+    clients.add(client.cert.der().clone()).unwrap();
+    let mut config = ServerConfig::builder()
+        .with_client_cert_verifier(WebPkiClientVerifier::builder(clients.into()).build().unwrap())
+        .with_single_cert(
+            vec![own.cert.der().clone()],
+            PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into()),
+        )
+        .unwrap();
+    config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let relay = move |stream| {
+        let accepted = acceptor.accept(stream);
+        async move {
+            if let (Ok(mut client), Ok(mut collector)) = (accepted.await, TcpStream::connect(plain).await) {
+                let _ = tokio::io::copy_bidirectional(&mut client, &mut collector).await;
+            }
+        }
+    };
+    format!("https://{}", server(relay).await)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_uses_each_protocol_with_mutual_tls_and_headers() {
+    let bench = finished_run();
+    let mut grpc = FakeCollectorServer::start().await.unwrap();
+    let (http, requests) = http_collector().await;
+    for (protocol, content_type) in [
+        ("grpc", None),
+        ("http/protobuf", Some("application/x-protobuf")),
+        ("http/json", Some("application/json")),
+    ] {
+        let url = with_tls(content_type.map_or(grpc.address(), |_| http), &bench).await;
+        let export = |trusted: &str| {
+            let mut command = bench.firedrill(&["export", "out"]);
+            for (option, value) in [
+                ("ENDPOINT", url.as_str()),
+                ("PROTOCOL", protocol),
+                ("HEADERS", "x-tenant=drills"),
+                ("CERTIFICATE", trusted),
+                ("CLIENT_CERTIFICATE", "client.pem"),
+                ("CLIENT_KEY", "client.key"),
+            ] {
+                command.env(format!("OTEL_EXPORTER_OTLP_{option}"), value);
+            }
+            command
+        };
+        let (untrusted, spans, _) = collect(export("client.pem"), &mut grpc).await;
+        assert_eq!(untrusted.status.code(), Some(1), "{protocol}: {}", text(&untrusted));
+        assert!(spans.is_empty() && requests.lock().unwrap().is_empty(), "{protocol}");
+
+        let (output, spans, _) = collect(export("server.pem"), &mut grpc).await;
+        assert!(output.status.success(), "{protocol}: {}", text(&output));
+        let Some(content_type) = content_type else {
+            assert!(spans.iter().any(|span| span.name == "firedrill.outage send"));
+            continue;
+        };
+        let requests = std::mem::take(&mut *requests.lock().unwrap());
+        let paths: BTreeSet<_> = requests.iter().map(|request| request.uri.path()).collect();
+        assert_eq!(Vec::from_iter(paths), ["/v1/metrics", "/v1/traces"]);
+        for request in &requests {
+            assert_eq!(request.headers["x-tenant"], "drills");
+            assert_eq!(request.headers["content-type"], content_type);
+        }
+    }
+}
+
+#[test]
+fn export_without_a_collector_is_a_usage_error() {
+    let output = finished_run().output(&["export", "out"]);
+    assert_eq!(output.status.code(), Some(2));
+    assert!(text(&output).contains(ENDPOINT), "{}", text(&output));
 }

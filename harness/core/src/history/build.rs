@@ -25,6 +25,7 @@ pub fn operation(id: u64, class: Class, session: u64, at: Nanos, subject: Subjec
         needs: "shard:0".to_owned(),
         groups: BTreeMap::new(),
         probe: false,
+        traced: false,
         intended: at,
         sent: at,
         done: at.plus(Duration::from_millis(1)),

@@ -30,6 +30,12 @@ pub struct Header {
     /// The checkers that extensions registered in the recording program. A program that lacks one cannot pass the run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub registered_checks: Vec<String>,
+    /// Identifies the run in telemetry. Empty in old histories; see [`Header::run_label`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub run_id: String,
+    /// The W3C `traceparent` of the span that started the run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traceparent: Option<String>,
 }
 
 impl Header {
@@ -40,6 +46,16 @@ impl Header {
             format: FORMAT.to_owned(),
             plan,
             ..Self::default()
+        }
+    }
+
+    /// Returns the run's id, or its start time if it has none.
+    #[must_use]
+    pub fn run_label(&self) -> &str {
+        if self.run_id.is_empty() {
+            &self.started
+        } else {
+            &self.run_id
         }
     }
 }
@@ -186,6 +202,15 @@ pub enum Phase {
     TearDown,
 }
 
+/// Returns the phase's serialized name.
+#[must_use]
+pub fn phase_name(phase: Phase) -> String {
+    match serde_json::to_value(phase) {
+        Ok(serde_json::Value::String(name)) => name,
+        _ => format!("{phase:?}"),
+    }
+}
+
 /// The run entered a phase.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PhaseEvent {
@@ -228,6 +253,19 @@ pub enum Outcome {
     Shed,
 }
 
+impl Outcome {
+    /// Returns the serialized name.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Failed => "failed",
+            Self::Unknown => "unknown",
+            Self::Shed => "shed",
+        }
+    }
+}
+
 /// The error code with which an overloaded service sheds a request instead of queueing it.
 pub const OVERLOADED_ERROR: &str = "OVERLOADED";
 
@@ -255,6 +293,9 @@ pub struct Operation {
     /// Whether the fixed-rate probe sent it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub probe: bool,
+    /// Whether its trace context asked the system to record spans.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub traced: bool,
     /// The scheduled send time of the first attempt. It is the same for all attempts.
     pub intended: Nanos,
     /// When this attempt was sent. Equals `done` if it was shed.

@@ -24,7 +24,6 @@ mod open_enum;
 mod placement;
 mod reader;
 mod recorder;
-mod spans;
 mod stream;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
@@ -52,10 +51,9 @@ pub use nodes::{NodeResult, NodeState, RequestCounts, node_results};
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
 pub use reader::{FormatError, HistoryError, ReadLimits, RecordedHistory, fuzz_read, read, read_from, read_header};
 pub use recorder::{Recorder, RecorderLimits, Subscription};
-pub use spans::{EVENTS_MAX, SpanEvent, SpanRecord, SpanTracker, Trace, TraceIds, phase_name};
 pub use stream::Entry;
 pub use thresholds::{min_recovered_sessions, p99_max_ms};
-pub use trace_context::TraceContext;
+pub use trace_context::{TraceContext, TraceIds};
 pub use view::{Delivery, Device, DeviceEvent, History, SystemView};
 pub use windows::{FaultOutcome, FaultWindow, Phases, fault_windows};
 

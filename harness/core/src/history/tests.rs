@@ -145,6 +145,7 @@ fn operation() -> impl Strategy<Value = Event> {
                 needs: named.2,
                 groups,
                 probe: flat.4,
+                traced: flat.4,
                 intended: times.0,
                 sent: times.1,
                 done: times.2,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Custom, CustomEvent, Delivered, Event, FaultWindow, HarnessEvent, HarnessKind, Header, HealthCheck, Migration,
-    Notification, Observed, Operation, Phase, Phases, ProcessEvent, ReadBack, RunFacts, SessionEvent, Trace,
+    Notification, Observed, Operation, Phase, Phases, ProcessEvent, ReadBack, RunFacts, SessionEvent, TraceIds,
     fault_windows,
     items::{CommitStatus, Item, LogicalOp},
     migrations,
@@ -30,8 +30,8 @@ pub struct History {
     pub systems: BTreeMap<String, SystemView>,
     /// The time of the last event.
     pub ended: Nanos,
-    /// The run as a trace.
-    pub trace: Trace,
+    /// The ids of its traces.
+    pub trace_ids: TraceIds,
 }
 
 /// The events and indexes of one system.
@@ -140,7 +140,7 @@ impl History {
         from.collect()
     }
 
-    /// Builds the indexes. Events may be in any order, but the trace uses the order given.
+    /// Builds the indexes. Events may be in any order.
     #[must_use]
     pub fn new(header: Header, events: Vec<Event>) -> Self {
         let facts = RunFacts::from_plan(&header.plan);
@@ -149,7 +149,7 @@ impl History {
             view(&mut systems, name).kind.clone_from(kind);
         }
         let ended = events.iter().map(Event::at).max().unwrap_or_default();
-        let trace = Trace::of(&header, &events);
+        let trace_ids = TraceIds::of(&header);
         let (mut phases, mut faults, mut harness, mut migration_events) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for event in events {
@@ -184,7 +184,7 @@ impl History {
             harness,
             systems,
             ended,
-            trace,
+            trace_ids,
         }
     }
 

@@ -17,7 +17,7 @@ use firedrill_core::{
     base::{Exit, Nanos, RunClock, boxed},
     history::{self, Event, HarnessEvent, HarnessKind, Header, Phase, Recorder, RecorderLimits},
 };
-use firedrill_report as report;
+use firedrill_report::{self as report, RunAnalysis};
 use firedrill_workload::StallWatch;
 use tokio::task::JoinSet;
 
@@ -34,9 +34,6 @@ use crate::{
     plan::{Plan, YamlError},
     scenario::LoadKind,
 };
-
-#[cfg(feature = "otlp")]
-use crate::telemetry::{finish_mirror, mirror};
 
 /// The body of a run, executed between setup and cleanup.
 type RunBody = for<'a> fn(&'a mut Run, &'a RunContext) -> RunFuture<'a>;
@@ -106,6 +103,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         stopped,
         commands,
         driver,
+        parent,
         ..
     } = launch;
     let (clock, origin) = (RunClock::start(), wall_clock());
@@ -141,7 +139,8 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         channels,
         driver,
         #[cfg(feature = "otlp")]
-        mirror: None,
+        exporter: None,
+        parent,
     };
     // The plan of a manually driven run is not complete yet.
     if run.driver.is_none()
@@ -173,16 +172,26 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         return failed(Exit::Internal, error.to_string());
     }
     #[cfg(feature = "otlp")]
-    let mirror = run.mirror.take();
+    let exporter = run.exporter.take();
     drop(run);
-    let mut ended = analyze(&dir, &recorder).await;
+    let (mut ended, _analysis) = match analyze(&dir, &recorder).await {
+        Ok((ended, analysis)) => (ended, Some(analysis)),
+        Err(reason) => (failed(Exit::Internal, reason), None),
+    };
     ended.interrupted = interrupted;
     // The history is on disk now. Release it, or a long-lived controller would keep every history in memory.
     publish.send_replace(None);
     ended.at = clock.now();
     #[cfg(feature = "otlp")]
-    if let Some(mirror) = mirror {
-        finish_mirror(mirror, ended.at, &ended.verdict).await;
+    if let Some(exporter) = exporter
+        && let Err(error) = exporter.finish(_analysis).await
+        && std::env::var_os("FIREDRILL_COLLECTOR_OPTIONAL").is_none()
+    {
+        let dir = dir.display();
+        let text =
+            format!("telemetry was not exported completely: {error}; send the run with `firedrill export {dir}`");
+        tracing::warn!("{text}");
+        ended.telemetry_warning = Some(text);
     }
     ended
 }
@@ -243,11 +252,22 @@ impl Run {
         let resolved = context.dir.join("scenario.resolved.yaml");
         std::fs::write(&resolved, self.plan.to_yaml()?)
             .map_err(|source| RunFileError::Write { path: resolved, source })?;
-        let header = header(&self.plan, context.origin)?;
-        self.recorder.begin(header.clone())?;
+        self.recorder.begin(Header {
+            run_id: context.journal.run().to_owned(),
+            traceparent: self.parent.map(|parent| parent.to_string()),
+            ..header(&self.plan, context.origin)?
+        })?;
         #[cfg(feature = "otlp")]
         {
-            self.mirror = mirror(&header, context.origin, self.recorder.subscribe(0));
+            let progress = self.channels.progress.subscribe();
+            self.exporter = firedrill_telemetry::LiveExport::start(&self.recorder, move || {
+                let now = &progress.borrow().progress;
+                firedrill_telemetry::ClientState {
+                    backlog: now.pending,
+                    sessions_connected: now.sessions_connected,
+                    sessions_total: now.sessions_total,
+                }
+            });
         }
         Ok(())
     }
@@ -319,17 +339,15 @@ impl Run {
 }
 
 /// Analyzes the history and writes the reports to the run directory.
-async fn analyze(dir: &Path, recorder: &Recorder) -> RunOutcome {
+async fn analyze(dir: &Path, recorder: &Recorder) -> Result<(RunOutcome, RunAnalysis), String> {
     let (recorder, dir) = (recorder.clone(), dir.to_owned());
-    let result = tokio::task::spawn_blocking(move || conclude(&recorder, &dir)).await;
-    match result {
-        Ok(Ok(ended)) => ended,
-        Ok(Err(error)) => failed(Exit::Internal, error.to_string()),
-        Err(error) => failed(Exit::Internal, format!("analysis failed: {error}")),
+    match tokio::task::spawn_blocking(move || conclude(&recorder, &dir)).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
+        Err(error) => Err(format!("analysis failed: {error}")),
     }
 }
 
-fn conclude(recorder: &Recorder, dir: &Path) -> Result<RunOutcome, RunFileError> {
+fn conclude(recorder: &Recorder, dir: &Path) -> Result<(RunOutcome, RunAnalysis), RunFileError> {
     let unfinished = recorder.finish().err();
     let mut recorded = recorder.recorded();
     // The history is still in memory. Analyze it, and record that the file is incomplete.
@@ -345,7 +363,7 @@ fn conclude(recorder: &Recorder, dir: &Path) -> Result<RunOutcome, RunFileError>
     let analysis = report::analyze_events(recorded.header, recorded.events, None);
     report::write_all(&analysis, dir)?;
     let document = report::document(&analysis);
-    Ok(RunOutcome {
+    let outcome = RunOutcome {
         verdict: analysis.verdict().as_str().to_owned(),
         exit_code: i32::from(analysis.exit().code()),
         reasons: analysis.reasons.clone(),
@@ -353,7 +371,8 @@ fn conclude(recorder: &Recorder, dir: &Path) -> Result<RunOutcome, RunFileError>
         summary_coloured: report::summary(&analysis, true),
         run_json: document.to_json().map_err(RunFileError::RunJson)?,
         ..RunOutcome::default()
-    })
+    };
+    Ok((outcome, analysis))
 }
 
 fn header(plan: &Plan, origin: SystemTime) -> Result<Header, RunFileError> {

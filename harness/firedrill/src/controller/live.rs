@@ -80,6 +80,8 @@ pub struct RunOutcome {
     pub summary_coloured: String,
     /// Whether the run was asked to stop.
     pub interrupted: bool,
+    /// Why traces or metrics did not reach the collector. It has no effect on the verdict.
+    pub telemetry_warning: Option<String>,
 }
 
 /// The observable state of a run.
@@ -146,6 +148,10 @@ impl Feed {
             reasons: vec!["the controller ended before the run did".to_owned()],
             ..RunOutcome::default()
         });
+        if let Some(text) = ended.telemetry_warning.clone() {
+            let (at, warning) = (ended.at, true);
+            events.send(LiveEvent::Note { at, text, warning }).await?;
+        }
         events.send(LiveEvent::RunOutcome(ended)).await
     }
 

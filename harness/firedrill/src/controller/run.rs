@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use firedrill_backend::journal::StateDir;
 use firedrill_core::{
     base::{Nanos, RunClock, boxed, millis},
-    history::{Event, HarnessEvent, HarnessKind, Phase, PhaseEvent, Recorder},
+    history::{Event, HarnessEvent, HarnessKind, Phase, PhaseEvent, Recorder, TraceContext},
 };
 use firedrill_fault::{Engine, FaultSpec};
 use firedrill_system::System;
@@ -46,6 +46,8 @@ pub(super) struct Launch {
     pub(super) commands: mpsc::Receiver<Command>,
     /// Set if test code drives the run instead of the plan's steps.
     pub(super) driver: Option<ManualDriver>,
+    /// The span that started the run.
+    pub(super) parent: Option<TraceContext>,
 }
 
 /// The channels through which a run's owner watches, commands and stops it.
@@ -76,6 +78,9 @@ impl Launch {
             stopped,
             commands: inbox,
             driver: None,
+            parent: std::env::var("TRACEPARENT")
+                .ok()
+                .and_then(|it| TraceContext::parse(&it)),
         };
         let controls = RunControls {
             feed: Feed {
@@ -103,7 +108,9 @@ pub(super) struct Run {
     pub(super) driver: Option<ManualDriver>,
     /// Exports the history to the telemetry collector. Set once the header is written.
     #[cfg(feature = "otlp")]
-    pub(super) mirror: Option<crate::telemetry::MirrorTask>,
+    pub(super) exporter: Option<firedrill_telemetry::LiveExport>,
+    /// The span that started the run.
+    pub(super) parent: Option<TraceContext>,
 }
 
 /// The channels of a run in progress and their bookkeeping.

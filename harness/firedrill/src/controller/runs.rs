@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::{base::lock, history::phase_name};
+use firedrill_core::{
+    base::lock,
+    history::{TraceContext, phase_name},
+};
 use tokio::sync::oneshot;
 
 use super::{
@@ -38,6 +41,8 @@ pub struct StartRequest {
     pub backend: String,
     /// The run directory. Defaults to `runs/<scenario>/<seed>`, with a numeric suffix if that exists.
     pub dir: Option<PathBuf>,
+    /// The span of which the run's trace becomes a child. Defaults to the `TRACEPARENT` variable.
+    pub parent: Option<TraceContext>,
 }
 
 /// The status of a run.
@@ -105,10 +110,10 @@ impl Controller {
         if let Some(missing) = plan::missing(&plan) {
             return Err(RunError::CapabilityMissing(missing));
         }
-        self.launch(plan, request.dir)
+        self.launch(plan, request.dir, request.parent)
     }
 
-    fn launch(&self, plan: Plan, dir: Option<PathBuf>) -> Result<RunInfo, RunError> {
+    fn launch(&self, plan: Plan, dir: Option<PathBuf>, parent: Option<TraceContext>) -> Result<RunInfo, RunError> {
         let mut runs = lock(&self.runs);
         if let Some((id, entry)) = runs
             .iter()
@@ -125,7 +130,8 @@ impl Controller {
             runs.pop_first();
         }
         let scenario = plan.scenario.clone();
-        let (launch, controls) = Launch::prepare(plan, dir)?;
+        let (mut launch, controls) = Launch::prepare(plan, dir)?;
+        launch.parent = parent.or(launch.parent);
         let id = runs.last_key_value().map_or(1, |(id, _)| id + 1);
         let entry = Entry { scenario, controls };
         let info = entry.info(id);

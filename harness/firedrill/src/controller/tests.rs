@@ -59,6 +59,7 @@ async fn ended(dir: &Path, body: for<'a> fn(&'a mut Run, &'a RunContext) -> RunF
         stopped,
         commands: inbox,
         driver: None,
+        parent: None,
     };
     spawn_with(launch, body);
     let clock = RunClock::start();

@@ -2,9 +2,9 @@
 
 use std::{error::Error, io, sync::OnceLock, time::Duration};
 
-use firedrill_workload::client::CallFailure;
+use firedrill_workload::{client::CallFailure, trace_context};
 use tonic::{
-    ConnectError, Status,
+    ConnectError, Request, Status,
     transport::{Channel, Endpoint},
 };
 
@@ -31,6 +31,15 @@ impl Channels {
         let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true);
         Ok(cell.get_or_init(|| endpoint.connect_lazy()).clone())
     }
+}
+
+/// Wraps a message in a request that carries the current attempt's trace context.
+pub(super) fn traced<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    if let Some(value) = trace_context::current().and_then(|context| context.to_string().parse().ok()) {
+        request.metadata_mut().insert("traceparent", value);
+    }
+    request
 }
 
 /// Classifies a transport error. Returns `None` if `status` is an error returned by the node.

@@ -12,7 +12,7 @@ use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus,
 
 use super::{
     ClientNode, ClientOptions, balancer,
-    channels::{Channels, transport_failure},
+    channels::{Channels, traced, transport_failure},
 };
 
 pub(super) struct GrpcHealth {
@@ -52,7 +52,7 @@ impl OpClient for GrpcHealth {
         let request = HealthCheckRequest {
             service: self.service.clone(),
         };
-        match HealthClient::new(channel).check(request).await {
+        match HealthClient::new(channel).check(traced(request)).await {
             Ok(response) if response.get_ref().status() == ServingStatus::Serving => {
                 attempt.succeeded();
                 AttemptResult::ok((), answered_by)

@@ -171,6 +171,10 @@ fn request(
     }
     let host = tls.map_or_else(|| address.to_string(), |tls| tls.server_name.to_str().into_owned());
     let mut defaults = vec![(header::HOST, host.as_str()), (header::USER_AGENT, "firedrill")];
+    let traceparent = firedrill_workload::trace_context::current().map(|context| context.to_string());
+    if let Some(traceparent) = &traceparent {
+        defaults.push((header::HeaderName::from_static("traceparent"), traceparent));
+    }
     if !body.is_empty() {
         defaults.push((header::CONTENT_TYPE, "application/json"));
     } else if matches!(method.as_str(), "POST" | "PUT" | "PATCH") {

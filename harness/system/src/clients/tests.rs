@@ -9,11 +9,11 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::history::Outcome;
+use firedrill_core::history::{Outcome, TraceContext};
 use firedrill_workload::{
     Route,
     client::{AttemptResult, Put},
-    payload,
+    payload, trace_context,
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -27,6 +27,12 @@ use crate::TlsSpec;
 
 /// Timeout for events that must happen; generous because other tests may load the machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+const CONTEXT: TraceContext = TraceContext {
+    trace: 1,
+    span: 2,
+    sampled: true,
+};
 
 /// A server that calls a handler with each connection and its index, from 0. Stops when dropped.
 struct Server {
@@ -403,14 +409,41 @@ async fn http_sends_method_headers_and_body() {
         answer(&mut stream, "201 Created", "").await;
         text
     };
-    let (answered, text) = tokio::join!(request(&client), tokio::time::timeout(TEST_TIMEOUT, serve));
+    let traced = trace_context::scope(CONTEXT, request(&client));
+    let (answered, text) = tokio::join!(traced, tokio::time::timeout(TEST_TIMEOUT, serve));
     assert_eq!(answered.result, Ok(()));
     assert_eq!(
         text.unwrap(),
         "POST /orders?n=1 HTTP/1.1\r\nauthorization: Bearer t\r\nhost: shop.test\r\nuser-agent: firedrill\r\n\
+         traceparent: 00-00000000000000000000000000000001-0000000000000002-01\r\n\
          content-type: application/json\r\ncontent-length: 2\r\n\r\n{}"
     );
     assert!(!client.idempotent());
+}
+
+#[tokio::test]
+async fn grpc_clients_send_the_attempts_traceparent() {
+    for kind in ["grpc_health", "etcd"] {
+        let (headers, mut received) = tokio::sync::mpsc::unbounded_channel();
+        let server = server(move |stream, _| {
+            let headers = headers.clone();
+            let service = hyper::service::service_fn(move |call: hyper::Request<_>| {
+                headers.send(call.headers().clone()).unwrap();
+                async { Ok::<_, std::convert::Infallible>(hyper::Response::new(String::new())) }
+            });
+            let http2 = hyper::server::conn::http2::Builder::new(hyper_util::rt::TokioExecutor::new());
+            let connection = http2.serve_connection(hyper_util::rt::TokioIo::new(stream), service);
+            async move { drop(connection.await) }
+        })
+        .await;
+        let client = client(kind, &[server.address], &ClientOptions::default());
+        trace_context::scope(CONTEXT, request(&client)).await;
+        assert_eq!(
+            received.try_recv().unwrap()["traceparent"],
+            CONTEXT.to_string(),
+            "{kind}"
+        );
+    }
 }
 
 #[tokio::test]

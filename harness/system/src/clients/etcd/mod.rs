@@ -22,7 +22,7 @@ use firedrill_workload::{
     client::{AttemptResult, CallFailure, OpClient, Put},
     payload,
 };
-use tonic::{Code, Request, Status, client::Grpc, codegen::http::uri::PathAndQuery};
+use tonic::{Code, Status, client::Grpc, codegen::http::uri::PathAndQuery};
 use tonic_prost::ProstCodec;
 
 use self::api::{
@@ -31,7 +31,7 @@ use self::api::{
 };
 use super::{
     ClientNode, balancer,
-    channels::{Channels, transport_failure},
+    channels::{Channels, traced, transport_failure},
 };
 
 pub(super) use status::status;
@@ -86,7 +86,7 @@ impl Etcd {
                 .map_err(|error| Status::from_error(Box::new(error)))?;
             let codec: ProstCodec<Q, A> = ProstCodec::default();
             let path = PathAndQuery::from_static(method);
-            grpc.unary(Request::new(request_body), path, codec).await
+            grpc.unary(traced(request_body), path, codec).await
         };
         let result = in_flight
             .await

@@ -1,0 +1,137 @@
+//! Measures what the default telemetry costs in throughput.
+//!
+//! Two overloaded runs go side by side, one with export and one without, so that both see the same noise from the host.
+//! Each run and its nodes are confined to one core, and the cores are swapped in every round. The collector discards
+//! what it gets, so a real collector's own work is not counted.
+
+#[expect(dead_code, reason = "this benchmark needs only part of it")]
+mod common;
+
+use std::{
+    convert::Infallible,
+    path::Path,
+    process::{ExitCode, Stdio},
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use common::{About, Bench, Result, Table};
+use firedrill::{
+    base::stats::median,
+    history::{self, Class, Event, Outcome, Phase},
+};
+use http_body_util::BodyExt as _;
+use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
+use tokio::{net::TcpListener, process::Command};
+
+const ABOUT: About = About {
+    name: "telemetry",
+    measures: "acknowledged messages per second under overload, with and without OTLP export",
+};
+
+static RECEIVED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+fn main() -> ExitCode {
+    common::main(&ABOUT, measure)
+}
+
+async fn measure(bench: &Bench) -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let endpoint = format!("http://{}", listener.local_addr()?);
+    tokio::spawn(discard(listener));
+    let (rate, seconds) = if bench.args.quick { (200, 1) } else { (4000, 8) };
+    let scenario = bench.dir.path().join("scenario.yaml");
+    std::fs::write(&scenario, scenario_text(rate, seconds))?;
+    let mut table = Table::new(
+        format!("Messages per second on one core, with {rate} offered, over {seconds} s"),
+        &["round", "without export", "with export", "ratio"],
+    );
+    let mut ratios = Vec::new();
+    for round in 0..bench.args.rounds(1, 10) {
+        let (without, with) = tokio::try_join!(
+            run(&scenario, round % 2, ""),
+            run(&scenario, (round + 1) % 2, &endpoint)
+        )?;
+        ratios.push(with / without);
+        let cells = [
+            format!("{without:.0}"),
+            format!("{with:.0}"),
+            format!("{:.3}", with / without),
+        ];
+        table.row((round + 1).to_string(), cells);
+    }
+    ratios.sort_by(f64::total_cmp);
+    let received = RECEIVED_BYTES.load(Ordering::Relaxed);
+    if received == 0 {
+        return Err("the collector received nothing".into());
+    }
+    table.note(format!(
+        "Median ratio: {:.3}. The collector received {} kB.",
+        median(&ratios).unwrap_or(f64::NAN),
+        received / 1000
+    ));
+    bench.print(&table);
+    Ok(())
+}
+
+fn scenario_text(rate: u32, seconds: u32) -> String {
+    format!(
+        "version: 2
+name: telemetry-cost
+description: More load than one core can serve.
+system: {{ kind: messaging, nodes: 3, shards: 2 }}
+load:
+  - send: {{ users: 200, devices: 1, size: 256B }}
+    rate: {rate}/s
+    in_flight_max: 64
+steady_state: {{ for: {seconds}s, timeout: 60s, require: [\"send.p50 < 5s\"] }}
+settle: {{ stable_for: 1s, timeout: 2s }}
+"
+    )
+}
+
+/// Runs the scenario on `core`, and returns the acknowledged messages per second of its steady phase.
+async fn run(scenario: &Path, core: u32, endpoint: &str) -> Result<f64> {
+    let dir = tempfile::tempdir_in(scenario.parent().ok_or("the scenario has no directory")?)?;
+    let out = dir.path().join("out");
+    let output = Command::new("taskset")
+        .args(["--cpu-list", &core.to_string(), env!("CARGO_BIN_EXE_firedrill"), "run"])
+        .args([scenario, Path::new("--out"), &out])
+        .env("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint)
+        .env("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")
+        .env("FIREDRILL_STATE_DIR", dir.path().join("state"))
+        .stdout(Stdio::null())
+        .kill_on_drop(true)
+        .output()
+        .await
+        .map_err(|error| format!("failed to run taskset, which is part of util-linux: {error}"))?;
+    // The verdict is irrelevant: a run that sheds load is inconclusive.
+    let failure = || {
+        format!(
+            "the run had no steady phase:\n{}",
+            String::from_utf8_lossy(&output.stderr)
+        )
+    };
+    let recorded = history::read(&out.join(history::FILE_NAME)).map_err(|_| failure())?;
+    let start = |phase| {
+        let mut events = recorded.events.iter().rev();
+        events
+            .find(|event| matches!(event, Event::Phase(it) if it.phase == phase))
+            .map(Event::at)
+    };
+    let (from, to) = start(Phase::Steady).zip(start(Phase::Drain)).ok_or_else(failure)?;
+    let acknowledged = recorded.events.iter().filter(|event| {
+        matches!(event, Event::Op(it) if it.class == Class::Send && it.outcome == Outcome::Ok && (from..to).contains(&it.done))
+    });
+    Ok(f64::from(u32::try_from(acknowledged.count())?) / to.since(from).as_secs_f64())
+}
+
+async fn discard(listener: TcpListener) {
+    let service = service_fn(|request: Request<Incoming>| async {
+        let bytes = request.collect().await.map_or(0, |body| body.to_bytes().len());
+        RECEIVED_BYTES.fetch_add(bytes as u64, Ordering::Relaxed);
+        Ok::<_, Infallible>(Response::new(String::new()))
+    });
+    while let Ok((stream, _)) = listener.accept().await {
+        tokio::spawn(http1::Builder::new().serve_connection(hyper_util::rt::TokioIo::new(stream), service));
+    }
+}

@@ -1,0 +1,61 @@
+//! `firedrill export`: sends finished runs to an OpenTelemetry collector.
+
+use std::path::{Path, PathBuf};
+
+use firedrill::telemetry;
+use firedrill_core::{base::Exit, history};
+
+use crate::{
+    check,
+    output::{note, out},
+    runtime,
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  OTEL_EXPORTER_OTLP_ENDPOINT=http://localhost:4317 firedrill export runs/leader-kill/42
+  OTEL_EXPORTER_OTLP_ENDPOINT=https://otlp.example.com OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf firedrill export runs
+
+Spans keep their original times and ids. Metrics are sent once, with their final values and the current time. The spans
+and metrics of the nodes are not in a run directory, so they are not sent.
+
+Exits with 0 if the collector accepted everything, regardless of the verdicts; 1 if it did not; and 2 if a setting or a
+run directory is invalid.";
+
+/// Arguments of `export`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Run directory, or a directory that contains runs
+    dir: PathBuf,
+}
+
+pub(crate) fn main(args: &Args) -> Exit {
+    let runs = match check::find_runs(&args.dir) {
+        Ok(runs) => runs,
+        Err(problem) => {
+            note(&problem);
+            return Exit::Usage;
+        }
+    };
+    runtime::block_on(async {
+        for run in &runs {
+            if let Err((exit, error)) = export(run).await {
+                note(&format!("failed to export {}: {error}", run.display()));
+                return exit;
+            }
+        }
+        Exit::Pass
+    })
+}
+
+async fn export(run: &Path) -> Result<(), (Exit, String)> {
+    let recorded = history::read(&run.join(history::FILE_NAME)).map_err(|error| (Exit::Usage, error.to_string()))?;
+    let trace = history::TraceIds::of(&recorded.header).trace;
+    let spans = telemetry::export(recorded).await.map_err(|error| {
+        let exit = if error.is_setup() { Exit::Usage } else { Exit::Internal };
+        (exit, error.to_string())
+    })?;
+    out(&format!("{}  trace {trace:032x}  {spans} spans\n", run.display()));
+    Ok(())
+}

@@ -1,0 +1,320 @@
+//! Feeds a history to the exporters, live or afterwards.
+
+use std::{
+    io,
+    sync::{Arc, Mutex, OnceLock},
+    time::{Duration, SystemTime},
+};
+
+use firedrill_core::{
+    base::{RunClock, lock},
+    history::{Event, Header, RecordedHistory, Recorder},
+};
+use firedrill_otlp::{Health, SetupError, Signal};
+use firedrill_report::{
+    RenderError, RunAnalysis, analyze_events,
+    trace::{self, Span},
+};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::{
+    collector::{BATCH_MAX, MetricSender, SpanSender},
+    endpoint,
+    metrics::RunMetrics,
+    operations::{OperationTraces, Output},
+};
+
+/// How often new events are read. Waking for each event would slow the load generator.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of events read at once. The recorder is locked meanwhile.
+const EVENTS_PER_READ: usize = 1024;
+/// How long spans are gathered before they are sent.
+const SPAN_INTERVAL: Duration = Duration::from_millis(500);
+/// Capacity of the queue of spans to send. Further ones are dropped.
+const QUEUE_MAX: usize = 16_384;
+/// How long the end of a run waits for the collector. The chat service's nodes wait up to 0.6 s before that.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(1300);
+
+/// Why telemetry did not reach the collector.
+#[derive(Debug, thiserror::Error)]
+pub enum ExportError {
+    /// No collector is configured.
+    #[error("no collector is configured; set OTEL_EXPORTER_OTLP_ENDPOINT, for example to http://localhost:4317")]
+    NoEndpoint,
+    /// A setting is invalid.
+    #[error(transparent)]
+    Setup(#[from] SetupError),
+    /// The history's header is invalid.
+    #[error(transparent)]
+    Header(#[from] RenderError),
+    /// A request with this signal failed after its retries.
+    #[error("failed to send {0} to the collector ({1})")]
+    Rejected(&'static str, String),
+    /// The queue overflowed.
+    #[error("{0} spans were dropped because the collector was too slow")]
+    Dropped(u64),
+    /// The last requests were not answered in time.
+    #[error("the collector did not answer within {FLUSH_TIMEOUT:?} of the end of the run")]
+    TimedOut,
+    /// A thread could not be started, or it panicked.
+    #[error("the export thread failed: {0}")]
+    Thread(#[source] io::Error),
+}
+
+impl ExportError {
+    /// Returns whether the settings or the input are at fault, and not the collector.
+    #[must_use]
+    pub const fn is_setup(&self) -> bool {
+        matches!(self, Self::NoEndpoint | Self::Setup(_) | Self::Header(_))
+    }
+}
+
+/// What the workloads know about their clients at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientState {
+    /// Deliveries of acknowledged messages that have not arrived.
+    pub backlog: u64,
+    /// Sessions with an open stream.
+    pub sessions_connected: u64,
+    /// All sessions.
+    pub sessions_total: u64,
+}
+
+/// Derives spans and metrics from events.
+struct Signals {
+    traces: OperationTraces,
+    metrics: RunMetrics,
+    output: Output,
+}
+
+impl Signals {
+    fn new(header: &Header, origin: SystemTime, sender: Option<&MetricSender>) -> Self {
+        Self {
+            traces: OperationTraces::new(header),
+            metrics: RunMetrics::new(header, origin, sender.map(MetricSender::meter)),
+            output: Output::default(),
+        }
+    }
+
+    fn on_event(&mut self, event: &Event) {
+        self.traces.on_event(event, &mut self.output);
+        self.metrics.on_event(event, &self.output.finished);
+        self.output.finished.clear();
+    }
+
+    fn on_analysis(&mut self, analysis: &RunAnalysis) -> Vec<Span> {
+        self.metrics.on_analysis(analysis);
+        trace::run_trace(analysis)
+    }
+}
+
+fn origin(header: &Header) -> Result<SystemTime, RenderError> {
+    Ok(SystemTime::UNIX_EPOCH + Duration::from_nanos(trace::origin(header)?))
+}
+
+fn has_collector() -> bool {
+    Signal::Traces.is_enabled() || Signal::Metrics.is_enabled()
+}
+
+/// Sends the traces and final metrics of a finished run to the collector that the environment names. Returns the number
+/// of spans sent.
+///
+/// # Errors
+/// Fails if no collector is configured, a setting is invalid, or a request fails.
+pub async fn export(recorded: RecordedHistory) -> Result<usize, ExportError> {
+    if !has_collector() {
+        return Err(ExportError::NoEndpoint);
+    }
+    let RecordedHistory { header, events, torn } = recorded;
+    let origin = origin(&header)?;
+    let (spans, metrics) = (
+        SpanSender::from_env(&header, origin)?,
+        MetricSender::from_env(&header, false)?,
+    );
+    let mut signals = Signals::new(&header, origin, metrics.as_ref());
+    let mut sent = 0;
+    let mut send = async |batch: Vec<Span>| match &spans {
+        Some(spans) => {
+            sent += batch.len();
+            spans.send(batch).await
+        }
+        None => Ok(()),
+    };
+    for event in &events {
+        signals.on_event(event);
+        if signals.output.spans.len() >= BATCH_MAX {
+            send(std::mem::take(&mut signals.output.spans)).await?;
+        }
+    }
+    let mut last = signals.on_analysis(&analyze_events(header, events, torn.as_deref()));
+    last.append(&mut signals.output.spans);
+    send(last).await?;
+    if let Some(metrics) = metrics {
+        metrics.finish().await?;
+    }
+    Ok(sent)
+}
+
+/// Exports a run while it is recorded. It has its own thread, and only reads the history.
+#[derive(Debug)]
+pub struct LiveExport {
+    analysis: oneshot::Sender<Option<RunAnalysis>>,
+    done: oneshot::Receiver<()>,
+    problems: Arc<Problems>,
+}
+
+/// What has gone wrong so far. Only the first error is reported.
+#[derive(Debug, Default)]
+struct Problems {
+    first: Mutex<Option<ExportError>>,
+    metrics: OnceLock<Health>,
+}
+
+impl Problems {
+    fn note<T>(&self, result: Result<T, ExportError>) -> Option<T> {
+        let keep = |error| {
+            lock(&self.first).get_or_insert(error);
+        };
+        result.map_err(keep).ok()
+    }
+}
+
+impl LiveExport {
+    /// Starts to follow `recorder`. Returns `None` if it has no header yet, or there is neither a collector nor a
+    /// [`MetricsEndpoint`](crate::MetricsEndpoint). Errors are returned by [`LiveExport::finish`].
+    pub fn start(recorder: &Recorder, clients: impl Fn() -> ClientState + Send + 'static) -> Option<Self> {
+        let header = recorder
+            .header()
+            .filter(|_| has_collector() || endpoint::is_listening())?
+            .clone();
+        let (analysis, analyzed) = oneshot::channel();
+        let (finished, done) = oneshot::channel();
+        let problems = Arc::new(Problems::default());
+        let follower = Follower {
+            recorder: recorder.clone(),
+            clients: Box::new(clients),
+            problems: Arc::clone(&problems),
+        };
+        let thread = std::thread::Builder::new().name("telemetry".to_owned()).spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            if let Some(runtime) = follower.problems.note(runtime.map_err(ExportError::Thread)) {
+                runtime.block_on(follower.run(&header, analyzed));
+                let _ = finished.send(());
+            }
+        });
+        problems.note(thread.map_err(ExportError::Thread));
+        Some(Self {
+            analysis,
+            done,
+            problems,
+        })
+    }
+
+    /// Sends the rest of the history and the results in `analysis`. Waits at most 1.3 s.
+    ///
+    /// # Errors
+    /// Returns the first error of the whole export.
+    pub async fn finish(self, analysis: Option<RunAnalysis>) -> Result<(), ExportError> {
+        let _ = self.analysis.send(analysis);
+        let flushed = match tokio::time::timeout(FLUSH_TIMEOUT, self.done).await {
+            Ok(result) => result.map_err(|_| ExportError::Thread(io::Error::other("it panicked"))),
+            Err(_) => Err(ExportError::TimedOut),
+        };
+        let first = lock(&self.problems.first).take();
+        let metrics = self.problems.metrics.get().and_then(Health::first_error);
+        let first = first.or(metrics.map(|error| ExportError::Rejected("metrics", error)));
+        first.map_or(flushed, Err)
+    }
+}
+
+/// The thread's side of a [`LiveExport`].
+struct Follower {
+    recorder: Recorder,
+    clients: Box<dyn Fn() -> ClientState + Send>,
+    problems: Arc<Problems>,
+}
+
+impl Follower {
+    async fn run(&self, header: &Header, analyzed: oneshot::Receiver<Option<RunAnalysis>>) {
+        let problems = &self.problems;
+        let Some(origin) = problems.note(origin(header).map_err(Into::into)) else {
+            return;
+        };
+        // The Prometheus endpoint works even if these fail.
+        let spans = problems.note(SpanSender::from_env(header, origin)).flatten();
+        let metrics = problems.note(MetricSender::from_env(header, true)).flatten();
+        let mut signals = Signals::new(header, origin, metrics.as_ref());
+        if let Some(metrics) = &metrics {
+            problems.metrics.get_or_init(|| metrics.health());
+        }
+        endpoint::publish(signals.metrics.series());
+        let (queue, queued) = mpsc::channel(QUEUE_MAX);
+        let spans = spans.map(Arc::new);
+        let sending = spans
+            .clone()
+            .map(|it| tokio::spawn(send_queued(it, queued, Arc::clone(problems))));
+        let analysis = self.follow(&mut signals, queue, analyzed).await;
+        let run_trace = analysis.as_ref().map(|it| signals.on_analysis(it)).unwrap_or_default();
+        // The run's own trace does not wait behind the queue.
+        let last_spans = async {
+            if let Some((spans, sending)) = spans.zip(sending) {
+                problems.note(spans.send(run_trace).await);
+                let _ = sending.await;
+            }
+        };
+        let last_metrics = async {
+            if let Some(metrics) = metrics {
+                problems.note(metrics.finish().await);
+            }
+        };
+        let flush = async { tokio::join!(last_spans, last_metrics) };
+        // `LiveExport::finish` has stopped waiting by then; this only ends the thread.
+        let _ = tokio::time::timeout(FLUSH_TIMEOUT * 10, flush).await;
+    }
+
+    /// Processes events until the analysis arrives, and returns it.
+    async fn follow(
+        &self,
+        signals: &mut Signals,
+        queue: mpsc::Sender<Span>,
+        mut analyzed: oneshot::Receiver<Option<RunAnalysis>>,
+    ) -> Option<RunAnalysis> {
+        let (mut next, mut dropped) = (0, 0);
+        loop {
+            let analysis = tokio::time::timeout(POLL_INTERVAL, &mut analyzed).await;
+            let length = self.recorder.len();
+            while next < length {
+                let events = self.recorder.slice(next, EVENTS_PER_READ);
+                next += events.len();
+                events.iter().for_each(|event| signals.on_event(event));
+            }
+            signals.metrics.on_clients((self.clients)());
+            for span in signals.output.spans.drain(..) {
+                dropped += u64::from(matches!(queue.try_send(span), Err(mpsc::error::TrySendError::Full(_))));
+            }
+            if let Ok(analysis) = analysis {
+                if dropped > 0 {
+                    self.problems.note::<()>(Err(ExportError::Dropped(dropped)));
+                }
+                return analysis.ok().flatten();
+            }
+        }
+    }
+}
+
+/// Sends spans in batches until the queue is closed and empty.
+async fn send_queued(sender: Arc<SpanSender>, mut queued: mpsc::Receiver<Span>, problems: Arc<Problems>) {
+    let clock = RunClock::start();
+    let mut open = true;
+    while open {
+        let (mut batch, due) = (Vec::new(), clock.now().plus(SPAN_INTERVAL));
+        while open && batch.len() < BATCH_MAX {
+            tokio::select! {
+                biased;
+                count = queued.recv_many(&mut batch, BATCH_MAX) => open = count > 0,
+                () = clock.sleep_until(due) => break,
+            }
+        }
+        problems.note(sender.send(batch).await);
+    }
+}
