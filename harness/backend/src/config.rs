@@ -11,6 +11,8 @@ use crate::journal::Journal;
 pub struct BackendConfig {
     /// Name of the system, used in events.
     pub system: String,
+    /// Name of the scenario, used in the nodes' telemetry.
+    pub scenario: String,
     /// Directory for node logs.
     pub logs: PathBuf,
     /// The run's clock.

@@ -20,6 +20,7 @@ pub mod link_net;
 mod namespace;
 mod node;
 mod node_log;
+mod otel_env;
 mod pidfd;
 pub mod process;
 pub mod procfs;

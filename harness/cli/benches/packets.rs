@@ -47,6 +47,7 @@ async fn measure(bench: &Bench) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let backend = ProcessBackend::start(BackendConfig {
         system: "main".to_owned(),
+        scenario: "benchmark".to_owned(),
         logs: dir.path().join("logs"),
         clock: bench.clock,
         streams: bench.streams,

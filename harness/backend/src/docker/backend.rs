@@ -21,6 +21,7 @@ use tokio::{sync::broadcast, task::JoinSet};
 use super::{
     addresses::{Addresses, Networks},
     bypass::find_connection,
+    collectors::Collectors,
     container::{self, Container, ContainerState, os_error},
     engine::{self, Owner, REQUEST_TIMEOUT, failed},
     guard::{self, Guard},
@@ -33,6 +34,7 @@ use crate::{
     journal::JournalAction,
     link_net::LinkNet,
     node_log::NodeLog,
+    otel_env,
     ready::{StartFailure, until_ready},
 };
 
@@ -52,6 +54,7 @@ pub struct DockerBackend {
     owner: Owner,
     net: LinkNet,
     networks: Networks,
+    collectors: Collectors,
     /// Held while a node's addresses are created, so that this happens only once.
     addresses: tokio::sync::Mutex<BTreeMap<String, Addresses>>,
     /// Maps IP addresses to node names.
@@ -112,9 +115,11 @@ impl DockerBackend {
         let seq = guard::journal_action(&config.journal, JournalAction::Containers { system }).await?;
         // Start the guard before creating anything that it may have to remove.
         let guard = Guard::remove(&owner).map_err(os_error("start the container cleanup guard"))?;
+        let networks = Networks::create(&docker, &owner).await?;
         Ok(Self {
             net: LinkNet::start(config.clock, config.streams).await?,
-            networks: Networks::create(&docker, &owner).await?,
+            collectors: Collectors::relay(otel_env::inherited(), networks.host(), config.clock).await,
+            networks,
             addresses: tokio::sync::Mutex::default(),
             node_by_ip: Arc::default(),
             nodes: Mutex::default(),
@@ -236,7 +241,8 @@ impl DockerBackend {
         let log_from = log.len();
         let limits = self.limits_of(&spec.name);
         let started = {
-            let (docker, owner, spec) = (self.docker.clone(), self.owner.clone(), spec.clone());
+            let spec = self.collectors.add_to(spec, &self.docker, &self.config).await;
+            let (docker, owner) = (self.docker.clone(), self.owner.clone());
             let (clock, events, log) = (self.config.clock, self.events.clone(), log.clone());
             async move {
                 let id = container::create(&docker, &owner, &spec, &addresses, limits).await;

@@ -15,6 +15,7 @@ mod addresses;
 mod backend;
 mod bypass;
 mod cgroup;
+mod collectors;
 mod compose;
 mod compose_isolation;
 mod container;

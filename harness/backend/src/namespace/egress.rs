@@ -20,15 +20,18 @@ pub(super) fn listen(socket: Socket, service: Egress, clock: RunClock) -> io::Re
     socket.bind(&service.address.into())?;
     socket.listen(128)?;
     let listener = TcpListener::from_std(socket.into())?;
-    Ok(async move {
-        let mut connections = JoinSet::new();
-        loop {
-            let (node, _) = accept_next(&listener, &mut connections, clock).await;
-            if connections.len() < CONNECTIONS_MAX {
-                connections.spawn(relay(node, (service.host.clone(), service.address.port())));
-            }
+    Ok(relay_all(listener, (service.host, service.address.port()), clock))
+}
+
+/// Relays the connections of `listener` to the host and port `service`, until it is dropped.
+pub(crate) async fn relay_all(listener: TcpListener, service: (String, u16), clock: RunClock) {
+    let mut connections = JoinSet::new();
+    loop {
+        let (node, _) = accept_next(&listener, &mut connections, clock).await;
+        if connections.len() < CONNECTIONS_MAX {
+            connections.spawn(relay(node, service.clone()));
         }
-    })
+    }
 }
 
 async fn relay(mut node: TcpStream, service: (String, u16)) {

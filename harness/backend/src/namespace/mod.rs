@@ -17,7 +17,7 @@
 //! - `egress`: relays connections from nodes to services outside.
 
 mod addresses;
-mod egress;
+pub(crate) mod egress;
 mod entry;
 mod frame;
 mod holder;

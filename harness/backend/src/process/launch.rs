@@ -22,6 +22,7 @@ use crate::{
     connect::{ConnectOutcome, connect},
     journal::{Journal, JournalAction},
     node_log::NodeLog,
+    otel_env,
     procfs::{MARKER, ProcessId, SYSTEM},
     ready::{StartFailure, until_ready},
 };
@@ -47,6 +48,8 @@ impl ProcessBackend {
         let log = NodeLog::new(&self.config.logs, &spec.name).map_err(failed)?;
         std::fs::create_dir_all(&spec.dir).map_err(failed)?;
         let mut env = spec.env.clone();
+        let effective = otel_env::inherited().into_iter().chain(env.clone()).collect();
+        env.extend(otel_env::resource_attributes(&effective, &spec.name, &self.config));
         env.insert(MARKER.to_owned(), self.run().to_owned());
         env.insert(SYSTEM.to_owned(), self.config.system.clone());
         let launch = Launch {

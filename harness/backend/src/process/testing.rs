@@ -71,6 +71,7 @@ pub async fn backend(dir: &Path, run: &str) -> ProcessBackend {
     let journal = Journal::create(dir, &unique_run(run), &StateDir::at(&dir.join("state"))).unwrap();
     ProcessBackend::start(BackendConfig {
         system: "s".to_owned(),
+        scenario: "test".to_owned(),
         logs: dir.join("logs"),
         clock: RunClock::start(),
         streams: RngStreams::new(1),

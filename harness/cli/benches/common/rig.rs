@@ -50,6 +50,7 @@ impl Rig {
         )?;
         let config = BackendConfig {
             system: "main".to_owned(),
+            scenario: "benchmark".to_owned(),
             logs: dir.join("logs"),
             clock,
             streams,

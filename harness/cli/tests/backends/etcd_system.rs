@@ -44,6 +44,7 @@ impl Fixture {
             Journal::create(dir, &unique_run("etcd-test"), &StateDir::at(&dir.join("state"))).expect("a journal");
         let config = BackendConfig {
             system: "main".to_owned(),
+            scenario: "test".to_owned(),
             logs: dir.join("logs"),
             clock,
             streams,

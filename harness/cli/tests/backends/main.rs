@@ -58,6 +58,7 @@ macro_rules! bodies {
 /// Tests for every backend.
 const BODIES: &[(&str, Body)] = bodies![
     nodes::node_starts_freezes_resumes_dies_and_restarts,
+    nodes::exporting_node_gets_resource_attributes,
     nodes::early_exit_reports_status_and_log,
     nodes::unrequested_exit_is_flagged,
     nodes::multi_node_kill_is_all_or_nothing,
@@ -285,6 +286,7 @@ async fn start(info: &BackendInfo, dir: &Path) -> (Arc<dyn Backend>, Journal) {
     let journal = Journal::create(dir, &unique_run("backends"), &StateDir::at(&dir.join("state"))).unwrap();
     let config = BackendConfig {
         system: "main".to_owned(),
+        scenario: "test".to_owned(),
         logs: dir.join("logs"),
         clock: RunClock::start(),
         streams: RngStreams::new(1),

@@ -18,6 +18,31 @@ const LOW_LIMITS: NodeLimits = NodeLimits {
     memory_bytes: Some(256 << 20),
 };
 
+pub(super) async fn exporting_node_gets_resource_attributes(bench: &Bench) {
+    let mut spec = bench.node("n1", "relay").await;
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://collector:4317"),
+        ("OTEL_SDK_DISABLED", "false"),
+        ("OTEL_RESOURCE_ATTRIBUTES", "firedrill.system=mine"),
+    ];
+    spec.env
+        .extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let started = bench.backend.start(&spec).await.unwrap();
+    let environment = std::fs::read(format!("/proc/{}/environ", started.pid)).unwrap();
+    let environment = String::from_utf8_lossy(&environment);
+    let mut variables = environment.split('\0');
+    let attributes = variables.find_map(|it| it.strip_prefix("OTEL_RESOURCE_ATTRIBUTES="));
+    let attributes: Vec<&str> = attributes.unwrap().split(',').collect();
+    assert!(
+        matches!(
+            attributes[..],
+            ["firedrill.system=mine", "service.instance.id=n1", run, "firedrill.scenario=test"]
+                if run.starts_with("firedrill.run.id=")
+        ),
+        "{attributes:?}"
+    );
+}
+
 pub(super) async fn node_starts_freezes_resumes_dies_and_restarts(bench: &Bench) {
     let backend = &bench.backend;
     let mut events = backend.process_events();

@@ -276,6 +276,7 @@ impl Rig {
         let journal = Journal::create(dir.path(), &unique_run(run), &StateDir::at(&dir.path().join("state"))).unwrap();
         let real = ProcessBackend::start(BackendConfig {
             system: "main".into(),
+            scenario: "test".to_owned(),
             logs: dir.path().join("logs"),
             clock,
             streams: RngStreams::new(1),

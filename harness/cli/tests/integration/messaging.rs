@@ -38,6 +38,7 @@ impl Cluster {
         let state = StateDir::at(&dir.join("state"));
         let backend = ProcessBackend::start(BackendConfig {
             system: "main".to_owned(),
+            scenario: "test".to_owned(),
             logs: dir.join("logs"),
             clock,
             streams,

@@ -100,7 +100,7 @@ impl Deployment {
             std::fs::create_dir_all(path)
                 .map_err(|error| Halt::Failed(format!("failed to create {}: {error}", path.display())))?;
         }
-        let backend = backend(&plan.backend, &spec.name, logs, &context).await?;
+        let backend = backend(plan, &spec.name, logs, &context).await?;
         if plan.shifts_clocks(&spec.name) {
             backend.wall_clocks()?.enable(&dir.join(".clocks"))?;
         }
@@ -304,14 +304,16 @@ pub(super) fn lease_of(plan: &Plan) -> Duration {
     LEASE + Duration::from_millis(plan.steps_end_ms())
 }
 
-async fn backend(name: &str, system: &str, logs: PathBuf, context: &RunContext) -> Result<Arc<dyn Backend>, Halt> {
+async fn backend(plan: &Plan, system: &str, logs: PathBuf, context: &RunContext) -> Result<Arc<dyn Backend>, Halt> {
     let config = BackendConfig {
         system: system.to_owned(),
+        scenario: plan.scenario.clone(),
         logs,
         clock: context.clock,
         streams: context.streams,
         journal: context.journal.clone(),
     };
+    let name = &plan.backend;
     let Some(backend) = backend::find(name) else {
         return Err(Halt::Failed(format!(
             "the plan needs the backend `{name}`, which is not included in this build"
