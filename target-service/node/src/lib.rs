@@ -55,4 +55,8 @@ pub use serving::{
 };
 pub use startup::identity::{Identity, IdentityError};
 pub use state::{BackupDirError, Observer};
-pub use telemetry::metrics::{Kind as MetricKind, METRICS, Metric, reference as metrics_reference};
+pub use telemetry::{
+    meters::TokenBucket,
+    metrics::{Kind as MetricKind, METRICS, Metric, RPC_DURATION, reference as metrics_reference, rpc_duration},
+    span::{MessageId, SCHEMA_URL, Span, TraceContext, messaging_attributes, number as number_attribute},
+};

@@ -235,6 +235,7 @@ impl Node {
             ),
             instruments: Instruments::default(),
             sync_times: Histogram::default(),
+            call_trace: None,
             refused: 0,
             malformed: 0,
             next_tick: now + config.timing.tick(),

@@ -25,6 +25,7 @@ use crate::{
     telemetry::{
         meters::{Histogram, TokenBucket},
         metrics::Instruments,
+        span::TraceContext,
     },
 };
 
@@ -82,6 +83,8 @@ pub(crate) struct Node {
     pub(crate) sms_provider: SmsProviderStub,
     pub(crate) sync_times: Histogram,
     pub(crate) instruments: Instruments,
+    /// The span of the call that is being dispatched, if it is sampled.
+    pub(crate) call_trace: Option<TraceContext>,
     pub(crate) refused: u64,
     pub(crate) malformed: u64,
     pub(crate) next_tick: Duration,

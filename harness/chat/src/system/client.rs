@@ -106,16 +106,18 @@ impl ChatOverGrpc {
 
     /// Returns the client for one call, fetching the shard map first if needed.
     pub(super) async fn call_client(&self, lane: u64, timeout: Duration) -> CallClient {
+        let traceparent = attempt_traceparent();
+        let traceparent = traceparent.as_deref();
         let entry = match &self.entry_point {
             EntryPoint::Nodes(client) => CallClient {
-                client: traced(client.on_lane(lane).with_timeout(timeout)),
+                client: traced(client.on_lane(lane).with_timeout(timeout), traceparent),
                 endpoint: None,
             },
-            EntryPoint::Gateways(gateways) => match gateways.endpoint(lane).await {
+            EntryPoint::Gateways(gateways) => match gateways.traced_endpoint(lane, traceparent).await {
                 Ok(gateway) => {
                     let client = gateway.client.with_timeout(timeout).with_silence_max(SILENCE_MAX);
                     CallClient {
-                        client: traced(client),
+                        client: traced(client, traceparent),
                         endpoint: Some(gateway.endpoint),
                     }
                 }
@@ -146,7 +148,7 @@ impl ChatOverGrpc {
             EntryPoint::Nodes(_) => self.call_client(0, timeout).await,
             // Gateways do not forward admin calls.
             EntryPoint::Gateways(..) => CallClient {
-                client: traced(self.direct.with_timeout(timeout)),
+                client: traced(self.direct.with_timeout(timeout), attempt_traceparent().as_deref()),
                 endpoint: None,
             },
         };
@@ -207,11 +209,16 @@ impl ChatOverGrpc {
     }
 }
 
-/// Makes the calls of `client` part of the current attempt's trace, if there is one.
-fn traced(client: Client) -> Client {
-    match trace_context::current() {
-        Some(attempt) => client.with_traceparent(&attempt.to_string()),
-        None => client,
+/// Returns the `traceparent` of the current attempt, if there is one.
+fn attempt_traceparent() -> Option<String> {
+    trace_context::current().map(|attempt| attempt.to_string())
+}
+
+/// Makes the calls of `client` part of an attempt's trace. Outside of an attempt they are not traced.
+fn traced(client: Client, traceparent: Option<&str>) -> Client {
+    match traceparent {
+        Some(traceparent) => client.with_traceparent(traceparent),
+        None => client.traced_under(None),
     }
 }
 

@@ -359,7 +359,7 @@ impl System for Messaging {
             ..ChannelOptions::default()
         };
         let direct = Client::new(Channels::new(layout_state.direct_addresses(), options));
-        self.direct = Some(direct.with_timeout(OBSERVE_TIMEOUT));
+        self.direct = Some(direct.with_timeout(OBSERVE_TIMEOUT).traced_under(None));
         if let Some(edge) = &layout_state.edge {
             let discovery = DiscoveryServiceClient::new(&edge.directory.to_string(), discovery::REQUEST_TIMEOUT);
             self.discovery = Some(discovery.for_service(&edge.service));

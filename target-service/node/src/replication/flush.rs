@@ -9,9 +9,9 @@ use chat_state::{
     placement,
     storage::log::WriteBatch,
 };
-use firedrill_proto::chat::v1::LogEntry;
+use firedrill_proto::chat::v1::{LogEntry, RaftMessage};
 
-use crate::{error::NodeError, serving::routes::PLACEMENT, startup::recover, state::Node};
+use crate::{error::NodeError, serving::routes::PLACEMENT, startup::recover, state::Node, telemetry::span};
 
 /// Applied placement entries between checkpoints, and entries kept before a checkpoint.
 const CHECKPOINT_EVERY: u64 = 64;
@@ -51,7 +51,7 @@ impl Node {
         let mut settled = Vec::with_capacity(rounds.len());
         let mut unsynced = WriteBatch::default();
         for (id, effects) in rounds {
-            self.net.send_raft(id, effects.persisted_messages);
+            self.send_raft(id, effects.persisted_messages);
             let Some(replica) = self.replica_mut(id) else {
                 continue;
             };
@@ -62,7 +62,7 @@ impl Node {
                 hard_state,
                 committed,
             } = late;
-            self.net.send_raft(id, messages);
+            self.send_raft(id, messages);
             if let Some(state) = hard_state {
                 unsynced.hard_state(id, state);
             }
@@ -96,14 +96,20 @@ impl Node {
         Ok(self.net.has_local() || placement || self.shards.values().any(more))
     }
 
+    fn send_raft(&mut self, id: u32, messages: Vec<RaftMessage>) {
+        let traces = self.shards.get(&id).map(|shard| &shard.traces);
+        self.net.send_raft(id, messages, traces);
+    }
+
     /// Persists the Raft output. A leader's messages are sent before the sync.
     fn persist(&mut self, rounds: &mut [(u32, Effects)]) -> Result<(), NodeError> {
         let mut batch = WriteBatch::default();
         let mut must_sync = false;
+        let mut traced = Vec::new();
         for (id, effects) in rounds {
-            self.net.send_raft(*id, std::mem::take(&mut effects.messages));
+            self.send_raft(*id, std::mem::take(&mut effects.messages));
             if self.ack_before_sync {
-                self.net.send_raft(*id, std::mem::take(&mut effects.persisted_messages));
+                self.send_raft(*id, std::mem::take(&mut effects.persisted_messages));
             }
             if let Some(snapshot) = effects.snapshot.take() {
                 let (index, term) = (snapshot.index, snapshot.term);
@@ -128,6 +134,9 @@ impl Node {
                 }
                 batch.snapshot(*id, index, term, snapshot.conf_state.unwrap_or_default());
             }
+            if let Some(shard) = self.shards.get(id) {
+                traced.extend(shard.traces.writes(&effects.entries));
+            }
             batch.entries(*id, std::mem::take(&mut effects.entries));
             if let Some(state) = effects.hard_state.take() {
                 batch.hard_state(*id, state);
@@ -140,10 +149,15 @@ impl Node {
         self.log.append(batch)?;
         if must_sync {
             let before = self.clock.now();
+            let traced_since = (!traced.is_empty()).then(span::now);
             self.sync()?;
             let took = self.clock.now().saturating_sub(before);
             self.sync_times.record(took);
             self.instruments.record_sync(took);
+            if let Some(start) = traced_since {
+                let sync = start..span::now();
+                traced.iter().for_each(|write| write.record(&sync));
+            }
         }
         Ok(())
     }
@@ -163,6 +177,7 @@ impl Node {
         };
         let mut outboxes = std::collections::BTreeSet::new();
         let mut comparison_started = false;
+        let mut retried = Vec::new();
         if !entries.is_empty() {
             let copied = self.backups.follows(id).then(|| entries.clone());
             let mut committed = Vec::with_capacity(entries.len());
@@ -207,6 +222,7 @@ impl Node {
                     self.backups.add(&shard.machine, copied, &applied);
                 }
                 outboxes.append(&mut applied.outboxes);
+                retried.extend(shard.continue_traces(part, &applied.outcomes));
                 shard.after_apply(applied, &mut self.net, now).map_err(chat)?;
                 if let Some((request, proposer)) = part.last().and_then(Committed::as_compare_copy) {
                     comparison_started = true;
@@ -237,6 +253,12 @@ impl Node {
                 outboxes.extend(left.iter().map(|outbox| outbox.to_shard));
             }
             self.pump_outboxes(id, outboxes, now)?;
+        }
+        // The outbox may have forwarded these before the retry. Its recipients' shards are not known here.
+        for (message, retry) in retried {
+            for shard in self.shards.values_mut() {
+                shard.streams.traces.insert(message, retry);
+            }
         }
         if self.checkpoint_is_due(id) {
             self.checkpoint(id, self.config.retention.keep_behind)?;

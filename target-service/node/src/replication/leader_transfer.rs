@@ -12,6 +12,7 @@ use prost::Message as _;
 use crate::{
     replication::shard::Shard,
     serving::{answer::Reason, waiters::Waiter},
+    telemetry::entries::Parent,
 };
 
 /// Maximum number and total bytes of held calls. Further calls are rejected immediately.
@@ -26,7 +27,7 @@ const RETRY_NO_LEADER: Duration = Duration::from_millis(20);
 
 impl Shard {
     /// Holds a call until the transfer ends. Returns the waiter if the call cannot be held.
-    pub(crate) fn hold(&mut self, command: Command, waiter: Waiter) -> Result<(), Waiter> {
+    pub(crate) fn hold(&mut self, command: Command, waiter: Waiter, parents: &[Parent]) -> Result<(), Waiter> {
         let bytes = command.encoded_len();
         let transfer = &mut self.transfer;
         if !self.replica.is_transferring()
@@ -38,7 +39,7 @@ impl Shard {
         }
         transfer.in_progress = true;
         transfer.held_bytes += bytes;
-        transfer.held.push_back((command, waiter));
+        transfer.held.push_back((command, waiter, parents.to_vec()));
         Ok(())
     }
 
@@ -65,7 +66,7 @@ impl Shard {
         self.transfer.pending_deadline = None;
         for (_, pending) in std::mem::take(&mut self.pending) {
             let maybe = self.refusal(Reason::Maybe, "leadership was lost before the outcome was known");
-            pending.waiting.refuse(maybe);
+            pending.refuse(maybe);
         }
     }
 
@@ -90,11 +91,11 @@ impl Shard {
             return;
         }
         self.transfer.held_bytes = 0;
-        for (command, waiter) in std::mem::take(&mut self.transfer.held) {
+        for (command, waiter, parents) in std::mem::take(&mut self.transfer.held) {
             if self.replica.is_leader() {
                 // The transfer failed and this node still leads.
                 if !waiter.is_gone() {
-                    self.propose(command, waiter);
+                    self.propose_traced(command, waiter, &parents);
                 }
                 continue;
             }
@@ -110,7 +111,7 @@ impl Shard {
     /// Rejects the held calls because this node no longer holds the shard.
     pub(crate) fn reject_held_calls(&mut self) {
         self.transfer.held_bytes = 0;
-        for (_, waiter) in std::mem::take(&mut self.transfer.held) {
+        for (_, waiter, _) in std::mem::take(&mut self.transfer.held) {
             waiter.refuse(self.refusal(Reason::NotLeader, "this node no longer holds the shard"));
         }
     }

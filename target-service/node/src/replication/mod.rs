@@ -12,4 +12,5 @@ pub(crate) mod outbox;
 pub(crate) mod peers;
 pub(crate) mod retention;
 pub(crate) mod shard;
+mod traces;
 pub(crate) mod transfer_state;

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use chat_state::env::Transport;
-use firedrill_proto::chat::v1::{PeerMessage, RaftMessage, RaftMessageKind, peer_message::Message};
+use firedrill_proto::chat::v1::{PeerMessage, RaftMessage, RaftMessageKind, TraceTag, peer_message::Message};
+
+use crate::telemetry::entries::EntryTraces;
 
 /// Maximum queued loopback messages. This is generous, since each shard has one batch in flight.
 const LOCAL_MAX: usize = 4096;
@@ -34,10 +36,15 @@ impl Net {
 
     /// Queues a message for the next flush. Excess loopback messages are dropped, and their senders retry.
     pub(crate) fn send(&mut self, to: u64, shard: u32, message: Message) {
+        self.send_traced(to, shard, message, Vec::new());
+    }
+
+    /// Like [`Net::send`], with the traces that the message is part of.
+    pub(crate) fn send_traced(&mut self, to: u64, shard: u32, message: Message, traces: Vec<TraceTag>) {
         let message = PeerMessage {
             shard,
             message: Some(message),
-            traces: Vec::new(),
+            traces,
         };
         if to != self.me {
             self.out.entry(to).or_default().push(message);
@@ -46,12 +53,13 @@ impl Net {
         }
     }
 
-    pub(crate) fn send_raft(&mut self, shard: u32, messages: Vec<RaftMessage>) {
+    pub(crate) fn send_raft(&mut self, shard: u32, messages: Vec<RaftMessage>, traces: Option<&EntryTraces>) {
         for message in messages {
             if message.kind() == RaftMessageKind::Snapshot {
                 self.snapshots.push((shard, message));
             } else {
-                self.send(message.to, shard, Message::Raft(message));
+                let tags = traces.map(|it| it.tags(&message.entries)).unwrap_or_default();
+                self.send_traced(message.to, shard, Message::Raft(message), tags);
             }
         }
     }

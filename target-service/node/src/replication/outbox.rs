@@ -1,5 +1,5 @@
 //! Forwards a shard's outboxes to their recipient shards. The leader sends a batch, and the recipient's leader proposes
-//! it and acknowledges it once committed. All state here is dropped with leadership and rebuilt from the state
+//! it and acknowledges it once committed. The send state is dropped with leadership and rebuilt from the state
 //! machines.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -8,7 +8,11 @@ use chat_state::chat::{ChatError, Machine, validate::SHARED_BODY_BYTES};
 use firedrill_proto::chat::v1::{OutboxAck, OutboxBatch, OutboxItem, peer_message};
 use prost::Message;
 
-use crate::{admission::InFlight, replication::net::Net};
+use crate::{
+    admission::InFlight,
+    replication::net::Net,
+    telemetry::messages::{ForwardSpans, MessageTraces},
+};
 
 /// Maximum unacknowledged batches.
 const WINDOW_BATCHES: u64 = 4;
@@ -47,6 +51,7 @@ struct Pump {
     trim_at: Option<Duration>,
     trimming: bool,
     in_flight: InFlight,
+    spans: ForwardSpans,
 }
 
 /// Locates the nodes of a shard.
@@ -66,6 +71,8 @@ pub(crate) struct Outbox {
     pub(crate) bytes_max: Option<usize>,
     resend: Duration,
     pumps: BTreeMap<u32, Pump>,
+    /// The traced messages that were committed on this shard. Followers keep them too.
+    pub(crate) traces: MessageTraces,
 }
 
 impl Outbox {
@@ -76,6 +83,7 @@ impl Outbox {
             bytes_max,
             resend,
             pumps: BTreeMap::new(),
+            traces: MessageTraces::new(shard),
         }
     }
 
@@ -126,12 +134,13 @@ impl Outbox {
                 None if members.is_empty() => break,
                 None => members[pump.next_member % members.len()],
             };
+            let tags = pump.spans.sent(&items, to, &self.traces);
             let batch = OutboxBatch {
                 from_shard: self.shard,
                 to_shard: to,
                 items,
             };
-            net.send(node, to, peer_message::Message::Outbox(batch));
+            net.send_traced(node, to, peer_message::Message::Outbox(batch), tags);
         }
         Ok(())
     }
@@ -143,6 +152,7 @@ impl Outbox {
         {
             pump.acked = ack.through;
             pump.in_flight.acknowledged(ack.through);
+            pump.spans.acknowledged(ack.through);
             pump.sent = pump.sent.max(ack.through);
             pump.window = WINDOW_BATCHES;
             pump.resend_at = now + self.resend;
@@ -197,6 +207,7 @@ impl Pump {
     const fn new(trimmed: u64, bytes_max: Option<usize>, now: Duration) -> Self {
         Self {
             in_flight: InFlight::new(bytes_max),
+            spans: ForwardSpans::new(),
             trimmed,
             acked: trimmed,
             sent: trimmed,

@@ -2,7 +2,7 @@
 
 use chat_state::{chat::validate::OUTBOX_BYTES_MAX, consensus::Malformed, placement};
 use firedrill_proto::chat::v1::{
-    Goodbye, OutboxAck, OutboxBatch, PeerMessage, RaftMessage, RaftMessageKind, peer_message::Message,
+    Goodbye, OutboxAck, OutboxBatch, PeerMessage, RaftMessage, RaftMessageKind, TraceTag, peer_message::Message,
 };
 use prost::Message as _;
 
@@ -77,8 +77,13 @@ impl Node {
     /// Handles a message from a peer or from this node itself.
     pub(crate) fn on_peer_message(&mut self, from: u64, message: PeerMessage) -> Result<(), NodeError> {
         match message.message {
-            Some(Message::Raft(raft)) => return self.on_raft_message(from, message.shard, raft),
-            Some(Message::Outbox(batch)) => return self.on_outbox_batch(from, message.shard, batch),
+            Some(Message::Raft(raft)) => {
+                if let Some(shard) = self.shards.get_mut(&message.shard) {
+                    shard.traces.received(&message.traces, &raft.entries);
+                }
+                return self.on_raft_message(from, message.shard, raft);
+            }
+            Some(Message::Outbox(batch)) => return self.on_outbox_batch(from, message.shard, batch, &message.traces),
             Some(Message::OutboxAck(ack)) => return self.on_outbox_ack(from, message.shard, ack),
             Some(Message::Hello(hello)) => self.hello(from, &hello),
             Some(Message::SnapshotChunk(chunk)) if self.config.versions.protocol >= 2 => {
@@ -129,7 +134,13 @@ impl Node {
         Ok(())
     }
 
-    fn on_outbox_batch(&mut self, from: u64, shard: u32, batch: OutboxBatch) -> Result<(), NodeError> {
+    fn on_outbox_batch(
+        &mut self,
+        from: u64,
+        shard: u32,
+        batch: OutboxBatch,
+        tags: &[TraceTag],
+    ) -> Result<(), NodeError> {
         let bytes = batch.encoded_len();
         if bytes > OUTBOX_BYTES_MAX {
             let value = format!("{bytes}, at most {OUTBOX_BYTES_MAX}");
@@ -145,7 +156,7 @@ impl Node {
             return Ok(());
         }
         let make = |command| Self::command(&mut self.stamper, self.config.node, &self.clock, command);
-        let result = held.receive_outbox_batch(from, batch, make, &mut self.net, self.clock.now());
+        let result = held.receive_outbox_batch(from, batch, tags, make, &mut self.net, self.clock.now());
         result.map_err(|source| NodeError::Chat { shard, source })
     }
 

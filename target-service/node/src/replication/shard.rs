@@ -12,7 +12,7 @@ use chat_state::{
 use firedrill_proto::chat::v1::{
     AcceptOutboxCommand, AcknowledgeCommand, AuditRequest, AuditResponse, Command, ContactsRequest, ContactsResponse,
     HistoryRequest, HistoryResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse, OutboxAck,
-    OutboxBatch, PresenceRequest, PresenceResponse, ShardStatus, SubscribeRequest, TrimOutboxCommand,
+    OutboxBatch, PresenceRequest, PresenceResponse, ShardStatus, SubscribeRequest, TraceTag, TrimOutboxCommand,
     TrimOutboxesCommand, command, peer_message::Message,
 };
 use prost::Message as _;
@@ -36,6 +36,11 @@ use crate::{
         waiters::{Waiter, reason_of},
     },
     snapshots::{SnapshotStore, StagedSnapshot},
+    telemetry::{
+        entries::{EntryTraces, Parent},
+        messages::parents_of,
+        span::Span,
+    },
 };
 
 /// Bytes of state processed per tick. This takes a few milliseconds at most, and exceeds what is sent in one tick.
@@ -46,8 +51,18 @@ pub(crate) const SNAPSHOT_STEP_BYTES: usize = 512 << 10;
 pub(crate) struct Pending {
     pub(crate) ticket: u64,
     pub(crate) waiting: Waiter,
-    /// Stays open while the proposal is pending.
-    _span: tracing::Span,
+    /// One for each trace that the proposal is part of.
+    spans: Vec<Span>,
+}
+
+impl Pending {
+    /// Fails a proposal whose entry was not seen to commit.
+    pub(crate) fn refuse(self, refusal: Refusal) {
+        for span in self.spans {
+            span.fail(refusal.reason.as_str(), &refusal.message);
+        }
+        self.waiting.refuse(refusal);
+    }
 }
 
 /// A request waiting for a linearizable read.
@@ -105,6 +120,7 @@ pub(crate) struct Shard {
     pub(crate) leader_term: Option<u64>,
     /// Pending proposals by log index.
     pub(crate) pending: BTreeMap<u64, Pending>,
+    pub(crate) traces: EntryTraces,
     pub(crate) transfer: LeaderTransfer,
     reads_waiting: Vec<PendingRead>,
     reads_requested: BTreeMap<u64, Vec<PendingRead>>,
@@ -153,7 +169,7 @@ impl Shard {
         let heartbeat = Duration::from_millis(config.timing.stream_heartbeat_ms);
         let resend = Duration::from_millis(config.timing.outbox_resend_ms);
         let presence = Duration::from_millis(config.timing.presence_ms);
-        let streams = Streams::new(config.bounds.stream_queue, heartbeat, presence, rng);
+        let streams = Streams::new(id, config.bounds.stream_queue, heartbeat, presence, rng);
         let streams = streams.with_bugs(config.inject_bug);
         Self {
             id,
@@ -166,6 +182,7 @@ impl Shard {
             comparison: None,
             staged_snapshot: None,
             pending: BTreeMap::new(),
+            traces: EntryTraces::new(id),
             transfer: LeaderTransfer::new(Duration::from_millis(config.timing.election_ms_max)),
             reads_waiting: Vec::new(),
             reads_requested: BTreeMap::new(),
@@ -205,23 +222,26 @@ impl Shard {
 
     /// Proposes a command. If that fails, the call is rejected, or held during a leader transfer.
     pub(crate) fn propose(&mut self, command: Command, waiting: Waiter) {
+        self.propose_traced(command, waiting, &[]);
+    }
+
+    /// Like [`Shard::propose`], and records the replication under each of `parents`.
+    pub(crate) fn propose_traced(&mut self, command: Command, waiting: Waiter, parents: &[Parent]) {
         let ticket = command.ticket;
-        let span = tracing::info_span!("propose", shard = self.id, kind = waiting.kind(), ticket);
         match self.replica.propose(command.encode_to_vec().into()) {
             Some(index) => {
-                let pending = Pending {
-                    ticket,
-                    waiting,
-                    _span: span,
-                };
+                let spans = self
+                    .traces
+                    .proposed((index, self.replica.term()), waiting.kind(), parents);
+                let pending = Pending { ticket, waiting, spans };
                 if let Some(earlier) = self.pending.insert(index, pending) {
                     // The earlier proposal is from a past term and can no longer commit at this index.
                     let lost = self.refusal(Reason::Maybe, "the proposal was overwritten by another one");
-                    earlier.waiting.refuse(lost);
+                    earlier.refuse(lost);
                 }
             }
             None if !self.replica.is_leader() || self.replica.is_transferring() => {
-                if let Err(waiting) = self.hold(command, waiting) {
+                if let Err(waiting) = self.hold(command, waiting, parents) {
                     let refusal = self.refusal(Reason::NotLeader, "leadership is being transferred");
                     waiting.refuse(
                         Refusal {
@@ -476,9 +496,10 @@ impl Shard {
                 // Another leader's entry took this index. Ours cannot commit here, but a copy of it may commit
                 // elsewhere.
                 let lost = self.refusal(Reason::Maybe, "the proposal was overwritten by another leader's entry");
-                pending.waiting.refuse(lost);
+                pending.refuse(lost);
                 continue;
             }
+            pending.spans.into_iter().for_each(Span::end);
             match (pending.waiting, outcome.reply) {
                 (Waiter::Accept { from_shard, through }, reply) => {
                     self.accepted((from_shard, through), &reply, net, now)?;
@@ -535,6 +556,7 @@ impl Shard {
         &mut self,
         from_node: u64,
         batch: OutboxBatch,
+        tags: &[TraceTag],
         make: impl FnOnce(command::Command) -> Command,
         net: &mut Net,
         now: Duration,
@@ -554,12 +576,13 @@ impl Shard {
             BatchAction::Acknowledge => self.acknowledge(from_shard, accepted, net),
             BatchAction::Propose(items) => {
                 let through = items.last().map_or(0, |item| item.outbox_sequence);
+                let parents = parents_of(&items, tags, from_node != net.me());
                 let command = make(command::Command::AcceptOutbox(AcceptOutboxCommand {
                     from_shard,
                     items,
                 }));
                 let before = self.pending.len();
-                self.propose(command, Waiter::Accept { from_shard, through });
+                self.propose_traced(command, Waiter::Accept { from_shard, through }, &parents);
                 if self.pending.len() > before {
                     self.intake.entry(from_shard).or_default().proposed = through;
                 }

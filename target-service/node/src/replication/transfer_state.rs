@@ -4,12 +4,12 @@ use std::{collections::VecDeque, time::Duration};
 
 use firedrill_proto::chat::v1::Command;
 
-use crate::serving::waiters::Waiter;
+use crate::{serving::waiters::Waiter, telemetry::entries::Parent};
 
 /// Leader transfer state of one shard.
 #[derive(Debug)]
 pub(crate) struct LeaderTransfer {
-    pub(crate) held: VecDeque<(Command, Waiter)>,
+    pub(crate) held: VecDeque<(Command, Waiter, Vec<Parent>)>,
     pub(crate) held_bytes: usize,
     /// Whether a transfer was in progress at the last check.
     pub(crate) in_progress: bool,

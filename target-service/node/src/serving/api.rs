@@ -16,7 +16,7 @@ use firedrill_proto::chat::v1::{
 };
 use tokio::sync::mpsc;
 
-use crate::{protocol::Protocols, serving::answer::Answer};
+use crate::{protocol::Protocols, serving::answer::Answer, telemetry::span::TraceContext};
 
 /// Per-call metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub struct Call {
     pub timeout: Option<Duration>,
     /// The protocol versions that the caller supports.
     pub speaks: Protocols,
+    /// The parent of the spans for this call, or `None` if it is not sampled.
+    pub trace: Option<TraceContext>,
 }
 
 impl Call {
@@ -35,6 +37,7 @@ impl Call {
         Self {
             timeout: Some(timeout),
             speaks: Protocols::FIRST,
+            trace: None,
         }
     }
 

@@ -24,6 +24,7 @@ use crate::{
     },
     startup::recover::no_quorum_timeout,
     state::Node,
+    telemetry::entries::Parent,
 };
 
 /// The target shard, route epoch and deadline of a call.
@@ -51,13 +52,18 @@ impl CallTarget {
 impl Node {
     /// Handles a call: replies at once, or registers it to wait for a proposal or a read.
     pub(crate) fn call(&mut self, queued: QueuedCall, inbox: &Inbox) {
+        self.call_trace = queued.trace;
+        self.dispatch(queued, inbox);
+        self.call_trace = None;
+    }
+
+    fn dispatch(&mut self, queued: QueuedCall, inbox: &Inbox) {
         let QueuedCall {
             request,
             deadline,
             protocol,
-            span,
+            trace,
         } = queued;
-        let _entered = span.enter();
         let shards = self.routes.shards();
         match request {
             Request::Code(request, to) => {
@@ -72,6 +78,7 @@ impl Node {
                     phone: request.phone,
                     epoch: request.epoch,
                     deadline,
+                    trace,
                     to,
                 };
                 self.sms_provider.send_code(code_request, self.clock.now());
@@ -411,7 +418,8 @@ impl Node {
         }
         let command = Self::command(&mut self.stamper, self.config.node, &self.clock, command);
         if let Some(shard) = self.shards.get_mut(&target.shard) {
-            shard.propose(command, waiting);
+            let parent = self.call_trace.map(|context| Parent { context, message: None });
+            shard.propose_traced(command, waiting, parent.as_slice());
         }
     }
 

@@ -157,7 +157,7 @@ impl NodeHandle {
             request,
             deadline: call.timeout.map(|timeout| self.clock.now() + timeout),
             protocol,
-            span: tracing::Span::current(),
+            trace: call.trace,
         };
         match self.calls.try_send(queued) {
             Ok(()) => {}

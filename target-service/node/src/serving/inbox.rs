@@ -12,7 +12,7 @@ use std::{
 use firedrill_proto::chat::v1::PeerMessage;
 use tokio::sync::mpsc;
 
-use crate::serving::requests::Request;
+use crate::{serving::requests::Request, telemetry::span::TraceContext};
 
 /// A queued call.
 #[derive(Debug)]
@@ -22,8 +22,8 @@ pub(crate) struct QueuedCall {
     pub(crate) deadline: Option<Duration>,
     /// The negotiated protocol version.
     pub(crate) protocol: u32,
-    /// The caller's tracing span, entered while the node handles the call.
-    pub(crate) span: tracing::Span,
+    /// The call's span, if it is sampled.
+    pub(crate) trace: Option<TraceContext>,
 }
 
 /// A limit on the bytes in a queue. Clones share the same budget.

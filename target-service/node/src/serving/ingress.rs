@@ -60,7 +60,6 @@ impl Node {
     }
 
     fn shed(&mut self, shed: Shed<QueuedCall>) {
-        let _entered = shed.work.span.enter();
         let shard = shed
             .work
             .request

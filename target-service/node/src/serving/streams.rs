@@ -15,9 +15,12 @@ use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use tokio::sync::mpsc;
 
-use crate::serving::{
-    answer::{Answer, Refusal},
-    api::Subscription,
+use crate::{
+    serving::{
+        answer::{Answer, Refusal},
+        api::Subscription,
+    },
+    telemetry::messages::MessageTraces,
 };
 
 /// Deliveries read at once.
@@ -80,10 +83,12 @@ pub(crate) struct Streams {
     /// Devices with a full queue and more entries pending.
     stalled: BTreeSet<DeviceKey>,
     bugs: InjectedBugs,
+    /// The traced messages in the logs of this shard's users. Followers keep them too.
+    pub(crate) traces: MessageTraces,
 }
 
 impl Streams {
-    pub(crate) fn new(queue: usize, heartbeat: Duration, presence: Duration, rng: ChaCha8Rng) -> Self {
+    pub(crate) fn new(shard: u32, queue: usize, heartbeat: Duration, presence: Duration, rng: ChaCha8Rng) -> Self {
         Self {
             queue,
             heartbeat,
@@ -94,6 +99,7 @@ impl Streams {
             heartbeats: BTreeSet::new(),
             stalled: BTreeSet::new(),
             bugs: InjectedBugs::default(),
+            traces: MessageTraces::new(shard),
         }
     }
 
@@ -249,6 +255,9 @@ impl Streams {
                 let Some(entry) = stream.apply_bugs(self.bugs, sequence, entry) else {
                     continue;
                 };
+                if let Event::Delivery(delivery) = &entry {
+                    self.traces.delivered(delivery, device.1);
+                }
                 stream.push(entry);
             }
         }

@@ -123,7 +123,9 @@ impl Node {
                         code,
                         steady_ms: self.stamper.steady_ms(self.clock.wall_ms(), now),
                     };
+                    self.call_trace = issue_code.trace;
                     self.propose(target, command::Command::IssueCode(command), waiter);
+                    self.call_trace = None;
                 }
                 Err(refused) => self.refuse(waiter, &refused),
             }

@@ -13,6 +13,7 @@ use rand_chacha::ChaCha8Rng;
 use crate::{
     config::Verification,
     serving::answer::{Reason, Refusal, Reply as To},
+    telemetry::span::TraceContext,
 };
 
 /// Retry delay while the provider is down.
@@ -25,6 +26,7 @@ pub(crate) struct CodeRequest {
     pub(crate) epoch: u64,
     /// The caller's deadline.
     pub(crate) deadline: Option<Duration>,
+    pub(crate) trace: Option<TraceContext>,
     pub(crate) to: To<RequestCodeResponse>,
 }
 
@@ -122,6 +124,7 @@ mod tests {
             phone: "12345".to_owned(),
             epoch: 1,
             deadline: None,
+            trace: None,
             to,
         };
         provider.send_code(request, Duration::from_millis(at));

@@ -47,7 +47,7 @@ impl Histogram {
 
 /// A rate limiter that allows bursts.
 #[derive(Clone, Debug)]
-pub(crate) struct TokenBucket {
+pub struct TokenBucket {
     per_second: f64,
     burst: f64,
     tokens: f64,
@@ -56,7 +56,8 @@ pub(crate) struct TokenBucket {
 
 impl TokenBucket {
     /// Creates a full bucket. A `per_second` of 0 means unlimited.
-    pub(crate) fn new(per_second: u32, burst: u32) -> Self {
+    #[must_use]
+    pub fn new(per_second: u32, burst: u32) -> Self {
         Self {
             per_second: f64::from(per_second),
             burst: f64::from(burst.max(1)),
@@ -65,8 +66,11 @@ impl TokenBucket {
         }
     }
 
-    /// Takes a token, or returns the time until one is available.
-    pub(crate) fn take(&mut self, now: Duration) -> Result<(), Duration> {
+    /// Takes a token.
+    ///
+    /// # Errors
+    /// Returns the time until one is available.
+    pub fn take(&mut self, now: Duration) -> Result<(), Duration> {
         if self.per_second == 0.0 {
             return Ok(());
         }

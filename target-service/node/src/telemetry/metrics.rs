@@ -1,9 +1,9 @@
 //! A node's OpenTelemetry metrics. They are exported over OTLP if the standard environment variables enable it
 //! (`process/telemetry.rs`), and discarded otherwise. The node's behaviour does not depend on them.
 //!
-//! [`METRICS`] is the single definition: the instruments and target-service/docs/metrics.md are generated from it, and a test checks
-//! that each metric reaches a collector. Names follow OpenTelemetry conventions where they exist and use `chat.*`
-//! otherwise. No metric contains user ids, phone numbers or message bodies.
+//! [`METRICS`] is the single definition: the instruments and the table in target-service/docs/metrics.md are generated
+//! from it, and a test checks that each metric reaches a collector. Names follow OpenTelemetry conventions where they
+//! exist and use `chat.*` otherwise. No metric contains user ids, phone numbers or message bodies.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -111,6 +111,21 @@ metrics! {
         "Snapshot transfers in progress to followers (`out`) and from leaders (`in`).";
 }
 
+/// The metric that nodes and edge processes record for their gRPC calls, in addition to [`METRICS`].
+pub const RPC_DURATION: Metric = Metric {
+    name: "rpc.server.call.duration",
+    kind: Kind::Histogram,
+    unit: "s",
+    attributes: &["rpc.system.name", "rpc.method", "rpc.status_code", "error.type"],
+    about: "Duration of a gRPC call at a node or an edge process. `error.type` is the status code of a failed call.",
+};
+
+/// Creates the instrument for [`RPC_DURATION`].
+#[must_use]
+pub fn rpc_duration() -> Histogram<f64> {
+    durations(&meter(), &RPC_DURATION)
+}
+
 /// Upper bounds of the duration buckets, in seconds.
 const DURATION_BOUNDS: [f64; 16] = [
     0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.3, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0,
@@ -119,7 +134,7 @@ const DURATION_BOUNDS: [f64; 16] = [
 const OPERATOR: &str = "operator";
 
 fn meter() -> Meter {
-    opentelemetry::global::meter("target-service")
+    opentelemetry::global::meter_with_scope(super::span::scope())
 }
 
 fn counter(meter: &Meter, metric: &Metric) -> Counter<u64> {
@@ -232,19 +247,11 @@ impl Instruments {
     }
 }
 
-/// Returns the content of target-service/docs/metrics.md.
+/// Returns the table of metrics in target-service/docs/metrics.md.
 #[must_use]
 pub fn reference() -> String {
-    let mut out = String::from(
-        "# Node metrics\n\nA node exports metrics over OTLP when `OTEL_EXPORTER_OTLP_ENDPOINT` or \
-         `OTEL_EXPORTER_OTLP_METRICS_ENDPOINT` is set, unless `OTEL_SDK_DISABLED` or \
-         `OTEL_METRICS_EXPORTER=none` disables the export. The interval is `OTEL_METRIC_EXPORT_INTERVAL` and \
-         defaults to five seconds. The resource identifies the node (`service.name`, `service.instance.id`, \
-         `firedrill.zone`). Metrics contain no user ids, phone numbers or message text.\n\nThis file is \
-         generated from `target-service/node/src/telemetry/metrics.rs`. Regenerate it with `METRICS=write cargo test -p chat-node metrics`.\n\n| name | kind | unit | attributes | meaning \
-         |\n|---|---|---|---|---|\n",
-    );
-    for it in METRICS {
+    let mut out = String::from("| name | kind | unit | attributes | meaning |\n|---|---|---|---|---|\n");
+    for it in METRICS.iter().chain([&RPC_DURATION]) {
         let attributes: Vec<String> = it.attributes.iter().map(|name| format!("`{name}`")).collect();
         out.push_str(&format!(
             "| `{}` | {} | `{}` | {} | {} |\n",
@@ -267,12 +274,14 @@ mod tests {
     #[test]
     fn metrics_reference_is_up_to_date() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
-        if env::var("METRICS").is_ok_and(|mode| mode == "write") {
-            fs::write(file, reference()).unwrap();
-        }
         let written = fs::read_to_string(file).unwrap();
+        let start = written.find("| name | kind |").unwrap();
+        let end = start + written[start..].find("\n\n").unwrap() + 1;
+        if env::var("METRICS").is_ok_and(|mode| mode == "write") {
+            return fs::write(file, [&written[..start], &reference(), &written[end..]].concat()).unwrap();
+        }
         assert_eq!(
-            written,
+            written[start..end],
             reference(),
             "regenerate it: METRICS=write cargo test -p chat-node metrics"
         );

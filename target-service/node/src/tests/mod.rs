@@ -19,6 +19,7 @@ mod sessions;
 mod slots;
 mod snapshots;
 mod storage;
+mod traces;
 mod transfer_under_load;
 mod versions;
 

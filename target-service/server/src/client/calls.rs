@@ -3,7 +3,7 @@
 use std::{future::Future, time::Duration};
 
 use chat_node::{
-    PROTOCOL_HEADER, Protocols, Reason, Refusal,
+    PROTOCOL_HEADER, Protocols, Reason, Refusal, TraceContext,
     router::{Router, Target},
 };
 use firedrill_proto::chat::v1::{
@@ -15,16 +15,15 @@ use firedrill_proto::chat::v1::{
     messaging_client::MessagingClient,
 };
 use prost::{Message, bytes::Bytes};
-use tonic::{
-    Request, Response, Status,
-    client::Grpc,
-    codegen::http::uri::PathAndQuery,
-    metadata::{Ascii, MetadataValue},
-    transport::Channel,
-};
+use tonic::{Request, Response, Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
 
-use super::{channels::Channels, error::CallError, subscription::Subscription};
-use crate::grpc::{RawCodec, inject};
+use super::{
+    channels::Channels,
+    error::CallError,
+    propagation::{self, Propagation},
+    subscription::Subscription,
+};
+use crate::grpc::RawCodec;
 
 /// Maximum response size in bytes, enough for a page of history.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -57,7 +56,7 @@ pub struct Client {
     gateway: Option<u64>,
     timeout: Duration,
     silence_max: Duration,
-    traceparent: Option<MetadataValue<Ascii>>,
+    propagation: Propagation,
     protocols: Protocols,
 }
 
@@ -73,7 +72,7 @@ impl Client {
             gateway: None,
             timeout: Duration::from_secs(2),
             silence_max: Duration::from_secs(5),
-            traceparent: None,
+            propagation: Propagation::None,
             protocols: Protocols::ALL,
         }
     }
@@ -112,13 +111,21 @@ impl Client {
         }
     }
 
-    /// Returns a clone whose calls carry the given W3C `traceparent` instead of the current span. A value that is not a
-    /// valid header is ignored.
+    /// Returns a clone whose calls carry the given W3C `traceparent`. A value that is not a valid header is ignored.
     #[must_use]
     pub fn with_traceparent(&self, traceparent: &str) -> Self {
         Self {
-            traceparent: traceparent.parse().ok(),
+            propagation: Propagation::header(traceparent),
             ..self.clone()
+        }
+    }
+
+    /// Records a client span under `parent` for each call. With `None`, tells the servers not to trace the calls.
+    #[must_use]
+    pub fn traced_under(self, parent: Option<TraceContext>) -> Self {
+        Self {
+            propagation: Propagation::under(parent),
+            ..self
         }
     }
 
@@ -298,8 +305,13 @@ impl Client {
         let mut request = self.with_headers(request);
         // Other gRPC servers would apply `grpc-timeout` to the whole stream.
         request.metadata_mut().remove("grpc-timeout");
+        let span = self
+            .propagation
+            .start("/chat.v1.Messaging/Subscribe", request.metadata_mut());
+        let events = with_deadline(self.timeout, client.subscribe(request)).await;
+        propagation::finish(span, events.as_ref().err());
         Ok(Subscription {
-            events: with_deadline(self.timeout, client.subscribe(request)).await?,
+            events: events?,
             target,
             router: self.router.clone(),
             silence_max: self.silence_max,
@@ -416,13 +428,16 @@ impl Client {
     /// The part of a call that does not depend on the message types, so that it is compiled only once.
     async fn call_encoded(&self, node: u64, path: &'static str, request: Bytes) -> Result<Bytes, CallError> {
         let mut grpc = Grpc::new(self.channel(node)?).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let request = self.with_headers(request);
+        let mut request = self.with_headers(request);
+        let span = self.propagation.start(path, request.metadata_mut());
         let call = async move {
             let not_ready = |error| Status::unknown(format!("Service was not ready: {error}"));
             grpc.ready().await.map_err(not_ready)?;
             grpc.unary(request, PathAndQuery::from_static(path), RawCodec).await
         };
-        with_deadline(self.timeout, call).await
+        let response = with_deadline(self.timeout, call).await;
+        propagation::finish(span, response.as_ref().err());
+        response
     }
 
     fn channel(&self, node: u64) -> Result<Channel, CallError> {
@@ -435,10 +450,6 @@ impl Client {
         request.set_timeout(self.timeout);
         if let Ok(protocols) = self.protocols.to_string().parse() {
             request.metadata_mut().insert(PROTOCOL_HEADER, protocols);
-        }
-        match &self.traceparent {
-            Some(traceparent) => drop(request.metadata_mut().insert("traceparent", traceparent.clone())),
-            None => inject(request.metadata_mut()),
         }
         request
     }

@@ -11,7 +11,11 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use super::{calls::with_deadline, error::CallError};
+use super::{
+    calls::with_deadline,
+    error::CallError,
+    propagation::{self, Propagation},
+};
 use crate::{
     discovery::{Answer, GatewayEndpoint, Publication},
     grpc::Connector,
@@ -64,9 +68,16 @@ impl DiscoveryServiceClient {
     /// # Errors
     /// Fails if the attempt fails.
     pub async fn resolve(&self) -> Result<Answer, CallError> {
+        self.resolve_in(&Propagation::None).await
+    }
+
+    pub(super) async fn resolve_in(&self, trace: &Propagation) -> Result<Answer, CallError> {
         let service = self.service.clone();
-        let answer = with_deadline(self.timeout, self.client().resolve(ResolveRequest { service })).await?;
-        Ok(answer_from_wire(answer))
+        let mut request = Request::new(ResolveRequest { service });
+        let span = trace.start("/chat.v1.Discovery/Resolve", request.metadata_mut());
+        let answer = with_deadline(self.timeout, self.client().resolve(request)).await;
+        propagation::finish(span, answer.as_ref().err());
+        answer.map(answer_from_wire)
     }
 
     /// Registers a gateway or renews its lease.

@@ -7,7 +7,7 @@ use std::{
 
 use chat_state::env::Clock;
 
-use super::{CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient};
+use super::{CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient, propagation::Propagation};
 use crate::discovery::{GatewayEndpoint, Lookup, Resolver, ResolverOptions};
 
 /// The node id under which a gateway is stored in its client's channels.
@@ -76,12 +76,21 @@ impl GatewayPool {
     /// # Errors
     /// Returns [`CallError::NotSent`] if no gateway is listed or the discovery service is unreachable.
     pub async fn endpoint(&self, lane: u64) -> Result<GatewayConnection, CallError> {
+        self.traced_endpoint(lane, None).await
+    }
+
+    /// Like [`GatewayPool::endpoint`]. A query carries the given W3C `traceparent`.
+    ///
+    /// # Errors
+    /// See [`GatewayPool::endpoint`].
+    pub async fn traced_endpoint(&self, lane: u64, traceparent: Option<&str>) -> Result<GatewayConnection, CallError> {
         let mut lookup = self.resolver().lookup(lane, self.clock.now());
         if lookup == Lookup::Miss {
             let _guard = self.query_lock.lock().await;
             lookup = self.resolver().lookup(lane, self.clock.now());
             if lookup == Lookup::Miss {
-                self.refresh().await;
+                self.refresh(&traceparent.map_or(Propagation::None, Propagation::header))
+                    .await;
                 lookup = self.resolver().lookup(lane, self.clock.now());
             }
         }
@@ -102,8 +111,8 @@ impl GatewayPool {
         }
     }
 
-    async fn refresh(&self) {
-        let answer = self.discovery.resolve().await;
+    async fn refresh(&self, trace: &Propagation) {
+        let answer = self.discovery.resolve_in(trace).await;
         let now = self.clock.now();
         match answer {
             Ok(answer) => {

@@ -17,6 +17,7 @@ mod discovery;
 mod error;
 mod gateway_pool;
 mod placement;
+mod propagation;
 mod retry;
 mod subscription;
 

@@ -15,7 +15,7 @@ use tonic_health::ServingStatus;
 use super::{DiscoveryConfig, lock, signalled};
 use crate::{
     discovery::{DiscoveryTable, Distortion, GatewayEndpoint, Publication, PublishError, QueryQueue},
-    grpc::{ServeError, listen},
+    grpc::{ServeError, ServerCall, listen},
 };
 
 /// Maximum duration of a distortion, which bounds how long a fault can outlive its injector.
@@ -62,6 +62,26 @@ struct DiscoveryService {
 }
 
 impl DiscoveryService {
+    async fn answer(&self, service: &str) -> Result<Response<ResolveResponse>, Status> {
+        let table = self.table_of(service)?;
+        let wait = lock(&self.queue).join(self.clock.now());
+        let wait = wait.ok_or_else(|| Status::resource_exhausted("the query queue is full; retry later"))?;
+        if !wait.is_zero() {
+            self.clock.sleep_until(self.clock.now() + wait).await;
+        }
+        let answer = lock(table).resolve(self.clock.now());
+        let endpoint = |endpoint: GatewayEndpoint| GatewayDoor {
+            name: endpoint.name,
+            zone: endpoint.zone,
+            address: endpoint.address,
+        };
+        Ok(Response::new(ResolveResponse {
+            doors: answer.endpoints.into_iter().map(endpoint).collect(),
+            ttl_ms: millis(answer.ttl),
+            kept: answer.last_known,
+        }))
+    }
+
     fn table_of(&self, service: &str) -> Result<&Mutex<DiscoveryTable>, Status> {
         self.services.get(service).ok_or_else(|| {
             Status::not_found(format!(
@@ -87,23 +107,8 @@ fn publish_error_status(error: &PublishError) -> Status {
 #[tonic::async_trait]
 impl Discovery for DiscoveryService {
     async fn resolve(&self, request: Request<ResolveRequest>) -> Result<Response<ResolveResponse>, Status> {
-        let table = self.table_of(&request.get_ref().service)?;
-        let wait = lock(&self.queue).join(self.clock.now());
-        let wait = wait.ok_or_else(|| Status::resource_exhausted("the query queue is full; retry later"))?;
-        if !wait.is_zero() {
-            self.clock.sleep_until(self.clock.now() + wait).await;
-        }
-        let answer = lock(table).resolve(self.clock.now());
-        let endpoint = |endpoint: GatewayEndpoint| GatewayDoor {
-            name: endpoint.name,
-            zone: endpoint.zone,
-            address: endpoint.address,
-        };
-        Ok(Response::new(ResolveResponse {
-            doors: answer.endpoints.into_iter().map(endpoint).collect(),
-            ttl_ms: millis(answer.ttl),
-            kept: answer.last_known,
-        }))
+        let observed = ServerCall::start("chat.v1.Discovery/Resolve", request.metadata());
+        observed.finish(self.answer(&request.get_ref().service).await)
     }
 
     async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<PublishResponse>, Status> {

@@ -147,7 +147,7 @@ impl Forwarder {
     async fn routed_store(&self, lane: u64, timeout: Duration, call: Call) -> Result<Client, CallError> {
         let store = self.store.on_lane(lane).with_timeout(timeout);
         // Forward the caller's protocol versions, which may be older than the gateway's.
-        let store = store.with_protocols(call.speaks);
+        let store = store.with_protocols(call.speaks).traced_under(call.trace);
         if store.router().needs_map() {
             store.refresh_routes().await?;
         }
@@ -327,7 +327,8 @@ impl ClientApi for Forwarder {
         // Rotate the first node, so that a frozen one cannot block every request.
         let lane = self.lane.fetch_add(1, Ordering::Relaxed);
         let store = self.store.on_lane(lane).with_timeout(timeout);
-        store.with_protocols(call.speaks).routes().await.map_err(refusal)
+        let store = store.with_protocols(call.speaks).traced_under(call.trace);
+        store.routes().await.map_err(refusal)
     }
 
     async fn status(&self, _: StatusRequest, _: Call) -> Answer<StatusResponse> {

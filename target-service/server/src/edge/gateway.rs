@@ -56,7 +56,8 @@ pub async fn serve_gateway(
     // incarnation and refuses its publications, which is logged.
     let generation = clock.wall_ms().max(1);
     let store = Client::new(Channels::new(config.nodes.clone(), ChannelOptions::default()))
-        .with_silence_max(Duration::from_millis(config.silence_ms_max));
+        .with_silence_max(Duration::from_millis(config.silence_ms_max))
+        .traced_under(None);
     let registry = Registry::start(config, generation, &clock);
     let discovery = config
         .directory

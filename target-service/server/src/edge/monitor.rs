@@ -99,7 +99,9 @@ impl Monitor {
             connect_timeout: interval / 2,
             ..ChannelOptions::default()
         };
-        let nodes = Client::new(Channels::new(config.nodes.clone(), options)).with_timeout(interval);
+        let nodes = Client::new(Channels::new(config.nodes.clone(), options))
+            .with_timeout(interval)
+            .traced_under(None);
         let gateways = config.gateways.iter().map(|(name, address)| {
             let channel = Endpoint::from_static("http://gateway")
                 .connect_with_connector_lazy(Connector::new(address, interval / 2));
@@ -234,6 +236,7 @@ impl Monitor {
                 (Some(connection.endpoint), connection.client.with_timeout(self.interval))
             }
         };
+        let client = client.traced_under(None);
         // A gateway routes with its own map and never reports ours as stale.
         if client.router().needs_map() || client.router().epoch() < self.epoch {
             let mapped = client.refresh_routes().await;

@@ -17,7 +17,7 @@ use tonic_health::ServingStatus;
 
 use super::{PageConfig, baseline::Baseline, lock, monitor::Monitor, signalled};
 use crate::{
-    grpc::{ServeError, listen},
+    grpc::{ServeError, ServerCall, listen},
     statuspage::{ServiceStatus, StatusBoard},
 };
 
@@ -66,18 +66,19 @@ const fn status_to_wire(status: ServiceStatus) -> WireStatus {
 
 #[tonic::async_trait]
 impl StatusPage for StatusPageService {
-    async fn say(&self, _: Request<SayRequest>) -> Result<Response<SayResponse>, Status> {
+    async fn say(&self, request: Request<SayRequest>) -> Result<Response<SayResponse>, Status> {
+        let observed = ServerCall::start("chat.v1.StatusPage/Say", request.metadata());
         let now = self.clock.now();
         let report = lock(&self.board).evaluate(now);
         let ago = |at| u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
-        Ok(Response::new(SayResponse {
+        observed.finish(Ok(Response::new(SayResponse {
             said: status_to_wire(report.status).into(),
             seen_ms_ago: report.as_of.map(ago),
             sessions: report.sessions,
             sessions_before: report.sessions_before,
             backlog: report.backlog,
             reasons: report.reasons,
-        }))
+        })))
     }
 
     async fn rebase(&self, _: Request<RebaseRequest>) -> Result<Response<RebaseResponse>, Status> {

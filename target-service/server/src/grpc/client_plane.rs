@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use chat_node::{Answer, Call, ClientApi, PROTOCOL_HEADER, Protocols, Reason, Refusal, Subscription};
+use chat_node::{
+    Answer, Call, ClientApi, MessageId, PROTOCOL_HEADER, Protocols, Reason, Refusal, Subscription, TraceContext,
+    messaging_attributes, number_attribute,
+};
 use firedrill_proto::chat::v1::{
     AcknowledgeRequest, AcknowledgeResponse, AcquitRequest, AcquitResponse, ChangeGroupRequest, ChangeGroupResponse,
     ContactsRequest, ContactsResponse, HistoryRequest, HistoryResponse, ImportContactsRequest, ImportContactsResponse,
@@ -17,12 +20,12 @@ use firedrill_proto::chat::v1::{
     SendRequest, SendResponse, SignUpRequest, SignUpResponse, SubscribeEvent, SubscribeRequest,
     messaging_server::Messaging,
 };
+use opentelemetry::KeyValue;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, metadata::MetadataMap};
-use tracing::{Instrument as _, Span, info_span};
 
-use super::{listen::BoxFuture, status::to_status, trace};
+use super::{listen::BoxFuture, status::to_status, trace::ServerCall};
 
 /// Retry delay at the concurrency limit. Most in-flight calls finish within milliseconds.
 const RETRY_FULL: Duration = Duration::from_millis(100);
@@ -49,23 +52,38 @@ impl ClientFrontend {
         }
     }
 
-    /// Runs one call in `span`, or refuses it at the concurrency limit.
+    /// Runs and records one call of the fully qualified RPC `name`.
     pub(crate) async fn call<'a, Q, T>(
         &'a self,
-        span: Span,
+        name: &'static str,
         request: Request<Q>,
         method: Method<'a, Q, T>,
     ) -> Reply<T> {
-        let (call, agreed, _permit) = self.admit(&span, request.metadata())?;
-        let answer = method(&*self.api, request.into_inner(), call).instrument(span).await;
+        let observed = ServerCall::start(name, request.metadata());
+        let reply = self.run(observed.trace(), request, method).await;
+        observed.finish(reply)
+    }
+
+    /// Runs one call, or refuses it at the concurrency limit.
+    async fn run<'a, Q, T>(
+        &'a self,
+        trace: Option<TraceContext>,
+        request: Request<Q>,
+        method: Method<'a, Q, T>,
+    ) -> Reply<T> {
+        let (call, agreed, _permit) = self.admit(trace, request.metadata())?;
+        let answer = method(&*self.api, request.into_inner(), call).await;
         let mut response = answer.map(Response::new).map_err(|refusal| to_status(&refusal))?;
         response.metadata_mut().insert(PROTOCOL_HEADER, agreed.into());
         Ok(response)
     }
 
     /// Reads a call's headers and takes a slot. Also returns the agreed protocol version.
-    fn admit(&self, span: &Span, metadata: &MetadataMap) -> Result<(Call, u32, SemaphorePermit<'_>), Status> {
-        trace::adopt(span, metadata);
+    fn admit(
+        &self,
+        trace: Option<TraceContext>,
+        metadata: &MetadataMap,
+    ) -> Result<(Call, u32, SemaphorePermit<'_>), Status> {
         let (timeout, speaks) = (deadline(metadata)?, caller_protocols(metadata)?);
         // Negotiate here, because a gateway has no node loop that would check the version.
         let agreed = speaks.negotiate(self.api.speaks()).map_err(|it| to_status(&it))?;
@@ -73,7 +91,7 @@ impl ClientFrontend {
             let full = format!("{} calls are in flight at this node", self.calls_max);
             to_status(&Refusal::new(Reason::Overloaded, full).with_retry_after(RETRY_FULL))
         })?;
-        Ok((Call { timeout, speaks }, agreed, permit))
+        Ok((Call { timeout, speaks, trace }, agreed, permit))
     }
 }
 
@@ -136,86 +154,95 @@ impl Messaging for ClientFrontend {
     type SubscribeStream = Events;
 
     async fn request_code(&self, request: Request<RequestCodeRequest>) -> Reply<RequestCodeResponse> {
-        let span = info_span!("chat.request_code", otel.kind = "server");
-        self.call(span, request, ClientApi::request_code).await
+        self.call("chat.v1.Messaging/RequestCode", request, ClientApi::request_code)
+            .await
     }
 
     async fn presence(&self, request: Request<PresenceRequest>) -> Reply<PresenceResponse> {
-        let span = info_span!("chat.presence", otel.kind = "server");
-        self.call(span, request, ClientApi::presence).await
+        self.call("chat.v1.Messaging/Presence", request, ClientApi::presence)
+            .await
     }
 
     async fn sign_up(&self, request: Request<SignUpRequest>) -> Reply<SignUpResponse> {
-        let span = info_span!("chat.sign_up", otel.kind = "server");
-        self.call(span, request, ClientApi::sign_up).await
+        self.call("chat.v1.Messaging/SignUp", request, ClientApi::sign_up).await
     }
 
     async fn open_session(&self, request: Request<OpenSessionRequest>) -> Reply<OpenSessionResponse> {
-        let device = request.get_ref().device;
-        let span = info_span!("chat.open_session", otel.kind = "server", device);
-        self.call(span, request, ClientApi::open_session).await
+        self.call("chat.v1.Messaging/OpenSession", request, ClientApi::open_session)
+            .await
     }
 
     async fn send(&self, request: Request<SendRequest>) -> Reply<SendResponse> {
-        let span = info_span!("chat.send", otel.kind = "server", bytes = request.get_ref().body.len());
-        self.call(span, request, ClientApi::send).await
+        let mut observed = ServerCall::start("chat.v1.Messaging/Send", request.metadata());
+        if let Some(span) = &mut observed.span {
+            span.set(messaging_attributes("send"));
+            span.set([number_attribute(
+                "messaging.message.body.size",
+                request.get_ref().body.len(),
+            )]);
+        }
+        let reply = self.run(observed.trace(), request, ClientApi::send).await;
+        if let (Some(span), Ok(response)) = (&mut observed.span, &reply) {
+            let SendResponse {
+                conversation,
+                position,
+                repeated,
+            } = *response.get_ref();
+            let id = MessageId { conversation, position };
+            span.set([id.attribute(), KeyValue::new("chat.duplicate", repeated)]);
+        }
+        observed.finish(reply)
     }
 
     async fn subscribe(&self, request: Request<SubscribeRequest>) -> Reply<Events> {
-        let span = info_span!("chat.subscribe", otel.kind = "server", after = request.get_ref().after);
-        let started = self.call(span, request, ClientApi::subscribe);
+        let started = self.call("chat.v1.Messaging/Subscribe", request, ClientApi::subscribe);
         Ok(started.await?.map(Events))
     }
 
     async fn acknowledge(&self, request: Request<AcknowledgeRequest>) -> Reply<AcknowledgeResponse> {
-        let sequence = request.get_ref().sequence;
-        let span = info_span!("chat.acknowledge", otel.kind = "server", sequence);
-        self.call(span, request, ClientApi::acknowledge).await
+        self.call("chat.v1.Messaging/Acknowledge", request, ClientApi::acknowledge)
+            .await
     }
 
     async fn open(&self, request: Request<OpenRequest>) -> Reply<OpenResponse> {
-        let span = info_span!("chat.open", otel.kind = "server");
-        self.call(span, request, ClientApi::open).await
+        self.call("chat.v1.Messaging/Open", request, ClientApi::open).await
     }
 
     async fn sync(&self, request: Request<OpenRequest>) -> Reply<OpenResponse> {
-        let span = info_span!("chat.sync", otel.kind = "server");
-        self.call(span, request, ClientApi::sync).await
+        self.call("chat.v1.Messaging/Sync", request, ClientApi::sync).await
     }
 
     async fn acquit(&self, request: Request<AcquitRequest>) -> Reply<AcquitResponse> {
-        let span = info_span!("chat.acquit", otel.kind = "server");
-        self.call(span, request, ClientApi::acquit).await
+        self.call("chat.v1.Messaging/Acquit", request, ClientApi::acquit).await
     }
 
     async fn import_contacts(&self, request: Request<ImportContactsRequest>) -> Reply<ImportContactsResponse> {
-        let span = info_span!("chat.import_contacts", otel.kind = "server");
-        self.call(span, request, ClientApi::import_contacts).await
+        self.call("chat.v1.Messaging/ImportContacts", request, ClientApi::import_contacts)
+            .await
     }
 
     async fn contacts(&self, request: Request<ContactsRequest>) -> Reply<ContactsResponse> {
-        let span = info_span!("chat.contacts", otel.kind = "server");
-        self.call(span, request, ClientApi::contacts).await
+        self.call("chat.v1.Messaging/Contacts", request, ClientApi::contacts)
+            .await
     }
 
     async fn change_group(&self, request: Request<ChangeGroupRequest>) -> Reply<ChangeGroupResponse> {
-        let span = info_span!("chat.change_group", otel.kind = "server");
-        self.call(span, request, ClientApi::change_group).await
+        self.call("chat.v1.Messaging/ChangeGroup", request, ClientApi::change_group)
+            .await
     }
 
     async fn members(&self, request: Request<MembersRequest>) -> Reply<MembersResponse> {
-        let span = info_span!("chat.members", otel.kind = "server");
-        self.call(span, request, ClientApi::members).await
+        self.call("chat.v1.Messaging/Members", request, ClientApi::members)
+            .await
     }
 
     async fn history(&self, request: Request<HistoryRequest>) -> Reply<HistoryResponse> {
-        let span = info_span!("chat.history", otel.kind = "server", after = request.get_ref().after);
-        self.call(span, request, ClientApi::history).await
+        self.call("chat.v1.Messaging/History", request, ClientApi::history)
+            .await
     }
 
     async fn routes(&self, request: Request<RoutesRequest>) -> Reply<RoutesResponse> {
-        let span = info_span!("chat.routes", otel.kind = "server");
-        self.call(span, request, ClientApi::routes).await
+        self.call("chat.v1.Messaging/Routes", request, ClientApi::routes).await
     }
 }
 

@@ -14,7 +14,7 @@ pub const DOMAIN: &str = "chat.v1";
 /// Maximum length of a refusal's message in bytes, since it is sent in a header.
 const MESSAGE_BYTES_MAX: usize = 1024;
 
-const fn code(reason: Reason) -> Code {
+pub(crate) const fn code(reason: Reason) -> Code {
     match reason {
         Reason::NotLeader | Reason::NoQuorum | Reason::VerificationDown => Code::Unavailable,
         Reason::WrongCode | Reason::NotMember => Code::PermissionDenied,

@@ -14,7 +14,6 @@ use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
 };
-use tracing_subscriber::{layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use super::{
     exit::{Failure, fail, usage},
@@ -22,6 +21,7 @@ use super::{
     logs,
     running::grpc_runtime,
     setup::{SetupError, load_config},
+    telemetry::{Instance, Telemetry},
 };
 use crate::{
     edge::{DiscoveryConfig, GatewayConfig, PageConfig, serve_discovery, serve_gateway, serve_page},
@@ -60,6 +60,18 @@ enum Prepared {
     Page(Box<PageConfig>, Option<Arc<dyn Disk>>, StdListener),
 }
 
+impl Prepared {
+    fn instance(&self) -> Instance {
+        let (service, name, zone) = match self {
+            Self::Gateway(config, _) => ("target-service-gateway", &*config.name, &*config.zone),
+            Self::Directory(..) => ("target-service-discovery", "directory", ""),
+            Self::Page(..) => ("target-service-status-page", "status-page", ""),
+        };
+        let (name, zone) = (name.to_owned(), zone.to_owned());
+        Instance { service, name, zone }
+    }
+}
+
 /// Runs an edge process until it fails or is stopped gracefully by SIGTERM or SIGINT. Once serving, it prints `ready
 /// listen=ADDR`, or `ready client=ADDR peer=ADDR name=NAME` for a gateway. Must be called from the main thread, outside
 /// any runtime.
@@ -77,14 +89,11 @@ fn start(edge: &Edge) -> Result<(), Failure> {
         die_with(parent).map_err(usage)?;
     }
     let prepared = prepare(edge, args).map_err(usage)?;
-    let logs = logs::layer().map_err(usage)?;
-    // If an embedding program has already installed a subscriber, that one is used.
-    let _ = tracing_subscriber::registry()
-        .with(logs::filter())
-        .with(logs)
-        .try_init();
+    logs::start().map_err(usage)?;
     let runtime = grpc_runtime().map_err(usage)?;
+    let telemetry = runtime.block_on(async { Telemetry::start(prepared.instance()) });
     let result = runtime.block_on(serve(prepared));
+    telemetry.shutdown();
     runtime.shutdown_background();
     result
 }

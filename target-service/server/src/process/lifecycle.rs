@@ -11,9 +11,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::{
     args::Args,
     exit::{USAGE, fail},
+    logs,
     running::{Ended, RunningNode, StartError, grpc_runtime},
     setup::SetupError,
-    telemetry::Telemetry,
+    telemetry::{Instance, Telemetry},
 };
 
 /// Exit code for a storage failure.
@@ -38,11 +39,15 @@ pub fn run(args: &Args) -> ExitCode {
         Ok(grpc) => grpc,
         Err(error) => return fail(USAGE, &error),
     };
+    if let Err(why) = logs::start() {
+        return fail(USAGE, &why);
+    }
     let guard = grpc.enter();
-    let telemetry = match Telemetry::start(&config) {
-        Ok(telemetry) => telemetry,
-        Err(why) => return fail(USAGE, &why),
-    };
+    let telemetry = Telemetry::start(Instance {
+        service: "target-service",
+        name: format!("n{}", config.node),
+        zone: config.zone.clone(),
+    });
     // From here on, signals are queued until they are handled.
     let signals =
         signal(SignalKind::terminate()).and_then(|terminate| Ok((terminate, signal(SignalKind::interrupt())?)));

@@ -2,31 +2,35 @@
 
 use std::{env, io};
 
-use tracing::Subscriber;
-use tracing_subscriber::{EnvFilter, Layer, fmt, registry::LookupSpan};
+use tracing_subscriber::{EnvFilter, Layer as _, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use super::setup::SetupError;
 
 /// Environment variable that selects the log format.
 const FORMAT: &str = "LOG_FORMAT";
 
-/// Returns the log filter from `RUST_LOG`.
-pub(super) fn filter() -> EnvFilter {
-    EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"))
-}
-
-/// Returns the log layer for `LOG_FORMAT`: `text` (the default) or `json`.
+/// Starts logging in the format that `LOG_FORMAT` names: `text` (the default) or `json`.
 ///
 /// # Errors
 /// Fails on any other value.
-pub(super) fn layer<S>() -> Result<Box<dyn Layer<S> + Send + Sync>, SetupError>
-where
-    S: Subscriber + for<'a> LookupSpan<'a>,
-{
+pub(super) fn start() -> Result<(), SetupError> {
     let plain = fmt::layer().with_writer(io::stderr).with_ansi(false);
-    match env::var(FORMAT).as_deref().unwrap_or("text") {
-        "text" | "" => Ok(plain.boxed()),
-        "json" => Ok(plain.json().boxed()),
-        other => Err(SetupError::LogFormat(other.to_owned())),
+    let layer = match env::var(FORMAT).as_deref().unwrap_or("text") {
+        "text" | "" => plain.boxed(),
+        "json" => plain.json().boxed(),
+        other => return Err(SetupError::LogFormat(other.to_owned())),
+    };
+    // If an embedding program has already installed a subscriber, that one is used.
+    let _ = tracing_subscriber::registry().with(filter()).with(layer).try_init();
+    Ok(())
+}
+
+/// Returns the filter from `RUST_LOG`. The OpenTelemetry SDK logs every failed export, so it is silent unless named.
+fn filter() -> EnvFilter {
+    let levels = env::var(EnvFilter::DEFAULT_ENV).unwrap_or_else(|_| "info".to_owned());
+    let filter = EnvFilter::try_new(&levels).unwrap_or_else(|_| EnvFilter::new("info"));
+    match "opentelemetry=off".parse() {
+        Ok(silent) if !levels.contains("opentelemetry") => filter.add_directive(silent),
+        _ => filter,
     }
 }

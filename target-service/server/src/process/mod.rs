@@ -18,7 +18,6 @@ mod operate;
 mod operation_summary;
 mod restore;
 mod running;
-mod sampler;
 mod serve;
 mod setup;
 mod status;

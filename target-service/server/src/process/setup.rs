@@ -5,8 +5,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use opentelemetry_otlp::ExporterBuildError;
-
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a process cannot start with its arguments, configuration file or environment.
@@ -36,9 +34,6 @@ pub enum SetupError {
     /// The log format is unknown.
     #[error("invalid LOG_FORMAT={0}; expected `text` or `json`")]
     LogFormat(String),
-    /// The OTLP exporter cannot be built.
-    #[error("failed to set up the OTLP exporter from the OTEL_* variables: {0}")]
-    Exporter(#[from] ExporterBuildError),
 }
 
 /// Reads a configuration file of bounded size and parses it with `parse`.

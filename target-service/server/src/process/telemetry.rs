@@ -1,152 +1,155 @@
-//! A node's telemetry: [`logs`] on standard error, and spans and metrics over OTLP. The export is enabled by
-//! `OTEL_EXPORTER_OTLP_ENDPOINT`, or separately by `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` and
-//! `OTEL_EXPORTER_OTLP_METRICS_ENDPOINT`. target-service/docs/metrics.md lists the metrics.
+//! Exports a process's spans and metrics over OTLP, as the standard `OTEL_*` variables say. See
+//! target-service/docs/metrics.md.
 //!
-//! Spans are bounded in three ways: a [`CallSampler`] limits the rate unless `OTEL_TRACES_SAMPLER` is set, the SDK's
-//! queue drops spans beyond 2048 (`OTEL_BSP_MAX_QUEUE_SIZE`), and shutdown waits at most two seconds. Skipped and
-//! dropped spans are counted and logged.
+//! The export never stops or stalls the process: an invalid setting or a collector that is down costs one warning.
 
-use std::{env, time::Duration};
+use std::{env, sync::mpsc, thread, time::Duration};
 
-use chat_node::NodeConfig;
+use chat_node::SCHEMA_URL;
 use chat_state::env::Clock;
-use opentelemetry::{KeyValue, trace::TracerProvider as _};
-use opentelemetry_otlp::{MetricExporter, SpanExporter};
+use firedrill_otlp::{Health, SetupError, Signal};
+use opentelemetry::{KeyValue, global};
 use opentelemetry_sdk::{
     Resource,
-    metrics::{PeriodicReader, SdkMeterProvider},
-    propagation::TraceContextPropagator,
-    trace::{BatchConfigBuilder, BatchSpanProcessor, SdkTracerProvider},
+    metrics::{PeriodicReader, SdkMeterProvider, exporter::PushMetricExporter},
+    resource::{EnvResourceDetector, TelemetryResourceDetector},
+    trace::{BatchConfigBuilder, BatchSpanProcessor, SdkTracerProvider, SpanExporter},
 };
-use tracing_subscriber::{layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
-use super::{logs, sampler::CallSampler, setup::SetupError};
+use crate::grpc::{SAMPLER, Sampler};
 
-/// Timeout of the final flush on shutdown.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Default span batching delay, overridden by `OTEL_BSP_SCHEDULE_DELAY`. Shorter than the SDK's five seconds, because a
-/// killed node loses its unsent spans.
-const SPAN_EXPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Default metric export interval, overridden by `OTEL_METRIC_EXPORT_INTERVAL`.
-const METRIC_EXPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum time that the final flush of both signals adds to a shutdown.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(600);
+/// Default of `OTEL_BSP_SCHEDULE_DELAY`. It is short, because a killed process loses its unsent spans.
+const SPAN_EXPORT_INTERVAL: Duration = Duration::from_millis(250);
+/// Default of `OTEL_METRIC_EXPORT_INTERVAL`.
+const METRIC_EXPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between checks of the collector's health.
+const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The process's telemetry providers, active until [`Telemetry::shutdown`].
+/// The default resource attributes of a process. The environment overrides them.
 #[derive(Debug)]
-pub(super) struct Telemetry {
-    spans: Option<SdkTracerProvider>,
-    metrics: Option<SdkMeterProvider>,
-    sampler: Option<CallSampler>,
+pub(super) struct Instance {
+    pub(super) service: &'static str,
+    pub(super) name: String,
+    /// Empty if it has none.
+    pub(super) zone: String,
 }
 
-/// Returns whether a signal is enabled, given the names of its `endpoint` and `exporter` variables.
-fn is_enabled(endpoint: &str, exporter: &str) -> bool {
-    let is = |name: &str, value: &str| env::var(name).is_ok_and(|it| it.trim().eq_ignore_ascii_case(value));
-    let set = |name: &str| env::var(name).is_ok_and(|value| !value.trim().is_empty());
-    let off = is("OTEL_SDK_DISABLED", "true") || is(exporter, "none");
-    !off && (set("OTEL_EXPORTER_OTLP_ENDPOINT") || set(endpoint))
+/// The export of one signal.
+struct Export {
+    health: Health,
+    /// Flushes and stops it. This can block for as long as the exporter's timeout.
+    shut_down: Box<dyn FnOnce() + Send>,
 }
 
-fn wants_spans() -> bool {
-    is_enabled("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_TRACES_EXPORTER")
-}
-
-fn wants_metrics() -> bool {
-    is_enabled("OTEL_EXPORTER_OTLP_METRICS_ENDPOINT", "OTEL_METRICS_EXPORTER")
-}
+/// The running exports.
+#[derive(Default)]
+pub(super) struct Telemetry(Vec<Export>);
 
 impl Telemetry {
-    /// Starts logging, and the span and metric exports if enabled. Must be called on the runtime that will run the
-    /// export, and before the node is created, because it acquires its instruments then.
-    ///
-    /// # Errors
-    /// Fails if the environment variables are invalid.
-    pub(super) fn start(config: &NodeConfig) -> Result<Self, SetupError> {
-        let sampler =
-            (wants_spans() && env::var_os("OTEL_TRACES_SAMPLER").is_none()).then(|| CallSampler::new(Clock::system()));
-        let spans = match wants_spans() {
-            true => Some(provider(config, sampler.clone())?),
-            false => None,
-        };
-        let metrics = match wants_metrics() {
-            true => Some(meters(config)?),
-            false => None,
-        };
-        if let Some(metrics) = &metrics {
-            opentelemetry::global::set_meter_provider(metrics.clone());
+    /// Starts the exports that are enabled. Must be called on the runtime that will run them, and before anything
+    /// creates its instruments.
+    pub(super) fn start(instance: Instance) -> Self {
+        let telemetry = Self::try_start(&resource(instance)).unwrap_or_else(|error| {
+            tracing::warn!(%error, "running without telemetry export");
+            Self::default()
+        });
+        if !telemetry.0.is_empty() {
+            tokio::spawn(warn_when_down(telemetry.0.iter().map(|it| it.health.clone()).collect()));
         }
-        let logs = logs::layer()?;
-        let exported = spans
-            .as_ref()
-            .map(|provider| tracing_opentelemetry::layer().with_tracer(provider.tracer("target-service")));
-        if spans.is_some() {
-            opentelemetry::global::set_text_map_propagator(TraceContextPropagator::new());
-        }
-        // If an embedding program has already installed a subscriber, that one is used.
-        let _ = tracing_subscriber::registry()
-            .with(logs::filter())
-            .with(logs)
-            .with(exported)
-            .try_init();
-        Ok(Self {
-            spans,
-            metrics,
-            sampler,
-        })
+        telemetry
     }
 
-    /// Flushes the remaining spans and metrics, with a timeout.
+    fn try_start(resource: &Resource) -> Result<Self, SetupError> {
+        let (span_health, metric_health) = (Health::default(), Health::default());
+        let spans = Signal::Traces
+            .is_enabled()
+            .then(|| firedrill_otlp::span_exporter(&span_health));
+        let metrics = Signal::Metrics
+            .is_enabled()
+            .then(|| firedrill_otlp::metric_exporter(&metric_health));
+        let (spans, metrics) = (spans.transpose()?, metrics.transpose()?);
+        let spans = spans.map(|exporter| export_spans(exporter, resource.clone(), span_health));
+        let metrics = metrics.map(|exporter| export_metrics(exporter, resource.clone(), metric_health));
+        Ok(Self(spans.into_iter().chain(metrics).collect()))
+    }
+
+    /// Flushes the signals whose collector is up, in parallel and for at most [`FLUSH_TIMEOUT`].
     pub(super) fn shutdown(self) {
-        if let Some(left_out) = self.sampler.map(|sampler| sampler.left_out())
-            && left_out > 0
-        {
-            tracing::info!(left_out, "calls skipped by the trace sampler");
+        // Nothing is sent. The channel closes when the last thread ends.
+        let (running, ended) = mpsc::channel::<()>();
+        for export in self.0.into_iter().filter(|it| !it.health.is_down()) {
+            let running = running.clone();
+            // Without a thread, only the last spans and metrics are lost.
+            let _ = thread::Builder::new().spawn(move || {
+                (export.shut_down)();
+                drop(running);
+            });
         }
-        if let Some(spans) = self.spans
-            && let Err(error) = spans.shutdown_with_timeout(FLUSH_TIMEOUT)
-        {
-            tracing::warn!(%error, "the last spans were not exported");
-        }
-        if let Some(metrics) = self.metrics
-            && let Err(error) = metrics.shutdown_with_timeout(FLUSH_TIMEOUT)
-        {
-            tracing::warn!(%error, "the last metrics were not exported");
-        }
+        drop(running);
+        let _ = ended.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
-fn resource(config: &NodeConfig) -> Resource {
-    let mut resource = Resource::builder().with_attributes([
-        KeyValue::new("service.instance.id", config.node.to_string()),
-        KeyValue::new("firedrill.zone", config.zone.clone()),
-    ]);
-    if env::var_os("OTEL_SERVICE_NAME").is_none() {
-        resource = resource.with_service_name("target-service");
-    }
-    resource.build()
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
-fn meters(config: &NodeConfig) -> Result<SdkMeterProvider, SetupError> {
-    let exporter = MetricExporter::builder().with_tonic().build()?;
-    let mut reader = PeriodicReader::builder(exporter);
-    if env::var_os("OTEL_METRIC_EXPORT_INTERVAL").is_none() {
-        reader = reader.with_interval(METRIC_EXPORT_INTERVAL);
-    }
-    let provider = SdkMeterProvider::builder().with_resource(resource(config));
-    Ok(provider.with_reader(reader.build()).build())
+fn resource(Instance { service, name, zone }: Instance) -> Resource {
+    let defaults = [
+        KeyValue::new("service.name", service),
+        KeyValue::new("service.instance.id", name),
+        KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
+    ];
+    Resource::builder_empty()
+        .with_schema_url(defaults, SCHEMA_URL)
+        .with_attributes((!zone.is_empty()).then(|| KeyValue::new("firedrill.zone", zone)))
+        .with_detectors(&[
+            Box::new(TelemetryResourceDetector),
+            Box::new(EnvResourceDetector::new()),
+        ])
+        .with_attributes(variable("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name)))
+        .build()
 }
 
-fn provider(config: &NodeConfig, sampler: Option<CallSampler>) -> Result<SdkTracerProvider, SetupError> {
-    let exporter = SpanExporter::builder().with_tonic().build()?;
+fn export_spans(exporter: impl SpanExporter + 'static, resource: Resource, health: Health) -> Export {
     let mut batch = BatchConfigBuilder::default();
-    if env::var_os("OTEL_BSP_SCHEDULE_DELAY").is_none() {
+    if variable("OTEL_BSP_SCHEDULE_DELAY").is_none() {
         batch = batch.with_scheduled_delay(SPAN_EXPORT_INTERVAL);
     }
     let processor = BatchSpanProcessor::builder(exporter).with_batch_config(batch.build());
-    let mut provider = SdkTracerProvider::builder()
-        .with_resource(resource(config))
-        .with_span_processor(processor.build());
-    if let Some(sampler) = sampler {
-        provider = provider.with_sampler(sampler);
+    let provider = SdkTracerProvider::builder().with_resource(resource);
+    let provider = provider.with_span_processor(processor.build()).build();
+    global::set_tracer_provider(provider.clone());
+    SAMPLER.get_or_init(|| match variable("OTEL_TRACES_SAMPLER") {
+        Some(_) => Sampler::Sdk,
+        None => Sampler::follow_caller(Clock::system()),
+    });
+    let shut_down = Box::new(move || drop(provider.shutdown()));
+    Export { health, shut_down }
+}
+
+fn export_metrics(exporter: impl PushMetricExporter, resource: Resource, health: Health) -> Export {
+    let mut reader = PeriodicReader::builder(exporter);
+    if variable("OTEL_METRIC_EXPORT_INTERVAL").is_none() {
+        reader = reader.with_interval(METRIC_EXPORT_INTERVAL);
     }
-    Ok(provider.build())
+    let provider = SdkMeterProvider::builder().with_resource(resource);
+    let provider = provider.with_reader(reader.build()).build();
+    global::set_meter_provider(provider.clone());
+    let shut_down = Box::new(move || drop(provider.shutdown()));
+    Export { health, shut_down }
+}
+
+/// Logs one warning when the first collector is down.
+async fn warn_when_down(collectors: Vec<Health>) {
+    let clock = Clock::system();
+    loop {
+        clock.sleep(HEALTH_INTERVAL).await;
+        if let Some(down) = collectors.iter().find(|it| it.is_down()) {
+            let error = down.first_error().unwrap_or_else(|| "no response".to_owned());
+            return tracing::warn!(error, "telemetry export is failing; check OTEL_EXPORTER_OTLP_ENDPOINT");
+        }
+    }
 }

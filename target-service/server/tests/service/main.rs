@@ -12,3 +12,4 @@ mod migrations;
 mod operate_process;
 mod overload;
 mod program;
+mod telemetry;
