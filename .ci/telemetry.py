@@ -106,7 +106,7 @@ def check_dashboards(api, run, window):
     print(f"all {len(queries)} dashboard queries return data")
 
 
-def check_outage(api, run, origin, window):
+def check_outage(api, run, origin):
     """Reads the outage from the first chart of the overview, and compares it with run.json."""
     fault = run["faults"][1]
     row = next(it for it in run["recovery"] if (it["fault"], it["class"], it["group"]) == (fault["id"], "send", "all"))
@@ -130,7 +130,8 @@ def find_retried_message(jaeger, run, window):
     """Returns a trace, found by Jaeger's search, of a message that failed at the leader kill and was then delivered."""
     tags = json.dumps({"firedrill.fault.ids": run["faults"][0]["id"], "firedrill.sampling.reason": "failed"})
     micros = {key: int(at * 1e6) for key, at in window.items()}
-    for trace in get(f"{jaeger}/api/traces", service="firedrill", operation="send", tags=tags, limit=200, **micros) or []:
+    traces = get(f"{jaeger}/api/traces", service="firedrill", operation="send", tags=tags, limit=200, **micros) or []
+    for trace in sorted(traces, key=lambda it: len(it["spans"])):
         spans = sorted(trace["spans"], key=lambda span: span["startTime"])
         failed = [any(tag["key"] == "error" for tag in span["tags"]) for span in spans if span["operationName"] == "send attempt"]
         services = lambda word: {trace["processes"][it["processID"]]["serviceName"] for it in spans if word in it["operationName"]}
@@ -159,8 +160,8 @@ def check_traces(api, bridge, run, window, screenshots, jaeger, zipkin):
     exemplars = {it["labels"]["trace_id"] for series in exemplars for it in series["exemplars"]}
     assert exemplars and exemplars <= {span.trace_id.hex() for _, span in bridge.spans}
     print(f"Jaeger has the run ({len(own)} spans) and a retried message ({len(spans)} spans); {len(exemplars)} exemplars have a trace")
-    for name, trace, height in [("run", run["trace_id"], 1100), ("message", message["traceID"], 800)] if screenshots else []:
-        subprocess.run(["chromium", "--headless", "--no-sandbox", "--virtual-time-budget=8000", f"--window-size=1400,{height}",
+    for name, trace, height in [("run", run["trace_id"], 920), ("message", message["traceID"], 1050)] if screenshots else []:
+        subprocess.run(["chromium", "--headless", "--no-sandbox", "--virtual-time-budget=8000", f"--window-size=2000,{height}",
                         f"--screenshot={screenshots}/jaeger-{name}.png", f"{jaeger}/trace/{trace}"], check=True, capture_output=True)
 
 
@@ -181,7 +182,7 @@ def main(firedrill, out, screenshots=None):
         window = {"start": began, "end": time.time() + 1}
         run = json.loads((out / "run/run.json").read_text())
         check_dashboards(api, run, window)
-        check_outage(api, run, datetime.fromisoformat(run["started"]).timestamp(), window)
+        check_outage(api, run, datetime.fromisoformat(run["started"]).timestamp())
         check_traces(api, bridge, run, window, screenshots, *start_jaeger(stack, out))
 
 

@@ -860,12 +860,14 @@ fn trace_is_valid_otlp_with_nested_spans() {
     let recovery = attributes.find(|it| it["key"] == "firedrill.recovery.time_to_recover_ms");
     let mut rows = run["recovery"].as_array().unwrap().iter();
     let row = rows.find(|row| row["fault"] == run["faults"][0]["id"] && row["class"] == "send");
-    assert_eq!(
-        recovery.unwrap()["value"]["doubleValue"],
-        row.unwrap()["time_to_recover_ms"]
-    );
+    let row = row.unwrap();
+    assert_eq!(recovery.unwrap()["value"]["doubleValue"], row["time_to_recover_ms"]);
     let length = nanos(outage, "endTimeUnixNano") - nanos(outage, "startTimeUnixNano");
-    assert!(length.abs_diff(1_200_000_000) < 20_000_000, "{length}");
+    let error = row["downtime_ms"].as_f64().unwrap() - Nanos(length).as_millis_f64();
+    assert!(
+        error.abs() <= row["bounds_ms"]["downtime_ms"].as_f64().unwrap(),
+        "{length}"
+    );
     assert!(roots[0]["status"].is_null());
     // The root span of a failed run has an error status.
     let failed = expecting("recovery", &["send.time_to_recover < 500ms"]);

@@ -23,12 +23,14 @@ fn scrape(script: &Script) -> (String, RunAnalysis) {
     let header = script.header();
     let mut traces = OperationTraces::new(&header);
     let mut metrics = RunMetrics::new(&header, SystemTime::UNIX_EPOCH, None);
-    for event in script.events() {
+    let mut events = script.events();
+    events.retain(|event| !matches!(event, Event::Fault(fault) if fault.at > script.load_end));
+    for event in &events {
         let mut output = Output::default();
-        traces.on_event(&event, &mut output);
-        metrics.on_event(&event, &output.finished);
+        traces.on_event(event, &mut output);
+        metrics.on_event(event, &output.finished);
     }
-    let analysis = analyze_events(header, script.events(), None);
+    let analysis = analyze_events(header, events, None);
     metrics.on_analysis(&analysis);
     (encode(vec![metrics.series()]), analysis)
 }
@@ -69,7 +71,7 @@ fn totals_and_recovery_time_equal_the_analysis() {
 
 #[test]
 fn run_that_never_recovers_has_no_recovery_time() {
-    let (text, _) = scrape(&outage(3_600_000));
+    let (text, _) = scrape(&outage(60_000));
     assert_eq!(sum(&text, "firedrill_recovery_duration_seconds", &RECOVER), None);
     assert_eq!(sum(&text, "firedrill_recovery_unfinished", &RECOVER), Some(1.0));
     assert_eq!(sum(&text, "firedrill_run_verdict", &["\"pass\""]), None);

@@ -137,7 +137,7 @@ impl MessageId {
 #[must_use]
 pub fn messaging_attributes(name: &'static str) -> [KeyValue; 3] {
     [
-        KeyValue::new("messaging.system.name", "chat"),
+        KeyValue::new("messaging.system.name", "messaging"),
         KeyValue::new("messaging.operation.name", name),
         KeyValue::new("messaging.operation.type", "send"),
     ]
