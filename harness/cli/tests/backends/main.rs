@@ -185,6 +185,7 @@ fn host_trials() -> Vec<Trial> {
             no_etcd_or_faketime,
             server_faults::go_program_is_refused_or_inconclusive
         ),
+        named!(no_fuse.as_ref(), server_faults::full_disk_that_is_only_measured_is_inconclusive),
         named!(None, server_faults::unsupported_faults_are_refused_by_name),
         named!(
             None,

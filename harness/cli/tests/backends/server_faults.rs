@@ -31,6 +31,7 @@ pub(super) fn serve(address: &str, task: &str) {
     loop {
         match task {
             "disk" => drop(use_disk()),
+            "statfs" => drop(statvfs("disk")),
             "fail-stop" if !use_disk() => std::process::exit(1),
             "clock" => print_line(&format!("clock {}", wall_minus_monotonic_ms())),
             _ => {}
@@ -111,7 +112,7 @@ fn scenario(task: &str, steps: Value) -> Value {
         "settle": { "stable_for": "1s", "timeout": "10s" },
         "validity": { "lag_p99": "250ms" },
     });
-    if ["disk", "fail-stop"].contains(&task) {
+    if ["disk", "statfs", "fail-stop"].contains(&task) {
         scenario["system"]["disk"] = "volatile".into();
         scenario["system"]["env"]["DATA"] = "{disk}".into();
     }
@@ -200,8 +201,16 @@ pub(super) fn stalled_node_can_be_killed_and_exited_node_is_restarted() {
 pub(super) fn disk_fault_without_affected_calls_is_inconclusive() {
     let steps =
         json!([{ "at": "0s", "disk_error": { "target": { "node": "n1" }, "calls": ["read"] }, "heal_after": "500ms" }]);
-    let message = "fault 1-disk_error had no effect on n1, which made no affected disk call";
+    let message = "fault 1-disk_error had no effect on n1, which made no disk call that was delayed or failed";
     assert_exit(&run(&scenario("disk", steps)), 5, &[message]);
+}
+
+pub(super) fn full_disk_that_is_only_measured_is_inconclusive() {
+    let steps = json!([{ "at": "0s", "disk_full": { "target": { "node": "n1" } }, "heal_after": "1s" }]);
+    let bench = Bench::new();
+    let run = bench.run(&format!("{:#}", scenario("statfs", steps)));
+    assert_exit(&run, 5, &["fault 1-disk_full had no effect on n1"]);
+    assert!(evidence(&bench, "1-disk_full").contains(" statfs"));
 }
 
 pub(super) fn clock_faults_shift_only_the_wall_clock_of_their_target() {

@@ -27,7 +27,7 @@ impl FaultKind for DiskFull {
         name: "disk_full",
         group: FaultGroup::Disk,
         summary: "fails calls that need disk space with ENOSPC; the heal restarts a node that exited",
-        evidence: "each node's disk counts the calls that found it full; none makes the run inconclusive",
+        evidence: "each node's disk counts the calls that it failed; none makes the run inconclusive",
         example: "disk_full: { target: leader }",
         needs: &[Capability::FuseDisk],
         heals: true,

@@ -44,12 +44,15 @@ impl Shared {
             };
             let hits = disk.remove(&fault.id);
             let counts: Vec<String> = hits.iter().map(|(call, count)| format!("{count} {call}")).collect();
-            let text = if counts.is_empty() {
+            // Asking for the free space shows nothing about how a node copes without it.
+            if hits.keys().all(|call| *call == "statfs") {
                 let problem = format!(
-                    "had no effect on {node}, which made no affected disk call; keep its data in `{{disk}}`, and send \
-                     load that reaches the disk during the fault"
+                    "had no effect on {node}, which made no disk call that was delayed or failed; keep the node's data \
+                     in `{{disk}}`, and send load that reaches the disk during the fault"
                 );
                 self.record_inconclusive(fault, &problem);
+            }
+            let text = if counts.is_empty() {
                 format!("{node}: no call affected")
             } else {
                 format!("{node}: calls affected: {}", counts.join(", "))
