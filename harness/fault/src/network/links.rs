@@ -311,7 +311,7 @@ impl Network {
     /// The evidence starts with the traffic that the fault affected.
     pub(crate) async fn lift(&self, id: &str, rules: &LinkRules) -> Result<Evidence, LinkError> {
         // Read the counters first, because removing a kernel rule removes its counter. A failure must not stop the heal.
-        let counters = self.traffic(rules).await.unwrap_or_default();
+        let counters = self.traffic(rules).await;
         let affected = lock(&self.tallies).get_mut(id).map(|tally| tally.end(rules, counters));
         let mut evidence = self.remove(id, &self.seen_by_probes(rules)).await?;
         evidence.text.insert_str(0, &affected.unwrap_or_default());
