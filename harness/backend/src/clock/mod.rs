@@ -1,15 +1,17 @@
 //! Shifts the wall clocks of nodes that run as host processes, by preloading libfaketime.
 //!
 //! The library reads a node's offset from a file on every call for the wall-clock time. A new offset therefore applies
-//! at once, and a read of the file is evidence that the node saw it. Monotonic clocks are not affected.
+//! at once, and a read of the file by the node's server is evidence that it saw the offset. Monotonic clocks are not
+//! affected.
 
 mod library;
 mod program;
+mod readers;
 
 use std::{
     collections::BTreeMap,
     fs, io,
-    os::fd::OwnedFd,
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::{Mutex, OnceLock},
 };
@@ -17,7 +19,6 @@ use std::{
 use firedrill_core::base::lock;
 pub use library::{LibraryMissing, library};
 pub use program::unsupported;
-use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
 use crate::{BackendError, NodeSpec};
 
@@ -36,13 +37,19 @@ pub struct WallClocks {
 struct NodeClock {
     file: PathBuf,
     disk: Option<PathBuf>,
+    ports: Vec<u16>,
+    /// How many times the file has been written.
+    version: u32,
     /// The offset of each fault, in milliseconds.
     offsets: BTreeMap<String, i64>,
 }
 
-/// Tells whether a node has read its wall clock since an offset was set.
-#[derive(Debug)]
-pub struct ClockWatch(OwnedFd);
+/// The state of [`WallClocks::was_read`] for one node and fault.
+#[derive(Debug, Default)]
+pub struct ClockWatch {
+    /// The node's server processes, each with the first version of the offset file that counts as evidence.
+    servers: BTreeMap<u32, u32>,
+}
 
 impl WallClocks {
     /// Preloads libfaketime into all nodes that start from now on. `dir` is created and must be private to this backend.
@@ -68,9 +75,11 @@ impl WallClocks {
         let file = dir.join(&node.name).join("offset");
         let mut nodes = lock(&self.nodes);
         if !nodes.contains_key(&node.name) {
-            let clock = NodeClock {
+            let mut clock = NodeClock {
                 file: file.clone(),
                 disk: node.disk.as_ref().map(|disk| disk.mount.clone()),
+                ports: node.listens.iter().map(SocketAddr::port).collect(),
+                version: 0,
                 offsets: BTreeMap::new(),
             };
             let written = fs::create_dir_all(dir.join(&node.name)).and_then(|()| clock.write());
@@ -116,21 +125,29 @@ impl WallClocks {
             .map_err(BackendError::os(&format!("correct the clock of node `{node}`")))
     }
 
-    /// Starts watching for `node` to read its wall clock with the current offset.
+    /// Returns whether a server among `pids`, the processes of `node`, has read its wall clock since an earlier call with
+    /// this `watch` found it. A server is a process with a socket on one of the node's ports, so a wrapper script or a
+    /// helper does not count. Blocks briefly.
     ///
     /// # Errors
-    /// Fails if the node was started without libfaketime or the user has no inotify instance left.
-    pub fn watch(&self, node: &str) -> Result<ClockWatch, BackendError> {
-        self.with(node, |clock| {
-            let watch = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-            // Watches the directory, because another fault may replace the file.
-            inotify::add_watch(
-                &watch,
-                clock.file.with_file_name(""),
-                WatchFlags::ACCESS | WatchFlags::ONESHOT,
-            )?;
-            Ok(ClockWatch(watch))
-        })
+    /// Fails if the node was started without libfaketime or a server's memory may not be read.
+    pub fn was_read(&self, node: &str, pids: &[u32], watch: &mut ClockWatch) -> Result<bool, BackendError> {
+        let ports = self.with(node, |clock| Ok(clock.ports.clone()))?;
+        watch.servers.retain(|pid, _| pids.contains(pid));
+        for (pid, first) in &watch.servers {
+            let version = readers::version_read(*pid, &self.library());
+            if version.map_err(BackendError::os(&format!("inspect the clock of node `{node}`")))? >= Some(*first) {
+                return Ok(true);
+            }
+        }
+        let new = pids.iter().copied().filter(|pid| !watch.servers.contains_key(pid));
+        let new: Vec<u32> = new.filter(|pid| readers::serves(*pid, &ports)).collect();
+        if !new.is_empty() {
+            // The library also reads the file when a program starts, so only a later version counts.
+            let version = self.with(node, |clock| clock.write().map(|()| clock.version))?;
+            watch.servers.extend(new.into_iter().map(|pid| (pid, version)));
+        }
+        Ok(false)
     }
 
     /// Describes the first of `pids`, the processes of `node`, that cannot see its clock offset. Blocks briefly.
@@ -139,10 +156,14 @@ impl WallClocks {
     /// Fails if the node was started without libfaketime.
     pub fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {
         let disk = self.with(node, |clock| Ok(clock.disk.clone()))?;
-        let library = self.dir.get().map(|dir| dir.join(LIBRARY)).unwrap_or_default();
+        let library = self.library();
         Ok(pids
             .iter()
             .find_map(|pid| program::unaffected(*pid, &library, disk.as_deref())))
+    }
+
+    fn library(&self) -> PathBuf {
+        self.dir.get().map(|dir| dir.join(LIBRARY)).unwrap_or_default()
     }
 
     fn with<T>(&self, node: &str, action: impl FnOnce(&mut NodeClock) -> io::Result<T>) -> Result<T, BackendError> {
@@ -152,26 +173,20 @@ impl WallClocks {
                 "node `{node}` was started without libfaketime; a clock fault must be in the scenario's `steps`"
             ))
         })?;
-        action(clock).map_err(BackendError::os(&format!("set or watch the clock of node `{node}`")))
+        action(clock).map_err(BackendError::os(&format!("set the clock of node `{node}`")))
     }
 }
 
 impl NodeClock {
-    /// Writes the sum of the offsets, in seconds.
-    fn write(&self) -> io::Result<()> {
+    /// Writes the sum of the offsets, in seconds, as a new version.
+    fn write(&mut self) -> io::Result<()> {
+        self.version += 1;
+        let suffix = readers::suffix(self.version);
         let ms: i64 = self.offsets.values().sum();
         let (sign, ms) = (if ms < 0 { '-' } else { '+' }, ms.unsigned_abs());
         // Replaced atomically, so that the library never reads a partial offset.
         let next = self.file.with_extension("next");
-        fs::write(&next, format!("{sign}{}.{:03}\n", ms / 1000, ms % 1000))?;
+        fs::write(&next, format!("{sign}{}.{:03}{suffix}\n", ms / 1000, ms % 1000))?;
         fs::rename(next, &self.file)
-    }
-}
-
-impl ClockWatch {
-    /// Returns whether the node has read the clock.
-    #[must_use]
-    pub fn was_read(&self) -> bool {
-        rustix::io::ioctl_fionread(&self.0).is_ok_and(|pending| pending > 0)
     }
 }

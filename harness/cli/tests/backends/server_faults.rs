@@ -257,6 +257,23 @@ pub(super) fn clock_fault_that_is_not_seen_is_inconclusive() {
     assert_exit(&run(&scenario), 5, &messages);
 }
 
+pub(super) fn clock_reads_of_helpers_and_of_startup_are_no_evidence() {
+    let steps = json!([
+        { "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "2s" },
+        { "at": "300ms", "kill": { "node": "n2" }, "heal_after": "100ms" },
+    ]);
+    let mut scenario = scenario("idle", steps);
+    // No server reads the clock. On n1 a shell and its children do, and n2 restarts.
+    let script = r#"[ {name} = n1 ] && bash -c 'while sleep 0.1; do echo "now $EPOCHSECONDS"; date; done' & exec "$0""#;
+    scenario["system"]["command"] = json!(["sh", "-c", script, std::env::current_exe().unwrap()]);
+    let bench = Bench::new();
+    let run = bench.run(&format!("{scenario:#}"));
+    assert_exit(&run, 5, &["had no effect on n1", "had no effect on n2"]);
+    let log = log(&bench, "n1");
+    let times = log.lines().filter_map(|line| line.strip_prefix("now ")?.parse::<u64>().ok());
+    assert!(times.clone().max().unwrap() - times.min().unwrap() >= 3600, "{log}");
+}
+
 pub(super) fn go_program_is_refused_or_inconclusive() {
     let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
     let mut scenario = scenario("idle", steps);

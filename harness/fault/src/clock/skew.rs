@@ -29,7 +29,7 @@ impl FaultKind for ClockSkew {
         name: "clock_skew",
         group: FaultGroup::Clock,
         summary: "sets the wall clock of nodes ahead or behind; the heal corrects it",
-        evidence: "every process of the node has loaded libfaketime, and the node reads its shifted clock before the heal",
+        evidence: "every process of the node has loaded libfaketime, and its server reads the shifted clock before the heal",
         example: "clock_skew: { target: leader, offset: -5m }",
         needs: &[Capability::WallClock],
         heals: true,

@@ -24,7 +24,6 @@ use active::ActiveFault;
 pub use armed::ArmedFault;
 use firedrill_backend::{
     Backend, BackendError,
-    clock::ClockWatch,
     journal::{Journal, JournalError},
 };
 use firedrill_core::{
@@ -121,8 +120,8 @@ struct Shared {
     limited: Mutex<LimitTracker>,
     /// The task of each crash loop, by fault ID.
     crash_loops: Mutex<BTreeMap<String, JoinHandle<crash_loop::Crashes>>>,
-    /// For each clock skew, by fault ID, one watch per node.
-    clock_watches: Mutex<BTreeMap<String, Vec<ClockWatch>>>,
+    /// The watch of each clock skew, by fault ID.
+    clock_watches: Mutex<BTreeMap<String, clocks::SkewWatch>>,
     /// Controls the clients, if there is a workload.
     control: OnceLock<Arc<WorkloadControl>>,
     /// Live workload statistics, if there is a workload.

@@ -1,0 +1,62 @@
+//! Finds a node's server processes, and the version of the offset file that each of them read last.
+//!
+//! libfaketime keeps the text of that file in its static data. The text ends in a version number, written as decimal
+//! places far below a nanosecond. File access events would be simpler, but without root they do not name the process.
+
+use std::{collections::BTreeSet, io, os::unix::fs::FileExt as _, path::Path};
+
+use procfs::{
+    ProcError,
+    process::{MMPermissions, MMapPath, Process},
+};
+
+use crate::procfs::sockets_of;
+
+/// The digits between an offset's milliseconds and its version.
+const MARK: &str = "00000000031415926";
+const VERSION_DIGITS: usize = 10;
+/// Maximum bytes searched per mapping. The library's data is about 40 KiB.
+const DATA_MAX: u64 = 256 << 10;
+
+/// Returns the digits to append to an offset that has three decimal places.
+pub(super) fn suffix(version: u32) -> String {
+    format!("{MARK}{version:0VERSION_DIGITS$}")
+}
+
+/// Returns whether process `pid` has a socket on one of the local `ports`, listening or connected.
+pub(super) fn serves(pid: u32, ports: &[u16]) -> bool {
+    let own: BTreeSet<u64> = sockets_of(pid).map(|(_, inode)| inode).collect();
+    let Some(process) = Process::new(pid.cast_signed()).ok().filter(|_| !own.is_empty()) else {
+        return false;
+    };
+    let tcp = [process.tcp(), process.tcp6()].into_iter().flatten().flatten();
+    let udp = [process.udp(), process.udp6()].into_iter().flatten().flatten();
+    tcp.map(|it| (it.inode, it.local_address))
+        .chain(udp.map(|it| (it.inode, it.local_address)))
+        .any(|(inode, local)| own.contains(&inode) && ports.contains(&local.port()))
+}
+
+/// Returns the newest version in the memory of `library` in process `pid`, or `None` if there is none or it has exited.
+pub(super) fn version_read(pid: u32, library: &Path) -> io::Result<Option<u32>> {
+    let opened = Process::new(pid.cast_signed()).and_then(|process| Ok((process.maps()?.0, process.mem()?)));
+    let (maps, memory) = match opened {
+        Ok(opened) => opened,
+        Err(error @ ProcError::PermissionDenied(_)) => return Err(io::Error::other(error)),
+        Err(_) => return Ok(None),
+    };
+    let file = MMapPath::Path(library.to_owned());
+    // The library's last mapping holds its initialised data, and the next one the zeroed data.
+    let last = maps.iter().rposition(|map| map.pathname == file).unwrap_or(maps.len());
+    let data = maps[last..].iter().take(2);
+    let mut bytes = Vec::new();
+    for map in data.filter(|map| map.perms.contains(MMPermissions::WRITE)) {
+        let (start, end) = map.address;
+        let mut part = vec![0; (end - start).min(DATA_MAX) as usize];
+        if memory.read_exact_at(&mut part, start).is_ok() {
+            bytes.append(&mut part);
+        }
+    }
+    let texts = bytes.windows(MARK.len() + VERSION_DIGITS);
+    let versions = texts.filter_map(|text| str::from_utf8(text.strip_prefix(MARK.as_bytes())?).ok()?.parse().ok());
+    Ok(versions.max())
+}
