@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Condvar, Mutex},
+    sync::{Arc, Condvar, Mutex, mpsc::sync_channel},
     time::Duration,
 };
 
@@ -12,6 +12,9 @@ use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// Maximum calls per disk that wait on a thread of their own. Further ones hold up a FUSE thread.
+pub(super) const WAITING_MAX: u16 = 512;
 
 /// A kind of call to a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -71,6 +74,15 @@ struct State {
     active: BTreeMap<String, Active>,
     /// Incremented to end all delays in progress.
     releases: u64,
+    /// The calls that wait on a thread of their own.
+    waiting: u16,
+}
+
+/// The delays that apply to one call.
+struct Delays {
+    /// The value of [`State::releases`] when the call arrived.
+    releases: u64,
+    by_fault: Vec<(String, Duration)>,
 }
 
 #[derive(Debug)]
@@ -108,19 +120,52 @@ impl DiskFaults {
         self.changed.notify_all();
     }
 
-    /// Blocks for the delays that apply to `call`, then returns the error that applies to it, if any.
-    pub(super) fn admit(&self, call: DiskCall) -> Result<(), Errno> {
+    /// Calls `serve` after the delays that apply to `call`, with the error that applies to it, if any. A delayed call
+    /// waits on another thread, so that it does not hold up unrelated calls.
+    pub(super) fn admit(self: &Arc<Self>, call: DiskCall, serve: impl FnOnce(Result<(), Errno>) + Send + 'static) {
+        let delays = self.delays(call);
+        let (is_delayed, faults) = (!delays.by_fault.is_empty(), Arc::clone(self));
+        let finish = move || serve(faults.wait(call, delays));
+        if is_delayed { self.detach(finish) } else { finish() }
+    }
+
+    /// Runs `work` on a new thread, or on this one if no other is available.
+    fn detach<F: FnOnce() + Send + 'static>(self: &Arc<Self>, work: F) {
+        // The work is sent afterwards, because a failed spawn would drop it.
+        let (faults, (sender, receiver)) = (Arc::clone(self), sync_channel::<F>(1));
+        let run = move || {
+            receiver.into_iter().for_each(|work| work());
+            lock(&faults.state).waiting -= 1;
+        };
         let mut state = lock(&self.state);
-        let (releases, mut delays) = (state.releases, Vec::new());
+        let thread = std::thread::Builder::new().name("disk-delay".to_owned());
+        if state.waiting < WAITING_MAX && thread.spawn(run).is_ok() {
+            state.waiting += 1;
+            let _ = sender.send(work);
+        } else {
+            drop(state);
+            work();
+        }
+    }
+
+    fn delays(&self, call: DiskCall) -> Delays {
+        let mut state = lock(&self.state);
+        let (releases, mut by_fault) = (state.releases, Vec::new());
         for (id, active) in &mut state.active {
             if let DiskFault::Delay { calls, delay } = &active.fault
                 && calls.contains(&call)
             {
-                delays.push((id.clone(), *delay));
+                by_fault.push((id.clone(), *delay));
                 active.hit(call.name());
             }
         }
-        for (id, delay) in delays {
+        Delays { releases, by_fault }
+    }
+
+    /// Blocks for the delays, then returns the error that applies to `call`, if any.
+    fn wait(&self, call: DiskCall, Delays { releases, by_fault }: Delays) -> Result<(), Errno> {
+        let mut state = lock(&self.state);
+        for (id, delay) in by_fault {
             let applies = |state: &mut State| state.releases == releases && state.active.contains_key(&id);
             let waited = self.changed.wait_timeout_while(state, delay, applies);
             state = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
@@ -165,12 +210,21 @@ impl DiskFaults {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc::Receiver;
+
     use firedrill_core::base::{RngStreams, RunClock};
 
     use super::*;
 
     fn add(faults: &DiskFaults, id: &str, fault: DiskFault) {
         faults.add(id, fault, RngStreams::new(1).stream(id));
+    }
+
+    /// Starts a call. The receiver gets its result.
+    fn start(faults: &Arc<DiskFaults>, call: DiskCall) -> Receiver<Result<(), Errno>> {
+        let (sender, receiver) = sync_channel(1);
+        faults.admit(call, move |result| sender.send(result).unwrap());
+        receiver
     }
 
     fn write_delay(delay: Duration) -> DiskFault {
@@ -180,10 +234,10 @@ mod tests {
 
     #[test]
     fn errors_hit_the_selected_share_of_the_selected_calls() {
-        let faults = DiskFaults::default();
+        let faults = Arc::new(DiskFaults::default());
         let calls = vec![DiskCall::Fsync];
         add(&faults, "1", DiskFault::Error { calls, percent: 20 });
-        let failures = |call| (0..1000).filter(|_| faults.admit(call) == Err(Errno::EIO)).count() as u64;
+        let failures = |call| (0..1000).filter(|_| start(&faults, call).recv() == Ok(Err(Errno::EIO))).count() as u64;
         let failed = failures(DiskCall::Fsync);
         assert!((150..250).contains(&failed), "{failed}");
         assert_eq!((failures(DiskCall::Write), faults.allocate()), (0, Ok(())));
@@ -205,10 +259,10 @@ mod tests {
 
     #[test]
     fn delays_add_up() {
-        let (faults, clock) = (DiskFaults::default(), RunClock::start());
+        let (faults, clock) = (Arc::new(DiskFaults::default()), RunClock::start());
         add(&faults, "1", write_delay(Duration::from_millis(20)));
         add(&faults, "2", write_delay(Duration::from_millis(30)));
-        assert_eq!(faults.admit(DiskCall::Write), Ok(()));
+        assert_eq!(start(&faults, DiskCall::Write).recv(), Ok(Ok(())));
         assert!(clock.now().as_millis_f64() >= 50.0);
     }
 
@@ -216,16 +270,24 @@ mod tests {
     fn heal_and_kill_end_a_delay_in_progress() {
         let ends: [fn(&DiskFaults); 2] = [|faults| drop(faults.remove("1")), DiskFaults::release_delayed];
         for end in ends {
-            let (faults, clock) = (DiskFaults::default(), RunClock::start());
-            add(&faults, "1", write_delay(Duration::from_secs(30)));
-            std::thread::scope(|scope| {
-                let call = scope.spawn(|| faults.admit(DiskCall::Write));
-                while !call.is_finished() && lock(&faults.state).active["1"].hits.is_empty() {
-                    std::thread::yield_now();
-                }
-                end(&faults);
-            });
-            assert!(clock.now().as_millis_f64() < 30_000.0);
+            let faults = Arc::new(DiskFaults::default());
+            add(&faults, "1", write_delay(Duration::from_secs(3600)));
+            let call = start(&faults, DiskCall::Write);
+            assert!(call.try_recv().is_err());
+            end(&faults);
+            assert_eq!(call.recv_timeout(Duration::from_secs(30)), Ok(Ok(())));
         }
+    }
+
+    #[test]
+    fn call_beyond_the_thread_limit_waits_on_its_caller() {
+        let faults = Arc::new(DiskFaults::default());
+        add(&faults, "1", write_delay(Duration::from_secs(3600)));
+        let stalled = Vec::from_iter((0..WAITING_MAX).map(|_| start(&faults, DiskCall::Write)));
+        let (calls, delay) = (vec![DiskCall::Read], Duration::from_millis(50));
+        add(&faults, "2", DiskFault::Delay { calls, delay });
+        assert_eq!(start(&faults, DiskCall::Read).try_recv(), Ok(Ok(())));
+        faults.remove("1");
+        assert!(stalled.iter().all(|call| call.recv() == Ok(Ok(()))));
     }
 }

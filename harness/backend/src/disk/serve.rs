@@ -28,7 +28,7 @@ use nix::{
 
 use super::{
     errno::ToErrno as _,
-    faults::{DiskCall, DiskFaults},
+    faults::{DiskCall, DiskFaults, WAITING_MAX},
     inode::Kind,
     namespace::Ino,
     power::Disk,
@@ -101,41 +101,19 @@ impl Server {
         }
     }
 
-    /// Runs `operation`, then syncs the backing file that it returns. The sync is slow, so it happens outside the
-    /// disk's lock.
-    fn sync(
-        &self,
-        operation: impl FnOnce(&mut Volatile) -> FsResult<Option<Arc<File>>>,
-        data_only: bool,
-    ) -> FsResult<()> {
-        let Some(backing) = self.disk.with(operation)? else {
-            return Ok(());
-        };
-        if data_only {
-            backing.sync_data().errno()?;
-        } else {
-            backing.sync_all().errno()?;
-        }
-        Ok(())
+    /// Delays `call` as the active faults require, then calls `serve` with the disk or with an injected error.
+    fn admit(&self, call: DiskCall, serve: impl FnOnce(FsResult<&Disk>) + Send + 'static) {
+        let disk = Arc::clone(&self.disk);
+        self.faults.admit(call, move |admitted| {
+            // A fault's error goes through the disk, so that no process sees it during a power loss.
+            serve(admitted.or_else(|errno| disk.with(|_| Err(errno))).map(|()| &*disk));
+        });
     }
 
-    /// Delays or fails `call` as the active faults require.
-    fn admit(&self, call: DiskCall) -> FsResult<()> {
-        // A fault's error goes through the disk, so that no process sees it during a power loss.
-        self.faults.admit(call).or_else(|errno| self.disk.with(|_| Err(errno)))
-    }
-
-    fn sync_inode(&self, ino: INodeNo, data_only: bool) -> FsResult<()> {
-        self.admit(DiskCall::Fsync)?;
-        self.sync(|disk| disk.sync(ino.0), data_only)
-    }
-
-    /// Fails if the disk is full and the file would have to grow to reach `len`.
-    fn check_growth(&self, disk: &Volatile, ino: INodeNo, len: u64) -> FsResult<()> {
-        if len > disk.node(ino.0)?.len() {
-            self.faults.allocate()?;
-        }
-        Ok(())
+    fn sync_inode(&self, ino: INodeNo, data_only: bool, reply: ReplyEmpty) {
+        self.admit(DiskCall::Fsync, move |disk| {
+            reply_empty(reply, disk.and_then(|disk| sync(disk, |disk| disk.sync(ino.0), data_only)));
+        });
     }
 
     /// Like [`Self::entry`], for an operation that needs space for a new inode.
@@ -165,6 +143,24 @@ impl Server {
                 .collect()
         })
     }
+}
+
+/// Runs `operation`, then syncs the backing file that it returns. The sync is slow, so it happens outside the disk's
+/// lock.
+fn sync(disk: &Disk, operation: impl FnOnce(&mut Volatile) -> FsResult<Option<Arc<File>>>, data_only: bool) -> FsResult<()> {
+    match disk.with(operation)? {
+        Some(backing) if data_only => backing.sync_data().errno(),
+        Some(backing) => backing.sync_all().errno(),
+        None => Ok(()),
+    }
+}
+
+/// Fails if the disk is full and the file would have to grow to reach `len`.
+fn check_growth(faults: &DiskFaults, disk: &Volatile, ino: INodeNo, len: u64) -> FsResult<()> {
+    if len > disk.node(ino.0)?.len() {
+        faults.allocate()?;
+    }
+    Ok(())
 }
 
 fn code(errno: Errno) -> fuser::Errno {
@@ -226,6 +222,8 @@ impl Filesystem for Server {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // An older kernel may have a lower limit.
         let _ = config.set_max_write(WRITE_MAX);
+        // Reads are background requests, of which the kernel would send only 16 at a time.
+        let _ = config.set_max_background(WAITING_MAX);
         Ok(())
     }
 
@@ -280,7 +278,7 @@ impl Filesystem for Server {
             mtime: mtime.map(time),
         };
         let result = self.disk.with(|disk| {
-            self.check_growth(disk, ino, size.unwrap_or(0))?;
+            check_growth(&self.faults, disk, ino, size.unwrap_or(0))?;
             disk.set(ino.0, set)?;
             attr(disk, ino.0)
         });
@@ -408,11 +406,12 @@ impl Filesystem for Server {
         reply: ReplyData,
     ) {
         let size = usize::try_from(size).unwrap_or(usize::MAX);
-        let admitted = self.admit(DiskCall::Read);
-        match admitted.and_then(|()| self.disk.with(|disk| disk.read(ino.0, offset, size))) {
-            Ok(bytes) => reply.data(&bytes),
-            Err(errno) => reply.error(code(errno)),
-        }
+        self.admit(DiskCall::Read, move |disk| {
+            match disk.and_then(|disk| disk.with(|disk| disk.read(ino.0, offset, size))) {
+                Ok(bytes) => reply.data(&bytes),
+                Err(errno) => reply.error(code(errno)),
+            }
+        });
     }
 
     fn write(
@@ -429,15 +428,18 @@ impl Filesystem for Server {
     ) {
         // O_SYNC includes this flag.
         let synchronous = flags.0 & OFlag::O_DSYNC.bits() != 0;
-        let write = |disk: &mut Volatile| {
-            self.check_growth(disk, ino, offset.saturating_add(data.len() as u64))?;
-            disk.write(ino.0, offset, data)?;
-            if synchronous { disk.sync(ino.0) } else { Ok(None) }
-        };
-        match self.admit(DiskCall::Write).and_then(|()| self.sync(write, true)) {
-            Ok(()) => reply.written(u32::try_from(data.len()).unwrap_or(u32::MAX)),
-            Err(errno) => reply.error(code(errno)),
-        }
+        let (faults, data) = (Arc::clone(&self.faults), data.to_vec());
+        self.admit(DiskCall::Write, move |disk| {
+            let write = |disk: &mut Volatile| {
+                check_growth(&faults, disk, ino, offset.saturating_add(data.len() as u64))?;
+                disk.write(ino.0, offset, &data)?;
+                if synchronous { disk.sync(ino.0) } else { Ok(None) }
+            };
+            match disk.and_then(|disk| sync(disk, write, true)) {
+                Ok(()) => reply.written(u32::try_from(data.len()).unwrap_or(u32::MAX)),
+                Err(errno) => reply.error(code(errno)),
+            }
+        });
     }
 
     fn release(
@@ -458,11 +460,11 @@ impl Filesystem for Server {
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, data_only: bool, reply: ReplyEmpty) {
-        reply_empty(reply, self.sync_inode(ino, data_only));
+        self.sync_inode(ino, data_only, reply);
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, data_only: bool, reply: ReplyEmpty) {
-        reply_empty(reply, self.sync_inode(ino, data_only));
+        self.sync_inode(ino, data_only, reply);
     }
 
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -542,7 +544,7 @@ impl Filesystem for Server {
         };
         let result = self.disk.with(|disk| {
             if !flags.contains(FallocateFlags::FALLOC_FL_PUNCH_HOLE) {
-                self.check_growth(disk, ino, end)?;
+                check_growth(&self.faults, disk, ino, end)?;
             }
             if flags.intersects(zeros) {
                 disk.zero(ino.0, offset, end)?;

@@ -22,12 +22,22 @@ use crate::{
 
 /// The delay that the tests inject. Without a fault, no call takes this long.
 const SLOW: Duration = Duration::from_millis(400);
+/// Threads of the task `parallel`, which each sync their own file. The disk has fewer FUSE threads.
+const SYNCERS: usize = 12;
 
 /// Serves HTTP, and logs what happens when it does `task` every 20 ms.
 pub(super) fn serve(address: &str, task: &str) {
     print_line("started");
     let address = address.to_owned();
     std::thread::spawn(move || super::http::serve(&address, "200"));
+    for file in (0..SYNCERS).filter(|_| task == "parallel") {
+        let file = File::create(format!("disk/{file}")).unwrap();
+        std::thread::spawn(move || {
+            while file.sync_all().is_ok() {
+                std::thread::park_timeout(Duration::from_millis(20));
+            }
+        });
+    }
     loop {
         match task {
             "disk" => drop(use_disk()),
@@ -112,7 +122,7 @@ fn scenario(task: &str, steps: Value) -> Value {
         "settle": { "stable_for": "1s", "timeout": "10s" },
         "validity": { "lag_p99": "250ms" },
     });
-    if ["disk", "statfs", "fail-stop"].contains(&task) {
+    if ["disk", "statfs", "parallel", "fail-stop"].contains(&task) {
         scenario["system"]["disk"] = "volatile".into();
         scenario["system"]["env"]["DATA"] = "{disk}".into();
     }
@@ -196,6 +206,13 @@ pub(super) fn stalled_node_can_be_killed_and_exited_node_is_restarted() {
     let n2 = log(&bench, "n2");
     assert!(n2.contains("overwrite: Input/output error"), "{n2}");
     assert_eq!(n2.matches("started").count(), 2, "{n2}");
+}
+
+pub(super) fn stalled_calls_do_not_hold_up_others() {
+    let steps = json!([{ "at": "0s", "disk_delay": { "target": { "node": "n1" }, "delay": "1h" }, "heal_after": "2s" }]);
+    let evidence = evidence(&pass(&scenario("parallel", steps)), "1-disk_delay");
+    // Each call reached the disk while all earlier ones were stalled.
+    assert!(evidence.ends_with(&format!("calls affected: {SYNCERS} fsync")), "{evidence}");
 }
 
 pub(super) fn disk_fault_without_affected_calls_is_inconclusive() {
