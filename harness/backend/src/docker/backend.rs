@@ -22,7 +22,7 @@ use super::{
     addresses::{Addresses, Networks},
     bypass::find_connection,
     collectors::Collectors,
-    container::{self, Container, ContainerState, os_error},
+    container::{self, Container, ContainerState},
     engine::{self, Owner, REQUEST_TIMEOUT, failed},
     guard::{self, Guard},
     image,
@@ -114,7 +114,7 @@ impl DockerBackend {
         let system = config.system.clone();
         let seq = guard::journal_action(&config.journal, JournalAction::Containers { system }).await?;
         // Start the guard before creating anything that it may have to remove.
-        let guard = Guard::remove(&owner).map_err(os_error("start the container cleanup guard"))?;
+        let guard = Guard::remove(&owner).map_err(BackendError::os("start the container cleanup guard"))?;
         let networks = Networks::create(&docker, &owner).await?;
         Ok(Self {
             net: LinkNet::start(config.clock, config.streams).await?,
@@ -236,8 +236,8 @@ impl DockerBackend {
     async fn launch(&self, spec: &NodeSpec) -> Result<Launched, BackendError> {
         let what = format!("start node `{}` ({}) in a container", spec.name, spec.program.display());
         let (_, addresses) = self.addresses(&spec.name, &[]).await?;
-        let log = NodeLog::new(&self.config.logs, &spec.name).map_err(os_error(&what))?;
-        std::fs::create_dir_all(&spec.dir).map_err(os_error(&what))?;
+        let log = NodeLog::new(&self.config.logs, &spec.name).map_err(BackendError::os(&what))?;
+        std::fs::create_dir_all(&spec.dir).map_err(BackendError::os(&what))?;
         let log_from = log.len();
         let limits = self.limits_of(&spec.name);
         let started = {
@@ -250,7 +250,7 @@ impl DockerBackend {
                 let at = clock.now();
                 let started = async {
                     docker.start_container(&id, None).await.map_err(failed(&*what))?;
-                    let output = output::follow(&docker, &id, &log, &spec.ready).map_err(os_error(&what))?;
+                    let output = output::follow(&docker, &id, &log, &spec.ready).map_err(BackendError::os(&what))?;
                     let named = (&*owner.system, &*spec.name);
                     let watched = Container::watch(&docker, id.clone(), named, (clock, at), events).await;
                     Ok((watched.map_err(failed(&*what))?, output))

@@ -11,7 +11,6 @@ use tokio::process::Command;
 
 use super::{
     compose_isolation::{entries, overrides},
-    container::os_error,
     engine,
     error::{CommandError, Requirement},
     guard::{self, Guard},
@@ -59,7 +58,7 @@ impl Project {
         start_timeout: Duration,
     ) -> Result<Self, BackendError> {
         // A later sweep may run in another working directory.
-        let file = std::path::absolute(file).map_err(os_error("find the compose file"))?;
+        let file = std::path::absolute(file).map_err(BackendError::os("find the compose file"))?;
         let compose = find().await?;
         let run = config.journal.run();
         let name = project_name(run, &config.system);
@@ -67,13 +66,13 @@ impl Project {
         let overrides = config.logs.join("compose.override.json");
         std::fs::create_dir_all(&config.logs)
             .and_then(|()| std::fs::write(&overrides, format!("{isolated:#}\n")))
-            .map_err(os_error(&format!("write {}", overrides.display())))?;
+            .map_err(BackendError::os(&format!("write {}", overrides.display())))?;
         let act = JournalAction::Compose {
             project: name.clone(),
             file: file.clone(),
         };
         let seq = guard::journal_action(&config.journal, act).await?;
-        let guard = Guard::take_down(&name).map_err(os_error("start the Compose cleanup guard"))?;
+        let guard = Guard::take_down(&name).map_err(BackendError::os("start the Compose cleanup guard"))?;
         let project = Self {
             name,
             file: file.display().to_string(),

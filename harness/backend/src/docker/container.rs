@@ -1,7 +1,6 @@
 //! Creates the container for one incarnation of a node and watches it until it exits.
 
 use std::{
-    io,
     path::Path,
     sync::{
         Arc, Mutex,
@@ -268,10 +267,4 @@ fn describe_exit(code: i64) -> String {
         129..=192 => format!("signal {}", code - 128),
         _ => format!("exit {code}"),
     }
-}
-
-/// Returns a function that wraps an I/O error as "failed to `what`".
-pub(super) fn os_error(what: &str) -> impl FnOnce(io::Error) -> crate::BackendError {
-    let what = what.to_owned();
-    move |source| crate::BackendError::Os { what, source }
 }

@@ -22,7 +22,7 @@ use tokio::sync::broadcast;
 
 use super::{
     addresses,
-    container::{Container, os_error},
+    container::Container,
     engine::{self, REQUEST_TIMEOUT, failed},
     guard::Guard,
 };
@@ -226,7 +226,7 @@ impl ExternalContainer {
         }
         // Start the guard before making the change.
         let guard = Guard::call(&[call.to_owned(), self.id.clone()]);
-        let guard = guard.map_err(os_error("start the guard that restores the container"))?;
+        let guard = guard.map_err(BackendError::os("start the guard that restores the container"))?;
         let sent = self.clock.now();
         let evidence = now.signal(&[], signal, sent).await?;
         Ok(AppliedSignal { evidence, undo, guard })

@@ -9,7 +9,7 @@ use bollard::{
 use serde_json::Value;
 
 use super::{
-    container::{Container, os_error},
+    container::Container,
     engine::{self, REQUEST_TIMEOUT, failed, short},
     external::ExternalContainer,
     guard::Guard,
@@ -53,7 +53,7 @@ impl ExternalContainer {
         let [lower, restore] = lower(&self.original, limits);
         // Start the guard before making the change.
         let guard = Guard::call(&command(&container.id, &restore));
-        let guard = guard.map_err(os_error("start the guard that restores the container's limits"))?;
+        let guard = guard.map_err(BackendError::os("start the guard that restores the container's limits"))?;
         let guard = guard.holding(exclusive);
         let sent = container.clock.now();
         let updated = container.docker.update_container(&container.id, lower).await;

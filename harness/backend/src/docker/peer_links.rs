@@ -16,7 +16,6 @@ use firedrill_core::base::{Nanos, RunClock};
 use super::{
     addresses::is_local,
     bypass::find_connection,
-    container::os_error,
     external::NetworkState,
     filter::{DropRule, Filter},
 };
@@ -114,7 +113,7 @@ impl PeerLinks {
         {
             // The filter's state is unknown. Dropping it removes all its rules, and the next call creates a new one.
             self.filters.remove(receiver);
-            return Err(os_error(&format!("filter incoming packets of node `{receiver}`"))(
+            return Err(BackendError::os(&format!("filter incoming packets of node `{receiver}`"))(
                 error,
             ));
         }
@@ -186,7 +185,7 @@ impl PeerLinks {
             return Ok(());
         };
         let counts = filter.counts().await;
-        for (counter, count) in counts.map_err(os_error(&format!("read the packet counters of node `{node}`")))? {
+        for (counter, count) in counts.map_err(BackendError::os(&format!("read the packet counters of node `{node}`")))? {
             self.dropped
                 .entry((node.to_owned(), counter))
                 .or_default()
@@ -248,7 +247,7 @@ impl PeerLinks {
             if let Some(pid) = pid {
                 let filter = Filter::enter(pid)
                     .await
-                    .map_err(os_error(&format!("enter the network namespace of node `{node}`")))?;
+                    .map_err(BackendError::os(&format!("enter the network namespace of node `{node}`")))?;
                 self.filters.insert(node.to_owned(), (pid, filter));
             }
         }
@@ -333,7 +332,7 @@ impl PeerLinks {
             let sent = receiver
                 .local_addr()
                 .and_then(|at| sender.send_to(&number.to_be_bytes(), (address, at.port())));
-            sent.map_err(os_error(&format!("send a probe from node `{from}` to `{to}`")))?;
+            sent.map_err(BackendError::os(&format!("send a probe from node `{from}` to `{to}`")))?;
         }
         Ok(())
     }
