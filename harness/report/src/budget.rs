@@ -88,12 +88,14 @@ fn evaluate_budget(
     let systems = recovery
         .iter()
         .filter(|(name, _)| expr.system().is_none_or(|wanted| wanted == *name));
+    // The row of a flap spans all of its bursts, which have their own rows.
+    let has_bursts = |id: &str| history.faults.iter().any(|fault| fault.id == id && fault.bursts > 0);
     let measurements: Vec<Measurement> = match expr.metric.scope {
         Scope::Recovery => systems
             .flat_map(|(_, found)| &found.rows)
             .filter(|row| row.class == expr.class && row.group == expr.group())
             .filter(|row| match expr.fault() {
-                EVERY_FAULT => row.fault != RUN,
+                EVERY_FAULT => row.fault != RUN && !has_bursts(&row.fault),
                 fault => row.fault == fault,
             })
             .filter_map(|row| Some((row, *row.metric(expr.metric.name)?)))
@@ -232,8 +234,16 @@ fn compare_with_limit(expr: &Expr, value: f64, bound: f64) -> (BudgetVerdict, St
         (false, false) => (BudgetVerdict::Fail, String::new()),
         _ => (
             BudgetVerdict::Unknown,
-            format!("{value} ± {bound} is too close to the limit to decide"),
+            format!("{} is too close to the limit to decide", with_unit(expr.metric.unit, value, bound)),
         ),
+    }
+}
+
+fn with_unit(unit: Unit, value: f64, bound: f64) -> String {
+    match unit {
+        Unit::Millis => Measurement::Value { value, bound }.with_bound(),
+        Unit::Ratio => format!("{:.3} ± {:.3} %", value * 100.0, bound * 100.0),
+        Unit::Count => format!("{value} ± {bound}"),
     }
 }
 

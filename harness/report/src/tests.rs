@@ -367,7 +367,7 @@ fn repeated_faults_have_distribution_and_per_fault_budget() {
 }
 
 #[test]
-fn distribution_counts_bursts_but_not_their_parent() {
+fn distribution_and_per_fault_budget_count_bursts_but_not_their_parent() {
     let three = Script {
         outages: [5000, 9000, 14_000]
             .map(|from| OutageSpec::ms(from, from + 800, Effect::Refuse))
@@ -375,11 +375,18 @@ fn distribution_counts_bursts_but_not_their_parent() {
         load_end: Nanos::from_millis(20_000),
         ..script()
     };
+    let budgets = ["[fault:every].time_to_recover < 2s", "[fault:1-kill].time_to_recover < 2s", "[fault:every].time_to_recover < 800ms"];
+    let three = with_plan(three, "/expect/recovery", json!(budgets.map(|it| format!("send{it}"))));
     let analysis = edited(&three, |events| {
         each(events, fault_mut).for_each(|fault| fault.id = format!("1-kill.{}", &fault.id[..1]));
     });
     assert_eq!(analysis.history.faults.len(), 4);
     assert_eq!(analysis.repeated[0].values_ms.len(), 3);
+    let [each_burst, combined, close] = &analysis.budgets[..] else {
+        panic!("{:?}", analysis.budgets)
+    };
+    assert_eq!([each_burst.verdict, combined.verdict], [BudgetVerdict::Pass, BudgetVerdict::Fail]);
+    assert!(close.why.contains(" ms is too close to the limit"), "{close:?}");
 }
 
 #[test]
