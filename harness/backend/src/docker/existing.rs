@@ -32,7 +32,7 @@ use super::{
     peer_links::{self, NodeNetworks, PeerLinks},
 };
 use crate::{
-    Backend, BackendConfig, BackendError, Capability, Direction, LinkId, LinkRule, NodeLimits, NodeSignal, NodeSpec,
+    Backend, BackendConfig, BackendError, Bypass, Capability, Direction, LinkId, LinkRule, NodeLimits, NodeSignal, NodeSpec,
     Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, info::CleanupReport, journal::JournalAction,
     link_net::LinkNet, ready::until_ready,
 };
@@ -41,15 +41,21 @@ use crate::{
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// Process events that a slow subscriber may lag behind.
 const EVENTS: usize = 1024;
+/// Interval between checks whether a container has restarted by itself.
+const RESTART_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Upstream port of each link, kept because a node's IP address may change on restart.
+type Ports = Mutex<BTreeMap<LinkId, u16>>;
 
 /// Uses running containers as nodes.
 pub struct ExistingBackend {
     config: BackendConfig,
-    net: LinkNet,
+    net: Arc<LinkNet>,
     peer_links: tokio::sync::Mutex<PeerLinks>,
     nodes: Mutex<BTreeMap<String, Arc<ExternalNode>>>,
-    /// Upstream port of each link, kept because a node's IP address may change on restart.
-    ports: Mutex<BTreeMap<LinkId, u16>>,
+    ports: Arc<Ports>,
+    /// One task per node, which follows its container through restarts that the run did not request.
+    trackers: Mutex<JoinSet<()>>,
     events: broadcast::Sender<ProcessEvent>,
     /// The Compose project started for the run, if any.
     project: tokio::sync::Mutex<Option<Project>>,
@@ -70,10 +76,11 @@ impl ExistingBackend {
     /// Fails if the link thread or its sockets cannot be created.
     pub async fn start(config: BackendConfig) -> Result<Self, BackendError> {
         Ok(Self {
-            net: LinkNet::start(config.clock, config.streams).await?,
+            net: Arc::new(LinkNet::start(config.clock, config.streams).await?),
             peer_links: tokio::sync::Mutex::default(),
             nodes: Mutex::default(),
-            ports: Mutex::default(),
+            ports: Arc::default(),
+            trackers: Mutex::default(),
             events: broadcast::Sender::new(EVENTS),
             project: tokio::sync::Mutex::default(),
             config,
@@ -146,13 +153,27 @@ impl ExistingBackend {
         }
     }
 
-    /// Points the links to a node at its current address.
-    fn retarget_links(&self, name: &str, external: &ExternalContainer) -> Result<(), BackendError> {
-        for (link, port) in lock(&self.ports).iter().filter(|(link, _)| link.to == name) {
-            self.net.set_upstream(link, external.at(*port))?;
-        }
-        Ok(())
+    fn track(&self, name: &str, node: Arc<ExternalNode>) {
+        let (name, clock) = (name.to_owned(), self.config.clock);
+        let (net, ports) = (Arc::clone(&self.net), Arc::clone(&self.ports));
+        lock(&self.trackers).spawn(async move {
+            loop {
+                clock.sleep(RESTART_INTERVAL).await;
+                if node.refresh().await.is_some() {
+                    // This fails only if the links are closed.
+                    let _ = retarget_links(&net, &ports, &name, &node.external);
+                }
+            }
+        });
     }
+}
+
+/// Points the links to a node at its current address.
+fn retarget_links(net: &LinkNet, ports: &Ports, name: &str, external: &ExternalContainer) -> Result<(), BackendError> {
+    for (link, port) in lock(ports).iter().filter(|(link, _)| link.to == name) {
+        net.set_upstream(link, external.at(*port))?;
+    }
+    Ok(())
 }
 
 #[async_trait]
@@ -197,6 +218,9 @@ impl Backend for ExistingBackend {
         if begun && !node.external.has_ended() {
             return Err(BackendError::AlreadyRunning(spec.name.clone()));
         }
+        if !begun {
+            self.track(&spec.name, Arc::clone(&node));
+        }
         node.external.set_stop_policy(spec.stop);
         node.undo_fault().await?;
         let container = node.external.current().await?;
@@ -204,7 +228,7 @@ impl Backend for ExistingBackend {
         peer_links.enforce(&self.node_networks(), self.config.clock).await?;
         drop(peer_links);
         node.apply_deferred_limits().await?;
-        self.retarget_links(&spec.name, &node.external)?;
+        retarget_links(&self.net, &self.ports, &spec.name, &node.external)?;
         // The output of an external container is not captured, so no readiness line ever arrives.
         let (_silent, mut line) = oneshot::channel();
         let ready = until_ready(
@@ -287,6 +311,15 @@ impl Backend for ExistingBackend {
         let mut traffic = self.net.traffic(&client_side)?;
         let (nodes, now) = (self.current_networks().await, self.config.clock.now());
         traffic.merge(&self.peer_links.lock().await.traffic(&nodes, &peer_side, now).await?);
+        let ends = peer_side.iter().flat_map(|(link, _)| [link.from.to_string(), link.to.clone()]);
+        for name in BTreeSet::from_iter(ends) {
+            let text = format!("the container of {name} restarted by itself, which removed its packet filter");
+            let restarted = self.node(&name)?.refresh().await;
+            traffic.merge(&Traffic {
+                bypass: restarted.map(|seen| Bypass { seen, text }),
+                ..Traffic::default()
+            });
+        }
         Ok(traffic)
     }
 
@@ -329,6 +362,7 @@ impl Backend for ExistingBackend {
 
     /// Restores the containers. Only those that were started for the run are removed.
     async fn tear_down(&self) -> Result<TearDownReport, BackendError> {
+        lock(&self.trackers).abort_all();
         let nodes = std::mem::take(&mut *lock(&self.nodes));
         *self.peer_links.lock().await = PeerLinks::default();
         let project = self.project.lock().await.take();

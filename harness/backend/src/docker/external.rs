@@ -284,6 +284,16 @@ impl ExternalContainer {
         self.now().container.has_ended()
     }
 
+    /// Returns whether the container was started again after the last observed incarnation exited.
+    pub(super) async fn has_restarted(&self) -> bool {
+        let known = self.now().clone();
+        if !known.container.has_ended() {
+            return false;
+        }
+        let state = inspect(&self.docker, &self.id).await.ok().and_then(|it| it.state);
+        state.is_some_and(|state| state.started_at != known.started_at)
+    }
+
     /// Returns the running incarnation. The container's owner or a guard may have restarted it.
     async fn running(&self) -> Result<Incarnation, BackendError> {
         let now = self.now().clone();

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicBool;
 
-use firedrill_core::base::RunClock;
+use firedrill_core::base::{Nanos, RunClock};
 
 use super::{
     external::{AppliedSignal, ExternalContainer},
@@ -20,6 +20,8 @@ pub(super) struct ExternalNode {
     pub(super) adopted: AtomicBool,
     /// The active kill, stop or freeze, with its journal sequence number.
     fault: tokio::sync::Mutex<Option<(u64, AppliedSignal)>>,
+    /// When the container was last found to have restarted by itself.
+    restarted: tokio::sync::Mutex<Option<Nanos>>,
     /// The active or deferred resource limits.
     limited: tokio::sync::Mutex<Limits>,
 }
@@ -41,6 +43,7 @@ impl ExternalNode {
             journal: config.journal.clone(),
             adopted: AtomicBool::new(false),
             fault: tokio::sync::Mutex::default(),
+            restarted: tokio::sync::Mutex::default(),
             limited: tokio::sync::Mutex::default(),
         }
     }
@@ -51,14 +54,19 @@ impl ExternalNode {
         self.restore(fault.take()).await.map(drop)
     }
 
-    /// Detects that the container has exited and restarted by itself, for example under a restart policy.
-    pub(super) async fn refresh(&self) {
+    /// Follows the container if it has restarted by itself, for example under a restart policy. Returns when the last
+    /// such restart was noticed.
+    pub(super) async fn refresh(&self) -> Option<Nanos> {
+        let mut restarted = self.restarted.lock().await;
         if let Ok(fault) = self.fault.try_lock()
             && fault.is_none()
+            && self.external.has_restarted().await
         {
-            // An error only means that it is still down.
+            *restarted = Some(self.clock.now());
+            // An error only means that it is down again.
             let _ = self.external.current().await;
         }
+        *restarted
     }
 
     /// Undoes all faults and limits, as far as possible.

@@ -57,8 +57,6 @@ pub(super) struct PeerLinks {
     rules: BTreeMap<Flow, LinkRule>,
     /// Each node's filter, with the pid whose network namespace it is in. The pid changes on every restart.
     filters: BTreeMap<String, (u32, Filter)>,
-    /// The pid of each node when the rules were last applied.
-    enforced: BTreeMap<String, Option<u32>>,
     /// The dropped packets that have been read from the filters, by receiver and counter name, and then by pid.
     dropped: BTreeMap<(String, String), BTreeMap<u32, crate::Count>>,
     /// Number of probes sent. Each carries its number, so that a late one is not mistaken for another.
@@ -97,7 +95,6 @@ impl PeerLinks {
     /// Applies the rules to the filters at the nodes' current addresses. Call this again after a node starts.
     pub(super) async fn enforce(&mut self, nodes: &NodeNetworks, clock: RunClock) -> Result<(), BackendError> {
         let receivers: BTreeSet<String> = self.rules.keys().map(|(_, to)| to.clone()).collect();
-        self.enforced = nodes.iter().map(|(name, it)| (name.clone(), it.pid)).collect();
         // Continue after an error, so that the other nodes are still healed.
         let mut all = Ok(());
         for receiver in receivers {
@@ -212,29 +209,10 @@ impl PeerLinks {
                     .flatten()
                     .for_each(|(_, count)| sum.add(effect, *count));
             }
-            let found = self
-                .bypass(nodes, &from, &to)
-                .or_else(|| self.bypass(nodes, &to, &from));
+            let found = published_path(nodes, &from, &to).or_else(|| published_path(nodes, &to, &from));
             sum.bypass = sum.bypass.or(found.map(|text| Bypass { seen: now, text }));
         }
         Ok(sum)
-    }
-
-    /// Describes how `node` may have escaped a rule between it and `other`.
-    fn bypass(&self, nodes: &NodeNetworks, node: &str, other: &str) -> Option<String> {
-        let pid = nodes[node].pid?;
-        if self.enforced.get(node).is_some_and(|enforced| *enforced != Some(pid)) {
-            return Some(format!(
-                "the container of {node} restarted by itself, which removed its packet filter"
-            ));
-        }
-        // Docker rewrites the source of such a connection, so the filter cannot recognise it.
-        let is_published =
-            |to: SocketAddr| nodes[other].published.contains(&to.port()) && !to.ip().is_loopback() && is_local(to.ip());
-        let connection = find_connection(pid, is_published)?;
-        Some(format!(
-            "{node} reaches {other} through a published port ({connection}); use the service name instead"
-        ))
     }
 
     /// Returns a node's filter, creating it if needed, or `None` if the node is down.
@@ -346,6 +324,17 @@ impl PeerLinks {
             })
         })
     }
+}
+
+/// Describes a connection from `node` to a published port of `other`. Docker rewrites its source, so the filter cannot
+/// recognise it.
+fn published_path(nodes: &NodeNetworks, node: &str, other: &str) -> Option<String> {
+    let is_published =
+        |to: SocketAddr| nodes[other].published.contains(&to.port()) && !to.ip().is_loopback() && is_local(to.ip());
+    let connection = find_connection(nodes[node].pid?, is_published)?;
+    Some(format!(
+        "{node} reaches {other} through a published port ({connection}); use the service name instead"
+    ))
 }
 
 fn check_links_exist<'a>(

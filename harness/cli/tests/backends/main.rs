@@ -4,6 +4,8 @@
 //! broken setup. Nodes are this test binary running in a role, so a backend's effects can be observed from both sides.
 
 mod agent;
+#[cfg(feature = "docker")]
+mod bypasses;
 #[path = "../common/mod.rs"]
 #[expect(dead_code, reason = "only `integration` uses all of the helpers")]
 mod common;
@@ -99,6 +101,7 @@ fn main() -> ExitCode {
                 trials.push(trial(format!("{}::{name}", info.name), no_compose.as_ref(), *test));
             }
             trials.extend(peer_faults::trials(info));
+            trials.extend(bypasses::trials(info));
             trials.push(trial(
                 format!("{}::{}", info.name, drills::IMAGE_TEST.0),
                 missing.as_ref(),

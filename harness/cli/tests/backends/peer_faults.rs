@@ -31,26 +31,30 @@ pub(super) fn trials(docker: &BackendInfo) -> [Trial; 2] {
     ]
 }
 
-fn existing() -> &'static BackendInfo {
+pub(super) fn existing() -> &'static BackendInfo {
     backend::find("existing").unwrap()
 }
 
 /// The two services of the compose file, `one` and `other`.
-struct Pair {
-    backend: Arc<dyn Backend>,
+pub(super) struct Pair {
+    pub(super) backend: Arc<dyn Backend>,
     /// Started no later than the backend's clock.
     clock: RunClock,
     project: String,
-    other: NodeSpec,
+    pub(super) other: NodeSpec,
     _dir: tempfile::TempDir,
 }
 
 impl Pair {
     async fn up() -> Self {
+        Self::of(Path::new(compose::FILE)).await
+    }
+
+    pub(super) async fn of(file: &Path) -> Self {
         let (dir, clock) = (tempfile::tempdir().unwrap(), RunClock::start());
         let (backend, journal) = super::start(existing(), dir.path()).await;
         backend
-            .compose(Path::new(compose::FILE), &[], crate::TIMEOUT)
+            .compose(file, &[], crate::TIMEOUT)
             .await
             .unwrap();
         let started = async |name| {
@@ -71,7 +75,7 @@ impl Pair {
         }
     }
 
-    async fn one_to_other(&self, rule: LinkRule) -> Result<(), backend::BackendError> {
+    pub(super) async fn one_to_other(&self, rule: LinkRule) -> Result<(), backend::BackendError> {
         let rules = [(LinkId::between("one", "other"), Direction::Forward, rule)];
         self.backend.set_rules(&rules).await.map(drop)
     }
@@ -86,14 +90,14 @@ impl Pair {
         Direction::BOTH.map(|half| results[0].half(half).arrived.is_some())
     }
 
-    fn container(&self, service: &str) -> String {
+    pub(super) fn container(&self, service: &str) -> String {
         let [project, service] = [("project", self.project.as_str()), ("service", service)]
             .map(|(key, value)| format!("label=com.docker.compose.{key}={value}"));
         stdout_of("docker", &["ps", "--quiet", "--filter", &project, "--filter", &service])
     }
 
     /// Returns whether `other` answers a client in `one`, independently of the harness.
-    fn can_ping(&self) -> bool {
+    pub(super) fn can_ping(&self) -> bool {
         let one = self.container("one");
         stdout_of(
             "docker",
