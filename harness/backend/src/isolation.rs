@@ -1,6 +1,6 @@
 //! Describes the network that an external system asks its backend for.
 
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,6 @@ pub struct IsolationSpec {
 pub struct Egress {
     /// Its host name or IP address.
     pub host: String,
-    /// The address at which nodes reach it. It is the same as on the host.
-    pub address: SocketAddrV4,
+    /// The address at which nodes reach it. It is the same as on the host, and either IPv4 or `::1`.
+    pub address: SocketAddr,
 }

@@ -41,6 +41,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum SocketKind {
     Tcp,
+    Tcp6,
     Udp,
     Netlink,
 }
@@ -126,12 +127,13 @@ fn reply<T: Serialize>(channel: &Channel, result: io::Result<(T, Socket)>) -> io
 
 fn open(namespace: &File, kind: SocketKind) -> io::Result<Socket> {
     setns(namespace, CloneFlags::CLONE_NEWNET)?;
-    let kind = match kind {
+    let (domain, kind) = match kind {
         SocketKind::Netlink => return Ok(Netlink::open()?.0),
-        SocketKind::Tcp => Type::STREAM,
-        SocketKind::Udp => Type::DGRAM,
+        SocketKind::Tcp => (Domain::IPV4, Type::STREAM),
+        SocketKind::Tcp6 => (Domain::IPV6, Type::STREAM),
+        SocketKind::Udp => (Domain::IPV4, Type::DGRAM),
     };
-    Socket::new(Domain::IPV4, kind.nonblocking(), None)
+    Socket::new(domain, kind.nonblocking(), None)
 }
 
 /// Creates everything, and stores each node's network and IPC namespace in `namespaces`.

@@ -68,9 +68,13 @@ impl Network {
         for node in 0..count {
             netlink.push(Netlink(open(&holder, node, SocketKind::Netlink).await?));
             for service in &spec.egress {
-                let socket = open(&holder, node, SocketKind::Tcp).await?;
-                let relay = egress::listen(socket, service.clone(), clock);
-                relays.spawn(relay.to(&format!("forward {}", service.address))?);
+                let is_ipv6 = service.address.is_ipv6();
+                let socket = open(&holder, node, if is_ipv6 { SocketKind::Tcp6 } else { SocketKind::Tcp }).await;
+                match socket.and_then(|socket| egress::listen(socket, service.clone(), clock)) {
+                    // `localhost` may resolve to ::1 on a kernel without IPv6.
+                    Err(_) if is_ipv6 => {}
+                    relay => drop(relays.spawn(relay.to(&format!("forward {}", service.address))?)),
+                }
             }
         }
         let network = Self {

@@ -7,7 +7,7 @@
 use std::{
     fs::{self, File},
     io,
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     os::fd::AsRawFd as _,
 };
 
@@ -86,8 +86,12 @@ fn configure(node: NodeIndex, spec: &IsolationSpec) -> io::Result<()> {
     netlink.add_address(ETH0, ip(node), true)?;
     netlink.set_neighbour(ETH0, GATEWAY, diverted_mac(OUTSIDE))?;
     netlink.add_route(libc::RT_TABLE_MAIN, (Ipv4Addr::UNSPECIFIED, 0), GATEWAY, ip(node))?;
-    for service in spec.egress.iter().filter(|it| !it.address.ip().is_loopback()) {
-        netlink.add_address(LOOPBACK, *service.address.ip(), false)?;
+    for service in &spec.egress {
+        if let IpAddr::V4(ip) = service.address.ip()
+            && !ip.is_loopback()
+        {
+            netlink.add_address(LOOPBACK, ip, false)?;
+        }
     }
     sysctl("ip_unprivileged_port_start", "0")?;
     let peers = (0..nodes).filter(|peer| *peer != node);

@@ -1,6 +1,6 @@
 //! Tests of external nodes on the process backend, in namespaces and behind proxies. Nodes report what they observe.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::{Ipv6Addr, SocketAddr}, time::Duration};
 
 use firedrill::backend::{
     self, Direction, Effect, Egress, IsolationSpec, LinkId, LinkRule, NodeSignal, NodeSpec, Traffic, procfs,
@@ -299,11 +299,14 @@ async fn rules_act_on_tcp_and_udp_packets(bench: &Bench, mode: Mode) {
 }
 
 async fn nodes_have_host_names_and_reach_listed_services(bench: &Bench, mode: Mode) {
-    let [SocketAddr::V4(address), unlisted] = [(); 2].map(|()| agent::serve("127.0.0.1:0")) else {
-        unreachable!()
-    };
-    let host = "localhost".to_owned();
-    let pair = Pair::start(bench, mode, vec![Egress { host, address }]).await;
+    let [address, unlisted] = [(); 2].map(|()| agent::serve("127.0.0.1:0"));
+    let ipv6 = SocketAddr::from((Ipv6Addr::LOCALHOST, address.port()));
+    let egress = [address, ipv6].map(|address| Egress { host: "localhost".to_owned(), address });
+    let pair = Pair::start(bench, mode, egress.into()).await;
+    // The host's kernel may have no IPv6.
+    if std::fs::exists("/proc/net/if_inet6").unwrap() {
+        assert_eq!(pair.observe_at("server-close", &ipv6.to_string()).await, "bye");
+    }
     assert_eq!(pair.observe("hostname").await, "n1");
     let own = bench.backend.node_ip("n1").unwrap().to_string();
     assert_eq!(pair.observe_at("source", "n2:7000").await, own);

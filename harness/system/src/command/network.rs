@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    net::{SocketAddr, SocketAddrV4},
+    net::{Ipv6Addr, SocketAddr},
 };
 
 use firedrill_backend::{Egress, IsolationSpec, process::namespaces_unavailable, procfs::listening_ports};
@@ -42,16 +42,14 @@ pub(super) async fn isolation(spec: &CommandSpec, nodes: Vec<String>) -> Result<
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
     let implied = collectors(spec, environment, &listening_ports());
     for (target, required) in listed.chain(implied.into_iter().map(|target| (target, false))) {
-        match resolve(&target).await {
-            Some(service) if egress.iter().any(|known| known.address == service.address) => {}
-            Some(service) => egress.push(service),
-            None if required => {
-                return Err(SystemError::Invalid(format!(
-                    "`{target}` in `egress` has no IPv4 address; correct it, or set `isolation: proxy`"
-                )));
-            }
-            None => {}
+        let mut services = resolve(&target).await;
+        if required && services.is_empty() {
+            return Err(SystemError::Invalid(format!(
+                "`{target}` in `egress` has no IPv4 address and is not `[::1]`; correct it, or set `isolation: proxy`"
+            )));
         }
+        services.retain(|service| egress.iter().all(|known| known.address != service.address));
+        egress.append(&mut services);
     }
     Ok(Some(IsolationSpec {
         nodes,
@@ -60,14 +58,13 @@ pub(super) async fn isolation(spec: &CommandSpec, nodes: Vec<String>) -> Result<
     }))
 }
 
-async fn resolve(target: &str) -> Option<Egress> {
-    let host = target.rsplit_once(':')?.0.to_owned();
-    let mut addresses = tokio::net::lookup_host(target).await.ok()?;
-    let address: SocketAddrV4 = addresses.find_map(|address| match address {
-        SocketAddr::V4(address) => Some(address),
-        SocketAddr::V6(_) => None,
-    })?;
-    Some(Egress { host, address })
+/// Returns the addresses of `target` that nodes can use: the first IPv4 address, and `::1`.
+async fn resolve(target: &str) -> Vec<Egress> {
+    let host = target.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
+    let all: Vec<SocketAddr> = tokio::net::lookup_host(target).await.into_iter().flatten().collect();
+    let usable = [all.iter().find(|it| it.is_ipv4()), all.iter().find(|it| it.ip() == Ipv6Addr::LOCALHOST)];
+    let service = |address: &SocketAddr| Egress { host: host.to_owned(), address: *address };
+    usable.into_iter().flatten().map(service).collect()
 }
 
 /// Returns the OTLP collectors, as `host:port`. Nodes reach them without an entry in `egress`.
@@ -96,7 +93,7 @@ fn is_collector(variable: &str) -> bool {
 pub fn ambiguous_port(spec: &CommandSpec, listening: &BTreeSet<u16>) -> Option<u16> {
     let values = spec.env.iter().filter(|(name, _)| !is_collector(name));
     let texts = spec.command.iter().chain(values.map(|(_, value)| value));
-    let after_loopback = texts.flat_map(|text| ["127.0.0.1:", "localhost:"].map(|host| text.split(host).skip(1)));
+    let after_loopback = texts.flat_map(|text| ["127.0.0.1:", "localhost:", "[::1]:"].map(|host| text.split(host).skip(1)));
     let is_declared = |port: &u16| {
         let in_egress = spec.egress.iter().any(|it| it.ends_with(&format!(":{port}")));
         in_egress || OTLP_PORTS.contains(port) || spec.listens.values().any(|own| own == port)
@@ -116,6 +113,13 @@ fn host_and_port(url: &str) -> Option<(String, u16)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn loopback_is_the_only_usable_ipv6_address() {
+        let (host, address) = ("::1".to_owned(), "[::1]:5432".parse().unwrap());
+        assert_eq!(resolve("[::1]:5432").await, [Egress { host, address }]);
+        assert_eq!(resolve("[2001:db8::1]:5432").await, []);
+    }
 
     #[test]
     fn only_collectors_are_reachable_without_being_listed() {
