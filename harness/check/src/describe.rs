@@ -2,13 +2,24 @@
 
 use firedrill_core::{
     base::Nanos,
-    history::{Item, SystemView},
+    history::{History, Item, Phase, SystemView},
 };
 
 /// Formats a run time, such as `12.345 s`.
 #[must_use]
 pub fn timestamp(time: Nanos) -> String {
     format!("{:.3} s", time.as_millis_f64() / 1e3)
+}
+
+/// Returns a suffix that names the deadline if it ended the load, because a slow recovery then looks like none.
+pub(crate) fn settle_deadline(history: &History) -> String {
+    let [settle, drain] = [Phase::Settle, Phase::Drain].map(|phase| history.phases.start(phase));
+    match (settle, drain, history.facts.settle_timeout) {
+        (Some(settle), Some(drain), Some(timeout)) if drain.since(settle) >= timeout => format!(
+            "; the system had not recovered when `settle.timeout` ({timeout:?}) expired; raise it to allow a slower recovery"
+        ),
+        _ => String::new(),
+    }
 }
 
 /// Describes a message with its sender, log and timestamps.

@@ -4,7 +4,7 @@
 
 use firedrill_core::history::{History, NodeResult, NodeState, SystemView, node_results};
 
-use crate::{CheckAccumulator, Checker};
+use crate::{CheckAccumulator, Checker, describe};
 
 pub(crate) struct NodeRecovery;
 
@@ -42,7 +42,7 @@ impl Checker for NodeRecovery {
                 NodeState::Broken => {
                     tally.add_assertions(1);
                     tally.violated(history.load_end(), || {
-                        format!("{node} served in the steady state, but failed {errors} of its last {sent} requests with no fault active ({error})")
+                        format!("{node} served in the steady state, but failed {errors} of its last {sent} requests with no fault active ({error}){}", describe::settle_deadline(history))
                     });
                 }
                 NodeState::Unverified => tally.inconclusive(|| {

@@ -33,6 +33,16 @@ fn check_faults(
     edit_plan: impl Fn(&mut serde_json::Value),
     ok: impl Fn(u8, u64) -> Option<bool>,
 ) -> (Verdict, Vec<NodeState>) {
+    let (finding, states) = evaluate(faults, error, edit_plan, ok);
+    (finding.verdict, states)
+}
+
+fn evaluate(
+    faults: &[(u64, u64)],
+    error: &str,
+    edit_plan: impl Fn(&mut serde_json::Value),
+    ok: impl Fn(u8, u64) -> Option<bool>,
+) -> (Finding, Vec<NodeState>) {
     let fault = |(from, to): &(u64, u64)| OutageSpec::ms(*from, *to, Effect::Slow(1.0));
     let script = Script {
         outages: faults.iter().map(fault).collect(),
@@ -57,7 +67,7 @@ fn check_faults(
     let results = node_results(&history, &history.systems["main"]);
     let states = results.iter().map(|it| it.state).collect();
     let found = crate::evaluate(&history, &[&crate::availability::node_recovery::NodeRecovery]);
-    (found[0].verdict, states)
+    (found[0].clone(), states)
 }
 
 /// n1 and n3 always serve. Returns the verdict and the state of n2.
@@ -72,6 +82,17 @@ fn node_that_stays_broken_is_flaky_or_relapses_fails() {
     assert_eq!(check_n2(|ms| Some(ms < 6000)), broken);
     assert_eq!(check_n2(|ms| Some(ms < 6000 || ms % 40 != 0)), broken);
     assert_eq!(check_n2(|ms| Some(ms < 6000 || (8000..12_500).contains(&ms))), broken);
+}
+
+#[test]
+fn violation_names_the_settle_timeout_only_if_it_ended_the_load() {
+    let names_it = |timeout_ms: u64| {
+        let edit = |plan: &mut serde_json::Value| plan["settle"]["within_ms"] = timeout_ms.into();
+        let (finding, _) = evaluate(&[(6000, 8000)], "status 503", edit, |_, ms| Some(ms < 6000));
+        assert_eq!(finding.verdict, Verdict::Fail);
+        format!("{finding:?}").contains("had not recovered when `settle.timeout`")
+    };
+    assert_eq!([names_it(5000), names_it(30_000)], [true, false]);
 }
 
 #[test]

@@ -39,6 +39,8 @@ pub struct RunFacts {
     pub loads: Vec<LoadFacts>,
     /// How long metrics must stay at the baseline. Defaults to [`HOLD`].
     pub stable_for: Duration,
+    /// How long the load may continue after the last heal, if the plan sets it.
+    pub settle_timeout: Option<Duration>,
     /// The thresholds of the steady state, as written (`send.success >= 99.9%`).
     pub steady_require: Vec<String>,
     /// Recovery budgets, as written.
@@ -124,6 +126,7 @@ impl RunFacts {
                 .as_u64()
                 .filter(|ms| *ms > 0)
                 .map_or(HOLD, Duration::from_millis),
+            settle_timeout: plan["settle"]["within_ms"].as_u64().map(Duration::from_millis),
             steady_require: expressions(&plan["steady"]["require"]),
             recovery_budgets: expressions(&plan["expect"]["recovery"]),
             slo_budgets: expressions(&plan["expect"]["slo"]),
