@@ -18,8 +18,18 @@ const OTLP_PORTS: [u16; 2] = [4317, 4318];
 pub fn why_not_isolated(spec: &CommandSpec) -> Option<&'static str> {
     match spec.isolation {
         Some(Isolation::Proxy) => Some("the scenario sets `isolation: proxy`"),
+        None if spec.listens.is_empty() && spec.nodes.len() > 1 && names_erlang_node_on_loopback(spec) => {
+            Some("Erlang nodes named `...@localhost` need one shared `epmd`; use `...@{name}` for namespaces")
+        }
         _ => namespaces_unavailable(),
     }
+}
+
+/// Returns whether the command or environment has a per-node name such as `{name}@localhost`, other than in a URL.
+fn names_erlang_node_on_loopback(spec: &CommandSpec) -> bool {
+    let texts = spec.command.iter().chain(spec.env.values());
+    let mut words = texts.flat_map(|text| text.split([' ', '\n', '"', '\'']));
+    words.any(|word| !word.contains("://") && (word.ends_with("}@localhost") || word.ends_with("}@127.0.0.1")))
 }
 
 /// Returns the setting of `spec` that works only with namespaces, if any.
@@ -113,6 +123,25 @@ fn host_and_port(url: &str) -> Option<(String, u16)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn erlang_nodes_on_loopback_use_proxies_unless_namespaces_are_required() {
+        let shares_epmd = |argument: &str, isolation| {
+            let spec = CommandSpec {
+                command: vec![argument.to_owned()],
+                nodes: ["n1", "n2"].map(|name| (name.to_owned(), String::new())).into(),
+                isolation,
+                ..CommandSpec::default()
+            };
+            why_not_isolated(&spec).is_some_and(|why| why.contains("epmd"))
+        };
+        assert!(shares_epmd("{name}@localhost", None));
+        assert!(shares_epmd("erl -name 'a{index}@127.0.0.1' -noshell", None));
+        assert!(!shares_epmd("{name}@localhost", Some(Isolation::Namespaces)));
+        for other in ["rabbit@{name}", "root@localhost", "postgres://{name}@localhost"] {
+            assert!(!shares_epmd(other, None), "{other}");
+        }
+    }
 
     #[tokio::test]
     async fn loopback_is_the_only_usable_ipv6_address() {
