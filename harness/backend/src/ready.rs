@@ -22,14 +22,14 @@ pub(crate) enum StartFailure {
 }
 
 impl StartFailure {
-    /// Returns the error for the node of `spec`. `log` is the end of its output.
-    pub(crate) fn into_error(self, spec: &NodeSpec, log: String) -> BackendError {
-        let node = spec.name.clone();
+    /// Returns the error for the node of `spec`. `log` is the end of its output, and `hint` a possible cause.
+    pub(crate) fn into_error(self, spec: &NodeSpec, log: String, hint: Option<String>) -> BackendError {
+        let (node, hint) = (spec.name.clone(), hint.map(|it| format!("; {it}")).unwrap_or_default());
         match self {
-            Self::Ended(why) => BackendError::NotReady { node, why, log },
+            Self::Ended(why) => BackendError::NotReady { node, why: why + &hint, log },
             Self::TimedOut(last_error) => {
                 let mut text = format!(
-                    "node `{node}` was not ready within {:?}{last_error}; raise `start_timeout` or check `ready`",
+                    "node `{node}` was not ready within {:?}{last_error}; raise `start_timeout` or check `ready`{hint}",
                     spec.start_timeout
                 );
                 if !log.trim().is_empty() {

@@ -402,7 +402,7 @@ impl Backend for DockerBackend {
                 ready,
                 line,
             }),
-            Err(mut failure) => {
+            Err(failure) => {
                 let one = BTreeMap::from([(node.name.clone(), Arc::clone(&container))]);
                 self.signal_and_wait(&one, NodeSignal::Kill, TEAR_DOWN_TIMEOUT).await;
                 // Wait for the last output, which usually explains the failure.
@@ -414,10 +414,8 @@ impl Backend for DockerBackend {
                 engine::remove(&self.docker, &container.id).await;
                 let log = launched.log.tail(launched.log_from);
                 let own = node.image.as_ref().map(|image| image.name.as_str());
-                if let (StartFailure::Ended(why), Some(remedy)) = (&mut failure, image::remedy(&log, own)) {
-                    *why = format!("{why}; {remedy}");
-                }
-                Err(failure.into_error(node, log))
+                let remedy = image::remedy(&log, own).filter(|_| matches!(failure, StartFailure::Ended(_)));
+                Err(failure.into_error(node, log, remedy))
             }
         }
     }

@@ -241,7 +241,7 @@ impl Backend for ExistingBackend {
         .await;
         let (ready, line) = match ready {
             Ok(ready) => ready,
-            Err(failure) => return Err(failure.into_error(spec, self.log(&spec.name, &container.id).await)),
+            Err(failure) => return Err(failure.into_error(spec, self.log(&spec.name, &container.id).await, None)),
         };
         Ok(Started {
             pid: container.pid,

@@ -1,6 +1,6 @@
 //! Reads and builds the Ethernet frames that pass the switch.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use etherparse::{
     Icmpv4Type, LaxNetSlice, LaxSlicedPacket, PacketBuilder, TcpSlice, TransportSlice, icmpv4::DestUnreachableHeader,
@@ -16,6 +16,7 @@ const IP: usize = OFFLOAD_HEADER + 14;
 pub(super) const BYTES_MAX: usize = IP + (1 << 16);
 /// The start of every UDP datagram that the harness sends as a probe.
 pub(super) const PROBE: &[u8] = b"firedrill probe ";
+pub(super) const DNS_PORT: u16 = 53;
 const TTL: u8 = 64;
 
 /// Where a frame is going.
@@ -83,6 +84,16 @@ impl<'a> Frame<'a> {
             Some(TransportSlice::Icmpv4(_)) => Origin::Icmp,
             _ => Origin::Target,
         }
+    }
+
+    /// Returns the destination if this is a TCP segment or a DNS query.
+    pub(super) fn service(&self) -> Option<SocketAddrV4> {
+        let port = match self.transport.as_ref()? {
+            TransportSlice::Tcp(tcp) => tcp.destination_port(),
+            TransportSlice::Udp(udp) if udp.destination_port() == DNS_PORT => DNS_PORT,
+            _ => return None,
+        };
+        Some(SocketAddrV4::new(self.destination, port))
     }
 
     /// Returns a copy that the bridge delivers to `node`.

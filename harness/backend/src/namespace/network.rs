@@ -20,7 +20,7 @@ use super::{
     addresses::{NodeIndex, diverted_mac, ephemeral_ports, ip, mac, table},
     egress,
     entry::NodeEntry,
-    frame::PROBE,
+    frame::{DNS_PORT, PROBE},
     holder::{Holder, SocketKind},
     netlink::Netlink,
     shaper::{Pair, Shaper},
@@ -113,6 +113,20 @@ impl Network {
 
     pub(crate) fn entry(&self, node: &str) -> Result<NodeEntry, BackendError> {
         Ok(self.holder.entry(self.index(node)?))
+    }
+
+    /// Returns how the namespaces may have kept `node` from becoming ready, with the remedy.
+    pub(crate) fn start_hint(&self, node: &str, timed_out: bool) -> Option<String> {
+        let refused = self.switch.take_refused(self.index(node).ok()?).map(|to| match to.port() {
+            DNS_PORT => "it could not look up a host name; if it needs an outside service, list that in `egress`".to_owned(),
+            _ => format!("its connection to {to} was refused; if it needs that service, list it in `egress`"),
+        });
+        let private = (timed_out && self.shared_loopback).then_some(
+            "loopback ports other than `ports` are private to each node; if it needs a daemon of the host or of another \
+             node, use `egress`, host names or `isolation: proxy`",
+        );
+        let hints = Vec::from_iter(refused.as_deref().into_iter().chain(private));
+        (!hints.is_empty()).then(|| hints.join("; "))
     }
 
     /// Makes all nodes reach `node` at these ports of 127.0.0.1, if they share their loopback.

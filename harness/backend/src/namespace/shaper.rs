@@ -1,6 +1,6 @@
 //! Applies link rules to frames: decides what is dropped, and when the rest is sent. It does no I/O.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddrV4, time::Duration};
 
 use firedrill_core::base::{Nanos, RngStreams};
 use rand::RngExt as _;
@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::{
     addresses::NodeIndex,
-    frame::{Destination, Frame, Origin},
+    frame::{DNS_PORT, Destination, Frame, Origin},
 };
 use crate::{Count, Effect, LinkRule, Traffic};
 
@@ -53,6 +53,8 @@ pub(super) struct Shaper {
     /// By departure time and arrival number.
     queue: BTreeMap<(Nanos, u64), Queued>,
     arrivals: u64,
+    /// The last outside service that each node tried to reach.
+    refused: BTreeMap<NodeIndex, SocketAddrV4>,
 }
 
 impl Shaper {
@@ -72,6 +74,7 @@ impl Shaper {
             paths: pairs.map(|pair| (pair, path(pair))).collect(),
             queue: BTreeMap::new(),
             arrivals: 0,
+            refused: BTreeMap::new(),
         }
     }
 
@@ -91,10 +94,21 @@ impl Shaper {
         Some(&self.paths.get(&pair)?.traffic)
     }
 
+    pub(super) fn take_refused(&mut self, node: NodeIndex) -> Option<SocketAddrV4> {
+        self.refused.remove(&node)
+    }
+
     /// Handles a frame that arrived at `now`. Returns replies, which are to be sent immediately.
     pub(super) fn receive(&mut self, frame: &Frame<'_>, now: Nanos) -> Vec<Vec<u8>> {
         match frame.to {
-            Destination::Outside => frame.rejection().into_iter().collect(),
+            Destination::Outside => {
+                // A name lookup says less than an address, so it replaces none.
+                let is_news = |to: &SocketAddrV4| to.port() != DNS_PORT || !self.refused.contains_key(&frame.from);
+                if let Some(service) = frame.service().filter(is_news) {
+                    self.refused.insert(frame.from, service);
+                }
+                frame.rejection().into_iter().collect()
+            }
             Destination::Node(to) => self.forward(frame, to, now),
             Destination::All => {
                 let peers = self.paths.range((frame.from, 0)..=(frame.from, NodeIndex::MAX));

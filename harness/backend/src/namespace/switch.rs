@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, Read as _, Write as _},
+    net::SocketAddrV4,
     os::{fd::AsFd as _, unix::net::UnixStream},
     sync::{Arc, Mutex},
 };
@@ -11,6 +12,7 @@ use nix::poll::{PollFd, PollFlags, ppoll};
 use socket2::Socket;
 
 use super::{
+    addresses::NodeIndex,
     frame::{self, Frame},
     shaper::{Pair, Shaper},
     wiring::take_overflows,
@@ -73,6 +75,11 @@ impl Switch {
             *last = Some(Bypass { seen, text });
         }
         last.clone()
+    }
+
+    /// Returns the last outside service that `node` tried to reach since the previous call.
+    pub(super) fn take_refused(&self, node: NodeIndex) -> Option<SocketAddrV4> {
+        lock(&self.shared.shaper).take_refused(node)
     }
 
     pub(super) fn traffic(&self, pair: Pair) -> Traffic {

@@ -315,7 +315,9 @@ impl Backend for ProcessBackend {
                 launched.process.signal(Signal::SIGKILL);
                 let one = BTreeMap::from([(node.name.clone(), Arc::clone(&launched.process))]);
                 self.wait_for_exits(&one, SIGNAL_TIMEOUT).await;
-                Err(why.into_error(node, launched.log.tail(launched.log_from)))
+                let timed_out = matches!(why, StartFailure::TimedOut(_));
+                let hint = self.network().and_then(|it| it.start_hint(&node.name, timed_out));
+                Err(why.into_error(node, launched.log.tail(launched.log_from), hint))
             }
         }
     }

@@ -42,6 +42,7 @@ pub(super) fn trials() -> Vec<Trial> {
     add!(power_loss_discards_unsent_data: Loopback);
     add!(rules_act_on_tcp_and_udp_packets: OwnAddress, Loopback);
     add!(nodes_have_host_names_and_reach_listed_services: OwnAddress);
+    add!(start_failure_names_what_the_namespaces_hid: Loopback);
     add!(connect_check_during_a_cut_is_a_bypass: Proxy);
     trials
 }
@@ -315,6 +316,18 @@ async fn nodes_have_host_names_and_reach_listed_services(bench: &Bench, mode: Mo
     for outside in [&unlisted.to_string(), "192.0.2.1:80"] {
         assert_eq!(pair.observe_at("connect", outside).await, "ConnectionRefused");
     }
+}
+
+async fn start_failure_names_what_the_namespaces_hid(bench: &Bench, mode: Mode) {
+    let [mut exits, mut hangs] = prepare(bench, mode, Vec::new()).await;
+    exits.env.insert(ROLE.to_owned(), "observe connect 192.0.2.1:80".to_owned());
+    let error = bench.backend.start(&exits).await.unwrap_err().to_string();
+    assert!(error.contains("192.0.2.1:80 was refused; if it needs that service, list it in `egress`"), "{error}");
+    assert!(!error.contains("isolation: proxy"), "{error}");
+
+    (hangs.ready, hangs.start_timeout) = (backend::Ready::Line("never".to_owned()), Duration::from_millis(100));
+    let error = bench.backend.start(&hangs).await.unwrap_err().to_string();
+    assert!(error.contains("`isolation: proxy`") && !error.contains("was refused"), "{error}");
 }
 
 async fn connect_check_during_a_cut_is_a_bypass(bench: &Bench, mode: Mode) {
