@@ -26,7 +26,11 @@ impl StartFailure {
     pub(crate) fn into_error(self, spec: &NodeSpec, log: String, hint: Option<String>) -> BackendError {
         let (node, hint) = (spec.name.clone(), hint.map(|it| format!("; {it}")).unwrap_or_default());
         match self {
-            Self::Ended(why) => BackendError::NotReady { node, why: why + &hint, log },
+            Self::Ended(why) => BackendError::NotReady {
+                node,
+                why: why + &hint,
+                log,
+            },
             Self::TimedOut(last_error) => {
                 let mut text = format!(
                     "node `{node}` was not ready within {:?}{last_error}; raise `start_timeout` or check `ready`{hint}",

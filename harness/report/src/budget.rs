@@ -234,7 +234,10 @@ fn compare_with_limit(expr: &Expr, value: f64, bound: f64) -> (BudgetVerdict, St
         (false, false) => (BudgetVerdict::Fail, String::new()),
         _ => (
             BudgetVerdict::Unknown,
-            format!("{} is too close to the limit to decide", with_unit(expr.metric.unit, value, bound)),
+            format!(
+                "{} is too close to the limit to decide",
+                with_unit(expr.metric.unit, value, bound)
+            ),
         ),
     }
 }

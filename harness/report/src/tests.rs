@@ -375,7 +375,11 @@ fn distribution_and_per_fault_budget_count_bursts_but_not_their_parent() {
         load_end: Nanos::from_millis(20_000),
         ..script()
     };
-    let budgets = ["[fault:every].time_to_recover < 2s", "[fault:1-kill].time_to_recover < 2s", "[fault:every].time_to_recover < 800ms"];
+    let budgets = [
+        "[fault:every].time_to_recover < 2s",
+        "[fault:1-kill].time_to_recover < 2s",
+        "[fault:every].time_to_recover < 800ms",
+    ];
     let three = with_plan(three, "/expect/recovery", json!(budgets.map(|it| format!("send{it}"))));
     let analysis = edited(&three, |events| {
         each(events, fault_mut).for_each(|fault| fault.id = format!("1-kill.{}", &fault.id[..1]));
@@ -385,7 +389,10 @@ fn distribution_and_per_fault_budget_count_bursts_but_not_their_parent() {
     let [each_burst, combined, close] = &analysis.budgets[..] else {
         panic!("{:?}", analysis.budgets)
     };
-    assert_eq!([each_burst.verdict, combined.verdict], [BudgetVerdict::Pass, BudgetVerdict::Fail]);
+    assert_eq!(
+        [each_burst.verdict, combined.verdict],
+        [BudgetVerdict::Pass, BudgetVerdict::Fail]
+    );
     assert!(close.why.contains(" ms is too close to the limit"), "{close:?}");
 }
 

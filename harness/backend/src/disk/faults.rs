@@ -237,7 +237,11 @@ mod tests {
         let faults = Arc::new(DiskFaults::default());
         let calls = vec![DiskCall::Fsync];
         add(&faults, "1", DiskFault::Error { calls, percent: 20 });
-        let failures = |call| (0..1000).filter(|_| start(&faults, call).recv() == Ok(Err(Errno::EIO))).count() as u64;
+        let failures = |call| {
+            (0..1000)
+                .filter(|_| start(&faults, call).recv() == Ok(Err(Errno::EIO)))
+                .count() as u64
+        };
         let failed = failures(DiskCall::Fsync);
         assert!((150..250).contains(&failed), "{failed}");
         assert_eq!((failures(DiskCall::Write), faults.allocate()), (0, Ok(())));

@@ -112,7 +112,10 @@ impl Server {
 
     fn sync_inode(&self, ino: INodeNo, data_only: bool, reply: ReplyEmpty) {
         self.admit(DiskCall::Fsync, move |disk| {
-            reply_empty(reply, disk.and_then(|disk| sync(disk, |disk| disk.sync(ino.0), data_only)));
+            reply_empty(
+                reply,
+                disk.and_then(|disk| sync(disk, |disk| disk.sync(ino.0), data_only)),
+            );
         });
     }
 
@@ -147,7 +150,11 @@ impl Server {
 
 /// Runs `operation`, then syncs the backing file that it returns. The sync is slow, so it happens outside the disk's
 /// lock.
-fn sync(disk: &Disk, operation: impl FnOnce(&mut Volatile) -> FsResult<Option<Arc<File>>>, data_only: bool) -> FsResult<()> {
+fn sync(
+    disk: &Disk,
+    operation: impl FnOnce(&mut Volatile) -> FsResult<Option<Arc<File>>>,
+    data_only: bool,
+) -> FsResult<()> {
     match disk.with(operation)? {
         Some(backing) if data_only => backing.sync_data().errno(),
         Some(backing) => backing.sync_all().errno(),

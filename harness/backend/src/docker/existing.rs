@@ -32,9 +32,9 @@ use super::{
     peer_links::{self, NodeNetworks, PeerLinks},
 };
 use crate::{
-    Backend, BackendConfig, BackendError, Bypass, Capability, Direction, LinkId, LinkRule, NodeLimits, NodeSignal, NodeSpec,
-    Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, info::CleanupReport, journal::JournalAction,
-    link_net::LinkNet, ready::until_ready,
+    Backend, BackendConfig, BackendError, Bypass, Capability, Direction, LinkId, LinkRule, NodeLimits, NodeSignal,
+    NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, info::CleanupReport,
+    journal::JournalAction, link_net::LinkNet, ready::until_ready,
 };
 
 /// Listen address of client links.
@@ -311,7 +311,9 @@ impl Backend for ExistingBackend {
         let mut traffic = self.net.traffic(&client_side)?;
         let (nodes, now) = (self.current_networks().await, self.config.clock.now());
         traffic.merge(&self.peer_links.lock().await.traffic(&nodes, &peer_side, now).await?);
-        let ends = peer_side.iter().flat_map(|(link, _)| [link.from.to_string(), link.to.clone()]);
+        let ends = peer_side
+            .iter()
+            .flat_map(|(link, _)| [link.from.to_string(), link.to.clone()]);
         for name in BTreeSet::from_iter(ends) {
             let text = format!("the container of {name} restarted by itself, which removed its packet filter");
             let restarted = self.node(&name)?.refresh().await;

@@ -110,9 +110,9 @@ impl PeerLinks {
         {
             // The filter's state is unknown. Dropping it removes all its rules, and the next call creates a new one.
             self.filters.remove(receiver);
-            return Err(BackendError::os(&format!("filter incoming packets of node `{receiver}`"))(
-                error,
-            ));
+            return Err(BackendError::os(&format!(
+                "filter incoming packets of node `{receiver}`"
+            ))(error));
         }
         self.rules.retain(|(_, to), rule| to != receiver || !rule.is_clear());
         Ok(())
@@ -182,7 +182,9 @@ impl PeerLinks {
             return Ok(());
         };
         let counts = filter.counts().await;
-        for (counter, count) in counts.map_err(BackendError::os(&format!("read the packet counters of node `{node}`")))? {
+        for (counter, count) in
+            counts.map_err(BackendError::os(&format!("read the packet counters of node `{node}`")))?
+        {
             self.dropped
                 .entry((node.to_owned(), counter))
                 .or_default()
@@ -223,9 +225,9 @@ impl PeerLinks {
             let _ = self.read_counters(node).await;
             self.filters.remove(node);
             if let Some(pid) = pid {
-                let filter = Filter::enter(pid)
-                    .await
-                    .map_err(BackendError::os(&format!("enter the network namespace of node `{node}`")))?;
+                let filter = Filter::enter(pid).await.map_err(BackendError::os(&format!(
+                    "enter the network namespace of node `{node}`"
+                )))?;
                 self.filters.insert(node.to_owned(), (pid, filter));
             }
         }

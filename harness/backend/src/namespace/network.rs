@@ -117,10 +117,15 @@ impl Network {
 
     /// Returns how the namespaces may have kept `node` from becoming ready, with the remedy.
     pub(crate) fn start_hint(&self, node: &str, timed_out: bool) -> Option<String> {
-        let refused = self.switch.take_refused(self.index(node).ok()?).map(|to| match to.port() {
-            DNS_PORT => "it could not look up a host name; if it needs an outside service, list that in `egress`".to_owned(),
-            _ => format!("its connection to {to} was refused; if it needs that service, list it in `egress`"),
-        });
+        let refused = self
+            .switch
+            .take_refused(self.index(node).ok()?)
+            .map(|to| match to.port() {
+                DNS_PORT => {
+                    "it could not look up a host name; if it needs an outside service, list that in `egress`".to_owned()
+                }
+                _ => format!("its connection to {to} was refused; if it needs that service, list it in `egress`"),
+            });
         let private = (timed_out && self.shared_loopback).then_some(
             "loopback ports other than `ports` are private to each node; if it needs a daemon of the host or of another \
              node, use `egress`, host names or `isolation: proxy`",

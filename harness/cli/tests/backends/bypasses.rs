@@ -4,7 +4,10 @@ use std::fs;
 
 use firedrill::backend::{Backend, BackendInfo, Bypass, Direction, LinkId, LinkRule, NodeSignal};
 use libtest_mimic::Trial;
-use nix::{sys::signal::{Signal, kill}, unistd::Pid};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 
 use super::{
     Bench,
@@ -20,15 +23,27 @@ pub(super) fn trials(info: &'static BackendInfo) -> [Trial; 3] {
     let no_docker = (info.missing)(&[]);
     let no_filters = compose::missing(info).or_else(existing().missing_for_links);
     [
-        trial("docker::direct_connection_is_a_bypass".to_owned(), no_docker.as_ref(), || {
-            super::run(info, |bench| Box::pin(direct_connection(bench)));
-        }),
-        trial("existing::published_port_is_a_bypass".to_owned(), no_filters.as_ref(), || {
-            runtime().block_on(published_port());
-        }),
-        trial("existing::self_restart_is_followed_and_is_a_bypass".to_owned(), no_filters.as_ref(), || {
-            runtime().block_on(self_restart());
-        }),
+        trial(
+            "docker::direct_connection_is_a_bypass".to_owned(),
+            no_docker.as_ref(),
+            || {
+                super::run(info, |bench| Box::pin(direct_connection(bench)));
+            },
+        ),
+        trial(
+            "existing::published_port_is_a_bypass".to_owned(),
+            no_filters.as_ref(),
+            || {
+                runtime().block_on(published_port());
+            },
+        ),
+        trial(
+            "existing::self_restart_is_followed_and_is_a_bypass".to_owned(),
+            no_filters.as_ref(),
+            || {
+                runtime().block_on(self_restart());
+            },
+        ),
     ]
 }
 
@@ -49,7 +64,10 @@ async fn direct_connection(bench: &Bench) {
     assert_echo(&mut connect_via(bench, &n1, proxy).await, b"link").await;
     assert_eq!(bypass(backend, "n1", "n2").await, None);
 
-    backend.set_rules(&[(link, Direction::Forward, LinkRule::CUT)]).await.unwrap();
+    backend
+        .set_rules(&[(link, Direction::Forward, LinkRule::CUT)])
+        .await
+        .unwrap();
     assert_echo(&mut connect_via(bench, &n1, n2.listens[1]).await, b"past").await;
     let text = bypass(backend, "n1", "n2").await.unwrap().text;
     assert!(text.starts_with("n1 and n2 use the direct connection"), "{text}");
@@ -60,7 +78,11 @@ async fn direct_connection(bench: &Bench) {
 async fn cut_pair(dir: &tempfile::TempDir, setting: &str) -> Pair {
     let server = "image: firedrill-redis:local, command: redis-server --protected-mode no";
     let file = dir.path().join("compose.yml");
-    fs::write(&file, format!("services: {{ one: {{ {server} }}, other: {{ {server}, {setting} }} }}")).unwrap();
+    fs::write(
+        &file,
+        format!("services: {{ one: {{ {server} }}, other: {{ {server}, {setting} }} }}"),
+    )
+    .unwrap();
     let pair = Pair::of(&file).await;
     assert!(poll_until(|| pair.can_ping()));
     pair.one_to_other(LinkRule::CUT).await.unwrap();
@@ -73,10 +95,26 @@ async fn published_port() {
     let dir = tempfile::tempdir().unwrap();
     let pair = cut_pair(&dir, "ports: ['6379']").await;
     let (one, other) = (pair.container("one"), pair.container("other"));
-    let host = docker(&["inspect", "--format", "{{range .NetworkSettings.Networks}}{{.Gateway}}{{end}}", &one]);
+    let host = docker(&[
+        "inspect",
+        "--format",
+        "{{range .NetworkSettings.Networks}}{{.Gateway}}{{end}}",
+        &one,
+    ]);
     let published = docker(&["port", &other, "6379"]);
     let port = published.lines().next().unwrap().rsplit_once(':').unwrap().1;
-    let ping = ["exec", &one, "timeout", "30", "redis-cli", "-h", &host, "-p", port, "ping"];
+    let ping = [
+        "exec",
+        &one,
+        "timeout",
+        "30",
+        "redis-cli",
+        "-h",
+        &host,
+        "-p",
+        port,
+        "ping",
+    ];
     assert_eq!(docker(&ping), "PONG");
 
     let text = bypass(pair.backend.as_ref(), "one", "other").await.unwrap().text;
@@ -92,19 +130,33 @@ async fn self_restart() {
     let state = |field: &str| docker(&["inspect", "--format", &format!("{{{{.State.{field}}}}}"), &other]);
     backend.signal(&["other".to_owned()], NodeSignal::Kill).await.unwrap();
     backend.start(&pair.other).await.unwrap();
-    assert_eq!(bypass(backend, "one", "other").await, None, "a requested restart keeps the filter");
+    assert_eq!(
+        bypass(backend, "one", "other").await,
+        None,
+        "a requested restart keeps the filter"
+    );
 
     let pid = Pid::from_raw(state("Pid").parse().unwrap());
     kill(pid, Signal::SIGKILL).unwrap();
-    assert!(poll_until(|| pair.can_ping()), "the new network namespace has no filter");
+    assert!(
+        poll_until(|| pair.can_ping()),
+        "the new network namespace has no filter"
+    );
     assert!(poll_until(|| backend.running().contains("other")));
 
     // Another fault reinstalls the filter, which must not hide the gap.
     pair.one_to_other(LinkRule::CUT).await.unwrap();
     assert!(!pair.can_ping());
     let found = bypass(backend, "one", "other").await.unwrap();
-    assert!(found.text.starts_with("the container of other restarted by itself"), "{found:?}");
-    assert_eq!(bypass(backend, "one", "other").await, Some(found), "its time is fixed, so later faults ignore it");
+    assert!(
+        found.text.starts_with("the container of other restarted by itself"),
+        "{found:?}"
+    );
+    assert_eq!(
+        bypass(backend, "one", "other").await,
+        Some(found),
+        "its time is fixed, so later faults ignore it"
+    );
 
     backend.signal(&["other".to_owned()], NodeSignal::Kill).await.unwrap();
     assert_eq!(state("Status"), "exited");

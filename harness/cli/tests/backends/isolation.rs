@@ -1,6 +1,10 @@
 //! Tests of external nodes on the process backend, in namespaces and behind proxies. Nodes report what they observe.
 
-use std::{collections::BTreeMap, net::{Ipv6Addr, SocketAddr}, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::{Ipv6Addr, SocketAddr},
+    time::Duration,
+};
 
 use firedrill::backend::{
     self, Direction, Effect, Egress, IsolationSpec, LinkId, LinkRule, NodeSignal, NodeSpec, Traffic, procfs,
@@ -302,7 +306,10 @@ async fn rules_act_on_tcp_and_udp_packets(bench: &Bench, mode: Mode) {
 async fn nodes_have_host_names_and_reach_listed_services(bench: &Bench, mode: Mode) {
     let [address, unlisted] = [(); 2].map(|()| agent::serve("127.0.0.1:0"));
     let ipv6 = SocketAddr::from((Ipv6Addr::LOCALHOST, address.port()));
-    let egress = [address, ipv6].map(|address| Egress { host: "localhost".to_owned(), address });
+    let egress = [address, ipv6].map(|address| Egress {
+        host: "localhost".to_owned(),
+        address,
+    });
     let pair = Pair::start(bench, mode, egress.into()).await;
     // The host's kernel may have no IPv6.
     if std::fs::exists("/proc/net/if_inet6").unwrap() {
@@ -320,14 +327,22 @@ async fn nodes_have_host_names_and_reach_listed_services(bench: &Bench, mode: Mo
 
 async fn start_failure_names_what_the_namespaces_hid(bench: &Bench, mode: Mode) {
     let [mut exits, mut hangs] = prepare(bench, mode, Vec::new()).await;
-    exits.env.insert(ROLE.to_owned(), "observe connect 192.0.2.1:80".to_owned());
+    exits
+        .env
+        .insert(ROLE.to_owned(), "observe connect 192.0.2.1:80".to_owned());
     let error = bench.backend.start(&exits).await.unwrap_err().to_string();
-    assert!(error.contains("192.0.2.1:80 was refused; if it needs that service, list it in `egress`"), "{error}");
+    assert!(
+        error.contains("192.0.2.1:80 was refused; if it needs that service, list it in `egress`"),
+        "{error}"
+    );
     assert!(!error.contains("isolation: proxy"), "{error}");
 
     (hangs.ready, hangs.start_timeout) = (backend::Ready::Line("never".to_owned()), Duration::from_millis(100));
     let error = bench.backend.start(&hangs).await.unwrap_err().to_string();
-    assert!(error.contains("`isolation: proxy`") && !error.contains("was refused"), "{error}");
+    assert!(
+        error.contains("`isolation: proxy`") && !error.contains("was refused"),
+        "{error}"
+    );
 }
 
 async fn connect_check_during_a_cut_is_a_bypass(bench: &Bench, mode: Mode) {

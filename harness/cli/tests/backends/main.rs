@@ -188,8 +188,14 @@ fn host_trials() -> Vec<Trial> {
             no_etcd_or_faketime,
             server_faults::go_program_is_refused_or_inconclusive
         ),
-        named!(no_fuse.as_ref(), server_faults::full_disk_that_is_only_measured_is_inconclusive),
-        named!(no_faketime.as_ref(), server_faults::clock_reads_of_helpers_and_of_startup_are_no_evidence),
+        named!(
+            no_fuse.as_ref(),
+            server_faults::full_disk_that_is_only_measured_is_inconclusive
+        ),
+        named!(
+            no_faketime.as_ref(),
+            server_faults::clock_reads_of_helpers_and_of_startup_are_no_evidence
+        ),
         named!(no_fuse.as_ref(), server_faults::stalled_calls_do_not_hold_up_others),
         named!(None, server_faults::unsupported_faults_are_refused_by_name),
         named!(

@@ -209,10 +209,14 @@ pub(super) fn stalled_node_can_be_killed_and_exited_node_is_restarted() {
 }
 
 pub(super) fn stalled_calls_do_not_hold_up_others() {
-    let steps = json!([{ "at": "0s", "disk_delay": { "target": { "node": "n1" }, "delay": "1h" }, "heal_after": "2s" }]);
+    let steps =
+        json!([{ "at": "0s", "disk_delay": { "target": { "node": "n1" }, "delay": "1h" }, "heal_after": "2s" }]);
     let evidence = evidence(&pass(&scenario("parallel", steps)), "1-disk_delay");
     // Each call reached the disk while all earlier ones were stalled.
-    assert!(evidence.ends_with(&format!("calls affected: {SYNCERS} fsync")), "{evidence}");
+    assert!(
+        evidence.ends_with(&format!("calls affected: {SYNCERS} fsync")),
+        "{evidence}"
+    );
 }
 
 pub(super) fn disk_fault_without_affected_calls_is_inconclusive() {
@@ -287,7 +291,9 @@ pub(super) fn clock_reads_of_helpers_and_of_startup_are_no_evidence() {
     let run = bench.run(&format!("{scenario:#}"));
     assert_exit(&run, 5, &["had no effect on n1", "had no effect on n2"]);
     let log = log(&bench, "n1");
-    let times = log.lines().filter_map(|line| line.strip_prefix("now ")?.parse::<u64>().ok());
+    let times = log
+        .lines()
+        .filter_map(|line| line.strip_prefix("now ")?.parse::<u64>().ok());
     assert!(times.clone().max().unwrap() - times.min().unwrap() >= 3600, "{log}");
 }
 

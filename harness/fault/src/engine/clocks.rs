@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use firedrill_backend::{Backend, BackendError, BoxError, clock::ClockWatch};
-use firedrill_core::{base::{RunClock, lock}, target::NodeName};
+use firedrill_core::{
+    base::{RunClock, lock},
+    target::NodeName,
+};
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::{Shared, active::ActiveFault};
@@ -63,7 +66,12 @@ impl Shared {
         let mut reads = None;
         if let Some(SkewWatch { stop, task }) = watch {
             drop(stop);
-            let unknown = |_| nodes.iter().map(|node| (node.clone(), Some(BackendError::Closed))).collect();
+            let unknown = |_| {
+                nodes
+                    .iter()
+                    .map(|node| (node.clone(), Some(BackendError::Closed)))
+                    .collect()
+            };
             reads = Some(self.confirm_reads(fault, nodes, &task.await.unwrap_or_else(unknown)));
         }
         if let Ok(clocks) = self.nodes.backend.wall_clocks() {
@@ -164,6 +172,8 @@ async fn was_read(backend: &Arc<dyn Backend>, node: &str, watch: &mut ClockWatch
         Ok::<_, BackendError>((backend.wall_clocks()?.was_read(&node, &pids, &mut moved)?, moved))
     };
     let read;
-    (read, *watch) = tokio::task::spawn_blocking(check).await.map_err(|_| BackendError::Closed)??;
+    (read, *watch) = tokio::task::spawn_blocking(check)
+        .await
+        .map_err(|_| BackendError::Closed)??;
     Ok(read)
 }

@@ -76,7 +76,14 @@ mod tests {
     fn problem(bursts: &[Option<u64>]) -> Option<String> {
         let rules = LinkRules::from([((LinkId::between("n1", "n2"), Direction::Forward), LinkRule::CUT)]);
         let blocked = |packets| Traffic {
-            affected: [(Effect::Blocked, Count { packets, ..Count::default() })].into(),
+            affected: [(
+                Effect::Blocked,
+                Count {
+                    packets,
+                    ..Count::default()
+                },
+            )]
+            .into(),
             bypass: None,
         };
         let mut tally = Tally::default();

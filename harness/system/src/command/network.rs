@@ -72,8 +72,14 @@ pub(super) async fn isolation(spec: &CommandSpec, nodes: Vec<String>) -> Result<
 async fn resolve(target: &str) -> Vec<Egress> {
     let host = target.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
     let all: Vec<SocketAddr> = tokio::net::lookup_host(target).await.into_iter().flatten().collect();
-    let usable = [all.iter().find(|it| it.is_ipv4()), all.iter().find(|it| it.ip() == Ipv6Addr::LOCALHOST)];
-    let service = |address: &SocketAddr| Egress { host: host.to_owned(), address: *address };
+    let usable = [
+        all.iter().find(|it| it.is_ipv4()),
+        all.iter().find(|it| it.ip() == Ipv6Addr::LOCALHOST),
+    ];
+    let service = |address: &SocketAddr| Egress {
+        host: host.to_owned(),
+        address: *address,
+    };
     usable.into_iter().flatten().map(service).collect()
 }
 
@@ -103,7 +109,8 @@ fn is_collector(variable: &str) -> bool {
 pub fn ambiguous_port(spec: &CommandSpec, listening: &BTreeSet<u16>) -> Option<u16> {
     let values = spec.env.iter().filter(|(name, _)| !is_collector(name));
     let texts = spec.command.iter().chain(values.map(|(_, value)| value));
-    let after_loopback = texts.flat_map(|text| ["127.0.0.1:", "localhost:", "[::1]:"].map(|host| text.split(host).skip(1)));
+    let after_loopback =
+        texts.flat_map(|text| ["127.0.0.1:", "localhost:", "[::1]:"].map(|host| text.split(host).skip(1)));
     let is_declared = |port: &u16| {
         let in_egress = spec.egress.iter().any(|it| it.ends_with(&format!(":{port}")));
         in_egress || OTLP_PORTS.contains(port) || spec.listens.values().any(|own| own == port)
