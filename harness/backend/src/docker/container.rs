@@ -2,10 +2,12 @@
 
 use std::{
     path::Path,
+    pin::pin,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use bollard::{
@@ -27,6 +29,9 @@ use super::{
     image, limits,
 };
 use crate::{NodeLimits, NodeSpec, StopPolicy, pidfd::PidFd};
+
+/// Interval between checks whether a container whose exit Docker has not reported is running again.
+const REPLACED_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The observed state of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -234,11 +239,21 @@ impl Container {
 
     async fn follow(self: Arc<Self>) {
         // The pidfd gives the precise exit time. Docker reports the exit status later.
-        let at = match &self.pidfd {
-            Some(pidfd) if pidfd.wait().await.is_ok() => Some(self.clock.now()),
-            _ => None,
+        let exit = async {
+            self.pidfd.as_ref()?.wait().await.ok()?;
+            Some(self.clock.now())
         };
-        let how = self.how().await;
+        // Ask Docker from the start: once it restarts a container, it no longer reports the earlier exit.
+        let (mut exit, mut reported) = (pin!(exit), pin!(self.how()));
+        let (at, how) = tokio::select! {
+            biased;
+            at = &mut exit => tokio::select! {
+                biased;
+                how = reported => (at, how),
+                () = self.until_replaced(), if at.is_some() => (at, "exit status unknown".to_owned()),
+            },
+            how = &mut reported => (exit.await, how),
+        };
         let at = at.unwrap_or_else(|| self.clock.now());
         let asked_for = self.exit_requested.load(Ordering::Acquire);
         // Update the state and emit the event atomically, because a subscriber may check the state and restart the
@@ -247,6 +262,21 @@ impl Container {
             *state = ContainerState::Ended { at, how: how.clone() };
             self.emit(at, ProcessChange::Ended { how, asked_for });
         });
+    }
+
+    /// Waits until the container runs with another process.
+    async fn until_replaced(&self) {
+        loop {
+            self.clock.sleep(REPLACED_INTERVAL).await;
+            let observed = self
+                .docker
+                .inspect_container(&self.id, None::<InspectContainerOptions>)
+                .await;
+            let pid = observed.ok().and_then(|it| it.state?.pid);
+            if pid.is_some_and(|pid| pid != 0 && pid != i64::from(self.pid)) {
+                return;
+            }
+        }
     }
 
     /// Waits for Docker to report the exit, and describes it.

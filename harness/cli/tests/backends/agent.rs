@@ -95,7 +95,7 @@ pub(super) fn observe(behaviour: &str, peer: &str) -> String {
 }
 
 fn attempt(behaviour: &str, peer: &str) -> io::Result<String> {
-    let address = peer.to_socket_addrs()?.find(SocketAddr::is_ipv4).unwrap();
+    let address = peer.to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6).unwrap();
     let open = |first: &[u8]| {
         let mut stream = TcpStream::connect_timeout(&address, PATIENT)?;
         stream.set_read_timeout(Some(PATIENT))?;

@@ -1,6 +1,6 @@
 //! Traffic between containers that escapes a cut is reported. Each test also shows that the traffic really passes.
 
-use std::fs;
+use std::{fs, net::SocketAddr};
 
 use firedrill::backend::{Backend, BackendInfo, Bypass, Direction, LinkId, LinkRule, NodeSignal};
 use libtest_mimic::Trial;
@@ -8,13 +8,14 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 
 use super::{
     Bench,
     common::poll_until,
     compose,
     external::docker,
-    links::{assert_echo, connect_via},
+    links::assert_echo,
     peer_faults::{Pair, existing},
     runtime, trial,
 };
@@ -61,14 +62,20 @@ async fn direct_connection(bench: &Bench) {
     for node in [&n1, &n2] {
         backend.start(node).await.unwrap();
     }
-    assert_echo(&mut connect_via(bench, &n1, proxy).await, b"link").await;
+    let echo_through_n1 = async |far: SocketAddr| {
+        let mut client = TcpStream::connect(n1.listens[0]).await.unwrap();
+        client.write_all(format!("{far}\n").as_bytes()).await.unwrap();
+        assert_echo(&mut client, b"echo").await;
+        client
+    };
+    let _open = echo_through_n1(proxy).await;
     assert_eq!(bypass(backend, "n1", "n2").await, None);
 
     backend
         .set_rules(&[(link, Direction::Forward, LinkRule::CUT)])
         .await
         .unwrap();
-    assert_echo(&mut connect_via(bench, &n1, n2.listens[1]).await, b"past").await;
+    let _open = echo_through_n1(n2.listens[1]).await;
     let text = bypass(backend, "n1", "n2").await.unwrap().text;
     assert!(text.starts_with("n1 and n2 use the direct connection"), "{text}");
     assert!(text.ends_with(&format!("-> {}", n2.listens[1])), "{text}");

@@ -16,7 +16,7 @@ const QUIET_PERIOD: Duration = Duration::from_millis(200);
 const CUT: LinkRule = LinkRule::CUT;
 
 /// Connects a client to n1, which relays the connection to `far`.
-pub(super) async fn connect_via(bench: &Bench, n1: &NodeSpec, far: SocketAddr) -> TcpStream {
+async fn connect_via(bench: &Bench, n1: &NodeSpec, far: SocketAddr) -> TcpStream {
     let link = LinkId::clients("all", "n1");
     let n1 = bench.backend.open_link(link, n1.listens[0]).await.unwrap();
     let mut client = with_timeout(TcpStream::connect(n1)).await.unwrap();
