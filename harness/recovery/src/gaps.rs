@@ -30,9 +30,6 @@ pub struct ClientGaps {
     pub max_ms: f64,
     /// The error bound of these values, in milliseconds: the harness's lag on the slowest operations.
     pub bound_ms: f64,
-    /// Each client's longest latency in milliseconds, sorted, for the report's chart.
-    #[serde(skip)]
-    pub all_ms: Vec<f64>,
 }
 
 /// Returns whether the operation depended on a shard that the episode affected.
@@ -71,7 +68,6 @@ pub(crate) fn client_gaps(episode: &Episode, samples: &[Sample], late: &HarnessL
         p99_ms: rank(99)?,
         max_ms: rank(100)?,
         bound_ms: Measurement::millis(0.0, bound).bound().unwrap_or(bound),
-        all_ms,
     })
 }
 

@@ -28,6 +28,8 @@ pub struct SystemRecovery {
     pub baselines: BTreeMap<Class, Baseline>,
     /// The outages of each class, over all clients.
     pub outages: BTreeMap<Class, Vec<Outage>>,
+    /// The intervals that count as downtime: the outages without the healthy intervals inside them.
+    pub downtime: BTreeMap<Class, Vec<Outage>>,
 }
 
 /// Returns the rows of all systems.
@@ -94,6 +96,9 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
             if group == ALL_CLIENTS {
                 found.baselines.extend(baseline.map(|baseline| (class, baseline)));
                 found.outages.extend(baseline.map(|baseline| (class, find(baseline))));
+                found
+                    .downtime
+                    .extend(builder.outages.clone().map(|pieces| (class, pieces)));
             }
             let each = episodes.iter().zip(&election_times);
             let rows: Vec<Row> = each

@@ -352,6 +352,11 @@ impl RowBuilder<'_> {
             return self.zero_impact(episode, healed, |s| is_affected(episode, s));
         }
         let affected = self.samples.iter().filter(|s| is_affected(episode, s));
+        // Logins and the like may all have succeeded before the heal, which leaves nothing to wait for.
+        let last = affected.clone().max_by_key(|s| s.done);
+        if last.is_some_and(|s| s.ok && s.done < healed) {
+            return Measurement::None;
+        }
         affected
             .filter(|s| s.ok && s.done >= healed)
             .min_by_key(|s| s.done)

@@ -1,67 +1,237 @@
-//! The three results that lead the summary and the report: time to recover, downtime and data loss.
+//! The three results that lead the summary and the reports: time to recover, downtime and data loss.
 
 use firedrill_check::{DataLoss, Verdict};
+use firedrill_core::{
+    base::Exit,
+    history::{Class, History},
+};
 use firedrill_recovery::{ALL_CLIENTS, Measurement, RUN, Row};
+use serde::Serialize;
 
 use crate::analysis::RunAnalysis;
 
-/// Returns each result as a label and its text.
-pub(crate) fn results(analysis: &RunAnalysis) -> [(&'static str, String); 3] {
-    let rows = main_rows(analysis);
-    let (run, faults): (Vec<&Row>, Vec<&Row>) = rows.into_iter().partition(|row| row.fault == RUN);
-    let recovery = if analysis.history.faults.iter().all(|fault| fault.effective.is_none()) {
-        "not measured: no fault took effect".to_owned()
-    } else {
-        worst(analysis, &faults, |row| row.time_to_recover_ms)
-    };
-    [
-        ("time to recover", recovery),
-        ("downtime", worst(analysis, &run, |row| row.downtime_ms)),
-        ("acknowledged writes lost", describe_loss(analysis)),
-    ]
+/// The columns of the recovery table, named as in budgets.
+pub(crate) const TABLE_METRICS: [&str; 7] = [
+    "failover",
+    "time_to_first_success",
+    "time_to_recover",
+    "time_to_recover_after_heal",
+    "drained",
+    "worst_gap",
+    "downtime",
+];
+
+const NO_BASELINE: &str = "not measured: no traffic in a steady state";
+
+/// One of the three results.
+#[derive(Debug, Serialize)]
+pub(crate) struct Answer {
+    pub(crate) label: &'static str,
+    /// The values, the worst first. Empty if there is no result.
+    pub(crate) values: Vec<AnswerValue>,
+    /// Without values, one or two words to show in their place.
+    pub(crate) status: &'static str,
+    /// Without values, the reason.
+    pub(crate) reason: String,
+    /// Whether the result is bad news whatever the budgets allow.
+    pub(crate) alarming: bool,
 }
 
-/// Returns the rows for all clients and the classes under load, without the single bursts of a flap.
-pub(crate) fn main_rows(analysis: &RunAnalysis) -> Vec<&Row> {
-    let loaded = |class: &str| {
-        // In a load that consists mostly of another class, its own operations are too few to measure.
-        let mut loads = analysis.history.facts.loads.iter();
-        matches!(class, "send" | "deliver" | "put" | "request")
-            || loads.any(|load| load.class == class && load.measured_class() == class)
+/// A formatted value, and what it applies to.
+#[derive(Debug, Serialize)]
+pub(crate) struct AnswerValue {
+    pub(crate) text: String,
+    pub(crate) scope: String,
+}
+
+impl Answer {
+    fn missing(label: &'static str, status: &'static str, reason: impl Into<String>) -> Self {
+        Self {
+            status,
+            reason: reason.into(),
+            ..Self::of(label, Vec::new(), false)
+        }
+    }
+
+    const fn of(label: &'static str, values: Vec<AnswerValue>, alarming: bool) -> Self {
+        Self {
+            label,
+            values,
+            status: "",
+            reason: String::new(),
+            alarming,
+        }
+    }
+
+    /// Formats the result as one line.
+    pub(crate) fn line(&self) -> String {
+        if self.values.is_empty() {
+            return self.reason.clone();
+        }
+        let values = self.values.iter().map(|it| format!("{} ({})", it.text, it.scope));
+        values.collect::<Vec<_>>().join(" · ")
+    }
+}
+
+/// Returns time to recover, downtime and data loss.
+pub(crate) fn answers(analysis: &RunAnalysis) -> [Answer; 3] {
+    [time_to_recover(analysis), downtime(analysis), writes_lost(analysis)]
+}
+
+/// Returns the verdict as the reports show it.
+pub(crate) fn verdict_word(analysis: &RunAnalysis) -> &'static str {
+    match (analysis.verdict(), analysis.exit()) {
+        (Verdict::Pass, _) => "pass",
+        (Verdict::Fail, _) => "fail",
+        (_, Exit::Inconclusive) => "inconclusive",
+        (_, Exit::Interrupted) => "interrupted",
+        (_, Exit::HealFailed) => "heal failed",
+        _ => "harness error",
+    }
+}
+
+/// Returns a sentence per system on its full recovery, as clients saw it and as the status page reported it.
+pub(crate) fn full_recovery(analysis: &RunAnalysis) -> Vec<String> {
+    let summaries = || analysis.rows().filter(|row| row.is_summary());
+    let sentence = |row: &Row| {
+        let any_down = summaries().any(|it| it.system == row.system && it.time_to_recover_ms == Measurement::Never);
+        let clients = match row.time_to_full_recovery_ms {
+            Measurement::None | Measurement::Unresolved => return None,
+            time @ Measurement::Value { .. } if !any_down => format!(
+                "fully recovered {} after the last heal: at baseline, sessions connected, no backlog",
+                time.with_bound()
+            ),
+            _ => "not fully recovered within the run".to_owned(),
+        };
+        let page = match row.all_clear_after_heal_ms {
+            Measurement::None | Measurement::Unresolved => String::new(),
+            Measurement::Never => "; the status page never reports recovery".to_owned(),
+            time => format!("; the status page reports recovery after {}", time.with_bound()),
+        };
+        Some(match analysis.history.systems.len() {
+            1 => format!("{clients}{page}"),
+            _ => format!("{} is {clients}{page}", row.system),
+        })
     };
+    let deliveries = summaries().filter(|row| row.class == Class::Deliver.name());
+    deliveries.filter_map(sentence).collect()
+}
+
+/// Returns whether `class` is under load, unlike the logins and other operations that only accompany it.
+pub(crate) fn is_main_class(history: &History, class: &str) -> bool {
+    // In a load that consists mostly of another class, its own operations are too few to measure.
+    let mut loads = history.facts.loads.iter();
+    matches!(class, "send" | "deliver" | "put" | "request")
+        || loads.any(|load| load.class == class && load.measured_class() == class)
+}
+
+/// Returns whether `row` covers all clients and a main class, and is not a single burst of a flap.
+pub(crate) fn is_main_row(history: &History, row: &Row) -> bool {
+    row.group == ALL_CLIENTS && is_main_class(history, row.class) && !row.fault.contains('.')
+}
+
+/// Returns the rows worth a line in a table. With one fault, its rows would repeat the run's.
+pub(crate) fn distinct_rows(analysis: &RunAnalysis) -> impl Iterator<Item = &Row> {
+    let mut faults = analysis.history.faults.iter().filter(|it| it.parent.is_none());
+    let only = faults.next().filter(|_| faults.next().is_none());
+    analysis
+        .rows()
+        .filter(move |row| only.is_none_or(|fault| fault.id != row.fault))
+}
+
+/// Returns the row's class, with its system if there are several.
+pub(crate) fn class_label(history: &History, row: &Row) -> String {
+    match history.systems.len() {
+        1 => row.class.to_owned(),
+        _ => format!("{}.{}", row.system, row.class),
+    }
+}
+
+fn run_rows(analysis: &RunAnalysis) -> impl Iterator<Item = &Row> {
     let rows = analysis.rows();
-    rows.filter(|row| row.group == ALL_CLIENTS && loaded(row.class) && !row.fault.contains('.'))
-        .collect()
+    rows.filter(|row| row.fault == RUN && is_main_row(&analysis.history, row))
 }
 
-/// Formats the longest value of `metric` for each class, and names the fault if there are several.
-fn worst(analysis: &RunAnalysis, rows: &[&Row], metric: fn(&Row) -> Measurement) -> String {
-    let mut parts = Vec::new();
-    for (index, first) in rows.iter().enumerate() {
-        let same = |row: &&&Row| row.system == first.system && row.class == first.class;
-        if rows[..index].iter().any(|row| same(&row)) {
-            continue;
+/// The slowest recovery of one class.
+pub(crate) struct SlowestRecovery<'a> {
+    /// The row of the fault that took longest.
+    pub(crate) row: &'a Row,
+    pub(crate) time: Measurement,
+    /// The number of faults compared.
+    faults: usize,
+}
+
+/// Returns the slowest recovery of each main class that met a fault.
+pub(crate) fn slowest_recoveries(analysis: &RunAnalysis) -> Vec<SlowestRecovery<'_>> {
+    let mut found = Vec::new();
+    for run in run_rows(analysis) {
+        let of_class = |row: &&Row| row.system == run.system && row.class == run.class && row.fault != RUN;
+        let rows = analysis.rows().filter(of_class);
+        let mut rows: Vec<&Row> = rows.filter(|row| is_main_row(&analysis.history, row)).collect();
+        let never = |row: &Row| row.time_to_recover_ms == Measurement::Never;
+        // A class that is down at the end has not recovered, even if no fault's row covers that outage.
+        if never(run) && !rows.iter().any(|row| never(row)) {
+            rows = vec![run];
         }
-        let all = || rows.iter().filter(same);
-        let longest = all()
-            .map(|row| metric(row))
-            .fold(Measurement::None, Measurement::longer);
-        let mut source = first.class.to_owned();
-        if analysis.history.systems.len() > 1 {
-            source = format!("{}.{source}", first.system);
-        }
-        if let Some(row) = all().find(|row| metric(row).rank() >= longest.rank())
-            && all().count() > 1
-            && longest.rank() > 0.0
-        {
-            source = format!("{source}, worst: {}", row.fault);
-        }
-        parts.push(format!("{} ({source})", longest.with_bound()));
+        let times = rows.iter().map(|row| row.time_to_recover_ms);
+        let time = times.fold(Measurement::None, Measurement::longer);
+        let row = rows.iter().find(|row| row.time_to_recover_ms.rank() >= time.rank());
+        let faults = rows.len();
+        found.extend(row.map(|row| SlowestRecovery { row, time, faults }));
     }
-    if parts.is_empty() {
-        return "not measured: no traffic in a steady state".to_owned();
+    found
+}
+
+fn time_to_recover(analysis: &RunAnalysis) -> Answer {
+    let (label, history) = ("time to recover", &analysis.history);
+    if history.faults.iter().all(|fault| fault.effective.is_none()) {
+        return Answer::missing(label, "not measured", "not measured: no fault took effect");
     }
-    parts.join(" · ")
+    let mut slowest = slowest_recoveries(analysis);
+    slowest.sort_by(|a, b| b.time.rank().total_cmp(&a.time.rank()));
+    let Some(worst) = slowest.first() else {
+        return Answer::missing(label, "not measured", NO_BASELINE);
+    };
+    let value = |it: &SlowestRecovery<'_>| {
+        let mut scope = class_label(history, it.row);
+        if it.faults > 1 && it.time.rank() > 0.0 {
+            scope = format!("{scope}, worst: {}", it.row.fault);
+        }
+        let text = describe_time(it.time);
+        AnswerValue { text, scope }
+    };
+    let values = slowest.iter().map(value).collect();
+    Answer::of(label, values, worst.time == Measurement::Never)
+}
+
+fn downtime(analysis: &RunAnalysis) -> Answer {
+    let mut rows: Vec<&Row> = run_rows(analysis).collect();
+    if rows.is_empty() {
+        return Answer::missing("downtime", "not measured", NO_BASELINE);
+    }
+    rows.sort_by(|a, b| b.downtime_ms.rank().total_cmp(&a.downtime_ms.rank()));
+    let value = |row: &&Row| AnswerValue {
+        text: format!("{}{}", downtime_prefix(row), describe_time(row.downtime_ms)),
+        scope: class_label(&analysis.history, row),
+    };
+    let still_down = rows.iter().any(|row| row.time_to_recover_ms == Measurement::Never);
+    Answer::of("downtime", rows.iter().map(value).collect(), still_down)
+}
+
+/// Returns the prefix that marks the downtime as a lower bound, if the outage outlasted the run.
+fn downtime_prefix(row: &Row) -> &'static str {
+    match (row.time_to_recover_ms, row.downtime_ms) {
+        (Measurement::Never, Measurement::Value { .. }) => "≥ ",
+        _ => "",
+    }
+}
+
+fn describe_time(time: Measurement) -> String {
+    match time {
+        Measurement::Never => "not recovered".to_owned(),
+        Measurement::None => "not measured".to_owned(),
+        _ => time.with_bound(),
+    }
 }
 
 fn loss_verdict(analysis: &RunAnalysis) -> Option<Verdict> {
@@ -86,15 +256,36 @@ pub fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str> {
     }
 }
 
-fn describe_loss(analysis: &RunAnalysis) -> String {
-    let loss = match data_loss(analysis) {
+/// Describes the data loss. The count is 0 only if `lost-acked` passed.
+fn writes_lost(analysis: &RunAnalysis) -> Answer {
+    let label = "acknowledged writes lost";
+    let DataLoss {
+        acknowledged,
+        lost,
+        unverified,
+    } = match data_loss(analysis) {
         Ok(loss) => loss,
-        Err(reason) => return format!("data loss was not checked: {reason}"),
+        Err(reason) => return Answer::missing(label, "not checked", format!("data loss was not checked: {reason}")),
     };
-    let bound = match (loss.unverified, loss_verdict(analysis)) {
-        (0, Some(Verdict::Fail | Verdict::Unknown)) if loss.lost == 0 => "in storage, but see `lost-acked`".to_owned(),
-        (0, _) => "exact".to_owned(),
-        (unread, _) => format!("up to {unread} more could not be read back"),
+    let scope = match (lost, unverified, loss_verdict(analysis)) {
+        (0, 0, Some(Verdict::Pass)) | (1.., 0, _) => "exact".to_owned(),
+        (1.., _, _) => format!("up to {unverified} more could not be read back"),
+        (0, _, Some(Verdict::Fail)) => {
+            let reason = "`lost-acked` is violated, although no acknowledged write is missing from the final read";
+            return Answer {
+                alarming: true,
+                ..Answer::missing(label, "check violated", reason)
+            };
+        }
+        (0, 0, _) => {
+            let reason = format!("unknown: all {acknowledged} are stored, but `lost-acked` is inconclusive");
+            return Answer::missing(label, "unknown", reason);
+        }
+        (0, _, _) => {
+            let reason = format!("unknown: {unverified} of {acknowledged} could not be read back");
+            return Answer::missing(label, "unknown", reason);
+        }
     };
-    format!("{} of {} ({bound})", loss.lost, loss.acknowledged)
+    let text = format!("{lost} of {acknowledged}");
+    Answer::of(label, vec![AnswerValue { text, scope }], lost > 0)
 }

@@ -11,13 +11,13 @@ mod compare;
 mod cut_over;
 mod errors;
 mod extension;
+mod fault_names;
 mod files;
 mod headline;
 mod hlog;
 mod html;
 mod junit;
 mod load;
-mod milestones;
 mod nodes;
 #[cfg(test)]
 mod operation_tests;
@@ -37,6 +37,7 @@ mod terminal;
 #[cfg(test)]
 mod tests;
 pub mod trace;
+mod timeline;
 mod validity;
 
 pub use analysis::{RunAnalysis, analyze, analyze_events};

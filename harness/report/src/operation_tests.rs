@@ -110,15 +110,17 @@ fn summary_and_html_show_operations() {
     let page = output(&analysis, "report.html");
     let data = page.split("type=\"application/json\">").nth(1).unwrap();
     let data: Value = serde_json::from_str(data.split("</script>").next().unwrap()).unwrap();
-    assert_eq!(data["operations"][1][0], "2-roll");
-    assert_eq!(data["operations"][0][1].as_array().unwrap().len(), 2);
+    let phases = &data["systems"][0]["lanes"].as_array().unwrap();
+    let phases = phases.iter().find(|lane| lane["title"] == "phases").unwrap();
+    let mut bars = phases["bars"].as_array().unwrap().iter();
+    assert!(bars.any(|bar| bar["label"] == "stop n1"), "{phases}");
     let table = page.split("Admin operations").nth(1).unwrap();
     for cell in ["1-move_replica", "≥ 7", "the map &lt;says&gt; so", "stop n1"] {
         assert!(table.contains(cell), "{cell} is not in the table");
     }
     // A row has as many cells as the header.
     let head = &table[..table.find("</thead>").unwrap()];
-    let row = &table[table.find("<td class=\"mono\">2-roll</td>").unwrap()..];
+    let row = &table[table.find("<td>2-roll</td>").unwrap()..];
     let row = &row[..row.find("</tr>").unwrap()];
     assert_eq!(row.matches("<td").count(), head.matches("</th>").count());
 }

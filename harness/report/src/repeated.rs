@@ -38,6 +38,9 @@ pub struct FaultDistribution {
     label: &'static str,
     /// The values in fault order, in milliseconds. Null if the system did not recover within the run.
     pub values_ms: Vec<Option<f64>>,
+    /// The error bound of each value.
+    #[serde(skip)]
+    bounds_ms: Vec<f64>,
     /// Number of faults without a measurement, because they met no traffic or too little.
     pub untold: usize,
 }
@@ -77,16 +80,31 @@ impl FaultDistribution {
             .collect()
     }
 
-    /// Formats the minimum, median, p95 and maximum.
+    /// Returns the minimum, median, p95 and maximum. Each bound covers that quantile of any values within their bounds.
+    pub(crate) fn stats(&self) -> [(&'static str, Measurement); 4] {
+        let shifted = |sign: f64| {
+            let values = self.values_ms.iter().zip(&self.bounds_ms);
+            let values = values.map(|(value, bound)| value.map(|ms| ms + sign * bound));
+            Self {
+                values_ms: values.collect(),
+                ..self.clone()
+            }
+        };
+        let (lower, upper) = (shifted(-1.0), shifted(1.0));
+        [("min", 0.0), ("median", 0.5), ("p95", 0.95), ("max", 1.0)].map(|(name, fraction)| {
+            let [Some(low), Some(value), Some(high)] = [&lower, self, &upper].map(|it| it.quantile_ms(fraction)) else {
+                return (name, Measurement::Never);
+            };
+            let bound = ((value - low).max(high - value) * 1000.0).round() / 1000.0;
+            (name, Measurement::Value { value, bound })
+        })
+    }
+
+    /// Formats the minimum, median, p95 and maximum, each with its error bound.
     #[must_use]
     pub fn format_stats(&self) -> String {
-        let value_of = |fraction| {
-            self.quantile_ms(fraction)
-                .map_or(Measurement::Never, |ms| Measurement::millis(ms, 0.0))
-                .human()
-        };
-        let (min, median, p95, max) = (value_of(0.0), value_of(0.5), value_of(0.95), value_of(1.0));
-        format!("min {min}  median {median}  p95 {p95}  max {max}")
+        let stats = self.stats().map(|(name, time)| format!("{name} {}", time.with_bound()));
+        stats.join("  ")
     }
 }
 
@@ -110,11 +128,11 @@ pub(crate) fn repeated<'a>(history: &'a History, rows: impl Iterator<Item = &'a 
         let (system, kind, class, rows) = ((*system).to_owned(), (*kind).to_owned(), *class, rows.clone());
         METRICS.map(move |(label, figure, read)| {
             let value_of = |row: &&Row| match read(row) {
-                Measurement::Value { value, .. } => Some(Some(value)),
-                Measurement::Never => Some(None),
+                Measurement::Value { value, bound } => Some((Some(value), bound)),
+                Measurement::Never => Some((None, 0.0)),
                 Measurement::None | Measurement::Unresolved => None,
             };
-            let values_ms: Vec<Option<f64>> = rows.iter().filter_map(value_of).collect();
+            let (values_ms, bounds_ms): (Vec<_>, Vec<_>) = rows.iter().filter_map(value_of).unzip();
             FaultDistribution {
                 kind: kind.clone(),
                 system: system.clone(),
@@ -123,6 +141,7 @@ pub(crate) fn repeated<'a>(history: &'a History, rows: impl Iterator<Item = &'a 
                 label,
                 untold: rows.len() - values_ms.len(),
                 values_ms,
+                bounds_ms,
             }
         })
     };
@@ -145,6 +164,7 @@ mod tests {
             figure: "time_to_first_success_ms",
             label: "time_to_first_success",
             untold: 0,
+            bounds_ms: vec![2.0, 0.0, 15.0],
             values_ms,
         }
     }
@@ -157,6 +177,10 @@ mod tests {
         assert_eq!(three.quantile_ms(1.0), None);
         assert_eq!(three.title(), "3 × kill  put.time_to_first_success");
         assert_eq!(three.sparkline(), "█∞▅");
-        assert_eq!(three.format_stats(), "min 10 ms  median 20 ms  p95 never  max never");
+        // The smallest value may be as high as 25 ms, which would make it the median.
+        assert_eq!(
+            three.format_stats(),
+            "min 10 ± 15 ms  median 20 ± 5 ms  p95 never  max never"
+        );
     }
 }

@@ -112,7 +112,7 @@ fn outcome_of(delivery: &Delivery) -> (Nanos, Outcome) {
 }
 
 /// Returns the smallest of 100, 200, 500 ms, 1, 2, 5 s, ... that needs at most [`BUCKETS_MAX`] buckets.
-fn width(history: &History) -> Duration {
+pub(crate) fn width(history: &History) -> Duration {
     let duration = history.ended.since(Nanos(0));
     (0..9)
         .flat_map(|power| [1, 2, 5].map(|factor| BUCKET_MIN.saturating_mul(factor * 10u32.pow(power))))

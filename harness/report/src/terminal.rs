@@ -13,7 +13,7 @@ use crate::{
     analysis::RunAnalysis,
     budget::BudgetVerdict,
     extension,
-    headline::{main_rows, results},
+    headline::{self, TABLE_METRICS, answers, distinct_rows, is_main_row},
     operations::{MoveMetrics, operations},
     series::{Series, series},
     sparkline::bar,
@@ -130,8 +130,8 @@ fn headline(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt:
         writeln!(out, "  {} {warning}", style.with("33", "warning:"))?;
     }
     writeln!(out)?;
-    for (label, text) in results(analysis) {
-        writeln!(out, "  {label:<24}  {}", style.bold(&text))?;
+    for answer in answers(analysis) {
+        writeln!(out, "  {:<24}  {}", answer.label, style.bold(&answer.line()))?;
     }
     Ok(())
 }
@@ -356,57 +356,14 @@ fn distributions(out: &mut String, analysis: &RunAnalysis, style: Style) -> std:
     Ok(())
 }
 
-/// Writes the time to full recovery as clients saw it, and as the status page reported it.
 fn full_recovery(out: &mut String, analysis: &RunAnalysis) -> std::fmt::Result {
-    let rows = analysis.rows().filter(|row| row.is_summary());
-    for row in rows.filter(|row| row.class == Class::Deliver.name()) {
-        let of = if analysis.history.systems.len() > 1 {
-            format!("{} is ", row.system)
-        } else {
-            String::new()
-        };
-        let mut classes = analysis.rows().filter(|it| it.is_summary() && it.system == row.system);
-        let any_down = classes.any(|it| it.time_to_recover_ms == Measurement::Never);
-        match row.time_to_full_recovery_ms {
-            Measurement::Value { .. } if any_down => write!(out, "  {of}not fully recovered within the run")?,
-            Measurement::Value { .. } => write!(
-                out,
-                "  {of}fully recovered {} after the last heal: at baseline, sessions connected, no backlog",
-                row.time_to_full_recovery_ms.with_bound()
-            )?,
-            Measurement::Never => write!(out, "  {of}not fully recovered within the run")?,
-            Measurement::None | Measurement::Unresolved => continue,
-        }
-        match row.all_clear_after_heal_ms {
-            Measurement::Value { .. } => writeln!(
-                out,
-                "; the status page reports recovery after {}",
-                row.all_clear_after_heal_ms.with_bound()
-            )?,
-            Measurement::Never => writeln!(out, "; the status page never reports recovery")?,
-            Measurement::None | Measurement::Unresolved => writeln!(out)?,
-        }
-    }
-    Ok(())
+    let lines = headline::full_recovery(analysis);
+    lines.iter().try_for_each(|line| writeln!(out, "  {line}"))
 }
 
-/// The recovery table's columns, named as in budgets.
-const METRICS: [&str; 7] = [
-    "failover",
-    "time_to_first_success",
-    "time_to_recover",
-    "time_to_recover_after_heal",
-    "drained",
-    "worst_gap",
-    "downtime",
-];
-
 fn table(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::Result {
-    let mut rows = main_rows(analysis);
-    // With one fault, its row would repeat the run's.
-    if analysis.history.faults.iter().filter(|f| f.parent.is_none()).count() == 1 {
-        rows.retain(|row| row.is_summary());
-    }
+    let rows = distinct_rows(analysis).filter(|row| is_main_row(&analysis.history, row));
+    let rows: Vec<&Row> = rows.collect();
     if rows.is_empty() {
         return Ok(());
     }
@@ -414,7 +371,7 @@ fn table(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::Re
     let metric = |row: &Row, name: &str| row.metric(name).copied().unwrap_or(Measurement::None);
     let mut head = vec!["fault", "class"];
     head.extend(
-        METRICS
+        TABLE_METRICS
             .iter()
             .filter(|name| rows.iter().any(|row| metric(row, name) != Measurement::None)),
     );

@@ -1,5 +1,7 @@
 //! Tests of the analysis and the reports, on synthetic histories.
 
+mod pages;
+
 use std::time::Duration;
 
 use firedrill_check::Verdict;
@@ -685,51 +687,6 @@ fn summary_starts_with_verdict_and_colour_is_optional() {
 }
 
 #[test]
-fn chart_is_self_contained_and_shades_faults() {
-    let analysis = edited(&script(), |events| {
-        each(events, fault_mut).for_each(|fault| fault.id = "1-<script>alert(1)</script>".to_owned());
-    });
-    let svg = output(&analysis, "chart.svg");
-    assert!(svg.starts_with("<svg ") && svg.trim_end().ends_with("</svg>"));
-    assert!(!svg.contains("<script"), "untrusted text is escaped");
-    assert_eq!(svg.matches("opacity=\".13\"").count(), 1, "one fault is shaded");
-    // Each class has a dashed line for offered load and a solid one for goodput.
-    let (dashed, classes) = (
-        svg.matches("stroke-dasharray").count(),
-        svg.matches("height=\"3\"").count(),
-    );
-    assert!(
-        dashed == classes && classes >= 2,
-        "{dashed} lines for {classes} classes"
-    );
-    assert!(!svg.contains("NaN") && !svg.contains("inf"));
-    let links = svg.replace("http://www.w3.org/2000/svg", "");
-    assert!(!links.contains("http"), "nothing is fetched");
-}
-
-#[test]
-fn html_is_self_contained_and_escapes_input() {
-    let evil = "</script><script>alert(1)</script>";
-    let script = with_plan(script(), "/about", json!(evil));
-    let mut script = with_plan(script, "/scenario", json!("a<b"));
-    script.plan["systems"][0]["name"] = json!("main");
-    let mut events = script.events();
-    each(&mut events, fault_mut).for_each(|fault| fault.id = format!("1-{evil}"));
-    let page = output(&analyze_events(script.header(), events, None), "report.html");
-    assert!(
-        !page.contains("alert(1)</script>") && !page.contains("<script>alert"),
-        "escaped everywhere"
-    );
-    // The SVG namespace is only an identifier and is not fetched.
-    let links = page.replace("http://www.w3.org/2000/svg", "");
-    assert!(!links.contains("http://") && !links.contains("https://") && !links.contains("src="));
-    let data = page.split("type=\"application/json\">").nth(1).unwrap();
-    let data: Value = serde_json::from_str(data.split("</script>").next().unwrap()).unwrap();
-    assert!(data["systems"][0]["classes"].as_array().unwrap().len() >= 2);
-    assert_eq!(data["faults"].as_array().unwrap().len(), 1);
-}
-
-#[test]
 fn junit_counts_failures_and_errors() {
     let analysis = expecting("recovery", &["send.time_to_recover < 500ms", "put.p99 < 1s"]);
     let xml = output(&analysis, "junit.xml");
@@ -969,9 +926,10 @@ fn every_output_counts_time_from_the_start_of_the_run() {
     let chart = output(&analysis, "chart.svg");
     let x_of = |marker: &str| {
         let element = chart.split('<').find(|element| element.contains(marker)).unwrap();
-        element.split(" x=\"").nth(1).unwrap().split('"').next().unwrap()
+        let x = element.split(" x=\"").nth(1).unwrap().split('"').next().unwrap();
+        x.parse::<f64>().unwrap()
     };
-    assert_eq!(x_of(">6 s"), x_of("opacity=\".13\""));
+    assert!((x_of(">6 s") - x_of("fail outage")).abs() < 1.0);
 }
 
 #[test]

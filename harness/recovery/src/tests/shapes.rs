@@ -1,6 +1,6 @@
 //! Calibration with several faults, relapses and late backlogs. All times are in milliseconds.
 
-use firedrill_core::history::Class;
+use firedrill_core::history::{Class, Outcome, Subject};
 
 use super::*;
 
@@ -200,5 +200,21 @@ fn shard_has_no_gap_after_handing_off_traffic() {
             }
         }
         expect(&analyse(events), "run", "send.worst_gap", 500.0);
+    }
+}
+
+#[test]
+fn first_success_after_heal_is_not_never_for_logins_that_already_succeeded() {
+    for (outcome, expected) in [(Outcome::Ok, Measurement::None), (Outcome::Failed, Measurement::Never)] {
+        let mut events = run(&[(5000, 9000)], &[(5000, 5500)]);
+        for event in &mut events {
+            if let Event::Op(op) = event
+                && (at(6000)..at(6100)).contains(&op.intended)
+            {
+                (op.class, op.outcome, op.subject) = (Class::LogIn, outcome, Subject::Nothing);
+            }
+        }
+        let rows = analyse(events);
+        assert_eq!(row(&rows, "run", "log_in", "all").time_to_first_success_after_heal_ms, expected);
     }
 }

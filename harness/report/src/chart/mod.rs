@@ -1,0 +1,249 @@
+//! Generates chart.svg: the headline results and each system's throughput, with its faults and outages labelled.
+//!
+//! The image needs no script and no CSS variables, so it renders in documents and in librsvg. In a browser it follows
+//! the light or dark theme.
+
+mod lanes;
+
+use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
+use serde::Serialize;
+
+use self::lanes::{PlacedLane, place};
+use crate::{
+    analysis::RunAnalysis,
+    headline::{Answer, answers, verdict_word},
+    output::Output,
+    render_error::RenderError,
+    timeline::{ClassSeries, PALETTE, SystemTimeline, Timeline},
+};
+
+const TEMPLATE: &str = include_str!("chart.svg.jinja");
+
+const WIDTH: f64 = 920.0;
+/// The x coordinates of the plot's edges.
+const LEFT: f64 = 76.0;
+const RIGHT: f64 = WIDTH - 24.0;
+/// Height of the title and the headline results.
+const HEADER: f64 = 106.0;
+const PLOT: f64 = 170.0;
+/// Height of the time axis and the legend below a plot.
+const FOOTER: f64 = 58.0;
+/// Height of a heading.
+const HEADING: f64 = 22.0;
+/// Buckets are merged down to this many points per line, which evens out random arrivals.
+const POINTS_MAX: f64 = 110.0;
+/// The scale ends at this multiple of the offered load, or the catch-up after an outage would flatten the outage.
+const HEADROOM: f64 = 1.5;
+
+/// Writes chart.svg.
+pub(crate) struct Chart;
+
+impl Output for Chart {
+    fn file_name(&self) -> &'static str {
+        "chart.svg"
+    }
+
+    fn about(&self) -> &'static str {
+        "the run as a standalone image"
+    }
+
+    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
+        let facts = &analysis.history.facts;
+        let timeline = Timeline::of(analysis);
+        let time = TimeAxis {
+            from_ms: timeline.from_ms,
+            to_ms: timeline.load_end_ms,
+        };
+        let mut height = HEADER;
+        let mut panels = Vec::new();
+        for system in &timeline.systems {
+            let panel = panel(&timeline, system, time, height);
+            height = panel.bottom + FOOTER;
+            panels.push(panel);
+        }
+        let incident = (!timeline.incident.bars.is_empty()).then(|| place(&timeline.incident, time, height + HEADING));
+        let height = incident.as_ref().map_or(height, |lane| lane.bottom + 12.0);
+        let mut environment = Environment::new();
+        environment.set_auto_escape_callback(|_| AutoEscape::Html);
+        let svg = environment.template_from_str(TEMPLATE)?.render(context! {
+            palette => Value::from_safe_string(PALETTE.to_owned()),
+            width => WIDTH,
+            height => height,
+            left => LEFT,
+            right => RIGHT,
+            title => shortened(&facts.scenario, 60),
+            verdict => analysis.verdict().as_str(),
+            verdict_word => verdict_word(analysis),
+            seed => facts.seed,
+            time_scale => facts.time_scale,
+            answers => Value::from(Serde(answers(analysis).map(leading_value))),
+            ticks => Value::from(Serde(time.ticks())),
+            panels => Value::from(Serde(panels)),
+            incident => Value::from(Serde(incident)),
+        })?;
+        Ok(svg.into_bytes())
+    }
+}
+
+/// Returns the caption and the text of a result's worst value.
+fn leading_value(answer: Answer) -> (String, String) {
+    let Some(value) = answer.values.first() else {
+        return (answer.label.to_owned(), answer.status.to_owned());
+    };
+    let scope = value.scope.split(',').next().unwrap_or_default();
+    let caption = format!("{} ({scope})", answer.label);
+    (shortened(&caption, 40), value.text.clone())
+}
+
+fn shortened(text: &str, characters: usize) -> String {
+    if text.chars().count() <= characters {
+        return text.to_owned();
+    }
+    text.chars().take(characters - 1).chain(['…']).collect()
+}
+
+/// Estimates the width of a label in a wide font, because the viewer's font is unknown.
+fn text_width(text: &str) -> f64 {
+    6.5 * text.chars().count() as f64
+}
+
+/// Maps run time to x coordinates.
+#[derive(Clone, Copy)]
+struct TimeAxis {
+    from_ms: f64,
+    to_ms: f64,
+}
+
+impl TimeAxis {
+    fn x(self, ms: f64) -> f64 {
+        let share = (ms.clamp(self.from_ms, self.to_ms) - self.from_ms) / (self.to_ms - self.from_ms);
+        round_to_tenth(LEFT + share * (RIGHT - LEFT))
+    }
+
+    /// Returns the x coordinate and width of an interval. Even an instant is wide enough to see.
+    fn span(self, (from_ms, to_ms): (f64, f64)) -> (f64, f64) {
+        let x = self.x(from_ms);
+        (x, round_to_tenth((self.x(to_ms) - x).max(1.5)))
+    }
+
+    /// Returns at most about ten ticks, labelled in seconds.
+    fn ticks(self) -> Vec<(f64, String)> {
+        let step = round_up_step((self.to_ms - self.from_ms) / 10.0).max(1.0);
+        let first = (self.from_ms / step).ceil();
+        let ticks = (0..).map(|index| (first + f64::from(index)) * step);
+        ticks
+            .take_while(|at| *at <= self.to_ms)
+            .map(|at| (self.x(at), format!("{} s", at / 1e3)))
+            .collect()
+    }
+}
+
+/// Rounds `least` up to 1, 2 or 5 times a power of ten.
+fn round_up_step(least: f64) -> f64 {
+    let power = 10f64.powf(least.max(1e-3).log10().floor());
+    let steps = [1.0, 2.0, 5.0, 10.0].map(|factor| factor * power);
+    steps.into_iter().find(|step| *step >= least).unwrap_or(10.0 * power)
+}
+
+fn round_to_tenth(value: f64) -> f64 {
+    (value * 10.0).round() / 10.0
+}
+
+/// The lanes and the throughput plot of one system.
+#[derive(Serialize)]
+struct Panel<'a> {
+    /// The system's name and its y coordinate, if there are several systems.
+    heading: Option<(&'a str, f64)>,
+    lanes: Vec<PlacedLane<'a>>,
+    top: f64,
+    bottom: f64,
+    grid: Vec<(f64, String)>,
+    outages: Vec<(f64, f64)>,
+    recovered: Vec<f64>,
+    lines: Vec<Line<'a>>,
+    /// X coordinate of the legend after the classes.
+    legend_x: f64,
+}
+
+#[derive(Serialize)]
+struct Line<'a> {
+    /// The class, with its peak if that exceeds the scale.
+    label: String,
+    label_x: f64,
+    colour: &'a str,
+    ok: String,
+    offered: String,
+}
+
+fn panel<'a>(timeline: &Timeline, system: &'a SystemTimeline, time: TimeAxis, mut top: f64) -> Panel<'a> {
+    let heading = (timeline.systems.len() > 1).then_some((system.name.as_str(), top + 12.0));
+    top += if heading.is_some() { HEADING } else { 0.0 };
+    let mut lanes = Vec::new();
+    for lane in &system.lanes {
+        let lane = place(lane, time, top);
+        // An image has no hover, so a lane without labels would mean nothing.
+        if lane.bars.iter().any(|bar| !bar.label.is_empty()) {
+            top = lane.bottom;
+            lanes.push(lane);
+        }
+    }
+    let bottom = top + PLOT;
+    let classes: Vec<&ClassSeries> = system.classes.iter().filter(|it| it.main).collect();
+    let peak = |counts: &[u64]| rates(timeline, counts).iter().map(|it| it.1).fold(1.0, f64::max);
+    let offered = classes.iter().map(|it| peak(&it.offered)).fold(1.0, f64::max);
+    let highest = classes.iter().map(|it| peak(&it.ok)).fold(offered, f64::max);
+    let highest = highest.min(offered * HEADROOM);
+    let y = |rate: f64| round_to_tenth(bottom - rate.min(highest) / highest * (PLOT - 12.0));
+    let path = |counts: &[u64]| {
+        let points = rates(timeline, counts).into_iter();
+        let points = points.map(|(at, rate)| format!("{},{}", time.x(at), y(rate)));
+        points.collect::<Vec<_>>().join(" ")
+    };
+    let mut legend_x = LEFT;
+    let mut lines = Vec::new();
+    for class in classes {
+        let label = match peak(&class.ok) {
+            peak if peak > highest => format!("{} (peak {peak:.0}/s)", class.name),
+            _ => class.name.to_owned(),
+        };
+        let label_x = legend_x;
+        legend_x += text_width(&label) + 38.0;
+        lines.push(Line {
+            label,
+            label_x,
+            colour: &class.colour,
+            ok: path(&class.ok),
+            offered: path(&class.offered),
+        });
+    }
+    let step = round_up_step(highest / 5.0).max(1.0);
+    let levels = (0..).map(|index| f64::from(index) * step);
+    let levels = levels.take_while(|level| *level <= highest);
+    Panel {
+        heading,
+        lanes,
+        top,
+        bottom,
+        grid: levels.map(|level| (y(level), level.to_string())).collect(),
+        outages: system.outages.iter().map(|it| time.span(*it)).collect(),
+        recovered: system.recovered.iter().map(|at| time.x(*at)).collect(),
+        lines,
+        legend_x,
+    }
+}
+
+/// Returns the time and the rate per second of each point. Partial buckets at both ends of the load are left out.
+fn rates(timeline: &Timeline, counts: &[u64]) -> Vec<(f64, f64)> {
+    let first = (timeline.from_ms / timeline.bucket_ms).ceil() as usize;
+    let end = ((timeline.load_end_ms / timeline.bucket_ms) as usize).min(counts.len());
+    let counts = counts.get(first..end).unwrap_or_default();
+    let merged = (counts.len() as f64 / POINTS_MAX).ceil().max(1.0);
+    let point = |(index, chunk): (usize, &[u64])| {
+        let at = (first as f64 + (index as f64 + 0.5) * merged) * timeline.bucket_ms;
+        (
+            at,
+            chunk.iter().sum::<u64>() as f64 * 1e3 / (merged * timeline.bucket_ms),
+        )
+    };
+    counts.chunks_exact(merged as usize).enumerate().map(point).collect()
+}

@@ -1,0 +1,211 @@
+//! The tables below the charts.
+
+use std::cmp::Reverse;
+
+use firedrill_check::{Finding, Verdict};
+use firedrill_core::{
+    base::Nanos,
+    history::{FaultWindow, History},
+};
+use firedrill_recovery::{self as recovery, ALL_CLIENTS, Measurement, RUN};
+use serde::Serialize;
+
+use super::{
+    operation_tables::operation_tables,
+    table::{NO_VALUE, Row, Table},
+};
+use crate::{
+    analysis::RunAnalysis,
+    budget::{BudgetResult, BudgetVerdict},
+    fault_names,
+    headline::{TABLE_METRICS, class_label, distinct_rows, is_main_row},
+    nodes,
+    timeline::milestones,
+};
+
+/// The metrics that [`TABLE_METRICS`] leaves out, as two tables that each fit the page.
+const REACTION_METRICS: [&str; 7] = [
+    "time_to_impact",
+    "detect",
+    "time_to_first_success_after_heal",
+    "sessions_back",
+    "replica_catch_up",
+    "time_to_full_recovery",
+    "all_clear",
+];
+const IMPACT_METRICS: [&str; 5] = [
+    "relapses",
+    "second_dip",
+    "goodput",
+    "amplification",
+    "lost_user_seconds",
+];
+
+const RECOVERY_NOTE: &str = "Times count from the fault; “drained” and “after heal” count from the heal. The whole \
+    run's time to recover spans from the first fault to the last recovery. “Never” means not within the run, \
+    “unresolved” that there were too few operations, and – that the metric does not apply.";
+
+/// Tables under one heading.
+#[derive(Serialize)]
+pub(super) struct Section {
+    title: &'static str,
+    tables: Vec<Table>,
+}
+
+/// Returns the sections that have rows.
+pub(super) fn sections(analysis: &RunAnalysis) -> Vec<Section> {
+    let history = &analysis.history;
+    let nodes = nodes::rows(history).into_iter().map(Vec::from);
+    let nodes = Table::new(&["node", "#attempts", "#errors", "at the end"], nodes);
+    let sections = [
+        ("Budgets", vec![budgets(analysis)]),
+        ("Checks", checks(analysis)),
+        ("Recovery", recovery_tables(analysis)),
+        ("Nodes", vec![nodes]),
+        ("Faults", faults(history)),
+        ("Admin operations", operation_tables(history)),
+        ("The real incident", incident(history)),
+    ];
+    let section = |(title, mut tables): (&'static str, Vec<Table>)| {
+        tables.retain(|table| !table.rows.is_empty());
+        (!tables.is_empty()).then_some(Section { title, tables })
+    };
+    sections.into_iter().filter_map(section).collect()
+}
+
+fn budgets(analysis: &RunAnalysis) -> Table {
+    let row = |budget: &BudgetResult| Row {
+        verdict: match budget.verdict {
+            BudgetVerdict::Pass => "pass",
+            BudgetVerdict::Unknown => "unknown",
+            BudgetVerdict::Fail => "fail",
+        },
+        cells: vec![budget.expr.clone(), budget.format_actual(), budget.why.clone()],
+    };
+    Table::new(&["budget", "#measured", "reason"], analysis.budgets.iter().map(row))
+}
+
+fn checks(analysis: &RunAnalysis) -> Vec<Table> {
+    let findings = analysis.findings.iter();
+    let (passed, mut others): (Vec<&Finding>, Vec<&Finding>) = findings
+        .filter(|it| it.verdict != Verdict::NotExercised)
+        .partition(|it| it.verdict == Verdict::Pass);
+    others.sort_by_key(|it| Reverse(it.verdict));
+    let row = |finding: &&Finding| {
+        let description = firedrill_check::checker_named(finding.name).map(|it| it.description());
+        let text = finding.counterexample.as_deref().or(finding.reason.as_deref());
+        let text = text.or(description).unwrap_or_default().to_owned();
+        Row {
+            verdict: finding.verdict.as_str(),
+            cells: vec![finding.name.to_owned(), finding.assertions.to_string(), text],
+        }
+    };
+    let assertions: u64 = passed.iter().map(|it| it.assertions).sum();
+    let summary = format!("{} passed, with {assertions} assertions", passed.len());
+    vec![
+        Table::new(&["check", "#assertions", "result"], others.iter().map(row)),
+        Table::new(&["check", "#assertions", "what held"], passed.iter().map(row)).collapsed(summary),
+    ]
+}
+
+fn recovery_tables(analysis: &RunAnalysis) -> Vec<Table> {
+    let history = &analysis.history;
+    let (main, others): (Vec<_>, Vec<_>) = distinct_rows(analysis).partition(|row| is_main_row(history, row));
+    let repeated = analysis.repeated.iter().map(|it| {
+        let stats = it.stats().map(|(_, time)| time.with_bound());
+        [it.title()].into_iter().chain(stats).collect::<Vec<_>>()
+    });
+    vec![
+        metrics(history, &main, &TABLE_METRICS).with_note(RECOVERY_NOTE),
+        Table::new(&["repeated faults", "#min", "#median", "#p95", "#max"], repeated),
+        metrics(history, &main, &REACTION_METRICS).collapsed("Detection and full recovery"),
+        metrics(history, &main, &IMPACT_METRICS).collapsed("Relapses and lost work"),
+        client_waits(history, &main).collapsed("Longest wait of each client"),
+        metrics(history, &others, &TABLE_METRICS).collapsed("Other classes, client groups and bursts"),
+    ]
+}
+
+fn metrics(history: &History, rows: &[&recovery::Row], names: &[&str]) -> Table {
+    let mut columns = ["fault", "class", "clients"].map(str::to_owned).to_vec();
+    columns.extend(names.iter().map(|name| format!("#{}", name.replace('_', " "))));
+    let cells = |row: &&recovery::Row| {
+        let fault = if row.fault == RUN { "whole run" } else { &row.fault };
+        let group = if row.group == ALL_CLIENTS { "" } else { &row.group };
+        let mut cells = vec![fault.to_owned(), class_label(history, row), group.to_owned()];
+        cells.extend(names.iter().map(|name| metric(row, name)));
+        cells
+    };
+    Table::new(&columns, rows.iter().map(cells))
+}
+
+fn metric(row: &recovery::Row, name: &str) -> String {
+    let measurement = row.metric(name).copied().unwrap_or(Measurement::None);
+    match (name, measurement) {
+        ("relapses", Measurement::Value { value, .. }) => value.to_string(),
+        ("amplification" | "lost_user_seconds", Measurement::Value { value, bound }) => format!("{value} ± {bound}"),
+        ("second_dip" | "goodput", Measurement::Value { value, bound }) => {
+            format!("{:.1} ± {:.1} %", value * 100.0, bound * 100.0)
+        }
+        _ => measurement.with_bound(),
+    }
+}
+
+fn client_waits(history: &History, rows: &[&recovery::Row]) -> Table {
+    let rows = rows.iter().filter(|row| row.is_summary()).filter_map(|row| {
+        let gaps = row.client_gap_ms.as_ref()?;
+        let bound = gaps.bound_ms;
+        let waits = [gaps.p50_ms, gaps.p90_ms, gaps.p99_ms, gaps.max_ms];
+        let mut cells = vec![class_label(history, row), gaps.clients.to_string()];
+        cells.extend(waits.map(|value| Measurement::Value { value, bound }.with_bound()));
+        Some(cells)
+    });
+    Table::new(&["class", "#clients", "#median", "#p90", "#p99", "#max"], rows)
+}
+
+fn faults(history: &History) -> Vec<Table> {
+    let timestamp = |at: Option<Nanos>| at.map_or(NO_VALUE.to_owned(), |at| seconds(at.as_millis_f64()));
+    let cells = |fault: &FaultWindow| {
+        let ended = match (fault.effective, fault.ended()) {
+            (Some(_), None) => "not healed".to_owned(),
+            _ => timestamp(fault.healed),
+        };
+        vec![
+            fault.id.clone(),
+            fault_names::describe(history, fault),
+            timestamp(fault.effective),
+            ended,
+            fault.targets.join(" "),
+            format!("{}: {}", fault.outcome.as_str(), fault.evidence),
+        ]
+    };
+    let table = |bursts: bool| {
+        let faults = history.faults.iter().filter(|it| it.parent.is_some() == bursts);
+        let columns = ["fault", "action", "#began at", "#healed at", "targets", "evidence"];
+        Table::new(&columns, faults.map(cells))
+    };
+    vec![table(false), table(true).collapsed("Bursts")]
+}
+
+fn seconds(ms: f64) -> String {
+    format!("{:.3} s", ms / 1e3)
+}
+
+fn incident(history: &History) -> Vec<Table> {
+    let timeline = milestones(history).into_iter();
+    let timeline = timeline.map(|it| vec![it.offset, seconds(it.at_ms), it.description, it.confidence]);
+    vec![
+        Table::new(&["real time", "#in this run", "event", "confidence"], timeline),
+        named_cells(&history.facts.ratios).collapsed("Ratios of the real event"),
+        named_cells(&history.facts.provenance).collapsed("Where the numbers come from"),
+    ]
+}
+
+/// Converts rows of named cells to a table, with the first row's names as the header.
+fn named_cells(rows: &[Vec<(String, String)>]) -> Table {
+    let columns: Vec<&String> = rows.iter().take(1).flatten().map(|(name, _)| name).collect();
+    let cells = |row: &Vec<(String, String)>| -> Vec<String> {
+        let cell = |column: &&String| row.iter().find(|it| it.0 == **column).map(|it| it.1.clone());
+        columns.iter().map(|it| cell(it).unwrap_or_default()).collect()
+    };
+    Table::new(&columns, rows.iter().map(cells))
+}

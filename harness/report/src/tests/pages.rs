@@ -1,0 +1,185 @@
+//! Tests of report.html and chart.svg. `.ci/report.py` checks them in a browser.
+
+use super::*;
+use crate::headline::answers;
+
+fn timeline(analysis: &RunAnalysis) -> Value {
+    let page = output(analysis, "report.html");
+    let data = page.split("type=\"application/json\">").nth(1).unwrap();
+    serde_json::from_str(data.split("</script>").next().unwrap()).unwrap()
+}
+
+/// Returns the start, end and label of each bar in the lane called `title`.
+fn bars(analysis: &RunAnalysis, title: &str) -> Vec<(f64, f64, String)> {
+    let timeline = timeline(analysis);
+    let lanes = timeline["systems"][0]["lanes"].as_array().unwrap().iter();
+    let bars = lanes
+        .filter(|lane| lane["title"] == title)
+        .flat_map(|lane| lane["bars"].as_array().unwrap());
+    let ms = |value: &Value| value.as_f64().unwrap();
+    bars.map(|it| {
+        (
+            ms(&it["from_ms"]),
+            ms(&it["to_ms"]),
+            it["label"].as_str().unwrap().to_owned(),
+        )
+    })
+    .collect()
+}
+
+/// Returns the part of the page that holds the three results.
+fn answer_cards(analysis: &RunAnalysis) -> String {
+    let page = output(analysis, "report.html");
+    let cards = page.split("<section id=\"answers\">").nth(1).unwrap();
+    cards.split("</section>").next().unwrap().to_owned()
+}
+
+fn with_outages(windows: &[(u64, u64)]) -> Script {
+    let refuse = |(from, to): &(u64, u64)| OutageSpec::ms(*from, *to, Effect::Refuse);
+    Script {
+        outages: windows.iter().map(refuse).collect(),
+        retries: 0,
+        ..script()
+    }
+}
+
+#[test]
+fn page_opens_with_the_slowest_recovery_and_marks_it() {
+    let analysis = analyze_script(&with_outages(&[(5000, 5500), (9000, 11_000)]));
+    let cards = answer_cards(&analysis);
+    for expected in [">2.00 ± 0.0", "send, worst: 2-kill", ">2.50 ± 0.0", ">0 of "] {
+        assert!(cards.contains(expected), "{expected} is not in {cards}");
+    }
+    let recovery = bars(&analysis, "recovery");
+    let (from, to, _) = recovery
+        .iter()
+        .find(|bar| bar.2.starts_with("send recovered after 2.00 ± "))
+        .unwrap();
+    assert!(*from == 9000.0 && (to - 11_000.0).abs() <= 10.0, "{recovery:?}");
+    let trace = format!(">{:032x}<", analysis.history.trace.ids().trace);
+    assert!(output(&analysis, "report.html").contains(&trace));
+}
+
+#[test]
+fn outages_are_shaded_as_downtime_counts_them() {
+    // The healthy interval is shorter than `stable_for`, but is not downtime.
+    let analysis = analyze_script(&with_outages(&[(5000, 6000), (7500, 8000)]));
+    let outages = bars(&analysis, "send");
+    assert!(outages[0].2.starts_with("outage after kill: 1.00 ± "), "{outages:?}");
+    assert!(outages[1].2.starts_with("outage after kill: 500 ± "), "{outages:?}");
+    let svg = output(&analysis, "chart.svg");
+    assert_eq!(svg.matches("fail outage").count(), 2);
+    assert!(svg.contains(&format!(">{}</text>", outages[1].2)), "{svg}");
+}
+
+#[test]
+fn no_recovery_time_is_shown_for_a_class_that_stays_down() {
+    let recorded = with_outages(&[(5000, 6000)]);
+    let stays_down = with_outages(&[(5000, 6000), (9000, 16_000)]);
+    // The second outage is a relapse if only the first fault is recorded.
+    let relapse = edited(&stays_down, |events| {
+        events.retain(|event| !matches!(event, Event::Fault(_)));
+        events.extend(recorded.events().into_iter().filter(|it| matches!(it, Event::Fault(_))));
+    });
+    for analysis in [analyze_script(&stays_down), relapse] {
+        let [recovery, downtime, _] = answers(&analysis);
+        assert!(
+            recovery.values.iter().all(|it| it.text == "not recovered"),
+            "{recovery:?}"
+        );
+        assert!(
+            downtime.values.iter().all(|it| it.text.starts_with("≥ ")),
+            "{downtime:?}"
+        );
+        assert!(answer_cards(&analysis).contains("class=\"fail\">not recovered<"));
+        assert_eq!(timeline(&analysis)["systems"][0]["recovered"], json!([]));
+        assert!(output(&analysis, "chart.svg").contains("send did not recover"));
+    }
+}
+
+#[test]
+fn zero_loss_is_shown_only_if_its_check_passed() {
+    let partly_read = edited(&script(), |events| {
+        let read = events.iter().position(|event| matches!(event, Event::Read(_)));
+        events.remove(read.unwrap());
+    });
+    let with_verdict = |verdict| {
+        let mut analysis = analyze_script(&script());
+        let finding = analysis.findings.iter_mut().find(|it| it.name == "lost-acked");
+        finding.unwrap().verdict = verdict;
+        analysis
+    };
+    for (analysis, status) in [
+        (partly_read, ">unknown<"),
+        (with_verdict(Verdict::Unknown), ">unknown<"),
+        (with_verdict(Verdict::Fail), ">check violated<"),
+    ] {
+        let cards = answer_cards(&analysis);
+        assert!(cards.contains(status) && !cards.contains(">0 of"), "{cards}");
+        assert!(!summary(&analysis, false).contains("lost  0 of"));
+        assert!(!output(&analysis, "chart.svg").contains(">0 of"));
+    }
+}
+
+#[test]
+fn faults_are_named_in_words() {
+    for (kind, parameters, expected) in [
+        (
+            "until_repaired",
+            json!({}),
+            "network partition, until operators repair it",
+        ),
+        ("load", json!({"factor": 1.3}), "load × 1.3"),
+        ("restart_clients", json!({"share": 0.67}), "restart of 67 % of clients"),
+        ("from_an_extension", json!({}), "from an extension"),
+    ] {
+        let steps = json!([{"id": "1-kill", "fault": {kind: parameters}}]);
+        let analysis = edited(&with_plan(script(), "/steps", steps), |events| {
+            each(events, fault_mut).for_each(|fault| fault.kind = kind.to_owned());
+        });
+        assert_eq!(bars(&analysis, "faults")[0].2, expected);
+    }
+}
+
+#[test]
+fn pages_are_self_contained_and_escape_input() {
+    let evil = "</script><script>alert(1)</script>";
+    let script = with_plan(script(), "/about", json!(evil));
+    let analysis = edited(&with_plan(script, "/scenario", json!(evil)), |events| {
+        for fault in each(events, fault_mut) {
+            (fault.id, fault.kind) = (format!("1-{evil}"), evil.to_owned());
+        }
+    });
+    assert_eq!(bars(&analysis, "faults")[0].2, evil);
+    for name in ["report.html", "chart.svg"] {
+        let text = output(&analysis, name);
+        assert!(
+            !text.contains("alert(1)</script>") && !text.contains("<script>alert"),
+            "{name}"
+        );
+        // The SVG namespace is only an identifier and is not fetched.
+        let links = text.replace("http://www.w3.org/2000/svg", "");
+        assert!(!links.contains("://") && !links.contains("src="), "{name}");
+    }
+    let svg = output(&analysis, "chart.svg");
+    roxmltree::Document::parse(&svg).unwrap();
+    assert!(!svg.contains("var(--"), "librsvg has no CSS variables");
+    assert!(!svg.contains("NaN") && !svg.contains("inf"));
+}
+
+#[test]
+fn page_stays_small_for_a_long_run_with_many_faults() {
+    let windows: Vec<(u64, u64)> = (1..=300).map(|n| (n * 6000, n * 6000 + 1000)).collect();
+    let script = Script {
+        gap: Duration::from_millis(100),
+        probe_gap: Duration::from_secs(60),
+        users: 2,
+        devices: 1,
+        zones: false,
+        load_end: Nanos::from_millis(1_810_000),
+        ..with_outages(&windows)
+    };
+    let page = output(&analyze_script(&script), "report.html");
+    assert!(page.contains("100 more rows are in run.json"));
+    assert!(page.len() < 400_000, "{} bytes", page.len());
+}

@@ -1,0 +1,171 @@
+//! What the charts show: time series, and labelled lanes of faults, outages and recoveries.
+//!
+//! chart.svg and the script in report.html both draw a [`Timeline`]. All times are milliseconds since the run started.
+
+mod lanes;
+mod milestones;
+
+use firedrill_core::{
+    base::{Nanos, millis},
+    history::{Class, History, Phase, SystemView},
+};
+use serde::Serialize;
+
+pub(crate) use self::{
+    lanes::{Bar, Lane},
+    milestones::milestones,
+};
+use crate::{
+    analysis::RunAnalysis,
+    headline::is_main_class,
+    series::{Bucket, series, width},
+};
+
+/// Defines the CSS classes that [`Bar::colour`] and [`ClassSeries::colour`] name.
+pub(crate) const PALETTE: &str = include_str!("palette.css");
+/// Classes that have the same colour in every run.
+const FIXED_COLOURS: [Class; 5] = [Class::Send, Class::Deliver, Class::Put, Class::Request, Class::LogIn];
+/// Number of colours in the palette for the other classes.
+const OTHER_COLOURS: usize = 5;
+
+/// The charts of a run.
+#[derive(Serialize)]
+pub(crate) struct Timeline {
+    /// The start of the load.
+    pub(crate) from_ms: f64,
+    pub(crate) load_end_ms: f64,
+    /// The end of the drain.
+    pub(crate) to_ms: f64,
+    /// The width of a bucket. The first one starts at 0.
+    pub(crate) bucket_ms: f64,
+    pub(crate) phases: Lane,
+    /// The documented timeline of the real incident. It may be empty.
+    pub(crate) incident: Lane,
+    pub(crate) systems: Vec<SystemTimeline>,
+}
+
+/// The charts of one system.
+#[derive(Serialize)]
+pub(crate) struct SystemTimeline {
+    pub(crate) name: String,
+    /// The lanes that have bars.
+    pub(crate) lanes: Vec<Lane>,
+    /// The intervals in which any main class had an outage, in order.
+    pub(crate) outages: Vec<(f64, f64)>,
+    /// The end of each main class's slowest recovery.
+    pub(crate) recovered: Vec<f64>,
+    pub(crate) classes: Vec<ClassSeries>,
+    sessions: Vec<u64>,
+    backlog: Vec<u64>,
+}
+
+/// The fields of each [`Bucket`] of one class.
+#[derive(Serialize)]
+pub(crate) struct ClassSeries {
+    pub(crate) name: &'static str,
+    pub(crate) colour: String,
+    /// Whether the class is under load. Others are hidden at first, because a burst of logins would flatten the rest.
+    pub(crate) main: bool,
+    pub(crate) offered: Vec<u64>,
+    pub(crate) ok: Vec<u64>,
+    failed: Vec<u64>,
+    unknown: Vec<u64>,
+    shed: Vec<u64>,
+    p50: Vec<Option<f64>>,
+    p99: Vec<Option<f64>>,
+}
+
+impl Timeline {
+    pub(crate) fn of(analysis: &RunAnalysis) -> Self {
+        let history = &analysis.history;
+        let from = history.phases.start(Phase::WarmUp).unwrap_or_default();
+        let load_end_ms = ms(history.load_end()).max(ms(from) + 1.0);
+        let systems = history.systems.values();
+        Self {
+            from_ms: ms(from),
+            load_end_ms,
+            to_ms: ms(history.fenced_from()).max(load_end_ms),
+            bucket_ms: millis(width(history)),
+            phases: lanes::phases(history),
+            incident: lanes::incident(history),
+            systems: systems.map(|it| SystemTimeline::of(analysis, it, from)).collect(),
+        }
+    }
+}
+
+impl SystemTimeline {
+    fn of(analysis: &RunAnalysis, system: &SystemView, from: Nanos) -> Self {
+        let history = &analysis.history;
+        let series = series(history, system);
+        let during_load = |class: Class| {
+            let mut operations = system.operations.iter();
+            class == Class::Deliver
+                || operations.any(|it| it.class == class && (from..history.load_end()).contains(&it.intended))
+        };
+        let classes = series.classes.iter().filter(|(class, _)| during_load(**class));
+        let classes = classes.map(|(class, buckets)| ClassSeries::of(history, *class, buckets));
+        let outages = lanes::outages(analysis, system);
+        let recovery = lanes::recovery(analysis, system);
+        let recovered = recovery.bars.iter().filter(|bar| bar.colour == lanes::RECOVERED);
+        Self {
+            name: system.name.clone(),
+            outages: union(outages.iter().flat_map(|lane| &lane.bars)),
+            recovered: recovered.map(|bar| bar.to_ms).collect(),
+            lanes: lanes::faults_and_phases(history, system)
+                .into_iter()
+                .chain([recovery])
+                .chain(outages)
+                .filter(|lane| !lane.bars.is_empty())
+                .collect(),
+            classes: classes.collect(),
+            sessions: series.sessions,
+            backlog: series.pending,
+        }
+    }
+}
+
+impl ClassSeries {
+    fn of(history: &History, class: Class, buckets: &[Bucket]) -> Self {
+        let counts = |field: fn(&Bucket) -> u64| buckets.iter().map(field).collect();
+        let rounded = |ms: Option<f64>| ms.map(|ms| (ms * 100.0).round() / 100.0);
+        Self {
+            name: class.name(),
+            colour: colour(class),
+            main: is_main_class(history, class.name()),
+            offered: counts(|it| it.offered),
+            ok: counts(|it| it.done_ok),
+            failed: counts(|it| it.failed),
+            unknown: counts(|it| it.unknown),
+            shed: counts(|it| it.shed),
+            p50: buckets.iter().map(|it| rounded(it.p50_ms)).collect(),
+            p99: buckets.iter().map(|it| rounded(it.p99_ms)).collect(),
+        }
+    }
+}
+
+fn colour(class: Class) -> String {
+    let index = FIXED_COLOURS.iter().position(|it| *it == class).unwrap_or_else(|| {
+        let mut others = Class::all().iter().filter(|it| !FIXED_COLOURS.contains(it));
+        FIXED_COLOURS.len() + others.position(|it| *it == class).unwrap_or(0) % OTHER_COLOURS
+    });
+    format!("c{index}")
+}
+
+/// Merges overlapping bars into intervals.
+fn union<'a>(bars: impl Iterator<Item = &'a Bar>) -> Vec<(f64, f64)> {
+    let mut intervals: Vec<(f64, f64)> = bars.map(|bar| (bar.from_ms, bar.to_ms)).collect();
+    intervals.sort_by(|a, b| a.0.total_cmp(&b.0));
+    intervals.dedup_by(|next, kept| {
+        let overlaps = next.0 <= kept.1;
+        if overlaps {
+            kept.1 = kept.1.max(next.1);
+        }
+        overlaps
+    });
+    intervals
+}
+
+/// Converts to milliseconds with one decimal.
+fn ms(at: Nanos) -> f64 {
+    (at.as_millis_f64() * 10.0).round() / 10.0
+}
