@@ -28,7 +28,7 @@ install_tools() {
   docker info >/dev/null || { echo "CI needs a running Docker engine and docker-compose"; return 1; }
   local missing=() sudo=() pair
   for pair in etcd:etcd-server redis-server:redis-server fusermount3:fuse3 debootstrap:debootstrap nft:nftables \
-    strip:binutils python3:python3; do
+    strip:binutils python3:python3 chromium:chromium rsvg-convert:librsvg2-bin; do
     command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
   done
   compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(libfaketime)
