@@ -215,6 +215,9 @@ fn first_success_after_heal_is_not_never_for_logins_that_already_succeeded() {
             }
         }
         let rows = analyse(events);
-        assert_eq!(row(&rows, "run", "log_in", "all").time_to_first_success_after_heal_ms, expected);
+        assert_eq!(
+            row(&rows, "run", "log_in", "all").time_to_first_success_after_heal_ms,
+            expected
+        );
     }
 }
