@@ -33,7 +33,7 @@ const HEADING: f64 = 22.0;
 /// Buckets are merged down to this many points per line, which evens out random arrivals.
 const POINTS_MAX: f64 = 110.0;
 /// The scale ends at this multiple of the offered load, or the catch-up after an outage would flatten the outage.
-const HEADROOM: f64 = 1.5;
+const HEADROOM: f64 = 2.0;
 
 /// Writes chart.svg.
 pub(crate) struct Chart;

@@ -3,7 +3,7 @@
 const timeline = JSON.parse(document.getElementById("data").textContent);
 const LEFT = 58, RIGHT = 10, AXIS = 20, ROW = 22, PADDING = 4;
 // The scale ends at this multiple of the offered load, or the catch-up after an outage would flatten the outage.
-const HEADROOM = 1.5;
+const HEADROOM = 2;
 // The visible interval in milliseconds, shared by all charts.
 const view = { from: timeline.from_ms, to: timeline.to_ms };
 
@@ -59,10 +59,10 @@ class Chart {
 
   render() {
     this.svg.replaceChildren();
-    this.right = this.svg.clientWidth - RIGHT;
+    this.right = Math.max(this.svg.clientWidth - RIGHT, 2 * LEFT);
     const height = this.draw();
     this.svg.setAttribute("height", height + AXIS);
-    for (const at of ticks(view.from, view.to, Math.max(3, (this.right - LEFT) / 70))) {
+    for (const at of ticks(view.from, view.to, Math.max(5, (this.right - LEFT) / 70))) {
       const x = this.x(at), label = seconds(at);
       svg(this.svg, "path", { class: "faint", d: `M${x} ${height}v4`, stroke: "currentColor" });
       const centre = Math.min(x, this.right + RIGHT - textWidth(label) / 2);

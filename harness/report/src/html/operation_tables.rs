@@ -20,6 +20,14 @@ fn time(ms: Option<f64>, bound: f64) -> String {
     ms.map_or(NO_VALUE.to_owned(), |ms| Measurement::millis(ms, bound).with_bound())
 }
 
+/// Formats a p99 latency, in which a failure counts as infinitely slow.
+fn p99(latency: Measurement) -> String {
+    match latency {
+        Measurement::Never => "over 1 % failed".to_owned(),
+        _ => latency.with_bound(),
+    }
+}
+
 fn outcomes(operations: &[OperationMetrics]) -> Table {
     let cells = |it: &OperationMetrics| {
         vec![
@@ -52,7 +60,7 @@ fn client_impact(operations: &[OperationMetrics]) -> Table {
         vec![
             it.id.clone(),
             it.gap_prefix().to_owned() + &time(it.cut_over_gap_ms, it.cut_over_gap_bound_ms),
-            it.cut_over_p99_ms.with_bound(),
+            p99(it.cut_over_p99_ms),
             extra(it.copy_extra_p50_ms),
             extra(it.copy_extra_p99_ms),
             it.failed.to_string(),
@@ -93,7 +101,7 @@ fn moves(operations: &[OperationMetrics]) -> Table {
                 format!("{}: {} → {}", it.part, it.from, it.to),
                 it.outcome.to_owned(),
                 prefix.to_owned() + &time(it.cut_over_gap_ms, it.cut_over_gap_bound_ms),
-                it.cut_over_p99_ms.with_bound(),
+                p99(it.cut_over_p99_ms),
             ]
         })
     });

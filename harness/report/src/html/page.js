@@ -10,7 +10,7 @@ function addSystem(system, first) {
   const perClass = lines => () => system.classes.filter(it => shown.has(it))
     .flatMap(it => lines(it).map(line => ({ colour: it.colour, ...line })));
   const total = outcome => system.sessions.map((_, index) => sum([...shown].map(it => it[outcome][index])));
-  const outcomes = [["failed", "fail", "failed"], ["unknown", "unknown", "outcome unknown"], ["shed", "soft", "not sent"]];
+  const outcomes = [["failed", "fail", "failed"], ["unknown", "unsure", "outcome unknown"], ["shed", "soft", "not sent"]];
   const rate = { rate: true, format: value => `${number(value)}/s` };
   const plot = (...args) => charts[charts.push(new Plot(card, system, ...args)) - 1];
 
@@ -20,10 +20,10 @@ function addSystem(system, first) {
     { name: `${it.name} offered`, values: it.offered, dashed: true, setsScale: true },
   ]) }).addLegend([["dashed", "offered"]]);
   addClassToggles(throughput.caption.lastChild, system.classes, shown);
-  plot("Errors", "per second, after retries, by scheduled time", { ...rate, stacked: true,
+  plot("Errors", "per second, of the classes above, after retries", { ...rate, stacked: true,
     series: () => outcomes.map(([outcome, colour, name]) => ({ name, colour, values: total(outcome) })),
   }).addLegend(outcomes.map(([, colour, name]) => [`block ${colour}`, name]));
-  plot("Latency", "of successes, by scheduled time", { height: 130, log: true, format: duration, series: perClass(it => [
+  plot("Latency", "of successes, at their scheduled time", { height: 130, log: true, format: duration, series: perClass(it => [
     { name: `${it.name} p99`, values: it.p99 },
     { name: `${it.name} median`, values: it.p50, dashed: true },
   ]) }).addLegend([["", "p99"], ["dashed", "median"]]);

@@ -180,7 +180,7 @@ fn faults(history: &History) -> Vec<Table> {
     };
     let table = |bursts: bool| {
         let faults = history.faults.iter().filter(|it| it.parent.is_some() == bursts);
-        let columns = ["fault", "action", "#began at", "#healed at", "targets", "evidence"];
+        let columns = ["fault", "action", "#began", "#healed", "targets", "evidence"];
         Table::new(&columns, faults.map(cells))
     };
     vec![table(false), table(true).collapsed("Bursts")]

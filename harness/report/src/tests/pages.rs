@@ -73,6 +73,23 @@ fn outages_are_shaded_as_downtime_counts_them() {
 }
 
 #[test]
+fn outage_starts_no_earlier_than_its_fault() {
+    let analysis = edited(&with_outages(&[(5000, 6000)]), |events| {
+        // These requests were in flight when the fault began.
+        let in_flight = Nanos::from_millis(4960)..Nanos::from_millis(5000);
+        for op in each(events, op_mut).filter(|op| in_flight.contains(&op.intended)) {
+            (op.done, op.outcome) = (Nanos::from_millis(5010), Outcome::Unknown);
+        }
+    });
+    let [(from, _, label)] = &bars(&analysis, "send")[..] else {
+        panic!("expected one outage")
+    };
+    let downtime = &answers(&analysis)[1].values;
+    let downtime = &downtime.iter().find(|it| it.scope == "send").unwrap().text;
+    assert_eq!((*from, label), (5000.0, &format!("outage after kill: {downtime}")));
+}
+
+#[test]
 fn no_recovery_time_is_shown_for_a_class_that_stays_down() {
     let recorded = with_outages(&[(5000, 6000)]);
     let stays_down = with_outages(&[(5000, 6000), (9000, 16_000)]);

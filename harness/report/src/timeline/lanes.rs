@@ -134,32 +134,51 @@ fn outages_of<'a>(analysis: &'a RunAnalysis, system: &SystemView) -> impl Iterat
 pub(super) fn outages(analysis: &RunAnalysis, system: &SystemView) -> Vec<Lane> {
     let history = &analysis.history;
     let lane = |(class, outages): (Class, &[Outage])| {
+        let baseline = analysis
+            .recovery
+            .get(&system.name)
+            .and_then(|it| it.baselines.get(&class));
+        let latency_limit = baseline.map(|it| it.p99_max).unwrap_or_default();
         let mut outages = outages.to_vec();
         outages.sort_by_key(|it| Reverse(it.end(history.load_end()).since(it.from)));
-        let bars = outages.iter().take(BARS_MAX).map(|it| outage_bar(history, system, it));
-        Lane::new(class.name(), 2, bars)
+        outages.truncate(BARS_MAX);
+        let bar = |it: Outage| outage_bar(history, it, preceding_fault(history, system, &it, latency_limit));
+        Lane::new(class.name(), 2, outages.into_iter().map(bar))
     };
     outages_of(analysis, system).map(lane).collect()
 }
 
-fn outage_bar(history: &History, system: &SystemView, outage: &Outage) -> Bar {
+/// Returns the fault nearest to the start of `outage`, if it is near enough. An outage can seem to begin before its
+/// fault, because operations that were in flight count at their scheduled time.
+fn preceding_fault<'a>(
+    history: &'a History,
+    system: &'a SystemView,
+    outage: &Outage,
+    latency_limit: Duration,
+) -> Option<&'a FaultWindow> {
+    let latest = Nanos(outage.from.0.saturating_add(outage.from_bound)).plus(latency_limit);
+    let near = outage.from.minus(FOLLOWS_WITHIN)..latest.min(outage.end(history.load_end()));
+    let faults = history.faults_of(&system.name);
+    faults
+        .filter(|it| it.effective.is_some_and(|at| near.contains(&at)))
+        .min_by_key(|it| it.effective.map(|at| at.0.abs_diff(outage.from.0)))
+}
+
+fn outage_bar(history: &History, mut outage: Outage, fault: Option<&FaultWindow>) -> Bar {
+    // As in `downtime`, an outage starts no earlier than its fault.
+    if let Some(at) = fault.and_then(|it| it.effective).filter(|at| *at > outage.from) {
+        (outage.from, outage.from_bound) = (at, outage.from_bound.min(at.0 - outage.from.0));
+    }
     let to = outage.end(history.load_end());
     let bound = outage.from_bound.saturating_add(outage.to_bound);
     let at_least = if outage.to.is_none() { "≥ " } else { "" };
-    let length = format!(
-        "{at_least}{}",
-        Measurement::between(outage.from, to, bound).with_bound()
-    );
-    // Operations count at their scheduled time, so an outage can begin slightly before its fault.
-    let latest = Nanos(outage.from.0.saturating_add(outage.from_bound));
-    let just_before = |at: Nanos| at <= latest && outage.from.since(at) <= FOLLOWS_WITHIN;
-    let faults = history.faults_of(&system.name);
-    let fault = faults
-        .filter(|it| it.effective.is_some_and(just_before))
-        .max_by_key(|it| it.effective);
+    let length = Measurement::between(outage.from, to, bound).with_bound();
     let after = fault.map_or_else(String::new, |it| format!(" after {}", fault_names::name(it)));
-    let label = format!("outage{after}: {length}");
-    Bar::new((ms(outage.from), ms(to)), "fail", label, length)
+    let (label, short) = (
+        format!("outage{after}: {at_least}{length}"),
+        format!("{at_least}{length}"),
+    );
+    Bar::new((ms(outage.from), ms(to)), "fail", label, short)
 }
 
 /// Returns the headline's time to recover for each class that had an outage: from the fault to the recovery.

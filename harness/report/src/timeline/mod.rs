@@ -81,6 +81,9 @@ impl Timeline {
         let from = history.phases.start(Phase::WarmUp).unwrap_or_default();
         let load_end_ms = ms(history.load_end()).max(ms(from) + 1.0);
         let systems = history.systems.values();
+        let mut systems: Vec<_> = systems.map(|it| SystemTimeline::of(analysis, it, from)).collect();
+        // Systems to which nothing happened come last.
+        systems.sort_by_key(|it| it.lanes.is_empty());
         Self {
             from_ms: ms(from),
             load_end_ms,
@@ -88,7 +91,7 @@ impl Timeline {
             bucket_ms: millis(width(history)),
             phases: lanes::phases(history),
             incident: lanes::incident(history),
-            systems: systems.map(|it| SystemTimeline::of(analysis, it, from)).collect(),
+            systems,
         }
     }
 }
