@@ -36,8 +36,8 @@ mod spread;
 mod terminal;
 #[cfg(test)]
 mod tests;
-pub mod trace;
 mod timeline;
+pub mod trace;
 mod validity;
 
 pub use analysis::{RunAnalysis, analyze, analyze_events};
