@@ -55,7 +55,7 @@ impl Output for Html {
             seed => facts.seed,
             backend => facts.backend.as_str(),
             started => analysis.history.header.started.as_str(),
-            trace_id => format!("{:032x}", analysis.history.trace.ids().trace),
+            trace_id => format!("{:032x}", analysis.history.trace_ids.trace),
             versions => Value::from(Serde(&analysis.history.header.versions)),
             reproduce => analysis.reproduce(),
             style => Value::from_safe_string(format!("{PALETTE}{STYLE}")),

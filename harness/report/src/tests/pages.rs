@@ -56,7 +56,7 @@ fn page_opens_with_the_slowest_recovery_and_marks_it() {
         .find(|bar| bar.2.starts_with("send recovered after 2.00 ± "))
         .unwrap();
     assert!(*from == 9000.0 && (to - 11_000.0).abs() <= 10.0, "{recovery:?}");
-    let trace = format!(">{:032x}<", analysis.history.trace.ids().trace);
+    let trace = format!(">{:032x}<", analysis.history.trace_ids.trace);
     assert!(output(&analysis, "report.html").contains(&trace));
 }
 
