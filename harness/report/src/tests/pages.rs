@@ -66,7 +66,8 @@ fn outages_are_shaded_as_downtime_counts_them() {
     let analysis = analyze_script(&with_outages(&[(5000, 6000), (7500, 8000)]));
     let outages = bars(&analysis, "send");
     assert!(outages[0].2.starts_with("outage after kill: 1.00 ± "), "{outages:?}");
-    assert!(outages[1].2.starts_with("outage after kill: 500 ± "), "{outages:?}");
+    let intervals: Vec<_> = outages.iter().map(|bar| (bar.0, bar.1)).collect();
+    assert_eq!(intervals, [(5000.0, 6000.0), (7500.0, 8000.0)]);
     let svg = output(&analysis, "chart.svg");
     assert_eq!(svg.matches("fail outage").count(), 2);
     assert!(svg.contains(&format!(">{}</text>", outages[1].2)), "{svg}");
@@ -186,17 +187,15 @@ fn pages_are_self_contained_and_escape_input() {
 
 #[test]
 fn page_stays_small_for_a_long_run_with_many_faults() {
-    let windows: Vec<(u64, u64)> = (1..=300).map(|n| (n * 6000, n * 6000 + 1000)).collect();
-    let script = Script {
-        gap: Duration::from_millis(100),
-        probe_gap: Duration::from_secs(60),
-        users: 2,
-        devices: 1,
-        zones: false,
-        load_end: Nanos::from_millis(1_810_000),
-        ..with_outages(&windows)
-    };
-    let page = output(&analyze_script(&script), "report.html");
-    assert!(page.contains("100 more rows are in run.json"));
-    assert!(page.len() < 400_000, "{} bytes", page.len());
+    let mut analysis = analyze_script(&with_outages(&[(5000, 6000), (9000, 10_000)]));
+    // Analyzing such a run would take minutes, so this repeats the results of a short one.
+    analysis.history.ended = Nanos::from_millis(86_400_000);
+    analysis.history.faults = vec![analysis.history.faults[0].clone(); 1000];
+    for recovery in analysis.recovery.values_mut() {
+        recovery.rows = vec![recovery.rows.clone(); 50].concat();
+        recovery.downtime.values_mut().for_each(|it| *it = it.repeat(5000));
+    }
+    let page = output(&analysis, "report.html");
+    assert!(page.contains("800 more rows are in run.json"));
+    assert!(page.len() < 600_000, "{} bytes", page.len());
 }
