@@ -2,7 +2,8 @@
 #
 #   docker/image.sh                                  build the image firedrill:local
 #   docker-compose up -d                             start; `docker-compose ps` shows when all are healthy
-#   firedrill run --controller http://localhost:7700 scenarios/fault/leader-kill.yaml
+#   firedrill run leader-kill --controller https://localhost:7700 \
+#     --tls-ca docker/credentials/cert.pem --token-file docker/credentials/token
 #   docker-compose --profile telemetry up -d         also start a collector, Jaeger, Prometheus and Grafana
 #   docker-compose down --volumes                    stop and delete all data
 #
@@ -59,15 +60,17 @@ services:
     networks: { clients: { ipv4_address: 172.30.14.15 }, peer: { ipv4_address: 172.30.15.15 } }
     ports: ["127.0.0.1:7425:7420"]
 
-  # Runs scenarios on nodes that it starts inside this container. Its port is published only on localhost, because any
-  # client that reaches it can run programs here.
+  # Runs scenarios on nodes that it starts inside this container.
   controller:
     image: firedrill:local
     restart: unless-stopped
     stop_grace_period: 30s
     # Reaps orphaned node processes.
     init: true
-    command: ["firedrill", "serve", "--anywhere", "--listen", "0.0.0.0:7700", "--metrics-listen", "0.0.0.0:9464"]
+    command: >-
+      firedrill serve --listen 0.0.0.0:7700 --metrics-listen 0.0.0.0:9464
+      --tls-cert /run/secrets/cert --tls-key /run/secrets/key --token-file /run/secrets/token
+    secrets: [cert, key, token]
     environment:
       <<: *telemetry
       FIREDRILL_COLLECTOR_OPTIONAL: "true"
@@ -111,5 +114,11 @@ services:
 networks:
   clients: { ipam: { config: [{ subnet: 172.30.14.0/24 }] } }
   peer: { internal: true, ipam: { config: [{ subnet: 172.30.15.0/24 }] } }
+
+# docker/credentials.sh creates them.
+secrets:
+  cert: { file: docker/credentials/cert.pem }
+  key: { file: docker/credentials/key.pem }
+  token: { file: docker/credentials/token }
 
 volumes: { founding: {}, n1: {}, n2: {}, n3: {}, n4: {}, n5: {}, runs: {} }

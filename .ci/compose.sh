@@ -41,7 +41,8 @@ for port in 7421 7422 7423 7424 7425; do
 done
 for try in 1 2 3; do
   code=0
-  timeout 180 "$programs"/firedrill run --controller http://127.0.0.1:7700 scenarios/fault/leader-kill.yaml || code=$?
+  timeout 180 "$programs"/firedrill run scenarios/fault/leader-kill.yaml --controller https://127.0.0.1:7700 \
+    --tls-ca docker/credentials/cert.pem --token-file docker/credentials/token || code=$?
   # Exit code 5 (inconclusive) means that the machine was too busy, so retry.
   [ "$code" = 5 ] || break
 done

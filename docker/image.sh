@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the image firedrill:local from a release build of this repository.
+# Builds the image firedrill:local from a release build of this repository, and creates the controller's credentials.
 #
 #   docker/image.sh [DIR]         use the binaries in DIR instead of building them
 #   BASE=IMAGE docker/image.sh    override the base image of docker/Dockerfile
@@ -9,6 +9,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+docker/credentials.sh
 programs=${1:-target/release}
 [ $# -gt 0 ] || cargo build --release
 context=$(mktemp -d)

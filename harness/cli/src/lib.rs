@@ -15,6 +15,7 @@ mod error;
 mod explain;
 mod export;
 mod github;
+mod grpc;
 mod heal;
 mod list;
 mod man;
@@ -171,6 +172,5 @@ fn dispatch(command: Command) -> Exit {
     }
 }
 
-pub mod grpc;
 #[cfg(test)]
 mod tests;

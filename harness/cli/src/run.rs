@@ -18,10 +18,7 @@ use firedrill_backend::{
     procfs,
 };
 use firedrill_core::{base::Exit, history};
-use firedrill_proto::firedrill::v1::{
-    AbortRunRequest, RunEnded, StartRunRequest, WatchRunRequest, controller_client::ControllerClient, run_event::Event,
-};
-use tonic::transport::Channel;
+use firedrill_proto::firedrill::v1::{AbortRunRequest, RunEnded, StartRunRequest, WatchRunRequest, run_event::Event};
 use tonic_types::StatusExt as _;
 
 use crate::{
@@ -44,8 +41,8 @@ Examples:
                                             run five consecutive seeds and summarize each metric
   firedrill run leader-kill --repeat 9 --out /tmp/nine --resume
                                             run nine seeds; repeat the command to continue after an interruption
-  firedrill run leader-kill --controller http://localhost:7700
-                                            use a running controller (docker-compose up starts one)
+  firedrill run leader-kill --controller http://localhost:7414
+                                            use a controller that `firedrill serve` started
   firedrill run leader-kill --metrics-listen 127.0.0.1:9464
                                             let Prometheus scrape the run; OTEL_EXPORTER_OTLP_ENDPOINT exports traces
   firedrill run scenarios/fault/*.yaml --format github
@@ -92,7 +89,7 @@ pub(crate) struct Args {
     /// Continue the batch in --out: reuse finished runs of the same plan and run the rest
     #[arg(long, requires = "out", conflicts_with = "controller")]
     resume: bool,
-    /// Use the controller at http://HOST:PORT instead of this process; output directories are then on that machine
+    /// Use the controller at http(s)://HOST:PORT instead of this process; --out must then be below its runs/
     #[arg(long, value_name = "URL")]
     controller: Option<String>,
     /// Serve metrics to Prometheus at http://ADDRESS/metrics, and wait for one more scrape before exiting
@@ -101,6 +98,8 @@ pub(crate) struct Args {
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
+    #[command(flatten)]
+    credentials: grpc::Credentials,
 }
 
 impl Args {
@@ -115,6 +114,7 @@ impl Args {
             out,
             resume: false,
             controller: None,
+            credentials: grpc::Credentials::default(),
             metrics_listen: None,
             format,
         }
@@ -293,7 +293,7 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
         Ok(endpoint) => endpoint,
         Err(exit) => return exit,
     };
-    let (mut client, embedded) = match connect_controller(args.controller.as_deref()).await {
+    let (mut client, embedded) = match connect_controller(args).await {
         Ok(connection) => connection,
         Err(error) => {
             note(&error);
@@ -383,6 +383,13 @@ fn exit_for_rejection(status: &tonic::Status) -> Exit {
     match status.get_error_details().error_info().map(|info| info.reason.as_str()) {
         Some(grpc::CAPABILITY_MISSING) => Exit::Capability,
         Some(grpc::INVALID_SCENARIO) => Exit::Invalid,
+        _ if matches!(
+            status.code(),
+            tonic::Code::Unauthenticated | tonic::Code::PermissionDenied
+        ) =>
+        {
+            Exit::Usage
+        }
         _ => Exit::Internal,
     }
 }
@@ -420,14 +427,14 @@ impl JobError {
     }
 }
 
-/// Connects to the controller at `url`. Without a URL, starts an embedded controller and returns it too.
-async fn connect_controller(url: Option<&str>) -> Result<(ControllerClient<Channel>, Option<Controller>), JobError> {
-    if let Some(url) = url {
-        return Ok((grpc::connect(url).await?, None));
+/// Connects to the controller that `args` names. Without one, starts an embedded controller and returns it too.
+async fn connect_controller(args: &Args) -> Result<(grpc::Client, Option<Controller>), JobError> {
+    if let Some(url) = &args.controller {
+        return Ok((grpc::connect(url, &args.credentials).await?, None));
     }
     let controller = Controller::new();
     match grpc::embed(controller.clone()).await {
-        Ok((client, _served)) => Ok((client, Some(controller))),
+        Ok(client) => Ok((client, Some(controller))),
         Err(error) => Err(JobError::Embed(error.into())),
     }
 }
@@ -442,7 +449,7 @@ pub(crate) async fn run_silently(
     signals: &mut Signals,
 ) -> Result<(Exit, RunEnded), JobError> {
     let args = Args::single(job.path.clone(), job.seed, backend.to_owned(), None, Format::Json);
-    let (mut client, embedded) = connect_controller(None).await?;
+    let (mut client, embedded) = connect_controller(&args).await?;
     let ended = run_job(&args, &mut client, job, signals).await;
     if let Some(embedded) = embedded {
         embedded.shut_down().await;
@@ -459,7 +466,7 @@ fn exit_of(ended: &RunEnded) -> Exit {
 /// Starts a run and watches it until it ends. The first signal heals and aborts it; the second exits without healing.
 async fn run_job(
     args: &Args,
-    client: &mut ControllerClient<Channel>,
+    client: &mut grpc::Client,
     job: &Job,
     signals: &mut Signals,
 ) -> Result<(PathBuf, RunEnded), tonic::Status> {
@@ -617,7 +624,7 @@ mod tests {
     fn controller_rejections_map_to_exit_codes() {
         let status = |reason: &str| {
             let none = <[(String, String); 0]>::default();
-            let details = tonic_types::ErrorDetails::with_error_info(reason, grpc::DOMAIN, none);
+            let details = tonic_types::ErrorDetails::with_error_info(reason, "firedrill.v1", none);
             tonic::Status::with_error_details(tonic::Code::FailedPrecondition, "", details)
         };
         assert_eq!(exit_for_rejection(&status(grpc::CAPABILITY_MISSING)), Exit::Capability);

@@ -69,6 +69,12 @@ impl StateDir {
         }
     }
 
+    /// Returns the file in which a controller on this address keeps its token.
+    #[must_use]
+    pub fn token_file(&self, address: std::net::SocketAddr) -> PathBuf {
+        self.runs.with_file_name("tokens").join(address.to_string())
+    }
+
     /// Returns the user's state directory: `FIREDRILL_STATE_DIR`, else `$XDG_STATE_HOME/firedrill`, else
     /// `~/.local/state/firedrill`.
     ///

@@ -13,25 +13,32 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 /// Domain of the `google.rpc.ErrorInfo` attached to the controller's errors.
-pub const DOMAIN: &str = "firedrill.v1";
+const DOMAIN: &str = "firedrill.v1";
 /// Error reason for an invalid scenario (exit code 3).
-pub const INVALID_SCENARIO: &str = "INVALID_SCENARIO";
+pub(crate) const INVALID_SCENARIO: &str = "INVALID_SCENARIO";
 /// Error reason for a scenario that needs a capability the backend or build lacks (exit code 4).
-pub const CAPABILITY_MISSING: &str = "CAPABILITY_MISSING";
+pub(crate) const CAPABILITY_MISSING: &str = "CAPABILITY_MISSING";
 
 /// Converts `error` to a gRPC status with the reason in its details.
 pub(super) fn to_status(error: RunError) -> Status {
     let (code, reason) = match error {
         RunError::Invalid(_) => (Code::InvalidArgument, INVALID_SCENARIO),
         RunError::CapabilityMissing(_) => (Code::FailedPrecondition, CAPABILITY_MISSING),
+        RunError::NotAllowed(_) => (Code::PermissionDenied, "NOT_ALLOWED"),
+        RunError::PathNotAllowed(_) => (Code::PermissionDenied, "PATH_NOT_ALLOWED"),
         RunError::Busy(_) => (Code::ResourceExhausted, "BUSY"),
         RunError::NotFound(_) => (Code::NotFound, "NO_SUCH_RUN"),
         RunError::NoSuchFault(_) => (Code::NotFound, "NO_SUCH_FAULT"),
         RunError::WrongPhase(_) => (Code::FailedPrecondition, "NOT_NOW"),
         RunError::Failure(_) => (Code::Internal, "FAILURE"),
     };
+    status(code, reason, error.to_string())
+}
+
+/// Returns a status with `reason` in its details.
+pub(super) fn status(code: Code, reason: &str, message: String) -> Status {
     let details = ErrorDetails::with_error_info(reason, DOMAIN, <[(String, String); 0]>::default());
-    Status::with_error_details(code, error.to_string(), details)
+    Status::with_error_details(code, message, details)
 }
 
 pub(super) fn event(event: LiveEvent) -> wire::RunEvent {

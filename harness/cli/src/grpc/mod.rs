@@ -3,12 +3,15 @@
 //! The CLI also uses it: [`embed`] serves a controller over an in-memory connection, so `firedrill run` makes the same
 //! calls as a remote client.
 
+pub(crate) mod audit;
+mod auth;
 mod convert;
 mod embedded;
 mod remote;
 mod server;
 
-pub use convert::{CAPABILITY_MISSING, DOMAIN, INVALID_SCENARIO};
-pub use embedded::embed;
-pub use remote::{ConnectError, connect};
-pub use server::{ControllerService, ListenScope, ServeError, serve};
+pub(crate) use auth::{Token, TokenError};
+pub(crate) use convert::{CAPABILITY_MISSING, INVALID_SCENARIO};
+pub(crate) use embedded::embed;
+pub(crate) use remote::{Client, ConnectError, Credentials, connect};
+pub(crate) use server::{Access, ServeError, router};

@@ -4,7 +4,8 @@
 
 use std::{
     io::{BufRead as _, BufReader},
-    path::Path,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
     process::{Child, Stdio},
 };
 
@@ -17,7 +18,11 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use tonic::{Code, Status, transport::Channel};
+use tonic::{
+    Code, Request, Status,
+    service::{Interceptor, interceptor::InterceptedService},
+    transport::Channel,
+};
 use tonic_types::StatusExt as _;
 
 use crate::common::{Bench, WAIT_TIMEOUT, assert_output, poll_until, small, text};
@@ -27,12 +32,32 @@ struct Server {
     child: Child,
     url: String,
     channel: Channel,
+    token_file: PathBuf,
 }
 
+/// Sends this `authorization` header, unless it is empty.
+#[derive(Clone)]
+struct Authorization(String);
+
+impl Interceptor for Authorization {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if !self.0.is_empty() {
+            request.metadata_mut().insert("authorization", self.0.parse().unwrap());
+        }
+        Ok(request)
+    }
+}
+
+type Authorized = InterceptedService<Channel, Authorization>;
+
 impl Server {
-    async fn start(bench: &Bench) -> Self {
+    fn start(bench: &Bench, options: &[&str]) -> Self {
         let mut command = bench.firedrill(&["serve", "--listen", "127.0.0.1:0"]);
-        let mut child = command.stdout(Stdio::piped()).spawn().expect("the command starts");
+        let mut child = command
+            .args(options)
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("the command starts");
         let mut line = String::new();
         BufReader::new(child.stdout.take().expect("it is piped"))
             .read_line(&mut line)
@@ -43,12 +68,18 @@ impl Server {
         Self {
             child,
             url,
-            channel: channel.connect().await.expect("it listens"),
+            channel: channel.connect_lazy(),
+            token_file: bench.path("state/tokens").join(address),
         }
     }
 
-    fn controller(&self) -> ControllerClient<Channel> {
-        ControllerClient::new(self.channel.clone()).max_decoding_message_size(64 << 20)
+    fn authorized(&self) -> Authorized {
+        let token = std::fs::read_to_string(&self.token_file).expect("the token file");
+        InterceptedService::new(self.channel.clone(), Authorization(format!("Bearer {}", token.trim())))
+    }
+
+    fn controller(&self) -> ControllerClient<Authorized> {
+        ControllerClient::new(self.authorized()).max_decoding_message_size(64 << 20)
     }
 
     /// Sends SIGTERM and returns the exit code.
@@ -120,7 +151,7 @@ fn start(out: &Path) -> StartRunRequest {
 
 /// A run that has reached the disturb phase and accepts manual faults.
 struct LiveRun {
-    controller: ControllerClient<Channel>,
+    controller: ControllerClient<Authorized>,
     run: String,
     events: tonic::Streaming<RunEvent>,
 }
@@ -129,7 +160,7 @@ impl LiveRun {
     async fn launch(server: &Server, bench: &Bench) -> Self {
         let mut controller = server.controller();
         let started = controller
-            .start_run(start(&bench.path("out")))
+            .start_run(start(&bench.path("runs/out")))
             .await
             .expect("it starts")
             .into_inner();
@@ -177,11 +208,11 @@ impl LiveRun {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cli_runs_scenario_on_remote_controller() {
     let bench = Bench::new();
-    let server = Server::start(&bench).await;
+    let server = Server::start(&bench, &[]);
     let scenario = bench.scenario(&small(
         "  - at: 0s\n    transfer_leader: { shard: 0, to: any_follower }",
     ));
-    let (scenario, out) = (scenario.display().to_string(), bench.path("out"));
+    let (scenario, out) = (scenario.display().to_string(), bench.path("runs/out"));
     let args = [
         "run",
         &scenario,
@@ -211,12 +242,12 @@ async fn cli_runs_scenario_on_remote_controller() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn run_can_be_started_watched_faulted_and_aborted() {
     let bench = Bench::new();
-    let mut server = Server::start(&bench).await;
+    let mut server = Server::start(&bench, &[]);
     let mut live = LiveRun::launch(&server, &bench).await;
 
     let busy = live
         .controller
-        .start_run(start(&bench.path("two")))
+        .start_run(start(&bench.path("runs/two")))
         .await
         .expect_err("one at a time");
     assert_eq!(
@@ -331,13 +362,25 @@ async fn run_can_be_started_watched_faulted_and_aborted() {
     );
     assert!(replayed.iter().any(phase("tear_down")), "to the end");
     assert_eq!(replayed.last(), rest.last(), "with the same end");
+
+    let log = std::fs::read_to_string(bench.path("runs/audit.jsonl")).unwrap();
+    let log: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let index = log
+        .iter()
+        .position(|it| it["response"]["fault"] == leased.fault.as_str())
+        .unwrap();
+    assert_eq!(log[index - 1]["request"]["step"], "freeze: { node: n2 }");
+    assert!(log[index]["peer"].as_str().unwrap().starts_with("127.0.0.1:"));
+    for method in ["StartRun", "Heal", "AbortRun"] {
+        assert!(log.iter().any(|it| it["method"] == method), "{method}");
+    }
     assert_eq!(server.end(), Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn serves_faults_health_reflection_and_stops_runs_on_exit() {
     let bench = Bench::new();
-    let mut server = Server::start(&bench).await;
+    let mut server = Server::start(&bench, &[]);
     let request = ListFaultsRequest {};
     let faults = server
         .controller()
@@ -366,15 +409,14 @@ async fn serves_faults_health_reflection_and_stops_runs_on_exit() {
         status,
         i32::from(tonic_health::pb::health_check_response::ServingStatus::Serving)
     );
-    assert!(
-        services(&server.channel)
-            .await
-            .contains(&"firedrill.v1.Controller".to_owned())
-    );
+    for version in ["v1", "v1alpha"] {
+        let listed = services(&server.channel, version).await;
+        assert_eq!(listed, ["firedrill.v1.Controller", "grpc.health.v1.Health"]);
+    }
 
     let wrong = StartRunRequest {
         scenario_yaml: "version: 2\nnaame: x\n".to_owned(),
-        ..start(&bench.path("wrong"))
+        ..start(&bench.path("runs/wrong"))
     };
     let wrong = server.controller().start_run(wrong).await.expect_err("not a scenario");
     assert_eq!(
@@ -384,27 +426,39 @@ async fn serves_faults_health_reflection_and_stops_runs_on_exit() {
     assert!(wrong.message().contains("small.yaml:2:1"), "{wrong}");
 
     // On shutdown, the controller heals and ends its runs first.
+    // A health watch needs no token and never ends, so it must not keep the controller alive.
+    let _watch = health
+        .watch(tonic_health::pb::HealthCheckRequest::default())
+        .await
+        .unwrap();
     let live = LiveRun::launch(&server, &bench).await;
     drop(live);
     assert_eq!(server.end(), Some(0));
-    assert_eq!(bench.run_json()["exit_code"], 130);
-    assert_eq!(crate::common::processes_of(&bench.path("out")), Vec::<u32>::new());
+    let run = std::fs::read(bench.path("runs/out/run.json")).unwrap();
+    assert_eq!(
+        serde_json::from_slice::<serde_json::Value>(&run).unwrap()["exit_code"],
+        130
+    );
+    assert!(!server.token_file.exists());
+    assert_eq!(crate::common::processes_of(&bench.path("runs/out")), Vec::<u32>::new());
 }
 
 /// Returns the service names from gRPC reflection.
-async fn services(channel: &Channel) -> Vec<String> {
+async fn services(channel: &Channel, version: &str) -> Vec<String> {
     use tonic_reflection::pb::v1::{
-        ServerReflectionRequest, server_reflection_client::ServerReflectionClient,
-        server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
+        ServerReflectionRequest, ServerReflectionResponse, server_reflection_request::MessageRequest,
+        server_reflection_response::MessageResponse,
     };
     let request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
-    let mut client = ServerReflectionClient::new(channel.clone());
-    let answers = client.server_reflection_info(tokio_stream::once(request)).await;
-    let answer = answers.expect("reflection is served").into_inner().message().await;
-    match answer.expect("an answer").and_then(|answer| answer.message_response) {
+    // Both versions have the same messages.
+    let path = format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
+    let answer: ServerReflectionResponse = call(channel.clone(), &path, request)
+        .await
+        .expect("reflection is served");
+    match answer.message_response {
         Some(MessageResponse::ListServicesResponse(list)) => {
             list.service.into_iter().map(|service| service.name).collect()
         }
@@ -412,9 +466,122 @@ async fn services(channel: &Channel) -> Vec<String> {
     }
 }
 
+/// Sends any message to `path`, and returns the first response.
+async fn call<S, Q, A>(service: S, path: &str, message: Q) -> Result<A, Status>
+where
+    S: tonic::client::GrpcService<tonic::body::Body, Error: std::fmt::Debug>,
+    S::ResponseBody: hyper::body::Body<Error: Into<tonic::codegen::StdError>> + Send + 'static,
+    Q: prost::Message + 'static,
+    A: prost::Message + Default + 'static,
+{
+    let mut client = tonic::client::Grpc::new(service);
+    client.ready().await.expect("it listens");
+    let response = client.unary(
+        Request::new(message),
+        path.parse().unwrap(),
+        tonic_prost::ProstCodec::default(),
+    );
+    response.await.map(tonic::Response::into_inner)
+}
+
+const TOUCH: &str = "version: 2
+name: touch
+description: Starts a program that would leave a file behind.
+system: { kind: command, nodes: 1, command: [touch, started], ready: { tcp: client }, client: tcp }
+load: [{ request: {}, rate: 10/s }]
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_requests_get_a_precise_status_and_start_nothing() {
+    let bench = Bench::new();
+    let server = Server::start(&bench, &["--allow-program", "true"]);
+    assert_eq!(
+        server.token_file.metadata().unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+    let valid = start(Path::new("runs/out"));
+    for (header, expected) in [
+        (String::new(), "MISSING_TOKEN"),
+        (format!("Bearer {:064}", 0), "WRONG_TOKEN"),
+    ] {
+        let mut client = ControllerClient::with_interceptor(server.channel.clone(), Authorization(header));
+        let status = client.start_run(valid.clone()).await.unwrap_err();
+        assert_eq!(
+            (status.code(), reason(&status).as_str()),
+            (Code::Unauthenticated, expected)
+        );
+    }
+    let with_yaml = |yaml: String| StartRunRequest {
+        scenario_yaml: yaml,
+        ..valid.clone()
+    };
+    for (request, code, expected) in [
+        (with_yaml(TOUCH.to_owned()), Code::PermissionDenied, "NOT_ALLOWED"),
+        (start(&bench.path("beside")), Code::PermissionDenied, "PATH_NOT_ALLOWED"),
+        (with_yaml("[".to_owned()), Code::InvalidArgument, "INVALID_SCENARIO"),
+        (with_yaml(" ".repeat(3 << 20)), Code::OutOfRange, ""),
+    ] {
+        let status = server.controller().start_run(request).await.unwrap_err();
+        assert_eq!((status.code(), reason(&status).as_str()), (code, expected), "{status}");
+    }
+    // A number where the scenario's text belongs. gRPC prescribes INTERNAL for a request that cannot be parsed.
+    let status = call::<_, _, ()>(server.authorized(), "/firedrill.v1.Controller/StartRun", 7_u64).await;
+    let status = status.unwrap_err();
+    assert!(
+        status.code() == Code::Internal && status.message().contains("scenario_yaml"),
+        "{status}"
+    );
+
+    let runs = server.controller().list_runs(ListRunsRequest {}).await.unwrap();
+    assert_eq!(runs.into_inner().runs, []);
+    assert_eq!(
+        std::fs::read_dir(bench.path("runs")).unwrap().count(),
+        1,
+        "only the audit log"
+    );
+    assert!(!bench.path("beside").exists());
+    let allowed = with_yaml(TOUCH.replace("[touch, started]", "['true']"));
+    server
+        .controller()
+        .start_run(allowed)
+        .await
+        .expect("an allowed program");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tls_controller_needs_a_trusted_client_certificate() {
+    let bench = Bench::new();
+    for name in ["server", "client", "other"] {
+        let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        std::fs::write(bench.path(&format!("{name}.pem")), pair.cert.pem()).unwrap();
+        std::fs::write(bench.path(&format!("{name}.key")), pair.signing_key.serialize_pem()).unwrap();
+    }
+    let options = "--tls-cert server.pem --tls-key server.key --tls-client-ca client.pem";
+    let server = Server::start(&bench, &Vec::from_iter(options.split(' ')));
+    bench.scenario(TOUCH);
+    let url = server.url.replace("http:", "https:");
+    // Only a caller that is admitted gets as far as the policy.
+    for (options, admitted) in [
+        ("--tls-ca server.pem --tls-cert client.pem --tls-key client.key", true),
+        ("--tls-ca server.pem --tls-cert other.pem --tls-key other.key", false),
+        ("--tls-ca other.pem --tls-cert client.pem --tls-key client.key", false),
+        ("--tls-ca server.pem", false),
+    ] {
+        let mut command = bench.firedrill(&["run", "scenario.yaml", "--controller", &url]);
+        let output = command.args(options.split(' ')).output().unwrap();
+        assert!(!output.status.success());
+        assert_eq!(
+            text(&output).contains("--allow-program touch"),
+            admitted,
+            "{options}: {}",
+            text(&output)
+        );
+    }
+}
+
 #[test]
-fn only_loopback_is_served() {
+fn other_addresses_than_loopback_need_tls() {
     let bench = Bench::new();
     let refused = bench.output(&["serve", "--listen", "0.0.0.0:0"]);
-    assert_output(&refused, 2, &["not a loopback address"]);
+    assert_output(&refused, 2, &["not a loopback address", "--tls-cert"]);
 }

@@ -38,6 +38,12 @@ pub enum RunError {
     /// The machine, backend or build lacks the named capability.
     #[error("{0}")]
     CapabilityMissing(String),
+    /// The controller's [`Policy`](super::Policy) does not allow something in the scenario.
+    #[error("{0}")]
+    NotAllowed(String),
+    /// The controller has a policy, and the run directory is not below its runs directory.
+    #[error("`{}` is not below the controller's `runs` directory; use runs/NAME, or no directory", .0.display())]
+    PathNotAllowed(std::path::PathBuf),
     /// Another run is in progress.
     #[error("{0}")]
     Busy(String),

@@ -10,6 +10,7 @@
 //! - `deployment`: one system with its backend, fault engine and workload.
 //! - `observer`: status polling.
 //! - `live`: the event feed for watchers.
+//! - `policy`: what the callers of a shared controller may start.
 //! - `run_dir`: output directories.
 //! - `catch_panic`: turns a panic into an error, so that cleanup still runs.
 
@@ -21,6 +22,7 @@ mod lifecycle;
 mod live;
 mod manual;
 mod observer;
+mod policy;
 mod requests;
 mod run;
 mod run_dir;
@@ -31,8 +33,9 @@ mod steps;
 pub use error::RunError;
 pub use handle::{ManualRunRequest, RunHandle, RunHandleError};
 pub use live::{Feed, LiveEvent, OperationUpdate, RunOutcome, Tick, describe_fault_change, describe_operation_change};
+pub use policy::Policy;
 pub use requests::{Addresses, InjectedFault, RecoveryStatus};
-pub use run_dir::create_test_run_dir;
+pub use run_dir::{RUNS_DIR, create_test_run_dir};
 pub use runs::{Controller, RunInfo, StartRequest};
 
 #[cfg(test)]

@@ -5,6 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The default parent of run directories, relative to the working directory.
+pub const RUNS_DIR: &str = "runs";
 /// Maximum number of directories for one scenario and seed.
 const NUMBERS_MAX: u32 = 10_000;
 /// Maximum number of run directories kept for one test.
@@ -42,7 +44,7 @@ pub(super) fn create(requested: Option<PathBuf>, scenario: &str, seed: u64) -> R
         }
         return dir.canonicalize().map_err(|error| failed(&dir, error));
     }
-    let parent = Path::new("runs").join(scenario);
+    let parent = Path::new(RUNS_DIR).join(scenario);
     fs::create_dir_all(&parent).map_err(|error| failed(&parent, error))?;
     for number in 1..=NUMBERS_MAX {
         let name = if number == 1 {

@@ -17,6 +17,7 @@ use super::{
     error::RunError,
     lifecycle,
     live::Feed,
+    policy::Policy,
     requests::{Command, InjectedFault},
     run::{Launch, RunControls},
 };
@@ -70,6 +71,8 @@ pub struct RunInfo {
 #[derive(Clone, Debug, Default)]
 pub struct Controller {
     runs: Arc<Mutex<BTreeMap<u64, Entry>>>,
+    /// `None` if the callers are the user of this process.
+    policy: Option<Policy>,
 }
 
 #[derive(Debug)]
@@ -85,10 +88,20 @@ impl Controller {
         Self::default()
     }
 
+    /// Creates a controller for other callers. They can start only what `policy` allows, and write only below the
+    /// existing directory [`RUNS_DIR`](super::RUNS_DIR).
+    #[must_use]
+    pub fn with_policy(policy: Policy) -> Self {
+        Self {
+            policy: Some(policy),
+            ..Self::default()
+        }
+    }
+
     /// Validates, plans and starts a run, without waiting for it to end.
     ///
     /// # Errors
-    /// Fails if the scenario is invalid, a capability is missing, another run is in progress, or the run directory
+    /// Fails if the scenario is invalid or not allowed, a capability is missing, another run is in progress, or the run directory
     /// cannot be created.
     pub fn start(&self, request: StartRequest) -> Result<RunInfo, RunError> {
         let path = if request.path.is_empty() {
@@ -102,10 +115,15 @@ impl Controller {
         } else {
             &request.backend
         };
-        let plan = plan::plan(&scenario, request.seed, backend).map_err(|error| match error {
+        let rejected = |error| match error {
             PlanError::Capability(_) => RunError::CapabilityMissing(error.to_string()),
             PlanError::Invalid(_) => RunError::Invalid(error.to_string()),
-        })?;
+        };
+        if let Some(policy) = &self.policy {
+            let systems = plan::systems(&scenario.scenario, path).map_err(rejected)?;
+            policy.check(&systems, backend, request.dir.as_deref())?;
+        }
+        let plan = plan::plan(&scenario, request.seed, backend).map_err(rejected)?;
         // Planning does not depend on the machine, so check the machine separately before starting anything.
         if let Some(missing) = plan::missing(&plan) {
             return Err(RunError::CapabilityMissing(missing));
@@ -178,7 +196,8 @@ impl Controller {
     /// # Errors
     /// Fails if the step is invalid, the run is unknown, or the run has no system to inject into in its current phase.
     pub async fn inject(&self, id: &str, step_yaml: &str, lease: Duration) -> Result<InjectedFault, RunError> {
-        let step: Step = serde_saphyr::from_str(step_yaml).map_err(|error| RunError::Invalid(error.to_string()))?;
+        let step: Step = serde_saphyr::from_str_with_options(step_yaml, scenario::yaml_limits())
+            .map_err(|error| RunError::Invalid(error.to_string()))?;
         let lease = lease_of(&step, lease)?;
         self.command(id, |reply| Command::Inject {
             spec: Box::new(step.fault),

@@ -19,4 +19,5 @@ pub use model::{
 pub use planner::plan;
 pub use requirements::{missing, proxy_fallback};
 pub use systems::build_system;
+pub(crate) use systems::systems;
 pub use table::table;

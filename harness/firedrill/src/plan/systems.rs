@@ -44,7 +44,7 @@ pub(super) fn registered_info(spec: &RegisteredSpec) -> Option<&'static SystemIn
 }
 
 /// Returns all systems in start order. `path` is the scenario file's path.
-pub(super) fn systems(scenario: &Scenario, path: &str) -> Result<Vec<SystemSpec>, PlanError> {
+pub(crate) fn systems(scenario: &Scenario, path: &str) -> Result<Vec<SystemSpec>, PlanError> {
     let mut systems = scenario.systems();
     systems.sort_by_key(|(_, system)| {
         system

@@ -25,7 +25,7 @@ pub struct LoadedScenario {
     pub text: String,
 }
 
-fn options() -> Options {
+pub(crate) fn options() -> Options {
     serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: 32,

@@ -1,0 +1,145 @@
+//! Limits on what the callers of a shared controller may start, and where their runs are written.
+
+use std::path::{Component, Path};
+
+use firedrill_system::{CommandSpec, SystemKind, SystemSpec};
+
+use super::{error::RunError, run_dir::RUNS_DIR};
+
+/// What a controller's operator allows. The default allows only systems that are part of this executable.
+///
+/// An allowed program runs with the caller's arguments, so callers can do whatever that program can.
+#[derive(Clone, Debug, Default)]
+pub struct Policy {
+    /// Programs that may be the first word of a `command`, spelled as in the scenario.
+    pub programs: Vec<String>,
+    /// Container images, spelled as in the scenario. Any command may run in them.
+    pub images: Vec<String>,
+    /// Allows every program, image, mount, Compose file and existing container.
+    pub any: bool,
+}
+
+impl Policy {
+    /// Checks a run before planning reads any file that it names. `dir` is its directory, if the caller chose one.
+    pub(super) fn check(&self, systems: &[SystemSpec], backend: &str, dir: Option<&Path>) -> Result<(), RunError> {
+        if let Some(dir) = dir.filter(|dir| !is_below(dir, Path::new(RUNS_DIR))) {
+            return Err(RunError::PathNotAllowed(dir.to_owned()));
+        }
+        let uses_images = firedrill_backend::find(backend).is_some_and(|backend| backend.images);
+        for system in systems.iter().filter(|_| !self.any) {
+            if let SystemKind::Command(spec) = &system.kind
+                && let Some((what, option)) = self.refusal(spec, uses_images)
+            {
+                return Err(RunError::NotAllowed(format!(
+                    "system `{}` uses {what}, which this controller does not allow; its operator can start it with \
+                     `firedrill serve {option}`",
+                    system.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns what is not allowed in `spec`, and the option that would allow it.
+    fn refusal(&self, spec: &CommandSpec, uses_images: bool) -> Option<(String, String)> {
+        let needs_any = |what: String| Some((what, "--allow-any".to_owned()));
+        if spec.compose.is_some() || !spec.attach.is_empty() || !spec.use_existing.is_empty() {
+            return needs_any("`compose`, `attach` or `use_existing`".to_owned());
+        }
+        // Even below its own directory, a node could replace the source of a mount with a link.
+        if !spec.volumes.is_empty() || spec.tls.as_ref().is_some_and(|tls| tls.ca.is_some()) {
+            return needs_any("a host path in `volumes` or `tls.ca`".to_owned());
+        }
+        if let Some(image) = spec.image.as_ref().filter(|_| uses_images) {
+            let refusal = (format!("the image `{image}`"), format!("--allow-image {image}"));
+            return (!self.images.contains(image)).then_some(refusal);
+        }
+        // These choose which code an allowed name runs.
+        if let Some(name) = spec
+            .env
+            .keys()
+            .find(|name| *name == "PATH" || name.starts_with("LD_") || name.contains('='))
+        {
+            return needs_any(format!("the variable `{name}`"));
+        }
+        let program = spec.command.first()?;
+        let refusal = (format!("the program `{program}`"), format!("--allow-program {program}"));
+        (!self.programs.contains(program)).then_some(refusal)
+    }
+}
+
+/// Returns whether `path`, which need not exist, lies strictly below the existing directory `top`.
+fn is_below(path: &Path, top: &Path) -> bool {
+    let (Ok(path), Ok(top)) = (std::path::absolute(path), top.canonicalize()) else {
+        return false;
+    };
+    let Some(existing) = path.ancestors().find(|it| it.symlink_metadata().is_ok()) else {
+        return false;
+    };
+    let is_inside = |real: std::path::PathBuf| real.starts_with(&top) && (real != top || existing != path);
+    !path.components().any(|it| it == Component::ParentDir) && existing.canonicalize().is_ok_and(is_inside)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_paths_that_resolve_below_the_directory_are_accepted() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().join("runs");
+        std::fs::create_dir(&top).unwrap();
+        std::os::unix::fs::symlink(dir.path(), top.join("link")).unwrap();
+        for (path, expected) in [
+            ("runs/new/deeper", true),
+            ("runs", false),
+            ("runs-2/new", false),
+            ("runs/new/../../beside", false),
+            ("runs/link/beside", false),
+        ] {
+            assert_eq!(is_below(&dir.path().join(path), &top), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn allowed_program_or_image_does_not_open_the_rest_of_the_host() {
+        let policy = Policy {
+            programs: vec!["store".to_owned()],
+            images: vec!["store:1".to_owned()],
+            any: false,
+        };
+        let pair = |key: &str, value: &str| [(key.to_owned(), value.to_owned())].into();
+        let allowed = CommandSpec {
+            command: vec!["store".to_owned()],
+            image: Some("store:1".to_owned()),
+            ..CommandSpec::default()
+        };
+        let option = |uses_images, change: &dyn Fn(&mut CommandSpec)| {
+            let mut spec = allowed.clone();
+            change(&mut spec);
+            policy.refusal(&spec, uses_images).map(|it| it.1).unwrap_or_default()
+        };
+        assert_eq!(option(false, &|_| ()), "");
+        assert_eq!(option(true, &|it| it.command = vec!["true".to_owned()]), "");
+        // Without containers the image is ignored, and the command runs on the host.
+        assert_eq!(
+            option(false, &|it| it.command = vec!["true".to_owned()]),
+            "--allow-program true"
+        );
+        assert_eq!(
+            option(true, &|it| it.image = Some("store:2".to_owned())),
+            "--allow-image store:2"
+        );
+        assert_eq!(option(false, &|it| it.env = pair("PATH", "/opt")), "--allow-any");
+        assert_eq!(
+            option(true, &|it| it.volumes = pair("/data", "{dir}/data")),
+            "--allow-any"
+        );
+        assert_eq!(option(true, &|it| it.use_existing.push("db".to_owned())), "--allow-any");
+        let tls = firedrill_system::TlsSpec {
+            ca: Some("ca.pem".into()),
+            server_name: String::new(),
+        };
+        assert_eq!(option(false, &|it| it.tls = Some(tls.clone())), "--allow-any");
+    }
+}
