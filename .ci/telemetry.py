@@ -107,13 +107,12 @@ def check_dashboards(api, run, window):
 
 
 def check_outage(api, run, origin):
-    """Reads the outage from the first chart of the overview, and compares it with run.json."""
+    """Reads the outage from the rate of timely successes, and compares it with run.json."""
     fault = run["faults"][1]
     row = next(it for it in run["recovery"] if (it["fault"], it["class"], it["group"]) == (fault["id"], "send", "all"))
     end = origin + (fault["effective_ms"] + row["time_to_recover_ms"]) / 1e3
     expected = (end - row["downtime_ms"] / 1e3, end)
-    expr = next(panel for panel in panels() if panel["title"] == "Successes within 100 ms")["targets"][0]["expr"]
-    expr = expand(expr, run).replace("le=", 'firedrill_class="send", job="endpoint", le=')
+    expr = 'irate(firedrill_operation_duration_seconds_bucket{firedrill_class="send", job="endpoint", le="0.1"}[4s])'
     values = get(f"{api}/query_range", query=expr, step=0.02, start=expected[0] - 2.5, end=expected[1] + 2.5)["result"][0]["values"]
     low = [at for at, value in values if float(value) < float(values[0][1]) / 2]
     # A rate describes the scrape interval before the sample, and stays until the next sample.
@@ -121,9 +120,10 @@ def check_outage(api, run, origin):
     print("outage in run.json: %.2f to %.2f s; by PromQL: %.2f to %.2f s" % tuple(at - origin for at in expected + seen))
     assert expected[1] - expected[0] > 3, "the fault caused no outage"
     assert all(abs(a - b) <= SCRAPE_INTERVAL for a, b in zip(expected, seen))
-    final = f'firedrill_recovery_duration_seconds{{firedrill_fault_id="{fault["id"]}", firedrill_class="send", firedrill_metric="downtime"}}'
-    for series in get(f"{api}/query", query=f"last_over_time({final}[10m])")["result"]:
-        assert math.isclose(float(series["value"][1]), row["downtime_ms"] / 1e3), series
+    # The partition is the slowest fault, so its time is the headline.
+    expr = next(panel for panel in panels() if panel["title"] == "Time to recover (worst)")["targets"][0]["expr"]
+    shown = {it["metric"]["firedrill_class"]: float(it["value"][1]) for it in get(f"{api}/query", query=expand(expr, run))["result"]}
+    assert math.isclose(shown["send"], row["time_to_recover_ms"] / 1e3), shown
 
 
 def find_retried_message(jaeger, run, window):

@@ -16,7 +16,10 @@ from grafana_foundation_sdk.models.prometheus import PromQueryFormat
 
 SOURCE = model.DataSourceRef(type_val="prometheus", uid="${datasource}")
 RUN = 'firedrill_scenario=~"$scenario", firedrill_run_id=~"$run"'
-HEADLINE = 'firedrill_class=~"send|deliver|put|request"'
+# As in the summary, the time to recover is that of the slowest fault, and the downtime that of the whole run.
+RECOVER = 'firedrill_metric="time_to_recover", firedrill_fault_id!="run"'
+DOWNTIME = 'firedrill_metric="downtime", firedrill_fault_id="run"'
+DURATION = "firedrill_recovery_duration_seconds"
 COLOURS = {"ok|pass": "green", "failed|fail": "red", "unknown": "orange", "shed": "purple"}
 # A series can arrive twice, from the collector and from the scrape endpoint, so it is reduced with `max` before a sum.
 CLASS = "firedrill_run_id, firedrill_system, firedrill_class"
@@ -32,8 +35,13 @@ def final(name, selector=""):
     return f"last_over_time({name}{{{RUN}{selector and ', ' + selector}}}[$__range])"
 
 
-def recovery(metric, name="firedrill_recovery_duration_seconds"):
-    return final(name, f'firedrill_fault_id="run", firedrill_metric="{metric}", {HEADLINE}')
+def unfinished():
+    return final("firedrill_recovery_unfinished", 'firedrill_metric="time_to_recover"')
+
+
+def extreme(which, expr):
+    """The lowest or highest second of each step, so that a short event stays visible in a long range."""
+    return f"{which}_over_time(({expr})[$__interval:1s])"
 
 
 def quantile(share, histogram, by, selector=RUN):
@@ -109,34 +117,35 @@ def board(uid, title, since, panels, faults=True):
 
 
 def overview():
-    rate = f"irate(firedrill_operations_total{{{RUN}, {HEADLINE}}}[$__rate_interval])"
-    errors = f"rate(firedrill_attempt_errors_total{{{RUN}}}[$__rate_interval])"
-    latency = ("firedrill_operation_duration_seconds", "firedrill_class", f"{RUN}, {HEADLINE}")
-    timely = f'irate(firedrill_operation_duration_seconds_bucket{{{RUN}, {HEADLINE}, le="0.1"}}[$__rate_interval])'
+    rate = f"rate(firedrill_operations_total{{{RUN}}}[$__rate_interval])"
+    # A series begins with its first error, which a rate would miss.
+    errors = f"firedrill_attempt_errors_total{{{RUN}}}"
+    latency = ("firedrill_operation_duration_seconds", "firedrill_class")
+    timely = f'irate(firedrill_operation_duration_seconds_bucket{{{RUN}, le="0.1"}}[$__rate_interval])'
     by_class, pending = "{{firedrill_class}}", "no result"
     phase = query(f"max by (firedrill_phase) (firedrill_run_phase{{{RUN}}}) > 0", "{{firedrill_phase}}").range()
     verdicts = f"count by (firedrill_verdict) (max by (firedrill_run_id, firedrill_verdict) ({final('firedrill_run_verdict')}))"
     lost = final("firedrill_writes", 'firedrill_write_state=~"lost|unverified"')
-    unfinished = recovery("time_to_recover", "firedrill_recovery_unfinished")
-    bound = recovery("time_to_recover", "firedrill_recovery_error_bound_seconds")
+    bound = final("firedrill_recovery_error_bound_seconds", RECOVER)
     return board("run", "run overview", "10m", [
         coloured(number("Verdicts", "none", verdicts, "{{firedrill_verdict}}", pending)),
-        number("Time to recover (worst)", "s", f"max by (firedrill_class) ({recovery('time_to_recover')})", by_class, pending),
+        number("Time to recover (worst)", "s", f"max by (firedrill_class) ({final(DURATION, RECOVER)})", by_class, pending),
         number("Error bound (largest)", "s", f"max by (firedrill_class) ({bound})", by_class, pending),
-        number("Runs that did not recover", "none", f"sum(max by (firedrill_run_id) ({unfinished}))", "runs", pending),
-        number("Downtime (worst)", "s", f"max by (firedrill_class) ({recovery('downtime')})", by_class, pending),
+        number("Runs without a recovery time", "none", f"sum(max by (firedrill_run_id) ({unfinished()}))", "runs", pending),
+        number("Downtime (worst)", "s", f"max by (firedrill_class) ({final(DURATION, DOWNTIME)})", by_class, pending),
         number("Acknowledged writes (worst)", "none", f"max by (firedrill_write_state) ({lost})", "{{firedrill_write_state}}", "not checked"),
-        chart("Successes within 100 ms", "ops", query(f"sum by (firedrill_class) (max by ({CLASS}) ({timely}))", by_class)),
+        chart("Successes within 100 ms", "ops", query(extreme("min", f"sum by (firedrill_class) (max by ({CLASS}) ({timely}))"), by_class)),
         coloured(chart("Operations by outcome", "ops", query(
             f"sum by (firedrill_class, firedrill_outcome) (max by ({CLASS}, firedrill_outcome) ({rate}))",
             "{{firedrill_class}} {{firedrill_outcome}}"))),
         chart("Latency from the scheduled time (dots open a trace)", "s",
               query(quantile(0.99, *latency), f"{by_class} p99").exemplar(True), query(quantile(0.5, *latency), f"{by_class} p50")),
-        chart("Failed attempts by error", "ops", query(f"sum by (error_type) (max by ({CLASS}, error_type) ({errors}))", "{{error_type}}")),
-        chart("Delivery backlog", "short", query(f"max(firedrill_backlog{{{RUN}}})", "undelivered"), width=8),
-        chart("Sessions", "short", query(f"max by (firedrill_session_state) (firedrill_sessions{{{RUN}}})", "{{firedrill_session_state}}"), width=8),
+        chart("Failed attempts so far, by error", "short", query(f"sum by (error_type) (max by ({CLASS}, error_type) ({errors}))", "{{error_type}}")),
+        chart("Delivery backlog", "short", query(extreme("max", f"max by (firedrill_run_id) (firedrill_backlog{{{RUN}}})"), "{{firedrill_run_id}}"), width=8),
+        chart("Sessions", "short", query(f"max by (firedrill_run_id, firedrill_session_state) (firedrill_sessions{{{RUN}}})",
+                                         "{{firedrill_run_id}} {{firedrill_session_state}}"), width=8),
         chart("Generator lag", "s", query(quantile(0.99, "firedrill_generator_lag_seconds", "firedrill_system"), "{{firedrill_system}} p99"), width=8),
-        chart("Active faults", "short", query(f"max(firedrill_faults_active{{{RUN}}})", "faults"), width=8),
+        chart("Active faults", "short", query(extreme("max", f"max(firedrill_faults_active{{{RUN}}})"), "faults"), width=8),
         chart("Migration progress", "percentunit",
               query(f"max by (firedrill_fault_id) (firedrill_migration_progress_ratio{{{RUN}}})", "{{firedrill_fault_id}}"), width=8).max(1),
         panel(statetimeline, "Phase", [phase], 8).show_value(common_model.VisibilityMode.NEVER),
@@ -144,26 +153,24 @@ def overview():
 
 
 def across_runs():
-    def history(title, metric):
-        selector = f'{RUN}, firedrill_fault_id="run", firedrill_metric="{metric}", {HEADLINE}'
+    def history(title, selector):
         # A finished run has only a few samples, which a plain query would miss at this scale.
-        expr = f"max by (firedrill_scenario, firedrill_class) (max_over_time(firedrill_recovery_duration_seconds{{{selector}}}[$__interval]))"
+        expr = f"max by (firedrill_scenario, firedrill_class) (max_over_time({DURATION}{{{RUN}, {selector}}}[$__interval]))"
         built = chart(title, "s", query(expr, "{{firedrill_scenario}} {{firedrill_class}}"))
         return built.draw_style(common_model.GraphDrawStyle.POINTS).point_size(7)
 
     by = "firedrill_scenario, firedrill_run_id"
     names = {"firedrill_scenario": "Scenario", "firedrill_run_id": "Run", "firedrill_class": "Class", "firedrill_fault_id": "Fault",
              "firedrill_verdict": "Verdict"}
-    faults = final("firedrill_recovery_duration_seconds", f'firedrill_metric="time_to_recover", {HEADLINE}')
-    unfinished = recovery("time_to_recover", "firedrill_recovery_unfinished")
+    faults = final(DURATION, RECOVER)
     lost = final("firedrill_writes", 'firedrill_write_state="lost"')
     verdicts = (f"max by ({by}, firedrill_verdict) ({final('firedrill_run_verdict')}) * on ({by}) group_left "
                 f"max by ({by}) ({final('firedrill_run_exit_code')})")
     scenario = "{{firedrill_scenario}}"
     return board("recovery", "recovery across runs", "24h", [
-        history("Time to recover", "time_to_recover"),
-        history("Downtime", "downtime"),
-        number("Runs that did not recover", "none", f"sum by (firedrill_scenario) (max by ({by}) ({unfinished}))", scenario, "no result", 12),
+        history("Time to recover", RECOVER),
+        history("Downtime", DOWNTIME),
+        number("Runs without a recovery time", "none", f"sum by (firedrill_scenario) (max by ({by}) ({unfinished()}))", scenario, "no result", 12),
         number("Acknowledged writes lost", "none", f"sum by (firedrill_scenario) (max by ({by}) ({lost}))", scenario, "not checked", 12),
         listing("Runs", "none", verdicts, {**names, "Value": "Exit code"}),
         listing("Time to recover by fault", "s", f"max by ({by}, firedrill_fault_id, firedrill_class) ({faults})", {**names, "Value": "Time"}),

@@ -126,7 +126,8 @@ pub(crate) fn is_main_class(history: &History, class: &str) -> bool {
 }
 
 /// Returns whether `row` covers all clients and a main class, and is not a single burst of a flap.
-pub(crate) fn is_main_row(history: &History, row: &Row) -> bool {
+#[must_use]
+pub fn is_main_row(history: &History, row: &Row) -> bool {
     row.group == ALL_CLIENTS && is_main_class(history, row.class) && !row.fault.contains('.')
 }
 

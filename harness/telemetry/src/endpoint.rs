@@ -22,6 +22,8 @@ use crate::metrics::{Kind, METRICS, RunSeries};
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// The number of most recent runs that are served.
 const RUNS_MAX: usize = 16;
+/// How long a finished run is served, so that its last values do not look like those of later runs.
+const RETENTION: Duration = Duration::from_secs(90);
 const CONNECTIONS_MAX: usize = 32;
 /// Time limit of a connection, which serves one request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -133,7 +135,12 @@ async fn answer(stream: TcpStream, clock: RunClock, scraped: watch::Sender<LastS
         let mut response = Response::new("firedrill serves its metrics at /metrics\n".to_owned());
         if request.uri().path() == "/metrics" {
             *lock(&began) = Some(clock.now());
-            let runs = lock(&RUNS).iter().flatten().cloned().collect();
+            let runs = lock(&RUNS)
+                .iter()
+                .flatten()
+                .filter(|run| run.age() < RETENTION)
+                .cloned()
+                .collect();
             *response.body_mut() = encode(runs);
             let content_type = hyper::header::HeaderValue::from_static(OPEN_METRICS);
             response.headers_mut().insert(CONTENT_TYPE, content_type);

@@ -102,9 +102,10 @@ impl Signals {
         self.output.finished.clear();
     }
 
-    fn on_analysis(&mut self, analysis: &RunAnalysis) -> Vec<Span> {
-        self.metrics.on_analysis(analysis);
-        trace::run_trace(analysis)
+    /// Records the results, and returns the run's own trace.
+    fn on_end(&mut self, analysis: Option<&RunAnalysis>) -> Vec<Span> {
+        self.metrics.on_end(analysis);
+        analysis.map(trace::run_trace).unwrap_or_default()
     }
 }
 
@@ -146,7 +147,7 @@ pub async fn export(recorded: RecordedHistory) -> Result<usize, ExportError> {
             send(std::mem::take(&mut signals.output.spans)).await?;
         }
     }
-    let mut last = signals.on_analysis(&analyze_events(header, events, torn.as_deref()));
+    let mut last = signals.on_end(Some(&analyze_events(header, events, torn.as_deref())));
     last.append(&mut signals.output.spans);
     send(last).await?;
     if let Some(metrics) = metrics {
@@ -254,7 +255,7 @@ impl Follower {
             .clone()
             .map(|it| tokio::spawn(send_queued(it, queued, Arc::clone(problems))));
         let analysis = self.follow(&mut signals, queue, analyzed).await;
-        let run_trace = analysis.as_ref().map(|it| signals.on_analysis(it)).unwrap_or_default();
+        let run_trace = signals.on_end(analysis.as_ref());
         // The run's own trace does not wait behind the queue.
         let last_spans = async {
             if let Some((spans, sending)) = spans.zip(sending) {

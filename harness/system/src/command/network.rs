@@ -2,7 +2,8 @@
 
 use std::{
     collections::BTreeSet,
-    net::{Ipv6Addr, SocketAddr},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _},
+    time::Duration,
 };
 
 use firedrill_backend::{Egress, IsolationSpec, process::namespaces_unavailable, procfs::listening_ports};
@@ -11,6 +12,9 @@ use crate::{CommandSpec, Isolation, SystemError};
 
 /// The default ports of OTLP over gRPC and HTTP.
 const OTLP_PORTS: [u16; 2] = [4317, 4318];
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Telemetry must not hold up a run. Nodes cannot reach a collector whose name takes longer to resolve.
+const COLLECTOR_RESOLVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns why the nodes of `spec` do not get their own namespaces on the process backend, or `None` if they do. May
 /// block briefly.
@@ -52,7 +56,12 @@ pub(super) async fn isolation(spec: &CommandSpec, nodes: Vec<String>) -> Result<
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
     let implied = collectors(spec, environment, &listening_ports());
     for (target, required) in listed.chain(implied.into_iter().map(|target| (target, false))) {
-        let mut services = resolve(&target).await;
+        let timeout = if required {
+            RESOLVE_TIMEOUT
+        } else {
+            COLLECTOR_RESOLVE_TIMEOUT
+        };
+        let mut services = resolve(&target, timeout).await;
         if required && services.is_empty() {
             return Err(SystemError::Invalid(format!(
                 "`{target}` in `egress` has no IPv4 address and is not `[::1]`; correct it, or set `isolation: proxy`"
@@ -69,9 +78,20 @@ pub(super) async fn isolation(spec: &CommandSpec, nodes: Vec<String>) -> Result<
 }
 
 /// Returns the addresses of `target` that nodes can use: the first IPv4 address, and `::1`.
-async fn resolve(target: &str) -> Vec<Egress> {
+async fn resolve(target: &str, timeout: Duration) -> Vec<Egress> {
     let host = target.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
-    let all: Vec<SocketAddr> = tokio::net::lookup_host(target).await.into_iter().flatten().collect();
+    let (done, found) = tokio::sync::oneshot::channel();
+    let name = target.to_owned();
+    // Unlike a blocking task, a thread that still waits for a name server does not delay the exit.
+    let _ = std::thread::Builder::new().spawn(move || done.send(name.to_socket_addrs().map(Vec::from_iter)));
+    let mut all: Vec<SocketAddr> = match tokio::time::timeout(timeout, found).await {
+        Ok(Ok(Ok(all))) => all,
+        _ => Vec::new(),
+    };
+    // A connection to 0.0.0.0 goes to the loopback address.
+    for address in all.iter_mut().filter(|it| it.ip() == Ipv4Addr::UNSPECIFIED) {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
     let usable = [
         all.iter().find(|it| it.is_ipv4()),
         all.iter().find(|it| it.ip() == Ipv6Addr::LOCALHOST),
@@ -131,6 +151,12 @@ fn host_and_port(url: &str) -> Option<(String, u16)> {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn unspecified_address_is_the_same_service_as_loopback() {
+        let services = resolve("0.0.0.0:4317", RESOLVE_TIMEOUT).await;
+        assert_eq!(services[0].address.to_string(), "127.0.0.1:4317");
+    }
+
     #[test]
     fn erlang_nodes_on_loopback_use_proxies_unless_namespaces_are_required() {
         let shares_epmd = |argument: &str, isolation| {
@@ -153,8 +179,8 @@ mod tests {
     #[tokio::test]
     async fn loopback_is_the_only_usable_ipv6_address() {
         let (host, address) = ("::1".to_owned(), "[::1]:5432".parse().unwrap());
-        assert_eq!(resolve("[::1]:5432").await, [Egress { host, address }]);
-        assert_eq!(resolve("[2001:db8::1]:5432").await, []);
+        assert_eq!(resolve("[::1]:5432", RESOLVE_TIMEOUT).await, [Egress { host, address }]);
+        assert_eq!(resolve("[2001:db8::1]:5432", RESOLVE_TIMEOUT).await, []);
     }
 
     #[test]

@@ -85,7 +85,7 @@ metrics! {
     RECOVERY_BOUND: Gauge "firedrill.recovery.error_bound" "s" [SYSTEM, CLASS, FAULT, METRIC]
         "Final: the error bound of a recovery time.";
     UNFINISHED: Gauge "firedrill.recovery.unfinished" "{metric}" [SYSTEM, CLASS, FAULT, METRIC]
-        "Final: 1 if the run ended before this recovery did, so that it has no duration, and 0 if it has one.";
+        "Final: 1 if this recovery has no duration, because it never ended or had too few operations, and otherwise 0.";
     WRITES: Gauge "firedrill.writes" "{write}" ["firedrill.write.state"]
         "Final: writes that were acknowledged, and those of them that are lost or unverified. Absent if not checked.";
     VERDICT: Gauge "firedrill.run.verdict" "{run}" ["firedrill.verdict"]

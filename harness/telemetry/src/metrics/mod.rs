@@ -12,14 +12,14 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{Nanos, expr},
+    base::{Exit, Nanos, expr},
     history::{
         Class, Event, FaultChange, FaultEvent, Header, MigrationChange, MigrationEnd, MigrationEvent, Operation,
         Outcome, phase_name,
     },
 };
-use firedrill_recovery::{ALL_CLIENTS, Measurement};
-use firedrill_report::{RunAnalysis, data_loss, trace::run_attributes};
+use firedrill_recovery::Measurement;
+use firedrill_report::{RunAnalysis, data_loss, is_main_row, trace::run_attributes};
 use opentelemetry::{KeyValue, metrics::Meter};
 
 use self::{
@@ -123,12 +123,27 @@ impl RunMetrics {
         self.registry.set(&SESSIONS, &["disconnected"], float(disconnected));
     }
 
-    /// Records the results of the run.
-    pub(crate) fn on_analysis(&mut self, analysis: &RunAnalysis) {
+    /// Records the results of the run. Without an analysis, the harness has failed.
+    pub(crate) fn on_end(&mut self, analysis: Option<&RunAnalysis>) {
         self.enter(None);
         let registry = &self.registry;
+        let (exit, verdict) = analysis.map_or((Exit::Internal, "unknown"), |it| (it.exit(), it.verdict().as_str()));
+        if let Some(analysis) = analysis {
+            self.on_analysis(analysis);
+        }
+        // Last, so that a scrape with the verdict has all other results.
+        registry.set(&EXIT_CODE, &[], exit.code().into());
+        registry.set(&VERDICT, &[verdict], 1.0);
+        registry.series.end();
+    }
+
+    fn on_analysis(&self, analysis: &RunAnalysis) {
+        let registry = &self.registry;
         // The rows for the whole run come first, so the limit on series drops only those of single faults.
-        let mut rows: Vec<_> = analysis.rows().filter(|row| row.group == ALL_CLIENTS).collect();
+        let mut rows: Vec<_> = analysis
+            .rows()
+            .filter(|row| is_main_row(&analysis.history, row))
+            .collect();
         rows.sort_by_key(|row| !row.is_summary());
         let times = expr::METRICS.iter().filter(|metric| metric.unit == expr::Unit::Millis);
         for (row, metric) in rows.into_iter().flat_map(|row| times.clone().map(move |it| (row, it))) {
@@ -139,7 +154,7 @@ impl RunMetrics {
                     registry.set(&RECOVERY_BOUND, &values, bound / 1e3);
                     registry.set(&UNFINISHED, &values, 0.0);
                 }
-                Some(Measurement::Never) => registry.set(&UNFINISHED, &values, 1.0),
+                Some(Measurement::Never | Measurement::Unresolved) => registry.set(&UNFINISHED, &values, 1.0),
                 _ => {}
             }
         }
@@ -148,8 +163,6 @@ impl RunMetrics {
             registry.set(&WRITES, &["lost"], float(loss.lost));
             registry.set(&WRITES, &["unverified"], float(loss.unverified));
         }
-        registry.set(&EXIT_CODE, &[], analysis.exit().code().into());
-        registry.set(&VERDICT, &[analysis.verdict().as_str()], 1.0);
     }
 
     fn wall(&self, at: Nanos) -> SystemTime {

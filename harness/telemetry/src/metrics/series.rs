@@ -3,11 +3,14 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, atomic::AtomicU64},
-    time::SystemTime,
+    sync::{Arc, Mutex, OnceLock, atomic::AtomicU64},
+    time::{Duration, SystemTime},
 };
 
-use firedrill_core::{base::lock, history::TraceContext};
+use firedrill_core::{
+    base::{RunClock, lock},
+    history::TraceContext,
+};
 use opentelemetry::{
     KeyValue,
     metrics::{self as otel, Meter},
@@ -86,12 +89,27 @@ type Family = BTreeMap<Vec<String>, Arc<Series>>;
 
 /// The series of one run. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RunSeries(Arc<Mutex<BTreeMap<&'static str, Family>>>);
+pub(crate) struct RunSeries {
+    families: Arc<Mutex<BTreeMap<&'static str, Family>>>,
+    /// Starts when the run ends.
+    since_end: Arc<OnceLock<RunClock>>,
+}
 
 impl RunSeries {
+    pub(super) fn end(&self) {
+        self.since_end.get_or_init(RunClock::start);
+    }
+
+    /// Returns the time since the run ended, or zero until then.
+    pub(crate) fn age(&self) -> Duration {
+        self.since_end
+            .get()
+            .map_or(Duration::ZERO, |clock| Duration::from_nanos(clock.now().0))
+    }
+
     /// Writes the run's series of `metric`.
     pub(crate) fn encode(&self, metric: &Metric, family: &mut MetricEncoder<'_>) -> fmt::Result {
-        let families = lock(&self.0);
+        let families = lock(&self.families);
         let mut series = families.get(metric.name).into_iter().flat_map(Family::values);
         series.try_for_each(|it| it.encode(family))
     }
@@ -109,7 +127,7 @@ pub(super) struct Registry {
 impl Registry {
     /// Returns the series with these values of the metric's attributes, or `None` if the metric has too many.
     pub(super) fn get(&self, metric: &'static Metric, values: &[&str]) -> Option<Arc<Series>> {
-        let mut families = lock(&self.series.0);
+        let mut families = lock(&self.series.families);
         let family = families.entry(metric.name).or_default();
         let key: Vec<String> = values.iter().map(|value| (*value).to_owned()).collect();
         if family.len() >= SERIES_MAX {

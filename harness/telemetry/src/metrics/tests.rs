@@ -31,7 +31,7 @@ fn scrape(script: &Script) -> (String, RunAnalysis) {
         metrics.on_event(event, &output.finished);
     }
     let analysis = analyze_events(header, events, None);
-    metrics.on_analysis(&analysis);
+    metrics.on_end(Some(&analysis));
     (encode(vec![metrics.series()]), analysis)
 }
 
@@ -97,4 +97,13 @@ fn bursts_share_the_series_of_their_flap() {
     }
     let text = encode(vec![metrics.series()]);
     assert_eq!(sum(&text, "firedrill_fault_start_time_seconds", &[]), Some(2.0));
+}
+
+#[test]
+fn run_without_an_analysis_is_reported_as_unknown() {
+    let mut metrics = RunMetrics::new(&Header::default(), SystemTime::UNIX_EPOCH, None);
+    metrics.on_end(None);
+    let text = encode(vec![metrics.series()]);
+    assert_eq!(sum(&text, "firedrill_run_verdict", &["\"unknown\""]), Some(1.0));
+    assert_eq!(sum(&text, "firedrill_run_exit_code", &[]), Some(1.0));
 }
