@@ -77,6 +77,10 @@ def start_jaeger(stack, out):
     return f"http://{addresses[0]}", f"http://{addresses[1]}/api/v2/spans"
 
 
+def fault_of(run, kind):
+    return next(fault for fault in run["faults"] if fault["kind"] == kind)
+
+
 def panels():
     return [panel for path in DASHBOARDS for panel in json.loads(path.read_text())["panels"]]
 
@@ -108,7 +112,7 @@ def check_dashboards(api, run, window):
 
 def check_outage(api, run, origin):
     """Reads the outage from the rate of timely successes, and compares it with run.json."""
-    fault = run["faults"][1]
+    fault = fault_of(run, "partition")
     row = next(it for it in run["recovery"] if (it["fault"], it["class"], it["group"]) == (fault["id"], "send", "all"))
     end = origin + (fault["effective_ms"] + row["time_to_recover_ms"]) / 1e3
     expected = (end - row["downtime_ms"] / 1e3, end)
@@ -128,7 +132,7 @@ def check_outage(api, run, origin):
 
 def find_retried_message(jaeger, run, window):
     """Returns a trace, found by Jaeger's search, of a message that failed at the leader kill and was then delivered."""
-    tags = json.dumps({"firedrill.fault.ids": run["faults"][0]["id"], "firedrill.sampling.reason": "failed"})
+    tags = json.dumps({"firedrill.fault.ids": "1-delay,2-kill", "firedrill.sampling.reason": "failed"})
     micros = {key: int(at * 1e6) for key, at in window.items()}
     traces = get(f"{jaeger}/api/traces", service="firedrill", operation="send", tags=tags, limit=200, **micros) or []
     for trace in sorted(traces, key=lambda it: len(it["spans"])):
@@ -150,12 +154,12 @@ def check_traces(api, bridge, run, window, screenshots, jaeger, zipkin):
     assert len(own) < 50, f"the run's trace has {len(own)} spans"
     kill = next(span for span in own if span.name == "firedrill.fault kill")
     spans = [span for _, span in bridge.spans if span.trace_id.hex() == message["traceID"].zfill(32)]
-    assert [link.span_id for span in spans if not span.parent_span_id for link in span.links] == [kill.span_id]
+    assert kill.span_id in [link.span_id for span in spans if not span.parent_span_id for link in span.links]
     for key in ("messaging.message.id", "messaging.system.name"):
         assert len({attributes(span).get(key) for span in spans} - {None}) == 1, f"the spans disagree on {key}"
     for resource, span in bridge.spans:
         assert (resource["firedrill.run.id"], resource["firedrill.scenario"]) == (run["run_id"], run["scenario"]), resource
-    assert set(run["faults"][0]["targets"]) < {resource.get("service.instance.id") for resource, _ in bridge.spans}
+    assert set(fault_of(run, "kill")["targets"]) < {resource.get("service.instance.id") for resource, _ in bridge.spans}
     exemplars = get(f"{api}/query_exemplars", query="firedrill_operation_duration_seconds_bucket", **window)
     exemplars = {it["labels"]["trace_id"] for series in exemplars for it in series["exemplars"]}
     assert exemplars and exemplars <= {span.trace_id.hex() for _, span in bridge.spans}

@@ -10,6 +10,10 @@ load:
     timeout: 2s
 steady_state: { for: 4s, timeout: 20s, require: ["send.success >= 99%", "send.p99 < 1s"] }
 steps:
+  # The leader is replaced within milliseconds, so without this no attempt may be in flight when it dies.
+  - at: 900ms
+    delay: { from: { leader_of: { shard: 0 } }, to: all, delay: 200ms }
+    heal_after: 500ms
   - at: 1s
     kill: { leader_of: { shard: 0 } }
     heal_after: 2s
