@@ -336,3 +336,6 @@ pub trait Backend: Send + Sync {
 fn helper_process() {
     process::testing::run_role();
 }
+
+/// Ends the evidence of a resume if something else had already resumed part of the node.
+pub const RESUMED_EARLY: &str = ", but some were already running";

@@ -30,6 +30,7 @@ pub(crate) fn problems(
     check_traffic(history, &mut problems);
     for (system, recovered) in recovery {
         check_external_freeze(history, system, &mut problems);
+        check_external_resume(history, system, &mut problems);
         check_unexplained_outages(history, system, recovered, &mut problems);
         check_recovered(history, system, recovered, &mut problems);
     }
@@ -166,6 +167,37 @@ fn check_external_freeze(history: &History, system: &str, problems: &mut Vec<Str
             process.pid,
             process.at.as_millis_f64() / 1e3
         ));
+    }
+}
+
+/// Reports a freeze that a SIGCONT from elsewhere ended before its heal.
+fn check_external_resume(history: &History, system: &str, problems: &mut Vec<String>) {
+    let Some(view) = history.systems.get(system) else {
+        return;
+    };
+    let resumes = view.processes.iter().filter(|it| it.change == ProcessChange::Continued);
+    for freeze in history.faults_of(system).filter(|fault| fault.kind == "freeze") {
+        let Some((from, to)) = freeze.effective.zip(freeze.heal_requested) else {
+            continue;
+        };
+        // A graceful stop by another step resumes a frozen node so that it can exit.
+        let is_stopped = |node: &String| {
+            let mut ends = view.processes.iter().filter(|it| it.node == *node && it.at >= from);
+            ends.any(|it| {
+                matches!(it.change, ProcessChange::Ended { asked_for: true, .. }) && it.at < history.tear_down()
+            })
+        };
+        let mut early = resumes
+            .clone()
+            .filter(|it| freeze.targets.contains(&it.node) && (from..to).contains(&it.at));
+        if let Some(resume) = early.find(|it| !is_stopped(&it.node)) {
+            problems.push(format!(
+                "fault {} ended early: something else resumed {} at {:.3} s",
+                freeze.id,
+                resume.node,
+                resume.at.as_millis_f64() / 1e3
+            ));
+        }
     }
 }
 

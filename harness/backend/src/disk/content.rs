@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, fs::File, io, os::unix::fs::FileExt as _};
 
+use super::holes::Holes;
+
 /// Appends are merged into pieces of at most this size.
 const PIECE_MAX: usize = 1 << 20;
 /// Buffer for writing zeros.
@@ -21,6 +23,8 @@ pub(super) struct Content {
     pieces: BTreeMap<u64, Piece>,
     /// Bytes stored in `pieces`.
     dirty_bytes: u64,
+    /// Those made since the disk was mounted.
+    pub(super) holes: Holes,
 }
 
 #[derive(Debug)]
@@ -125,6 +129,8 @@ impl Content {
             self.carve(at, end);
             self.put(at, Piece::Bytes(data.to_vec()));
         }
+        self.holes.grow(self.len, at);
+        self.holes.fill(at, end);
         self.len = self.len.max(end);
     }
 
@@ -154,7 +160,9 @@ impl Content {
         if len < self.len {
             self.carve(len, self.len);
             self.base = self.base.min(len);
+            self.holes.shrink(len);
         }
+        self.holes.grow(self.len, len);
         self.len = len;
     }
 
@@ -195,7 +203,10 @@ impl Content {
             }
         }
         backing.set_len(self.len)?;
-        *self = Self::of_len(self.len);
+        *self = Self {
+            holes: std::mem::take(&mut self.holes),
+            ..Self::of_len(self.len)
+        };
         Ok(())
     }
 

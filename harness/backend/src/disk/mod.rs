@@ -41,6 +41,7 @@ mod content;
 mod durable;
 mod errno;
 mod faults;
+mod holes;
 mod inode;
 mod mount;
 mod namespace;

@@ -162,9 +162,11 @@ fn sync(
     }
 }
 
-/// Fails if the disk is full and the file would have to grow to reach `len`.
-fn check_growth(faults: &DiskFaults, disk: &Volatile, ino: INodeNo, len: u64) -> FsResult<()> {
-    if len > disk.node(ino.0)?.len() {
+/// Fails if the disk is full and `from..to` reaches beyond the file's end or into a hole.
+fn check_space(faults: &DiskFaults, disk: &Volatile, ino: INodeNo, (from, to): (u64, u64)) -> FsResult<()> {
+    let node = disk.node(ino.0)?;
+    let in_hole = matches!(&node.kind, Kind::File(content) if content.holes.overlapping(from, to).is_some());
+    if to > node.len() || in_hole {
         faults.allocate()?;
     }
     Ok(())
@@ -285,7 +287,8 @@ impl Filesystem for Server {
             mtime: mtime.map(time),
         };
         let result = self.disk.with(|disk| {
-            check_growth(&self.faults, disk, ino, size.unwrap_or(0))?;
+            let len = size.unwrap_or(0);
+            check_space(&self.faults, disk, ino, (len, len))?;
             disk.set(ino.0, set)?;
             attr(disk, ino.0)
         });
@@ -438,7 +441,7 @@ impl Filesystem for Server {
         let (faults, data) = (Arc::clone(&self.faults), data.to_vec());
         self.admit(DiskCall::Write, move |disk| {
             let write = |disk: &mut Volatile| {
-                check_growth(&faults, disk, ino, offset.saturating_add(data.len() as u64))?;
+                check_space(&faults, disk, ino, (offset, offset.saturating_add(data.len() as u64)))?;
                 disk.write(ino.0, offset, &data)?;
                 if synchronous { disk.sync(ino.0) } else { Ok(None) }
             };
@@ -551,7 +554,10 @@ impl Filesystem for Server {
         };
         let result = self.disk.with(|disk| {
             if !flags.contains(FallocateFlags::FALLOC_FL_PUNCH_HOLE) {
-                check_growth(&self.faults, disk, ino, end)?;
+                check_space(&self.faults, disk, ino, (offset, end))?;
+                if let Kind::File(content) = &mut disk.node_mut(ino.0)?.kind {
+                    content.holes.fill(offset, end);
+                }
             }
             if flags.intersects(zeros) {
                 disk.zero(ino.0, offset, end)?;

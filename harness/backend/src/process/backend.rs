@@ -197,6 +197,16 @@ impl Drop for ProcessBackend {
     }
 }
 
+/// Returns whether the node's first process is frozen while another thread of the node has run since.
+fn is_partly_resumed(process: &Process) -> bool {
+    let is_frozen = matches!(*process.state().borrow(), ProcessState::Stopped(_));
+    is_frozen
+        && process
+            .pids()
+            .into_iter()
+            .any(|pid| crate::procfs::thread_states(pid).contains('S'))
+}
+
 #[async_trait]
 impl Backend for ProcessBackend {
     fn name(&self) -> &'static str {
@@ -338,6 +348,8 @@ impl Backend for ProcessBackend {
             let pids = found.iter().flat_map(|(process, _)| process.pids());
             pids.for_each(pidfd::discard_unsent_data_on_exit);
         }
+        let woke_early = |(process, _): &(Arc<Process>, _)| signal == NodeSignal::Cont && is_partly_resumed(process);
+        let woke_early: Vec<bool> = found.iter().map(woke_early).collect();
         let sent = self.config.clock.now();
         let mut outage = (signal == NodeSignal::PowerLoss).then(|| self.disks.power_loss(nodes));
         let number = |process: &Process| match signal {
@@ -359,6 +371,9 @@ impl Backend for ProcessBackend {
         let mut observed = Vec::with_capacity(nodes.len());
         for (node, (process, listens)) in nodes.iter().zip(&found) {
             observed.push(self.evidence(node, process, listens, signal, sent).await?);
+        }
+        for (observed, _) in observed.iter_mut().zip(woke_early).filter(|it| it.1) {
+            observed.text.push_str(crate::RESUMED_EARLY);
         }
         if let Some(outage) = outage {
             for observed in &mut observed {

@@ -197,6 +197,8 @@ fn host_trials() -> Vec<Trial> {
             server_faults::clock_reads_of_helpers_and_of_startup_are_no_evidence
         ),
         named!(no_fuse.as_ref(), server_faults::stalled_calls_do_not_hold_up_others),
+        named!(no_fuse.as_ref(), server_faults::full_disk_refuses_writes_into_holes),
+        named!(None, server_faults::freeze_that_something_else_ends_is_inconclusive),
         named!(None, server_faults::unsupported_faults_are_refused_by_name),
         named!(
             None,

@@ -10,13 +10,18 @@ use std::{
 
 use firedrill::{backend, base::RunClock};
 use nix::{
-    sys::{statvfs::statvfs, time::TimeSpec},
+    sys::{
+        signal::{Signal, kill},
+        statvfs::statvfs,
+        time::TimeSpec,
+    },
     time::{ClockId, ClockNanosleepFlags, clock_gettime, clock_nanosleep},
+    unistd::Pid,
 };
 use serde_json::{Value, json};
 
 use crate::{
-    common::{Bench, conclusive, text},
+    common::{Bench, conclusive, state_of, text},
     roles::{ROLE, print_line},
 };
 
@@ -38,7 +43,16 @@ pub(super) fn serve(address: &str, task: &str) {
             }
         });
     }
+    let sparse = (task == "sparse").then(|| File::create("disk/sparse").unwrap());
+    sparse.iter().for_each(|file| file.set_len(1 << 28).unwrap());
+    let mut blocks = 0..;
     loop {
+        if let Some(Err(error)) = sparse
+            .as_ref()
+            .map(|file| file.write_all_at(b"x", blocks.next().unwrap() * 4096))
+        {
+            print_line(&format!("hole: {error}"));
+        }
         match task {
             "disk" => drop(use_disk()),
             "statfs" => drop(statvfs("disk")),
@@ -122,7 +136,7 @@ fn scenario(task: &str, steps: Value) -> Value {
         "settle": { "stable_for": "1s", "timeout": "10s" },
         "validity": { "lag_p99": "250ms" },
     });
-    if ["disk", "statfs", "parallel", "fail-stop"].contains(&task) {
+    if ["disk", "sparse", "statfs", "parallel", "fail-stop"].contains(&task) {
         scenario["system"]["disk"] = "volatile".into();
         scenario["system"]["env"]["DATA"] = "{disk}".into();
     }
@@ -204,8 +218,48 @@ pub(super) fn stalled_node_can_be_killed_and_exited_node_is_restarted() {
     assert!(evidence(&bench, "1-disk_delay").ends_with("calls affected: 2 write"));
     assert!(evidence(&bench, "2-disk_error").contains("n2 exited and was restarted"));
     let n2 = log(&bench, "n2");
-    assert!(n2.contains("overwrite: Input/output error"), "{n2}");
+    // The fault can begin between the node's two writes.
+    assert!(n2.contains(": Input/output error"), "{n2}");
     assert_eq!(n2.matches("started").count(), 2, "{n2}");
+}
+
+pub(super) fn full_disk_refuses_writes_into_holes() {
+    let steps = json!([{ "at": "0s", "disk_full": { "target": { "node": "n1" } }, "heal_after": "1s" }]);
+    let bench = pass(&scenario("sparse", steps));
+    assert!(log(&bench, "n1").contains("hole: No space left"));
+    assert!(!log(&bench, "n2").contains("hole"));
+}
+
+pub(super) fn freeze_that_something_else_ends_is_inconclusive() {
+    for (resumed, message) in [
+        (0, "something else resumed n1"),
+        (1, "something else resumed a process"),
+    ] {
+        let steps = json!([{ "at": "0s", "freeze": { "node": "n1" }, "heal_after": "2s" }]);
+        let mut scenario = scenario("idle", steps);
+        // The node is a shell and its child. Their last argument marks them.
+        let bench = Bench::new();
+        let mark = bench.path("node-").display().to_string();
+        let program = scenario["system"]["command"][0].clone();
+        scenario["system"]["command"] = json!(["sh", "-c", "\"$0\" \"$1\"; exit", program, format!("{mark}{{name}}")]);
+        let mut run = bench.start(&format!("{scenario:#}"));
+        run.until("in state T");
+        let pid = fs::read_dir("/proc").unwrap().flatten().find_map(|entry| {
+            let arguments = fs::read_to_string(entry.path().join("cmdline")).ok()?;
+            let is_shell = arguments.starts_with("sh\0") || arguments.contains("/sh\0-c");
+            let pid = entry.file_name().to_str()?.parse().ok()?;
+            let is_frozen = state_of(pid) == Some('T');
+            (arguments.ends_with(&format!("{mark}n1\0")) && is_frozen && is_shell == (resumed == 0)).then_some(pid)
+        });
+        kill(
+            Pid::from_raw(pid.expect("a frozen process").cast_signed()),
+            Signal::SIGCONT,
+        )
+        .unwrap();
+        assert_ne!(run.wait(), 0);
+        let reasons = bench.run_json()["reasons"].to_string();
+        assert!(reasons.contains(message), "{reasons}");
+    }
 }
 
 pub(super) fn stalled_calls_do_not_hold_up_others() {

@@ -203,6 +203,9 @@ impl Shared {
             Action::Freeze(nodes) => {
                 let (free, held) = lock(&self.frozen).release(&fault.id, nodes);
                 let mut evidence = self.nodes.resume(&free).await.map_err(HealError::dirty)?;
+                if evidence.text.contains(firedrill_backend::RESUMED_EARLY) {
+                    self.record_inconclusive(fault, "ended early: something else resumed a process of its target");
+                }
                 if !held.is_empty() {
                     evidence.text = format!("{}; {} still frozen by another fault", evidence.text, held.join(", "));
                 }
