@@ -133,7 +133,7 @@ def overview():
         number("Error bound (largest)", "s", f"max by (firedrill_class) ({bound})", by_class, pending),
         number("Runs without a recovery time", "none", f"sum(max by (firedrill_run_id) ({unfinished()}))", "runs", pending),
         number("Downtime (worst)", "s", f"max by (firedrill_class) ({final(DURATION, DOWNTIME)})", by_class, pending),
-        number("Acknowledged writes (worst)", "none", f"max by (firedrill_write_state) ({lost})", "{{firedrill_write_state}}", "not checked"),
+        number("Acknowledged writes (worst)", "none", f"max by (firedrill_write_state) ({lost})", "{{firedrill_write_state}}", "unknown"),
         chart("Successes within 100 ms", "ops", query(extreme("min", f"sum by (firedrill_class) (max by ({CLASS}) ({timely}))"), by_class)),
         coloured(chart("Operations by outcome", "ops", query(
             f"sum by (firedrill_class, firedrill_outcome) (max by ({CLASS}, firedrill_outcome) ({rate}))",
@@ -171,7 +171,7 @@ def across_runs():
         history("Time to recover", RECOVER),
         history("Downtime", DOWNTIME),
         number("Runs without a recovery time", "none", f"sum by (firedrill_scenario) (max by ({by}) ({unfinished()}))", scenario, "no result", 12),
-        number("Acknowledged writes lost", "none", f"sum by (firedrill_scenario) (max by ({by}) ({lost}))", scenario, "not checked", 12),
+        number("Acknowledged writes lost", "none", f"sum by (firedrill_scenario) (max by ({by}) ({lost}))", scenario, "unknown", 12),
         listing("Runs", "none", verdicts, {**names, "Value": "Exit code"}),
         listing("Time to recover by fault", "s", f"max by ({by}, firedrill_fault_id, firedrill_class) ({faults})", {**names, "Value": "Time"}),
     ], faults=False)

@@ -19,7 +19,7 @@ Examples:
 Spans keep their original times and ids. Metrics are sent once, with their final values and the current time. The spans
 and metrics of the nodes are not in a run directory, so they are not sent.
 
-Exits with 0 if the collector accepted everything, regardless of the verdicts; 1 if it did not; and 2 if a setting or a
+Exits with 0 if the collector accepted every request, regardless of the verdicts; 1 if it did not; and 2 if a setting or a
 run directory is invalid.";
 
 /// Arguments of `export`.

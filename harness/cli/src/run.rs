@@ -410,7 +410,11 @@ pub(crate) enum JobError {
 }
 
 impl JobError {
-    fn rejected(job: &Job, source: tonic::Status) -> Self {
+    fn rejected(job: &Job, mut source: tonic::Status) -> Self {
+        if source.message().starts_with("h2 protocol error") {
+            let hint = "if the controller serves TLS, use https:// and any client certificate that it requires";
+            source = tonic::Status::new(source.code(), format!("{}; {hint}", source.message()));
+        }
         Self::Rejected {
             path: job.path.clone(),
             seed: job.seed,

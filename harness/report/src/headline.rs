@@ -241,10 +241,7 @@ fn loss_verdict(analysis: &RunAnalysis) -> Option<Verdict> {
 }
 
 /// Returns the counts of acknowledged and lost writes, or the reason why data loss was not checked.
-///
-/// # Errors
-/// Fails if no write was acknowledged, the check was not requested, or nothing was read back.
-pub fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str> {
+pub(crate) fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str> {
     let loss = DataLoss::count(&analysis.history);
     if loss.acknowledged == 0 {
         Err("no write that can be read back was acknowledged")
@@ -255,6 +252,13 @@ pub fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str> {
     } else {
         Ok(loss)
     }
+}
+
+/// Returns the counts of lost writes, unless they would show a 0 that the check `lost-acked` does not confirm.
+#[must_use]
+pub fn confirmed_data_loss(analysis: &RunAnalysis) -> Option<DataLoss> {
+    let loss = data_loss(analysis).ok()?;
+    (loss.lost > 0 || loss.unverified > 0 || loss_verdict(analysis) == Some(Verdict::Pass)).then_some(loss)
 }
 
 /// Describes the data loss. The count is 0 only if `lost-acked` passed.

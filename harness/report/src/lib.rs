@@ -47,7 +47,7 @@ pub use extension::{Registered, ReportExtension, Section};
 pub use files::{ALL as OUTPUTS, write_all};
 #[doc(hidden)]
 pub use firedrill_core::registry::inventory;
-pub use headline::{data_loss, is_main_row};
+pub use headline::{confirmed_data_loss, is_main_row};
 pub use load::LoadSummary;
 pub use output::Output;
 pub use readings::{Key, METRICS, Reading, Readings, RelabelError, Unit};

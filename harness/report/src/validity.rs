@@ -181,16 +181,18 @@ fn check_external_resume(history: &History, system: &str, problems: &mut Vec<Str
             continue;
         };
         // A graceful stop by another step resumes a frozen node so that it can exit.
-        let is_stopped = |node: &String| {
+        let is_stopped = |node: &String, at: Nanos| {
+            let mut others = history.faults_of(system).filter(|it| it.id != freeze.id);
             let mut ends = view.processes.iter().filter(|it| it.node == *node && it.at >= from);
-            ends.any(|it| {
-                matches!(it.change, ProcessChange::Ended { asked_for: true, .. }) && it.at < history.tear_down()
-            })
+            others.any(|it| it.requested.is_some_and(|asked| asked <= at) && it.healed.is_none_or(|end| end >= at))
+                && ends.any(|it| {
+                    matches!(it.change, ProcessChange::Ended { asked_for: true, .. }) && it.at < history.tear_down()
+                })
         };
         let mut early = resumes
             .clone()
             .filter(|it| freeze.targets.contains(&it.node) && (from..to).contains(&it.at));
-        if let Some(resume) = early.find(|it| !is_stopped(&it.node)) {
+        if let Some(resume) = early.find(|it| !is_stopped(&it.node, it.at)) {
             problems.push(format!(
                 "fault {} ended early: something else resumed {} at {:.3} s",
                 freeze.id,

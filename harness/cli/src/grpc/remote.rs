@@ -79,7 +79,7 @@ pub(crate) enum ConnectError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error(
-    "failed to connect to the controller at {0}{cause}; is `firedrill serve` running there?",
+    "failed to connect to the controller at {0}{cause}; check that `firedrill serve` runs there and, for https, --tls-ca",
     cause = std::error::Error::source(.1).map_or_else(String::new, |cause| format!(" ({cause})"))
 )]
     Transport(String, #[source] tonic::transport::Error),

@@ -115,7 +115,11 @@ async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
     let harness = firedrill::telemetry::METRICS.iter().map(|it| (it.name, it.unit));
     // This run has no migration, and whether an attempt fails is chance.
     let is_certain = |(name, _): &(&str, &str)| !name.contains("migration") && !name.ends_with("errors");
-    let expected: BTreeSet<_> = nodes.chain(harness).filter(is_certain).collect();
+    let expected: BTreeSet<_> = nodes
+        .chain(harness)
+        .chain([("rpc.server.call.duration", "s")])
+        .filter(is_certain)
+        .collect();
     assert_eq!(
         exported.into_iter().filter(is_certain).collect::<BTreeSet<_>>(),
         expected

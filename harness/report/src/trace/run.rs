@@ -14,7 +14,7 @@ use firedrill_core::{
 use firedrill_recovery::{ALL_CLIENTS, Measurement, Outage, RUN, Row};
 
 use super::Span;
-use crate::{RunAnalysis, headline::data_loss};
+use crate::{RunAnalysis, confirmed_data_loss};
 
 /// An outage is attributed to a fault that begins up to this much later.
 const ONSET_MARGIN: Duration = Duration::from_millis(250);
@@ -61,7 +61,7 @@ fn root(analysis: &RunAnalysis) -> Span {
     span.set("firedrill.verdict", verdict);
     span.set("firedrill.exit_code", u64::from(analysis.exit().code()));
     span.set("test.case.result.status", verdict);
-    if let Ok(loss) = data_loss(analysis) {
+    if let Some(loss) = confirmed_data_loss(analysis) {
         span.set("firedrill.writes.acknowledged", loss.acknowledged);
         span.set("firedrill.writes.lost", loss.lost);
         span.set("firedrill.writes.unverified", loss.unverified);

@@ -87,7 +87,7 @@ metrics! {
     UNFINISHED: Gauge "firedrill.recovery.unfinished" "{metric}" [SYSTEM, CLASS, FAULT, METRIC]
         "Final: 1 if this recovery has no duration, because it never ended or had too few operations, and otherwise 0.";
     WRITES: Gauge "firedrill.writes" "{write}" ["firedrill.write.state"]
-        "Final: writes that were acknowledged, and those of them that are lost or unverified. Absent if not checked.";
+        "Final: writes that were acknowledged, and those of them that are lost or unverified. Absent unless the check gave a count.";
     VERDICT: Gauge "firedrill.run.verdict" "{run}" ["firedrill.verdict"]
         "Final: 1, with the verdict pass, fail or unknown.";
     EXIT_CODE: Gauge "firedrill.run.exit_code" "{code}" []

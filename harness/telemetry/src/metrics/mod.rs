@@ -19,7 +19,7 @@ use firedrill_core::{
     },
 };
 use firedrill_recovery::Measurement;
-use firedrill_report::{RunAnalysis, data_loss, is_main_row, trace::run_attributes};
+use firedrill_report::{RunAnalysis, confirmed_data_loss, is_main_row, trace::run_attributes};
 use opentelemetry::{KeyValue, metrics::Meter};
 
 use self::{
@@ -149,6 +149,10 @@ impl RunMetrics {
         for (row, metric) in rows.into_iter().flat_map(|row| times.clone().map(move |it| (row, it))) {
             let values = [row.system.as_str(), row.class, &row.fault, metric.name];
             match row.metric(metric.name) {
+                // The outage outlasted the run, so the downtime so far is only a lower bound.
+                _ if metric.name == "downtime" && row.time_to_recover_ms == Measurement::Never => {
+                    registry.set(&UNFINISHED, &values, 1.0);
+                }
                 Some(Measurement::Value { value, bound }) => {
                     registry.set(&RECOVERY, &values, value / 1e3);
                     registry.set(&RECOVERY_BOUND, &values, bound / 1e3);
@@ -158,7 +162,7 @@ impl RunMetrics {
                 _ => {}
             }
         }
-        if let Ok(loss) = data_loss(analysis) {
+        if let Some(loss) = confirmed_data_loss(analysis) {
             registry.set(&WRITES, &["acknowledged"], float(loss.acknowledged));
             registry.set(&WRITES, &["lost"], float(loss.lost));
             registry.set(&WRITES, &["unverified"], float(loss.unverified));

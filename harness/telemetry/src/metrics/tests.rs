@@ -74,6 +74,8 @@ fn run_that_never_recovers_has_no_recovery_time() {
     let (text, _) = scrape(&outage(60_000));
     assert_eq!(sum(&text, "firedrill_recovery_duration_seconds", &RECOVER), None);
     assert_eq!(sum(&text, "firedrill_recovery_unfinished", &RECOVER), Some(1.0));
+    let downtime = [RECOVER[0], RECOVER[1], "\"downtime\""];
+    assert_eq!(sum(&text, "firedrill_recovery_duration_seconds", &downtime), None);
     assert_eq!(sum(&text, "firedrill_run_verdict", &["\"pass\""]), None);
 }
 
