@@ -19,6 +19,8 @@ use firedrill::{
     base::stats::median,
     history::{self, Class, Event, Outcome, Phase},
 };
+// Registers the events of its histories.
+use firedrill_chat as _;
 use http_body_util::BodyExt as _;
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
 use tokio::{net::TcpListener, process::Command};
@@ -38,7 +40,7 @@ async fn measure(bench: &Bench) -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let endpoint = format!("http://{}", listener.local_addr()?);
     tokio::spawn(discard(listener));
-    let (rate, seconds) = if bench.args.quick { (200, 1) } else { (4000, 8) };
+    let (rate, seconds) = if bench.args.quick { (200, 1) } else { (1500, 8) };
     let scenario = bench.dir.path().join("scenario.yaml");
     std::fs::write(&scenario, scenario_text(rate, seconds))?;
     let mut table = Table::new(
@@ -111,7 +113,7 @@ async fn run(scenario: &Path, core: u32, endpoint: &str) -> Result<f64> {
             String::from_utf8_lossy(&output.stderr)
         )
     };
-    let recorded = history::read(&out.join(history::FILE_NAME)).map_err(|_| failure())?;
+    let recorded = history::read(&out.join(history::FILE_NAME)).map_err(|error| format!("{error}; {}", failure()))?;
     let start = |phase| {
         let mut events = recorded.events.iter().rev();
         events
