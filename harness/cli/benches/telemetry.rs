@@ -2,7 +2,8 @@
 //!
 //! Two overloaded runs go side by side, one with export and one without, so that both see the same noise from the host.
 //! Each run and its nodes are confined to one core, and the cores are swapped in every round. The collector discards
-//! what it gets, so a real collector's own work is not counted.
+//! what it gets, so a real collector's own work is not counted. With `--only control`, neither run exports, which shows
+//! the noise.
 
 #[expect(dead_code, reason = "this benchmark needs only part of it")]
 mod common;
@@ -38,7 +39,10 @@ fn main() -> ExitCode {
 
 async fn measure(bench: &Bench) -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let endpoint = format!("http://{}", listener.local_addr()?);
+    let endpoint = match bench.args.only.as_deref() {
+        Some("control") => String::new(),
+        _ => format!("http://{}", listener.local_addr()?),
+    };
     tokio::spawn(discard(listener));
     let (rate, seconds) = if bench.args.quick { (200, 1) } else { (1500, 8) };
     let scenario = bench.dir.path().join("scenario.yaml");
@@ -63,7 +67,7 @@ async fn measure(bench: &Bench) -> Result<()> {
     }
     ratios.sort_by(f64::total_cmp);
     let received = RECEIVED_BYTES.load(Ordering::Relaxed);
-    if received == 0 {
+    if received == 0 && !endpoint.is_empty() {
         return Err("the collector received nothing".into());
     }
     table.note(format!(
