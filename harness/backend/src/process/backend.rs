@@ -197,14 +197,10 @@ impl Drop for ProcessBackend {
     }
 }
 
-/// Returns whether the node's first process is frozen while another thread of the node has run since.
-fn is_partly_resumed(process: &Process) -> bool {
-    let is_frozen = matches!(*process.state().borrow(), ProcessState::Stopped(_));
-    is_frozen
-        && process
-            .pids()
-            .into_iter()
-            .any(|pid| crate::procfs::thread_states(pid).contains('S'))
+/// Returns whether any thread of the node sleeps, which a frozen one does only after something resumed it.
+fn has_sleeping_thread(process: &Process) -> bool {
+    let mut pids = process.pids().into_iter();
+    pids.any(|pid| crate::procfs::thread_states(pid).contains('S'))
 }
 
 #[async_trait]
@@ -348,7 +344,10 @@ impl Backend for ProcessBackend {
             let pids = found.iter().flat_map(|(process, _)| process.pids());
             pids.for_each(pidfd::discard_unsent_data_on_exit);
         }
-        let woke_early = |(process, _): &(Arc<Process>, _)| signal == NodeSignal::Cont && is_partly_resumed(process);
+        let woke_early = |(process, _): &(Arc<Process>, _)| {
+            let was_frozen = process.replace_frozen(signal == NodeSignal::Stop);
+            was_frozen && signal == NodeSignal::Cont && has_sleeping_thread(process)
+        };
         let woke_early: Vec<bool> = found.iter().map(woke_early).collect();
         let sent = self.config.clock.now();
         let mut outage = (signal == NodeSignal::PowerLoss).then(|| self.disks.power_loss(nodes));

@@ -121,6 +121,8 @@ struct SignalState {
     /// Whether the run requested the exit.
     exit_requested: bool,
     stop_requested: bool,
+    /// Whether the last signal of a fault was a freeze. A daemon's stops are not reported, so the state cannot tell.
+    frozen: bool,
     /// The process groups that have received the stop signal.
     stopping: BTreeSet<u32>,
     /// Requested stops that the kernel has not reported yet. SIGCONT does not clear this, because it may be sent before
@@ -129,6 +131,11 @@ struct SignalState {
 }
 
 impl Process {
+    /// Records whether the run holds the node frozen from now on, and returns whether it did so far.
+    pub(super) fn replace_frozen(&self, frozen: bool) -> bool {
+        std::mem::replace(&mut lock(&self.signals).frozen, frozen)
+    }
+
     /// Starts watching a node. The watcher thread calls `on_change` for each stop and resume, and finally for the exit.
     pub(super) fn watch(
         spawned: Spawned,

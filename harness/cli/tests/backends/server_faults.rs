@@ -231,17 +231,18 @@ pub(super) fn full_disk_refuses_writes_into_holes() {
 }
 
 pub(super) fn freeze_that_something_else_ends_is_inconclusive() {
-    for (resumed, message) in [
-        (0, "something else resumed n1"),
-        (1, "something else resumed a process"),
+    for (script, resume_shell, message) in [
+        ("\"$0\" \"$1\"; exit", true, "something else resumed n1"),
+        ("\"$0\" \"$1\"; exit", false, "something else resumed a process"),
+        ("\"$0\" \"$1\" &", false, "something else resumed a process"),
     ] {
         let steps = json!([{ "at": "0s", "freeze": { "node": "n1" }, "heal_after": "2s" }]);
         let mut scenario = scenario("idle", steps);
-        // The node is a shell and its child. Their last argument marks them.
+        // The node is a shell and its child, or a daemon. Their last argument marks them.
         let bench = Bench::new();
         let mark = bench.path("node-").display().to_string();
         let program = scenario["system"]["command"][0].clone();
-        scenario["system"]["command"] = json!(["sh", "-c", "\"$0\" \"$1\"; exit", program, format!("{mark}{{name}}")]);
+        scenario["system"]["command"] = json!(["sh", "-c", script, program, format!("{mark}{{name}}")]);
         let mut run = bench.start(&format!("{scenario:#}"));
         run.until("in state T");
         let pid = fs::read_dir("/proc").unwrap().flatten().find_map(|entry| {
@@ -249,7 +250,7 @@ pub(super) fn freeze_that_something_else_ends_is_inconclusive() {
             let is_shell = arguments.starts_with("sh\0") || arguments.contains("/sh\0-c");
             let pid = entry.file_name().to_str()?.parse().ok()?;
             let is_frozen = state_of(pid) == Some('T');
-            (arguments.ends_with(&format!("{mark}n1\0")) && is_frozen && is_shell == (resumed == 0)).then_some(pid)
+            (arguments.ends_with(&format!("{mark}n1\0")) && is_frozen && is_shell == resume_shell).then_some(pid)
         });
         kill(
             Pid::from_raw(pid.expect("a frozen process").cast_signed()),
