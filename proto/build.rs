@@ -11,6 +11,9 @@ const FILES: &[&str] = &[
     "chat/v1/discovery.proto",
     "chat/v1/gateway.proto",
     "chat/v1/statuspage.proto",
+    "firedrill/v1/results.proto",
+    "firedrill/v1/events.proto",
+    "firedrill/v1/cluster.proto",
     "firedrill/v1/controller.proto",
 ];
 

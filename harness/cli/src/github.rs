@@ -7,10 +7,10 @@ use std::{
 };
 
 use firedrill_core::base::Exit;
-use firedrill_proto::firedrill::v1::RunEnded;
+use firedrill_proto::firedrill::v1::{RunEnded, Verdict};
 use serde_json::Value;
 
-use crate::{batch::Job, output::github};
+use crate::{batch::Job, grpc::verdict_name, output::github};
 
 /// Environment variable that holds the path of the job summary.
 const SUMMARY_VARIABLE: &str = "GITHUB_STEP_SUMMARY";
@@ -22,7 +22,11 @@ pub(crate) fn annotation(job: &Job, dir: &Path, ended: &RunEnded) -> String {
     if ended.exit_code == 0 {
         return String::new();
     }
-    let level = if ended.verdict == "fail" { "error" } else { "warning" };
+    let level = if ended.verdict() == Verdict::Fail {
+        "error"
+    } else {
+        "warning"
+    };
     let text = format!(
         "{}\n{}\n{}",
         heading(job, ended),
@@ -60,7 +64,10 @@ fn add(page: &Path, job: &Job, ended: &RunEnded) -> io::Result<()> {
 fn heading(job: &Job, ended: &RunEnded) -> String {
     format!(
         "{} seed {}: {} (exit {})",
-        job.scenario, job.seed, ended.verdict, ended.exit_code
+        job.scenario,
+        job.seed,
+        verdict_name(ended),
+        ended.exit_code
     )
 }
 
@@ -118,14 +125,14 @@ expect:
         }
     }
 
-    fn ended(exit: Exit, verdict: &str) -> RunEnded {
+    fn ended(exit: Exit, verdict: Verdict) -> RunEnded {
         let budget = |expr: &str, verdict: &str| json!({ "expr": expr, "verdict": verdict });
         let budgets = [
             budget("send.time_to_recover < 5s", "pass"),
             budget("deliver.drained < 5s", "fail"),
         ];
         RunEnded {
-            verdict: verdict.to_owned(),
+            verdict: verdict.into(),
             exit_code: i32::from(exit.code()),
             reasons: vec!["one lost".to_owned()],
             run_json: json!({ "budgets": budgets }).to_string(),
@@ -137,17 +144,21 @@ expect:
     #[test]
     fn annotates_failures_at_the_expectation_line() {
         let of = |yaml, exit, verdict| annotation(&job(yaml), Path::new("d"), &ended(exit, verdict));
-        assert_eq!(of(YAML, Exit::Pass, "pass"), "");
+        assert_eq!(of(YAML, Exit::Pass, Verdict::Pass), "");
         for (exit, verdict, prefix) in [
-            (Exit::Violation, "fail", "::error file=x.yaml,line=6,col=1::x seed 1"),
-            (Exit::Budget, "fail", "::error file=x.yaml,line=5,col=1::"),
-            (Exit::Inconclusive, "unknown", "::warning file=x.yaml::"),
+            (
+                Exit::Violation,
+                Verdict::Fail,
+                "::error file=x.yaml,line=6,col=1::x seed 1",
+            ),
+            (Exit::Budget, Verdict::Fail, "::error file=x.yaml,line=5,col=1::"),
+            (Exit::Inconclusive, Verdict::Inconclusive, "::warning file=x.yaml::"),
         ] {
             let text = of(YAML, exit, verdict);
             assert!(text.starts_with(prefix) && text.contains("one lost"), "{text}");
         }
         // Checks run even if the scenario does not list them.
-        let implicit = of("version: 2\n", Exit::Violation, "fail");
+        let implicit = of("version: 2\n", Exit::Violation, Verdict::Fail);
         assert!(implicit.starts_with("::error file=x.yaml::"), "{implicit}");
     }
 
@@ -157,13 +168,13 @@ expect:
         let page = dir.path().join("page");
         let read = || std::fs::read_to_string(&page).unwrap();
         for runs in 1..=2 {
-            add(&page, &job(YAML), &ended(Exit::Pass, "pass")).unwrap();
+            add(&page, &job(YAML), &ended(Exit::Pass, Verdict::Pass)).unwrap();
             assert_eq!(read().matches("### x seed 1: pass (exit 0)").count(), runs);
         }
         assert!(read().contains("\nwhat a person reads\n~~~~\n"));
         let full = "x".repeat(1 << 20);
         std::fs::write(&page, &full).unwrap();
-        add(&page, &job(YAML), &ended(Exit::Pass, "pass")).unwrap();
+        add(&page, &job(YAML), &ended(Exit::Pass, Verdict::Pass)).unwrap();
         assert!(read() == full, "a full summary is unchanged");
     }
 }

@@ -341,7 +341,7 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
             job,
             dir,
             exit,
-            verdict: ended.verdict,
+            verdict: grpc::verdict_name(&ended).to_owned(),
             run_json: serde_json::from_str(&ended.run_json).unwrap_or_default(),
         });
         // A signal during the analysis no longer changes the verdict, but it stops the batch.
@@ -493,7 +493,10 @@ async fn run_job(
     let run = started.run;
     let dir = PathBuf::from(started.dir);
     let mut events = client
-        .watch_run(WatchRunRequest { run: run.clone() })
+        .watch_run(WatchRunRequest {
+            run: run.clone(),
+            after_sequence: 0,
+        })
         .await?
         .into_inner();
     let mut watch = match args.format {

@@ -2,6 +2,7 @@
 
 use std::{
     net::SocketAddr,
+    num::NonZeroUsize,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -66,6 +67,9 @@ pub(crate) struct Args {
     /// Let scenarios use any program, image, mount or existing container; a caller can then do whatever you can
     #[arg(long)]
     allow_any: bool,
+    /// Maximum number of runs at a time; they share the processors, which can make them inconclusive
+    #[arg(long, default_value = "4", value_name = "N")]
+    max_runs: NonZeroUsize,
     /// Serve the runs' metrics to Prometheus at http://ADDRESS/metrics
     #[arg(long, value_name = "ADDRESS")]
     metrics_listen: Option<SocketAddr>,
@@ -127,11 +131,12 @@ async fn serve(args: &Args, mut signals: Signals) -> Result<(), Error> {
         tls,
         audit: audit.map_err(FileError::of("open", &log))?,
     };
-    let controller = Controller::with_policy(Policy {
+    let policy = Policy {
         programs: args.allow_program.clone(),
         images: args.allow_image.clone(),
         any: args.allow_any,
-    });
+    };
+    let controller = Controller::with_policy(policy, args.max_runs);
     let router = grpc::router(controller.clone(), access).await?;
     note(&format!("token file: {}", token_file.display()));
     out(&format!("listening {address}\n"));

@@ -2,28 +2,28 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, io::Write as _};
 
-use firedrill_proto::firedrill::{v1 as wire, v1::run_event::Event};
+use firedrill_proto::firedrill::v1::{self as wire, FaultState, NoteKind, OperationChange, Phase, run_event::Event};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// Interval between load status lines without a terminal, in milliseconds of run time.
 const PLAIN_INTERVAL_MS: u64 = 5_000;
 /// The phases in order, each with its display name.
-const PHASES: &[(&str, &str)] = &[
-    ("prepare", "prepare"),
-    ("warm_up", "warm-up"),
-    ("steady", "steady"),
-    ("disturb", "disturb"),
-    ("settle", "settle"),
-    ("drain", "drain"),
-    ("fence", "fence"),
-    ("read_back", "read-back"),
-    ("tear_down", "tear-down"),
+const PHASES: &[(Phase, &str)] = &[
+    (Phase::Prepare, "prepare"),
+    (Phase::WarmUp, "warm-up"),
+    (Phase::Steady, "steady"),
+    (Phase::Disturb, "disturb"),
+    (Phase::Settle, "settle"),
+    (Phase::Drain, "drain"),
+    (Phase::Fence, "fence"),
+    (Phase::ReadBack, "read-back"),
+    (Phase::TearDown, "tear-down"),
 ];
 
 /// Displays a run's events.
 pub(crate) struct ProgressDisplay {
     screen: Screen,
-    phase: String,
+    phase: Phase,
     active: BTreeMap<String, String>,
     /// Status of each admin operation in progress, by id.
     operations: BTreeMap<String, String>,
@@ -69,7 +69,7 @@ impl ProgressDisplay {
     pub(crate) fn silent() -> Self {
         Self {
             screen: Screen::Silent,
-            phase: String::new(),
+            phase: Phase::Unspecified,
             active: BTreeMap::new(),
             operations: BTreeMap::new(),
         }
@@ -79,48 +79,49 @@ impl ProgressDisplay {
     pub(crate) fn on_event(&mut self, event: &wire::RunEvent) {
         match &event.event {
             Some(Event::Phase(phase)) => {
-                self.phase.clone_from(&phase.phase);
+                self.phase = phase.phase();
                 if !matches!(self.screen, Screen::Live { .. }) {
-                    self.log_line(event.at_ms, &format!("phase {}", phase.phase));
+                    let name = self.phase.as_str_name().trim_start_matches("PHASE_").to_lowercase();
+                    self.log_line(event.at_ms, &format!("phase {name}"));
                 }
                 self.redraw(event.at_ms);
             }
             Some(Event::Fault(fault)) => {
-                match fault.change.as_str() {
-                    "installed" | "indeterminate" => {
+                match fault.state() {
+                    FaultState::Installed | FaultState::Indeterminate => {
                         self.active.insert(fault.id.clone(), fault.targets.join(" "));
                     }
-                    "healed" | "heal_failed" | "skipped" => {
+                    FaultState::Healed | FaultState::HealFailed | FaultState::Skipped => {
                         self.active.remove(&fault.id);
                     }
                     _ => {}
                 }
-                if !matches!(fault.change.as_str(), "requested" | "heal_requested") {
+                if !matches!(fault.state(), FaultState::Requested | FaultState::HealRequested) {
                     self.log_line(event.at_ms, &fault_line(fault));
                 }
                 self.redraw(event.at_ms);
             }
             Some(Event::Operation(operation)) => {
-                match operation.change.as_str() {
-                    "ended" => drop(self.operations.remove(&operation.id)),
+                match operation.change() {
+                    OperationChange::Ended => drop(self.operations.remove(&operation.id)),
                     _ => drop(
                         self.operations
                             .insert(operation.id.clone(), operation_status(operation)),
                     ),
                 }
                 // Progress within a phase appears only on the live line; it would flood a log.
-                if operation.change != "advanced" {
+                if operation.change() != OperationChange::Advanced {
                     self.log_line(event.at_ms, &operation_line(operation));
                 }
                 self.redraw(event.at_ms);
             }
             Some(Event::Progress(progress)) => self.on_progress(event.at_ms, progress),
             // The result does not mention telemetry, so this warning is shown in every format.
-            Some(Event::Note(note)) if matches!(self.screen, Screen::Silent) && note.text.starts_with("telemetry ") => {
+            Some(Event::Note(note)) if matches!(self.screen, Screen::Silent) && note.kind() == NoteKind::Telemetry => {
                 crate::output::note(&format!("warning: {}", note.text));
             }
             Some(Event::Note(note)) => {
-                let mark = if note.level == "warning" { "warning: " } else { "" };
+                let mark = if note.kind() == NoteKind::Info { "" } else { "warning: " };
                 self.log_line(event.at_ms, &format!("{mark}{}", note.text));
             }
             Some(Event::Ended(_)) => self.close(),
@@ -182,6 +183,11 @@ impl ProgressDisplay {
     }
 }
 
+/// Converts the name of an enum value to plain words.
+fn words(name: &str, prefix: &str) -> String {
+    name.trim_start_matches(prefix).to_lowercase().replace('_', " ")
+}
+
 fn fault_line(fault: &wire::FaultChanged) -> String {
     let evidence = if fault.evidence.is_empty() {
         String::new()
@@ -191,7 +197,7 @@ fn fault_line(fault: &wire::FaultChanged) -> String {
     format!(
         "fault {} {} on {}{evidence}",
         fault.id,
-        fault.change.replace('_', " "),
+        words(fault.state().as_str_name(), "FAULT_STATE_"),
         truncate(&fault.targets.join(" "))
     )
 }
@@ -219,7 +225,7 @@ fn operation_line(operation: &wire::OperationChanged) -> String {
     format!(
         "operation {} {}, in {}{text}",
         operation.id,
-        operation.change.replace('_', " "),
+        words(operation.change().as_str_name(), "OPERATION_CHANGE_"),
         operation_status(operation)
     )
 }
@@ -227,14 +233,12 @@ fn operation_line(operation: &wire::OperationChanged) -> String {
 fn load_line(progress: &wire::Progress) -> String {
     let mut line = String::new();
     for class in &progress.classes {
-        let _ = write!(line, "{} ", class.class);
-        if class.success_ratio.is_nan() {
-            line.push_str("no traffic");
-        } else {
-            let _ = write!(line, "{:.1} %", class.success_ratio * 100.0);
-        }
-        if !class.p99_ms.is_nan() {
-            let _ = write!(line, " p99 {:.0} ms", class.p99_ms);
+        let _ = match class.success_ratio {
+            Some(ratio) => write!(line, "{} {:.1} %", class.operation_class, ratio * 100.0),
+            None => write!(line, "{} no traffic", class.operation_class),
+        };
+        if let Some(p99_ms) = class.p99_ms {
+            let _ = write!(line, " p99 {p99_ms:.0} ms");
         }
         let _ = write!(line, " ok {}", class.ok);
         for (count, name) in [
@@ -276,16 +280,16 @@ mod tests {
     #[test]
     fn load_line_shows_failures_and_idle_classes() {
         let class = |class: &str, success_ratio, failed| wire::ClassProgress {
-            class: class.to_owned(),
+            operation_class: class.to_owned(),
             ok: 10,
             failed,
             unknown: 0,
             shed: 0,
             success_ratio,
-            p99_ms: f64::NAN,
+            p99_ms: None,
         };
         let progress = wire::Progress {
-            classes: vec![class("send", 0.5, 10), class("deliver", f64::NAN, 0)],
+            classes: vec![class("send", Some(0.5), 10), class("deliver", None, 0)],
             faults_active: 1,
             backlog: 7,
             sessions_connected: 3,
@@ -302,7 +306,7 @@ mod tests {
     fn operation_line_shows_phase_items_and_bytes() {
         let mut operation = wire::OperationChanged {
             id: "1-split_shard".to_owned(),
-            change: "entered".to_owned(),
+            change: OperationChange::Entered.into(),
             phase: "copy".to_owned(),
             items: 40,
             bytes: 9000,
@@ -312,7 +316,7 @@ mod tests {
             operation_line(&operation),
             "operation 1-split_shard entered, in copy, 40 items, 9000 bytes"
         );
-        (operation.change, operation.text) = ("ended".to_owned(), "completed: reported by n1".to_owned());
+        (operation.change, operation.text) = (OperationChange::Ended.into(), "completed: reported by n1".to_owned());
         operation.items_total = 40;
         assert_eq!(
             operation_line(&operation),

@@ -92,9 +92,11 @@ fn check_harness(history: &History, problems: &mut Vec<String>) {
             HarnessKind::Stalled if !measured.contains(&event.at) => {}
             HarnessKind::Stalled => problems.push(format!("the harness stalled at {at:.3} s: {}", event.text)),
             HarnessKind::NotSteady => problems.push(format!("the steady state was never reached: {}", event.text)),
-            HarnessKind::NotTriggered | HarnessKind::NotDrained | HarnessKind::NotFenced | HarnessKind::TimedOut => {
-                problems.push(event.text.clone())
-            }
+            HarnessKind::NotTriggered
+            | HarnessKind::NotDrained
+            | HarnessKind::NotFenced
+            | HarnessKind::MissingRecords
+            | HarnessKind::TimedOut => problems.push(event.text.clone()),
             _ => {}
         }
     }

@@ -86,6 +86,11 @@ pub trait System: Any + Send + Sync {
     /// Fails if the node is unknown or the system is not laid out.
     fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError>;
 
+    /// Returns the names of a node's ports, in the order of [`NodeSpec::listens`]. By default the first is `client`.
+    fn port_names(&self) -> Vec<String> {
+        vec!["client".to_owned()]
+    }
+
     /// Returns the non-storage processes, which start after the nodes. Node faults do not target them, but network
     /// faults apply to their links. [`System::node_spec`] returns how to start each one.
     fn auxiliary_processes(&self) -> Vec<NodeName> {

@@ -10,6 +10,7 @@
 
 mod balancer;
 mod broadcast;
+pub mod caller;
 pub mod client;
 mod control;
 mod disconnect;

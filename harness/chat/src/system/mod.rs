@@ -373,6 +373,10 @@ impl System for Messaging {
         Ok(())
     }
 
+    fn port_names(&self) -> Vec<String> {
+        vec!["client".to_owned(), "peer".to_owned()]
+    }
+
     fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
         let layout_state = self.layout_state()?;
         let auxiliary = || layout_state.edge.as_ref()?.processes.get(node).cloned();

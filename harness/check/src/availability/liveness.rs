@@ -36,7 +36,8 @@ impl Checker for Liveness {
             return;
         };
         let mut shards: BTreeMap<(Class, &str), (u64, bool)> = BTreeMap::new();
-        for operation in &system.operations {
+        // Single writes can all fall into the moment after a heal.
+        for operation in system.operations.iter().filter(|it| it.class != Class::Write) {
             if operation.intended >= healed && operation.intended < load_end {
                 let shard = shards.entry((operation.class, &operation.needs)).or_default();
                 shard.0 += 1;

@@ -62,6 +62,11 @@ pub(crate) fn of_read<'a>(log: &'a str, read: &ReadBack) -> Order<'a> {
 /// Returns the orders of all devices and all final reads.
 pub(crate) fn all(system: &SystemView) -> Vec<Order<'_>> {
     let mut orders = on_devices(system);
-    orders.extend(system.final_reads().into_iter().map(|(log, read)| of_read(log, read)));
+    // A set has no order.
+    let reads = system
+        .final_reads()
+        .into_iter()
+        .filter(|(log, _)| !log.starts_with("s:"));
+    orders.extend(reads.map(|(log, read)| of_read(log, read)));
     orders
 }

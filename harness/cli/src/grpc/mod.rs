@@ -8,10 +8,13 @@ mod auth;
 mod convert;
 mod embedded;
 mod remote;
+mod results;
 mod server;
+mod service;
 
 pub(crate) use auth::{Token, TokenError};
 pub(crate) use convert::{CAPABILITY_MISSING, INVALID_SCENARIO};
 pub(crate) use embedded::embed;
 pub(crate) use remote::{Client, ConnectError, Credentials, connect};
+pub(crate) use results::verdict_name;
 pub(crate) use server::{Access, ServeError, router};

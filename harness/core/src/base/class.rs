@@ -101,6 +101,14 @@ impl Class {
         headline: true,
         ..ClassInfo::DEFAULT
     });
+    /// A write that a test performs and reports outside any schedule.
+    pub const Write: Self = Self::new(&ClassInfo {
+        rank: 220,
+        name: "write",
+        description: "a single write that a test reports, checked only for loss",
+        trigger: Trigger::Check,
+        ..ClassInfo::DEFAULT
+    });
 }
 
 impl Class {
@@ -114,7 +122,14 @@ impl Class {
     #[must_use]
     pub fn all() -> &'static [Self] {
         static ALL: LazyLock<Vec<Class>> = LazyLock::new(|| {
-            let built_in = [Class::LogIn, Class::Send, Class::Deliver, Class::Put, Class::Request];
+            let built_in = [
+                Class::LogIn,
+                Class::Send,
+                Class::Deliver,
+                Class::Put,
+                Class::Request,
+                Class::Write,
+            ];
             let registered = inventory::iter::<Class>.into_iter().copied();
             let mut all = merge("operation class", built_in, registered, |class| class.name());
             all.sort();

@@ -734,6 +734,8 @@ pub enum HarnessKind {
     ProxyFallback,
     /// A step's trigger condition never occurred, or its fault missed its targets or their traffic.
     NotTriggered,
+    /// A program that reports its own operations left some out, or reported nothing to check.
+    MissingRecords,
     /// The harness stopped waiting for a node to start or stop, so later unavailability may be its own doing.
     TimedOut,
     /// Healing or cleanup failed and left changes on the host.

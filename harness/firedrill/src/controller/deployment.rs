@@ -62,7 +62,7 @@ pub(super) struct Deployment {
     pub(super) workload: Box<dyn Workload>,
     number: u16,
     context: RunContext,
-    statuses: StatusCache,
+    pub(super) statuses: StatusCache,
     /// Node starts in progress.
     starting: JoinSet<Result<firedrill_backend::Started, firedrill_backend::BackendError>>,
     observers: JoinSet<()>,

@@ -35,6 +35,9 @@ pub enum RunError {
     /// The scenario or command is invalid.
     #[error("{0}")]
     Invalid(String),
+    /// Another field of the request is invalid.
+    #[error("{0}")]
+    InvalidArgument(String),
     /// The machine, backend or build lacks the named capability.
     #[error("{0}")]
     CapabilityMissing(String),
@@ -44,7 +47,7 @@ pub enum RunError {
     /// The controller has a policy, and the run directory is not below its runs directory.
     #[error("`{}` is not below the controller's `runs` directory; use runs/NAME, or no directory", .0.display())]
     PathNotAllowed(std::path::PathBuf),
-    /// Another run is in progress.
+    /// The controller has reached its limit of concurrent runs.
     #[error("{0}")]
     Busy(String),
     /// There is no such run.
@@ -55,6 +58,12 @@ pub enum RunError {
         "no active fault `{0}` in this run; fault IDs are in the run's events, and ListFaults lists the fault kinds"
     )]
     NoSuchFault(String),
+    /// The run has no file of this name.
+    #[error("no artifact `{0}` in this run; ListArtifacts lists them")]
+    NoSuchArtifact(String),
+    /// The run has ended. Contains its exit code and the reasons.
+    #[error("the run has ended with {0}")]
+    Ended(String),
     /// The request is not valid in the run's current phase.
     #[error("{0}")]
     WrongPhase(String),

@@ -1,7 +1,7 @@
 //! Runs driven step by step from test code in the same process. They go through the same phases as a scenario run:
 //! preparation, steady state, faults, healing, settling and read-back.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use firedrill_fault::{FaultSpec, LEASE};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -10,6 +10,7 @@ use super::{
     error::RunError,
     lifecycle,
     live::Feed,
+    nodes::ClusterView,
     requests::{Action, Addresses, Command, InjectedFault, ManualDriver, RecoveryStatus, Reply},
     run::{Launch, QUEUE_MAX, RunControls},
 };
@@ -41,7 +42,7 @@ pub enum RunHandleError {
 #[derive(Debug)]
 pub struct RunHandle {
     actions: mpsc::Sender<Action>,
-    up: watch::Receiver<Option<Addresses>>,
+    up: watch::Receiver<Option<Arc<ClusterView>>>,
     controls: RunControls,
 }
 
@@ -55,7 +56,11 @@ impl RunHandle {
         if let Some(missing) = plan::missing(&plan) {
             return Err(RunError::CapabilityMissing(missing));
         }
-        let (mut launch, controls) = Launch::prepare(plan, Some(dir))?;
+        let (launch, controls) = Launch::prepare(plan, Some(dir))?;
+        Ok(Self::spawn(launch, controls, program))
+    }
+
+    pub(super) fn spawn(mut launch: Launch, controls: RunControls, program: Option<PathBuf>) -> Self {
         let (actions, action) = mpsc::channel(QUEUE_MAX);
         let (up_tx, up) = watch::channel(None);
         launch.driver = Some(ManualDriver {
@@ -64,7 +69,7 @@ impl RunHandle {
             program,
         });
         lifecycle::spawn(launch);
-        Ok(Self { actions, up, controls })
+        Self { actions, up, controls }
     }
 
     /// Returns the run's live feed.
@@ -78,6 +83,17 @@ impl RunHandle {
     /// # Errors
     /// Fails if the run ends first.
     pub async fn up(&self) -> Result<Addresses, RunHandleError> {
+        let nodes = self.ready().await?.nodes().into_iter();
+        let addresses = nodes.map(|node| (node.name, node.endpoints.into_iter().map(|it| it.1).collect()));
+        Ok(addresses.collect())
+    }
+
+    /// Returns `None` before the nodes are ready and after the read-back.
+    pub(super) fn view(&self) -> Option<Arc<ClusterView>> {
+        self.up.borrow().clone()
+    }
+
+    pub(super) async fn ready(&self) -> Result<Arc<ClusterView>, RunHandleError> {
         let mut up = self.up.clone();
         let up = up.wait_for(Option::is_some).await.map_err(|_| RunHandleError::Ended)?;
         up.clone().ok_or(RunHandleError::Ended)
@@ -163,7 +179,15 @@ impl RunHandle {
         self.controls.stop.send_replace(true);
     }
 
-    async fn request<T>(&self, action: impl FnOnce(Reply<T>) -> Action) -> Result<T, RunHandleError> {
+    /// Queues `action` without waiting.
+    pub(super) fn enqueue(&self, action: Action) -> Result<(), RunHandleError> {
+        self.actions.try_send(action).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => RunError::WrongPhase("too many calls are waiting".to_owned()).into(),
+            mpsc::error::TrySendError::Closed(_) => RunHandleError::Ended,
+        })
+    }
+
+    pub(super) async fn request<T>(&self, action: impl FnOnce(Reply<T>) -> Action) -> Result<T, RunHandleError> {
         let (reply, answer) = oneshot::channel();
         send(&self.actions, action(reply)).await?;
         Ok(answer.await.map_err(|_| RunHandleError::Ended)??)

@@ -25,7 +25,7 @@ use super::{
     catch_panic::catch_panic,
     deployment::{Deployment, RunContext},
     error::Halt,
-    live::RunOutcome,
+    live::{RunOutcome, RunResults},
     manual::manual_sequence,
     run::{Launch, Run, RunChannels},
     sequence::sequence,
@@ -128,7 +128,8 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         stopped,
         commands,
         last_published: Nanos(0),
-        injected: 0,
+        injected: Vec::new(),
+        faults_refused: None,
         running_commands: JoinSet::new(),
     };
     let mut run = Run {
@@ -369,6 +370,7 @@ fn conclude(recorder: &Recorder, dir: &Path) -> Result<(RunOutcome, RunAnalysis)
         reasons: analysis.reasons.clone(),
         summary: report::summary(&analysis, false),
         summary_coloured: report::summary(&analysis, true),
+        results: Some(RunResults::of(&analysis).into()),
         run_json: document.to_json().map_err(RunFileError::RunJson)?,
         ..RunOutcome::default()
     };

@@ -1,7 +1,8 @@
 //! The event feed of a run: replays past events, then follows new ones.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
+use firedrill_check::{DataLoss, Finding};
 use firedrill_core::{
     base::{Nanos, boxed},
     history::{
@@ -9,6 +10,8 @@ use firedrill_core::{
         Recorder,
     },
 };
+use firedrill_recovery::{ALL_CLIENTS, Row};
+use firedrill_report::{BudgetResult, RunAnalysis};
 use firedrill_workload::Progress;
 use tokio::sync::{mpsc, watch};
 
@@ -35,6 +38,8 @@ pub enum LiveEvent {
         /// Whether it is a warning rather than information.
         warning: bool,
     },
+    /// Traces or metrics did not reach the collector.
+    TelemetryWarning(Nanos, String),
     /// The run ended. This is the last event.
     RunOutcome(RunOutcome),
 }
@@ -78,10 +83,40 @@ pub struct RunOutcome {
     pub summary: String,
     /// The summary with terminal colours.
     pub summary_coloured: String,
+    /// The checks, budgets and metrics. `None` if the run was not analyzed.
+    pub results: Option<Arc<RunResults>>,
     /// Whether the run was asked to stop.
     pub interrupted: bool,
     /// Why traces or metrics did not reach the collector. It has no effect on the verdict.
     pub telemetry_warning: Option<String>,
+}
+
+/// The results of a run's analysis, without its history.
+#[derive(Debug)]
+pub struct RunResults {
+    /// One result per check.
+    pub findings: Vec<Finding>,
+    /// One result per budget.
+    pub budgets: Vec<BudgetResult>,
+    /// The recovery metrics over all clients.
+    pub rows: Vec<Row>,
+    /// What became of the acknowledged writes.
+    pub data_loss: DataLoss,
+}
+
+impl RunResults {
+    pub(super) fn of(analysis: &RunAnalysis) -> Self {
+        Self {
+            findings: analysis.findings.clone(),
+            budgets: analysis.budgets.clone(),
+            rows: analysis
+                .rows()
+                .filter(|row| row.group == ALL_CLIENTS)
+                .cloned()
+                .collect(),
+            data_loss: DataLoss::count(&analysis.history),
+        }
+    }
 }
 
 /// The observable state of a run.
@@ -99,7 +134,7 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// Streams the run's events from its start to its end.
+    /// Streams the run's events from its start to its end. Apart from progress, every call yields the same events.
     #[must_use]
     pub fn follow(self) -> mpsc::Receiver<LiveEvent> {
         let (events, receiver) = mpsc::channel(BUFFER);
@@ -136,23 +171,23 @@ impl Feed {
                 events.send(event).await?;
             }
         }
-        let ended = self
-            .ended
-            .wait_for(Option::is_some)
-            .await
-            .ok()
-            .and_then(|ended| ended.clone());
-        let ended = ended.unwrap_or_else(|| RunOutcome {
+        let ended = self.outcome().await;
+        if let Some(text) = ended.telemetry_warning.clone() {
+            events.send(LiveEvent::TelemetryWarning(ended.at, text)).await?;
+        }
+        events.send(LiveEvent::RunOutcome(ended)).await
+    }
+
+    /// Waits for the run to end.
+    pub async fn outcome(&self) -> RunOutcome {
+        let mut ended = self.ended.clone();
+        let ended = ended.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        ended.unwrap_or_else(|| RunOutcome {
             verdict: "unknown".to_owned(),
             exit_code: 1,
             reasons: vec!["the controller ended before the run did".to_owned()],
             ..RunOutcome::default()
-        });
-        if let Some(text) = ended.telemetry_warning.clone() {
-            let (at, warning) = (ended.at, true);
-            events.send(LiveEvent::Note { at, text, warning }).await?;
-        }
-        events.send(LiveEvent::RunOutcome(ended)).await
+        })
     }
 
     /// Reads the events of a finished run from its directory. Returns none if it has no history file.

@@ -1,6 +1,6 @@
 //! The phases of a run that test code drives through a `RunHandle`.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::{Expr, Nanos, RunClock, boxed},
@@ -14,7 +14,8 @@ use tokio::task::JoinSet;
 use super::{
     deployment::{Deployment, RunContext},
     error::{Halt, RunError},
-    requests::{Action, Addresses, Command, ManualDriver, RecoveryStatus},
+    nodes::ClusterView,
+    requests::{Action, Command, ManualDriver, RecoveryStatus, Reply},
     run::{Run, TICK, stopped},
 };
 
@@ -23,6 +24,9 @@ const WATCHES_MAX: usize = 64;
 
 /// Interval between history analyses once the live statistics indicate recovery.
 const ANALYSIS_INTERVAL: Duration = Duration::from_millis(500);
+
+const NO_BASELINE: &str =
+    "steady state provides the baseline and has not been confirmed; call `steady()` or WaitForSteadyState first";
 
 /// Runs the phases as the handle requests them. However it returns, the caller then heals, tears down and checks.
 pub(super) async fn manual_sequence(run: &mut Run, context: &RunContext, mut driver: ManualDriver) -> Result<(), Halt> {
@@ -33,58 +37,87 @@ pub(super) async fn manual_sequence(run: &mut Run, context: &RunContext, mut dri
     }
     run.enter(Phase::Prepare);
     run.start_systems().await?;
-    driver.up.send_replace(Some(run.addresses().await?));
+    driver.up.send_replace(Some(Arc::new(ClusterView::of(run).await?)));
 
-    let reply = loop {
-        match run.next_action(&mut driver).await? {
-            Action::Load { plan, reply } => {
-                run.plan = *plan;
-                break reply;
-            }
-            Action::Finish => return Err(run.never_steady("no workload was started")),
-            other => other.reject("no workload is running; start one first"),
+    run.channels.faults_refused = Some(NO_BASELINE);
+    let baseline = match run.await_load(context, &mut driver).await? {
+        true => run.await_baseline(&mut driver).await?,
+        false => {
+            run.enter(Phase::Steady);
+            Vec::new()
         }
     };
-    run.freeze(context)?;
-    for deployment in &mut run.deployments {
-        deployment.create_workload(&run.plan)?;
+
+    run.channels.faults_refused = None;
+    let mut settled = run.disturb(&mut driver).await?;
+    run.channels.faults_refused = Some("no fault can follow the end of the load");
+    run.end_load(&baseline).await?;
+    while let Some(reply) = settled.take() {
+        let _ = reply.send(Ok(()));
+        settled = run.await_finish(&mut driver).await?;
     }
-    run.prepare_load().await?;
-    run.enter(Phase::WarmUp);
-    run.start_load().await?;
-    let _ = reply.send(Ok(()));
-
-    let steady = loop {
-        match run.next_action(&mut driver).await? {
-            Action::Steady { duration, reply } => {
-                let steady = run.steady_for(duration).await?;
-                let _ = reply.send(Ok(()));
-                break steady;
-            }
-            Action::Finish => return Err(run.never_steady("`steady()` was not called")),
-            other => {
-                other.reject("steady state has not been confirmed, so there is no baseline; call `steady()` first")
-            }
-        }
-    };
-
-    run.disturb(&mut driver).await?;
-    run.finish(&steady).await
+    run.verify().await
 }
 
 impl Run {
-    async fn addresses(&mut self) -> Result<Addresses, Halt> {
-        let mut addresses = Addresses::new();
-        for Deployment { system, backend, .. } in &mut self.deployments {
-            for node in &system.topology().nodes {
-                let mut listens = system.node_spec(&node.name)?.listens;
-                for address in &mut listens {
-                    *address = backend.expose(&node.name, *address).await?;
+    /// Waits for the load and starts it. Returns false if the run has none.
+    async fn await_load(&mut self, context: &RunContext, driver: &mut ManualDriver) -> Result<bool, Halt> {
+        let reply = loop {
+            match self.next_action(driver).await? {
+                Action::Load { plan, reply } => {
+                    self.plan = *plan;
+                    self.freeze(context)?;
+                    for deployment in &mut self.deployments {
+                        deployment.create_workload(&self.plan)?;
+                    }
+                    break Some(reply);
                 }
-                addresses.insert(node.name.clone(), listens);
+                Action::CallerLoad { plan, workload } => {
+                    self.plan = *plan;
+                    self.freeze(context)?;
+                    self.deployments[0].workload = workload;
+                    break None;
+                }
+                Action::SkipLoad => {
+                    self.freeze(context)?;
+                    return Ok(false);
+                }
+                Action::Finish => return Err(self.never_steady("no workload was started")),
+                other => other.reject("no workload is running; start one first"),
+            }
+        };
+        self.prepare_load().await?;
+        self.enter(Phase::WarmUp);
+        self.start_load().await?;
+        if let Some(reply) = reply {
+            let _ = reply.send(Ok(()));
+        }
+        Ok(true)
+    }
+
+    async fn await_baseline(&mut self, driver: &mut ManualDriver) -> Result<Vec<steady::SystemProgress>, Halt> {
+        loop {
+            match self.next_action(driver).await? {
+                Action::Steady { duration, reply } => {
+                    let steady = self.steady_for(duration).await?;
+                    let _ = reply.send(Ok(()));
+                    return Ok(steady);
+                }
+                Action::Finish => return Err(self.never_steady("the test did not wait for it")),
+                other => other.reject(NO_BASELINE),
             }
         }
-        Ok(addresses)
+    }
+
+    /// Keeps the nodes running for the caller's read-back. Returns `None` for `Finish`, or the reply to another `Settle`.
+    async fn await_finish(&mut self, driver: &mut ManualDriver) -> Result<Option<Reply<()>>, Halt> {
+        loop {
+            match self.next_action(driver).await? {
+                Action::Finish => return Ok(None),
+                Action::Settle { reply } => return Ok(Some(reply)),
+                other => other.reject("the load has ended; finish the run to get its metrics"),
+            }
+        }
     }
 
     /// Waits for the next action, serving commands in the meantime.
@@ -94,14 +127,7 @@ impl Run {
                 biased;
                 () = stopped(&mut self.channels.stopped) => return Err(Halt::Interrupted),
                 next = driver.actions.recv() => return next.ok_or(Halt::Interrupted),
-                Some(command) = self.channels.commands.recv() => match command {
-                    Command::Inject { reply, .. } => {
-                        let reason = "cannot inject a fault before steady state, which provides the baseline; call \
-                         `steady()` first";
-                        let _ = reply.send(Err(RunError::WrongPhase(reason.to_owned())));
-                    }
-                    heal @ Command::Heal { .. } => self.serve(heal),
-                },
+                Some(command) = self.channels.commands.recv() => self.serve(command),
                 () = self.clock.sleep(TICK) => self.publish_if_due(),
             }
         }
@@ -127,12 +153,12 @@ impl Run {
         self.await_steady().await
     }
 
-    /// Serves commands and actions until `Finish`, then heals all faults. The disturb phase begins with the first
-    /// fault.
-    async fn disturb(&mut self, driver: &mut ManualDriver) -> Result<(), Halt> {
+    /// Serves commands and actions until `Settle` or `Finish`, then heals all faults. Returns the reply to `Settle`.
+    /// The disturb phase begins with the first fault.
+    async fn disturb(&mut self, driver: &mut ManualDriver) -> Result<Option<Reply<()>>, Halt> {
         let mut disturbed = false;
         let mut watches = JoinSet::new();
-        loop {
+        let settled = loop {
             tokio::select! {
                 biased;
                 () = stopped(&mut self.channels.stopped) => return Err(Halt::Interrupted),
@@ -144,7 +170,11 @@ impl Run {
                     self.serve(command);
                 }
                 next = driver.actions.recv() => match next.ok_or(Halt::Interrupted)? {
-                    Action::Finish => break,
+                    Action::Finish => break None,
+                    Action::Settle { reply } => break Some(reply),
+                    Action::Recovered { fault, reply, .. } if !self.channels.injected.contains(&fault) => {
+                        let _ = reply.send(Err(RunError::NoSuchFault(fault)));
+                    }
                     Action::Recovered { fault, timeout, reply } if watches.len() < WATCHES_MAX => {
                         let watch = RecoveryWatch::new(self, fault);
                         watches.spawn(boxed(async move {
@@ -153,18 +183,18 @@ impl Run {
                         }));
                     }
                     other @ Action::Recovered { .. } => other.reject("too many concurrent waits for recovery"),
-                    other => other.reject("the workload has already started and reached steady state; `start()` and `steady()` can \
-                     each be called once per run"),
+                    other => other.reject("the load has already started and reached steady state; each happens once per run"),
                 },
                 Some(_) = watches.join_next() => {}
                 () = self.clock.sleep(TICK) => {}
             }
             self.publish_if_due();
-        }
+        };
         if !disturbed {
             self.enter(Phase::Disturb);
         }
-        self.heal_all().await
+        self.heal_all().await?;
+        Ok(settled)
     }
 }
 

@@ -6,21 +6,25 @@
 //! - `run`: the state of a run in progress; `requests`: what callers can ask of it; `error`: how either fails.
 //! - `sequence`: the phases of a run.
 //! - `steps`: the fault schedule.
-//! - `handle`: runs driven from test code; `manual`: their phases.
+//! - `handle`: runs driven from test code; `manual`: their phases; `nodes`: what their driver sees.
+//! - `cluster`: such a run under a remote caller's lease.
 //! - `deployment`: one system with its backend, fault engine and workload.
 //! - `observer`: status polling.
 //! - `live`: the event feed for watchers.
 //! - `policy`: what the callers of a shared controller may start.
-//! - `run_dir`: output directories.
+//! - `run_dir`: output directories; `artifacts`: the files in them that callers may download.
 //! - `catch_panic`: turns a panic into an error, so that cleanup still runs.
 
+mod artifacts;
 mod catch_panic;
+mod cluster;
 mod deployment;
 mod error;
 mod handle;
 mod lifecycle;
 mod live;
 mod manual;
+mod nodes;
 mod observer;
 mod policy;
 mod requests;
@@ -30,13 +34,17 @@ mod runs;
 mod sequence;
 mod steps;
 
+pub use cluster::ClusterGuard;
 pub use error::RunError;
 pub use handle::{ManualRunRequest, RunHandle, RunHandleError};
-pub use live::{Feed, LiveEvent, OperationUpdate, RunOutcome, Tick, describe_fault_change, describe_operation_change};
+pub use live::{
+    Feed, LiveEvent, OperationUpdate, RunOutcome, RunResults, Tick, describe_fault_change, describe_operation_change,
+};
+pub use nodes::NodeInfo;
 pub use policy::Policy;
 pub use requests::{Addresses, InjectedFault, RecoveryStatus};
 pub use run_dir::{RUNS_DIR, create_test_run_dir};
-pub use runs::{Controller, RunInfo, StartRequest};
+pub use runs::{Controller, RunInfo, RunState, StartRequest};
 
 #[cfg(test)]
 mod tests;

@@ -20,7 +20,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RECORD_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The latest status of each node of one system.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct StatusCache {
     last: Arc<Mutex<BTreeMap<String, NodeStatus>>>,
 }

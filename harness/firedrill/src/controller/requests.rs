@@ -1,13 +1,14 @@
 //! The requests that callers send to a run, and its replies.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use firedrill_core::target::NodeName;
+use firedrill_core::{history::MigrationEnd, target::NodeName};
 use firedrill_fault::FaultSpec;
 use firedrill_recovery::Row;
+use firedrill_workload::Workload;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::error::RunError;
+use super::{error::RunError, nodes::ClusterView};
 use crate::plan::Plan;
 
 /// The result of a manual fault injection.
@@ -21,6 +22,8 @@ pub struct InjectedFault {
     pub targets: Vec<String>,
     /// Evidence for the outcome.
     pub evidence: String,
+    /// How it ended, if it was an admin operation.
+    pub migration: Option<MigrationEnd>,
 }
 
 /// An external request to a run.
@@ -59,6 +62,13 @@ pub struct RecoveryStatus {
 pub(super) enum Action {
     /// Start the workload. `plan` is the final plan.
     Load { plan: Box<Plan>, reply: Reply<()> },
+    /// Track a load that the caller sends. `plan` is the final plan.
+    CallerLoad {
+        plan: Box<Plan>,
+        workload: Box<dyn Workload>,
+    },
+    /// Go on without a load.
+    SkipLoad,
     /// Wait for steady state.
     Steady { duration: Duration, reply: Reply<()> },
     /// Wait for recovery from a fault.
@@ -67,6 +77,8 @@ pub(super) enum Action {
         timeout: Duration,
         reply: Reply<RecoveryStatus>,
     },
+    /// Heal, settle and end the load, but keep the nodes running.
+    Settle { reply: Reply<()> },
     /// Finish the run.
     Finish,
 }
@@ -77,9 +89,11 @@ impl Action {
         let reason = RunError::WrongPhase(reason.to_owned());
         // The caller may have stopped waiting.
         match self {
-            Self::Load { reply, .. } | Self::Steady { reply, .. } => drop(reply.send(Err(reason))),
+            Self::Load { reply, .. } | Self::Steady { reply, .. } | Self::Settle { reply } => {
+                drop(reply.send(Err(reason)))
+            }
             Self::Recovered { reply, .. } => drop(reply.send(Err(reason))),
-            Self::Finish => {}
+            Self::CallerLoad { .. } | Self::SkipLoad | Self::Finish => {}
         }
     }
 }
@@ -87,6 +101,13 @@ impl Action {
 /// The run's side of the channels to its [`RunHandle`](super::RunHandle).
 pub(super) struct ManualDriver {
     pub(super) actions: mpsc::Receiver<Action>,
-    pub(super) up: watch::Sender<Option<Addresses>>,
+    pub(super) up: watch::Sender<Option<Arc<ClusterView>>>,
     pub(super) program: Option<PathBuf>,
+}
+
+impl Drop for ManualDriver {
+    fn drop(&mut self) {
+        // The view holds the history, which must not stay in memory for as long as the handle exists.
+        self.up.send_replace(None);
+    }
 }

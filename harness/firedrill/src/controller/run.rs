@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use firedrill_backend::journal::StateDir;
 use firedrill_core::{
     base::{Nanos, RunClock, boxed, millis},
-    history::{Event, HarnessEvent, HarnessKind, Phase, PhaseEvent, Recorder, TraceContext},
+    history::{Event, HarnessEvent, HarnessKind, MigrationChange, Phase, PhaseEvent, Recorder, TraceContext},
 };
 use firedrill_fault::{Engine, FaultSpec};
 use firedrill_system::System;
@@ -22,7 +22,7 @@ use super::{
     requests::{Command, InjectedFault, ManualDriver},
     run_dir,
 };
-use crate::plan::Plan;
+use crate::plan::{self, Plan};
 
 /// Interval at which workload progress is sampled.
 pub(super) const TICK: Duration = Duration::from_millis(100);
@@ -51,7 +51,7 @@ pub(super) struct Launch {
 }
 
 /// The channels through which a run's owner watches, commands and stops it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct RunControls {
     pub(super) feed: Feed,
     pub(super) phase: watch::Receiver<Option<Phase>>,
@@ -120,8 +120,10 @@ pub(super) struct RunChannels {
     pub(super) stopped: watch::Receiver<bool>,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) last_published: Nanos,
-    /// Number of faults injected manually so far.
-    pub(super) injected: u32,
+    /// IDs of the faults injected manually so far.
+    pub(super) injected: Vec<String>,
+    /// Why no fault may be injected now, if none may.
+    pub(super) faults_refused: Option<&'static str>,
     /// Commands in progress.
     pub(super) running_commands: JoinSet<()>,
 }
@@ -300,10 +302,10 @@ impl Run {
                 reply,
             } => match self.prepare_manual_fault(&spec, system.as_deref()) {
                 Ok((id, engine)) => {
-                    let clock = self.clock;
+                    let (clock, recorder) = (self.clock, self.recorder.clone());
                     self.channels.running_commands.spawn(boxed(async move {
                         // The caller may have stopped waiting. The lease still ends the fault.
-                        let _ = reply.send(inject(clock, engine, id, &spec, lease).await);
+                        let _ = reply.send(inject(clock, &recorder, engine, id, &spec, lease).await);
                     }));
                 }
                 Err(error) => {
@@ -325,6 +327,9 @@ impl Run {
 
     /// Validates a manual fault and returns its ID and the engine of its system.
     fn prepare_manual_fault(&mut self, spec: &FaultSpec, system: Option<&str>) -> Result<(String, Engine), RunError> {
+        if let Some(reason) = self.channels.faults_refused {
+            return Err(RunError::WrongPhase(reason.to_owned()));
+        }
         let names: Vec<&str> = self
             .deployments
             .iter()
@@ -345,16 +350,17 @@ impl Run {
         })?;
         spec.check(deployment.system.topology())
             .map_err(|error| RunError::Invalid(error.to_string()))?;
-        self.channels.injected += 1;
-        Ok((
-            format!("manual-{}-{}", self.channels.injected, spec.kind()),
-            deployment.engine.clone(),
-        ))
+        let backend = self.plan.backend.as_str();
+        plan::check_manual_fault(spec, backend, deployment.system.as_ref()).map_err(RunError::CapabilityMissing)?;
+        let id = format!("manual-{}-{}", self.channels.injected.len() + 1, spec.kind());
+        self.channels.injected.push(id.clone());
+        Ok((id, deployment.engine.clone()))
     }
 }
 
 async fn inject(
     clock: RunClock,
+    recorder: &Recorder,
     engine: Engine,
     id: String,
     spec: &FaultSpec,
@@ -366,11 +372,21 @@ async fn inject(
         clock.sleep(lease).await;
         let _ = lease_engine.heal(&lease_id).await;
     }));
+    let first_event = recorder.len();
     let injection = engine
         .inject(&id, spec)
         .await
         .map_err(|error| RunError::Failure(error.to_string()))?;
+    let events = recorder.slice(first_event, usize::MAX);
+    let migration = events.iter().rev().find_map(|event| match &**event {
+        Event::Migration(it) if it.id == id => match it.change {
+            MigrationChange::Ended { how, .. } => Some(how),
+            _ => None,
+        },
+        _ => None,
+    });
     Ok(InjectedFault {
+        migration,
         id,
         outcome: injection.outcome.to_owned(),
         targets: injection.targets,

@@ -2,6 +2,9 @@
 
 use std::{
     collections::BTreeMap,
+    fs::File,
+    io,
+    num::NonZeroUsize,
     path::PathBuf,
     sync::{Arc, Mutex},
     time::Duration,
@@ -9,25 +12,28 @@ use std::{
 
 use firedrill_core::{
     base::lock,
-    history::{TraceContext, phase_name},
+    history::{Phase, TraceContext},
 };
 use tokio::sync::oneshot;
 
 use super::{
+    artifacts,
+    cluster::{Cluster, ClusterGuard},
     error::RunError,
+    handle::RunHandle,
     lifecycle,
-    live::Feed,
+    live::{Feed, RunOutcome},
     policy::Policy,
     requests::{Command, InjectedFault},
     run::{Launch, RunControls},
 };
 use crate::{
     plan::{self, Plan, PlanError},
-    scenario::{self, Step},
+    scenario::{self, LoadedScenario, ScenarioError, Step},
 };
 
-/// Maximum number of runs kept in the registry. The oldest finished runs are evicted first.
-const RUNS_MAX: usize = 64;
+/// Maximum number of finished runs kept in the registry. The oldest are evicted first.
+const ENDED_MAX: usize = 64;
 
 /// Parameters of a new run.
 #[derive(Clone, Debug, Default)]
@@ -53,36 +59,49 @@ pub struct RunInfo {
     pub id: String,
     /// The scenario's name.
     pub scenario: String,
-    /// `running`, `ended`, or `aborted` if it was asked to stop.
-    pub state: &'static str,
+    /// Whether it is running, or how it ended.
+    pub state: RunState,
     /// The run directory.
     pub dir: PathBuf,
-    /// The verdict. Empty until the run ends.
-    pub verdict: String,
-    /// The exit code. 0 until the run ends.
-    pub exit_code: i32,
     /// The current or last phase.
-    pub phase: String,
+    pub phase: Option<Phase>,
+    /// Set once the run has ended.
+    pub outcome: Option<RunOutcome>,
+}
+
+/// Whether a run is in progress, or how it ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunState {
+    /// In progress.
+    Running,
+    /// Ended by itself, or was finished by its caller.
+    Ended,
+    /// Was asked to stop.
+    Aborted,
+    /// Was stopped because its lease ran out.
+    Expired,
 }
 
 /// Starts and tracks runs. Cheap to clone.
-///
-/// Only one run executes at a time: concurrent runs would compete for CPU and distort each other's measurements.
 #[derive(Clone, Debug, Default)]
 pub struct Controller {
     runs: Arc<Mutex<BTreeMap<u64, Entry>>>,
     /// `None` if the callers are the user of this process.
     policy: Option<Policy>,
+    /// Maximum concurrent runs; one if `None`. They compete for CPU, which widens their error bounds.
+    runs_max: Option<NonZeroUsize>,
 }
 
 #[derive(Debug)]
 struct Entry {
     scenario: String,
     controls: RunControls,
+    /// Set if a caller drives the run.
+    cluster: Option<Arc<Cluster>>,
 }
 
 impl Controller {
-    /// Creates a controller with no runs.
+    /// Creates a controller that executes one run at a time.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -91,8 +110,9 @@ impl Controller {
     /// Creates a controller for other callers. They can start only what `policy` allows, and write only below the
     /// existing directory [`RUNS_DIR`](super::RUNS_DIR).
     #[must_use]
-    pub fn with_policy(policy: Policy) -> Self {
+    pub fn with_policy(policy: Policy, runs_max: NonZeroUsize) -> Self {
         Self {
+            runs_max: Some(runs_max),
             policy: Some(policy),
             ..Self::default()
         }
@@ -101,15 +121,46 @@ impl Controller {
     /// Validates, plans and starts a run, without waiting for it to end.
     ///
     /// # Errors
-    /// Fails if the scenario is invalid or not allowed, a capability is missing, another run is in progress, or the run directory
+    /// Fails if the scenario is invalid or not allowed, a capability is missing, too many runs are in progress, or the run directory
     /// cannot be created.
     pub fn start(&self, request: StartRequest) -> Result<RunInfo, RunError> {
+        let plan = self.plan(&request, scenario::read)?;
+        self.launch(plan, request, |launch, _| {
+            lifecycle::spawn(launch);
+            None
+        })
+    }
+
+    /// Starts a cluster that the caller drives, without waiting for its nodes. It is removed once no guard for it has
+    /// existed for `lease`.
+    ///
+    /// # Errors
+    /// Same as [`Controller::start`].
+    pub fn start_cluster(&self, request: StartRequest, lease: Duration) -> Result<RunInfo, RunError> {
+        let mut plan = self.plan(&request, scenario::read_cluster)?;
+        // The scenario alone does not reproduce the run.
+        plan.command = Some(format!("run the test `{}` again", plan.scenario));
+        self.launch(plan, request, |launch, controls| {
+            let plan = launch.plan.clone();
+            Some(Cluster::start(
+                RunHandle::spawn(launch, controls.clone(), None),
+                plan,
+                lease,
+            ))
+        })
+    }
+
+    fn plan(
+        &self,
+        request: &StartRequest,
+        read: fn(&str, &str) -> Result<LoadedScenario, ScenarioError>,
+    ) -> Result<Plan, RunError> {
         let path = if request.path.is_empty() {
             "scenario.yaml"
         } else {
             &request.path
         };
-        let scenario = scenario::read(path, &request.yaml).map_err(|error| RunError::Invalid(error.render(false)))?;
+        let scenario = read(path, &request.yaml).map_err(|error| RunError::Invalid(error.render(false)))?;
         let backend = if request.backend.is_empty() {
             "process"
         } else {
@@ -128,34 +179,82 @@ impl Controller {
         if let Some(missing) = plan::missing(&plan) {
             return Err(RunError::CapabilityMissing(missing));
         }
-        self.launch(plan, request.dir, request.parent)
+        Ok(plan)
     }
 
-    fn launch(&self, plan: Plan, dir: Option<PathBuf>, parent: Option<TraceContext>) -> Result<RunInfo, RunError> {
+    fn launch(
+        &self,
+        plan: Plan,
+        request: StartRequest,
+        spawn: impl FnOnce(Launch, &RunControls) -> Option<Arc<Cluster>>,
+    ) -> Result<RunInfo, RunError> {
         let mut runs = lock(&self.runs);
-        if let Some((id, entry)) = runs
-            .iter()
-            .find(|(_, entry)| entry.controls.feed.ended.borrow().is_none())
-        {
-            let text = format!(
-                "run `{id}` ({}) is in progress, and concurrent runs would distort each other's measurements; \
-                 wait for it or abort it",
-                entry.scenario
-            );
-            return Err(RunError::Busy(text));
+        let (ended, running): (Vec<u64>, Vec<u64>) = runs.keys().partition(|id| runs[id].has_ended());
+        let limit = self.runs_max.map_or(1, NonZeroUsize::get);
+        if running.len() >= limit {
+            return Err(RunError::Busy(format!(
+                "the runs {running:?} are in progress and the limit is {limit}; wait for one, abort one, or raise \
+                 `firedrill serve --max-runs`"
+            )));
         }
-        while runs.len() >= RUNS_MAX {
-            runs.pop_first();
-        }
-        let scenario = plan.scenario.clone();
-        let (mut launch, controls) = Launch::prepare(plan, dir)?;
-        launch.parent = parent.or(launch.parent);
         let id = runs.last_key_value().map_or(1, |(id, _)| id + 1);
-        let entry = Entry { scenario, controls };
+        let scenario = plan.scenario.clone();
+        let (mut launch, controls) = Launch::prepare(plan, request.dir)?;
+        launch.parent = request.parent.or(launch.parent);
+        let entry = Entry {
+            scenario,
+            cluster: spawn(launch, &controls),
+            controls,
+        };
         let info = entry.info(id);
         runs.insert(id, entry);
-        lifecycle::spawn(launch);
+        for oldest in ended.iter().rev().skip(ENDED_MAX) {
+            runs.remove(oldest);
+        }
         Ok(info)
+    }
+
+    /// Returns access to a cluster, which also renews its lease.
+    ///
+    /// # Errors
+    /// Fails if the run is unknown or follows a scenario's steps.
+    pub fn cluster(&self, id: &str) -> Result<ClusterGuard, RunError> {
+        self.hold(id)?.ok_or_else(|| {
+            RunError::WrongPhase(format!(
+                "run `{id}` follows a scenario's steps; this call needs a cluster from StartCluster"
+            ))
+        })
+    }
+
+    fn hold(&self, id: &str) -> Result<Option<ClusterGuard>, RunError> {
+        self.with(id, |_, entry| entry.cluster.as_ref().map(Cluster::hold))
+    }
+
+    /// Returns the size in bytes of each report, history and log of a finished run, by path within its directory.
+    ///
+    /// # Errors
+    /// Fails if the run is unknown or in progress, or its directory cannot be read.
+    pub fn artifacts(&self, id: &str) -> Result<BTreeMap<String, u64>, RunError> {
+        let dir = self.finished_dir(id)?;
+        artifacts::list(&dir).map_err(|error| RunError::Failure(format!("failed to read {}: {error}", dir.display())))
+    }
+
+    /// Opens one of the [`Controller::artifacts`].
+    ///
+    /// # Errors
+    /// Also fails if there is none of this name.
+    pub fn open_artifact(&self, id: &str, name: &str) -> Result<File, RunError> {
+        artifacts::open(&self.finished_dir(id)?, name).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => RunError::NoSuchArtifact(name.to_owned()),
+            _ => RunError::Failure(format!("failed to open {name}: {error}")),
+        })
+    }
+
+    fn finished_dir(&self, id: &str) -> Result<PathBuf, RunError> {
+        let dir = self.with(id, |_, entry| {
+            entry.has_ended().then(|| entry.controls.feed.dir.clone())
+        })?;
+        dir.ok_or_else(|| RunError::WrongPhase(format!("run `{id}` has no artifacts until it ends")))
     }
 
     /// Returns the live feed of a run.
@@ -199,6 +298,9 @@ impl Controller {
         let step: Step = serde_saphyr::from_str_with_options(step_yaml, scenario::yaml_limits())
             .map_err(|error| RunError::Invalid(error.to_string()))?;
         let lease = lease_of(&step, lease)?;
+        if let Some(cluster) = self.hold(id)? {
+            cluster.admit_fault().await?;
+        }
         self.command(id, |reply| Command::Inject {
             spec: Box::new(step.fault),
             system: step.system,
@@ -269,6 +371,9 @@ fn lease_of(step: &Step, lease: Duration) -> Result<Duration, RunError> {
         )))
     };
     match (&step.at, &step.when, step.heal_after) {
+        _ if step.every.is_some() || step.times.is_some() || step.jitter.is_some() => Err(RunError::Invalid(
+            "`every`, `times` and `jitter` are not allowed; inject the fault once for each repetition".to_owned(),
+        )),
         (Some(_), ..) => reject("at"),
         (_, Some(_), _) => reject("when"),
         (_, _, Some(after)) if after.get() > lease => Err(RunError::Invalid(format!(
@@ -282,20 +387,24 @@ fn lease_of(step: &Step, lease: Duration) -> Result<Duration, RunError> {
 }
 
 impl Entry {
+    fn has_ended(&self) -> bool {
+        self.controls.feed.ended.borrow().is_some()
+    }
+
     fn info(&self, id: u64) -> RunInfo {
-        let ended = self.controls.feed.ended.borrow().clone();
+        let outcome = self.controls.feed.ended.borrow().clone();
         RunInfo {
             id: id.to_string(),
             scenario: self.scenario.clone(),
-            state: match &ended {
-                None => "running",
-                Some(ended) if ended.interrupted => "aborted",
-                Some(_) => "ended",
+            state: match &outcome {
+                None => RunState::Running,
+                Some(outcome) if !outcome.interrupted => RunState::Ended,
+                Some(_) if self.cluster.as_ref().is_some_and(|it| it.has_expired()) => RunState::Expired,
+                Some(_) => RunState::Aborted,
             },
             dir: self.controls.feed.dir.clone(),
-            phase: self.controls.phase.borrow().map(phase_name).unwrap_or_default(),
-            exit_code: ended.as_ref().map_or(0, |ended| ended.exit_code),
-            verdict: ended.map(|ended| ended.verdict).unwrap_or_default(),
+            phase: *self.controls.phase.borrow(),
+            outcome,
         }
     }
 }

@@ -26,18 +26,22 @@ pub(super) async fn sequence(run: &mut Run) -> Result<(), Halt> {
     run.enter(Phase::Disturb);
     StepRunner::new(run).run_all().await?;
 
-    run.finish(&steady).await
+    run.end_load(&steady).await?;
+    run.verify().await
 }
 
 impl Run {
-    /// Runs the phases after the last fault: settle, drain, fence and read back.
-    pub(super) async fn finish(&mut self, steady: &[steady::SystemProgress]) -> Result<(), Halt> {
+    /// Runs the phases that follow the last fault: settle and drain.
+    pub(super) async fn end_load(&mut self, steady: &[steady::SystemProgress]) -> Result<(), Halt> {
         self.enter(Phase::Settle);
         self.settle(steady).await?;
 
         self.enter(Phase::Drain);
-        self.drain().await?;
+        self.drain().await
+    }
 
+    /// Runs the phases that gather the final evidence: fence and read back.
+    pub(super) async fn verify(&mut self) -> Result<(), Halt> {
         self.enter(Phase::Fence);
         self.fence().await?;
 

@@ -86,14 +86,7 @@ impl RunThread {
 
     /// Waits for the run to end and returns its outcome.
     pub(super) async fn ended(&self) -> RunOutcome {
-        let mut ended = self.run.feed().ended;
-        let ended = ended.wait_for(Option::is_some).await;
-        let ended = ended.ok().and_then(|ended| ended.clone());
-        ended.unwrap_or_else(|| RunOutcome {
-            exit_code: i32::from(Exit::Internal.code()),
-            reasons: vec!["the run's thread ended before the run did".to_owned()],
-            ..RunOutcome::default()
-        })
+        self.run.feed().outcome().await
     }
 
     /// Converts the error of a handle call, if any. If the run has ended, the error describes its outcome.

@@ -16,6 +16,7 @@ pub use model::{
     ExpectPlan, IncidentPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA, ScopePlan, SettlePlan, Start,
     SteadyPlan, StepPlan, ValidityPlan, YamlError,
 };
+pub(crate) use planner::check_manual_fault;
 pub use planner::plan;
 pub use requirements::{missing, proxy_fallback};
 pub use systems::build_system;

@@ -8,7 +8,8 @@ use firedrill_core::{
     base::{Expr, RngStreams, did_you_mean},
     history::Class,
 };
-use firedrill_system::SystemSpec;
+use firedrill_fault::FaultSpec;
+use firedrill_system::{System, SystemSpec};
 use firedrill_workload::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};
 use rand::RngExt as _;
 
@@ -165,6 +166,22 @@ fn plan_step(
         heal_after_ms: step.heal_after.map(firedrill_core::base::HumanDuration::as_millis),
         system: name.to_owned(),
     })
+}
+
+/// Checks that a running system and its backend can apply a fault that was not planned.
+pub(crate) fn check_manual_fault(fault: &FaultSpec, backend: &str, system: &dyn System) -> Result<(), String> {
+    let mut available = firedrill_system::capabilities(system);
+    available.extend(backend::find(backend).iter().flat_map(|it| it.capabilities));
+    let (kind, needs) = (fault.kind(), fault.needs());
+    match needs.difference(&available).next() {
+        None => Ok(()),
+        Some(missing) => Err(format!(
+            "`{kind}` needs {}, which neither the backend `{backend}` nor a system of kind {} provides; see \
+             `firedrill list backends`",
+            missing.name(),
+            system.kind()
+        )),
+    }
 }
 
 /// Returns a backend that provides all of `missing` and can run `system`.

@@ -44,6 +44,8 @@ pub struct Scenario {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub systems: Option<BTreeMap<String, SystemEntry>>,
     /// The operations that clients issue.
+    #[serde(default)]
+    #[schemars(!default)]
     pub load: Vec<LoadEntry>,
     /// The steady-state conditions. They must hold before the first step, and set the baseline for measuring recovery.
     #[serde(default)]

@@ -55,6 +55,15 @@ pub(crate) fn options() -> Options {
 /// # Errors
 /// Returns all problems found, with line and column.
 pub fn read(path: &str, text: &str) -> Result<LoadedScenario, ScenarioError> {
+    parse(path, text, false)
+}
+
+/// Like [`read`], for a cluster whose faults a caller injects: the scenario has no steps and needs no load.
+pub(crate) fn read_cluster(path: &str, text: &str) -> Result<LoadedScenario, ScenarioError> {
+    parse(path, text, true)
+}
+
+fn parse(path: &str, text: &str, is_cluster: bool) -> Result<LoadedScenario, ScenarioError> {
     if text.len() > BYTES_MAX {
         return Err(ScenarioError::for_file(
             path,
@@ -67,7 +76,7 @@ pub fn read(path: &str, text: &str) -> Result<LoadedScenario, ScenarioError> {
     if value["version"] == 1 || value["version"] == "1" {
         let upgraded = super::v1::upgrade(text);
         if upgraded != text {
-            return read(path, &upgraded).map_err(|mut error| {
+            return parse(path, &upgraded, is_cluster).map_err(|mut error| {
                 for problem in &mut error.problems {
                     let help = problem.help.take().map(|help| help + "; ").unwrap_or_default();
                     problem.help = Some(help + "this version 1 file is shown with version 2 names");
@@ -80,7 +89,7 @@ pub fn read(path: &str, text: &str) -> Result<LoadedScenario, ScenarioError> {
         let location = locate(text, options(), &error.path, error.in_key);
         return Err(ScenarioError::located(path, text, location, &error.message));
     }
-    let context = Context { value };
+    let context = Context { value, is_cluster };
     let scenario = serde_saphyr::from_str_with_options_context_valid(text, options(), &context)
         .map_err(|error| ScenarioError::from_yaml(path, text, &error))?;
     Ok(LoadedScenario {

@@ -146,6 +146,12 @@ impl System for Command {
         Ok(())
     }
 
+    fn port_names(&self) -> Vec<String> {
+        let mut names = self.spec.ports.clone();
+        names.sort();
+        names
+    }
+
     fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
         let spec = self
             .layout_state()?

@@ -51,7 +51,8 @@ fn check_hold(section: &str, key: &str, hold: HumanDuration, timeout: HumanDurat
     });
 }
 
-pub(super) fn expectations(scenario: &Scenario, findings: &mut Findings<'_>) {
+/// `is_cluster` says that the faults are not known in advance.
+pub(super) fn expectations(scenario: &Scenario, is_cluster: bool, findings: &mut Findings<'_>) {
     for (i, expr) in scenario.expect.recovery.iter().enumerate() {
         expression(
             scenario,
@@ -69,7 +70,7 @@ pub(super) fn expectations(scenario: &Scenario, findings: &mut Findings<'_>) {
         expression(scenario, expr, Scope::Operation, &path, findings);
         let starts_operation =
             |step: &Step| matches!(step.fault.info().group, FaultGroup::Migration | FaultGroup::Deploy);
-        findings.check(scenario.steps.iter().any(starts_operation), &path, || {
+        findings.check(is_cluster || scenario.steps.iter().any(starts_operation), &path, || {
             "no step starts an admin operation, such as `move_replica` or `rolling_restart`; add one, or remove the \
              threshold"
                 .to_owned()

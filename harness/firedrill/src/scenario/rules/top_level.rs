@@ -20,6 +20,8 @@ const REPEAT_MAX: u32 = 1000;
 pub struct Context {
     /// The file as an untyped value.
     pub value: Value,
+    /// Whether a caller drives the run. The scenario then has no steps, and needs no load.
+    pub is_cluster: bool,
 }
 
 impl Validate for Scenario {
@@ -41,10 +43,15 @@ impl Validate for Scenario {
         });
         incident::validate(self.incident.as_ref(), &mut findings);
         systems::systems(self, &mut findings);
-        loads::loads(self, &mut findings);
+        if !(context.is_cluster && self.load.is_empty()) {
+            loads::loads(self, &mut findings);
+        }
+        findings.check(!context.is_cluster || self.steps.is_empty(), "steps", || {
+            "a cluster has no `steps`; remove them and call Inject, or run the scenario with StartRun".to_owned()
+        });
         expected::steady(self, &mut findings);
         steps::steps(self, &mut findings);
-        expected::expectations(self, &mut findings);
+        expected::expectations(self, context.is_cluster, &mut findings);
         profiles::profiles(self, &context.value, &mut findings);
         if let Some(percent @ 101..) = self.expect.bystander_loss_percent {
             findings.add(

@@ -1,0 +1,122 @@
+//! Converts verdicts and metrics to `firedrill.v1` messages.
+
+use firedrill::{
+    controller::RunOutcome,
+    recovery::{Measurement, Row},
+};
+use firedrill_check::{Finding, Verdict};
+use firedrill_proto::firedrill::v1 as wire;
+use firedrill_report::{BudgetResult, BudgetVerdict};
+
+/// Returns the name that `run.json` uses for a run's verdict.
+pub(crate) fn verdict_name(ended: &wire::RunEnded) -> &'static str {
+    match ended.verdict() {
+        wire::Verdict::Pass => Verdict::Pass,
+        wire::Verdict::Fail => Verdict::Fail,
+        _ => Verdict::Unknown,
+    }
+    .as_str()
+}
+
+pub(super) fn run_ended(ended: RunOutcome) -> wire::RunEnded {
+    let known = [Verdict::Pass, Verdict::Fail]
+        .into_iter()
+        .find(|it| it.as_str() == ended.verdict);
+    let mut converted = wire::RunEnded {
+        verdict: verdict(known.unwrap_or(Verdict::Unknown)),
+        exit_code: ended.exit_code,
+        reasons: ended.reasons,
+        run_json: ended.run_json,
+        summary: ended.summary,
+        summary_coloured: ended.summary_coloured,
+        ..wire::RunEnded::default()
+    };
+    if let Some(results) = ended.results {
+        converted.checks = results.findings.iter().map(check).collect();
+        converted.budgets = results.budgets.iter().map(budget).collect();
+        converted.recovery = results.rows.iter().map(recovery).collect();
+        converted.data_loss = Some(wire::DataLoss {
+            acknowledged: results.data_loss.acknowledged,
+            lost: results.data_loss.lost,
+            unverified: results.data_loss.unverified,
+        });
+    }
+    converted
+}
+
+fn verdict(verdict: Verdict) -> i32 {
+    match verdict {
+        Verdict::Pass => wire::Verdict::Pass,
+        Verdict::Fail => wire::Verdict::Fail,
+        Verdict::Unknown => wire::Verdict::Inconclusive,
+        Verdict::NotExercised => wire::Verdict::NotExercised,
+    }
+    .into()
+}
+
+fn check(finding: &Finding) -> wire::Check {
+    let detail = finding.counterexample.as_ref().or(finding.reason.as_ref());
+    wire::Check {
+        name: finding.name.to_owned(),
+        verdict: verdict(finding.verdict),
+        assertions: finding.assertions,
+        violations: finding.violated,
+        detail: detail.cloned().unwrap_or_default(),
+    }
+}
+
+fn budget(budget: &BudgetResult) -> wire::Budget {
+    wire::Budget {
+        expression: budget.expr.clone(),
+        verdict: verdict(match budget.verdict {
+            BudgetVerdict::Pass => Verdict::Pass,
+            BudgetVerdict::Fail => Verdict::Fail,
+            BudgetVerdict::Unknown => Verdict::Unknown,
+        }),
+        actual: Some(measurement(budget.actual)),
+        detail: budget.why.clone(),
+    }
+}
+
+fn measurement(measurement: Measurement) -> wire::Measurement {
+    use wire::{NotMeasured, measurement::Result};
+    let result = match measurement {
+        Measurement::Value { value, bound } => Result::Measured(wire::Interval { value, bound }),
+        Measurement::None => Result::NotMeasured(NotMeasured::NotApplicable.into()),
+        Measurement::Never => Result::NotMeasured(NotMeasured::Never.into()),
+        Measurement::Unresolved => Result::NotMeasured(NotMeasured::Unresolved.into()),
+    };
+    wire::Measurement { result: Some(result) }
+}
+
+pub(super) fn recovery(row: &Row) -> wire::Recovery {
+    /// The fields have the same names on both sides.
+    macro_rules! with_metrics {
+        ($($name:ident),*) => {
+            wire::Recovery {
+                fault: row.fault.clone(),
+                system: row.system.clone(),
+                operation_class: row.class.to_owned(),
+                $($name: Some(measurement(row.$name)),)*
+            }
+        };
+    }
+    with_metrics!(
+        time_to_impact_ms,
+        detect_ms,
+        failover_ms,
+        time_to_first_success_ms,
+        time_to_recover_ms,
+        time_to_first_success_after_heal_ms,
+        time_to_recover_after_heal_ms,
+        drained_after_heal_ms,
+        sessions_back_after_heal_ms,
+        replica_catch_up_ms,
+        time_to_full_recovery_ms,
+        worst_gap_ms,
+        downtime_ms,
+        relapses,
+        goodput,
+        amplification
+    )
+}
