@@ -70,6 +70,9 @@ pub(crate) struct Args {
     /// Maximum number of runs at a time; they share the processors, which can make them inconclusive
     #[arg(long, default_value = "4", value_name = "N")]
     max_runs: NonZeroUsize,
+    /// Stop when standard input is closed, so that the controller cannot outlive the program that started it
+    #[arg(long)]
+    until_stdin_closes: bool,
     /// Serve the runs' metrics to Prometheus at http://ADDRESS/metrics
     #[arg(long, value_name = "ADDRESS")]
     metrics_listen: Option<SocketAddr>,
@@ -146,7 +149,11 @@ async fn serve(args: &Args, mut signals: Signals) -> Result<(), Error> {
     });
     // End the runs first: the server waits for its streams, and a watch stream ends only with its run.
     let shutdown = async {
-        signals.next().await;
+        tokio::select! {
+            biased;
+            _ = signals.next() => {}
+            () = stdin_closed(), if args.until_stdin_closes => {}
+        }
         controller.shut_down().await;
         let _ = stop.send(());
         RunClock::start().sleep(STREAMS_TIMEOUT).await;
@@ -156,6 +163,16 @@ async fn serve(args: &Args, mut signals: Signals) -> Result<(), Error> {
         served = served => Ok(served.map_err(ServeError::Transport)?),
         () = shutdown => Ok(()),
     }
+}
+
+async fn stdin_closed() {
+    let (closed, wait) = oneshot::channel::<()>();
+    // Not a blocking task: the runtime would wait for it at the exit.
+    std::thread::spawn(move || {
+        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        drop(closed);
+    });
+    let _ = wait.await;
 }
 
 fn tls(args: &Args) -> Result<Option<ServerTlsConfig>, FileError> {

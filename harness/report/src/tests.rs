@@ -297,6 +297,7 @@ fn harness_problems_never_fail_the_system() {
         HarnessKind::NotSteady,
         HarnessKind::NotDrained,
         HarnessKind::NotFenced,
+        HarnessKind::NotReadBack,
         HarnessKind::NotTriggered,
     ] {
         let analysis = with_event(&script(), harness(kind));

@@ -95,6 +95,7 @@ fn check_harness(history: &History, problems: &mut Vec<String>) {
             HarnessKind::NotTriggered
             | HarnessKind::NotDrained
             | HarnessKind::NotFenced
+            | HarnessKind::NotReadBack
             | HarnessKind::MissingRecords
             | HarnessKind::TimedOut => problems.push(event.text.clone()),
             _ => {}

@@ -15,7 +15,7 @@ mod health;
 pub mod scripted;
 mod spec;
 
-use std::{any::Any, net::SocketAddr, path::Path, time::Duration};
+use std::{any::Any, collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
 
 pub use admin_operation::{
     ABORTED, ABORTING, AcceptedOperation, AdminOperation, DONE, DRAIN_PHASES, FILL_PHASES, Goal, LEADERS_PHASES,
@@ -55,6 +55,15 @@ pub struct WorkloadContext {
     pub streams: RngStreams,
     /// The system's index within the run, from 0. It keeps the IDs of different systems distinct.
     pub number: u16,
+}
+
+/// The links through which one group of clients reaches the nodes.
+#[derive(Clone, Debug, Default)]
+pub struct ClientLinks {
+    /// The address to dial for each node's client port.
+    pub addresses: BTreeMap<NodeName, SocketAddr>,
+    /// The labels of the group's operations, such as its `zone`.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A system under test.
@@ -114,6 +123,11 @@ pub trait System: Any + Send + Sync {
     /// Returns `None` if the node is unknown or the system does not provide addresses, which is the default.
     fn direct_address(&self, _node: &str) -> Option<SocketAddr> {
         None
+    }
+
+    /// Returns the links for clients that a test provides. By default there are none.
+    fn client_links(&self) -> ClientLinks {
+        ClientLinks::default()
     }
 
     /// Queries `node` directly, bypassing the links. Returns `None` if it does not respond within 300 ms.

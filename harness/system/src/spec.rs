@@ -143,7 +143,7 @@ pub struct CommandSpec {
     /// Set if the client port uses TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
-    /// The name of the client that sends the load.
+    /// The name of the client that sends the load. Empty if a test provides its own.
     pub client: String,
     /// How the process backend separates the nodes. `None` uses namespaces where the host allows them.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Mutex};
 
-use firedrill_core::base::lock;
+use firedrill_core::base::{Nanos, lock};
 
 /// Consecutive failures after which a node counts as down. Fewer can be a service's normal error rate.
 const DOWN_AFTER: u32 = 3;
@@ -19,6 +19,7 @@ pub struct Route {
     slot: usize,
     pinned: bool,
     node: Mutex<Option<String>>,
+    sent: Mutex<Option<Nanos>>,
 }
 
 impl Route {
@@ -47,6 +48,16 @@ impl Route {
     /// Returns the node of the latest attempt and clears it for the next.
     pub fn take_node(&self) -> Option<String> {
         lock(&self.node).take()
+    }
+
+    /// Records when the current attempt began, if the client had to queue it.
+    pub(crate) fn set_sent(&self, at: Nanos) {
+        *lock(&self.sent) = Some(at);
+    }
+
+    /// Returns that time and clears it for the next attempt.
+    pub(crate) fn take_sent(&self) -> Option<Nanos> {
+        lock(&self.sent).take()
     }
 }
 

@@ -144,6 +144,17 @@ pub trait OpClient: Send + Sync + 'static {
         true
     }
 
+    /// Returns whether the client stores only the IDs of items, all in the log
+    /// [`ID_SET`](firedrill_core::history::ID_SET).
+    fn stores_set(&self) -> bool {
+        false
+    }
+
+    /// Returns the timeout of one call of [`OpClient::read`].
+    fn read_timeout(&self) -> Duration {
+        Duration::from_secs(3)
+    }
+
     /// Appends an item and returns its position in the log, if the system reports one.
     async fn put(&self, _put: &Put, _route: &Route) -> AttemptResult<Option<u64>> {
         unsupported("put")

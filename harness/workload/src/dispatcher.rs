@@ -14,7 +14,7 @@ use std::{
 
 use firedrill_core::base::{RunClock, lower_priority, set_realtime_priority};
 use tokio::{
-    runtime::{Handle, Runtime},
+    runtime::{Builder, Handle, Runtime},
     sync::watch,
 };
 
@@ -51,6 +51,12 @@ impl Executor {
         Self::of(clock, "devices", LISTENERS_NICE)
     }
 
+    /// Creates the executor for the caller's closures, with a pool of up to `threads` blocking threads. They have
+    /// normal priority, because a closure that spins at real-time priority would starve the host.
+    pub(crate) fn for_closures(threads: usize) -> Result<Self, WorkloadError> {
+        Self::dedicated("closures", Builder::new_multi_thread().max_blocking_threads(threads))
+    }
+
     /// Creates a dedicated runtime or, on a virtual clock, uses the current one.
     fn of(clock: &RunClock, name: &str, nicer_by: i32) -> Result<Self, WorkloadError> {
         if clock.is_virtual() {
@@ -59,13 +65,17 @@ impl Executor {
                 owned: None,
             });
         }
-        let runtime = tokio::runtime::Builder::new_multi_thread()
+        let set_priority = move || match nicer_by {
+            0 => set_realtime_priority(),
+            by => lower_priority(by),
+        };
+        Self::dedicated(name, Builder::new_multi_thread().on_thread_start(set_priority))
+    }
+
+    fn dedicated(name: &str, builder: &mut Builder) -> Result<Self, WorkloadError> {
+        let runtime = builder
             .worker_threads(WORKERS)
             .thread_name(name)
-            .on_thread_start(move || match nicer_by {
-                0 => set_realtime_priority(),
-                by => lower_priority(by),
-            })
             .enable_all()
             .build()
             .map_err(|e| WorkloadError::context(format!("failed to start the {name} threads"), e))?;

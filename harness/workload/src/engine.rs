@@ -265,6 +265,7 @@ impl Engine {
             traced = traced || lock(&self.sampler).sample(intent, attempt, self.clock.now());
             let (attempt_result, mut operation) = self.attempt(intent, attempt, traced, policy.timeout, &call).await;
             operation.node = route.take_node();
+            operation.sent = route.take_sent().unwrap_or(operation.sent);
             let wait = match &attempt_result.result {
                 Err(failure) if idempotent || failure.definitely_failed => {
                     self.retry_delay(intent, policy, attempt + 1, failure)

@@ -89,8 +89,9 @@ use crate::workload::{ChatConfig, ChatWorkload, ClientGroup, client::ChatClient}
 use firedrill::scenario::SystemInfo;
 use firedrill_fault::{Injector, InjectorContext, InjectorError};
 use firedrill_system::{
-    AcceptedOperation, AdminOperation, BackupApi, Backups, Leadership, Lifecycle, Membership, OperationProgress,
-    OperatorTools, Releases, System, SystemError, SystemSpec, Unsupported, WipeOutcome, WorkloadContext,
+    AcceptedOperation, AdminOperation, BackupApi, Backups, ClientLinks, Leadership, Lifecycle, Membership,
+    OperationProgress, OperatorTools, Releases, System, SystemError, SystemSpec, Unsupported, WipeOutcome,
+    WorkloadContext,
 };
 
 pub use self::settings::*;
@@ -411,6 +412,22 @@ impl System for Messaging {
             return Ok(());
         }
         zones::move_leaders_home(self, &self.spec, clock).await
+    }
+
+    /// Returns the links of the first zone's clients. There are none if clients connect through gateways.
+    fn client_links(&self) -> ClientLinks {
+        let first = self
+            .layout_state
+            .as_ref()
+            .and_then(|it| it.client_links.first_key_value());
+        let Some((group, links)) = first else {
+            return ClientLinks::default();
+        };
+        let parse = |(id, address): (&u64, &String)| Some((layout::node_name(*id), address.parse().ok()?));
+        ClientLinks {
+            addresses: links.iter().filter_map(parse).collect(),
+            labels: self.labels(group, None),
+        }
     }
 
     async fn observe(&self, node: &str) -> Option<NodeStatus> {

@@ -1,6 +1,6 @@
 //! Checks that a message is observed with its original sender and log.
 
-use firedrill_core::history::{History, SystemView};
+use firedrill_core::history::{History, ID_SET, SystemView};
 
 use crate::{CheckAccumulator, Checker, describe, durability::sightings};
 
@@ -17,7 +17,7 @@ impl Checker for Misattributed {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was observed");
-        for sighting in sightings::all(system) {
+        for sighting in sightings::all(system).filter(|it| it.log != ID_SET) {
             let Some(sent) = sighting.item.and_then(|item| system.items.get(&item)) else {
                 continue;
             };

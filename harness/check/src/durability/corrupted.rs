@@ -1,6 +1,6 @@
 //! Checks that message bodies arrive unchanged. Each body carries its item id and hash.
 
-use firedrill_core::history::{History, SystemView};
+use firedrill_core::history::{History, ID_SET, SystemView};
 
 use crate::{CheckAccumulator, Checker, describe, durability::sightings};
 
@@ -17,7 +17,7 @@ impl Checker for Corrupted {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was observed");
-        for sighting in sightings::all(system) {
+        for sighting in sightings::all(system).filter(|it| it.log != ID_SET) {
             tally.add_assertions(1);
             match sighting.item {
                 None => tally.violated(sighting.at, || {

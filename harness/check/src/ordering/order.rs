@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
     base::Nanos,
-    history::{ReadBack, SystemView},
+    history::{ID_SET, ReadBack, SystemView},
 };
 
 use crate::describe;
@@ -59,14 +59,10 @@ pub(crate) fn of_read<'a>(log: &'a str, read: &ReadBack) -> Order<'a> {
     }
 }
 
-/// Returns the orders of all devices and all final reads.
+/// Returns the orders of all devices and all final reads of ordered logs.
 pub(crate) fn all(system: &SystemView) -> Vec<Order<'_>> {
     let mut orders = on_devices(system);
-    // A set has no order.
-    let reads = system
-        .final_reads()
-        .into_iter()
-        .filter(|(log, _)| !log.starts_with("s:"));
+    let reads = system.final_reads().into_iter().filter(|(log, _)| *log != ID_SET);
     orders.extend(reads.map(|(log, read)| of_read(log, read)));
     orders
 }

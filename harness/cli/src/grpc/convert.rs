@@ -201,6 +201,7 @@ pub(super) fn node(node: NodeInfo) -> wire::Node {
         system: node.system,
         zone: node.zone,
         endpoints: endpoints.map(|(name, address)| (name, address.to_string())).collect(),
+        client_link: node.client_link.map(|it| it.to_string()).unwrap_or_default(),
         replicas: replicas.collect(),
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use firedrill::{
     backend::journal,
-    drill::{Builder, Client, Cluster, Request, Result, SendMessages, Target, millis, secs},
+    drill::{Builder, Client, Cluster, Operations, Plane, Request, Result, SendMessages, Target, millis, secs},
     fault::Kill,
 };
 use nix::{
@@ -17,7 +17,7 @@ use nix::{
     unistd::Pid,
 };
 use tokio::{
-    io::{AsyncBufReadExt as _, BufReader},
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     process::Command,
 };
 
@@ -40,6 +40,9 @@ pub(super) const ALL: &[(&str, Test)] = &[
             tokio::join!(passes(drill), passes(drill));
         });
     }),
+    ("drills::closure_workload_meets_client_faults", |backend| {
+        runtime().block_on(passes(|| isolate_from_closure(echo_cluster(backend))));
+    }),
     ("drills::panic_leaves_nothing_behind", panic_leaves_nothing_behind),
     ("drills::ctrl_c_leaves_nothing_behind", |backend| {
         runtime().block_on(ctrl_c_leaves_nothing_behind(backend));
@@ -51,6 +54,7 @@ pub(super) const ALL: &[(&str, Test)] = &[
 pub(super) const IMAGE_TEST: (&str, fn()) = ("drills::faults_work_on_image_default_command", || {
     let image = super::default_command::TestImage::new();
     runtime().block_on(passes(|| kill_during_closure(image_cluster(&image.0))));
+    runtime().block_on(passes(|| isolate_from_closure(image_cluster(&image.0))));
 });
 
 /// Asserts that the drill passes, retrying inconclusive attempts.
@@ -120,6 +124,27 @@ async fn kill_during_closure(system: Builder) -> Result {
     assert_eq!(recovery.targets, ["n1"]);
     TcpStream::connect(address).expect("healed when the closure ends");
     load.finish().await?.verdict()
+}
+
+async fn isolate_from_closure(system: Builder) -> Result {
+    let cluster = system.start().await?;
+    let address = cluster.client_address("n1")?;
+    let pings = Operations::per_second(60, async move |id| {
+        let mut stream = tokio::net::TcpStream::connect(address).await?;
+        stream.write_u64(id).await?;
+        assert_eq!(stream.read_u64().await?, id);
+        Ok(())
+    });
+    let load = cluster.load(pings.timeout(millis(500))).start().await?;
+    load.steady(secs(1)).await?;
+    let fault = cluster.isolate(Target::Node("n1".to_owned()), Plane::Client).await?;
+    let id = fault.id().to_owned();
+    assert!(fault.recovered(millis(100)).await.is_err(), "the closure is cut off");
+    fault.heal().await?;
+    let run = load.finish().await?;
+    run.verdict()?;
+    assert!(run.recovery(&id).unwrap().downtime > millis(100), "{run}");
+    Ok(())
 }
 
 /// Asserts that an aborted drill left only its directory, then removes that.

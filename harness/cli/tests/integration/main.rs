@@ -4,6 +4,8 @@ mod api;
 mod batch;
 mod benches;
 mod calibration;
+mod closures;
+mod clusters;
 #[path = "../common/mod.rs"]
 mod common;
 mod display;

@@ -11,8 +11,9 @@ use std::{
 
 use firedrill::base::RunClock;
 use firedrill_proto::firedrill::v1::{
-    AbortRunRequest, GetRunRequest, HealRequest, InjectRequest, InjectResponse, ListFaultsRequest, ListRunsRequest,
-    RunEvent, StartRunRequest, WatchRunRequest, controller_client::ControllerClient, run_event::Event,
+    AbortRunRequest, FaultState, GetRunRequest, HealRequest, InjectRequest, InjectResponse, ListFaultsRequest,
+    ListRunsRequest, Phase, RunEvent, RunState, StartRunRequest, WatchRunRequest, controller_client::ControllerClient,
+    run_event::Event,
 };
 use nix::{
     sys::signal::{Signal, kill},
@@ -28,7 +29,7 @@ use tonic_types::StatusExt as _;
 use crate::common::{Bench, WAIT_TIMEOUT, assert_output, poll_until, small, text};
 
 /// A controller running in a child process.
-struct Server {
+pub(crate) struct Server {
     child: Child,
     url: String,
     channel: Channel,
@@ -37,7 +38,7 @@ struct Server {
 
 /// Sends this `authorization` header, unless it is empty.
 #[derive(Clone)]
-struct Authorization(String);
+pub(crate) struct Authorization(String);
 
 impl Interceptor for Authorization {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
@@ -48,10 +49,10 @@ impl Interceptor for Authorization {
     }
 }
 
-type Authorized = InterceptedService<Channel, Authorization>;
+pub(crate) type Authorized = InterceptedService<Channel, Authorization>;
 
 impl Server {
-    fn start(bench: &Bench, options: &[&str]) -> Self {
+    pub(crate) fn start(bench: &Bench, options: &[&str]) -> Self {
         let mut command = bench.firedrill(&["serve", "--listen", "127.0.0.1:0"]);
         let mut child = command
             .args(options)
@@ -78,7 +79,7 @@ impl Server {
         InterceptedService::new(self.channel.clone(), Authorization(format!("Bearer {}", token.trim())))
     }
 
-    fn controller(&self) -> ControllerClient<Authorized> {
+    pub(crate) fn controller(&self) -> ControllerClient<Authorized> {
         ControllerClient::new(self.authorized()).max_decoding_message_size(64 << 20)
     }
 
@@ -99,7 +100,10 @@ impl Drop for Server {
 }
 
 /// Collects events up to and including the first one that matches.
-async fn events_until(events: &mut tonic::Streaming<RunEvent>, is_match: impl Fn(&Event) -> bool) -> Vec<Event> {
+pub(crate) async fn events_until(
+    events: &mut tonic::Streaming<RunEvent>,
+    is_match: impl Fn(&Event) -> bool,
+) -> Vec<Event> {
     let mut received = Vec::new();
     let all = async {
         while let Some(event) = events.message().await.expect("the stream has no error") {
@@ -122,20 +126,20 @@ async fn events_until(events: &mut tonic::Streaming<RunEvent>, is_match: impl Fn
     received
 }
 
-fn phase(name: &'static str) -> impl Fn(&Event) -> bool {
-    move |event| matches!(event, Event::Phase(phase) if phase.phase == name)
+fn phase(name: Phase) -> impl Fn(&Event) -> bool {
+    move |event| matches!(event, Event::Phase(phase) if phase.phase() == name)
 }
 
-fn ended(event: &Event) -> bool {
+pub(crate) fn ended(event: &Event) -> bool {
     matches!(event, Event::Ended(_))
 }
 
-fn fault_is(id: &str, change: &'static str) -> impl Fn(&Event) -> bool {
-    move |event| matches!(event, Event::Fault(fault) if fault.id == id && fault.change == change)
+fn fault_is(id: &str, state: FaultState) -> impl Fn(&Event) -> bool {
+    move |event| matches!(event, Event::Fault(fault) if fault.id == id && fault.state() == state)
 }
 
 /// Returns the machine-readable reason from the error details.
-fn reason(status: &Status) -> String {
+pub(crate) fn reason(status: &Status) -> String {
     let details = status.get_error_details();
     details.error_info().map(|info| info.reason.clone()).unwrap_or_default()
 }
@@ -166,13 +170,14 @@ impl LiveRun {
             .into_inner();
         let request = WatchRunRequest {
             run: started.run.clone(),
+            after_sequence: 0,
         };
         let mut events = controller
             .watch_run(request)
             .await
             .expect("it can be watched")
             .into_inner();
-        events_until(&mut events, phase("disturb")).await;
+        events_until(&mut events, phase(Phase::Disturb)).await;
         Self {
             controller,
             run: started.run,
@@ -242,7 +247,7 @@ async fn cli_runs_scenario_on_remote_controller() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn run_can_be_started_watched_faulted_and_aborted() {
     let bench = Bench::new();
-    let mut server = Server::start(&bench, &[]);
+    let mut server = Server::start(&bench, &["--max-runs", "1"]);
     let mut live = LiveRun::launch(&server, &bench).await;
 
     let busy = live
@@ -263,7 +268,7 @@ async fn run_can_be_started_watched_faulted_and_aborted() {
         .into_inner()
         .runs;
     assert_eq!(runs.len(), 1);
-    assert_eq!((runs[0].state.as_str(), runs[0].phase.as_str()), ("running", "disturb"));
+    assert_eq!((runs[0].state(), runs[0].phase()), (RunState::Running, Phase::Disturb));
 
     // Unsupported keys are rejected by name. A lease is required and has a maximum.
     live.refused("freeze: leader", 0, "lease_ms").await;
@@ -273,6 +278,7 @@ async fn run_can_be_started_watched_faulted_and_aborted() {
     live.refused(when, 1000, "`when`").await;
     live.refused("{ freeze: leader, heal_after: 2s }", 1000, "heal_after")
         .await;
+    live.refused("{ freeze: leader, times: 2 }", 1000, "`times`").await;
     live.refused("freeze: { node: n9 }", 1000, "n9").await;
     live.refused("freezze: leader", 1000, "freeze").await;
     let unknown_run = InjectRequest {
@@ -292,8 +298,8 @@ async fn run_can_be_started_watched_faulted_and_aborted() {
         .await
         .expect("the fault takes effect");
     assert_eq!(
-        (manual.outcome.as_str(), manual.targets),
-        ("installed", vec!["n1".to_owned()])
+        (manual.state(), manual.targets.clone()),
+        (FaultState::Installed, vec!["n1".to_owned()])
     );
     assert!(manual.evidence.contains("state T"), "{}", manual.evidence);
     assert_eq!(
@@ -311,12 +317,12 @@ async fn run_can_be_started_watched_faulted_and_aborted() {
         .inject("freeze: { node: n2 }", 300)
         .await
         .expect("the fault takes effect");
-    events_until(&mut live.events, fault_is(&leased.fault, "healed")).await;
+    events_until(&mut live.events, fault_is(&leased.fault, FaultState::Healed)).await;
     let short = live
         .inject("{ freeze: { node: n3 }, heal_after: 300ms }", 600_000)
         .await
         .expect("the fault takes effect");
-    events_until(&mut live.events, fault_is(&short.fault, "healed")).await;
+    events_until(&mut live.events, fault_is(&short.fault, FaultState::Healed)).await;
 
     // An abort heals the active faults.
     let active = live
@@ -327,7 +333,10 @@ async fn run_can_be_started_watched_faulted_and_aborted() {
     let abort = AbortRunRequest { run: run.clone() };
     live.controller.abort_run(abort).await.expect("it is aborted");
     let rest = events_until(&mut live.events, ended).await;
-    assert!(rest.iter().any(fault_is(&active.fault, "healed")), "{rest:#?}");
+    assert!(
+        rest.iter().any(fault_is(&active.fault, FaultState::Healed)),
+        "{rest:#?}"
+    );
     let Some(Event::Ended(end)) = rest.last() else {
         panic!("the last event should be `Ended`")
     };
@@ -339,7 +348,10 @@ async fn run_can_be_started_watched_faulted_and_aborted() {
         .await
         .expect("it is known")
         .into_inner();
-    assert_eq!((ended_run.state.as_str(), ended_run.exit_code), ("aborted", 130));
+    assert_eq!(
+        (ended_run.state(), ended_run.result.unwrap().exit_code),
+        (RunState::Aborted, 130)
+    );
     let late = live.inject("freeze: leader", 1000).await.expect_err("it has ended");
     assert_eq!(
         (late.code(), reason(&late).as_str()),
@@ -347,7 +359,7 @@ async fn run_can_be_started_watched_faulted_and_aborted() {
     );
 
     // A late watcher receives all events.
-    let request = WatchRunRequest { run };
+    let request = WatchRunRequest { run, after_sequence: 0 };
     let mut late = live
         .controller
         .watch_run(request)
@@ -355,12 +367,16 @@ async fn run_can_be_started_watched_faulted_and_aborted() {
         .expect("it is known")
         .into_inner();
     let replayed = events_until(&mut late, ended).await;
-    assert!(phase("prepare")(&replayed[0]), "from the beginning: {:?}", replayed[0]);
     assert!(
-        replayed.iter().any(fault_is(&active.fault, "installed")),
+        phase(Phase::Prepare)(&replayed[0]),
+        "from the beginning: {:?}",
+        replayed[0]
+    );
+    assert!(
+        replayed.iter().any(fault_is(&active.fault, FaultState::Installed)),
         "fault events are replayed"
     );
-    assert!(replayed.iter().any(phase("tear_down")), "to the end");
+    assert!(replayed.iter().any(phase(Phase::TearDown)), "to the end");
     assert_eq!(replayed.last(), rest.last(), "with the same end");
 
     let log = std::fs::read_to_string(bench.path("runs/audit.jsonl")).unwrap();

@@ -39,6 +39,6 @@ pub use settings::{SettingsError, parse_settings};
 pub use stop_signal::StopSignal;
 pub use suggest::{closest, did_you_mean};
 pub use sync_time::sync_times;
-pub use task::boxed;
+pub use task::{boxed, panic_message};
 pub use template::{Field, Template, TemplateError};
 pub use text_value::{InvalidValue, deserialize_text};

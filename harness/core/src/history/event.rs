@@ -334,7 +334,7 @@ pub enum Subject {
     Item {
         /// The item's id. It is unique within the run and embedded in the body.
         item: u64,
-        /// The log: `c:<conversation>` or `k:<key>`.
+        /// The log: `c:<conversation>`, `k:<key>`, `l:<list>` or [`ID_SET`].
         log: String,
         /// The sender's account, or 0 if the system has no accounts.
         author: u64,
@@ -716,6 +716,9 @@ pub struct HarnessEvent {
     pub text: String,
 }
 
+/// The name of the log that holds only item ids: it has no order, bodies or authors.
+pub const ID_SET: &str = "s:ids";
+
 /// The kinds of harness events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -730,6 +733,8 @@ pub enum HarnessKind {
     NotDrained,
     /// The fence after the drain was not confirmed everywhere: an earlier attempt may still take effect.
     NotFenced,
+    /// The test's own read-back did not complete.
+    NotReadBack,
     /// Nodes share the host's network and are connected by proxies, which cover less traffic than namespaces.
     ProxyFallback,
     /// A step's trigger condition never occurred, or its fault missed its targets or their traffic.

@@ -177,6 +177,12 @@ impl Engine {
         self
     }
 
+    /// Declares that the clients may bypass the links. A fault that covers client links is then inconclusive unless it
+    /// affects traffic on them.
+    pub fn require_client_traffic(&self) {
+        self.shared.network.require_client_traffic();
+    }
+
     /// Sets the source of live workload statistics. Only the first call has an effect.
     #[must_use]
     pub fn with_workload_stats(self, stats: WorkloadStats) -> Self {

@@ -3,11 +3,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
-use firedrill_backend::{Backend, BackendError, Direction, LinkId, LinkRule, PROBE_BYTES_MAX, ProbeResult, Traffic};
+use firedrill_backend::{
+    Backend, BackendError, Direction, LinkId, LinkRule, PROBE_BYTES_MAX, Plane, ProbeResult, Traffic,
+};
 use firedrill_core::base::{Nanos, RunClock, lock, millis};
 
 use super::{error::LinkError, tally::Tally};
@@ -32,8 +37,9 @@ pub(crate) struct Network {
     backend: Arc<dyn Backend>,
     clock: RunClock,
     active: Arc<Mutex<ActiveRules>>,
-    /// By fault ID.
-    tallies: Arc<Mutex<BTreeMap<String, Tally>>>,
+    /// By fault ID and the plane that they count.
+    tallies: Arc<Mutex<BTreeMap<(String, Plane), Tally>>>,
+    client_traffic_required: Arc<AtomicBool>,
 }
 
 /// The rules on each link direction, by fault ID.
@@ -46,7 +52,24 @@ impl Network {
             clock,
             active: Arc::default(),
             tallies: Arc::default(),
+            client_traffic_required: Arc::default(),
         }
+    }
+
+    /// Makes a fault on client links prove nothing unless it affects traffic there, whatever it does to peer traffic.
+    pub(crate) fn require_client_traffic(&self) {
+        self.client_traffic_required.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the parts of `rules` that must each affect traffic.
+    fn tallied(&self, rules: &LinkRules) -> Vec<(Plane, LinkRules)> {
+        let mut parts = vec![(Plane::All, rules.clone())];
+        let mut client = rules.clone();
+        client.retain(|(link, _), _| link.plane == Plane::Client);
+        if !client.is_empty() && self.client_traffic_required.load(Ordering::Relaxed) {
+            parts.push((Plane::Client, client));
+        }
+        parts
     }
 
     /// Opens the probe connections for these links before they are cut.
@@ -61,11 +84,13 @@ impl Network {
     /// Applies `rules` for fault `id` until `expires` and returns the start time. [`Network::verify`] confirms the
     /// effect.
     pub(crate) async fn apply(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Nanos, LinkError> {
-        let counters = self.traffic(rules).await?;
-        lock(&self.tallies)
-            .entry(id.to_owned())
-            .or_default()
-            .begin(self.clock.now(), counters);
+        for (plane, part) in self.tallied(rules) {
+            let counters = self.traffic(&part).await?;
+            lock(&self.tallies)
+                .entry((id.to_owned(), plane))
+                .or_default()
+                .begin(self.clock.now(), counters);
+        }
         let merged: Vec<_> = {
             let mut active = lock(&self.active);
             for (half, rule) in rules {
@@ -104,7 +129,11 @@ impl Network {
 
     /// Forgets fault `id`. Returns why it proves nothing, if it missed some or all of the target's traffic.
     pub(crate) fn finish(&self, id: &str) -> Option<String> {
-        lock(&self.tallies).remove(id)?.problem()
+        let problem = |plane| lock(&self.tallies).remove(&(id.to_owned(), plane))?.problem();
+        let on_clients = problem(Plane::Client).map(|problem| {
+            format!("on the client plane {problem}; a closure meets it only through `Cluster::client_address`")
+        });
+        on_clients.or(problem(Plane::All))
     }
 
     /// Returns the parts of `rules` that probes can observe.
@@ -311,8 +340,14 @@ impl Network {
     /// The evidence starts with the traffic that the fault affected.
     pub(crate) async fn lift(&self, id: &str, rules: &LinkRules) -> Result<Evidence, LinkError> {
         // Read the counters first, because removing a kernel rule removes its counter. A failure must not stop the heal.
-        let counters = self.traffic(rules).await;
-        let affected = lock(&self.tallies).get_mut(id).map(|tally| tally.end(rules, counters));
+        let mut affected = None;
+        for (plane, part) in self.tallied(rules) {
+            let (counters, key) = (self.traffic(&part).await, (id.to_owned(), plane));
+            let text = lock(&self.tallies)
+                .get_mut(&key)
+                .map(|tally| tally.end(&part, counters));
+            affected = affected.or(text);
+        }
         let mut evidence = self.remove(id, &self.seen_by_probes(rules)).await?;
         evidence.text.insert_str(0, &affected.unwrap_or_default());
         Ok(evidence)

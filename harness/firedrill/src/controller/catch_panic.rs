@@ -1,11 +1,12 @@
 //! Converts a panic in a future into an error, so that cleanup can still run.
 
 use std::{
-    any::Any,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
     task::Poll,
 };
+
+use firedrill_core::base::panic_message;
 
 /// A caught panic.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,12 +28,6 @@ pub(super) async fn catch_panic<T>(work: impl Future<Output = T>) -> Result<T, P
         },
     )
     .await
-}
-
-fn panic_message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "no panic message".to_owned())
 }
 
 #[cfg(test)]

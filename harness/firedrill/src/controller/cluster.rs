@@ -70,7 +70,11 @@ impl Cluster {
             load = Load::Scenario;
             // A failure ends the run, which the next call reports.
             let (plan, reply) = (Box::new(plan.clone()), oneshot::channel().0);
-            let _empty_queue = run.enqueue(Action::Load { plan, reply });
+            let _empty_queue = run.enqueue(Action::Load {
+                plan,
+                closures: None,
+                reply,
+            });
         }
         let cluster = Arc::new(Self {
             run,

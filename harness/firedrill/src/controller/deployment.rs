@@ -15,7 +15,10 @@ use firedrill_core::{
 };
 use firedrill_fault::{Engine, EngineParts, LEASE, LinkRules};
 use firedrill_system::{System, SystemSpec, WorkloadContext as Clients, wait_until_healthy};
-use firedrill_workload::{LoadSpec, NoopWorkload, UserTrackers, Workload};
+use firedrill_workload::{
+    LoadSpec, NoopWorkload, UserTrackers, Workload,
+    items::{Closures, ItemConfig, ItemWorkload},
+};
 use tokio::{
     sync::{broadcast::error::RecvError, watch},
     task::{JoinHandle, JoinSet},
@@ -79,7 +82,7 @@ impl Deployment {
         context: RunContext,
     ) -> Result<Self, Halt> {
         let mut deployment = Self::lay_out(earlier, spec, plan, context, None).await?;
-        deployment.create_workload(plan)?;
+        deployment.create_workload(plan, None)?;
         Ok(deployment)
     }
 
@@ -140,8 +143,9 @@ impl Deployment {
         })
     }
 
-    /// Creates the workload from the plan's loads for this system. Call it once.
-    pub(super) fn create_workload(&mut self, plan: &Plan) -> Result<(), Halt> {
+    /// Creates the workload from the plan's loads for this system. `closures` replace the system's own client. Call it
+    /// once.
+    pub(super) fn create_workload(&mut self, plan: &Plan, closures: Option<Closures>) -> Result<(), Halt> {
         let loads = plan.loads.iter().filter(|load| load.system == self.name);
         let loads: Vec<LoadSpec> = loads.cloned().collect();
         let workload_context = Clients {
@@ -150,7 +154,22 @@ impl Deployment {
             streams: self.context.streams,
             number: self.number,
         };
-        self.workload = self.system.workload(&loads, workload_context)?;
+        self.workload = match closures {
+            None => self.system.workload(&loads, workload_context)?,
+            Some(closures) => {
+                self.engine.require_client_traffic();
+                Box::new(ItemWorkload::new(ItemConfig {
+                    system: self.name.clone(),
+                    number: self.number,
+                    loads,
+                    client: closures.open(self.context.recorder.clone(), self.context.clock)?,
+                    labels: self.system.client_links().labels,
+                    recorder: workload_context.recorder,
+                    clock: self.context.clock,
+                    streams: self.context.streams,
+                })?)
+            }
+        };
         self.workload.track_users(&self.context.trackers);
         let engine = self.engine.clone();
         self.engine = engine

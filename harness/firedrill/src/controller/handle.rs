@@ -1,9 +1,11 @@
 //! Runs driven step by step from test code in the same process. They go through the same phases as a scenario run:
 //! preparation, steady state, faults, healing, settling and read-back.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use firedrill_core::target::NodeName;
 use firedrill_fault::{FaultSpec, LEASE};
+use firedrill_workload::items::Closures;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
@@ -99,13 +101,22 @@ impl RunHandle {
         up.clone().ok_or(RunHandleError::Ended)
     }
 
+    /// Returns the address of the client link to each node, to which network faults apply. Empty unless the nodes are
+    /// up.
+    #[must_use]
+    pub fn client_addresses(&self) -> BTreeMap<NodeName, SocketAddr> {
+        let nodes = self.view().map(|view| view.nodes()).unwrap_or_default().into_iter();
+        nodes.filter_map(|node| Some((node.name, node.client_link?))).collect()
+    }
+
     /// Prepares and starts the workloads. `plan` is the initial plan plus the workloads; this call freezes it.
+    /// `closures` replace the system's own client.
     ///
     /// # Errors
     /// Fails if a workload was already started or the run ends first.
-    pub async fn load(&self, plan: Plan) -> Result<(), RunHandleError> {
+    pub async fn load(&self, plan: Plan, closures: Option<Closures>) -> Result<(), RunHandleError> {
         let plan = Box::new(plan);
-        self.request(|reply| Action::Load { plan, reply }).await
+        self.request(|reply| Action::Load { plan, closures, reply }).await
     }
 
     /// Waits, up to the plan's timeout, until the steady-state conditions have held continuously for `duration`.

@@ -64,11 +64,11 @@ impl Run {
     async fn await_load(&mut self, context: &RunContext, driver: &mut ManualDriver) -> Result<bool, Halt> {
         let reply = loop {
             match self.next_action(driver).await? {
-                Action::Load { plan, reply } => {
+                Action::Load { plan, closures, reply } => {
                     self.plan = *plan;
                     self.freeze(context)?;
                     for deployment in &mut self.deployments {
-                        deployment.create_workload(&self.plan)?;
+                        deployment.create_workload(&self.plan, closures.clone())?;
                     }
                     break Some(reply);
                 }
@@ -76,10 +76,14 @@ impl Run {
                     self.plan = *plan;
                     self.freeze(context)?;
                     self.deployments[0].workload = workload;
+                    self.deployments[0].engine.require_client_traffic();
                     break None;
                 }
                 Action::SkipLoad => {
                     self.freeze(context)?;
+                    for deployment in &self.deployments {
+                        deployment.engine.require_client_traffic();
+                    }
                     return Ok(false);
                 }
                 Action::Finish => return Err(self.never_steady("no workload was started")),

@@ -22,6 +22,8 @@ pub struct NodeInfo {
     pub zone: String,
     /// The name of each port, and the address at which this machine reaches it regardless of network faults.
     pub endpoints: Vec<(String, SocketAddr)>,
+    /// The address of its client port to which network faults apply, if its system has one.
+    pub client_link: Option<SocketAddr>,
     /// Its answer to the latest poll. `None` if it gave none, or its system reports no status.
     pub status: Option<NodeStatus>,
 }
@@ -53,6 +55,7 @@ impl ClusterView {
                     system: deployment.name.clone(),
                     zone: node.zone.clone(),
                     endpoints,
+                    client_link: system.client_links().addresses.remove(&node.name),
                     status: None,
                 };
                 nodes.push((info, deployment.statuses.clone()));

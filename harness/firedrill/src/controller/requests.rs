@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time
 use firedrill_core::{history::MigrationEnd, target::NodeName};
 use firedrill_fault::FaultSpec;
 use firedrill_recovery::Row;
-use firedrill_workload::Workload;
+use firedrill_workload::{Workload, items::Closures};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{error::RunError, nodes::ClusterView};
@@ -60,8 +60,12 @@ pub struct RecoveryStatus {
 
 /// A request from the [`RunHandle`](super::RunHandle) that advances the run.
 pub(super) enum Action {
-    /// Start the workload. `plan` is the final plan.
-    Load { plan: Box<Plan>, reply: Reply<()> },
+    /// Start the workload. `plan` is the final plan. `closures` replace the system's own client.
+    Load {
+        plan: Box<Plan>,
+        closures: Option<Closures>,
+        reply: Reply<()>,
+    },
     /// Track a load that the caller sends. `plan` is the final plan.
     CallerLoad {
         plan: Box<Plan>,

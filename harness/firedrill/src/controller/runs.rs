@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     plan::{self, Plan, PlanError},
-    scenario::{self, LoadedScenario, ScenarioError, Step},
+    scenario::{self, Driver, Step},
 };
 
 /// Maximum number of finished runs kept in the registry. The oldest are evicted first.
@@ -124,7 +124,7 @@ impl Controller {
     /// Fails if the scenario is invalid or not allowed, a capability is missing, too many runs are in progress, or the run directory
     /// cannot be created.
     pub fn start(&self, request: StartRequest) -> Result<RunInfo, RunError> {
-        let plan = self.plan(&request, scenario::read)?;
+        let plan = self.plan(&request, Driver::Steps)?;
         self.launch(plan, request, |launch, _| {
             lifecycle::spawn(launch);
             None
@@ -137,7 +137,7 @@ impl Controller {
     /// # Errors
     /// Same as [`Controller::start`].
     pub fn start_cluster(&self, request: StartRequest, lease: Duration) -> Result<RunInfo, RunError> {
-        let mut plan = self.plan(&request, scenario::read_cluster)?;
+        let mut plan = self.plan(&request, Driver::Caller)?;
         // The scenario alone does not reproduce the run.
         plan.command = Some(format!("run the test `{}` again", plan.scenario));
         self.launch(plan, request, |launch, controls| {
@@ -150,17 +150,14 @@ impl Controller {
         })
     }
 
-    fn plan(
-        &self,
-        request: &StartRequest,
-        read: fn(&str, &str) -> Result<LoadedScenario, ScenarioError>,
-    ) -> Result<Plan, RunError> {
+    fn plan(&self, request: &StartRequest, driver: Driver) -> Result<Plan, RunError> {
         let path = if request.path.is_empty() {
             "scenario.yaml"
         } else {
             &request.path
         };
-        let scenario = read(path, &request.yaml).map_err(|error| RunError::Invalid(error.render(false)))?;
+        let scenario =
+            scenario::read_with(path, &request.yaml, driver).map_err(|error| RunError::Invalid(error.render(false)))?;
         let backend = if request.backend.is_empty() {
             "process"
         } else {

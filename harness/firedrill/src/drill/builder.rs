@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::{Cluster, Error, Result, program, run_thread::RunThread};
 use crate::{
     plan::{self, Plan, PlanError},
-    scenario::{self, ClientKind, SystemKind},
+    scenario::{self, ClientKind, Driver, SystemKind},
 };
 
 /// Default timeout for reaching steady state.
@@ -138,7 +138,7 @@ impl Builder {
         self.field("tls", json!({ "server_name": server_name, "ca": ca }))
     }
 
-    /// command: sets the protocol of the workload's clients.
+    /// command: sets the protocol of the workload's clients. [`Operations`](super::Operations) need none.
     pub fn client(mut self, client: ClientKind) -> Self {
         if client.stores_items() {
             self.placeholder_load = json!({ "put": { "keys": 1 }, "rate": "1/s" });
@@ -279,18 +279,26 @@ pub(super) struct ScenarioDraft {
 
 impl ScenarioDraft {
     /// Returns the plan with these loads and steps. It is parsed and planned like a scenario file, so the same
-    /// validation applies.
+    /// validation applies, except that the test may yet provide the client.
     pub(super) fn plan(&self, loads: &[Value], steps: &[Value]) -> Result<Plan> {
+        // Until the workload is known, budgets may name the class of the system's own client or that of closures.
+        let placeholders = [
+            self.placeholder_load.clone(),
+            json!({ "put": { "keys": 1 }, "rate": "1/s" }),
+            json!({ "request": {}, "rate": "1/s" }),
+        ];
+        self.plan_with(if loads.is_empty() { &placeholders } else { loads }, steps, true)
+    }
+
+    /// Like [`Self::plan`], once it is known whether the test provides the client.
+    pub(super) fn plan_with(&self, loads: &[Value], steps: &[Value], own_client: bool) -> Result<Plan> {
         let mut scenario = self.scenario.clone();
-        let loads = match loads {
-            [] => std::slice::from_ref(&self.placeholder_load),
-            loads => loads,
-        };
         scenario.insert("load".to_owned(), json!(loads));
         scenario.insert("steps".to_owned(), json!(steps));
         let invalid = |error: String| Error::Invalid(error);
         let text = serde_saphyr::to_string(&scenario).map_err(|error| invalid(error.to_string()))?;
-        let loaded = scenario::read("this drill", &text).map_err(|error| invalid(error.render(false)))?;
+        let driver = if own_client { Driver::Closures } else { Driver::Steps };
+        let loaded = scenario::read_with("this drill", &text, driver).map_err(|error| invalid(error.render(false)))?;
         let plan = plan::plan(&loaded, None, &self.backend).map_err(|error| match error {
             PlanError::Capability(_) => Error::Missing(error.to_string()),
             PlanError::Invalid(_) => Error::Invalid(error.to_string()),

@@ -53,7 +53,8 @@ impl Cluster {
     }
 
     /// Returns the addresses at which this process reaches the TCP ports of `node`, in port order, or an empty slice if
-    /// the node is unknown. Network faults do not affect clients that use them.
+    /// the node is unknown. Network faults do not affect clients that use them; see
+    /// [`Cluster::client_address`].
     #[must_use]
     pub fn addresses(&self, node: &str) -> &[SocketAddr] {
         self.addresses.get(node).map_or(&[], Vec::as_slice)
@@ -73,7 +74,7 @@ impl Cluster {
     /// Returns a builder for the workload. The workload is open-loop: its schedule is fixed in advance and never waits
     /// for responses. A cluster has one workload; [`LoadBuilder::and`] adds more streams to it.
     pub fn load(&self, traffic: impl Traffic) -> LoadBuilder<'_> {
-        LoadBuilder::new(self, traffic.entry())
+        LoadBuilder::new(self).and(traffic)
     }
 
     /// Kills the target with SIGKILL. Healing restarts it.

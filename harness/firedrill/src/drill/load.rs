@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use firedrill_core::base::Exit;
 use firedrill_report as report;
+use firedrill_workload::items::Closures;
 use serde_json::{Map, Value, json};
 
 use super::{Cluster, Error, Result, Run, builder::text};
@@ -12,6 +13,11 @@ use super::{Cluster, Error, Result, Run, builder::text};
 pub trait Traffic {
     /// Returns the entry in scenario format. It is validated when the workload starts.
     fn entry(self) -> Value;
+
+    /// Returns the closures that perform the operations, or `None` if the system's own client does.
+    fn closures(&self) -> Option<Closures> {
+        None
+    }
 }
 
 /// Any `load` entry in scenario format. See docs/scenarios.md.
@@ -161,18 +167,21 @@ impl Put {
 pub struct LoadBuilder<'a> {
     cluster: &'a Cluster,
     entries: Vec<Value>,
+    closures: Option<Closures>,
 }
 
 impl<'a> LoadBuilder<'a> {
-    pub(super) fn new(cluster: &'a Cluster, entry: Value) -> Self {
+    pub(super) const fn new(cluster: &'a Cluster) -> Self {
         Self {
             cluster,
-            entries: vec![entry],
+            entries: Vec::new(),
+            closures: None,
         }
     }
 
     /// Adds another stream of operations.
     pub fn and(mut self, traffic: impl Traffic) -> Self {
+        self.closures = self.closures.or(traffic.closures());
         self.entries.push(traffic.entry());
         self
     }
@@ -182,10 +191,18 @@ impl<'a> LoadBuilder<'a> {
     /// # Errors
     /// Fails if a value is invalid, the cluster already has a workload, or preparation fails.
     pub async fn start(self) -> Result<Load<'a>> {
-        let Self { cluster, entries } = self;
-        let plan = cluster.draft().plan(&entries, &[])?;
+        let Self {
+            cluster,
+            entries,
+            closures,
+        } = self;
+        if closures.is_some() && entries.len() > 1 {
+            let reason = "`Operations` cannot be combined with another stream; send both from one closure";
+            return Err(Error::Invalid(reason.to_owned()));
+        }
+        let plan = cluster.draft().plan_with(&entries, &[], closures.is_some())?;
         let run_thread = cluster.run_thread();
-        run_thread.explain(run_thread.run().load(plan).await).await?;
+        run_thread.explain(run_thread.run().load(plan, closures).await).await?;
         *cluster.loads() = entries;
         run_thread.mark_loaded();
         Ok(Load { cluster })

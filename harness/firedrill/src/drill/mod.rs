@@ -36,6 +36,7 @@ mod error;
 mod fault;
 mod interrupt;
 mod load;
+mod operations;
 mod program;
 mod recovery;
 mod run;
@@ -51,6 +52,7 @@ pub use error::{Error, Result};
 pub use fault::Fault;
 pub use firedrill_core::base::StopSignal;
 pub use load::{Load, LoadBuilder, Put, Request, SendMessages, Traffic};
+pub use operations::Operations;
 pub use recovery::{MeasuredTime, Recovery};
 pub use run::Run;
 
@@ -58,6 +60,7 @@ pub use crate::scenario::ClientKind as Client;
 pub use firedrill_backend::{NodeLimits, Plane};
 pub use firedrill_core::target::{ShardRef, Target};
 pub use firedrill_fault::FaultSpec;
+pub use firedrill_workload::items::Failure;
 
 /// Returns a duration of `seconds` seconds.
 #[must_use]

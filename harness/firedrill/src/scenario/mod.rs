@@ -43,9 +43,9 @@ pub use names::UnknownName;
 pub use paths::{covers, numbers};
 pub use provenance::{Provenance, ProvenanceEntry};
 pub(crate) use reader::options as yaml_limits;
-pub(crate) use reader::read_cluster;
+pub(crate) use reader::read_with;
 pub use reader::{BYTES_MAX, LoadedScenario, fuzz_load, load, read};
-pub use rules::{Context, Findings};
+pub use rules::{Context, Driver, Findings};
 pub use schema::{schema, schema_text};
 pub use step::{Step, When, WhenEvent};
 pub use system::{

@@ -9,7 +9,13 @@ use firedrill_core::base::SettingsError;
 use serde_json::Value;
 use serde_saphyr::Options;
 
-use super::{error::ScenarioError, locate::locate, model::Scenario, rules::Context, step, system_kind};
+use super::{
+    error::ScenarioError,
+    locate::locate,
+    model::Scenario,
+    rules::{Context, Driver},
+    step, system_kind,
+};
 
 /// Maximum size of a scenario file, in bytes.
 pub const BYTES_MAX: usize = 1 << 20;
@@ -55,15 +61,11 @@ pub(crate) fn options() -> Options {
 /// # Errors
 /// Returns all problems found, with line and column.
 pub fn read(path: &str, text: &str) -> Result<LoadedScenario, ScenarioError> {
-    parse(path, text, false)
+    read_with(path, text, Driver::Steps)
 }
 
-/// Like [`read`], for a cluster whose faults a caller injects: the scenario has no steps and needs no load.
-pub(crate) fn read_cluster(path: &str, text: &str) -> Result<LoadedScenario, ScenarioError> {
-    parse(path, text, true)
-}
-
-fn parse(path: &str, text: &str, is_cluster: bool) -> Result<LoadedScenario, ScenarioError> {
+/// Like [`read`], with the rules that apply to `driver`.
+pub(crate) fn read_with(path: &str, text: &str, driver: Driver) -> Result<LoadedScenario, ScenarioError> {
     if text.len() > BYTES_MAX {
         return Err(ScenarioError::for_file(
             path,
@@ -76,7 +78,7 @@ fn parse(path: &str, text: &str, is_cluster: bool) -> Result<LoadedScenario, Sce
     if value["version"] == 1 || value["version"] == "1" {
         let upgraded = super::v1::upgrade(text);
         if upgraded != text {
-            return parse(path, &upgraded, is_cluster).map_err(|mut error| {
+            return read_with(path, &upgraded, driver).map_err(|mut error| {
                 for problem in &mut error.problems {
                     let help = problem.help.take().map(|help| help + "; ").unwrap_or_default();
                     problem.help = Some(help + "this version 1 file is shown with version 2 names");
@@ -89,7 +91,7 @@ fn parse(path: &str, text: &str, is_cluster: bool) -> Result<LoadedScenario, Sce
         let location = locate(text, options(), &error.path, error.in_key);
         return Err(ScenarioError::located(path, text, location, &error.message));
     }
-    let context = Context { value, is_cluster };
+    let context = Context { value, driver };
     let scenario = serde_saphyr::from_str_with_options_context_valid(text, options(), &context)
         .map_err(|error| ScenarioError::from_yaml(path, text, &error))?;
     Ok(LoadedScenario {

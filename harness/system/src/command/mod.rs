@@ -28,7 +28,7 @@ use firedrill_workload::{
 
 use self::layout::Layout;
 use crate::{
-    CommandSpec, Lifecycle, System, SystemError, WorkloadContext,
+    ClientLinks, CommandSpec, Lifecycle, System, SystemError, WorkloadContext,
     clients::{self, ClientInfo, ClientNode, StatusProbe},
 };
 
@@ -42,7 +42,8 @@ const OBSERVE_TIMEOUT: Duration = Duration::from_millis(300);
 pub struct Command {
     name: String,
     spec: CommandSpec,
-    client: &'static ClientInfo,
+    /// `None` if a test provides its own.
+    client: Option<&'static ClientInfo>,
     topology: Topology,
     lifecycle: Lifecycle,
     layout_state: Option<Layout>,
@@ -56,13 +57,14 @@ impl Command {
     /// # Errors
     /// Fails if `spec` has no nodes, or names an unknown client, placeholder or port.
     pub fn new(name: &str, spec: &CommandSpec) -> Result<Self, SystemError> {
-        let client = clients::find(&spec.client).ok_or_else(|| {
+        let client = clients::find(&spec.client);
+        if client.is_none() && !spec.client.is_empty() {
             let known: Vec<&str> = clients::all().iter().map(|client| client.name).collect();
             let (client, known) = (&spec.client, known.join(", "));
-            SystemError::Invalid(format!(
+            return Err(SystemError::Invalid(format!(
                 "system {name}: unknown client `{client}`; the clients are {known}"
-            ))
-        })?;
+            )));
+        }
         layout::check(name, spec)?;
         Ok(Self {
             name: name.to_owned(),
@@ -71,7 +73,7 @@ impl Command {
             client,
             lifecycle: Lifecycle::default(),
             layout_state: None,
-            status_probe: client.status_probe.map(|create| create()),
+            status_probe: client.and_then(|client| client.status_probe).map(|create| create()),
         })
     }
 
@@ -89,7 +91,7 @@ impl Command {
 }
 
 /// Builds the topology: nodes in numeric order and, if the system reports leadership, one group on all nodes.
-fn topology(spec: &CommandSpec, client: &ClientInfo) -> Topology {
+fn topology(spec: &CommandSpec, client: Option<&ClientInfo>) -> Topology {
     let mut nodes: Vec<TopologyNode> = spec
         .nodes
         .iter()
@@ -99,7 +101,7 @@ fn topology(spec: &CommandSpec, client: &ClientInfo) -> Topology {
         })
         .collect();
     nodes.sort_by(|a, b| (a.name.len(), &a.name).cmp(&(b.name.len(), &b.name)));
-    let groups = if client.status_probe.is_some() {
+    let groups = if let Some(client) = client.filter(|client| client.status_probe.is_some()) {
         BTreeMap::from([(client.name.to_owned(), spec.nodes.keys().cloned().collect())])
     } else {
         BTreeMap::new()
@@ -166,6 +168,14 @@ impl System for Command {
         Some(self.layout_state.as_ref()?.nodes.get(node)?.client_listen)
     }
 
+    fn client_links(&self) -> ClientLinks {
+        let addresses = self.layout_state.as_ref().map(|it| it.client_links.clone());
+        ClientLinks {
+            addresses: addresses.unwrap_or_default(),
+            labels: BTreeMap::new(),
+        }
+    }
+
     async fn observe(&self, node: &str) -> Option<NodeStatus> {
         let probe = self.status_probe.as_ref()?;
         let address = self.direct_address(node)?;
@@ -175,6 +185,8 @@ impl System for Command {
 
     fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
         let layout_state = self.layout_state()?;
+        let no_client = || SystemError::Invalid(format!("system {} has no client; set `client`", self.name));
+        let client = self.client.ok_or_else(no_client)?;
         let tls = layout::tls(&self.spec)?;
         let nodes: Vec<ClientNode> = self
             .topology
@@ -203,7 +215,7 @@ impl System for Command {
             system: self.name.clone(),
             number: context.number,
             loads: loads.to_vec(),
-            client: (self.client.open)(nodes, &options),
+            client: (client.open)(nodes, &options),
             labels: BTreeMap::new(),
             recorder: context.recorder,
             clock: context.clock,

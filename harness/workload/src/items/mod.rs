@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod balance_tests;
+mod closures;
 mod health;
 mod sender;
 #[cfg(test)]
@@ -11,10 +12,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::{RngStreams, RunClock},
-    history::{Class, Event, ReadBack, Recorder},
+    history::{Class, Event, HarnessEvent, HarnessKind, ID_SET, ReadBack, ReadItem, Recorder},
 };
 use tokio::task::JoinSet;
 
+pub use self::closures::{Closures, Failure};
 use crate::{
     Balancer, LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError,
     WorkloadStats,
@@ -23,8 +25,9 @@ use crate::{
     engine::Engine,
 };
 
-/// Timeout for the fence, and for reading one log.
+/// How long the fence, and the read of one log, are retried.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for one attempt at the fence.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between retries of either.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -139,7 +142,18 @@ impl Workload for ItemWorkload {
     }
 
     async fn prepare(&mut self) -> Result<(), WorkloadError> {
-        Ok(())
+        if !self.shared.client.stores_set() {
+            return Ok(());
+        }
+        // Every run uses the same IDs, so those of an earlier run would hide lost writes.
+        let problem = match self.shared.read_items(ID_SET).await {
+            Ok(items) if items.is_empty() => return Ok(()),
+            Ok(items) => format!("returned {} IDs", items.len()),
+            Err(reason) => format!("failed ({reason})"),
+        };
+        Err(WorkloadError::Incomplete(format!(
+            "the read-back {problem} before the first operation; it must show that the store starts empty"
+        )))
     }
 
     async fn start(&mut self) -> Result<(), WorkloadError> {
@@ -231,26 +245,43 @@ impl Shared {
         }
     }
 
+    /// Reads a whole log, with retries. The error is the reason of the last attempt.
+    async fn read_items(&self, log: &str) -> Result<Vec<ReadItem>, String> {
+        let (clock, timeout) = (self.engine.clock, self.client.read_timeout());
+        let deadline = clock.now().plus(FINISH_TIMEOUT);
+        loop {
+            let attempt_result = tokio::time::timeout(timeout, self.client.read(log, timeout)).await;
+            let reason = match attempt_result.map(|attempt_result| attempt_result.result) {
+                Ok(Ok(items)) => return Ok(items),
+                Ok(Err(failure)) => failure.reason,
+                Err(_) => format!("no result within {timeout:?}"),
+            };
+            if clock.now().plus(RETRY_INTERVAL) >= deadline {
+                return Err(reason);
+            }
+            clock.sleep(RETRY_INTERVAL).await;
+        }
+    }
+
     async fn read(&self, log: String) -> ReadBack {
         let clock = self.engine.clock;
         let began = clock.now();
-        let deadline = began.plus(FINISH_TIMEOUT);
-        let found = loop {
-            let attempt_result = tokio::time::timeout(CALL_TIMEOUT, self.client.read(&log, CALL_TIMEOUT)).await;
-            if let Ok(Ok(items)) = attempt_result.map(|attempt_result| attempt_result.result) {
-                break Some(items);
-            }
-            if clock.now().plus(RETRY_INTERVAL) >= deadline {
-                break None;
-            }
-            clock.sleep(RETRY_INTERVAL).await;
-        };
+        let found = self.read_items(&log).await;
+        if let Err(reason) = &found
+            && self.client.stores_set()
+        {
+            self.engine.recorder.record(Event::Harness(HarnessEvent {
+                at: clock.now(),
+                kind: HarnessKind::NotReadBack,
+                text: format!("the read-back did not complete: {reason}"),
+            }));
+        }
         ReadBack {
             began,
             ended: clock.now(),
             system: self.engine.system.clone(),
             log,
-            complete: found.is_some(),
+            complete: found.is_ok(),
             after: None,
             items: found.unwrap_or_default(),
             changes: Vec::new(),

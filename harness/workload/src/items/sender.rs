@@ -8,7 +8,7 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, Subject},
+    history::{Class, ID_SET, Subject},
 };
 
 use super::Shared;
@@ -29,6 +29,9 @@ const PROBE_KEYS_MAX: u32 = 4096;
 pub(super) fn probes(loads: &[LoadSpec], client: &dyn OpClient) -> Result<Vec<(String, String)>, WorkloadError> {
     if probing(loads).is_none() {
         return Ok(Vec::new());
+    }
+    if client.stores_set() {
+        return Ok(vec![(String::new(), ID_SET.to_owned())]);
     }
     let shards = client.shards();
     if shards.is_empty() {
@@ -58,7 +61,7 @@ pub(super) fn logs(shared: &Shared) -> Vec<String> {
     let mut logs = BTreeSet::new();
     for (number, load) in shared.loads.iter().enumerate() {
         if load.class == Class::Put {
-            logs.extend((0..load.users).map(|key| log(number, key)));
+            logs.extend((0..load.users).map(|key| log(shared, number, key)));
         }
     }
     if probing(&shared.loads).is_some_and(|(load, _)| shared.loads[load].class == Class::Put) {
@@ -69,7 +72,10 @@ pub(super) fn logs(shared: &Shared) -> Vec<String> {
 
 /// Returns the name of log `key` of load `number`. The prefix `l:` marks an append-only list; under `k:`, a later item
 /// would replace an earlier one.
-fn log(number: usize, key: u32) -> String {
+fn log(shared: &Shared, number: usize, key: u32) -> String {
+    if shared.client.stores_set() {
+        return ID_SET.to_owned();
+    }
     format!("l:{number}-{key}")
 }
 
@@ -212,7 +218,7 @@ impl Sender {
                     0 => 0,
                     sessions => self.session_offset + turn % sessions + 1,
                 };
-                (session, log(self.load, u32::try_from(key).unwrap_or(0)))
+                (session, log(shared, self.load, u32::try_from(key).unwrap_or(0)))
             }
         };
         let mut intent = Intent {

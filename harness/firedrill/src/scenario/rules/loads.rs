@@ -25,7 +25,7 @@ const KEYS_MAX: u32 = 100_000;
 /// Maximum attempts per operation. Enough for a retry storm while keeping the history manageable.
 const ATTEMPTS_MAX: u32 = 100;
 
-pub(super) fn loads(scenario: &Scenario, findings: &mut Findings<'_>) {
+pub(super) fn loads(scenario: &Scenario, own_client: bool, findings: &mut Findings<'_>) {
     let count = scenario.load.len();
     findings.check((1..=LOADS_MAX).contains(&count), "load", || {
         format!(
@@ -36,6 +36,8 @@ pub(super) fn loads(scenario: &Scenario, findings: &mut Findings<'_>) {
     for (i, load) in scenario.load.iter().enumerate() {
         let path = format!("load[{i}]");
         let system = named_system(scenario, load.system.as_deref(), &format!("{path}.system"), findings);
+        // The system's own client does not limit what the test's client can send.
+        let system = system.filter(|_| !own_client || (load.put.is_none() && load.request.is_none()));
         one_load(load, system, &path, findings);
         same_request(scenario, i, &path, findings);
     }

@@ -13,4 +13,4 @@ mod systems;
 mod top_level;
 
 pub use findings::Findings;
-pub use top_level::Context;
+pub use top_level::{Context, Driver};

@@ -65,7 +65,7 @@ impl SystemEntry {
     }
 }
 
-pub(super) fn systems(scenario: &Scenario, findings: &mut Findings<'_>) {
+pub(super) fn systems(scenario: &Scenario, own_client: bool, findings: &mut Findings<'_>) {
     let several = scenario.systems.as_ref();
     match (&scenario.system, several) {
         (Some(_), Some(_)) => findings.add("systems", "`system` and `systems` are both given; keep one"),
@@ -93,14 +93,14 @@ pub(super) fn systems(scenario: &Scenario, findings: &mut Findings<'_>) {
         } else {
             "system".to_owned()
         };
-        one_system(system, &path, findings);
+        one_system(system, own_client, &path, findings);
         if let Some(settings) = system.registered_settings() {
             settings.validate(system, scenario, &path, findings);
         }
     }
 }
 
-fn one_system(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
+fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut Findings<'_>) {
     let kind = system.kind.name();
     for field in FIELDS {
         let given = (field.is_set)(system);
@@ -112,7 +112,8 @@ fn one_system(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
                 format!("`{name}` is only valid for kind {field_kind}, not {kind}; remove it"),
             );
         }
-        if field.required && field.kind == system.kind && !given {
+        let required = field.required && !(own_client && field.name == "client");
+        if required && field.kind == system.kind && !given {
             findings.add(
                 path,
                 format!("a system of kind {kind} needs `{0}`; add `{0}: ...`", field.name),

@@ -20,8 +20,20 @@ const REPEAT_MAX: u32 = 1000;
 pub struct Context {
     /// The file as an untyped value.
     pub value: Value,
-    /// Whether a caller drives the run. The scenario then has no steps, and needs no load.
-    pub is_cluster: bool,
+    /// What drives the run.
+    pub driver: Driver,
+}
+
+/// What drives a run, which decides what its scenario must contain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Driver {
+    /// The scenario's own loads and steps.
+    #[default]
+    Steps,
+    /// A test's closures send the load. Any system takes `put` and `request` loads, and needs no `client`.
+    Closures,
+    /// A remote caller injects the faults. There are no steps, and without a load no `client` is needed.
+    Caller,
 }
 
 impl Validate for Scenario {
@@ -42,16 +54,19 @@ impl Validate for Scenario {
             format!("`repeat: {}` is out of range; use 1 to {REPEAT_MAX}", self.repeat)
         });
         incident::validate(self.incident.as_ref(), &mut findings);
-        systems::systems(self, &mut findings);
-        if !(context.is_cluster && self.load.is_empty()) {
-            loads::loads(self, &mut findings);
+        let is_cluster = context.driver == Driver::Caller;
+        let is_unloaded = is_cluster && self.load.is_empty();
+        let own_client = is_unloaded || context.driver == Driver::Closures;
+        systems::systems(self, own_client, &mut findings);
+        if !is_unloaded {
+            loads::loads(self, own_client, &mut findings);
         }
-        findings.check(!context.is_cluster || self.steps.is_empty(), "steps", || {
+        findings.check(!is_cluster || self.steps.is_empty(), "steps", || {
             "a cluster has no `steps`; remove them and call Inject, or run the scenario with StartRun".to_owned()
         });
         expected::steady(self, &mut findings);
         steps::steps(self, &mut findings);
-        expected::expectations(self, context.is_cluster, &mut findings);
+        expected::expectations(self, is_cluster, &mut findings);
         profiles::profiles(self, &context.value, &mut findings);
         if let Some(percent @ 101..) = self.expect.bystander_loss_percent {
             findings.add(

@@ -10,7 +10,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, lock},
-    history::{Class, Event, HarnessEvent, HarnessKind, Operation, Outcome, ReadBack, ReadItem, Subject},
+    history::{Class, Event, HarnessEvent, HarnessKind, ID_SET, Operation, Outcome, ReadBack, ReadItem, Subject},
 };
 use tokio::task::JoinSet;
 
@@ -18,8 +18,6 @@ use crate::{Progress, ReadBackSummary, Workload, WorkloadControl, WorkloadError,
 
 /// Ids are below this. It is added to them in the history if another load also writes, which keeps them readable.
 pub const ID_LIMIT: u64 = 1_000_000_000_000_000_000;
-/// The unordered log that holds all of the caller's writes.
-const LOG: &str = "s:caller";
 /// Time for the caller to learn the schedule before the first operation is due.
 const START_DELAY: Duration = Duration::from_millis(200);
 /// How far the caller's estimate of the run clock may be off.
@@ -210,7 +208,7 @@ impl CallerLog {
         );
         let item = Subject::Item {
             item: id,
-            log: LOG.to_owned(),
+            log: ID_SET.to_owned(),
             author: 0,
             recipients: Vec::new(),
             group: false,
@@ -269,7 +267,7 @@ impl CallerLog {
                 began: now,
                 ended: now,
                 system: self.engine.system.clone(),
-                log: LOG.to_owned(),
+                log: ID_SET.to_owned(),
                 complete: true,
                 after: None,
                 items: (1..).zip(ids).map(to_item).collect(),
@@ -368,3 +366,6 @@ impl Workload for CallerLoad {
         self.tracker.abort_all();
     }
 }
+
+#[cfg(test)]
+mod tests;
