@@ -46,7 +46,7 @@ install_tools() {
   command -v jaeger-all-in-one >/dev/null ||
     micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/jaeger" --channel conda-forge jaeger-all-in-one=1.31.0
   [ -x "$python" ] || python3 -m venv "$CARGO_TARGET_DIR/python"
-  "$python" -m pip install --quiet --disable-pip-version-check --requirement docker/telemetry/requirements.txt
+  "$python" -m pip install --quiet --disable-pip-version-check --requirement docker/telemetry/requirements.txt './python[test]'
   docker/base-image.sh
   # The default container network may have no route to Debian's packages.
   docker build --quiet --network host --tag firedrill-redis:local docker/redis
@@ -67,6 +67,12 @@ main_job() {
   .ci/main_job.py "$run"
   "$firedrill" check "$run"
   "$firedrill" replay "$run" >/dev/null
+}
+
+# python_tests ARGUMENT...: runs pytest on a copy of python/, so that its runs and caches are written to $out.
+python_tests() {
+  cp -r python "$out"
+  (cd "$out" && FIREDRILL_PROGRAM=$firedrill KV_STORE=$CARGO_TARGET_DIR/debug/examples/kv_store "$python" -m pytest --quiet "$@")
 }
 
 assert_docker_is_clean() {

@@ -1,9 +1,9 @@
 //! Measures what the default telemetry costs in throughput.
 //!
 //! Two overloaded runs go side by side, one with export and one without, so that both see the same noise from the host.
-//! Each run and its nodes are confined to one core, and the cores are swapped in every round. The collector discards
-//! what it gets, so a real collector's own work is not counted. With `--only control`, neither run exports, which shows
-//! the noise.
+//! Each run and its nodes are confined to one core. The cores of a virtual machine differ in speed, so the runs swap them
+//! ten times per second. The collector discards what it gets, so a real collector's own work is not counted. With
+//! `--only control`, neither run exports, which shows the noise. `FIREDRILL_PROGRAM` selects another build.
 
 #[expect(dead_code, reason = "this benchmark needs only part of it")]
 mod common;
@@ -12,7 +12,8 @@ use std::{
     convert::Infallible,
     path::Path,
     process::{ExitCode, Stdio},
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicU32, AtomicU64, Ordering},
+    time::Duration,
 };
 
 use common::{About, Bench, Result, Table};
@@ -24,12 +25,18 @@ use firedrill::{
 use firedrill_chat as _;
 use http_body_util::BodyExt as _;
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
+use nix::{
+    sched::{CpuSet, sched_setaffinity},
+    unistd::Pid,
+};
 use tokio::{net::TcpListener, process::Command};
 
 const ABOUT: About = About {
     name: "telemetry",
     measures: "acknowledged messages per second under overload, with and without OTLP export",
 };
+
+const SWAP_INTERVAL: Duration = Duration::from_millis(100);
 
 static RECEIVED_BYTES: AtomicU64 = AtomicU64::new(0);
 
@@ -53,10 +60,18 @@ async fn measure(bench: &Bench) -> Result<()> {
     );
     let mut ratios = Vec::new();
     for round in 0..bench.args.rounds(1, 10) {
-        let (without, with) = tokio::try_join!(
-            run(&scenario, round % 2, ""),
-            run(&scenario, (round + 1) % 2, &endpoint)
-        )?;
+        let pids = [AtomicU32::new(0), AtomicU32::new(0)];
+        let both = async {
+            tokio::try_join!(
+                run(&scenario, round % 2, "", &pids[0]),
+                run(&scenario, (round + 1) % 2, &endpoint, &pids[1])
+            )
+        };
+        let (without, with) = tokio::select! {
+            biased;
+            both = both => both?,
+            never = swap_cores(bench, &pids) => match never {},
+        };
         ratios.push(with / without);
         let cells = [
             format!("{without:.0}"),
@@ -70,13 +85,46 @@ async fn measure(bench: &Bench) -> Result<()> {
     if received == 0 && !endpoint.is_empty() {
         return Err("the collector received nothing".into());
     }
+    let rounds = f64::from(u32::try_from(ratios.len())?);
+    let mean = ratios.iter().sum::<f64>() / rounds;
+    let variance = ratios.iter().map(|it| (it - mean).powi(2)).sum::<f64>() / (rounds - 1.0);
     table.note(format!(
-        "Median ratio: {:.3}. The collector received {} kB.",
+        "Mean ratio: {mean:.3} ± {:.3} (two standard errors). Median: {:.3}. The collector received {} kB.",
+        2.0 * (variance / rounds).sqrt(),
         median(&ratios).unwrap_or(f64::NAN),
         received / 1000
     ));
     bench.print(&table);
     Ok(())
+}
+
+/// Keeps moving two process trees to each other's core. A pid of 0 stands for a run that is not in progress.
+async fn swap_cores(bench: &Bench, pids: &[AtomicU32; 2]) -> Infallible {
+    let mut cores = [0, 1];
+    loop {
+        bench.clock.sleep(SWAP_INTERVAL).await;
+        cores.reverse();
+        for (pid, core) in pids.iter().zip(cores) {
+            move_to(&pid.load(Ordering::Relaxed).to_string(), core);
+        }
+    }
+}
+
+/// Moves all threads of a process and its descendants. Errors mean that one of them has ended.
+fn move_to(pid: &str, core: usize) {
+    let mut cores = CpuSet::new();
+    cores.set(core).expect("a core number is 0 or 1");
+    for thread in std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        if let Ok(id) = thread.file_name().to_string_lossy().parse() {
+            let _ = sched_setaffinity(Pid::from_raw(id), &cores);
+        }
+        let children = std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        children.split_whitespace().for_each(|child| move_to(child, core));
+    }
 }
 
 fn scenario_text(rate: u32, seconds: u32) -> String {
@@ -96,20 +144,24 @@ settle: {{ stable_for: 1s, timeout: 2s }}
 }
 
 /// Runs the scenario on `core`, and returns the acknowledged messages per second of its steady phase.
-async fn run(scenario: &Path, core: u32, endpoint: &str) -> Result<f64> {
+async fn run(scenario: &Path, core: u32, endpoint: &str, pid: &AtomicU32) -> Result<f64> {
     let dir = tempfile::tempdir_in(scenario.parent().ok_or("the scenario has no directory")?)?;
     let out = dir.path().join("out");
-    let output = Command::new("taskset")
-        .args(["--cpu-list", &core.to_string(), env!("CARGO_BIN_EXE_firedrill"), "run"])
+    let program = std::env::var("FIREDRILL_PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_firedrill").to_owned());
+    let child = Command::new("taskset")
+        .args(["--cpu-list", &core.to_string(), &program, "run"])
         .args([scenario, Path::new("--out"), &out])
         .env("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint)
         .env("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")
         .env("FIREDRILL_STATE_DIR", dir.path().join("state"))
         .stdout(Stdio::null())
+        .stderr(Stdio::piped())
         .kill_on_drop(true)
-        .output()
-        .await
+        .spawn()
         .map_err(|error| format!("failed to run taskset, which is part of util-linux: {error}"))?;
+    pid.store(child.id().unwrap_or(0), Ordering::Relaxed);
+    let output = child.wait_with_output().await?;
+    pid.store(0, Ordering::Relaxed);
     // The verdict is irrelevant: a run that sheds load is inconclusive.
     let failure = || {
         format!(
