@@ -26,6 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()
         .bytes(".chat.v1")
+        .btree_map(".firedrill.v1")
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -101,7 +101,7 @@ class Cluster:
         return self.inject({"freeze": target})
 
     def migrate(self, step, *, timeout=600):
-        """Runs an admin operation, such as `{"move_replica": ...}`, to its end. Raises `Failed` unless it completes."""
+        """Runs an admin operation, such as `{"migrate": ...}`, to its end. Raises `Failed` unless it completes."""
         fault = self.inject(step, lease=timeout)
         if fault.migration != events_pb2.MIGRATION_END_COMPLETED:
             raise Failed(f"{fault.id} did not complete: {events_pb2.MigrationEnd.Name(fault.migration)}")

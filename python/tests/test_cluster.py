@@ -44,8 +44,8 @@ def test_roles_follow_a_migration(firedrill, chat):
 
     before = holders()
     assert list(before.values()).count(cluster_pb2.ROLE_LEADER) == 1
-    [source], [target] = sorted(before)[-1:], cluster.nodes().keys() - before.keys()
-    cluster.migrate({"move_replica": {"shard": 0, "from": source, "to": target}})
+    [target] = cluster.nodes().keys() - before.keys()
+    cluster.migrate({"migrate": {"shards": [0], "to": {"nodes": [*sorted(before)[:2], target]}}})
     assert target in holders()
     result = cluster.finish()
     assert result.data_loss.acknowledged > 0
