@@ -34,7 +34,7 @@ def processes_in(directory):
 
 
 def test_roles_follow_a_migration(firedrill, chat):
-    chat["system"] = {"kind": "messaging", "nodes": 4, "shards": 1}
+    chat["system"] = {"kind": "messaging", "nodes": 4, "replicas": 3, "shards": 1}
     cluster = firedrill.cluster(**chat)
     cluster.wait_steady()
 
@@ -55,18 +55,24 @@ def test_roles_follow_a_migration(firedrill, chat):
 def test_own_load_measures_an_outage_of_known_length(firedrill):
     cluster = firedrill.cluster(store(), expect={"recovery": ["request.time_to_recover < 1s"]}, **LOOSE)
     url = f"http://{cluster.address('n1')}/healthz"
-    cluster.start_load(lambda _: urlopen(url).close(), rate=100, timeout=0.5)
+    slow = []
+
+    def request(_):
+        began = time.monotonic()
+        urlopen(url).close()
+        if time.monotonic() - began > 0.5:
+            slow.append(began)
+
+    cluster.start_load(request, rate=40, timeout=0.5)
     cluster.wait_steady()
-    before_fault = time.monotonic()
+    before = time.monotonic()
     with cluster.freeze({"node": "n1"}) as fault:
-        frozen = time.monotonic()
+        after = time.monotonic()
         with pytest.raises(NeverRecovered):
             fault.wait_recovered(timeout=0.1)
-        at_least = time.monotonic() - frozen
-    at_most = time.monotonic() - before_fault
-    recovery = fault.wait_recovered()
-    # Operations from the last half second of the freeze still succeed in time.
-    assert recovery.time_to_recover.high > at_least - 0.5 and recovery.time_to_recover.low < at_most + 1, recovery
+    measured = fault.wait_recovered().time_to_recover
+    # By the client's own log, the outage ended between the start and the timeout of its last slow request.
+    assert measured.high > max(slow) - after > 1 and measured.low < max(slow) + 0.5 - before, measured
     with pytest.raises(Failed, match="budget request.time_to_recover < 1s is exceeded"):
         cluster.finish()
 
