@@ -14,7 +14,7 @@ use tokio::{
 pub(crate) async fn acked_writes_survive_a_kill(store: Builder) -> Result {
     let cluster = store.nodes(1).ready_http("/healthz").start().await?;
     let address = cluster.client_address("n1")?;
-    let writes = Operations::per_second(100, async move |id| {
+    let writes = Operations::per_second(60, async move |id| {
         http(address, &format!("PUT /items/{id}")).await?;
         Ok(())
     })
@@ -24,9 +24,9 @@ pub(crate) async fn acked_writes_survive_a_kill(store: Builder) -> Result {
     });
     let load = cluster.load(writes).start().await?;
     load.steady(secs(2)).await?;
-    cluster.kill(Target::All).await?.heal().await?;
+    let recovery = cluster.kill(Target::All).await?.heal_and_recover(secs(30)).await?;
     let run = load.finish().await?;
-    println!("{run}");
+    println!("{recovery}\n{run}");
     run.verdict()
 }
 

@@ -203,6 +203,10 @@ pub trait System: Any + Send + Sync {
     ) {
     }
 
+    /// Records evidence about the nodes' final state, such as digests of replicas. Called once, after the read-back of
+    /// any workload.
+    async fn record_final_state(&self, _recorder: &Recorder, _clock: RunClock) {}
+
     /// Returns the capabilities that have no interface of their own, such as [`Capability::Observe`].
     fn extra_capabilities(&self) -> Vec<Capability> {
         Vec::new()

@@ -8,7 +8,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use firedrill_core::{base::lock, history::NodeStatus, target::group_of};
+use firedrill_core::{base::lock, target::group_of};
 use firedrill_proto::chat::v1::{
     AcknowledgeRequest, HistoryRequest, SendRequest, SubscribeRequest, subscribe_event::Event,
 };
@@ -26,7 +26,6 @@ use super::{
     MessagingSpec,
     layout::node_name,
     shard_map::ConversationShards,
-    status,
     wire::{lane, notice, page, wire_caller},
 };
 use crate::workload::client::{
@@ -60,7 +59,7 @@ pub(super) struct CallClient {
 pub(super) struct ChatOverGrpc {
     /// The path through the links.
     entry_point: EntryPoint,
-    /// Bypasses the links, for status queries and for calls that gateways do not support.
+    /// Bypasses the links, for calls that gateways do not support.
     direct: Client,
     /// A client without addresses, used when no gateway is available.
     unconnected: Client,
@@ -372,32 +371,6 @@ impl ChatClient for ChatOverGrpc {
         let entry = self.admin_client(timeout).await;
         self.attempt_result(&entry, entry.client.fence(shard, sessions).await, |_| ())
     }
-
-    async fn digests(&self) -> Vec<(String, Option<NodeStatus>)> {
-        // A digest scans the whole shard.
-        let direct = self.direct.with_timeout(Duration::from_secs(3));
-        let nodes: Vec<u64> = direct.channels().nodes().collect();
-        let mut statuses = BTreeMap::new();
-        for node in nodes {
-            let status = match direct.status(node).await {
-                Ok(status) => with_digests(&direct, node, status::translate(&status)).await,
-                Err(_) => None,
-            };
-            statuses.insert(node_name(node), status);
-        }
-        statuses.into_iter().collect()
-    }
-}
-
-/// Adds each group's digest and the applied index that it covers. Returns `None` if any digest is unavailable.
-async fn with_digests(direct: &Client, node: u64, mut status: NodeStatus) -> Option<NodeStatus> {
-    for group in &mut status.groups {
-        let shard = group.group.strip_prefix("shard:")?.parse().ok()?;
-        let digest = direct.digest(node, shard).await.ok()?;
-        group.applied = digest.applied;
-        group.digest = digest.digest;
-    }
-    Some(status)
 }
 
 struct SubscriptionStream(Subscription);

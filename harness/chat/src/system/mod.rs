@@ -18,7 +18,7 @@
 //! - `wipe`: wipes a node's data directory.
 //! - `verification`: faults of the verification code provider.
 //! - `shard_map`: the current shard of each conversation; `zones`: zone affinity of shards.
-//! - `status`: converts node status to history types.
+//! - `status`: converts node status to history types; `digests`: the replicas' final state.
 //! - `tools`: in-band operator access.
 
 pub(crate) mod app_fault;
@@ -26,6 +26,7 @@ mod backups;
 mod client;
 mod cohorts;
 mod contacts;
+mod digests;
 mod discovery;
 mod edge;
 mod gateways;
@@ -521,6 +522,12 @@ impl System for Messaging {
         tasks: &mut tokio::task::JoinSet<()>,
     ) {
         samplers::spawn(&self, recorder, clock, stop, tasks);
+    }
+
+    async fn record_final_state(&self, recorder: &firedrill_core::history::Recorder, clock: RunClock) {
+        if let Some(direct) = &self.direct {
+            digests::record(&self.name, direct, recorder, clock).await;
+        }
     }
 
     fn extra_capabilities(&self) -> Vec<Capability> {

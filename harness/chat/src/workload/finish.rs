@@ -8,7 +8,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, lock},
-    history::{Event, NodeStatus, Observed, ReadBack, SessionChange, SessionEvent},
+    history::{Event, ReadBack, SessionChange, SessionEvent},
 };
 use firedrill_workload::{
     ReadBackSummary, RetrySpec, WorkloadError, back_off,
@@ -41,9 +41,6 @@ const ACCOUNTS_BASE_TIMEOUT: Duration = Duration::from_secs(15);
 const TIMEOUT_PER_ACCOUNT: Duration = Duration::from_millis(10);
 /// Interval between rounds of retrying unanswered accounts.
 const ACCOUNTS_RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// Timeout for replicas to reach the same applied index once the load has stopped.
-const CONVERGE_TIMEOUT: Duration = Duration::from_secs(10);
-const CONVERGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const UNLIMITED_RETRIES: RetrySpec = RetrySpec {
     attempts: u32::MAX,
@@ -176,7 +173,7 @@ pub(super) async fn fence(chat: Arc<ChatState>) -> Result<(), WorkloadError> {
     Ok(())
 }
 
-/// Reads every conversation completely, signs every user up again, and then collects every replica's digest.
+/// Reads every conversation completely, and signs every user up again.
 pub(super) async fn read_back(chat: Arc<ChatState>) -> ReadBackSummary {
     let mut summary = ReadBackSummary::default();
     let direct = chat.population.conversations.keys().copied();
@@ -207,7 +204,6 @@ pub(super) async fn read_back(chat: Arc<ChatState>) -> ReadBackSummary {
         chat.plan.engine.recorder.record(Event::Read(read));
     }
     verify_accounts(&chat).await;
-    digests(&chat).await;
     summary
 }
 
@@ -295,41 +291,4 @@ async fn read_log(chat: &ChatState, id: u64, deadline: Nanos) -> ReadBack {
         items,
         changes,
     }
-}
-
-/// Records every replica's digest, once all are at the same index or the wait times out.
-async fn digests(chat: &ChatState) {
-    let engine = &chat.plan.engine;
-    let deadline = engine.clock.now().plus(CONVERGE_TIMEOUT);
-    let client = &chat.plan.groups[0].client;
-    let (polled_at, statuses) = loop {
-        let polled_at = engine.clock.now();
-        let statuses = client.digests().await;
-        if agree_on_index(&statuses) || engine.clock.now() >= deadline {
-            break (polled_at, statuses);
-        }
-        engine.clock.sleep(CONVERGE_POLL_INTERVAL).await;
-    };
-    for (node, status) in statuses {
-        engine.recorder.record(Event::Observed(Observed {
-            at: engine.clock.now(),
-            asked: Some(polled_at),
-            system: engine.system.clone(),
-            node,
-            status,
-        }));
-    }
-}
-
-/// Returns whether every node responded and the replicas of each group have applied the same index.
-fn agree_on_index(statuses: &[(String, Option<NodeStatus>)]) -> bool {
-    let mut applied = BTreeMap::new();
-    statuses.iter().all(|(_, status)| {
-        status.as_ref().is_some_and(|status| {
-            status.groups.iter().all(|group| {
-                let first = *applied.entry(&group.group).or_insert(group.applied);
-                first == group.applied
-            })
-        })
-    })
 }

@@ -10,10 +10,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use firedrill_core::{
     base::Nanos,
-    history::{
-        Delivered, Event, GroupStatus, Header, NodeStatus, Operation, Outcome, ReadBack, ReadItem, SessionChange,
-        Subject,
-    },
+    history::{Delivered, Event, Header, Operation, Outcome, ReadBack, ReadItem, SessionChange, Subject},
 };
 use firedrill_workload::{
     ProbeSpec, RetrySpec, ScheduleSpec,
@@ -60,8 +57,6 @@ struct Behaviour {
     forget_accounts: Option<u64>,
     /// Skips this sequence of one device's stream, once.
     skip_sequence: Option<u64>,
-    /// The second replica catches up this many milliseconds after the first digest query.
-    replica_behind_ms: Option<u64>,
     /// Adds the first account to every contact list, marked as imported.
     phantom_contacts: bool,
     /// Accepts receipts for positions that do not exist.
@@ -97,7 +92,6 @@ struct State {
     fenced: Vec<u64>,
     sends: u64,
     log_ins: Vec<Nanos>,
-    digests_asked: Option<Nanos>,
     forgot: bool,
     skipped: bool,
 }
@@ -343,26 +337,6 @@ impl ChatClient for Client {
         }
         lock(&self.service.state).fenced.extend(sessions);
         AttemptResult::ok((), None)
-    }
-
-    async fn digests(&self) -> Vec<(String, Option<NodeStatus>)> {
-        let now = self.service.clock.now();
-        let asked = *lock(&self.service.state).digests_asked.get_or_insert(now);
-        let behind = Duration::from_millis(self.service.behaviour.replica_behind_ms.unwrap_or(0));
-        let at = |applied| {
-            let group = GroupStatus {
-                group: "shard:0".to_owned(),
-                applied,
-                digest: applied * 31,
-                ..GroupStatus::default()
-            };
-            Some(NodeStatus {
-                groups: vec![group],
-                ..NodeStatus::default()
-            })
-        };
-        let second = if now.since(asked) < behind { 90 } else { 100 };
-        vec![("n1".to_owned(), at(100)), ("n2".to_owned(), at(second))]
     }
 }
 
@@ -882,25 +856,6 @@ async fn every_number_is_signed_up_again_after_the_load() {
             assert_eq!(users.len(), 2, "{phone}");
             assert_eq!(users[0] == users[1], forget_accounts.is_none(), "{phone}: {users:?}");
         }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn digests_wait_for_convergence_with_timeout() {
-    for (behind_ms, second) in [(7000, 100), (3_600_000, 90)] {
-        let behaviour = Behaviour::with(|it| it.replica_behind_ms = Some(behind_ms));
-        let (mut workload, recorder, service) = setup(behaviour, load());
-        let began = service.clock.now();
-        assert!(run(&mut workload, &service).await);
-        assert!(service.clock.now().since(began) < Duration::from_secs(30), "bounded");
-        let events = recorder.recorded().events.into_iter();
-        let observed_indexes: Vec<_> = events
-            .filter_map(|event| match event {
-                Event::Observed(observed) => Some((observed.node, observed.status?.groups[0].applied)),
-                _ => None,
-            })
-            .collect();
-        assert_eq!(observed_indexes, [("n1".to_owned(), 100), ("n2".to_owned(), second)]);
     }
 }
 

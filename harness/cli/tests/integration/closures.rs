@@ -11,7 +11,6 @@ use std::{
     fs,
     future::pending,
     net::SocketAddr,
-    path::Path,
     sync::{Arc, Mutex, mpsc},
 };
 
@@ -101,15 +100,21 @@ fn block(milliseconds: u64) {
 #[tokio::test]
 async fn example_finds_lost_writes_only_in_buffered_store() {
     let durable = assert_drill_passes(|| acked_writes_survive_a_kill(store(&[])));
-    let ((), buffered) = tokio::join!(durable, acked_writes_survive_a_kill(store(&["--buffered"])));
-    let Err(Error::Failed(message)) = buffered else {
-        panic!("{buffered:?}")
+    tokio::join!(durable, assert_drill_passes(buffered_store_loses_writes));
+}
+
+async fn buffered_store_loses_writes() -> Result {
+    let message = match acked_writes_survive_a_kill(store(&["--buffered"])).await {
+        Ok(()) => panic!("the buffered store passed"),
+        Err(Error::Failed(message)) => message,
+        Err(error) => return Err(error),
     };
     assert!(message.contains("check lost-acked is violated"), "{message}");
     let dir = message.lines().find_map(|line| line.strip_suffix("/report.html"));
     let checked = Bench::new().output(&["check", dir.unwrap()]);
     assert_output(&checked, 7, &["lost-acked", "(exact)"]);
-    fs::remove_dir_all(Path::new(dir.unwrap())).unwrap();
+    fs::remove_dir_all(dir.unwrap()).unwrap();
+    Ok(())
 }
 
 #[tokio::test]

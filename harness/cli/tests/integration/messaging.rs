@@ -195,6 +195,10 @@ async fn finish(cluster: Cluster, mut workload: Box<dyn Workload>) -> Vec<Event>
     workload.fence().await.expect("fenced");
     let read = workload.read_back().await;
     assert_eq!(read.incomplete, 0);
+    cluster
+        .system
+        .record_final_state(&cluster.recorder, cluster.clock)
+        .await;
     workload.shut_down().await;
     cluster.recorder.finish().expect("written");
     let torn_down = cluster.backend.tear_down().await.expect("torn down");

@@ -223,7 +223,12 @@ impl Run {
         for index in 0..self.deployments.len() {
             let read = self
                 .channels
-                .unless_stopped(async { Ok(self.deployments[index].workload.read_back().await) })
+                .unless_stopped(async {
+                    let Deployment { workload, system, .. } = &mut self.deployments[index];
+                    let read = workload.read_back().await;
+                    system.record_final_state(&self.recorder, self.clock).await;
+                    Ok(read)
+                })
                 .await?;
             if read.incomplete > 0 {
                 let text = format!(

@@ -63,6 +63,20 @@ impl<'a> Fault<'a> {
     /// # Errors
     /// Fails if the fault could not be healed.
     pub async fn heal(mut self) -> Result<()> {
+        self.heal_once().await
+    }
+
+    /// Heals the fault, then waits like [`Fault::recovered`]. Use it when the system cannot recover while the fault
+    /// lasts.
+    ///
+    /// # Errors
+    /// See [`Fault::heal`] and [`Fault::recovered`].
+    pub async fn heal_and_recover(mut self, timeout: Duration) -> Result<Recovery> {
+        self.heal_once().await?;
+        self.recovered(timeout).await
+    }
+
+    async fn heal_once(&mut self) -> Result<()> {
         self.healed = true;
         let healed = self.run_thread.run().heal(self.id()).await;
         self.run_thread.explain(healed).await

@@ -9,7 +9,6 @@ mod response;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use firedrill_core::history::NodeStatus;
 use firedrill_workload::client::AttemptResult;
 
 pub use contacts::{ContactsClient, ImportResult};
@@ -50,6 +49,4 @@ pub trait ChatClient: GroupChatClient + ContactsClient + InboxClient {
     async fn history(&self, reader: Caller, conversation: u64, after: u64, timeout: Duration) -> AttemptResult<Page>;
     /// Ends `sessions` on one shard.
     async fn fence(&self, shard: &str, sessions: &[u64], timeout: Duration) -> AttemptResult<()>;
-    /// Returns every node's status, including digests of its applied state.
-    async fn digests(&self) -> Vec<(String, Option<NodeStatus>)>;
 }
