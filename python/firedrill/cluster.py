@@ -57,6 +57,8 @@ class Cluster:
         all stored ids.
         """
         _require_plain(function, read_back)
+        if read_back and list(read_back()):
+            raise Error("`read_back` returns ids before the first write; remove them, because they would hide lost writes")
         schedule = self._call("StartCallerLoad", rate=rate, writes=read_back is not None)
         self._has_load, self._read_back = True, read_back
         self._load = Load(function, schedule, timeout, self._now, self._submit)

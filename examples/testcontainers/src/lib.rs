@@ -9,9 +9,9 @@ use tokio::{
 };
 
 /// Timeout for a Redis request, after which the service responds with 503.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum length of a Redis reply, in bytes.
-const ANSWER_MAX: u64 = 1024;
+const REPLY_MAX: u64 = 1024;
 
 /// Returns the router. `POST /votes` adds a vote and `GET /votes` only reads. Both respond with the count, or with 503.
 pub fn service(store: SocketAddr) -> Router {
@@ -27,7 +27,7 @@ async fn votes(State(store): State<SocketAddr>) -> Result<String, StatusCode> {
 }
 
 async fn count(store: SocketAddr, more: u32) -> Result<String, StatusCode> {
-    match tokio::time::timeout(PATIENCE, ask(store, more)).await {
+    match tokio::time::timeout(REQUEST_TIMEOUT, ask(store, more)).await {
         Ok(Ok(votes)) => Ok(votes),
         _ => Err(StatusCode::SERVICE_UNAVAILABLE),
     }
@@ -37,7 +37,7 @@ async fn ask(store: SocketAddr, more: u32) -> io::Result<String> {
     let mut stream = TcpStream::connect(store).await?;
     stream.write_all(format!("INCRBY votes {more}\r\n").as_bytes()).await?;
     let mut answer = String::new();
-    BufReader::new(stream).take(ANSWER_MAX).read_line(&mut answer).await?;
+    BufReader::new(stream).take(REPLY_MAX).read_line(&mut answer).await?;
     match answer.trim_end().strip_prefix(':') {
         Some(votes) => Ok(votes.to_owned()),
         None => Err(io::Error::other(format!("unexpected reply from Redis: {answer:?}"))),

@@ -1,18 +1,25 @@
-//! Tests the vote counter while firedrill injects faults into a Redis container started by testcontainers.
+//! Tests the vote counter and its Redis, which runs in a container from testcontainers.
+//!
+//! In your own project, mark each test with `#[tokio::test]` and omit `main`.
 
-use std::{error::Error, time::Duration};
+use std::{error::Error, process::ExitCode, time::Duration};
 
 use axum::{
     Router,
     body::{Body, to_bytes},
     http::{Method, Request, StatusCode},
 };
-use firedrill::drill::Container;
-use testcontainers::{GenericImage, ImageExt as _, core::WaitFor, runners::AsyncRunner as _};
+use firedrill::{
+    drill::{Client, Cluster, Container, Put, Target, secs},
+    testcontainers::{ContainerRequest, GenericImage, ImageExt as _, core::WaitFor, runners::AsyncRunner as _},
+};
+use libtest_mimic::{Arguments, Trial};
 use tower::ServiceExt as _;
 
+type TestResult = Result<(), Box<dyn Error>>;
+
 /// Maximum time for a restarted Redis to respond.
-const BACK_WITHIN: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the vote count, or the HTTP status if the request failed.
 async fn ask(service: &Router, method: Method) -> Result<u64, StatusCode> {
@@ -25,19 +32,39 @@ async fn ask(service: &Router, method: Method) -> Result<u64, StatusCode> {
     votes.filter(|_| status.is_success()).ok_or(status)
 }
 
-#[tokio::test]
-async fn counted_votes_survive_freeze_and_kill() -> Result<(), Box<dyn Error>> {
-    // Without the append-only options the last assertion fails: a killed Redis keeps only what it wrote to disk.
-    let command = ["redis-server", "--protected-mode", "no"].into_iter();
-    let command = command.chain(["--appendonly", "yes", "--appendfsync", "always"]);
-    let store = GenericImage::new("firedrill-redis", "local")
+/// Without the append-only options both tests fail: a killed Redis keeps only what it wrote to disk.
+fn redis() -> ContainerRequest<GenericImage> {
+    GenericImage::new("firedrill-redis", "local")
+        .with_exposed_port(6379.into())
         .with_wait_for(WaitFor::message_on_stdout("Ready to accept connections"))
-        .with_cmd(command)
-        .start()
-        .await?;
+        .with_cmd("redis-server --protected-mode no --appendonly yes --appendfsync always".split(' '))
+        // This Redis has no password, so keep it off the host's interfaces.
+        .with_host_config_modifier(|host| host.publish_all_ports = Some(false))
+}
+
+/// firedrill starts the container, sends the load, measures recovery and checks for lost writes.
+async fn store_recovers_and_keeps_acknowledged_writes() -> TestResult {
+    let builder = Cluster::containers(redis()).nodes(1).client(Client::Redis);
+    // Tolerate a busy machine, at the cost of wider error bounds.
+    let cluster = builder.lag_p99(secs(1)).start().await?;
+    let load = cluster.load(Put::per_second(50).probe(50)).start().await?;
+    load.steady(secs(1)).await?;
+    let killed = cluster.kill(Target::All).await?;
+    let fault = killed.id().to_owned();
+    killed.heal().await?;
+    let run = load.finish().await?;
+    run.verdict()?;
+    let recovery = run.recovery(&fault).ok_or("the kill was not measured")?;
+    assert!(recovery.time_to_first_success < RESTART_TIMEOUT, "{recovery}");
+    Ok(())
+}
+
+/// The test starts the container and sends its own requests. firedrill only injects the faults.
+async fn counted_votes_survive_freeze_and_kill() -> TestResult {
+    let store = redis().start().await?;
     let container = Container::existing(store.id()).await?;
-    let way = container.proxy(6379).await?;
-    let service = votes::service(way.address());
+    let proxy = container.proxy(6379).await?;
+    let service = votes::service(proxy.address());
     for votes in 1..=3 {
         assert_eq!(ask(&service, Method::POST).await, Ok(votes));
     }
@@ -52,16 +79,39 @@ async fn counted_votes_survive_freeze_and_kill() -> Result<(), Box<dyn Error>> {
     let dead = container.kill().await?;
     assert!(ask(&service, Method::GET).await.is_err());
     dead.heal().await?;
-    let mut looks = tokio::time::interval(Duration::from_millis(50));
+    let mut ticks = tokio::time::interval(Duration::from_millis(50));
     let back = async {
         loop {
-            looks.tick().await;
+            ticks.tick().await;
             if let Ok(votes) = ask(&service, Method::GET).await {
                 return votes;
             }
         }
     };
-    let kept = tokio::time::timeout(BACK_WITHIN, back).await?;
+    let kept = tokio::time::timeout(RESTART_TIMEOUT, back).await?;
     assert!(kept >= votes, "{kept} votes after the restart, {votes} before it");
     Ok(())
+}
+
+/// Skips the tests if Docker or the image is missing, except in CI.
+fn main() -> ExitCode {
+    let docker = firedrill::backend::find("docker").expect("the feature `docker` is enabled");
+    let missing = (docker.missing)(&["firedrill-redis:local"]).filter(|_| std::env::var_os("CI").is_none());
+    macro_rules! trials {
+        ($($test:ident),*) => {
+            [$(Trial::test(stringify!($test), || {
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                Ok(runtime.block_on($test())?)
+            })),*]
+        };
+    }
+    let trials = trials![
+        store_recovers_and_keeps_acknowledged_writes,
+        counted_votes_survive_freeze_and_kill
+    ];
+    let trials = trials.map(|trial| match &missing {
+        Some(why) => trial.with_kind(format!("skipped: {why}")).with_ignored_flag(true),
+        None => trial,
+    });
+    libtest_mimic::run(&Arguments::from_args(), trials.into()).exit_code()
 }

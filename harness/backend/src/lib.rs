@@ -42,6 +42,8 @@ use tokio::sync::broadcast;
 
 pub use capability::Capability;
 pub use config::BackendConfig;
+#[cfg(feature = "docker")]
+pub use docker::ContainerTemplate;
 pub use info::{BackendInfo, CleanupReport};
 pub use isolation::{Egress, IsolationSpec};
 pub use link::SLICES_PER_S;
@@ -58,6 +60,11 @@ use firedrill_core::history::ProcessEvent;
 
 /// Any error, for callbacks and adapters that are written outside this crate.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The settings of a testcontainers request. Without the `docker` feature, there are none.
+#[cfg(not(feature = "docker"))]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ContainerTemplate {}
 
 /// A backend operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -153,6 +160,18 @@ pub trait Backend: Send + Sync {
             "backend `{}` cannot start the compose file {}",
             self.name(),
             file.display()
+        )))
+    }
+
+    /// Selects the running container with this id as `node`, instead of looking for the node's name. Call this before
+    /// reserving its addresses.
+    ///
+    /// # Errors
+    /// Fails if the backend does not use running containers.
+    fn select_container(&self, node: &str, _id: &str) -> Result<(), BackendError> {
+        Err(BackendError::Limit(format!(
+            "backend `{}` cannot use a running container as node `{node}`",
+            self.name()
         )))
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use firedrill_core::base::{Nanos, StopSignal};
 
-use crate::{BackendError, BoxError, disk::DiskSpec};
+use crate::{BackendError, BoxError, ContainerTemplate, disk::DiskSpec};
 
 /// Default time from a node's start until it must be ready.
 pub const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -45,6 +45,18 @@ pub struct NodeSpec {
     pub start_timeout: Duration,
     /// How it is shut down gracefully.
     pub stop: StopPolicy,
+}
+
+#[cfg(feature = "docker")]
+impl NodeSpec {
+    /// Returns whether the node runs the command of its image or template, instead of a program.
+    pub(crate) fn runs_image_command(&self) -> bool {
+        self.program.as_os_str().is_empty()
+    }
+
+    pub(crate) fn template(&self) -> Option<&ContainerTemplate> {
+        self.image.as_ref()?.template.as_ref()
+    }
 }
 
 /// How a node is shut down gracefully.
@@ -84,6 +96,8 @@ pub struct Image {
     pub volumes: BTreeMap<PathBuf, PathBuf>,
     /// The keys of `volumes` that the node may write to. All others are mounted read-only.
     pub writable: BTreeSet<PathBuf>,
+    /// Further settings of the container, including its command. The node's program must then be empty.
+    pub template: Option<ContainerTemplate>,
 }
 
 /// A node's readiness condition.

@@ -10,6 +10,8 @@ pub mod suite;
 
 pub use embedded::run_node;
 pub use firedrill_backend as backend;
+#[cfg(feature = "docker")]
+pub use firedrill_backend::docker::testcontainers;
 pub use firedrill_check as check;
 pub use firedrill_core::{base, history, register_class, registry, target};
 pub use firedrill_fault as fault;

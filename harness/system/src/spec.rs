@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use firedrill_backend::NodeSpec;
+use firedrill_backend::{ContainerTemplate, NodeSpec};
 use firedrill_core::base::StopSignal;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -112,6 +112,9 @@ pub struct CommandSpec {
     /// The container image for the nodes, which contains the program.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The settings of the nodes' containers, if a test supplies them.
+    #[serde(skip)]
+    pub template: Option<ContainerTemplate>,
     /// Bind mounts: host paths, with `{placeholders}`, keyed by the path in the container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, String>,
@@ -122,6 +125,9 @@ pub struct CommandSpec {
     /// case.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attach: BTreeMap<String, u16>,
+    /// The ids of those containers by node, if a test supplies them. Others are found by the node's name.
+    #[serde(skip)]
+    pub container_ids: BTreeMap<String, String>,
     /// The Compose file that defines those containers, relative to the working directory. It is brought up for the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compose: Option<PathBuf>,

@@ -11,14 +11,15 @@ use std::{
 
 use bollard::{
     Docker,
-    errors::Error,
-    models::{ContainerCreateBody, HostConfig, NetworkConnectRequest, NetworkCreateRequest},
-    query_parameters::{CreateContainerOptions, InspectContainerOptions, InspectNetworkOptions},
+    models::{HostConfig, NetworkConnectRequest, NetworkCreateRequest},
+    query_parameters::{InspectContainerOptions, InspectNetworkOptions},
 };
+use testcontainers::ImageExt as _;
 
 use super::{
     engine::{self, Owner, failed},
     image,
+    managed::{self, Containers},
 };
 use crate::{BackendError, Plane};
 
@@ -83,10 +84,10 @@ pub(super) struct Networks {
 
 impl Networks {
     pub(super) async fn create(docker: &Docker, owner: &Owner) -> Result<Self, BackendError> {
-        Ok(Self {
-            clients: Network::create(docker, owner, "clients").await?,
-            nodes: Network::create(docker, owner, "back-end").await?,
-        })
+        let clients = Network::create(docker, owner, "clients").await?;
+        managed::check_same_engine(&clients.name).await?;
+        let nodes = Network::create(docker, owner, "back-end").await?;
+        Ok(Self { clients, nodes })
     }
 
     /// Returns the address at which nodes reach the host.
@@ -107,16 +108,42 @@ pub(super) struct Addresses {
 
 impl Addresses {
     pub(super) async fn create_holder(
-        docker: &Docker,
-        owner: &Owner,
+        containers: &Containers,
         networks: &Networks,
         node: &str,
     ) -> Result<Self, BackendError> {
         let what = format!("create the container that holds the addresses of node `{node}`");
-        let holder = create_holder(docker, owner, networks, node)
-            .await
-            .map_err(failed(&*what))?;
-        holder.ok_or_else(|| BackendError::Limit(format!("failed to {what}: it has no IP address")))
+        let mut image = containers.image(&image::base()).await?.image;
+        image.entrypoint = Some("sleep".to_owned());
+        let request = image
+            .with_cmd(["infinity"])
+            .with_hostname(node)
+            .with_user(engine::user());
+        let clients = networks.clients.name.clone();
+        let configure = move |host: &mut HostConfig| host.network_mode = Some(clients.clone());
+        let name = format!("{node}.addresses");
+        let holder = containers.create((&name, node), request, configure, &what).await?;
+        let (docker, id) = (&containers.docker, holder.id());
+        // A request has only one network.
+        let connect = NetworkConnectRequest {
+            container: id.to_owned(),
+            endpoint_config: None,
+        };
+        let connected = docker.connect_network(&networks.nodes.name, connect).await;
+        connected.map_err(failed(&*what))?;
+        let inspected = docker.inspect_container(id, None::<InspectContainerOptions>).await;
+        let settings = inspected.map_err(failed(&*what))?.network_settings;
+        let own = settings.and_then(|it| it.networks).unwrap_or_default();
+        let on = |network: &Network| own.get(&network.name)?.ip_address.as_ref()?.parse().ok();
+        let (Some(on_clients), Some(on_nodes)) = (on(&networks.clients), on(&networks.nodes)) else {
+            return Err(BackendError::Limit(format!("failed to {what}: it has no IP address")));
+        };
+        Ok(Self {
+            container: id.to_owned(),
+            on_clients,
+            on_nodes,
+            ports_used: 0,
+        })
     }
 
     /// Allocates another address on the network of `plane`.
@@ -135,51 +162,4 @@ impl Addresses {
         };
         Ok((on, port).into())
     }
-}
-
-async fn create_holder(
-    docker: &Docker,
-    owner: &Owner,
-    networks: &Networks,
-    node: &str,
-) -> Result<Option<Addresses>, Error> {
-    let options = CreateContainerOptions {
-        name: Some(owner.name(&format!("{node}-addresses"))),
-        ..CreateContainerOptions::default()
-    };
-    let body = ContainerCreateBody {
-        image: Some(image::base()),
-        hostname: Some(node.to_owned()),
-        user: Some(engine::user()),
-        entrypoint: Some(vec!["sleep".to_owned()]),
-        cmd: Some(vec!["infinity".to_owned()]),
-        labels: Some(owner.labels(Some(node)).into_iter().collect()),
-        host_config: Some(HostConfig {
-            network_mode: Some(networks.clients.name.clone()),
-            ..HostConfig::default()
-        }),
-        ..ContainerCreateBody::default()
-    };
-    let id = docker.create_container(Some(options), body).await?.id;
-    let connect = NetworkConnectRequest {
-        container: id.clone(),
-        endpoint_config: None,
-    };
-    docker.connect_network(&networks.nodes.name, connect).await?;
-    docker.start_container(&id, None).await?;
-    let inspected = docker.inspect_container(&id, None::<InspectContainerOptions>).await?;
-    let own = inspected
-        .network_settings
-        .and_then(|it| it.networks)
-        .unwrap_or_default();
-    let on = |network: &Network| own.get(&network.name)?.ip_address.as_ref()?.parse().ok();
-    let (Some(on_clients), Some(on_nodes)) = (on(&networks.clients), on(&networks.nodes)) else {
-        return Ok(None);
-    };
-    Ok(Some(Addresses {
-        container: id,
-        on_clients,
-        on_nodes,
-        ports_used: 0,
-    }))
 }

@@ -11,7 +11,6 @@ use std::{
 };
 
 use async_trait::async_trait;
-use bollard::Docker;
 use firedrill_core::{
     base::{Nanos, lock},
     history::ProcessEvent,
@@ -22,20 +21,17 @@ use super::{
     addresses::{Addresses, Networks},
     bypass::find_connection,
     collectors::Collectors,
-    container::{self, Container, ContainerState},
+    container::{Container, ContainerState},
     engine::{self, Owner, REQUEST_TIMEOUT, failed},
     guard::{self, Guard},
     image,
-    output::{self, Output},
+    launch::{Launch, Launched},
+    managed::Containers,
 };
 use crate::{
     Backend, BackendConfig, BackendError, Bypass, Capability, Direction, IsolationSpec, LinkId, LinkRule, NodeLimits,
-    NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
-    journal::JournalAction,
-    link_net::LinkNet,
-    node_log::NodeLog,
-    otel_env,
-    ready::{StartFailure, until_ready},
+    NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, journal::JournalAction,
+    link_net::LinkNet, node_log::NodeLog, otel_env, ready::StartFailure,
 };
 
 /// Listen address of client links. Clients run inside the harness.
@@ -50,8 +46,7 @@ const EVENTS: usize = 1024;
 /// Runs nodes as Docker containers.
 pub struct DockerBackend {
     config: BackendConfig,
-    docker: Docker,
-    owner: Owner,
+    containers: Containers,
     net: LinkNet,
     networks: Networks,
     collectors: Collectors,
@@ -78,23 +73,14 @@ enum Node {
     Starting,
     Known {
         container: Arc<Container>,
-        listens: Vec<SocketAddr>,
+        spec: Arc<NodeSpec>,
     },
-}
-
-/// A container that was started.
-struct Launched {
-    container: Arc<Container>,
-    at: Nanos,
-    output: Output,
-    log: NodeLog,
-    log_from: u64,
 }
 
 impl std::fmt::Debug for DockerBackend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("DockerBackend")
-            .field("owner", &self.owner)
+            .field("owner", &self.containers.owner)
             .finish_non_exhaustive()
     }
 }
@@ -130,8 +116,7 @@ impl DockerBackend {
             external: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             config,
-            docker,
-            owner,
+            containers: Containers::new(docker, owner),
         })
     }
 
@@ -150,19 +135,16 @@ impl DockerBackend {
         ))
     }
 
-    /// Marks the node as starting, so that it cannot be started twice.
-    fn claim(&self, name: &str) -> Result<(), BackendError> {
+    /// Marks the node as starting, so that it cannot be started twice. Returns the spec of its last start, if any.
+    fn claim(&self, name: &str) -> Result<Option<Arc<NodeSpec>>, BackendError> {
         let mut nodes = self.nodes();
-        let running = match nodes.get(name) {
-            None => false,
-            Some(Node::Starting) => true,
-            Some(Node::Known { container, .. }) => !container.has_ended(),
+        let last = match nodes.get(name) {
+            None => None,
+            Some(Node::Known { container, spec }) if container.has_ended() => Some(Arc::clone(spec)),
+            Some(_) => return Err(BackendError::AlreadyRunning(name.to_owned())),
         };
-        if running {
-            return Err(BackendError::AlreadyRunning(name.to_owned()));
-        }
         nodes.insert(name.to_owned(), Node::Starting);
-        Ok(())
+        Ok(last)
     }
 
     fn running(&self, name: &str) -> Result<(Arc<Container>, Vec<SocketAddr>), BackendError> {
@@ -173,9 +155,9 @@ impl DockerBackend {
         match self.nodes().get(name) {
             None => Err(BackendError::UnknownNode(name.to_owned())),
             Some(Node::Starting) => Err(not_running("it is still starting")),
-            Some(Node::Known { container, listens }) => match &*container.state().borrow() {
+            Some(Node::Known { container, spec }) => match &*container.state().borrow() {
                 ContainerState::Ended { how, .. } => Err(not_running(how)),
-                _ => Ok((Arc::clone(container), listens.clone())),
+                _ => Ok((Arc::clone(container), spec.listens.clone())),
             },
         }
     }
@@ -211,9 +193,8 @@ impl DockerBackend {
     async fn addresses(&self, node: &str, planes: &[Plane]) -> Result<(Vec<SocketAddr>, String), BackendError> {
         let mut all = self.addresses.lock().await;
         if !all.contains_key(node) {
-            let (docker, owner, networks) = (self.docker.clone(), self.owner.clone(), self.networks.clone());
-            let name = node.to_owned();
-            let create_holder = async move { Addresses::create_holder(&docker, &owner, &networks, &name).await };
+            let (containers, networks, name) = (self.containers.clone(), self.networks.clone(), node.to_owned());
+            let create_holder = async move { Addresses::create_holder(&containers, &networks, &name).await };
             let holder = self.run_uncancelled(create_holder).await?;
             let mut node_by_ip = lock(&self.node_by_ip);
             for address in [holder.on_clients, holder.on_nodes] {
@@ -228,64 +209,56 @@ impl DockerBackend {
         Ok((allocated?, own.container.clone()))
     }
 
-    fn limits_of(&self, node: &str) -> NodeLimits {
-        lock(&self.limits).get(node).copied().unwrap_or_default()
+    fn limits_of(&self, node: &str) -> Option<NodeLimits> {
+        lock(&self.limits).get(node).copied()
     }
 
-    /// Creates and starts a node's container, without waiting for readiness.
-    async fn launch(&self, spec: &NodeSpec) -> Result<Launched, BackendError> {
-        let what = format!("start node `{}` ({}) in a container", spec.name, spec.program.display());
-        let (_, addresses) = self.addresses(&spec.name, &[]).await?;
-        let log = NodeLog::new(&self.config.logs, &spec.name).map_err(BackendError::os(&what))?;
-        std::fs::create_dir_all(&spec.dir).map_err(BackendError::os(&what))?;
-        let log_from = log.len();
-        let limits = self.limits_of(&spec.name);
-        let started = {
-            let spec = self.collectors.add_to(spec, &self.docker, &self.config).await;
-            let (docker, owner) = (self.docker.clone(), self.owner.clone());
-            let (clock, events, log) = (self.config.clock, self.events.clone(), log.clone());
-            async move {
-                let id = container::create(&docker, &owner, &spec, &addresses, limits).await;
-                let id = id.map_err(failed(&*what))?;
-                let at = clock.now();
-                let started = async {
-                    docker.start_container(&id, None).await.map_err(failed(&*what))?;
-                    let output = output::follow(&docker, &id, &log, &spec.ready).map_err(BackendError::os(&what))?;
-                    let named = (&*owner.system, &*spec.name);
-                    let watched = Container::watch(&docker, id.clone(), named, (clock, at), events).await;
-                    Ok((watched.map_err(failed(&*what))?, output))
-                };
-                let started = started.await;
-                if started.is_err() {
-                    engine::remove(&docker, &id).await;
-                }
-                started.map(|(container, output)| (container, output, at))
-            }
+    /// Starts a node's container, without waiting for readiness. `last` is the spec of its last start.
+    async fn launch(&self, spec: &NodeSpec, last: Option<&NodeSpec>) -> Result<Launched, BackendError> {
+        let image_name = spec.image.as_ref().map_or_else(image::base, |image| image.name.clone());
+        let runs = if spec.runs_image_command() {
+            image_name.clone()
+        } else {
+            spec.program.display().to_string()
         };
-        let (container, output, at) = self.run_uncancelled(started).await?;
-        container.set_stop_policy(spec.stop);
-        self.nodes().insert(
-            spec.name.clone(),
-            Node::Known {
-                container: Arc::clone(&container),
-                listens: spec.listens.clone(),
-            },
+        let what = format!("start node `{}` ({runs}) in a container", spec.name);
+        let (_, addresses) = self.addresses(&spec.name, &[]).await?;
+        std::fs::create_dir_all(&spec.dir).map_err(BackendError::os(&what))?;
+        let mut local = self.containers.image(&image_name).await?;
+        local.env.extend(spec.template().into_iter().flat_map(|it| it.env()));
+        let (limits, restarts) = (
+            self.limits_of(&spec.name),
+            spec.runs_image_command() && last == Some(spec),
         );
+        let launch = Launch {
+            containers: self.containers.clone(),
+            spec: self.collectors.add_to(spec, local.env, &self.config),
+            image: local.image,
+            addresses,
+            limits,
+            stopped: self.containers.get(&spec.name).filter(|_| restarts),
+            log: NodeLog::new(&self.config.logs, &spec.name).map_err(BackendError::os(&what))?,
+            clock: self.config.clock,
+            events: self.events.clone(),
+        };
+        let launched = self.run_uncancelled(launch.run(what)).await?;
+        let known = Node::Known {
+            container: Arc::clone(&launched.container),
+            spec: Arc::new(spec.clone()),
+        };
+        self.nodes().insert(spec.name.clone(), known);
         // If the limits changed during the start, there was no container yet to apply them to.
-        let wanted = self.limits_of(&spec.name);
+        let (limits, wanted) = (
+            limits.unwrap_or_default(),
+            self.limits_of(&spec.name).unwrap_or_default(),
+        );
         if wanted != limits
-            && let Err(error) = container.limit(limits, wanted).await
+            && let Err(error) = launched.container.limit(limits, wanted).await
         {
-            engine::remove(&self.docker, &container.id).await;
+            self.containers.remove(&spec.name).await;
             return Err(error);
         }
-        Ok(Launched {
-            container,
-            at,
-            output,
-            log,
-            log_from,
-        })
+        Ok(launched)
     }
 
     /// Sends `signal` to all `containers` concurrently and waits for them to exit. Returns those still running after
@@ -369,8 +342,8 @@ impl Backend for DockerBackend {
                 node.name
             )));
         }
-        self.claim(&node.name)?;
-        let mut launched = match self.launch(node).await {
+        let last = self.claim(&node.name)?;
+        let mut launched = match self.launch(node, last.as_deref()).await {
             Ok(launched) => launched,
             Err(error) => {
                 self.nodes().remove(&node.name);
@@ -379,21 +352,13 @@ impl Backend for DockerBackend {
         };
         self.net.is_up(&node.name).send_replace(true);
         let container = Arc::clone(&launched.container);
-        let ended = container.until_ended();
         // A concurrent teardown would have missed this node.
         let ready = if self.closed.load(Ordering::Acquire) {
             Err(StartFailure::Ended(
                 "the backend was torn down during the start".to_owned(),
             ))
         } else {
-            until_ready(
-                node,
-                &self.net.dialer(&node.name),
-                self.config.clock,
-                &mut launched.output.line,
-                ended,
-            )
-            .await
+            launched.until_ready(node, &self.net.dialer(&node.name)).await
         };
         match ready {
             Ok((ready, line)) => Ok(Started {
@@ -411,7 +376,10 @@ impl Backend for DockerBackend {
                     _ = &mut launched.output.task => {}
                     () = self.config.clock.sleep(OUTPUT_TIMEOUT) => {}
                 }
-                engine::remove(&self.docker, &container.id).await;
+                // A container that was ready before holds the node's data.
+                if launched.created.take().map(drop).is_some() {
+                    self.containers.remove(&node.name).await;
+                }
                 let log = launched.log.tail(launched.log_from);
                 let own = node.image.as_ref().map(|image| image.name.as_str());
                 let remedy = image::remedy(&log, own).filter(|_| matches!(failure, StartFailure::Ended(_)));
@@ -521,9 +489,11 @@ impl Backend for DockerBackend {
         let unkilled = self
             .signal_and_wait(&survivors, NodeSignal::Kill, TEAR_DOWN_TIMEOUT)
             .await;
-        let removed = engine::remove_run(&self.owner.run, Some(&self.owner.system), self.config.clock).await;
-        let left =
-            removed.unwrap_or_else(|error| vec![format!("containers of system `{}`: {error}", self.owner.system)]);
+        self.containers.remove_all().await;
+        // This removes the networks, and verifies that nothing else is left.
+        let Owner { run, system } = &self.containers.owner;
+        let removed = engine::remove_run(run, Some(system), self.config.clock).await;
+        let left = removed.unwrap_or_else(|error| vec![format!("containers of system `{system}`: {error}")]);
         self.net.close().await;
         if left.is_empty()
             && let Some((seq, guard)) = { lock(&self.undo).take() }

@@ -3,7 +3,6 @@
 
 use std::net::IpAddr;
 
-use bollard::Docker;
 use firedrill_core::base::RunClock;
 use tokio::{net::TcpListener, task::JoinSet};
 
@@ -54,12 +53,10 @@ impl Collectors {
         }
     }
 
-    /// Returns `spec` with the telemetry variables. What the spec or its image sets takes precedence.
-    pub(super) async fn add_to(&self, spec: &NodeSpec, docker: &Docker, config: &BackendConfig) -> NodeSpec {
+    /// Returns `spec` with the telemetry variables. What the spec sets or `image_env` has takes precedence.
+    pub(super) fn add_to(&self, spec: &NodeSpec, image_env: Vec<(String, String)>, config: &BackendConfig) -> NodeSpec {
         let mut env = self.variables.clone();
-        if let Some(image) = &spec.image {
-            env.extend(image_variables(docker, &image.name).await);
-        }
+        env.extend(image_env.into_iter().filter(|(name, _)| name.starts_with("OTEL_")));
         env.extend(spec.env.clone());
         env.extend(otel_env::resource_attributes(&env, &spec.name, config));
         NodeSpec { env, ..spec.clone() }
@@ -68,17 +65,6 @@ impl Collectors {
 
 /// The port that IANA assigns to OTLP over HTTP.
 const OTLP_HTTP_PORT: u16 = 4318;
-
-/// Returns the `OTEL_*` variables that `image` sets. A missing image is reported when its container is created.
-async fn image_variables(docker: &Docker, image: &str) -> Variables {
-    let inspected = docker.inspect_image(image).await.ok();
-    let all = inspected.and_then(|it| it.config?.env).unwrap_or_default();
-    let pairs = all.iter().filter(|it| it.starts_with("OTEL_"));
-    pairs
-        .filter_map(|pair| pair.split_once('='))
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
-}
 
 /// Splits an `http` URL into its host and port, and its path. With `https`, a certificate would not match the relay.
 fn split_plain_url(url: &str) -> Option<((String, u16), &str)> {

@@ -1,7 +1,6 @@
-//! Creates the container for one incarnation of a node and watches it until it exits.
+//! Watches the container of one incarnation of a node until it exits.
 
 use std::{
-    path::Path,
     pin::pin,
     sync::{
         Arc, Mutex,
@@ -13,8 +12,7 @@ use std::{
 use bollard::{
     Docker,
     errors::Error,
-    models::{ContainerCreateBody, HostConfig, Mount, MountType},
-    query_parameters::{CreateContainerOptions, InspectContainerOptions, WaitContainerOptions},
+    query_parameters::{InspectContainerOptions, WaitContainerOptions},
 };
 use firedrill_core::{
     base::{Nanos, RunClock, lock},
@@ -23,12 +21,8 @@ use firedrill_core::{
 use tokio::sync::{broadcast, watch};
 use tokio_stream::StreamExt as _;
 
-use super::{
-    cgroup,
-    engine::{self, Owner},
-    image, limits,
-};
-use crate::{NodeLimits, NodeSpec, StopPolicy, pidfd::PidFd};
+use super::cgroup;
+use crate::{StopPolicy, pidfd::PidFd};
 
 /// Interval between checks whether a container whose exit Docker has not reported is running again.
 const REPLACED_INTERVAL: Duration = Duration::from_millis(200);
@@ -64,62 +58,6 @@ pub(super) struct Container {
     state: watch::Sender<ContainerState>,
     exit_requested: AtomicBool,
     events: broadcast::Sender<ProcessEvent>,
-}
-
-/// Creates a node's container without starting it. It joins the network namespace of the container `addresses`.
-pub(super) async fn create(
-    docker: &Docker,
-    owner: &Owner,
-    spec: &NodeSpec,
-    addresses: &str,
-    limits: NodeLimits,
-) -> Result<String, Error> {
-    let name = owner.name(&spec.name);
-    // Remove the container of the previous incarnation.
-    engine::remove(docker, &name).await;
-    let mount = |source: &Path, target: &Path, read_only| Mount {
-        source: Some(source.display().to_string()),
-        target: Some(target.display().to_string()),
-        typ: Some(MountType::BIND),
-        read_only: Some(read_only),
-        ..Mount::default()
-    };
-    let mut mounts = vec![mount(&spec.dir, &spec.dir, false)];
-    match &spec.image {
-        None => mounts.push(mount(&spec.program, &spec.program, true)),
-        Some(image) => mounts.extend(
-            image
-                .volumes
-                .iter()
-                .map(|(there, here)| mount(here, there, !image.writable.contains(there))),
-        ),
-    }
-    let options = CreateContainerOptions {
-        name: Some(name),
-        ..CreateContainerOptions::default()
-    };
-    let host = HostConfig {
-        network_mode: Some(format!("container:{addresses}")),
-        mounts: Some(mounts),
-        // PID 1 has no default signal handlers, so run the program under an init process.
-        init: Some(true),
-        ..HostConfig::default()
-    };
-    let image = spec.image.as_ref().map_or_else(image::base, |image| image.name.clone());
-    // An image's default command keeps the image's user and working directory, as it may not work with others.
-    let has_program = !spec.program.as_os_str().is_empty();
-    let body = ContainerCreateBody {
-        image: Some(image),
-        user: has_program.then(engine::user),
-        working_dir: has_program.then(|| spec.dir.display().to_string()),
-        env: Some(spec.env.iter().map(|(name, value)| format!("{name}={value}")).collect()),
-        entrypoint: has_program.then(|| vec![spec.program.display().to_string()]),
-        cmd: has_program.then(|| spec.args.clone()),
-        labels: Some(owner.labels(Some(&spec.name)).into_iter().collect()),
-        host_config: Some(limits::with_limits(limits, host)),
-        ..ContainerCreateBody::default()
-    };
-    Ok(docker.create_container(Some(options), body).await?.id)
 }
 
 impl Container {

@@ -5,20 +5,20 @@ use std::time::Duration;
 use bollard::{
     Docker,
     errors::Error,
-    models::{ContainerInspectResponse, SystemInfo},
+    models::{ContainerInspectResponse, ImageInspect, SystemInfo},
     query_parameters::{
         InspectContainerOptions, ListContainersOptions, ListImagesOptions, ListNetworksOptions, ListVolumesOptions,
         RemoveContainerOptions, RemoveImageOptions, RemoveVolumeOptions,
     },
 };
 use firedrill_core::base::RunClock;
-use tokio::task::JoinSet;
+use tokio::{sync::oneshot, task::JoinSet};
 
 use super::{
     error::Requirement,
     image::{self, IMAGE},
 };
-use crate::BackendError;
+use crate::{BackendError, BoxError};
 
 /// Images that can be built locally, with the command that builds each.
 const LOCAL_IMAGES: &[(&str, &str)] = &[
@@ -156,6 +156,22 @@ where
     result.unwrap_or(Err(Requirement::WorkingClient))
 }
 
+/// Runs `work` to completion on a new thread with its own runtime, even if the caller or its runtime goes away.
+pub(super) async fn on_own_thread<T: Send + 'static>(
+    work: impl AsyncFnOnce() -> T + Send + 'static,
+) -> Result<T, BackendError> {
+    let (sender, result) = oneshot::channel();
+    let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        // The caller may have stopped waiting.
+        let _ = sender.send(runtime.map(|runtime| runtime.block_on(work())));
+    };
+    let what = "run a Docker request on its own thread";
+    let thread = std::thread::Builder::new().name("docker".to_owned()).spawn(run);
+    thread.map_err(BackendError::os(what))?;
+    result.await.map_err(failed(what))?.map_err(BackendError::os(what))
+}
+
 /// Returns the label filter for the resources of a Compose project.
 pub(super) fn project(name: &str) -> String {
     format!("{COMPOSE_PROJECT}={name}")
@@ -191,7 +207,15 @@ pub(super) async fn service_container(
     Ok(found.pop().and_then(|container| container.id))
 }
 
-fn missing_image(image: &str) -> Requirement {
+/// Inspects an image. Returns `None` if it is not on this machine.
+pub(super) async fn local_image(docker: &Docker, name: &str) -> Result<Option<ImageInspect>, BackendError> {
+    match docker.inspect_image(name).await {
+        Err(Error::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
+        response => response.map(Some).map_err(failed(format!("inspect the image {name}"))),
+    }
+}
+
+pub(super) fn missing_image(image: &str) -> Requirement {
     let local = LOCAL_IMAGES.iter().find(|(name, _)| *name == image);
     Requirement::Image {
         image: image.to_owned(),
@@ -200,7 +224,7 @@ fn missing_image(image: &str) -> Requirement {
 }
 
 /// Returns a function that wraps a Docker error as "failed to `what`".
-pub(super) fn failed(what: impl Into<String>) -> impl FnOnce(Error) -> BackendError {
+pub(super) fn failed<E: Into<BoxError>>(what: impl Into<String>) -> impl FnOnce(E) -> BackendError {
     let what = what.into();
     move |error| BackendError::Os {
         what,

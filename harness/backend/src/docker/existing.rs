@@ -39,6 +39,8 @@ use crate::{
 
 /// Listen address of client links.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+/// Client group of the links behind [`Backend::expose`]. They are not listed, so no fault acts on them.
+const DIRECT: &str = "direct";
 /// Process events that a slow subscriber may lag behind.
 const EVENTS: usize = 1024;
 /// Interval between checks whether a container has restarted by itself.
@@ -53,6 +55,8 @@ pub struct ExistingBackend {
     net: Arc<LinkNet>,
     peer_links: tokio::sync::Mutex<PeerLinks>,
     nodes: Mutex<BTreeMap<String, Arc<ExternalNode>>>,
+    /// Container ids of the nodes that are not found by name.
+    selected: Mutex<BTreeMap<String, String>>,
     ports: Arc<Ports>,
     /// One task per node, which follows its container through restarts that the run did not request.
     trackers: Mutex<JoinSet<()>>,
@@ -79,6 +83,7 @@ impl ExistingBackend {
             net: Arc::new(LinkNet::start(config.clock, config.streams).await?),
             peer_links: tokio::sync::Mutex::default(),
             nodes: Mutex::default(),
+            selected: Mutex::default(),
             ports: Arc::default(),
             trackers: Mutex::default(),
             events: broadcast::Sender::new(EVENTS),
@@ -92,8 +97,12 @@ impl ExistingBackend {
         lock(&self.nodes).get(name).cloned().ok_or_else(unknown)
     }
 
-    /// Finds the running container for a service, replica or container name. Node names use dashes in place of underscores.
-    async fn find(&self, name: &str) -> Result<Arc<ExternalNode>, BackendError> {
+    /// Returns the id or name of the running container for a service, replica or container name. Node names use dashes
+    /// in place of underscores.
+    async fn container_of(&self, name: &str) -> Result<String, BackendError> {
+        if let Some(id) = lock(&self.selected).get(name) {
+            return Ok(id.clone());
+        }
         let underscored = name.replace('-', "_");
         let project = self.project.lock().await;
         let own = project.as_ref().map(Project::name);
@@ -118,12 +127,16 @@ impl ExistingBackend {
                 ),
             });
         }
+        Ok(id.unwrap_or_else(|| name.to_owned()))
+    }
+
+    async fn find(&self, name: &str) -> Result<Arc<ExternalNode>, BackendError> {
         let names = EventSource {
             system: self.config.system.clone(),
             node: name.to_owned(),
             events: self.events.clone(),
         };
-        let id = id.unwrap_or_else(|| name.to_owned());
+        let id = self.container_of(name).await?;
         let external = ExternalContainer::find_as(&id, self.config.clock, names).await?;
         Ok(Arc::new(ExternalNode::new(external, &self.config)))
     }
@@ -192,6 +205,17 @@ impl Backend for ExistingBackend {
         Ok(())
     }
 
+    fn select_container(&self, node: &str, id: &str) -> Result<(), BackendError> {
+        lock(&self.selected).insert(node.to_owned(), id.to_owned());
+        Ok(())
+    }
+
+    /// Opens a link, because the container's own address may change when it restarts.
+    async fn expose(&self, node: &str, address: SocketAddr) -> Result<SocketAddr, BackendError> {
+        let current = self.node(node)?.external.at(address.port());
+        self.open_link(LinkId::clients(DIRECT, node), current).await
+    }
+
     /// Returns the container's address with port 0, since the container chooses its own ports.
     async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
         let found = self.find(node).await?;
@@ -207,7 +231,9 @@ impl Backend for ExistingBackend {
     }
 
     fn links(&self) -> Vec<LinkId> {
-        [self.net.names(), peer_links::links(&self.node_networks())].concat()
+        let mut clients = self.net.names();
+        clients.retain(|link| *link != LinkId::clients(DIRECT, &link.to));
+        [clients, peer_links::links(&self.node_networks())].concat()
     }
 
     /// The first call adopts the running container. Later calls undo a kill or stop.

@@ -2,8 +2,9 @@
 //!
 //! A node's program and directory are mounted at their host paths, and it runs as the harness's user, so its files can
 //! be handled like those of a process node. Each node has one container that holds its addresses while it is down
-//! ([`addresses`]) and one that is recreated on every start ([`container`]). Everything carries the run's label, so it
-//! can be removed after the harness dies: immediately by [`guard`], or else by the next run.
+//! ([`addresses`]) and one that runs it ([`launch`]), which a test may configure ([`template`]). testcontainers creates
+//! and removes both ([`managed`]). Everything carries the run's label, so it can be removed after the harness dies:
+//! immediately by [`guard`], or else by the next run.
 //!
 //! The Docker engine must be on this machine, because links and fault verification access the containers' networks and
 //! processes.
@@ -29,10 +30,14 @@ mod external_node;
 mod filter;
 mod guard;
 mod image;
+mod launch;
 mod limits;
+mod managed;
 mod output;
 mod peer_links;
 mod signal;
+mod template;
+mod template_rules;
 
 use std::sync::Arc;
 
@@ -42,6 +47,9 @@ pub use engine::left_by;
 pub use existing::ExistingBackend;
 pub use external::{AppliedSignal, ExternalContainer};
 pub use external_limits::AppliedLimits;
+pub use template::ContainerTemplate;
+pub use template_rules::UnsupportedSetting;
+pub use testcontainers;
 
 use crate::{Backend, BackendInfo, Capability, info::CleanupReport, journal::JournalAction};
 

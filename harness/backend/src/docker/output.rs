@@ -1,13 +1,21 @@
 //! Copies a container's output from the Docker log stream to the node's log.
 
-use std::io::{self, Read, Write as _};
+use std::{
+    io::{self, Read, Write as _},
+    pin::Pin,
+};
 
-use bollard::{Docker, container::LogOutput, query_parameters::LogsOptions};
+use bollard::{
+    Docker,
+    container::LogOutput,
+    errors::Error,
+    query_parameters::{AttachContainerOptions, LogsOptions},
+};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinHandle,
 };
-use tokio_stream::StreamExt as _;
+use tokio_stream::{Stream, StreamExt as _};
 
 use crate::{Ready, node_log::NodeLog};
 
@@ -22,8 +30,34 @@ pub(super) struct Output {
     pub(super) task: JoinHandle<()>,
 }
 
-/// Copies all of a container's output to `log` and watches for the readiness line.
-pub(super) fn follow(docker: &Docker, id: &str, log: &NodeLog, ready_by: &Ready) -> io::Result<Output> {
+/// A container's output. It ends when the container exits.
+pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
+
+/// Returns all output of a container that was started once.
+pub(super) fn so_far_and_later(docker: &Docker, id: &str) -> Chunks {
+    let options = LogsOptions {
+        follow: true,
+        stdout: true,
+        stderr: true,
+        tail: "all".to_owned(),
+        ..LogsOptions::default()
+    };
+    Box::pin(docker.logs(id, Some(options)))
+}
+
+/// Returns the output of a stopped container from its next start. Its log would repeat earlier incarnations.
+pub(super) async fn from_next_start(docker: &Docker, id: &str) -> Result<Chunks, Error> {
+    let options = AttachContainerOptions {
+        stream: true,
+        stdout: true,
+        stderr: true,
+        ..AttachContainerOptions::default()
+    };
+    Ok(docker.attach_container(id, Some(options)).await?.output)
+}
+
+/// Copies `output` to `log` and watches for the readiness line.
+pub(super) fn follow(mut output: Chunks, log: &NodeLog, ready_by: &Ready) -> io::Result<Output> {
     let (chunks, to_copy) = mpsc::channel(QUEUE_MAX);
     let (ready, line) = oneshot::channel();
     let copied = ChunkReader {
@@ -36,14 +70,6 @@ pub(super) fn follow(docker: &Docker, id: &str, log: &NodeLog, ready_by: &Ready)
     };
     log.copy(copied, prefix, ready)?;
     let mut errors = log.append()?;
-    let options = LogsOptions {
-        follow: true,
-        stdout: true,
-        stderr: true,
-        tail: "all".to_owned(),
-        ..LogsOptions::default()
-    };
-    let mut output = Box::pin(docker.logs(id, Some(options)));
     let task = tokio::spawn(async move {
         while let Some(Ok(chunk)) = output.next().await {
             match chunk {

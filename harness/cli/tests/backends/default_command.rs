@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, process::Command};
 
-use firedrill::backend::{self, Image, NodeSignal, NodeSpec, Plane, Ready};
+use firedrill::backend::{self, Image, NodeLimits, NodeSignal, NodeSpec, Plane, Ready};
 
 use super::{Bench, TIMEOUT, external::docker, roles, runtime};
 
@@ -51,6 +51,7 @@ async fn runs_default_command() {
             name: image.0.clone(),
             volumes: BTreeMap::from([("/server".into(), std::env::current_exe().unwrap())]),
             writable: [].into(),
+            template: None,
         }),
         program: PathBuf::new(),
         args: Vec::new(),
@@ -58,11 +59,13 @@ async fn runs_default_command() {
         dir: bench.dir.path().join("n1"),
         disk: None,
         listens: listens.to_vec(),
-        ready: Ready::Tcp(listens[1]),
+        ready: Ready::Line("ready".to_owned()),
         start_timeout: TIMEOUT,
         stop: Default::default(),
     };
-    bench.backend.start(&spec).await.unwrap();
+    let first = bench.backend.start(&spec).await.unwrap();
+    let cgroup = |pid| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
+    let first = cgroup(first.pid);
     let dead = bench
         .backend
         .signal(&["n1".to_owned()], NodeSignal::Kill)
@@ -70,6 +73,27 @@ async fn runs_default_command() {
         .unwrap()
         .remove(0);
     assert!(dead.text.contains(&format!("{} refuses", listens[1])), "{dead:?}");
+
+    // The same container starts again, with limits that were set meanwhile and without repeating its output.
+    let limits = NodeLimits {
+        cpu_percent: Some(50),
+        memory_bytes: None,
+    };
+    bench.backend.limit("n1", limits).await.unwrap();
+    let second = bench.backend.start(&spec).await.unwrap();
+    assert_eq!(cgroup(second.pid), first);
+    bench.backend.limit("n1", limits).await.unwrap();
+
+    let mut absent = NodeSpec {
+        name: "n2".to_owned(),
+        ..spec
+    };
+    absent.image.as_mut().unwrap().name = "127.0.0.1:1/absent:1".to_owned();
+    let error = bench.backend.start(&absent).await.unwrap_err().to_string();
+    assert!(error.contains("run `docker pull"), "it is not pulled: {error}");
+
     let report = bench.backend.tear_down().await.unwrap();
     assert!(report.left.is_empty(), "{report:?}");
+    let log = std::fs::read_to_string(bench.dir.path().join("logs/n1.log")).unwrap();
+    assert_eq!(log, "ready\nready\n");
 }

@@ -34,6 +34,8 @@ mod residue;
 mod roles;
 mod server_faults;
 #[cfg(feature = "docker")]
+mod testcontainers;
+#[cfg(feature = "docker")]
 mod user_data;
 
 use std::{collections::BTreeMap, path::Path, pin::Pin, process::ExitCode, sync::Arc, time::Duration};
@@ -102,6 +104,7 @@ fn main() -> ExitCode {
             }
             trials.extend(peer_faults::trials(info));
             trials.extend(bypasses::trials(info));
+            trials.extend(testcontainers::trials(info));
             trials.push(trial(
                 format!("{}::{}", info.name, drills::IMAGE_TEST.0),
                 missing.as_ref(),

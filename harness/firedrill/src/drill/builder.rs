@@ -21,7 +21,9 @@ const STEADY_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is started"]
 pub struct Builder {
-    system: Map<String, Value>,
+    pub(super) system: Map<String, Value>,
+    #[cfg(feature = "docker")]
+    pub(super) containers: super::container_nodes::ContainerNodes,
     top_level: Map<String, Value>,
     name: Option<String>,
     seed: Option<u64>,
@@ -66,6 +68,8 @@ impl Builder {
         };
         Self {
             system,
+            #[cfg(feature = "docker")]
+            containers: Default::default(),
             top_level: Map::new(),
             name: None,
             seed: None,
@@ -229,8 +233,12 @@ impl Builder {
             Some(_) => program::for_nodes(self.program.take())?,
             None => None,
         };
+        #[cfg(feature = "docker")]
+        let containers = self.resolve_containers().await?;
         let draft = self.draft()?;
         let mut plan = draft.plan(&[], &[])?;
+        #[cfg(feature = "docker")]
+        containers.add_to(&mut plan)?;
         plan.loads.clear();
         let run_thread = RunThread::start(plan, program)?;
         let addresses = run_thread.explain(run_thread.run().up().await).await?;

@@ -32,6 +32,8 @@ mod builder;
 mod cluster;
 #[cfg(feature = "docker")]
 mod container;
+#[cfg(feature = "docker")]
+mod container_nodes;
 mod error;
 mod fault;
 mod interrupt;

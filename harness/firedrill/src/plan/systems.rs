@@ -1,6 +1,9 @@
 //! Converts a scenario's systems to specs, and builds systems from those specs.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use firedrill_system::{
     Command, CommandSpec, DiskKind, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage, ScriptedSpec, System,
@@ -98,9 +101,11 @@ fn command(system: &SystemEntry, path: &str) -> CommandSpec {
             .collect(),
         command: system.command.clone().unwrap_or_default(),
         image: system.image.clone(),
+        template: None,
         volumes: system.volumes.clone().unwrap_or_default(),
         listens: system.listens.clone().unwrap_or_default(),
         attach: system.attach.clone().unwrap_or_default(),
+        container_ids: BTreeMap::new(),
         compose: system.compose.as_ref().map(|file| Path::new(path).with_file_name(file)),
         use_existing: system.use_existing.clone().unwrap_or_default(),
         env: system.env.clone().unwrap_or_default(),

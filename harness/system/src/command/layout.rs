@@ -231,6 +231,9 @@ async fn attach(
         client_links: BTreeMap::new(),
     };
     for (position, node) in topology.nodes.iter().enumerate() {
+        if let Some(id) = spec.container_ids.get(&node.name) {
+            backend.select_container(&node.name, id)?;
+        }
         let local = backend.reserve(&node.name, &[Plane::Client]).await;
         let local = local?.first().copied().unwrap_or(dummy_address);
         // Readiness checks go through the link, which follows the node if its address changes on restart.
@@ -264,8 +267,7 @@ async fn attach(
             env: BTreeMap::new(),
             dir: dir.to_owned(),
             disk: None,
-            // Its address disappears when it stops, so its ports never refuse connections.
-            listens: Vec::new(),
+            listens: Vec::from_iter(spec.attach.contains_key(&node.name).then_some(address)),
             ready: readiness,
             start_timeout: START_TIMEOUT,
             stop: StopPolicy::default(),
@@ -353,6 +355,7 @@ fn image(name: &str, spec: &CommandSpec, placeholders: &Placeholders<'_>, peers:
         name: name.to_owned(),
         volumes,
         writable,
+        template: spec.template.clone(),
     })
 }
 
