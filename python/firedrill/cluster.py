@@ -4,6 +4,7 @@ import contextlib
 import inspect
 import itertools
 import json
+import secrets
 import threading
 import time
 from pathlib import Path
@@ -35,7 +36,9 @@ class Cluster:
         self.result = None
         """The `firedrill.v1.RunEnded`, after `finish`."""
         self._has_load, self._has_writes, self._is_steady = started.has_load, False, False
-        self._load, self._read_back, self._ids = None, None, itertools.count(1)
+        self._load, self._read_back = None, None
+        # Ids left by an earlier test must not stand in for lost writes. These fit a 32-bit column.
+        self._ids = itertools.count(10**9 + secrets.randbelow(10**9))
         self._clock_offset = min(self._read_clock() for _ in range(5))[1]
         self._closed = threading.Event()
         threading.Thread(target=self._renew, args=(lease / 4,), daemon=True).start()

@@ -59,10 +59,10 @@ class Load:
         while not self._cancelled and (self._last_id is None or operation_id <= self._last_id):
             due = self._schedule.first_ns + (operation_id - 1) * self._schedule.interval_ns
             time.sleep(max(due - self._now(), 0) / 1e9)
-            with self._lock:
-                self._open[operation_id] = self._now()
-            # At the limit nothing is sent, and the operation times out.
+            # An operation skipped at the limit is never submitted, which makes the run inconclusive.
             if self._threads.acquire(blocking=False):
+                with self._lock:
+                    self._open[operation_id] = self._now()
                 threading.Thread(target=self._perform, args=(operation_id,), daemon=True).start()
             operation_id += 1
 

@@ -77,6 +77,18 @@ def test_own_load_measures_an_outage_of_known_length(firedrill):
         cluster.finish()
 
 
+def test_calls_that_still_hang_prevent_recovery(firedrill):
+    cluster = firedrill.cluster(store(), **LOOSE)
+    url = f"http://{cluster.address('n1')}/healthz"
+    # Only every third operation needs the node.
+    cluster.start_load(lambda number: number % 3 or urlopen(url).close(), rate=60, timeout=60)
+    with cluster.freeze({"node": "n1"}) as fault, pytest.raises(NeverRecovered):
+        fault.wait_recovered(timeout=2)
+    with pytest.raises(ControllerError, match="without `writes`"):
+        cluster.finish(read_back=list)
+    cluster.abort()
+
+
 def test_fault_that_the_load_bypasses_is_inconclusive(firedrill):
     cluster = firedrill.cluster(store(), **LOOSE)
     url = f"http://{cluster.nodes()['n1'].endpoints['client']}/healthz"

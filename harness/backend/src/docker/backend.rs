@@ -255,7 +255,9 @@ impl DockerBackend {
         if wanted != limits
             && let Err(error) = launched.container.limit(limits, wanted).await
         {
-            self.containers.remove(&spec.name).await;
+            if launched.created.is_some() {
+                self.containers.remove(&spec.name).await;
+            }
             return Err(error);
         }
         Ok(launched)
@@ -342,11 +344,16 @@ impl Backend for DockerBackend {
                 node.name
             )));
         }
+        let before = self.nodes().get(&node.name).cloned();
         let last = self.claim(&node.name)?;
         let mut launched = match self.launch(node, last.as_deref()).await {
             Ok(launched) => launched,
             Err(error) => {
-                self.nodes().remove(&node.name);
+                // The next start must still find the container that holds the node's data.
+                match before {
+                    Some(before) => self.nodes().insert(node.name.clone(), before),
+                    None => self.nodes().remove(&node.name),
+                };
                 return Err(error);
             }
         };

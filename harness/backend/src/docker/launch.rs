@@ -82,7 +82,7 @@ impl Launch {
             Ok::<_, BackendError>((container.map_err(failed(&*what))?, output))
         };
         let watched = watched.await;
-        if watched.is_err() {
+        if watched.is_err() && self.stopped.is_none() {
             self.containers.remove(name).await;
         }
         let (container, output) = watched?;

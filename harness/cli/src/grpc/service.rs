@@ -1,12 +1,12 @@
 //! Implements `firedrill.v1.Controller` on a [`Controller`].
 
-use std::{io::Read as _, ops::RangeInclusive, path::PathBuf, pin::Pin, sync::Arc, time::Duration};
+use std::{ops::RangeInclusive, path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 
 use firedrill::controller::{ClusterGuard, Controller, InjectedFault, LiveEvent, RunError, RunOutcome, StartRequest};
 use firedrill_core::history::TraceContext;
 use firedrill_proto::firedrill::{v1 as wire, v1::controller_server::Controller as Wire};
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use tokio::{io::AsyncReadExt as _, sync::mpsc};
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 
@@ -78,6 +78,14 @@ fn start_request<T>(method: &'static str, request: &Request<T>, it: wire::StartR
     (call(method, request, |_| described), start)
 }
 
+/// Runs `work` off the worker threads, on which all runs time their faults.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, RunError> + Send + 'static,
+) -> Result<T, RunError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| RunError::Failure(error.to_string()))?
+}
+
 fn duration(field: &str, ms: u32, range: RangeInclusive<u32>) -> Result<Duration, RunError> {
     if !range.contains(&ms) {
         let (min, max) = range.into_inner();
@@ -96,7 +104,7 @@ impl Wire for ControllerService {
     async fn start_run(&self, request: Request<wire::StartRunRequest>) -> Reply<wire::StartRunResponse> {
         let (call, request) = start_request("StartRun", &request, request.get_ref().clone());
         let controller = self.controller.clone();
-        let start = async move { controller.start(request) };
+        let start = blocking(move || controller.start(request));
         let info = self.audited(call, start, |it| json!({ "run": it.id })).await?;
         Ok(Response::new(wire::StartRunResponse {
             run: info.id,
@@ -185,7 +193,7 @@ impl Wire for ControllerService {
         let wire::StartClusterRequest { scenario, lease_ms } = request.get_ref().clone();
         let (call, request) = start_request("StartCluster", &request, scenario.unwrap_or_default());
         let controller = self.controller.clone();
-        let start = async move {
+        let start = blocking(move || {
             let lease_ms = if lease_ms == 0 {
                 CLUSTER_LEASE_MS_DEFAULT
             } else {
@@ -193,7 +201,7 @@ impl Wire for ControllerService {
             };
             let lease = duration("lease_ms", lease_ms, CLUSTER_LEASE_MS_MIN..=DURATION_MS_MAX)?;
             controller.start_cluster(request, lease)
-        };
+        });
         let info = self.audited(call, start, |it| json!({ "run": it.id })).await?;
         let cluster = self.cluster(&info.id)?;
         let nodes = cluster.nodes().await.map_err(to_status)?;
@@ -301,16 +309,17 @@ impl Wire for ControllerService {
         let wire::DownloadArtifactRequest { run, name } = request.into_inner();
         let file = self.controller.open_artifact(&run, &name).map_err(to_status)?;
         let (chunks, received) = mpsc::channel(2);
-        tokio::task::spawn_blocking(move || {
+        let mut file = tokio::fs::File::from_std(file);
+        tokio::spawn(async move {
             loop {
                 let mut data = Vec::new();
-                let chunk = match (&file).take(CHUNK_BYTES).read_to_end(&mut data) {
+                let chunk = match (&mut file).take(CHUNK_BYTES).read_to_end(&mut data).await {
                     Ok(0) => return,
                     Ok(_) => Ok(wire::DownloadArtifactResponse { data }),
                     Err(error) => Err(to_status(RunError::Failure(format!("failed to read {name}: {error}")))),
                 };
                 let is_last = chunk.is_err();
-                if chunks.blocking_send(chunk).is_err() || is_last {
+                if chunks.send(chunk).await.is_err() || is_last {
                     return;
                 }
             }

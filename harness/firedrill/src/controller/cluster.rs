@@ -232,8 +232,10 @@ impl ClusterGuard {
             if needs_settle {
                 return not_now("call Settle first, then submit the remaining operations and read the writes back");
             }
-            if read_back.is_some() {
-                caller_log(&view)?;
+            if read_back.is_some() && !caller_log(&view)?.holds_writes() {
+                return not_now(
+                    "the load was started without `writes`, so there is nothing to compare a read-back with",
+                );
             }
             self.advance(Stage::Finishing)?;
             view.close_caller_log(read_back, !self.has_load());

@@ -19,8 +19,8 @@ use super::{
     run::{Run, TICK, stopped},
 };
 
-/// Maximum number of concurrent waits for recovery.
-const WATCHES_MAX: usize = 64;
+/// Maximum number of concurrent waits for recovery. Each analyzes its own copy of the history.
+const WATCHES_MAX: usize = 16;
 
 /// Interval between history analyses once the live statistics indicate recovery.
 const ANALYSIS_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,8 +31,8 @@ const NO_BASELINE: &str =
 /// Runs the phases as the handle requests them. However it returns, the caller then heals, tears down and checks.
 pub(super) async fn manual_sequence(run: &mut Run, context: &RunContext, mut driver: ManualDriver) -> Result<(), Halt> {
     for spec in &run.plan.systems.clone() {
-        let deployment =
-            Deployment::lay_out(run.systems(), spec, &run.plan, context.clone(), driver.program.take()).await?;
+        let lay_out = Deployment::lay_out(run.systems(), spec, &run.plan, context.clone(), driver.program.take());
+        let deployment = run.channels.unless_stopped(Box::pin(lay_out)).await?;
         run.deployments.push(deployment);
     }
     run.enter(Phase::Prepare);
@@ -179,11 +179,14 @@ impl Run {
                     Action::Recovered { fault, reply, .. } if !self.channels.injected.contains(&fault) => {
                         let _ = reply.send(Err(RunError::NoSuchFault(fault)));
                     }
-                    Action::Recovered { fault, timeout, reply } if watches.len() < WATCHES_MAX => {
+                    Action::Recovered { fault, timeout, mut reply } if watches.len() < WATCHES_MAX => {
                         let watch = RecoveryWatch::new(self, fault);
                         watches.spawn(boxed(async move {
-                            // The caller may have stopped waiting.
-                            let _ = reply.send(watch.wait(timeout).await);
+                            tokio::select! {
+                                biased;
+                                () = reply.closed() => {}
+                                status = watch.wait(timeout) => drop(reply.send(status)),
+                            }
                         }));
                     }
                     other @ Action::Recovered { .. } => other.reject("too many concurrent waits for recovery"),
@@ -253,8 +256,10 @@ impl RecoveryWatch {
             last_analysis = Some(now);
             let (recorder, fault) = (self.recorder.clone(), self.fault.clone());
             let status = tokio::task::spawn_blocking(move || recovery_so_far(&recorder, &fault)).await;
-            let status = status
+            let mut status = status
                 .map_err(|error| RunError::Failure(format!("failed to compute the recovery metrics: {error}")))?;
+            // Operations that still hang are in the live statistics, but not yet in the history.
+            status.recovered &= since.is_some();
             if status.recovered || timed_out {
                 return Ok(status);
             }

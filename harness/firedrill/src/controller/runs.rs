@@ -194,7 +194,9 @@ impl Controller {
                  `firedrill serve --max-runs`"
             )));
         }
-        let id = runs.last_key_value().map_or(1, |(id, _)| id + 1);
+        // Counting from the time keeps the clients of an earlier controller away from the runs of this one.
+        let first_id = || jiff::Timestamp::now().as_millisecond().unsigned_abs();
+        let id = runs.last_key_value().map_or_else(first_id, |(id, _)| id + 1);
         let scenario = plan.scenario.clone();
         let (mut launch, controls) = Launch::prepare(plan, request.dir)?;
         launch.parent = request.parent.or(launch.parent);

@@ -133,6 +133,11 @@ impl CallerLog {
         Ok((schedule, CallerLoad { log, tracker }))
     }
 
+    /// Returns whether the operations are writes.
+    pub fn holds_writes(&self) -> bool {
+        lock(&self.state).schedule.is_none_or(|it| it.class != Class::Request)
+    }
+
     /// Returns the id of the last scheduled operation, or 0 unless a load has ended.
     pub fn last_id(&self) -> u64 {
         lock(&self.state).last_id.unwrap_or(0)
