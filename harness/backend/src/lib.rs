@@ -52,7 +52,7 @@ pub use node::{
     Image, NodeLimits, NodeSignal, NodeSpec, Ready, ReadyCheck, START_TIMEOUT, SignalEvidence, Started, StopPolicy,
     TearDownReport,
 };
-pub use registry::{ALL, find};
+pub use registry::{ALL, CONTAINERS_MISSING, find};
 pub use sweep::{SweepReport, clean_up_run, sweep};
 pub use traffic::{Bypass, Count, Effect, Traffic};
 

@@ -257,7 +257,7 @@ fn redis() -> Check {
 fn docker() -> Check {
     let Some(backend) = backend::find("docker") else {
         return check("docker", Status::Optional, "this build has no docker backend")
-            .remedy("`--backend docker` needs the feature `docker`");
+            .remedy("for `--backend docker`, run `cargo install --locked --path harness/cli --features docker`");
     };
     if let Some(why) = (backend.missing)(&[]) {
         return check("docker", Status::Optional, why);

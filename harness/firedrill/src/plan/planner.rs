@@ -27,6 +27,7 @@ use crate::scenario::{
 
 /// Default timeout of one attempt.
 const TIMEOUT_MS: u64 = 2000;
+const LIST: &str = "see `firedrill list backends`";
 /// Default limit on operations in flight.
 const IN_FLIGHT_MAX: u32 = 20_000;
 
@@ -37,6 +38,9 @@ const IN_FLIGHT_MAX: u32 = 20_000;
 pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result<Plan, PlanError> {
     let scenario = &loaded.scenario;
     let backend = backend::find(backend).ok_or_else(|| {
+        if let ("docker" | "existing", Some(remedy)) = (backend, backend::CONTAINERS_MISSING) {
+            return PlanError::Capability(format!("cannot use the backend `{backend}`: {remedy}"));
+        }
         let names = backend::ALL.iter().map(|backend| backend.name);
         PlanError::Invalid(format!("unknown backend `{backend}`; {}", did_you_mean(backend, names)))
     })?;
@@ -142,7 +146,8 @@ fn plan_step(
             None if missing.contains(&Capability::FuseDisk) => {
                 "use a system of kind command with `disk: volatile`, on `--backend process`".to_owned()
             }
-            None => "see `firedrill list backends`".to_owned(),
+            None if missing.contains(&Capability::Limits) => backend::CONTAINERS_MISSING.unwrap_or(LIST).to_owned(),
+            None => LIST.to_owned(),
         };
         return Err(PlanError::Capability(format!(
             "step `{id}` needs {}, which neither the backend `{}` nor a system of kind {} provides; {remedy}",
