@@ -1,8 +1,8 @@
-# Five nodes of the messaging service in three zones, and a controller.
+# Five nodes of the messaging service in three zones, and a controller that injects faults into them.
 #
 #   docker/image.sh                                  build the image firedrill:local
 #   docker-compose up -d                             start; `docker-compose ps` shows when all are healthy
-#   firedrill run leader-kill --controller https://localhost:7700 \
+#   firedrill run compose-cluster --backend existing --controller https://localhost:7700 \
 #     --tls-ca docker/credentials/cert.pem --token-file docker/credentials/token
 #   docker-compose --profile telemetry up -d         also start a collector, Jaeger, Prometheus and Grafana
 #   docker-compose down --volumes                    stop and delete all data
@@ -60,22 +60,28 @@ services:
     networks: { clients: { ipv4_address: 172.30.14.15 }, peer: { ipv4_address: 172.30.15.15 } }
     ports: ["127.0.0.1:7425:7420"]
 
-  # Runs scenarios on nodes that it starts inside this container.
+  # The Docker socket gives this container control of the host. docs/docker.md explains each privilege.
   controller:
     image: firedrill:local
     restart: unless-stopped
     stop_grace_period: 30s
-    # Reaps orphaned node processes.
-    init: true
+    # `heal` restores the nodes if the controller died during a fault.
     command: >-
-      firedrill serve --listen 0.0.0.0:7700 --metrics-listen 0.0.0.0:9464
+      sh -c 'firedrill heal; exec firedrill serve --listen 0.0.0.0:7700 --metrics-listen 0.0.0.0:9464
       --tls-cert /run/secrets/cert --tls-key /run/secrets/key --token-file /run/secrets/token
+      --allow-project ${COMPOSE_PROJECT_NAME:?set it in .env}'
     secrets: [cert, key, token]
     environment:
       <<: *telemetry
       FIREDRILL_COLLECTOR_OPTIONAL: "true"
-      FIREDRILL_STATE_DIR: /data/state
-    volumes: ["runs:/data"]
+      FIREDRILL_STATE_DIR: /controller/state
+    user: root
+    pid: host
+    cap_drop: [ALL]
+    cap_add: [SYS_PTRACE, SYS_ADMIN, NET_ADMIN]
+    security_opt: ["no-new-privileges:true"]
+    working_dir: /controller
+    volumes: ["controller:/controller", "/var/run/docker.sock:/var/run/docker.sock"]
     networks: [clients]
     ports: ["127.0.0.1:7700:7700"]
     healthcheck: { test: ["CMD", "bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/7700"], interval: 2s, timeout: 3s, retries: 5 }
@@ -121,4 +127,4 @@ secrets:
   key: { file: docker/credentials/key.pem }
   token: { file: docker/credentials/token }
 
-volumes: { founding: {}, n1: {}, n2: {}, n3: {}, n4: {}, n5: {}, runs: {} }
+volumes: { founding: {}, n1: {}, n2: {}, n3: {}, n4: {}, n5: {}, controller: {} }

@@ -5,6 +5,14 @@
 ARG BASE=debian:bookworm-slim
 FROM ${BASE}
 
+# The tools of the `existing` backend: `nft`, and the `docker` command without its engine. An empty value skips them.
+ARG FAULT_TOOLS=yes
+RUN [ -z "$FAULT_TOOLS" ] || { apt-get update \
+ && apt-get install --yes --no-install-recommends nftables \
+ && cd /tmp && { apt-get download docker-cli || apt-get download docker.io; } \
+ && dpkg-deb --fsys-tarfile docker*.deb | tar --extract --directory / ./usr/bin/docker \
+ && rm -rf docker*.deb /var/lib/apt/lists/*; }
+
 # An unprivileged user that owns the directories for data and bootstrap permits.
 RUN useradd --system --uid 914 --no-create-home firedrill \
  && install --directory --owner firedrill --group firedrill /data /founding

@@ -83,6 +83,9 @@ pub enum BackendError {
     /// The node is already running.
     #[error("node `{0}` is already running")]
     AlreadyRunning(String),
+    /// The node is ready, but something else started it before this request.
+    #[error("node `{0}` was restarted by something else before its fault was healed")]
+    RestartedEarly(String),
     /// No link with this id was opened on this backend.
     #[error("no link `{0}` was opened by this run")]
     UnknownLink(LinkId),
@@ -171,6 +174,17 @@ pub trait Backend: Send + Sync {
     fn select_container(&self, node: &str, _id: &str) -> Result<(), BackendError> {
         Err(BackendError::Limit(format!(
             "backend `{}` cannot use a running container as node `{node}`",
+            self.name()
+        )))
+    }
+
+    /// Takes all nodes from the running Compose project `name`. Call this before reserving addresses.
+    ///
+    /// # Errors
+    /// Fails if another run uses the project, or the backend does not use existing containers.
+    fn attach_project(&self, name: &str) -> Result<(), BackendError> {
+        Err(BackendError::Limit(format!(
+            "backend `{}` cannot attach to the Compose project `{name}`; use `--backend existing`",
             self.name()
         )))
     }

@@ -6,6 +6,8 @@
 mod check;
 pub mod fault;
 pub mod history;
+#[cfg(feature = "docker")]
+pub mod image;
 mod report;
 pub mod system;
 pub mod workload;

@@ -64,6 +64,9 @@ pub(crate) struct Args {
     /// Let scenarios start containers of this image; repeatable
     #[arg(long, value_name = "IMAGE")]
     allow_image: Vec<String>,
+    /// Let scenarios attack the running containers of this Compose project, except the controller's own; repeatable
+    #[arg(long, value_name = "NAME")]
+    allow_project: Vec<String>,
     /// Let scenarios use any program, image, mount or existing container; a caller can then do whatever you can
     #[arg(long)]
     allow_any: bool,
@@ -137,6 +140,7 @@ async fn serve(args: &Args, mut signals: Signals) -> Result<(), Error> {
     let policy = Policy {
         programs: args.allow_program.clone(),
         images: args.allow_image.clone(),
+        projects: args.allow_project.clone(),
         any: args.allow_any,
     };
     let controller = Controller::with_policy(policy, args.max_runs);

@@ -119,7 +119,9 @@ pub struct Unsupported {
 }
 
 impl Unsupported {
-    pub(crate) fn new(system: &str, feature: &'static str) -> Self {
+    /// Creates the error for the system called `system`.
+    #[must_use]
+    pub fn new(system: &str, feature: &'static str) -> Self {
         Self {
             system: system.to_owned(),
             feature,

@@ -18,6 +18,9 @@ pub struct SystemSpec {
     /// How its nodes are started and stopped.
     #[serde(default, skip_serializing_if = "Lifecycle::is_default")]
     pub lifecycle: Lifecycle,
+    /// The running Compose project whose services are its nodes. The harness starts no nodes in this case.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 /// Start and stop settings for all nodes of a system. `None` keeps the default.

@@ -6,8 +6,14 @@ use std::fs;
 /// neither is readable.
 pub(super) fn read_cgroup_file(pid: u32, controller: &str, files: [&str; 2]) -> Option<String> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let mut files = groups.lines().filter_map(|line| file_of(line, controller, files));
-    files.find_map(|file| fs::read_to_string(file).ok())
+    let on_host = groups.lines().filter_map(|line| file_of(line, controller, files));
+    // A harness in a container cannot see the host's cgroups, but Docker mounts each container's own inside it.
+    let mount = format!("/proc/{pid}/root/sys/fs/cgroup");
+    let inside = [
+        format!("{mount}/{controller}/{}", files[0]),
+        format!("{mount}/{}", files[1]),
+    ];
+    on_host.chain(inside).find_map(|file| fs::read_to_string(file).ok())
 }
 
 /// Returns whether a process's cgroup is frozen, or `None` if that cannot be read.

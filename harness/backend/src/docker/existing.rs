@@ -24,6 +24,7 @@ use tokio::{
 };
 
 use super::{
+    attached_project::{AttachedProject, refuse_own},
     compose::{self, Project},
     engine,
     external::{EventSource, ExternalContainer},
@@ -63,6 +64,8 @@ pub struct ExistingBackend {
     events: broadcast::Sender<ProcessEvent>,
     /// The Compose project started for the run, if any.
     project: tokio::sync::Mutex<Option<Project>>,
+    /// The running Compose project that all nodes must belong to, if any.
+    attached: Mutex<Option<AttachedProject>>,
 }
 
 impl std::fmt::Debug for ExistingBackend {
@@ -88,6 +91,7 @@ impl ExistingBackend {
             trackers: Mutex::default(),
             events: broadcast::Sender::new(EVENTS),
             project: tokio::sync::Mutex::default(),
+            attached: Mutex::default(),
             config,
         })
     }
@@ -105,7 +109,8 @@ impl ExistingBackend {
         }
         let underscored = name.replace('-', "_");
         let project = self.project.lock().await;
-        let own = project.as_ref().map(Project::name);
+        let attached = lock(&self.attached).as_ref().map(|it| it.name.clone());
+        let own = project.as_ref().map(Project::name).or(attached.as_deref());
         let mut candidates = vec![(name, None), (&underscored, None)];
         if let Some((service, number)) = compose::replica(name) {
             candidates.extend([(service, Some(number)), (&underscored[..service.len()], Some(number))]);
@@ -127,6 +132,14 @@ impl ExistingBackend {
                 ),
             });
         }
+        if let (None, Some(attached)) = (&id, &attached) {
+            return Err(BackendError::NotRunning {
+                node: name.to_owned(),
+                how: format!(
+                    "the Compose project `{attached}` has no such running service; start it, or correct `project`"
+                ),
+            });
+        }
         Ok(id.unwrap_or_else(|| name.to_owned()))
     }
 
@@ -138,6 +151,9 @@ impl ExistingBackend {
         };
         let id = self.container_of(name).await?;
         let external = ExternalContainer::find_as(&id, self.config.clock, names).await?;
+        if lock(&self.attached).is_some() {
+            refuse_own(&*external.current().await?)?;
+        }
         Ok(Arc::new(ExternalNode::new(external, &self.config)))
     }
 
@@ -216,6 +232,11 @@ impl Backend for ExistingBackend {
         self.open_link(LinkId::clients(DIRECT, node), current).await
     }
 
+    fn attach_project(&self, name: &str) -> Result<(), BackendError> {
+        *lock(&self.attached) = Some(AttachedProject::claim(name)?);
+        Ok(())
+    }
+
     /// Returns the container's address with port 0, since the container chooses its own ports.
     async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
         let found = self.find(node).await?;
@@ -248,6 +269,7 @@ impl Backend for ExistingBackend {
             self.track(&spec.name, Arc::clone(&node));
         }
         node.external.set_stop_policy(spec.stop);
+        let restarted_early = node.is_fault_undone().await;
         node.undo_fault().await?;
         let container = node.external.current().await?;
         let mut peer_links = self.peer_links.lock().await;
@@ -269,6 +291,9 @@ impl Backend for ExistingBackend {
             Ok(ready) => ready,
             Err(failure) => return Err(failure.into_error(spec, self.log(&spec.name, &container.id).await, None)),
         };
+        if restarted_early {
+            return Err(BackendError::RestartedEarly(spec.name.clone()));
+        }
         Ok(Started {
             pid: container.pid,
             at,
@@ -407,6 +432,7 @@ impl Backend for ExistingBackend {
             left.extend(project.down().await);
         }
         self.net.close().await;
+        *lock(&self.attached) = None;
         Ok(TearDownReport {
             left,
             ..TearDownReport::default()

@@ -21,12 +21,12 @@ use firedrill_core::{
 use tokio::sync::broadcast;
 
 use super::{
-    addresses,
+    addresses, cgroup,
     container::Container,
     engine::{self, REQUEST_TIMEOUT, failed},
     guard::Guard,
 };
-use crate::{BackendError, NodeSignal, SignalEvidence, StopPolicy, journal::JournalAction};
+use crate::{BackendError, NodeSignal, RESUMED_EARLY, SignalEvidence, StopPolicy, journal::JournalAction};
 
 /// System name used for external containers in events and errors.
 const SYSTEM: &str = "theirs";
@@ -241,7 +241,12 @@ impl ExternalContainer {
         let mut observed = None;
         if undo == NodeSignal::Cont {
             let now = Arc::clone(&self.now().container);
-            observed = Some(now.signal(&[], undo, self.clock.now()).await?);
+            let resumed_early = cgroup::is_frozen(now.pid) == Some(false);
+            let mut evidence = now.signal(&[], undo, self.clock.now()).await?;
+            if resumed_early {
+                evidence.text.push_str(RESUMED_EARLY);
+            }
+            observed = Some(evidence);
         } else {
             let what = format!("restart container {}", engine::short(&self.id));
             self.docker

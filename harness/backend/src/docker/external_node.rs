@@ -54,6 +54,11 @@ impl ExternalNode {
         self.restore(fault.take()).await.map(drop)
     }
 
+    /// Returns whether something else, such as a supervisor, has started the container since a fault ended it.
+    pub(super) async fn is_fault_undone(&self) -> bool {
+        self.fault.lock().await.is_some() && self.external.has_restarted().await
+    }
+
     /// Follows the container if it has restarted by itself, for example under a restart policy. Returns when the last
     /// such restart was noticed.
     pub(super) async fn refresh(&self) -> Option<Nanos> {

@@ -13,6 +13,7 @@
 //! ([`existing`]). Such a run may start them from a compose file ([`compose`]).
 
 mod addresses;
+mod attached_project;
 mod backend;
 mod bypass;
 mod cgroup;

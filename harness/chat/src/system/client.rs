@@ -23,7 +23,7 @@ use target_service::{
 };
 
 use super::{
-    MessagingSpec,
+    Messaging,
     layout::node_name,
     shard_map::ConversationShards,
     wire::{lane, notice, page, wire_caller},
@@ -74,12 +74,7 @@ pub(super) struct ChatOverGrpc {
 }
 
 impl ChatOverGrpc {
-    pub(super) fn new(
-        entry_point: EntryPoint,
-        direct: Client,
-        spec: &MessagingSpec,
-        shard_map: Arc<ConversationShards>,
-    ) -> Self {
+    pub(super) fn new(entry_point: EntryPoint, direct: Client, system: &Messaging) -> Self {
         let entry_point = match entry_point {
             EntryPoint::Nodes(client) => EntryPoint::Nodes(client.with_silence_max(SILENCE_MAX)),
             gateways @ EntryPoint::Gateways(..) => gateways,
@@ -88,8 +83,8 @@ impl ChatOverGrpc {
             entry_point,
             direct,
             unconnected: Client::new(Channels::new(BTreeMap::new(), ChannelOptions::default())),
-            shard_map,
-            verified: spec.verification.is_some(),
+            shard_map: Arc::clone(&system.shard_map),
+            verified: system.spec.verification.is_some(),
             credentials: Mutex::default(),
             keeps_map: false,
         }

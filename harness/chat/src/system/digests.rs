@@ -9,7 +9,7 @@ use firedrill_core::{
 };
 use target_service::client::Client;
 
-use super::{layout::node_name, status};
+use super::{attach::Attachment, layout::node_name, status};
 
 /// Timeout for one query. A digest scans the whole shard.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -21,9 +21,15 @@ const CONVERGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 type Statuses = BTreeMap<NodeName, Option<NodeStatus>>;
 
 /// Records every replica's digest, once all are at the same index or the wait times out.
-pub(super) async fn record(system: &str, direct: &Client, recorder: &Recorder, clock: RunClock) {
+pub(super) async fn record(
+    system: &str,
+    direct: &Client,
+    attachment: &Attachment,
+    recorder: &Recorder,
+    clock: RunClock,
+) {
     let direct = direct.with_timeout(CALL_TIMEOUT);
-    let (polled_at, statuses) = converged(clock, || query(&direct)).await;
+    let (polled_at, statuses) = converged(clock, || query(&direct, attachment)).await;
     for (node, status) in statuses {
         recorder.record(Event::Observed(Observed {
             at: clock.now(),
@@ -61,18 +67,18 @@ fn agree_on_index(statuses: &Statuses) -> bool {
     })
 }
 
-async fn query(direct: &Client) -> Statuses {
+async fn query(direct: &Client, attachment: &Attachment) -> Statuses {
     let mut statuses = Statuses::new();
     for node in direct.channels().nodes() {
-        statuses.insert(node_name(node), with_digests(direct, node).await);
+        statuses.insert(node_name(node), with_digests(direct, attachment, node).await);
     }
     statuses
 }
 
 /// Returns a node's status with each group's digest and the applied index that it covers, or `None` if any is
 /// unavailable.
-async fn with_digests(direct: &Client, node: u64) -> Option<NodeStatus> {
-    let mut status = status::translate(&direct.status(node).await.ok()?);
+async fn with_digests(direct: &Client, attachment: &Attachment, node: u64) -> Option<NodeStatus> {
+    let mut status = status::translate(&direct.status(node).await.ok()?, attachment);
     for group in &mut status.groups {
         let shard = group.group.strip_prefix("shard:")?.parse().ok()?;
         let digest = direct.digest(node, shard).await.ok()?;

@@ -13,7 +13,7 @@ use super::{
     layout_context::{LayoutContext, reserve_addresses},
     settings::{RELEASES, gateway_names, placement_members_of},
 };
-use firedrill_backend::{Backend, BoxError, LinkId, NodeSpec, Ready, START_TIMEOUT, StopPolicy};
+use firedrill_backend::{Backend, BackendError, BoxError, LinkId, NodeSpec, Ready, START_TIMEOUT, StopPolicy};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
 use target_service::node::{InjectedBugs, NodeConfig};
 
@@ -46,12 +46,17 @@ pub(super) struct Layout {
 
 pub(super) struct NodeLayout {
     pub(super) spec: NodeSpec,
-    /// Its configuration file.
+    /// `None` for a node that was already running.
+    pub(super) files: Option<NodeFiles>,
+    pub(super) id: u64,
+    pub(super) client_listen: SocketAddr,
+}
+
+pub(super) struct NodeFiles {
+    /// The configuration file.
     pub(super) config: PathBuf,
     /// The directory with one subdirectory per backup.
     pub(super) backups: PathBuf,
-    id: u64,
-    client_listen: SocketAddr,
 }
 
 impl Layout {
@@ -172,16 +177,14 @@ pub(super) async fn lay_out(
         std::fs::write(&file, text).map_err(|e| failed_to(&format!("write {}", file.display()), e.into()))?;
         let backups = node_dir.join(BACKUPS).join(format!("node-{number}"));
         let node_layout = NodeLayout {
-            backups,
             spec: node_spec(node, context.program, &file, node_dir, listen),
-            config: file,
+            files: Some(NodeFiles { config: file, backups }),
             id: number,
             client_listen,
         };
         nodes.insert(node.name.clone(), node_layout);
     }
 
-    let mut client_links: BTreeMap<String, BTreeMap<u64, String>> = BTreeMap::new();
     if let Some(gateways) = &spec.gateways {
         let listens = nodes
             .iter()
@@ -190,15 +193,26 @@ pub(super) async fn lay_out(
         let edge = edge::lay_out(context, spec, gateways, groups, &listens.collect(), backend).await?;
         return Ok(Layout {
             nodes,
-            client_links,
+            client_links: BTreeMap::new(),
             edge: Some(edge),
         });
     }
+    let layout = with_client_links(nodes, spec, backend).await;
+    layout.map_err(|e| failed_to("open a link", e.into()))
+}
+
+/// Completes a layout without an edge tier, by linking each client group to each node.
+pub(super) async fn with_client_links(
+    nodes: BTreeMap<NodeName, NodeLayout>,
+    spec: &MessagingSpec,
+    backend: &dyn Backend,
+) -> Result<Layout, BackendError> {
+    let mut client_links: BTreeMap<String, BTreeMap<u64, String>> = BTreeMap::new();
     for group in client_groups(spec) {
         for (name, node) in &nodes {
-            let link = LinkId::clients(&group, name);
-            let dial = backend.open_link(link, node.client_listen).await;
-            let dial = dial.map_err(|e| failed_to("open a link", e.into()))?;
+            let dial = backend
+                .open_link(LinkId::clients(&group, name), node.client_listen)
+                .await?;
             let links = client_links.entry(group.clone()).or_default();
             links.insert(node.id, dial.to_string());
         }

@@ -2,6 +2,7 @@
 //!
 //! - `settings`: scenario keys and the plan.
 //! - `layout`: ports, links and node configuration files.
+//! - `attach`: uses a cluster that is already running.
 //! - `discovery`: faults of the discovery service.
 //! - `gateways`: gateway status and health.
 //! - `edge`: layout of the gateways and the discovery service.
@@ -22,6 +23,7 @@
 //! - `tools`: in-band operator access.
 
 pub(crate) mod app_fault;
+mod attach;
 mod backups;
 mod client;
 mod cohorts;
@@ -76,6 +78,7 @@ use target_service::{
 
 use self::app_fault::AppFault;
 use self::{
+    attach::Attachment,
     backups::MessagingBackups,
     client::{ChatOverGrpc, EntryPoint},
     edge::EdgeLayout,
@@ -99,6 +102,9 @@ pub use self::settings::*;
 
 /// The hidden subcommand that makes this binary run a node.
 pub const NODE_COMMAND: &str = "__node";
+
+/// The port on which a node in a container of the image `firedrill:local` serves clients.
+pub const CLIENT_PORT: u16 = 7420;
 
 /// The value of `kind` in scenarios.
 pub const KIND: &str = "messaging";
@@ -129,6 +135,7 @@ fn build(spec: &SystemSpec, seed: u64, program: Option<PathBuf>) -> Result<Box<d
     Ok(Box::new(Messaging {
         program,
         lifecycle: spec.lifecycle,
+        attaches: spec.project.is_some(),
         ..system
     }))
 }
@@ -150,6 +157,10 @@ pub struct Messaging {
     program: Option<PathBuf>,
     topology: Topology,
     lifecycle: Lifecycle,
+    /// Whether the nodes are already running, so that their files and settings are out of reach.
+    attaches: bool,
+    /// Empty unless it attaches.
+    attachment: Attachment,
     layout_state: Option<Layout>,
     /// Client for the nodes' direct addresses, bypassing the links.
     direct: Option<Client>,
@@ -180,6 +191,8 @@ impl Messaging {
             seed,
             program: None,
             lifecycle: Lifecycle::default(),
+            attaches: false,
+            attachment: Attachment::default(),
             layout_state: None,
             direct: None,
             status_page: None,
@@ -210,9 +223,18 @@ impl Messaging {
 
     fn config_file(&self, node: &str) -> Result<&Path, SystemError> {
         let layout = self.layout_state()?.nodes.get(node);
-        Ok(&layout
-            .ok_or_else(|| SystemError::unknown_node(node, &self.name))?
+        let layout = layout.ok_or_else(|| SystemError::unknown_node(node, &self.name))?;
+        let files = layout.files.as_ref();
+        Ok(&files
+            .ok_or_else(|| Unsupported::new(&self.name, "changes to the files of running containers"))?
             .config)
+    }
+
+    /// Returns the system, unless it attaches to nodes on which `feature` would need files.
+    fn with_files(&self, feature: &'static str) -> Result<&Self, Unsupported> {
+        (!self.attaches)
+            .then_some(self)
+            .ok_or_else(|| Unsupported::new(&self.name, feature))
     }
 
     fn not_laid_out(&self) -> SystemError {
@@ -226,8 +248,7 @@ impl Messaging {
     }
 
     fn client_for(&self, entry_point: EntryPoint, direct: &Client) -> Arc<ChatOverGrpc> {
-        let shard_map = Arc::clone(&self.shard_map);
-        Arc::new(ChatOverGrpc::new(entry_point, direct.clone(), &self.spec, shard_map))
+        Arc::new(ChatOverGrpc::new(entry_point, direct.clone(), self))
     }
 
     /// Creates the reader that never refreshes its shard map, if the spec asks for one. It uses the first client
@@ -240,7 +261,7 @@ impl Messaging {
             .filter(|_| self.spec.stale_reader)?;
         let channels = Channels::new(addresses.clone(), ChannelOptions::default());
         let entry_point = EntryPoint::Nodes(Client::new(channels));
-        let client = ChatOverGrpc::new(entry_point, direct.clone(), &self.spec, Arc::clone(&self.shard_map));
+        let client = ChatOverGrpc::new(entry_point, direct.clone(), self);
         Some(Arc::new(client.with_frozen_shard_map()))
     }
 
@@ -354,14 +375,22 @@ impl System for Messaging {
             seed: self.seed,
             host_discovery: self.host_discovery,
         };
-        let layout_state = layout::lay_out(&site, &self.spec, &self.topology, backend).await?;
+        let layout_state = if self.attaches {
+            attach::lay_out(&self.spec, &self.topology, backend).await?
+        } else {
+            layout::lay_out(&site, &self.spec, &self.topology, backend).await?
+        };
         let options = ChannelOptions {
             connections_per_node: 1,
             connect_timeout: OBSERVE_TIMEOUT,
             ..ChannelOptions::default()
         };
         let direct = Client::new(Channels::new(layout_state.direct_addresses(), options));
-        self.direct = Some(direct.with_timeout(OBSERVE_TIMEOUT).traced_under(None));
+        let direct = direct.with_timeout(OBSERVE_TIMEOUT).traced_under(None);
+        if self.attaches {
+            self.attachment = attach::survey(&direct, &mut self.topology, &self.shard_map).await?;
+        }
+        self.direct = Some(direct);
         if let Some(edge) = &layout_state.edge {
             let discovery = DiscoveryServiceClient::new(&edge.directory.to_string(), discovery::REQUEST_TIMEOUT);
             self.discovery = Some(discovery.for_service(&edge.service));
@@ -437,7 +466,7 @@ impl System for Messaging {
         if let Some(placement) = &status.placement {
             self.shard_map.update(placement);
         }
-        Some(status::translate(&status))
+        Some(status::translate(&status, &self.attachment))
     }
 
     async fn health_check(&self, running: &[NodeName]) -> Option<String> {
@@ -487,6 +516,7 @@ impl System for Messaging {
             reader: reader.ok_or_else(|| SystemError::Invalid("no client has a link to the nodes".to_owned()))?,
             stale_reader,
             login_per_s: self.spec.login_per_s,
+            phone_suffix: self.attachment.phone_suffix.clone(),
             recorder: context.recorder,
             clock: context.clock,
             streams: context.streams,
@@ -503,11 +533,11 @@ impl System for Messaging {
     }
 
     fn releases(&self) -> Result<&dyn Releases, Unsupported> {
-        Ok(self)
+        Ok(self.with_files("releases")?)
     }
 
     fn backups(&self) -> Result<&dyn Backups, Unsupported> {
-        Ok(self)
+        Ok(self.with_files("backups")?)
     }
 
     fn operator_tools(&self) -> Result<&dyn OperatorTools, Unsupported> {
@@ -526,11 +556,14 @@ impl System for Messaging {
 
     async fn record_final_state(&self, recorder: &firedrill_core::history::Recorder, clock: RunClock) {
         if let Some(direct) = &self.direct {
-            digests::record(&self.name, direct, recorder, clock).await;
+            digests::record(&self.name, direct, &self.attachment, recorder, clock).await;
         }
     }
 
     fn extra_capabilities(&self) -> Vec<Capability> {
+        if self.attaches {
+            return vec![Capability::Observe, Capability::Sessions];
+        }
         let login_limit = self.spec.settings.get("protections.login_limit") != Some(&false.into());
         let optional = [
             self.spec.verification.is_some().then_some(app_fault::VERIFICATION),
@@ -583,6 +616,7 @@ impl Backups for Messaging {
     fn api(&self) -> Option<Arc<dyn BackupApi>> {
         let (direct, layout_state) = (self.direct.clone()?, self.layout_state.as_ref()?);
         let nodes = layout_state.nodes.iter();
+        let nodes = nodes.filter_map(|(name, node)| Some((name, node.files.as_ref()?)));
         let backup_dirs = nodes.clone().map(|(name, node)| (name.clone(), node.backups.clone()));
         let configs = nodes.map(|(name, node)| (name.clone(), node.config.clone()));
         let (dirs, configs) = (backup_dirs.collect(), configs.collect());

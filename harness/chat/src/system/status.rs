@@ -8,11 +8,12 @@ use firedrill_core::{
 };
 use firedrill_proto::chat::v1::{OperationPhase, PlacementStatus, Role, StatusResponse};
 
-use super::{layout::node_name, releases};
+use super::{attach::Attachment, layout::node_name, releases};
 
 /// Converts a node's status. Digests are queried separately, because they need a full scan.
-pub(super) fn translate(status: &StatusResponse) -> NodeStatus {
+pub(super) fn translate(status: &StatusResponse, attachment: &Attachment) -> NodeStatus {
     let placement = status.placement.as_ref().map(placement);
+    let placement = placement.map(|placement| attachment.without_earlier_operations(placement));
     // Once a successor cluster serves, the data left on this one no longer counts as replicas.
     let superseded = placement
         .as_ref()
@@ -154,14 +155,17 @@ mod tests {
             delivery_backlog: 4,
             ..ShardStatus::default()
         };
-        let status = translate(&StatusResponse {
-            shards: vec![shard(0, Role::Leader), shard(1, Role::Follower), shard(2, Role::Leader)],
-            queues: Some(QueueStatus {
-                inbox: 5,
-                ..QueueStatus::default()
-            }),
-            ..StatusResponse::default()
-        });
+        let status = translate(
+            &StatusResponse {
+                shards: vec![shard(0, Role::Leader), shard(1, Role::Follower), shard(2, Role::Leader)],
+                queues: Some(QueueStatus {
+                    inbox: 5,
+                    ..QueueStatus::default()
+                }),
+                ..StatusResponse::default()
+            },
+            &Attachment::default(),
+        );
         assert_eq!(status.backlog, 14);
         assert_eq!(status.groups[1].group, "shard:1");
         assert!(status.groups[0].leader && !status.groups[1].leader);

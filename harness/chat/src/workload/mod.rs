@@ -114,6 +114,8 @@ pub struct ChatConfig {
     pub stale_reader: Option<Arc<dyn ChatClient>>,
     /// The service's total login limit per second. `None` means unlimited.
     pub login_per_s: Option<f64>,
+    /// Up to seven digits that end every phone number, so that a service with earlier accounts can be used.
+    pub phone_suffix: String,
     /// Records every operation.
     pub recorder: Recorder,
     /// The run's clock.
@@ -145,6 +147,7 @@ struct ChatPlan {
     reader: Arc<dyn ChatClient>,
     stale_reader: Option<Arc<dyn ChatClient>>,
     login_per_s: Option<f64>,
+    phone_suffix: String,
 }
 
 /// State shared by all tasks once the users have signed up.
@@ -225,6 +228,7 @@ impl ChatWorkload {
             reader: config.reader,
             stale_reader: config.stale_reader,
             login_per_s: config.login_per_s,
+            phone_suffix: config.phone_suffix,
         };
         Ok(Self {
             executor,

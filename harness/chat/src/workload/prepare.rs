@@ -82,7 +82,8 @@ pub(super) async fn sign_up_and_log_in(plan: Arc<ChatPlan>) -> Result<ChatState,
 fn add(plan: &ChatPlan, population: &mut Population, devices: u32) -> usize {
     let number = population.users.len();
     let group = number % plan.groups.len();
-    let phone = affinity::phone(&plan.groups[group], format!("+999{:03}{number:07}", plan.number));
+    let phone = format!("+999{:03}{number:07}{}", plan.number, plan.phone_suffix);
+    let phone = affinity::phone(&plan.groups[group], phone);
     population.add(phone, group, devices)
 }
 

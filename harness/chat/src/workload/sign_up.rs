@@ -42,9 +42,9 @@ impl Newcomers {
 
 /// Returns phone number `number` of load `load`. It differs from those of all existing users.
 pub(super) fn phone(plan: &ChatPlan, load: usize, number: usize) -> String {
-    let system = plan.number;
+    let (system, suffix) = (plan.number, &plan.phone_suffix);
     let group = &plan.groups[number % plan.groups.len()];
-    affinity::phone(group, format!("+998{system:03}{load:02}{number:05}"))
+    affinity::phone(group, format!("+998{system:03}{load:02}{number:05}{suffix}"))
 }
 
 /// Generates the operations of a `sign_up` load.

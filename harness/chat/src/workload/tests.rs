@@ -439,6 +439,7 @@ fn setup_system(
             .stale_reader
             .then(|| Client::new(&service, false) as Arc<dyn ChatClient>),
         login_per_s: behaviour.log_ins_per_s,
+        phone_suffix: String::new(),
         recorder: recorder.clone(),
         clock,
         streams: RngStreams::new(7),
@@ -938,6 +939,7 @@ async fn invalid_loads_are_rejected() {
             reader,
             stale_reader: None,
             login_per_s: None,
+            phone_suffix: String::new(),
             recorder: Recorder::in_memory(Header::new(serde_json::Value::Null)),
             clock: RunClock::start(),
             streams: RngStreams::new(1),

@@ -33,6 +33,19 @@ fn with(piece: &str, replacement: &str) -> Result<LoadedScenario, ScenarioError>
 }
 
 #[test]
+fn project_rejects_settings_that_running_nodes_would_ignore() {
+    with("shards: 4", "shards: 4, project: chat").expect("the shard count describes the cluster");
+    for (fields, fragment) in [
+        ("project: chat, inject_bug: corrupt", "remove `inject_bug`"),
+        ("project: chat, gateways: 1", "remove `gateways`"),
+        ("project: 'a=b'", "not a Compose project name"),
+    ] {
+        let rejected = with("shards: 4", fields).expect_err(fields).to_string();
+        assert!(rejected.contains(fragment), "{fields}: {rejected}");
+    }
+}
+
+#[test]
 fn valid_file_parses() {
     let loaded = read("s.yaml", GOOD).unwrap_or_else(|error| panic!("{}", error.render(false)));
     let scenario = loaded.scenario;
@@ -501,6 +514,7 @@ load:
     assert_eq!(image.scenario.systems()[0].1.port_names(), ["client", "peer"]);
     for (fields, fragment) in [
         ("zones: [a]", "`attach` for running containers"),
+        ("command: [server], project: shop", "use it with `attach`"),
         ("attach: {}", "no node receives load"),
         ("attach: { webs: 8080 }", "did you mean `web`?"),
         ("attach: { web: 8080 }, command: [server]", "remove it or `command`"),

@@ -5,6 +5,8 @@
 
 mod agent;
 #[cfg(feature = "docker")]
+mod attached;
+#[cfg(feature = "docker")]
 mod bypasses;
 #[path = "../common/mod.rs"]
 #[expect(dead_code, reason = "only `integration` uses all of the helpers")]
@@ -21,6 +23,8 @@ mod etcd_system;
 #[cfg(feature = "docker")]
 mod external;
 mod http;
+#[cfg(feature = "docker")]
+mod images;
 mod isolation;
 mod lifecycle;
 mod links;
@@ -105,6 +109,8 @@ fn main() -> ExitCode {
             trials.extend(peer_faults::trials(info));
             trials.extend(bypasses::trials(info));
             trials.extend(testcontainers::trials(info));
+            trials.extend(attached::trials(info));
+            trials.push(trial(images::NAME.to_owned(), missing.as_ref(), images::test));
             trials.push(trial(
                 format!("{}::{}", info.name, drills::IMAGE_TEST.0),
                 missing.as_ref(),

@@ -165,6 +165,12 @@ impl Nodes {
                 at: self.clock.now(),
                 text: format!("{node}: already running"),
             }),
+            Err(error @ BackendError::RestartedEarly(_)) => {
+                let (at, kind, text) = (self.clock.now(), HarnessKind::NotTriggered, error.to_string());
+                let evidence = Evidence { at, text: text.clone() };
+                self.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
+                Ok(evidence)
+            }
             Err(error @ (BackendError::NotReady { .. } | BackendError::TimedOut(_))) => {
                 self.record_timeout(&error);
                 Err(HealError::NotReady(error.to_string()))

@@ -104,6 +104,9 @@ impl Deployment {
                 .map_err(|error| Halt::Failed(format!("failed to create {}: {error}", path.display())))?;
         }
         let backend = backend(plan, &spec.name, logs, &context).await?;
+        if let Some(project) = &spec.project {
+            backend.attach_project(project)?;
+        }
         if plan.shifts_clocks(&spec.name) {
             backend.wall_clocks()?.enable(&dir.join(".clocks"))?;
         }

@@ -15,6 +15,8 @@ pub struct Policy {
     pub programs: Vec<String>,
     /// Container images, spelled as in the scenario. Any command may run in them.
     pub images: Vec<String>,
+    /// Running Compose projects. Callers can send load to their containers and inject faults, except into this process's.
+    pub projects: Vec<String>,
     /// Allows every program, image, mount, Compose file and existing container.
     pub any: bool,
 }
@@ -25,11 +27,14 @@ impl Policy {
         if let Some(dir) = dir.filter(|dir| !is_below(dir, Path::new(RUNS_DIR))) {
             return Err(RunError::PathNotAllowed(dir.to_owned()));
         }
-        let uses_images = firedrill_backend::find(backend).is_some_and(|backend| backend.images);
+        let backend = firedrill_backend::find(backend);
+        let (uses_images, existing) = backend.map_or((false, false), |backend| (backend.images, backend.existing));
         for system in systems.iter().filter(|_| !self.any) {
-            if let SystemKind::Command(spec) = &system.kind
-                && let Some((what, option)) = self.refusal(spec, uses_images)
-            {
+            let of_command = || match &system.kind {
+                SystemKind::Command(spec) => self.refusal(spec, uses_images),
+                _ => None,
+            };
+            if let Some((what, option)) = self.project_refusal(system, existing).or_else(of_command) {
                 return Err(RunError::NotAllowed(format!(
                     "system `{}` uses {what}, which this controller does not allow; its operator can start it with \
                      `firedrill serve {option}`",
@@ -40,11 +45,24 @@ impl Policy {
         Ok(())
     }
 
+    /// Like [`Self::refusal`], for the existing containers of `system`. `existing` is whether the backend uses any.
+    fn project_refusal(&self, system: &SystemSpec, existing: bool) -> Option<(String, String)> {
+        let Some(project) = &system.project else {
+            let what = "existing containers without naming their `project`";
+            return existing.then(|| (what.to_owned(), "--allow-any".to_owned()));
+        };
+        let refusal = (
+            format!("the Compose project `{project}`"),
+            format!("--allow-project {project}"),
+        );
+        (!self.projects.contains(project)).then_some(refusal)
+    }
+
     /// Returns what is not allowed in `spec`, and the option that would allow it.
     fn refusal(&self, spec: &CommandSpec, uses_images: bool) -> Option<(String, String)> {
         let needs_any = |what: String| Some((what, "--allow-any".to_owned()));
-        if spec.compose.is_some() || !spec.attach.is_empty() || !spec.use_existing.is_empty() {
-            return needs_any("`compose`, `attach` or `use_existing`".to_owned());
+        if spec.compose.is_some() || !spec.use_existing.is_empty() {
+            return needs_any("`compose` or `use_existing`".to_owned());
         }
         // Even below its own directory, a node could replace the source of a mount with a link.
         if !spec.volumes.is_empty() || spec.tls.as_ref().is_some_and(|tls| tls.ca.is_some()) {
@@ -101,12 +119,42 @@ mod tests {
         }
     }
 
+    #[cfg(feature = "docker")]
+    #[test]
+    fn existing_containers_need_an_allowed_project() {
+        let policy = Policy {
+            projects: vec!["shop".to_owned()],
+            ..Policy::default()
+        };
+        let refusal = |project: Option<&str>, compose: Option<&str>| {
+            let system = SystemSpec {
+                name: "main".to_owned(),
+                kind: SystemKind::Command(CommandSpec {
+                    attach: [("web".to_owned(), 80)].into(),
+                    compose: compose.map(Into::into),
+                    ..CommandSpec::default()
+                }),
+                lifecycle: firedrill_system::Lifecycle::default(),
+                project: project.map(str::to_owned),
+            };
+            policy.check(&[system], "existing", None).err().map(|it| it.to_string())
+        };
+        assert_eq!(refusal(Some("shop"), None), None);
+        assert!(refusal(Some("bank"), None).unwrap().contains("--allow-project bank"));
+        assert!(refusal(None, None).unwrap().contains("--allow-any"));
+        assert!(
+            refusal(Some("shop"), Some("other.yml"))
+                .unwrap()
+                .contains("--allow-any")
+        );
+    }
+
     #[test]
     fn allowed_program_or_image_does_not_open_the_rest_of_the_host() {
         let policy = Policy {
             programs: vec!["store".to_owned()],
             images: vec!["store:1".to_owned()],
-            any: false,
+            ..Policy::default()
         };
         let pair = |key: &str, value: &str| [(key.to_owned(), value.to_owned())].into();
         let allowed = CommandSpec {

@@ -34,6 +34,7 @@ mod cluster;
 mod container;
 #[cfg(feature = "docker")]
 mod container_nodes;
+mod controller_image;
 mod error;
 mod fault;
 mod interrupt;
@@ -50,6 +51,8 @@ pub use builder::Builder;
 pub use cluster::Cluster;
 #[cfg(feature = "docker")]
 pub use container::{Container, ContainerFault, Proxy};
+#[cfg(feature = "docker")]
+pub use controller_image::ControllerImage;
 pub use error::{Error, Result};
 pub use fault::Fault;
 pub use firedrill_core::base::StopSignal;

@@ -193,7 +193,7 @@ pub(crate) fn check_manual_fault(fault: &FaultSpec, backend: &str, system: &dyn 
 fn backend_with(missing: &[Capability], system: &SystemEntry) -> Option<&'static backend::BackendInfo> {
     backend::ALL.iter().find(|backend| {
         system.kind != Kind::Scripted
-            && backend.existing == system.attach.is_some()
+            && backend.existing == (system.attach.is_some() || system.project.is_some())
             && (backend.disks || system.disk.is_none())
             && missing
                 .iter()

@@ -13,7 +13,8 @@ use super::Plan;
 pub fn missing(plan: &Plan) -> Option<String> {
     // A backend that is not in this build is reported when the run starts.
     let backend = backend::find(&plan.backend)?;
-    let attaches = |spec: &&SystemSpec| command(spec).is_some_and(|command| !command.attach.is_empty());
+    let attaches =
+        |spec: &&SystemSpec| spec.project.is_some() || command(spec).is_some_and(|command| !command.attach.is_empty());
     if let Some(system) = plan.systems.iter().find(|spec| attaches(spec) != backend.existing) {
         let (name, backend) = (&system.name, backend.name);
         return Some(if attaches(&system) {

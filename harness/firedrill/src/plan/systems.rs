@@ -81,6 +81,7 @@ fn plan_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str
             stop_timeout_ms: system.stop_timeout.map(|it| it.as_millis()),
             stop_signal: system.stop_signal,
         },
+        project: system.project.clone(),
     })
 }
 

@@ -128,6 +128,13 @@ fn rows<const N: usize>(out: &mut String, title: &str, rows: &[[String; N]]) -> 
 }
 
 fn system_text(system: &SystemSpec) -> String {
+    match &system.project {
+        Some(project) => format!("{}, in the Compose project {project}", kind_text(system)),
+        None => kind_text(system),
+    }
+}
+
+fn kind_text(system: &SystemSpec) -> String {
     match &system.kind {
         SystemKind::Registered(spec) => match registered_info(spec) {
             Some(info) => (info.describe)(system),

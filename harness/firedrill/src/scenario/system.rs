@@ -31,6 +31,10 @@ pub struct SystemEntry {
     /// Zone names. Nodes are assigned to them round-robin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zones: Option<Vec<Name>>,
+    /// The running Compose project whose services are the nodes, for `--backend existing`. The run touches no container
+    /// outside it. A system of kind command also needs `attach`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
     /// command: the program and its arguments. Placeholders: `{name}`, `{index}` (starting at 1), `{zone}`, `{ip}`,
     /// `{dir}` (the node's directory), `{disk}` (its disk), `{listen:client}` (the address to listen on), `{port:client}`
     /// (that address's port), `{address:client}` (the address that others connect to) and `{peers}`.
@@ -144,7 +148,7 @@ const fn field(
 }
 
 /// The keys that all kinds accept.
-pub(super) const COMMON_KEYS: &[&str] = &["kind", "nodes", "zones", "start_timeout", "stop_timeout"];
+pub(super) const COMMON_KEYS: &[&str] = &["kind", "nodes", "zones", "project", "start_timeout", "stop_timeout"];
 
 /// The fields of the built-in kinds. Add a line for each new one.
 pub const FIELDS: &[KindSpecificField] = &[

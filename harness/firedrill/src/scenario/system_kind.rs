@@ -48,6 +48,11 @@ pub trait SystemSettings: Any + Debug + Send + Sync {
     /// Fails if they cannot be serialized.
     fn plan(&self, name: &str, system: &SystemEntry, scenario: &Scenario) -> serde_json::Result<Value>;
 
+    /// Returns whether the system can use the running containers of a `project` instead of starting nodes.
+    fn can_attach(&self) -> bool {
+        false
+    }
+
     /// Returns whether the system must start after those that depend on no other.
     fn depends_on_other_system(&self) -> bool {
         false

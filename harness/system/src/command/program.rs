@@ -185,6 +185,7 @@ mod tests {
                 name: "main".to_owned(),
                 kind: SystemKind::Command(command),
                 lifecycle: Default::default(),
+                project: None,
             })
         };
         let mut absent = spec(&["no-such-program-anywhere"]);

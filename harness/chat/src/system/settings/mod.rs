@@ -52,6 +52,10 @@ impl SystemSettings for MessagingEntry {
         serde_json::to_value(plan::spec(self, system, name, scenario))
     }
 
+    fn can_attach(&self) -> bool {
+        true
+    }
+
     fn depends_on_other_system(&self) -> bool {
         self.discovery_host().is_some()
     }

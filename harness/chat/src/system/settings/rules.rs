@@ -98,6 +98,20 @@ pub(super) fn validate(
     }
     overload(system, common, path, findings);
     discovery(scenario, system, path, findings);
+    if common.project.is_some() {
+        attached(system, path, findings);
+    }
+}
+
+/// Rejects the settings that configure nodes or links, because running nodes would ignore them.
+fn attached(system: &MessagingEntry, path: &str, findings: &mut Findings<'_>) {
+    let given = serde_json::to_value(system).unwrap_or_default();
+    for key in given.as_object().into_iter().flat_map(serde_json::Map::keys) {
+        let applies = ["shards", "cohorts", "stale_reader"].contains(&key.as_str());
+        findings.check(applies, &format!("{path}.{key}"), || {
+            format!("with `project`, the nodes are configured outside the scenario; remove `{key}`")
+        });
+    }
 }
 
 fn discovery(scenario: &Scenario, system: &MessagingEntry, path: &str, findings: &mut Findings<'_>) {

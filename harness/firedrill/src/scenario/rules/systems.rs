@@ -11,7 +11,7 @@ use super::{command::command, findings::Findings};
 use crate::scenario::{
     model::Scenario,
     system::{EffectEntry, FIELDS, NODES_MAX, Nodes, SystemEntry},
-    system_kind::SystemKind,
+    system_kind::{SystemKind, SystemSettings},
     units::Name,
 };
 
@@ -158,6 +158,7 @@ fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut
         });
     }
     command(system, path, findings);
+    project(system, path, findings);
     for (i, outage) in system.outages.iter().flatten().enumerate() {
         let path = format!("{path}.outages[{i}].effect");
         match &outage.effect {
@@ -174,6 +175,26 @@ fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut
             }
             EffectEntry::Dead | EffectEntry::Silent => {}
         }
+    }
+}
+
+fn project(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
+    let Some(project) = &system.project else { return };
+    let path = format!("{path}.project");
+    let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_');
+    findings.check(!project.is_empty() && project.chars().all(is_valid), &path, || {
+        format!("`{project}` is not a Compose project name; use lower-case letters, digits, dashes and underscores")
+    });
+    if system.kind == SystemKind::Command {
+        findings.check(system.attach.is_some() && system.compose.is_none(), &path, || {
+            "`project` names containers that already run; use it with `attach` and without `compose`".to_owned()
+        });
+    } else {
+        let can_attach = system.registered_settings().is_some_and(SystemSettings::can_attach);
+        findings.check(can_attach, &path, || {
+            let kind = system.kind.name();
+            format!("a system of kind {kind} cannot use running containers; remove `project`")
+        });
     }
 }
 
