@@ -34,6 +34,7 @@ mod cluster;
 mod container;
 #[cfg(feature = "docker")]
 mod container_nodes;
+#[cfg(feature = "docker")]
 mod controller_image;
 mod error;
 mod fault;
