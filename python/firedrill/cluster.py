@@ -108,6 +108,8 @@ class Cluster:
     def migrate(self, step, *, timeout=600):
         """Runs an admin operation, such as `{"migrate": ...}`, to its end. Raises `Failed` unless it completes."""
         fault = self.inject(step, lease=timeout)
+        if not fault.migration:
+            raise Error(f"{fault.id} was injected, but is not an admin operation; use `inject`")
         if fault.migration != events_pb2.MIGRATION_END_COMPLETED:
             raise Failed(f"{fault.id} did not complete: {events_pb2.MigrationEnd.Name(fault.migration)}")
         return fault

@@ -7,7 +7,7 @@ import pytest
 
 from .controller import Controller
 
-_CLUSTERS = pytest.StashKey[contextlib.ExitStack]()
+_CLUSTERS = pytest.StashKey["Clusters"]()
 _FILE_OPTIONS = ("token_file", "tls_ca", "tls_cert", "tls_key")
 
 
@@ -31,26 +31,36 @@ def firedrill_controller(pytestconfig):
 class Clusters:
     """Starts clusters that belong to one test."""
 
-    def __init__(self, controller, test, stack):
-        self._controller, self._stack = controller, stack
+    def __init__(self, controller, test):
+        self._controller, self._stack, self._started = controller, contextlib.ExitStack(), []
         self._name = "-".join(re.findall("[a-z0-9]+", test.lower()))[:48].rstrip("-")
+        self._passed = False
 
     def cluster(self, system, **options):
         """Like `Controller.cluster`. If the test passes without calling `finish`, the verdict can still fail it."""
-        return self._stack.enter_context(self._controller.cluster(system, **{"name": self._name, **options}))
+        cluster = self._stack.enter_context(self._controller.cluster(system, **{"name": self._name, **options}))
+        self._started.append(cluster)
+        return cluster
 
 
 @pytest.fixture
 def firedrill(request, firedrill_controller):
     """Starts clusters with `firedrill.cluster(...)`, and removes them after the test."""
-    stack = request.node.stash[_CLUSTERS] = contextlib.ExitStack()
-    yield Clusters(firedrill_controller, request.node.name, stack)
-    # Clusters are left only if the test never ran, because another fixture failed.
-    stack.__exit__(RuntimeError, RuntimeError("the test did not run"), None)
+    clusters = request.node.stash[_CLUSTERS] = Clusters(firedrill_controller, request.node.name)
+    yield clusters
+    # Finishes the clusters that are left, or aborts them if the test has not passed.
+    error = None if clusters._passed else RuntimeError("the test did not pass")
+    clusters._stack.__exit__(error and type(error), error, None)
 
 
 @pytest.hookimpl(wrapper=True, trylast=True)
 def pytest_runtest_call(item):
-    # Part of the call, so that a bad verdict is the test's failure and not an error in its teardown.
-    with item.stash.get(_CLUSTERS, contextlib.nullcontext()):
-        return (yield)
+    result = yield
+    # Looked up afterwards, because a test can request the fixture while it runs.
+    if clusters := item.stash.get(_CLUSTERS, None):
+        # Here a bad verdict is the test's failure. Single writes wait for the teardown, which may bring their read-back.
+        for cluster in clusters._started:
+            if cluster._has_load and not cluster._has_writes and not cluster._closed.is_set():
+                cluster.finish()
+        clusters._passed = True
+    return result

@@ -166,15 +166,42 @@ input()
 
 def test_verdict_fails_a_test_that_never_asks_for_it(pytester):
     pytester.makepyfile(f"""
+        import pytest
+
+        def test_lost_load(request):
+            cluster = request.getfixturevalue("firedrill").cluster({store()!r}, validity={{"lag_p99": "250ms"}})
+            cluster.start_load(lambda item: None, rate=50, read_back=list)
+
         def test_unread_write(firedrill):
             firedrill.cluster({store()!r}, settle={{"stable_for": "100ms"}}).write(lambda item: None)
+
+        @pytest.fixture
+        def write(firedrill):
+            cluster, stored = firedrill.cluster({store()!r}, settle={{"stable_for": "100ms"}}), []
+            yield lambda: cluster.write(stored.append)
+            cluster.finish(read_back=lambda: stored)
+
+        def test_read_back_in_teardown(write):
+            assert write()
 
         def test_plain_fixture(firedrill):
             assert firedrill.cluster({store()!r}).address("n1")
     """)
     result = pytester.runpytest_subprocess()
-    result.assert_outcomes(passed=1, failed=1)
-    result.stdout.fnmatch_lines(["*Inconclusive*lost-acked*"])
+    result.assert_outcomes(passed=3, failed=1, errors=1)
+    result.stdout.fnmatch_lines(["FAILED *test_lost_load*", "ERROR *test_unread_write*"], consecutive=False)
+
+
+def test_single_writes_that_fail_after_the_heal_prevent_a_pass(firedrill):
+    cluster, stored = firedrill.cluster(store(), settle={"stable_for": "100ms"}), []
+    cluster.write(stored.append)
+    for step in [{"load": {"factor": 2}}, {"clock_jump": {"target": {"node": "n1"}, "by": "1s"}}]:
+        with pytest.raises(ControllerError):
+            cluster.inject(step)
+    cluster.kill({"node": "n1"}).heal()
+    cluster.write(lambda _: False)
+    with pytest.raises(Inconclusive, match="none of 1 single writes"):
+        cluster.finish(read_back=lambda: stored)
 
 
 def test_token_is_required_but_not_for_reflection(firedrill_controller, tmp_path):

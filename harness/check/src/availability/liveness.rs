@@ -36,8 +36,7 @@ impl Checker for Liveness {
             return;
         };
         let mut shards: BTreeMap<(Class, &str), (u64, bool)> = BTreeMap::new();
-        // Single writes can all fall into the moment after a heal.
-        for operation in system.operations.iter().filter(|it| it.class != Class::Write) {
+        for operation in &system.operations {
             if operation.intended >= healed && operation.intended < load_end {
                 let shard = shards.entry((operation.class, &operation.needs)).or_default();
                 shard.0 += 1;
@@ -47,6 +46,9 @@ impl Checker for Liveness {
         for ((class, needs), (total, succeeded)) in shards {
             if succeeded {
                 tally.add_assertions(1);
+            } else if class == Class::Write {
+                // They follow no schedule, so they may all have fallen into the moment after the heal.
+                tally.inconclusive(|| format!("none of {total} single writes after the last heal was acknowledged"));
             } else if total >= ATTEMPTS_MIN {
                 tally.add_assertions(1);
                 tally.violated(healed, || {

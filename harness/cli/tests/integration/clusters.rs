@@ -65,7 +65,14 @@ async fn result_with(mut client: Client, read_back: Option<&[u64]>) -> wire::Run
     };
     let late = client.inject(request).await.unwrap_err();
     assert_eq!(reason(&late), "NOT_NOW", "the read-back would not cover this fault");
-    finish(&mut client, &run, read_back).await.unwrap()
+    let result = finish(&mut client, &run, read_back).await.unwrap();
+    let again = finish(&mut client, &run, Some(&[])).await.unwrap_err();
+    assert_eq!(
+        reason(&again),
+        "NOT_NOW",
+        "the verdict does not cover a second read-back"
+    );
+    result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

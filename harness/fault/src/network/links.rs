@@ -131,7 +131,7 @@ impl Network {
     pub(crate) fn finish(&self, id: &str) -> Option<String> {
         let problem = |plane| lock(&self.tallies).remove(&(id.to_owned(), plane))?.problem();
         let on_clients = problem(Plane::Client).map(|problem| {
-            format!("on the client plane {problem}; a closure meets it only through `Cluster::client_address`")
+            format!("on the client plane {problem}; your own client meets it only through `Cluster::client_address`, or `client_link` in gRPC")
         });
         on_clients.or(problem(Plane::All))
     }

@@ -1,7 +1,10 @@
 //! A cluster that a remote caller drives. It exists for as long as the caller renews its lease.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -58,6 +61,8 @@ pub(super) struct Cluster {
     run: RunHandle,
     plan: Plan,
     state: Mutex<State>,
+    /// Set by the one `Finish` whose read-back counts.
+    is_finishing: AtomicBool,
     /// The number of calls in progress. Any change renews the lease.
     calls: watch::Sender<usize>,
 }
@@ -84,6 +89,7 @@ impl Cluster {
                 stage: Stage::Open,
                 expired: false,
             }),
+            is_finishing: AtomicBool::new(false),
             calls: watch::Sender::new(0),
         });
         tokio::spawn(boxed(Arc::clone(&cluster).expire_after(lease)));
@@ -224,6 +230,7 @@ impl ClusterGuard {
     /// Ends the run and returns its outcome, also if it has ended already. `read_back` holds the ids that the caller
     /// read after [`ClusterGuard::settle`].
     pub async fn finish(&self, read_back: Option<&[u64]>) -> Result<RunOutcome, RunError> {
+        let is_first = AtomicBool::new(false);
         let finish = async |view: Arc<ClusterView>| {
             let needs_settle = {
                 let state = lock(&self.0.state);
@@ -238,10 +245,20 @@ impl ClusterGuard {
                 );
             }
             self.advance(Stage::Finishing)?;
+            is_first.store(!self.0.is_finishing.swap(true, Ordering::Relaxed), Ordering::Relaxed);
+            if !is_first.load(Ordering::Relaxed) {
+                return Ok(());
+            }
             view.close_caller_log(read_back, !self.has_load());
             self.0.run.finish().await
         };
         match self.call(finish).await {
+            Ok(()) | Err(RunError::Ended(_)) if read_back.is_some() && !is_first.load(Ordering::Relaxed) => {
+                Err(RunError::WrongPhase(
+                    "the run was finished or ended without this read-back; call Finish without one for its result"
+                        .to_owned(),
+                ))
+            }
             Ok(()) | Err(RunError::Ended(_)) => Ok(self.0.run.feed().outcome().await),
             Err(error) => Err(error),
         }

@@ -7,9 +7,9 @@ use firedrill_core::{
     base::{Nanos, RunClock, boxed, millis},
     history::{Event, HarnessEvent, HarnessKind, MigrationChange, Phase, PhaseEvent, Recorder, TraceContext},
 };
-use firedrill_fault::{Engine, FaultSpec};
+use firedrill_fault::{Engine, FaultGroup, FaultSpec};
 use firedrill_system::System;
-use firedrill_workload::{Progress, steady};
+use firedrill_workload::{LoadSpec, Progress, steady};
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
@@ -350,6 +350,15 @@ impl Run {
         })?;
         spec.check(deployment.system.topology())
             .map_err(|error| RunError::Invalid(error.to_string()))?;
+        let has_clients = |load: &LoadSpec| load.system == deployment.name && !load.settings.contains_key("sent_by");
+        let unmet = match spec.info().group {
+            FaultGroup::Client if !self.plan.loads.iter().any(has_clients) => Some("a `load` that firedrill sends"),
+            FaultGroup::Clock if !self.plan.shifts_clocks(&deployment.name) => Some("to be a step of the scenario"),
+            _ => None,
+        };
+        if let Some(unmet) = unmet {
+            return Err(RunError::CapabilityMissing(format!("`{}` needs {unmet}", spec.kind())));
+        }
         let backend = self.plan.backend.as_str();
         plan::check_manual_fault(spec, backend, deployment.system.as_ref()).map_err(RunError::CapabilityMissing)?;
         let id = format!("manual-{}-{}", self.channels.injected.len() + 1, spec.kind());

@@ -6,7 +6,7 @@ use firedrill_core::{
 use super::*;
 
 fn log(shares_items: bool) -> (Arc<CallerLog>, RunClock, Recorder) {
-    let (recorder, clock) = (Recorder::in_memory(Header::default()), RunClock::start());
+    let (recorder, clock) = (Recorder::in_memory(Header::default()), RunClock::start_virtual());
     let engine = Engine::new("main", 0, recorder.clone(), clock, RngStreams::new(1));
     (CallerLog::new(engine, shares_items), clock, recorder)
 }
