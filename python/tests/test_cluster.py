@@ -195,8 +195,8 @@ def test_verdict_fails_a_test_that_never_asks_for_it(pytester):
 def test_single_writes_that_fail_after_the_heal_prevent_a_pass(firedrill):
     cluster, stored = firedrill.cluster(store(), settle={"stable_for": "100ms"}), []
     cluster.write(stored.append)
-    for step in [{"load": {"factor": 2}}, {"clock_jump": {"target": {"node": "n1"}, "by": "1s"}}]:
-        with pytest.raises(ControllerError):
+    for step in [{"load": {"factor": 2}}, {"clock_jump": {"target": "all", "offset": "+1h"}}]:
+        with pytest.raises(ControllerError, match="FAILED_PRECONDITION: `.*` needs"):
             cluster.inject(step)
     cluster.kill({"node": "n1"}).heal()
     cluster.write(lambda _: False)
