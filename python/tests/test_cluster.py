@@ -45,7 +45,7 @@ def test_roles_follow_a_migration(firedrill, chat):
     before = holders()
     assert list(before.values()).count(cluster_pb2.ROLE_LEADER) == 1
     [target] = cluster.nodes().keys() - before.keys()
-    cluster.migrate({"migrate": {"shards": [0], "to": {"nodes": [*sorted(before)[:2], target]}}})
+    cluster.migrate({"migrate": {"shards": [0], "to": {"nodes": [*sorted(before)[:2], target]}}}).wait_recovered()
     assert target in holders()
     result = cluster.finish()
     assert result.data_loss.acknowledged > 0
