@@ -69,7 +69,7 @@ def test_own_load_measures_an_outage_of_known_length(firedrill):
     with cluster.freeze({"node": "n1"}) as fault:
         after = time.monotonic()
         with pytest.raises(NeverRecovered):
-            fault.wait_recovered(timeout=0.1)
+            fault.wait_recovered(timeout=1)
     measured = fault.wait_recovered().time_to_recover
     # By the client's own log, the outage ended between the start and the timeout of its last slow request.
     assert measured.high > max(slow) - after > 1 and measured.low < max(slow) + 0.5 - before, measured
