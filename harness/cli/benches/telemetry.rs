@@ -61,10 +61,12 @@ async fn measure(bench: &Bench) -> Result<()> {
     let mut ratios = Vec::new();
     for round in 0..bench.args.rounds(1, 10) {
         let pids = [AtomicU32::new(0), AtomicU32::new(0)];
+        // The run that is moved first gains a few percent, so the two take turns.
+        let (first, second) = if round % 2 == 0 { (0, 1) } else { (1, 0) };
         let both = async {
             tokio::try_join!(
-                run(&scenario, round % 2, "", &pids[0]),
-                run(&scenario, (round + 1) % 2, &endpoint, &pids[1])
+                run(&scenario, first, "", &pids[first]),
+                run(&scenario, second, &endpoint, &pids[second])
             )
         };
         let (without, with) = tokio::select! {
@@ -144,7 +146,7 @@ settle: {{ stable_for: 1s, timeout: 2s }}
 }
 
 /// Runs the scenario on `core`, and returns the acknowledged messages per second of its steady phase.
-async fn run(scenario: &Path, core: u32, endpoint: &str, pid: &AtomicU32) -> Result<f64> {
+async fn run(scenario: &Path, core: usize, endpoint: &str, pid: &AtomicU32) -> Result<f64> {
     let dir = tempfile::tempdir_in(scenario.parent().ok_or("the scenario has no directory")?)?;
     let out = dir.path().join("out");
     let program = std::env::var("FIREDRILL_PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_firedrill").to_owned());

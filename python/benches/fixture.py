@@ -1,6 +1,6 @@
 """Measures the time from the fixture's start to a ready three-node chat cluster, as processes and as containers.
 
-    python python/benchmark.py [ROUNDS]
+    python python/benches/fixture.py [ROUNDS]
 """
 
 import statistics
