@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Starts docker-compose.yml, attacks its nodes through its controller, and removes everything except the images.
 #
-#   .ci/compose.sh DIR      DIR contains the built binaries
+#   .ci/compose.sh DIR      DIR contains the binaries, built with `--features docker`
 set -euo pipefail
 programs=$(realpath "$1")
 cd "$(dirname "$0")/.."

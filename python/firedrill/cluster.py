@@ -35,7 +35,7 @@ class Cluster:
         """The run directory, on the controller's machine."""
         self.result = None
         """The `firedrill.v1.RunEnded`, after `finish`."""
-        self._has_load, self._has_writes, self._is_steady = started.has_load, False, False
+        self._has_load, self._is_steady = started.has_load, False
         self._load, self._read_back = None, None
         # Ids left by an earlier test must not stand in for lost writes. These fit a 32-bit column.
         self._ids = itertools.count(10**9 + secrets.randbelow(10**9))
@@ -75,7 +75,6 @@ class Cluster:
         if self._load:
             raise Error("single writes cannot be mixed with `start_load`")
         operation = perform(function, next(self._ids), self._now)
-        self._has_writes = True
         self._submit([operation])
         return operation.outcome == cluster_pb2.OUTCOME_OK
 
@@ -119,9 +118,12 @@ class Cluster:
 
         Unless `check` is false, raises `Failed` or `Inconclusive` if the run did not pass, or `Error` if the harness failed.
         """
+        if self.result is not None and read_back not in (None, self._read_back):
+            raise Error("the run was finished without this `read_back`; pass it to `start_load` or to the first `finish`")
         if self.result is None:
+            self._read_back = read_back or self._read_back
             try:
-                ids = self._settle(read_back or self._read_back)
+                ids = self._settle(self._read_back)
             except Error as error:
                 # A run that has ended by itself has a result already.
                 if error.result is None:
@@ -177,6 +179,10 @@ class Cluster:
             # If the controller is gone, so is the cluster.
             with contextlib.suppress(ControllerError):
                 self.abort()
+
+    @property
+    def _has_writes(self):
+        return self._load is None and self.id in self.controller._submitted
 
     def _settle(self, read_back):
         _require_plain(read_back)

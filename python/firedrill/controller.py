@@ -35,6 +35,8 @@ class Controller:
 
     def __init__(self, url, *, token_file=None, tls_ca=None, tls_cert=None, tls_key=None):
         self.url, self._process = url, None
+        # The runs for which operations were submitted, so that a verdict is owed.
+        self._submitted = set()
         parts = urlsplit(url)
         local = _loopback_address(parts)
         if parts.scheme == "https":
@@ -88,6 +90,8 @@ class Controller:
 
     def call(self, method, *, timeout=CALL_TIMEOUT, **fields):
         """Calls a unary method of `firedrill.v1.Controller` with these request fields. Raises `ControllerError`."""
+        if method == "SubmitOperations":
+            self._submitted.add(fields.get("run"))
         try:
             return getattr(self._stub, method)(_request(method, fields), timeout=timeout, metadata=self._metadata)
         except grpc.RpcError as error:

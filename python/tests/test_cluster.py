@@ -11,7 +11,7 @@ from urllib.request import Request, urlopen
 
 import grpc
 import pytest
-from firedrill import Controller, ControllerError, Failed, Inconclusive, NeverRecovered, Rejected, Time
+from firedrill import Controller, ControllerError, Error, Failed, Inconclusive, NeverRecovered, Rejected, Time
 from firedrill.load import perform
 from firedrill.v1 import cluster_pb2, controller_pb2, results_pb2
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
@@ -107,6 +107,8 @@ def test_single_writes_are_checked_without_a_load(firedrill, options, lost):
     cluster.kill({"node": "n1"})
     result = cluster.finish(read_back=lambda: urlopen(items).read().split(), check=False)
     assert (result.data_loss.lost, result.exit_code) == (lost, 7 if lost else 0), result.reasons
+    with pytest.raises(Error, match="finished without this `read_back`"):
+        cluster.finish(read_back=list, check=False)
 
 
 CLIENT = """
@@ -175,6 +177,10 @@ def test_verdict_fails_a_test_that_never_asks_for_it(pytester):
         def test_unread_write(firedrill):
             firedrill.cluster({store()!r}, settle={{"stable_for": "100ms"}}).write(lambda item: None)
 
+        def test_raw_write(firedrill):
+            cluster = firedrill.cluster({store()!r}, settle={{"stable_for": "100ms"}})
+            cluster.controller.call("SubmitOperations", run=cluster.id, operations=[{{"id": 1, "outcome": "OUTCOME_OK"}}])
+
         @pytest.fixture
         def write(firedrill):
             cluster, stored = firedrill.cluster({store()!r}, settle={{"stable_for": "100ms"}}), []
@@ -188,8 +194,8 @@ def test_verdict_fails_a_test_that_never_asks_for_it(pytester):
             assert firedrill.cluster({store()!r}).address("n1")
     """)
     result = pytester.runpytest_subprocess()
-    result.assert_outcomes(passed=3, failed=1, errors=1)
-    result.stdout.fnmatch_lines(["FAILED *test_lost_load*", "ERROR *test_unread_write*"], consecutive=False)
+    result.assert_outcomes(passed=4, failed=1, errors=2)
+    result.stdout.fnmatch_lines(["FAILED *test_lost_load*", "ERROR *test_unread_write*", "ERROR *test_raw_write*"], consecutive=False)
 
 
 def test_single_writes_that_fail_after_the_heal_prevent_a_pass(firedrill):

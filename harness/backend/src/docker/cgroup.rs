@@ -1,19 +1,28 @@
 //! Reads a container's state from its cgroup, independently of the Docker engine. Linux only.
 
-use std::fs;
+use std::{fs, io, path::Path};
+
+use procfs::process::Process;
 
 /// Reads a file of a process's cgroup: `files[0]` of `controller` on cgroup v1, or `files[1]` on v2. Returns `None` if
 /// neither is readable.
 pub(super) fn read_cgroup_file(pid: u32, controller: &str, files: [&str; 2]) -> Option<String> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let on_host = groups.lines().filter_map(|line| file_of(line, controller, files));
-    // A harness in a container cannot see the host's cgroups, but Docker mounts each container's own inside it.
-    let mount = format!("/proc/{pid}/root/sys/fs/cgroup");
-    let inside = [
-        format!("{mount}/{controller}/{}", files[0]),
-        format!("{mount}/{}", files[1]),
-    ];
-    on_host.chain(inside).find_map(|file| fs::read_to_string(file).ok())
+    let mut on_host = groups.lines().filter_map(|line| file_of(line, controller, files));
+    let text = on_host.find_map(|file| fs::read_to_string(file).ok());
+    text.or_else(|| read_in_container(pid, controller, files))
+}
+
+/// A harness in a container cannot see the host's cgroups, but Docker mounts each container's own inside it.
+fn read_in_container(pid: u32, controller: &str, [v1, v2]: [&str; 2]) -> Option<String> {
+    let process = Process::new(pid.try_into().ok()?).ok()?;
+    // `root` is the kernel's link to the process's file system (proc_pid_root(5)).
+    let open = |file: &str| {
+        process
+            .open_relative(Path::new("root").join("sys/fs/cgroup").join(file))
+            .ok()
+    };
+    io::read_to_string(open(&format!("{controller}/{v1}")).or_else(|| open(v2))?).ok()
 }
 
 /// Returns whether a process's cgroup is frozen, or `None` if that cannot be read.

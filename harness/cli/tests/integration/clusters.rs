@@ -147,6 +147,10 @@ async fn cluster_ends_with_its_lease_and_streams_resume() {
         "{late}"
     );
 
+    let (run_id, fault) = (run.clone(), String::new());
+    let late = client.heal(wire::HealRequest { run: run_id, fault }).await;
+    assert_eq!(reason(&late.unwrap_err()), "RUN_ENDED");
+
     assert!(live.iter().map(|it| it.sequence).eq(1..=live.len() as u64));
     let resumed: Vec<_> = watch(&mut client, &run, 2).await.map(Result::unwrap).collect().await;
     assert_eq!(resumed, live[2..]);

@@ -1,10 +1,7 @@
 //! A cluster that a remote caller drives. It exists for as long as the caller renews its lease.
 
 use std::{
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -61,8 +58,6 @@ pub(super) struct Cluster {
     run: RunHandle,
     plan: Plan,
     state: Mutex<State>,
-    /// Set by the one `Finish` whose read-back counts.
-    is_finishing: AtomicBool,
     /// The number of calls in progress. Any change renews the lease.
     calls: watch::Sender<usize>,
 }
@@ -89,7 +84,6 @@ impl Cluster {
                 stage: Stage::Open,
                 expired: false,
             }),
-            is_finishing: AtomicBool::new(false),
             calls: watch::Sender::new(0),
         });
         tokio::spawn(boxed(Arc::clone(&cluster).expire_after(lease)));
@@ -230,7 +224,6 @@ impl ClusterGuard {
     /// Ends the run and returns its outcome, also if it has ended already. `read_back` holds the ids that the caller
     /// read after [`ClusterGuard::settle`].
     pub async fn finish(&self, read_back: Option<&[u64]>) -> Result<RunOutcome, RunError> {
-        let is_first = AtomicBool::new(false);
         let finish = async |view: Arc<ClusterView>| {
             let needs_settle = {
                 let state = lock(&self.0.state);
@@ -244,40 +237,39 @@ impl ClusterGuard {
                     "the load was started without `writes`, so there is nothing to compare a read-back with",
                 );
             }
-            self.advance(Stage::Finishing)?;
-            is_first.store(!self.0.is_finishing.swap(true, Ordering::Relaxed), Ordering::Relaxed);
-            if !is_first.load(Ordering::Relaxed) {
-                return Ok(());
+            let is_first = self.advance(Stage::Finishing)? < Stage::Finishing;
+            if is_first {
+                view.close_caller_log(read_back, !self.has_load());
+                self.0.run.finish().await?;
             }
-            view.close_caller_log(read_back, !self.has_load());
-            self.0.run.finish().await
+            Ok(is_first)
         };
-        match self.call(finish).await {
-            Ok(()) | Err(RunError::Ended(_)) if read_back.is_some() && !is_first.load(Ordering::Relaxed) => {
-                Err(RunError::WrongPhase(
-                    "the run was finished or ended without this read-back; call Finish without one for its result"
-                        .to_owned(),
-                ))
-            }
-            Ok(()) | Err(RunError::Ended(_)) => Ok(self.0.run.feed().outcome().await),
-            Err(error) => Err(error),
+        let is_first = match self.call(finish).await {
+            Err(RunError::Ended(_)) => false,
+            other => other?,
+        };
+        if read_back.is_some() && !is_first {
+            let reason = "the run was finished or ended without this read-back; call Finish without one for its result";
+            return Err(RunError::WrongPhase(reason.to_owned()));
         }
+        Ok(self.0.run.feed().outcome().await)
     }
 
     /// Prepares for a fault, after which no load can start.
     pub(super) async fn admit_fault(&self) -> Result<(), RunError> {
-        self.call(async |_| self.advance(Stage::Open)).await
+        self.call(async |_| self.advance(Stage::Open).map(drop)).await
     }
 
-    /// Moves on to at least `stage`. A cluster that has no load by now goes on without one.
-    fn advance(&self, stage: Stage) -> Result<(), RunHandleError> {
+    /// Moves on to at least `stage`, and returns the previous one. A cluster that has no load by now goes on without one.
+    fn advance(&self, stage: Stage) -> Result<Stage, RunHandleError> {
         let mut state = lock(&self.0.state);
         if state.load == Load::Undecided {
             self.0.run.enqueue(Action::SkipLoad)?;
             state.load = Load::None;
         }
-        state.stage = state.stage.max(stage);
-        Ok(())
+        let before = state.stage;
+        state.stage = before.max(stage);
+        Ok(before)
     }
 
     fn loaded_run(&self) -> Result<&RunHandle, RunHandleError> {

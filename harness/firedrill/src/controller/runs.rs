@@ -314,6 +314,10 @@ impl Controller {
     /// # Errors
     /// Fails if the run or fault is unknown, or if the heal fails.
     pub async fn heal(&self, id: &str, fault: Option<&str>) -> Result<Vec<String>, RunError> {
+        if let Some(cluster) = self.hold(id)? {
+            // Fails with the reason if the run has ended.
+            cluster.now().await?;
+        }
         let fault = fault.map(str::to_owned);
         self.command(id, |reply| Command::Heal { fault, reply }).await
     }

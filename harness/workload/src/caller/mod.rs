@@ -255,9 +255,7 @@ impl CallerLog {
     /// `is_only_evidence` says that the run has no load of its own.
     pub fn close(&self, read_back: Option<&[u64]>, is_only_evidence: bool) {
         let (mut state, now) = (lock(&self.state), self.engine.clock.now());
-        if std::mem::replace(&mut state.closed, true) {
-            return;
-        }
+        state.closed = true;
         if let Some(ids) = read_back {
             let mut ids = ids.to_vec();
             // An unknown id ahead of all others would be taken for data from before the run.
