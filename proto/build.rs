@@ -15,6 +15,7 @@ const FILES: &[&str] = &[
     "firedrill/v1/events.proto",
     "firedrill/v1/cluster.proto",
     "firedrill/v1/controller.proto",
+    "firedrill/v1/driver.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -1,4 +1,4 @@
-//! gRPC definitions: `chat.v1` (the messaging service) and `firedrill.v1` (the controller).
+//! gRPC definitions: `chat.v1` (the messaging service) and `firedrill.v1` (the controller and drivers).
 //!
 //! Generated from this package's `.proto` files, which document the messages and fields.
 
@@ -11,7 +11,7 @@ pub mod chat {
     }
 }
 
-/// The controller API.
+/// The controller API and the driver protocol.
 pub mod firedrill {
     /// Version 1.
     pub mod v1 {

@@ -26,6 +26,7 @@ pub(super) fn translate(status: &StatusResponse, attachment: &Attachment) -> Nod
         commit: shard.commit,
         applied: shard.applied,
         digest: 0,
+        in_sync: None,
     });
     // Every replica reports its shard's backlog, so sum only the leaders'.
     let leading = shards.filter(|shard| shard.role() == Role::Leader);

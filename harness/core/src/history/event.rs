@@ -630,6 +630,9 @@ pub struct GroupStatus {
     /// The digest of the applied state, or 0 if it was not requested.
     #[serde(default)]
     pub digest: u64,
+    /// For a system that reports no indexes: whether this follower, or every follower of this leader, is up to date.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_sync: Option<bool>,
 }
 
 /// A read of one log: either the authoritative full read after the fence, or an incremental read during the load.

@@ -166,6 +166,7 @@ fn observed() -> impl Strategy<Value = Event> {
         commit: n.2,
         applied: n.3,
         digest: n.4,
+        in_sync: None,
     });
     // Multiples of 0.25 survive a text round trip exactly.
     let gauges = proptest::collection::btree_map(short_text(), any::<i32>().prop_map(|n| f64::from(n) / 4.0), 0..3);

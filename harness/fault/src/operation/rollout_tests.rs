@@ -151,6 +151,7 @@ impl System for Fleet {
             commit: index,
             applied: index,
             digest: 0,
+            in_sync: None,
         });
         Some(NodeStatus {
             groups: groups.collect(),

@@ -76,6 +76,7 @@ fn status(reactions: &[ReactionWindow], node: usize, at: Nanos) -> Option<NodeSt
             commit: index,
             applied: index,
             digest: 0,
+            in_sync: None,
         }],
         ..NodeStatus::default()
     })

@@ -101,6 +101,7 @@ fn translate(answer: &StatusResponse) -> NodeStatus {
             answer.raft_applied_index
         },
         digest: 0,
+        in_sync: None,
     };
     #[expect(clippy::cast_precision_loss, reason = "a size in bytes far below 2^53")]
     let gauges = [("db_bytes".to_owned(), answer.db_size as f64)];
