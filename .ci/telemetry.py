@@ -116,7 +116,7 @@ def check_outage(api, run, origin):
     row = next(it for it in run["recovery"] if (it["fault"], it["class"], it["group"]) == (fault["id"], "send", "all"))
     end = origin + (fault["effective_ms"] + row["time_to_recover_ms"]) / 1e3
     expected = (end - row["downtime_ms"] / 1e3, end)
-    expr = 'irate(firedrill_operation_duration_seconds_bucket{firedrill_class="send", job="endpoint", le="0.1"}[4s])'
+    expr = 'irate(firedrill_operation_duration_seconds_bucket{firedrill_class="send", job="endpoint", le="0.25"}[4s])'
     values = get(f"{api}/query_range", query=expr, step=0.02, start=expected[0] - 2.5, end=expected[1] + 2.5)["result"][0]["values"]
     low = [at for at, value in values if float(value) < float(values[0][1]) / 2]
     # A rate describes the scrape interval before the sample, and stays until the next sample.
