@@ -2,7 +2,7 @@
 
 use firedrill_core::{
     base::Nanos,
-    history::{History, Item, Phase, SystemView},
+    history::{CONSUMER, History, Item, Phase, SystemView},
 };
 
 /// Formats a run time, such as `12.345 s`.
@@ -54,5 +54,8 @@ pub fn message_by_id(system: &SystemView, item: u64) -> String {
 /// Describes a device.
 #[must_use]
 pub fn device(user: u64, device: u32) -> String {
+    if user == CONSUMER {
+        return "the consumer".to_owned();
+    }
     format!("device {device} of user {user}")
 }

@@ -29,6 +29,7 @@ mod cluster;
 mod delivery;
 pub mod describe;
 mod durability;
+mod guarantee;
 mod ordering;
 mod registry;
 #[cfg(any(test, feature = "testing"))]

@@ -10,7 +10,7 @@ use firedrill_core::{
 use crate::{
     availability,
     checker::{self, CheckAccumulator, Checker, Finding},
-    cluster, delivery, durability, ordering, validity,
+    cluster, delivery, durability, guarantee, ordering, validity,
 };
 
 const BUILT_IN: &[&dyn Checker] = &[
@@ -112,7 +112,7 @@ pub fn evaluate(history: &History, checkers: &[&dyn Checker]) -> Vec<Finding> {
                     for part in parts_of(checker.name()) {
                         part.evaluate(history, system, &mut tally);
                     }
-                    tally.finding(checker.name())
+                    guarantee::apply(system, tally.finding(checker.name()))
                 })
                 .reduce(checker::merge)
                 .unwrap_or_else(|| CheckAccumulator::default().finding(checker.name()))

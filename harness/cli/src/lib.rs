@@ -11,6 +11,7 @@ mod compare;
 mod completions;
 mod convert;
 mod doctor;
+mod driver;
 mod error;
 mod explain;
 mod export;
@@ -104,6 +105,9 @@ enum Command {
     Agent(agent::Args),
     /// Check this machine's prerequisites
     Doctor(doctor::Args),
+    /// Work with drivers: programs that talk to a system under test
+    #[command(subcommand)]
+    Driver(driver::Command),
     /// Create a commented scenario file from a template
     New(new::Args),
     /// Print a version 1 scenario in the current format
@@ -165,6 +169,7 @@ fn dispatch(command: Command) -> Exit {
         Command::Heal(args) => heal::main(&args),
         Command::Agent(args) => agent::main(&args),
         Command::Doctor(args) => doctor::main(&args),
+        Command::Driver(command) => driver::main(command),
         Command::New(args) => new::main(&args),
         Command::Schema(args) => schema::main(&args),
         Command::Completions(args) => completions::main(&args),

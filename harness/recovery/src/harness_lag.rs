@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use firedrill_core::{
     base::Nanos,
-    history::{LogicalOp, SystemView, Trigger},
+    history::{DriverDelay, LogicalOp, SystemView, Trigger},
 };
 
 /// A lag of at least this much exceeds the timer resolution and indicates a stall.
@@ -32,12 +32,30 @@ pub(crate) struct HarnessLag {
     sent: Vec<Nanos>,
     /// Disjoint stalls, each from the last send before it until all delayed operations were sent.
     stalls: Vec<(Nanos, Nanos)>,
+    /// The end of each consecutive interval, with the driver's longest delay in it.
+    driver: Vec<(Nanos, Duration)>,
 }
 
 impl HarnessLag {
     pub(crate) fn of(system: &SystemView) -> Self {
         let sent = system.operations.iter();
-        Self::new(sent.filter_map(|o| Some((o.intended, o.intended.plus(lag(o)?)))))
+        Self {
+            driver: system
+                .events::<DriverDelay>()
+                .map(|it| (it.at, it.round_trip()))
+                .collect(),
+            ..Self::new(sent.filter_map(|o| Some((o.intended, o.intended.plus(lag(o)?)))))
+        }
+    }
+
+    /// Returns how long the driver may have held a request that was sent, or a response that arrived, at `at`.
+    pub(crate) fn driver_delay_at(&self, at: Nanos) -> Duration {
+        let interval = self.driver.partition_point(|(until, _)| *until < at);
+        // A response that a stall held back may arrive just after the ping that ended the interval.
+        let previous = interval.checked_sub(1).map(|index| &self.driver[index]);
+        let previous = previous.filter(|(until, _)| until.plus(CATCH_UP) >= at);
+        let delays = previous.into_iter().chain(self.driver.get(interval));
+        delays.map(|(_, delay)| *delay).max().unwrap_or_default()
     }
 
     /// Builds the index from (scheduled, sent) pairs sorted by scheduled time.
@@ -58,12 +76,13 @@ impl HarnessLag {
         late
     }
 
-    /// Returns how old an event recorded at `at` may be, based on stalls that delayed an operation.
+    /// Returns how old an event recorded at `at` may be, based on stalls that delayed an operation and on the
+    /// driver's delay.
     pub(crate) fn known_lag_at(&self, at: Nanos) -> Duration {
         let next = self.stalls.partition_point(|(from, _)| *from < at);
         let last = next.checked_sub(1).map(|index| self.stalls[index]);
-        last.filter(|(_, until)| until.plus(CATCH_UP) >= at)
-            .map_or(Duration::ZERO, |(from, _)| at.since(from))
+        let stall = last.filter(|(_, until)| until.plus(CATCH_UP) >= at);
+        stall.map_or(Duration::ZERO, |(from, _)| at.since(from)) + self.driver_delay_at(at)
     }
 
     /// Returns how old an event recorded at `at` may be, in nanoseconds. Also covers undetected stalls since the last
@@ -128,6 +147,17 @@ mod tests {
         );
         assert_eq!(late.stalls, [(at(0), at(500))]);
         assert_eq!(late.known_lag_at(at(500)), Duration::from_millis(500));
+    }
+
+    #[test]
+    fn driver_delay_adds_to_the_lag_of_its_interval() {
+        let delays = [(100, 1), (400, 300), (500, 1)];
+        let late = HarnessLag {
+            driver: delays.map(|(until, ms)| (at(until), Duration::from_millis(ms))).into(),
+            ..HarnessLag::default()
+        };
+        let lags = [50, 150, 400, 410, 450].map(|ms| late.known_lag_at(at(ms)).as_millis());
+        assert_eq!(lags, [1, 300, 300, 300, 1]);
     }
 
     #[test]

@@ -68,7 +68,8 @@ pub(crate) fn replica_catch_up(system: &SystemView, episode: &Episode, heal: Opt
                 known.upper = known.upper.max(group.commit);
             }
             // Only one end of a move needs to be caught up.
-            if group.applied < known.lower && active_moves(&observed.node, status, &group.group).next().is_none() {
+            let lags = group.applied < known.lower || group.in_sync == Some(false);
+            if lags && active_moves(&observed.node, status, &group.group).next().is_none() {
                 behind = behind.max(asked);
             }
         }
@@ -103,7 +104,7 @@ fn initial_replica_counts<'a>(system: &'a SystemView, episode: &Episode) -> BTre
 fn replicas(last: &LatestStatus<'_>, group: &str, wanted: u64) -> usize {
     let has = |node: &str| {
         let mut groups = last.get(node).into_iter().flat_map(|status| &status.groups);
-        groups.any(|it| it.group == group && it.applied >= wanted)
+        groups.any(|it| it.group == group && it.applied >= wanted && it.in_sync != Some(false))
     };
     let holders = last.keys().filter(|node| has(node)).count();
     let moves = last.iter().flat_map(|(node, status)| active_moves(node, status, group));

@@ -127,8 +127,7 @@ pub fn samples(history: &History, system: &SystemView, class: Class, group: &str
             probe: o.probe,
             log: log(o),
             first_error: o.first_error,
-            lag: lag(o)
-                .unwrap_or_default()
+            lag: (lag(o).unwrap_or_default() + harness_lag.driver_delay_at(o.sent).min(o.done.since(o.sent)))
                 .max(harness_lag.known_lag_at(o.done).min(o.latency())),
         })
         .collect()

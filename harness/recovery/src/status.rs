@@ -140,7 +140,8 @@ pub(crate) fn elections(context: &StatusContext<'_>, episode: &Episode) -> (Meas
         if reaction.is_some_and(|(o, _)| caused_by_other(context, episode, &known, o.at)) {
             continue;
         }
-        reactions.extend(reaction.map(|(o, _)| *o));
+        // An inferred term changes only with the leader, so it does not show when the failure was detected.
+        reactions.extend(reaction.filter(|(_, g)| !g.term_inferred).map(|(o, _)| *o));
         let still_led = after.iter().any(|(_, g)| g.leader && g.term == known.term);
         if own().next().is_none() {
             failover = failover.longer(Measurement::Unresolved);

@@ -18,7 +18,7 @@ use crate::{
     budget::{BudgetResult, BudgetVerdict, evaluate_budgets},
     load::{LoadSummary, load_summary},
     repeated::{FaultDistribution, repeated},
-    validity::{problems, timed_out, unexplained_outage, why_metrics_invalid},
+    validity::{driver_failure, problems, timed_out, unexplained_outage, why_metrics_invalid},
 };
 
 /// The host counts as saturated when fewer processors than this were idle on average.
@@ -53,7 +53,12 @@ impl RunAnalysis {
             .harness
             .iter()
             .filter(|it| it.kind == HarnessKind::ProxyFallback);
-        fallbacks.map(|event| event.text.as_str())
+        let allowed = self
+            .findings
+            .iter()
+            .filter(|it| it.verdict == Verdict::NotExercised && it.violated > 0);
+        let allowed = allowed.filter_map(|finding| finding.reason.as_deref());
+        fallbacks.map(|event| event.text.as_str()).chain(allowed)
     }
 
     /// Returns the run's exit code.
@@ -143,7 +148,7 @@ pub fn analyze_events(header: Header, events: Vec<Event>, torn: Option<&str>) ->
             "liveness" | "node-recovery" => timed_out(&history),
             _ => None,
         };
-        if let Some(problem) = problem {
+        if let Some(problem) = driver_failure(&history).or(problem) {
             let counterexample = finding.counterexample.take().unwrap_or_default();
             finding.verdict = Verdict::Unknown;
             finding.reason = Some(format!("{counterexample}; but {problem}"));
@@ -203,6 +208,7 @@ fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
     for event in &analysis.history.harness {
         match event.kind {
             HarnessKind::Interrupted => failures.push((Exit::Interrupted, format!("interrupted: {}", event.text))),
+            HarnessKind::DriverFailed => failures.push((Exit::Inconclusive, event.text.clone())),
             HarnessKind::Dirty => failures.push((Exit::HealFailed, event.text.clone())),
             HarnessKind::Failure => failures.push((Exit::Internal, format!("the harness failed: {}", event.text))),
             _ => {}

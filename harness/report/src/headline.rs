@@ -245,6 +245,8 @@ pub(crate) fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str
     let loss = DataLoss::count(&analysis.history);
     if loss.acknowledged == 0 {
         Err("no write that can be read back was acknowledged")
+    } else if crate::validity::driver_failure(&analysis.history).is_some() {
+        Err("the driver failed")
     } else if loss_verdict(analysis).is_none() {
         Err("`lost-acked` is not in `expect.checks`")
     } else if loss.unverified == loss.acknowledged {

@@ -37,10 +37,11 @@ pub(crate) fn problems(
     problems
 }
 
-/// Returns why the run's metrics are unreliable, if they are: a start or stop timed out, steady state was never
+/// Returns why the run's metrics are unreliable, if they are: a driver failed, a start or stop timed out,
+/// steady state was never
 /// reached, or the generator lagged or shed load. Exceeded budgets then become inconclusive; violated checks stand.
 pub(crate) fn why_metrics_invalid(history: &History, load: &LoadSummary) -> Option<String> {
-    let mut problems = Vec::new();
+    let mut problems = Vec::from_iter(driver_failure(history));
     problems.extend(timed_out(history));
     if history.has_event(HarnessKind::NotSteady) {
         problems.push("the steady state was never reached".to_owned());
@@ -52,6 +53,12 @@ pub(crate) fn why_metrics_invalid(history: &History, load: &LoadSummary) -> Opti
 /// Returns the first line of the first start or stop timeout, after which a node may be down because of the harness.
 pub(crate) fn timed_out(history: &History) -> Option<String> {
     let event = history.harness.iter().find(|it| it.kind == HarnessKind::TimedOut)?;
+    event.text.lines().next().map(str::to_owned)
+}
+
+/// Returns what a driver did wrong, without its output. Its earlier answers cannot be trusted either.
+pub(crate) fn driver_failure(history: &History) -> Option<String> {
+    let event = history.harness.iter().find(|it| it.kind == HarnessKind::DriverFailed)?;
     event.text.lines().next().map(str::to_owned)
 }
 

@@ -45,6 +45,9 @@ pub enum SystemError {
     /// A request was not answered within this time.
     #[error("no answer within {0:?}")]
     TimedOut(Duration),
+    /// The driver did not start or broke the protocol.
+    #[error("{0}")]
+    Driver(String),
     /// The backend failed.
     #[error(transparent)]
     Backend(#[from] BackendError),

@@ -10,6 +10,7 @@ mod backup;
 mod capabilities;
 pub mod clients;
 mod command;
+pub mod driver;
 mod error;
 mod health;
 pub mod scripted;
@@ -28,12 +29,14 @@ pub use backup::{
     VERIFYING, VerifiedBackup, WriterProgress, WriterState, cluster_move_backup_id,
 };
 pub use capabilities::{Backups, Leadership, Membership, OperatorTools, Releases, capabilities};
-pub use command::{Command, ambiguous_port, missing, missing_for_clock_faults, needs_namespaces, why_not_isolated};
+pub use command::{
+    Command, ambiguous_port, missing, missing_driver, missing_for_clock_faults, needs_namespaces, why_not_isolated,
+};
 pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;
 pub use spec::{
-    CommandSpec, DiskKind, Isolation, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage, ScriptedReaction,
-    ScriptedSpec, SystemKind, SystemSpec, TlsSpec,
+    CommandSpec, DiskKind, DriverSpec, Isolation, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage,
+    ScriptedReaction, ScriptedSpec, SystemKind, SystemSpec, TlsSpec,
 };
 
 use firedrill_backend::{Backend, Capability, LinkId, NodeSpec};
@@ -206,6 +209,11 @@ pub trait System: Any + Send + Sync {
     /// Records evidence about the nodes' final state, such as digests of replicas. Called once, after the read-back of
     /// any workload.
     async fn record_final_state(&self, _recorder: &Recorder, _clock: RunClock) {}
+
+    /// Returns what the system's driver did wrong, if anything. The run then ends as inconclusive.
+    fn driver_failure(&self) -> Option<String> {
+        None
+    }
 
     /// Returns the capabilities that have no interface of their own, such as [`Capability::Observe`].
     fn extra_capabilities(&self) -> Vec<Capability> {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use firedrill_backend::{ContainerTemplate, NodeSpec};
-use firedrill_core::base::StopSignal;
+use firedrill_core::{base::StopSignal, history::Guarantee};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -154,12 +154,25 @@ pub struct CommandSpec {
     pub tls: Option<TlsSpec>,
     /// The name of the client that sends the load. Empty if a test provides its own.
     pub client: String,
+    /// The program that sends the load instead of a built-in client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub driver: Option<DriverSpec>,
     /// How the process backend separates the nodes. `None` uses namespaces where the host allows them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub isolation: Option<Isolation>,
     /// TCP services outside the system that nodes in namespaces can reach, as `host:port`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub egress: Vec<String>,
+}
+
+/// A driver, and what its system is checked against.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DriverSpec {
+    /// Program and arguments. It runs on the host.
+    pub command: Vec<String>,
+    /// What the system guarantees.
+    pub guarantee: Guarantee,
 }
 
 /// How the process backend separates the nodes of an external system.

@@ -3,7 +3,7 @@
 //! Implementations never retry, because the workload does that and records each attempt. The caller enforces the
 //! deadline by dropping the future; `timeout` is passed so that a client can forward it to the system.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -111,7 +111,21 @@ pub struct Put {
     pub body: Bytes,
 }
 
-/// A client of a system that stores items or serves requests, and does not push them to subscribers.
+/// Receives a consumed message: its log, its body, and its position if the broker reports one.
+pub type MessageSink = Box<dyn Fn(String, &[u8], Option<u64>) + Send + Sync>;
+
+/// The one subscriber to all logs of a broker.
+#[async_trait]
+pub trait Consumer: Send + Sync {
+    /// Passes every message to `sink` from now on, in the order received. Called once.
+    fn subscribe(&self, sink: MessageSink);
+
+    /// Returns whether the broker has nothing left, and all that it delivered has reached the sink. Returns within a
+    /// few seconds.
+    async fn is_drained(&self) -> bool;
+}
+
+/// A client of a system that stores items or serves requests.
 ///
 /// Implement either `put` and `read`, or `request`; by default they fail. A client without `put` has nothing to fence,
 /// so its `fence` just succeeds.
@@ -148,6 +162,24 @@ pub trait OpClient: Send + Sync + 'static {
     /// [`ID_SET`](firedrill_core::history::ID_SET).
     fn stores_set(&self) -> bool {
         false
+    }
+
+    /// Returns whether [`OpClient::read`] works. A queue can only be consumed.
+    fn reads(&self) -> bool {
+        true
+    }
+
+    /// Creates the consumer, if the system is a broker. Called once.
+    fn consumer(&self) -> Option<Arc<dyn Consumer>> {
+        None
+    }
+
+    /// Creates what the system needs to hold `logs`. Called once, before the first operation.
+    ///
+    /// # Errors
+    /// Returns the reason why that failed.
+    async fn set_up(&self, _logs: &[String]) -> Result<(), String> {
+        Ok(())
     }
 
     /// Returns the timeout of one call of [`OpClient::read`].

@@ -83,6 +83,12 @@ pub fn unsettled(
             unsettled.extend(missing.map(|node| format!("node {node} of {name} is not serving again")));
         }
     }
+    for ((name, before), (_, now)) in before.iter().zip(now) {
+        let has = |progress: &Progress, class| progress.classes.get(&class).is_some_and(|it| it.p99_ms.is_some());
+        if has(before, Class::Deliver) && has(now, Class::Put) && !has(now, Class::Deliver) {
+            unsettled.push(format!("the consumer of {name} receives nothing"));
+        }
+    }
     let connected = |current: &Progress| usize::try_from(current.sessions_connected).unwrap_or(usize::MAX);
     for ((name, before), (_, now)) in before.iter().zip(now) {
         let (before, now) = (connected(before), connected(now));

@@ -27,6 +27,7 @@ pub(super) fn translate(status: &StatusResponse, attachment: &Attachment) -> Nod
         applied: shard.applied,
         digest: 0,
         in_sync: None,
+        term_inferred: false,
     });
     // Every replica reports its shard's backlog, so sum only the leaders'.
     let leading = shards.filter(|shard| shard.role() == Role::Leader);

@@ -8,10 +8,11 @@ mod served;
 
 use firedrill_core::history::{GroupStatus, Observed, Placement, SystemView};
 
-/// Returns the status of each replica group in each sample.
+/// Returns the status of each replica group in each sample, unless its term is only the harness's own count.
 fn group_reports(system: &SystemView) -> impl Iterator<Item = (&Observed, &GroupStatus)> {
     let samples = system.observed.iter();
-    samples.flat_map(|sample| sample.groups().iter().map(move |group| (sample, group)))
+    let reports = samples.flat_map(|sample| sample.groups().iter().map(move |group| (sample, group)));
+    reports.filter(|(_, group)| !group.term_inferred)
 }
 
 /// Returns the samples that have a placement map, each with its map.

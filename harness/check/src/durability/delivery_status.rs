@@ -1,11 +1,15 @@
 //! Classifies each expected delivery as delivered, definitely lost, or unknown.
 //!
 //! An undelivered message is lost only if the device received a later message of the same log, or if every node reports
-//! an empty backlog.
+//! an empty backlog. A broker may redeliver an earlier message later, so for a driver's consumer only the broker's own
+//! report that it has nothing left counts.
 
 use std::collections::BTreeMap;
 
-use firedrill_core::history::{Delivery, History, Item, NodeStatus, SystemView};
+use firedrill_core::{
+    base::Nanos,
+    history::{ConsumerDrained, Delivery, History, Item, NodeStatus, SystemView},
+};
 
 /// The status of one message on one device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +25,8 @@ pub enum DeliveryStatus {
     },
     /// Lost: every node reports an empty backlog.
     Dropped,
+    /// Lost: the broker has nothing left for the consumer.
+    Drained,
     /// Not delivered, but possibly still pending.
     Unknown,
 }
@@ -35,13 +41,14 @@ impl DeliveryStatus {
             } => {
                 format!("lost from the middle, position {position} is missing although {later_position} was delivered")
             }
+            Self::Drained => "the broker reported that it had nothing left to deliver".to_owned(),
             _ => "lost from the end, and every node reports an empty backlog".to_owned(),
         }
     }
 
     /// Returns whether the delivery is definitely lost.
     pub const fn is_missing(self) -> bool {
-        matches!(self, Self::Skipped { .. } | Self::Dropped)
+        matches!(self, Self::Skipped { .. } | Self::Dropped | Self::Drained)
     }
 }
 
@@ -50,19 +57,23 @@ pub struct DeliveryIndex<'a> {
     /// The highest delivered position per user, device and log.
     furthest: BTreeMap<(u64, u32, &'a str), u64>,
     backlog_empty: bool,
+    /// When the broker last reported that it had nothing left for the consumer.
+    drained: Option<Nanos>,
 }
 
 impl<'a> DeliveryIndex<'a> {
     /// Indexes the deliveries of `system`.
     pub fn of(history: &History, system: &'a SystemView) -> Self {
         let mut furthest: BTreeMap<(u64, u32, &str), u64> = BTreeMap::new();
-        for shown in system.delivered.iter().filter(|s| !s.repeated_on_wire) {
+        let has_devices = !system.has_consumer();
+        for shown in system.delivered.iter().filter(|s| has_devices && !s.repeated_on_wire) {
             let known = furthest.entry((shown.user, shown.device, &shown.log)).or_default();
             *known = (*known).max(shown.position);
         }
         Self {
             furthest,
-            backlog_empty: is_backlog_empty(history, system),
+            backlog_empty: has_devices && is_backlog_empty(history, system),
+            drained: system.events::<ConsumerDrained>().map(|event| event.at).max(),
         }
     }
 
@@ -78,6 +89,7 @@ impl<'a> DeliveryIndex<'a> {
                 later_position,
             },
             _ if self.backlog_empty => DeliveryStatus::Dropped,
+            _ if self.drained.is_some_and(|at| at >= item.known_committed_at()) => DeliveryStatus::Drained,
             _ => DeliveryStatus::Unknown,
         }
     }

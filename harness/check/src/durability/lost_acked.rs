@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
     base::Nanos,
-    history::{CommitStatus, History, Item, ReadBack, SystemView},
+    history::{CommitStatus, Delivery, History, Item, ReadBack, SystemView},
 };
 
 use crate::{
@@ -36,19 +36,26 @@ impl Checker for LostAcked {
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no write was acknowledged");
-        check_final_reads(history, system, tally);
+        if !is_consumed_only(system) {
+            check_final_reads(history, system, tally);
+        }
         check_deliveries(history, system, tally);
     }
 }
 
-/// What the final read shows about acknowledged writes. The true loss is between `lost` and `lost + unverified`.
+/// Returns whether the system is a queue that cannot be read back, so that only its consumer sees the items.
+fn is_consumed_only(system: &SystemView) -> bool {
+    system.has_consumer() && system.reads.is_empty()
+}
+
+/// What the final read and a driver's consumer show about acknowledged writes. The true loss is between `lost` and `lost + unverified`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct DataLoss {
     /// Writes that were acknowledged.
     pub acknowledged: u64,
-    /// Of those, the ones missing from a complete final read.
+    /// Of those, the ones missing from a complete final read, or never delivered by a drained broker.
     pub lost: u64,
-    /// Of those, the ones whose log has no complete final read.
+    /// Of those, the ones whose log has no complete final read, or that the consumer may yet receive.
     pub unverified: u64,
 }
 
@@ -63,18 +70,33 @@ impl DataLoss {
                 .iter()
                 .flat_map(|(log, read)| read.items.iter().filter_map(|found| Some((*log, found.item?))))
                 .collect();
+            let consumed = consumer_statuses(history, system);
             for item in system.items.values().filter(|item| item.acked.is_some()) {
+                let is_stored = match reads.get(item.log.as_str()) {
+                    Some(read) => Some(stored.contains(&(&item.log, item.item)) || overwritten(system, item, read)),
+                    None => is_consumed_only(system).then_some(true),
+                };
+                let delivery = consumed.get(&item.item).copied().unwrap_or(DeliveryStatus::Delivered);
                 loss.acknowledged += 1;
-                match reads.get(item.log.as_str()) {
-                    None => loss.unverified += 1,
-                    Some(read)
-                        if stored.contains(&(item.log.as_str(), item.item)) || overwritten(system, item, read) => {}
-                    Some(_) => loss.lost += 1,
+                if is_stored == Some(false) || delivery.is_missing() {
+                    loss.lost += 1;
+                } else if is_stored.is_none() || delivery == DeliveryStatus::Unknown {
+                    loss.unverified += 1;
                 }
             }
         }
         loss
     }
+}
+
+/// Returns the status of each item's delivery to a driver's consumer, if there is one.
+fn consumer_statuses(history: &History, system: &SystemView) -> BTreeMap<u64, DeliveryStatus> {
+    if !system.has_consumer() {
+        return BTreeMap::new();
+    }
+    let index = DeliveryIndex::of(history, system);
+    let status = |delivery: &Delivery| Some((delivery.item, index.status(delivery, system.items.get(&delivery.item)?)));
+    system.deliveries.iter().filter_map(status).collect()
 }
 
 fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
@@ -191,10 +213,11 @@ fn check_deliveries(history: &History, system: &SystemView, tally: &mut CheckAcc
     if let Some((item, device)) = example {
         tally.inconclusive(|| {
             let message = describe::message(item);
-            format!(
-                "{unknown} deliveries never arrived, such as {message} to {device}, but not every node reports an \
-             empty backlog"
-            )
+            let doubt = match system.has_consumer() {
+                true => "the broker never reported that it had nothing left",
+                false => "not every node reports an empty backlog",
+            };
+            format!("{unknown} deliveries never arrived, such as {message} to {device}, but {doubt}")
         });
     }
 }

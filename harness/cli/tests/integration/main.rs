@@ -9,6 +9,8 @@ mod clusters;
 #[path = "../common/mod.rs"]
 mod common;
 mod display;
+mod drivers;
+mod fake_broker;
 mod fault_engine;
 mod fuzz_smoke;
 mod invalid_input;

@@ -623,6 +623,9 @@ pub struct GroupStatus {
     pub leader: bool,
     /// The term.
     pub term: u64,
+    /// Whether the harness numbered the leaders itself, because the system has no terms.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub term_inferred: bool,
     /// The committed index.
     pub commit: u64,
     /// The applied index.
@@ -746,6 +749,8 @@ pub enum HarnessKind {
     MissingRecords,
     /// The harness stopped waiting for a node to start or stop, so later unavailability may be its own doing.
     TimedOut,
+    /// A driver crashed, stalled or broke the protocol, so nothing in the run can be blamed on the system.
+    DriverFailed,
     /// Healing or cleanup failed and left changes on the host.
     Dirty,
     /// The run was interrupted.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::Guarantee;
 use crate::base::Class;
 
 /// Default for how long metrics must stay at the baseline before a system counts as recovered.
@@ -35,6 +36,8 @@ pub struct RunFacts {
     pub systems: Vec<(String, String)>,
     /// The systems whose nodes prove their readiness by answering an HTTP request on the client port.
     pub ready_over_http: Vec<String>,
+    /// The name and guarantee of each system that is tested through a driver.
+    pub guarantees: Vec<(String, Guarantee)>,
     /// One entry per load.
     pub loads: Vec<LoadFacts>,
     /// How long metrics must stay at the baseline. Defaults to [`HOLD`].
@@ -114,6 +117,14 @@ impl RunFacts {
                 .iter()
                 .filter(|system| text(&system["kind"]["command"]["ready"], "").starts_with("http:"))
                 .map(|system| text(&system["name"], "main"))
+                .collect(),
+            guarantees: list(&plan["systems"])
+                .iter()
+                .filter_map(|system| {
+                    let guarantee = system["kind"]["command"].get("driver")?["guarantee"].clone();
+                    let guarantee = serde_json::from_value(guarantee).unwrap_or(Guarantee::STRICTEST);
+                    Some((text(&system["name"], "main"), guarantee))
+                })
                 .collect(),
             loads: list(&plan["loads"])
                 .iter()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Class, Outcome, SessionChange, Subject, extension,
+    CONSUMER, Class, Outcome, SessionChange, Subject, extension,
     items::{CommitStatus, Item, LogicalOp},
     view::{Delivery, DeviceEvent, SystemView},
 };
@@ -111,6 +111,10 @@ impl SystemView {
     }
 
     fn index_devices(&mut self) {
+        if self.has_consumer() {
+            let consumer = self.devices.entry((CONSUMER, 0)).or_default();
+            (consumer.session, consumer.registered) = (CONSUMER, Some(Nanos(0)));
+        }
         for attempt in &self.attempts {
             let Subject::Device { user, device, .. } = attempt.subject else {
                 continue;

@@ -10,6 +10,7 @@
 #[doc(hidden)]
 pub mod build;
 mod custom;
+mod driver;
 mod event;
 mod extension;
 mod facts;
@@ -40,6 +41,7 @@ pub use crate::base::{Class, ClassInfo, Trigger};
 pub use custom::{
     ClientRead, Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, Payload, PayloadType,
 };
+pub use driver::{CONSUMER, ConsumerDrained, DriverDelay, Guarantee};
 pub use event::*;
 pub use extension::{HistoryExtension, RegisteredExtension, is_application_error};
 pub use facts::{HOLD, LAG_P99_MS_MAX, LoadFacts, PHASE_OPERATIONS_MIN, RunFacts, SHED_RATIO_MAX};

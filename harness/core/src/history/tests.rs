@@ -167,6 +167,7 @@ fn observed() -> impl Strategy<Value = Event> {
         applied: n.3,
         digest: n.4,
         in_sync: None,
+        term_inferred: false,
     });
     // Multiples of 0.25 survive a text round trip exactly.
     let gauges = proptest::collection::btree_map(short_text(), any::<i32>().prop_map(|n| f64::from(n) / 4.0), 0..3);

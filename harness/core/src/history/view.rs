@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Custom, CustomEvent, Delivered, Event, FaultWindow, HarnessEvent, HarnessKind, Header, HealthCheck, Migration,
-    Notification, Observed, Operation, Phase, Phases, ProcessEvent, ReadBack, RunFacts, SessionEvent, TraceIds,
-    fault_windows,
+    Custom, CustomEvent, Delivered, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind, Header, HealthCheck,
+    Migration, Notification, Observed, Operation, Phase, Phases, ProcessEvent, ReadBack, RunFacts, SessionEvent,
+    TraceIds, fault_windows,
     items::{CommitStatus, Item, LogicalOp},
     migrations,
 };
@@ -43,6 +43,8 @@ pub struct SystemView {
     pub kind: String,
     /// Whether its nodes are known to report state digests, so that their absence makes `consensus` inconclusive.
     pub reports_digests: bool,
+    /// What it guarantees, if it is tested through a driver.
+    pub guarantee: Option<Guarantee>,
     /// All attempts, sorted by `done`.
     pub attempts: Vec<Operation>,
     /// Health checks of its nodes, as recorded.
@@ -148,6 +150,9 @@ impl History {
         for (name, kind) in &facts.systems {
             view(&mut systems, name).kind.clone_from(kind);
         }
+        for (name, guarantee) in &facts.guarantees {
+            view(&mut systems, name).guarantee = Some(*guarantee);
+        }
         let ended = events.iter().map(Event::at).max().unwrap_or_default();
         let trace_ids = TraceIds::of(&header);
         let (mut phases, mut faults, mut harness, mut migration_events) =
@@ -237,6 +242,13 @@ impl SystemView {
     /// Returns the custom events of type `T`, sorted by start time.
     pub fn events<T: CustomEvent>(&self) -> impl Iterator<Item = &T> {
         self.custom.iter().filter_map(Custom::get)
+    }
+
+    /// Returns whether a driver's consumer is the recipient of its items.
+    #[must_use]
+    pub fn has_consumer(&self) -> bool {
+        let item = self.items.values().next();
+        self.guarantee.is_some() && item.is_some_and(|item| item.recipients == [super::CONSUMER])
     }
 
     /// Returns the messages delivered to `device` in order, excluding discarded retransmissions.

@@ -152,6 +152,7 @@ impl System for Fleet {
             applied: index,
             digest: 0,
             in_sync: None,
+            term_inferred: false,
         });
         Some(NodeStatus {
             groups: groups.collect(),

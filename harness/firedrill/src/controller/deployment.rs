@@ -10,11 +10,11 @@ use firedrill_backend as backend;
 use firedrill_backend::{Backend, BackendConfig, Direction, LinkRule, journal::Journal};
 use firedrill_core::{
     base::{RngStreams, RunClock},
-    history::{Event, HarnessEvent, HarnessKind, Recorder},
-    target::Observations,
+    history::{Event, GroupStatus, HarnessEvent, HarnessKind, Recorder},
+    target::{Observations, leader_of},
 };
 use firedrill_fault::{Engine, EngineParts, LEASE, LinkRules};
-use firedrill_system::{System, SystemSpec, WorkloadContext as Clients, wait_until_healthy};
+use firedrill_system::{System, SystemError, SystemSpec, WorkloadContext as Clients, wait_until_healthy};
 use firedrill_workload::{
     LoadSpec, NoopWorkload, UserTrackers, Workload,
     items::{Closures, ItemConfig, ItemWorkload},
@@ -119,7 +119,13 @@ impl Deployment {
             let (at, kind) = (context.clock.now(), HarnessKind::ProxyFallback);
             context.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
         }
-        system.layout(backend.as_ref(), &dir).await?;
+        system
+            .layout(backend.as_ref(), &dir)
+            .await
+            .map_err(|error| match error {
+                SystemError::Driver(failure) => Halt::Driver(failure),
+                other => other.into(),
+            })?;
         let system: Arc<dyn System> = Arc::from(system);
         let engine = Engine::new(EngineParts {
             backend: Arc::clone(&backend),
@@ -270,9 +276,24 @@ impl Deployment {
             let commit = replicas.iter().map(|status| status.commit).max().unwrap_or(0);
             // Nodes are polled at different times under load, so about a second's worth of entries does not count as
             // lag.
-            let caught_up = |applied: u64| applied.saturating_add(LAG_MAX) >= commit;
-            replicas.len() >= holders.len() && replicas.iter().all(|status| caught_up(status.applied))
+            let caught_up =
+                |it: &&GroupStatus| it.applied.saturating_add(LAG_MAX) >= commit && it.in_sync != Some(false);
+            // A node that answers without a replica, such as a sentinel, is not waited for.
+            let holds_none = |node: &&String| statuses.get(*node).is_some_and(|status| status.groups.is_empty());
+            let without_replica = holders.iter().filter(holds_none).filter(|_| self.is_external()).count();
+            replicas.len() + without_replica >= holders.len() && replicas.iter().all(caught_up)
         })
+    }
+
+    /// Returns whether a fault would find an external system with a leader and all replicas up to date. Otherwise a
+    /// failover could lose data that was never replicated, and measure the start-up instead of the fault.
+    pub(super) fn is_ready_for_fault(&self) -> bool {
+        let has_leader = |group: &String| leader_of(group, &self.statuses()).is_some();
+        !self.is_external() || (self.replicas_caught_up() && self.system.topology().groups.keys().all(has_leader))
+    }
+
+    fn is_external(&self) -> bool {
+        self.system.kind() == "command"
     }
 
     /// Stops the workload, the pollers and the nodes, in that order. Returns an error that lists anything left behind.

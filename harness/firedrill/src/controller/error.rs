@@ -9,6 +9,8 @@ pub(super) enum Halt {
     NotSteady,
     /// A node was not ready within the start timeout.
     TimedOut(String),
+    /// A driver crashed, stalled or broke the protocol.
+    Driver(String),
     /// The harness failed, or the system failed before any fault was injected.
     Failed(String),
 }

@@ -292,8 +292,14 @@ impl Run {
 
     /// Records why the run ended early, if it did, then heals and tears down.
     async fn conclude(&mut self, result: Result<(), Halt>) {
+        // A failed driver explains any other error, and voids a run that reached its end.
+        let result = match result {
+            Err(Halt::Interrupted) => result,
+            _ => self.check_drivers().and(result),
+        };
         match &result {
             Ok(()) | Err(Halt::NotSteady) => {}
+            Err(Halt::Driver(reason)) => self.note(HarnessKind::DriverFailed, reason),
             Err(Halt::Interrupted) => self.note(HarnessKind::Interrupted, "stop requested; healing"),
             Err(Halt::TimedOut(reason)) => self.note(HarnessKind::TimedOut, reason),
             Err(Halt::Failed(reason)) => self.note(HarnessKind::Failure, reason),

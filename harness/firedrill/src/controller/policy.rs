@@ -68,6 +68,11 @@ impl Policy {
         if !spec.volumes.is_empty() || spec.tls.as_ref().is_some_and(|tls| tls.ca.is_some()) {
             return needs_any("a host path in `volumes` or `tls.ca`".to_owned());
         }
+        // A driver runs on the host, even if the nodes run in containers.
+        let driver = spec.driver.as_ref().and_then(|driver| driver.command.first());
+        if let Some(program) = driver.filter(|program| !self.programs.contains(program)) {
+            return Some((format!("the driver `{program}`"), format!("--allow-program {program}")));
+        }
         if let Some(image) = spec.image.as_ref().filter(|_| uses_images) {
             let refusal = (format!("the image `{image}`"), format!("--allow-image {image}"));
             return (!self.images.contains(image)).then_some(refusal);

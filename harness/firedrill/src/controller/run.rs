@@ -152,6 +152,12 @@ impl Run {
         self.deployments.iter().all(Deployment::replicas_caught_up)
     }
 
+    /// Fails if the driver of a system has.
+    pub(super) fn check_drivers(&self) -> Result<(), Halt> {
+        let failure = self.deployments.iter().find_map(|it| it.system.driver_failure());
+        failure.map_or(Ok(()), |failure| Err(Halt::Driver(failure)))
+    }
+
     /// Waits for one tick while serving commands and publishing progress.
     pub(super) async fn tick(&mut self) -> Result<(), Halt> {
         let until = self.clock.now().plus(TICK);
@@ -170,7 +176,7 @@ impl Run {
             self.serve(command);
         }
         self.publish_if_due();
-        Ok(())
+        self.check_drivers()
     }
 
     pub(super) fn publish_if_due(&mut self) {

@@ -91,7 +91,12 @@ impl Run {
         loop {
             self.tick().await?;
             let now = self.clock.now();
-            let unmet = steady::unmet(&self.progress_by_system(), &steady.require);
+            let mut unmet = steady::unmet(&self.progress_by_system(), &steady.require);
+            let not_ready = self
+                .deployments
+                .iter()
+                .filter(|it| since.is_none() && !it.is_ready_for_fault());
+            unmet.extend(not_ready.map(|it| format!("{} has no leader, or a replica that is not in sync", it.name)));
             match (unmet.is_empty(), since) {
                 (true, Some(began)) if now.since(began) >= Duration::from_millis(steady.for_ms) => {
                     let baseline = |Deployment { name, workload, .. }: &Deployment| {

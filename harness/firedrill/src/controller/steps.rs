@@ -14,6 +14,7 @@ use firedrill_workload::steady;
 use tokio::task::JoinSet;
 
 use super::{
+    deployment::Deployment,
     error::Halt,
     run::{Run, TICK, stopped},
 };
@@ -39,6 +40,8 @@ pub(super) struct StepRunner<'a> {
     /// Scheduled heals: maps the time and fault ID to the index of the deployment.
     heals: BTreeMap<(Nanos, String), usize>,
     tasks: JoinSet<TaskResult>,
+    /// Since when the next step has been waiting for replicas.
+    waiting_since: Option<Nanos>,
 }
 
 /// The result of an injection or heal task.
@@ -69,6 +72,7 @@ impl<'a> StepRunner<'a> {
             last: None,
             heals: BTreeMap::new(),
             tasks: JoinSet::new(),
+            waiting_since: None,
         }
     }
 
@@ -89,6 +93,7 @@ impl<'a> StepRunner<'a> {
                 () = self.run.clock.sleep_until(until) => {}
             }
             self.run.publish_if_due();
+            self.run.check_drivers()?;
         }
         // Faults without a scheduled heal last until this point.
         self.run.heal_all().await
@@ -119,11 +124,46 @@ impl<'a> StepRunner<'a> {
                     }
                 }
             }
+            if self.must_wait_for_replicas() {
+                break;
+            }
             if let Some(step) = self.pending.pop_front() {
                 self.begin(step)?;
             }
         }
         Ok(())
+    }
+
+    /// Holds back the step that is due until its system is ready, and then moves the remaining timeline by the wait. A
+    /// step that overlaps another fault does not wait, because the scenario intends a degraded system.
+    fn must_wait_for_replicas(&mut self) -> bool {
+        let (run, now) = (&*self.run, self.run.clock.now());
+        let Some(step) = self.pending.front() else { return false };
+        let overlaps = !self.tasks.is_empty() || run.deployments.iter().any(|it| !it.engine.active().is_empty());
+        let mut targets = run.deployments.iter().filter(|it| it.name == step.system);
+        let is_ready = overlaps || targets.all(Deployment::is_ready_for_fault);
+        if !is_ready
+            && now.since(*self.waiting_since.get_or_insert(now)).as_millis() < run.plan.steady.timeout_ms.into()
+        {
+            return true;
+        }
+        if let Some(since) = self.waiting_since.take() {
+            let waited = now.since(since);
+            self.began = self.began.plus(waited);
+            let text = format!(
+                "step {} waited {} ms for a leader and replicas in sync",
+                step.id,
+                waited.as_millis()
+            );
+            match is_ready {
+                true => run.note(HarnessKind::Note, text),
+                false => run.note(
+                    HarnessKind::NotTriggered,
+                    text + ", in vain; raise `steady_state.timeout`",
+                ),
+            }
+        }
+        false
     }
 
     fn begin(&mut self, step: StepPlan) -> Result<(), Halt> {
@@ -207,6 +247,9 @@ impl<'a> StepRunner<'a> {
 
     /// Returns the next time at which something is due, at most one tick from now.
     fn next_instant(&self) -> Nanos {
+        if self.waiting_since.is_some() {
+            return self.run.clock.now().plus(super::observer::POLL_INTERVAL);
+        }
         let mut next = self.run.clock.now().plus(TICK);
         if let Some(StepPlan {
             at: Start::At { ms }, ..

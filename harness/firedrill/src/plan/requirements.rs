@@ -57,6 +57,7 @@ pub fn missing(plan: &Plan) -> Option<String> {
     (backend.missing)(&images)
         .or_else(|| plan.systems.iter().find_map(|spec| missing_namespaces(plan, spec)))
         .or_else(|| on_host.find_map(system::missing))
+        .or_else(|| plan.systems.iter().find_map(system::missing_driver))
         .or_else(|| needs_links.then(backend.missing_for_links).flatten())
         .or_else(|| {
             let mut shifted = plan.systems.iter().filter(|spec| plan.shifts_clocks(&spec.name));

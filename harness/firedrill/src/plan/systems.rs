@@ -6,14 +6,14 @@ use std::{
 };
 
 use firedrill_system::{
-    Command, CommandSpec, DiskKind, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage, ScriptedSpec, System,
-    SystemError, SystemKind, SystemSpec, TlsSpec, scripted::Scripted,
+    Command, CommandSpec, DiskKind, DriverSpec, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage,
+    ScriptedSpec, System, SystemError, SystemKind, SystemSpec, TlsSpec, scripted::Scripted,
 };
 
 use super::error::PlanError;
 use crate::scenario::{
-    ClientKind, DiskKind as DiskEntry, EffectEntry, Ready, Scenario, SystemEntry, SystemInfo, SystemKind as Kind,
-    SystemSettings,
+    ClientKind, DiskKind as DiskEntry, EffectEntry, GuaranteeEntry, Ready, Scenario, SystemEntry, SystemInfo,
+    SystemKind as Kind, SystemSettings,
 };
 
 /// Default response time of a healthy scripted system.
@@ -122,6 +122,10 @@ fn command(system: &SystemEntry, path: &str) -> CommandSpec {
             server_name: tls.server_name.as_deref().unwrap_or("localhost").to_owned(),
         }),
         client: client.to_owned(),
+        driver: system.driver.clone().map(|command| DriverSpec {
+            command,
+            guarantee: GuaranteeEntry::resolve(system.guarantee.as_deref()),
+        }),
         isolation: system.isolation,
         egress: system.egress.clone().unwrap_or_default(),
     }

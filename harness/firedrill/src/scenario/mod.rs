@@ -9,6 +9,7 @@
 mod client_kind;
 mod error;
 mod files;
+mod guarantee;
 mod incident;
 mod load;
 mod load_kind;
@@ -30,6 +31,7 @@ pub mod v1;
 pub use client_kind::ClientKind;
 pub use error::{Problem, ScenarioError};
 pub use files::files;
+pub use guarantee::GuaranteeEntry;
 pub use incident::{Incident, Milestone};
 pub use load::{
     ExpectedStatus, LoadEntry, PutEntry, RampEntry, RateStep, RequestEntry, RetryEntry, Schedule, SendEntry,

@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::{
     client_kind::ClientKind,
+    guarantee::GuaranteeEntry,
     system_kind::{RegisteredSettings, SystemKind},
     units::Name,
 };
@@ -107,9 +108,17 @@ pub struct SystemEntry {
     /// command: the client port uses TLS, for the load and for `ready.http`. Needs `client: http`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsEntry>,
-    /// command: the client that sends the load.
+    /// command: the built-in client that sends the load. Required unless `driver` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<ClientKind>,
+    /// command: instead of `client`, the program and arguments of a driver, such as `[firedrill-driver, nats]`. It runs
+    /// on the host. See docs/drivers.md.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub driver: Option<Vec<String>>,
+    /// command: with `driver`, what acknowledged puts are checked against: `at_least_once` or `exactly_once`, and
+    /// optionally `ordered`. Defaults to `[exactly_once, ordered]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guarantee: Option<Vec<GuaranteeEntry>>,
     /// scripted: response time when healthy. Defaults to 1ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_time: Option<HumanDuration>,
@@ -170,6 +179,8 @@ pub const FIELDS: &[KindSpecificField] = &[
     field("ready", SystemKind::Command, true, |s| s.ready.is_some()),
     field("tls", SystemKind::Command, false, |s| s.tls.is_some()),
     field("client", SystemKind::Command, true, |s| s.client.is_some()),
+    field("driver", SystemKind::Command, false, |s| s.driver.is_some()),
+    field("guarantee", SystemKind::Command, false, |s| s.guarantee.is_some()),
     field("service_time", SystemKind::Scripted, false, |s| {
         s.service_time.is_some()
     }),

@@ -29,7 +29,7 @@ use crate::{
 /// Timeout for one readiness check.
 const READY_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The port that receives the load.
-const CLIENT: &str = "client";
+pub(super) const CLIENT: &str = "client";
 /// Subdirectories of a node's directory: the mount point of its emulated disk, and the disk's durable contents.
 const DISK: &str = "disk";
 const DURABLE: &str = "durable";
@@ -49,6 +49,8 @@ pub(super) struct NodeLayout {
     pub(super) client_listen: SocketAddr,
     /// The address at which other nodes reach the same port.
     pub(super) client_address: SocketAddr,
+    /// Each port's listen address and the address at which other nodes reach it, by name. Empty if it is attached.
+    pub(super) ports: BTreeMap<String, (SocketAddr, SocketAddr)>,
 }
 
 /// The values of a node's placeholders.
@@ -207,6 +209,9 @@ pub(super) async fn lay_out(
                 .map_err(|e| failed_to("build a node's command", e.into()))?,
             client_listen: direct,
             client_address: placeholders.addresses[CLIENT],
+            ports: (placeholders.listens.iter())
+                .map(|(name, listen)| ((*name).to_owned(), (*listen, placeholders.addresses[name])))
+                .collect(),
         };
         layout.nodes.insert(name.clone(), node);
         let link = LinkId::clients(ALL_CLIENTS, name);
@@ -276,6 +281,7 @@ async fn attach(
             spec,
             client_listen: dial,
             client_address: address,
+            ports: BTreeMap::new(),
         };
         layout.nodes.insert(node.name.clone(), node_layout);
     }

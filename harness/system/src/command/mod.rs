@@ -3,37 +3,51 @@
 //! The program only has to take its addresses from its command line or environment. Any fault that needs no cooperation
 //! applies: kill, stop, freeze, partition, delay. Leadership is known only if the client can query it.
 //!
+//! - `driver`: starts the driver, if the system has one.
 //! - `layout`: ports, links and command templates.
 //! - `network`: namespaces or proxies, and access to outside services.
 //! - `program`: finds programs on the host.
+//! - `terms`: numbers the leaders of a system without terms.
 
+mod driver;
 mod layout;
 mod network;
 mod program;
+mod terms;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    path::Path,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use firedrill_backend::{Backend, Capability, NodeSpec, START_TIMEOUT};
 use firedrill_core::{
-    history::NodeStatus,
+    base::{RunClock, lock},
+    history::{NodeStatus, Recorder},
     target::{NodeName, Topology, TopologyNode},
 };
 use firedrill_workload::{
     LoadSpec, RequestSpec, Workload,
+    client::OpClient,
     items::{ItemConfig, ItemWorkload},
 };
 
-use self::layout::Layout;
+use self::{layout::Layout, terms::InferredTerms};
 use crate::{
     ClientLinks, CommandSpec, Lifecycle, System, SystemError, WorkloadContext,
     clients::{self, ClientInfo, ClientNode, StatusProbe},
+    driver::Driver,
 };
 
 pub use network::{ambiguous_port, needs_namespaces, why_not_isolated};
-pub use program::{missing, missing_for_clock_faults};
+pub(crate) use program::find as find_program;
+pub use program::{missing, missing_driver, missing_for_clock_faults};
 
 /// Timeout for a node status query.
 const OBSERVE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -49,6 +63,9 @@ pub struct Command {
     layout_state: Option<Layout>,
     /// Queries node status directly, bypassing the links.
     status_probe: Option<Box<dyn StatusProbe>>,
+    /// Set once a system with a driver is laid out.
+    driver: Option<Arc<Driver>>,
+    terms: Mutex<InferredTerms>,
 }
 
 impl Command {
@@ -74,6 +91,8 @@ impl Command {
             lifecycle: Lifecycle::default(),
             layout_state: None,
             status_probe: client.and_then(|client| client.status_probe).map(|create| create()),
+            driver: None,
+            terms: Mutex::default(),
         })
     }
 
@@ -87,6 +106,37 @@ impl Command {
     fn layout_state(&self) -> Result<&Layout, SystemError> {
         let missing = || SystemError::NotLaidOut(self.name.clone());
         self.layout_state.as_ref().ok_or_else(missing)
+    }
+
+    fn built_in_client(&self, loads: &[LoadSpec]) -> Result<Arc<dyn OpClient>, SystemError> {
+        let layout_state = self.layout_state()?;
+        let no_client = || SystemError::Invalid(format!("system {} has no client; set `client`", self.name));
+        let client = self.client.ok_or_else(no_client)?;
+        let tls = layout::tls(&self.spec)?;
+        let nodes: Vec<ClientNode> = self
+            .topology
+            .nodes
+            .iter()
+            .filter_map(|node| {
+                let name: NodeName = node.name.clone();
+                Some(ClientNode {
+                    address: *layout_state.client_links.get(&name)?,
+                    peer_address: Some(layout_state.nodes.get(&name)?.client_address),
+                    tls: tls.clone(),
+                    name,
+                })
+            })
+            .collect();
+        let requested: Vec<RequestSpec> = loads.iter().filter_map(|load| load.request.clone()).collect();
+        if requested.windows(2).any(|pair| pair[0] != pair[1]) {
+            return Err(SystemError::Invalid(format!(
+                "the loads on system {} define different requests, but its client supports only one; make them \
+                 equal",
+                self.name
+            )));
+        }
+        let options = requested.into_iter().next().unwrap_or_default();
+        Ok((client.open)(nodes, &options))
     }
 }
 
@@ -103,6 +153,9 @@ fn topology(spec: &CommandSpec, client: Option<&ClientInfo>) -> Topology {
     nodes.sort_by(|a, b| (a.name.len(), &a.name).cmp(&(b.name.len(), &b.name)));
     let groups = if let Some(client) = client.filter(|client| client.status_probe.is_some()) {
         BTreeMap::from([(client.name.to_owned(), spec.nodes.keys().cloned().collect())])
+    } else if spec.driver.is_some() {
+        // Removed again if the driver turns out to report no roles.
+        BTreeMap::from([(crate::driver::GROUP.to_owned(), spec.nodes.keys().cloned().collect())])
     } else {
         BTreeMap::new()
     };
@@ -145,7 +198,7 @@ impl System for Command {
         prepared.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         let layout_state = layout::lay_out(&self.name, &self.spec, &self.topology, backend, dir).await?;
         self.layout_state = Some(layout_state);
-        Ok(())
+        self.start_driver(backend, dir).await
     }
 
     fn port_names(&self) -> Vec<String> {
@@ -177,45 +230,49 @@ impl System for Command {
     }
 
     async fn observe(&self, node: &str) -> Option<NodeStatus> {
-        let probe = self.status_probe.as_ref()?;
-        let address = self.direct_address(node)?;
-        let requested = tokio::time::timeout(OBSERVE_TIMEOUT, probe.status(address));
-        requested.await.ok().flatten()
+        let request = async {
+            match &self.driver {
+                Some(driver) => driver.status(node).await,
+                None => self.status_probe.as_ref()?.status(self.direct_address(node)?).await,
+            }
+        };
+        let mut status = tokio::time::timeout(OBSERVE_TIMEOUT, request).await.ok()??;
+        lock(&self.terms).fill(node, &mut status);
+        Some(status)
+    }
+
+    fn spawn_samplers(
+        self: Arc<Self>,
+        recorder: &Recorder,
+        clock: RunClock,
+        stop: &tokio::sync::watch::Receiver<bool>,
+        tasks: &mut tokio::task::JoinSet<()>,
+    ) {
+        let Some(driver) = self.driver.clone() else { return };
+        let (recorder, mut stop) = (recorder.clone(), stop.clone());
+        tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => {}
+                () = driver.record_delays(&self.name, &recorder, clock) => {}
+            }
+            driver.stop();
+        });
+    }
+
+    fn driver_failure(&self) -> Option<String> {
+        self.driver.as_ref()?.failure()
     }
 
     fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
-        let layout_state = self.layout_state()?;
-        let no_client = || SystemError::Invalid(format!("system {} has no client; set `client`", self.name));
-        let client = self.client.ok_or_else(no_client)?;
-        let tls = layout::tls(&self.spec)?;
-        let nodes: Vec<ClientNode> = self
-            .topology
-            .nodes
-            .iter()
-            .filter_map(|node| {
-                let name: NodeName = node.name.clone();
-                Some(ClientNode {
-                    address: *layout_state.client_links.get(&name)?,
-                    peer_address: Some(layout_state.nodes.get(&name)?.client_address),
-                    tls: tls.clone(),
-                    name,
-                })
-            })
-            .collect();
-        let requested: Vec<RequestSpec> = loads.iter().filter_map(|load| load.request.clone()).collect();
-        if requested.windows(2).any(|pair| pair[0] != pair[1]) {
-            return Err(SystemError::Invalid(format!(
-                "the loads on system {} define different requests, but its client supports only one; make them \
-                 equal",
-                self.name
-            )));
-        }
-        let options = requested.into_iter().next().unwrap_or_default();
         let workload = ItemWorkload::new(ItemConfig {
             system: self.name.clone(),
             number: context.number,
             loads: loads.to_vec(),
-            client: (client.open)(nodes, &options),
+            client: match self.driver_client(loads) {
+                Some(client) => client,
+                None => self.built_in_client(loads)?,
+            },
             labels: BTreeMap::new(),
             recorder: context.recorder,
             clock: context.clock,
@@ -225,7 +282,7 @@ impl System for Command {
     }
 
     fn extra_capabilities(&self) -> Vec<Capability> {
-        let observe = self.status_probe.is_some().then_some(Capability::Observe);
+        let observe = (!self.topology.groups.is_empty()).then_some(Capability::Observe);
         observe
             .into_iter()
             .chain(self.spec.disk.map(|_| Capability::VolatileDisk))

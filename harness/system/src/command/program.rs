@@ -48,6 +48,26 @@ pub fn missing(spec: &SystemSpec) -> Option<String> {
     })
 }
 
+/// Returns the remedy if the driver of `spec` is not installed. It runs on the host with every backend.
+#[must_use]
+pub fn missing_driver(spec: &SystemSpec) -> Option<String> {
+    let SystemKind::Command(command) = &spec.kind else {
+        return None;
+    };
+    let program = command.driver.as_ref()?.command.first()?;
+    let remedy = match program.as_str() {
+        "firedrill-driver" => "in firedrill's repository, run `cargo install --path drivers`",
+        _ => "install it, or give its path",
+    };
+    let is_missing = crate::driver::find_program(program).is_none();
+    is_missing.then(|| {
+        format!(
+            "system `{}` needs the driver `{program}`, which is not installed; {remedy}",
+            spec.name
+        )
+    })
+}
+
 /// Returns why the clocks of the nodes of `spec` cannot be shifted on this host, if that is known before the run.
 #[must_use]
 pub fn missing_for_clock_faults(spec: &SystemSpec) -> Option<String> {
@@ -130,7 +150,7 @@ fn is_name(word: &str) -> bool {
 }
 
 /// Resolves `program` to an absolute path, relative to the working directory or through PATH.
-pub(super) fn find(program: &str) -> Option<PathBuf> {
+pub(crate) fn find(program: &str) -> Option<PathBuf> {
     find_in(program, &env::var_os("PATH").unwrap_or_default())
 }
 

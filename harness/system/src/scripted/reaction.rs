@@ -77,6 +77,7 @@ fn status(reactions: &[ReactionWindow], node: usize, at: Nanos) -> Option<NodeSt
             applied: index,
             digest: 0,
             in_sync: None,
+            term_inferred: false,
         }],
         ..NodeStatus::default()
     })

@@ -1,8 +1,9 @@
-//! The workload for systems that store items under keys or serve plain requests, without pushing to subscribers.
+//! The workload for systems that store items under keys or serve plain requests, and for brokers with one consumer.
 
 #[cfg(test)]
 mod balance_tests;
 mod closures;
+mod consumer;
 mod health;
 mod sender;
 #[cfg(test)]
@@ -17,6 +18,7 @@ use firedrill_core::{
 use tokio::task::JoinSet;
 
 pub use self::closures::{Closures, Failure};
+use self::consumer::Deliveries;
 use crate::{
     Balancer, LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError,
     WorkloadStats,
@@ -70,6 +72,8 @@ struct Shared {
     labels: BTreeMap<String, String>,
     /// Each probed shard, with a log that it holds.
     probes: Vec<(String, String)>,
+    /// Set if puts are consumed.
+    deliveries: Option<Arc<Deliveries>>,
 }
 
 impl ItemWorkload {
@@ -88,14 +92,18 @@ impl ItemWorkload {
         }
         let executor = Executor::new(&config.clock)?;
         let probes = sender::probes(&config.loads, &*config.client)?;
+        let engine = Engine::new(
+            &config.system,
+            config.number,
+            config.recorder,
+            config.clock,
+            config.streams,
+        );
+        let has_puts = config.loads.iter().any(|load| load.class == Class::Put);
+        let consumer = config.client.consumer().filter(|_| has_puts);
         let shared = Shared {
-            engine: Engine::new(
-                &config.system,
-                config.number,
-                config.recorder,
-                config.clock,
-                config.streams,
-            ),
+            deliveries: consumer.map(|consumer| Deliveries::new(&engine, consumer)),
+            engine,
             client: config.client,
             loads: config.loads,
             labels: config.labels,
@@ -142,6 +150,9 @@ impl Workload for ItemWorkload {
     }
 
     async fn prepare(&mut self) -> Result<(), WorkloadError> {
+        let set_up = self.shared.client.set_up(&sender::logs(&self.shared)).await;
+        set_up.map_err(WorkloadError::Incomplete)?;
+        self.shared.deliveries.iter().for_each(Deliveries::subscribe);
         if !self.shared.client.stores_set() {
             return Ok(());
         }
@@ -191,11 +202,14 @@ impl Workload for ItemWorkload {
     }
 
     fn pending(&self) -> u64 {
-        0
+        self.shared.deliveries.as_ref().map_or(0, |it| it.pending())
     }
 
-    async fn drain(&mut self, _timeout: Duration) -> bool {
-        true
+    async fn drain(&mut self, timeout: Duration) -> bool {
+        match &self.shared.deliveries {
+            Some(deliveries) => deliveries.drain(timeout).await,
+            None => true,
+        }
     }
 
     async fn fence(&mut self) -> Result<(), WorkloadError> {
@@ -206,7 +220,11 @@ impl Workload for ItemWorkload {
     async fn read_back(&mut self) -> ReadBackSummary {
         let shared = Arc::clone(&self.shared);
         // If the task ended early, report no log as complete.
-        self.executor.run(read_back(shared)).await.unwrap_or_default()
+        let summary = self.executor.run(read_back(shared)).await.unwrap_or_default();
+        if let Some(deliveries) = &self.shared.deliveries {
+            deliveries.confirm_drained().await;
+        }
+        summary
     }
 
     async fn shut_down(&mut self) {
@@ -291,7 +309,7 @@ impl Shared {
 
 async fn read_back(shared: Arc<Shared>) -> ReadBackSummary {
     let mut summary = ReadBackSummary::default();
-    let mut waiting = sender::logs(&shared).into_iter();
+    let mut waiting = sender::logs(&shared).into_iter().filter(|_| shared.client.reads());
     let mut tasks = JoinSet::new();
     loop {
         while tasks.len() < READ_CONCURRENCY

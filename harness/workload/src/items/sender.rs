@@ -8,7 +8,7 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, ID_SET, Subject},
+    history::{CONSUMER, Class, ID_SET, Subject},
 };
 
 use super::Shared;
@@ -243,7 +243,10 @@ impl Sender {
             item: id,
             log: log.clone(),
             author: 0,
-            recipients: shared.client.recipients(),
+            recipients: match shared.deliveries {
+                Some(_) => vec![CONSUMER],
+                None => shared.client.recipients(),
+            },
             client_id: turn + 1,
             hash: payload::hash(&body),
             position: None,
@@ -257,11 +260,15 @@ async fn perform(shared: &Shared, intent: &Intent, put: Option<&Put>, policy: &A
     let (engine, client, idempotent) = (&shared.engine, &shared.client, shared.client.idempotent());
     // The engine records the outcome.
     match put {
-        Some(put) => drop(
-            engine
-                .perform_routed(intent, policy, route, idempotent, || client.put(put, route))
-                .await,
-        ),
+        Some(put) => {
+            let deliveries = shared.deliveries.as_deref();
+            // The delivery can precede the acknowledgement.
+            deliveries.inspect(|it| it.expect(put.item, intent.intended));
+            let result = engine.perform_routed(intent, policy, route, idempotent, || client.put(put, route));
+            if result.await.is_err() {
+                deliveries.inspect(|it| it.forget(put.item));
+            }
+        }
         None => drop(
             engine
                 .perform_routed(intent, policy, route, idempotent, || client.request(route))

@@ -29,6 +29,7 @@ pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<
         return;
     }
     attach(system, path, findings);
+    super::driver::driver(system, path, findings);
     let http = matches!(system.client, None | Some(ClientKind::Http)) && !matches!(system.ready, Some(Ready::Grpc(_)));
     findings.check(system.tls.is_none() || http, &format!("{path}.tls"), || {
         "`tls` needs `client: http`, and `ready` by `tcp` or `http`; change those or remove `tls`".to_owned()

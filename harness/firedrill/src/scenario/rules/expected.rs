@@ -202,6 +202,7 @@ fn reported_by_systems(systems: &[(&str, &SystemEntry)], expr: &Expr, path: &str
         (Some(settings), _) => settings.reports(metric),
         (None, "all_clear") => false,
         (None, "sessions_back") => entry.kind == SystemKind::Scripted,
+        (None, _) if entry.driver.is_some() => true,
         (None, _) => entry.kind == SystemKind::Scripted || entry.client.is_some_and(ClientKind::reports_leader),
     };
     let mut selected = systems

@@ -104,7 +104,7 @@ fn same_request(scenario: &Scenario, index: usize, path: &str, findings: &mut Fi
 fn supported_operations(system: &SystemEntry) -> Vec<&'static str> {
     let classes: &[Class] = match system.kind.info() {
         Some(info) => info.loads,
-        None if system.kind == SystemKind::Scripted => &[Class::Put, Class::Request],
+        None if system.kind == SystemKind::Scripted || system.driver.is_some() => &[Class::Put, Class::Request],
         None if system.client.is_some_and(ClientKind::stores_items) => &[Class::Put],
         None => &[Class::Request],
     };
@@ -165,8 +165,9 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
             "a load needs exactly one operation; split it into two loads",
         ),
     }
-    if let (Some(request), Some(client)) = (&load.request, system.and_then(|system| system.client)) {
-        if client == ClientKind::Http {
+    let with_client = system.filter(|system| system.client.is_some() || system.driver.is_some());
+    if let (Some(request), Some(client)) = (&load.request, with_client.map(|system| system.client)) {
+        if client == Some(ClientKind::Http) {
             http_request(request, &format!("{path}.request"), findings);
         }
         for (field, given, of) in [
@@ -183,7 +184,7 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
             ("expect", request.expect.is_some(), &[ClientKind::Tcp]),
         ] {
             findings.check(
-                !given || of.contains(&client),
+                !given || client.is_some_and(|client| of.contains(&client)),
                 &format!("{path}.request.{field}"),
                 || format!("this system's client does not support `{field}`; remove it"),
             );
@@ -238,6 +239,9 @@ pub(super) fn classes(scenario: &Scenario) -> BTreeSet<&'static str> {
     for class in scenario.load.iter().flat_map(LoadEntry::operations) {
         classes.push(class);
         classes.extend(LoadKind::of(class).map_or(&[][..], |kind| kind.other_classes));
+    }
+    if classes.contains(&Class::Put) && scenario.systems().iter().any(|(_, system)| system.driver.is_some()) {
+        classes.push(Class::Deliver);
     }
     // The users of a `send` load also perform every operation that follows no schedule, such as logging in.
     if classes.contains(&Class::Send) {

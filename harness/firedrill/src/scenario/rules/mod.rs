@@ -3,6 +3,7 @@
 //! Each finding has the path of the offending value, which the reader converts to a line and column.
 
 mod command;
+mod driver;
 mod expected;
 mod findings;
 mod incident;

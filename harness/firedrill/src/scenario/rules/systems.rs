@@ -112,7 +112,7 @@ fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut
                 format!("`{name}` is only valid for kind {field_kind}, not {kind}; remove it"),
             );
         }
-        let required = field.required && !(own_client && field.name == "client");
+        let required = field.required && !((own_client || system.driver.is_some()) && field.name == "client");
         if required && field.kind == system.kind && !given {
             findings.add(
                 path,

@@ -102,6 +102,7 @@ fn translate(answer: &StatusResponse) -> NodeStatus {
         },
         digest: 0,
         in_sync: None,
+        term_inferred: false,
     };
     #[expect(clippy::cast_precision_loss, reason = "a size in bytes far below 2^53")]
     let gauges = [("db_bytes".to_owned(), answer.db_size as f64)];

@@ -1,0 +1,82 @@
+//! What a history holds about a system whose load goes through a driver process.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::CustomEvent;
+use crate::base::Nanos;
+
+/// The user and session number of a driver's consumer, which is the recipient of every put.
+pub const CONSUMER: u64 = u32::MAX as u64;
+
+/// What the system guarantees beyond keeping every acknowledged write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Guarantee {
+    /// No item is stored or delivered twice.
+    pub exactly_once: bool,
+    /// An item acknowledged before another was sent to the same log is seen first.
+    pub ordered: bool,
+}
+
+impl Guarantee {
+    /// The default: it excuses nothing.
+    pub const STRICTEST: Self = Self {
+        exactly_once: true,
+        ordered: true,
+    };
+}
+
+/// The longest round trip of a ping to the driver in one interval.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DriverDelay {
+    /// The system.
+    pub system: String,
+    /// The start of the interval.
+    pub from: Nanos,
+    /// Its end.
+    pub at: Nanos,
+    /// The round trip, in nanoseconds.
+    pub round_trip_ns: u64,
+}
+
+impl DriverDelay {
+    /// Returns the round trip.
+    #[must_use]
+    pub const fn round_trip(&self) -> Duration {
+        Duration::from_nanos(self.round_trip_ns)
+    }
+}
+
+impl CustomEvent for DriverDelay {
+    fn at(&self) -> Nanos {
+        self.at
+    }
+
+    fn system(&self) -> &str {
+        &self.system
+    }
+}
+
+/// The broker had nothing left for the consumer. Everything that it stored by `at` has been delivered, or never will be.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsumerDrained {
+    /// The system.
+    pub system: String,
+    /// When the broker was asked.
+    pub at: Nanos,
+}
+
+impl CustomEvent for ConsumerDrained {
+    fn at(&self) -> Nanos {
+        self.at
+    }
+
+    fn system(&self) -> &str {
+        &self.system
+    }
+}
+
+crate::register_payload!(DriverDelay as CustomEvent, "driver_delay");
+crate::register_payload!(ConsumerDrained as CustomEvent, "consumer_drained");

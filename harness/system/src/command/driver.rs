@@ -1,0 +1,58 @@
+//! Connects an external system to its driver.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use firedrill_backend::{Backend, START_TIMEOUT};
+use firedrill_workload::{LoadSpec, client::OpClient};
+
+use super::{Command, layout::CLIENT};
+use crate::{
+    SystemError,
+    driver::{ClientSettings, Driver, DriverNode},
+};
+
+/// The driver's output, in the system's directory.
+const LOG: &str = "driver.log";
+
+impl Command {
+    /// Starts the driver, if the system has one. The system must be laid out.
+    pub(super) async fn start_driver(&mut self, backend: &dyn Backend, dir: &Path) -> Result<(), SystemError> {
+        let Some(spec) = &self.spec.driver else { return Ok(()) };
+        let layout = self.layout_state()?;
+        let mut nodes = Vec::new();
+        for name in self.topology.nodes.iter().map(|node| &node.name) {
+            let (Some(link), Some(laid_out)) = (layout.client_links.get(name), layout.nodes.get(name)) else {
+                continue;
+            };
+            let mut node = DriverNode {
+                name: name.clone(),
+                address: link.to_string(),
+                direct: [(CLIENT.to_owned(), laid_out.client_listen.to_string())].into(),
+                advertised: [(CLIENT.to_owned(), laid_out.client_address.to_string())].into(),
+            };
+            for (port, (listen, advertised)) in laid_out.ports.iter().filter(|(port, _)| *port != CLIENT) {
+                let direct = backend.expose(name, *listen).await?;
+                node.direct.insert(port.clone(), direct.to_string());
+                node.advertised.insert(port.clone(), advertised.to_string());
+            }
+            nodes.push(node);
+        }
+        let driver = Driver::start(&spec.command, nodes, &dir.join(LOG)).await?;
+        if !driver.reports_status() {
+            self.topology.groups.clear();
+        }
+        self.driver = Some(Arc::new(driver));
+        Ok(())
+    }
+
+    /// Returns the client that sends `loads` through the driver, if there is one.
+    pub(super) fn driver_client(&self, loads: &[LoadSpec]) -> Option<Arc<dyn OpClient>> {
+        let timeout_ms = loads.iter().map(|load| load.op_timeout_ms).max();
+        let set_up_timeout = self.lifecycle.start_timeout_ms.map(Duration::from_millis);
+        Some(self.driver.as_ref()?.client(ClientSettings {
+            timeout: Duration::from_millis(timeout_ms.unwrap_or_default()),
+            set_up_timeout: set_up_timeout.unwrap_or(START_TIMEOUT),
+            duplicates_allowed: !self.spec.driver.as_ref()?.guarantee.exactly_once,
+        }))
+    }
+}

@@ -1,0 +1,257 @@
+//! Presents a driver to the workload as an [`OpClient`] and a [`Consumer`].
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use firedrill_core::history::ReadItem;
+use firedrill_proto::firedrill::v1::{
+    ConsumeRequest, DrainRequest, PerformRequest, ReadLogRequest, SetUpRequest, perform_request::Kind,
+    perform_response::Outcome,
+};
+use firedrill_workload::{
+    Balancer, Route,
+    client::{AttemptResult, CallFailure, Consumer, MessageSink, OpClient, Put},
+    payload,
+};
+use tokio::sync::watch;
+use tonic::Code;
+
+use super::{Driver, GROUP, call_failed, shorten};
+
+const SET_UP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum items in one log.
+const ITEMS_MAX: usize = 2_000_000;
+
+/// How a workload uses a driver.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientSettings {
+    /// The timeout of one attempt.
+    pub timeout: Duration,
+    /// How long `SetUp` is repeated.
+    pub set_up_timeout: Duration,
+    /// Whether a put may be stored twice. It is then retried after an unknown outcome, as a real publisher would.
+    pub duplicates_allowed: bool,
+}
+
+struct Client {
+    driver: Arc<Driver>,
+    settings: ClientSettings,
+    /// `None` if the driver chooses the nodes.
+    balancer: Option<Balancer>,
+}
+
+impl Driver {
+    /// Returns a client that sends load through this driver.
+    #[must_use]
+    pub fn client(self: &Arc<Self>, settings: ClientSettings) -> Arc<dyn OpClient> {
+        let names = self.nodes.iter().map(|node| node.name.clone());
+        Arc::new(Client {
+            driver: Arc::clone(self),
+            settings,
+            balancer: (!self.features.routes).then(|| Balancer::new(names)),
+        })
+    }
+}
+
+impl Client {
+    async fn perform(&self, mut request: PerformRequest, route: &Route) -> AttemptResult<Option<u64>> {
+        let Driver { state, nodes, .. } = &*self.driver;
+        let pick = self.balancer.as_ref().and_then(|balancer| balancer.pick(route));
+        let picked = pick.as_ref().map(|pick| &nodes[pick.index]);
+        if let Some(node) = picked {
+            (request.node, request.address) = (node.name.clone(), node.address.clone());
+        }
+        request.timeout_ms = u32::try_from(self.settings.timeout.as_millis()).unwrap_or(u32::MAX);
+        let Some(response) = state.operations.perform(request).await else {
+            return AttemptResult::failed(CallFailure::unknown("driver failed"));
+        };
+        let named = nodes.iter().find(|node| node.name == response.node);
+        if !response.node.is_empty() && (named.is_none() || picked.is_some_and(|node| node.name != response.node)) {
+            state.fail(&format!(
+                "answered from the node `{}`, which does not exist or was not asked; a driver that chooses nodes \
+                 sets `routes`",
+                shorten(&response.node)
+            ));
+        }
+        let node = picked.or(named).map(|node| node.name.clone());
+        node.iter().for_each(|node| route.set_node(node));
+        match response.outcome() {
+            Outcome::Ok => {
+                pick.into_iter().for_each(|pick| pick.succeeded());
+                AttemptResult::ok(response.position, node)
+            }
+            Outcome::Failed => AttemptResult::failed(CallFailure::refused(shorten(&response.error))),
+            Outcome::Unknown | Outcome::Unspecified => {
+                AttemptResult::failed(CallFailure::unknown(shorten(&response.error)))
+            }
+        }
+    }
+
+    async fn read_log(&self, log: &str) -> Result<Vec<ReadItem>, tonic::Status> {
+        let request = ReadLogRequest { log: log.to_owned() };
+        let mut stream = self.driver.rpc.clone().read_log(request).await?.into_inner();
+        let mut items: Vec<ReadItem> = Vec::new();
+        while let Some(stored) = stream.message().await? {
+            if let Some(last) = items.last().filter(|last| last.position >= stored.position) {
+                let (position, last) = (stored.position, last.position);
+                return Err(tonic::Status::internal(format!(
+                    "position {position} follows {last} in {log}"
+                )));
+            }
+            if items.len() >= ITEMS_MAX {
+                return Err(tonic::Status::internal(format!("{log} has over {ITEMS_MAX} items")));
+            }
+            items.push(ReadItem {
+                position: stored.position,
+                author: 0,
+                item: payload::decode(&stored.body),
+                hash: payload::hash(&stored.body),
+            });
+        }
+        Ok(items)
+    }
+}
+
+#[async_trait]
+impl OpClient for Client {
+    fn shards(&self) -> Vec<String> {
+        Vec::from_iter(self.driver.reports_status().then(|| GROUP.to_owned()))
+    }
+
+    fn shard_of(&self, _log: &str) -> String {
+        self.shards().pop().unwrap_or_default()
+    }
+
+    fn balancer(&self) -> Option<&Balancer> {
+        self.balancer.as_ref()
+    }
+
+    fn idempotent(&self) -> bool {
+        self.driver.features.idempotent || self.settings.duplicates_allowed
+    }
+
+    fn reads(&self) -> bool {
+        self.driver.features.reads
+    }
+
+    fn read_timeout(&self) -> Duration {
+        READ_TIMEOUT
+    }
+
+    fn consumer(&self) -> Option<Arc<dyn Consumer>> {
+        let consumer = || DriverConsumer {
+            driver: Arc::clone(&self.driver),
+            received: watch::Sender::new(0),
+        };
+        self.driver.features.consumes.then(|| Arc::new(consumer()) as _)
+    }
+
+    async fn set_up(&self, logs: &[String]) -> Result<(), String> {
+        let (state, timeout) = (&self.driver.state, self.settings.set_up_timeout);
+        let mut last = "no answer".to_owned();
+        let repeat = async {
+            while self.driver.failure().is_none() {
+                let request = SetUpRequest { logs: logs.to_vec() };
+                match self.driver.rpc.clone().set_up(request).await {
+                    Err(status) if status.code() != Code::Unimplemented => {
+                        state.expect_unavailable("SetUp", &status);
+                        last = shorten(status.message());
+                    }
+                    _ => return,
+                }
+                state.clock.sleep(SET_UP_RETRY_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(timeout, repeat).await.is_err() {
+            state.fail(&format!(
+                "could not set up the system within `start_timeout` ({timeout:?}): {last}"
+            ));
+        }
+        self.driver.failure().map_or(Ok(()), Err)
+    }
+
+    async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
+        let request = PerformRequest {
+            kind: Kind::Put.into(),
+            log: put.log.clone(),
+            item: put.item,
+            body: put.body.to_vec(),
+            ..PerformRequest::default()
+        };
+        self.perform(request, route).await
+    }
+
+    async fn request(&self, route: &Route) -> AttemptResult<()> {
+        let request = PerformRequest {
+            kind: Kind::Request.into(),
+            ..PerformRequest::default()
+        };
+        self.perform(request, route).await.map(drop)
+    }
+
+    /// A put that takes effect late has an unknown outcome, so no check needs it to be present or absent.
+    async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
+        AttemptResult::ok((), None)
+    }
+
+    async fn read(&self, log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
+        match self.read_log(log).await {
+            Ok(items) => AttemptResult::ok(items, None),
+            Err(status) => {
+                self.driver.state.expect_unavailable("ReadLog", &status);
+                AttemptResult::failed(CallFailure::refused(shorten(status.message())))
+            }
+        }
+    }
+}
+
+struct DriverConsumer {
+    driver: Arc<Driver>,
+    /// The number of messages passed to the sink.
+    received: watch::Sender<u64>,
+}
+
+#[async_trait]
+impl Consumer for DriverConsumer {
+    fn subscribe(&self, sink: MessageSink) {
+        let (state, mut rpc) = (Arc::clone(&self.driver.state), self.driver.rpc.clone());
+        let received = self.received.clone();
+        let consume = async move {
+            let mut messages = rpc.consume(ConsumeRequest {}).await?.into_inner();
+            while let Some(message) = messages.message().await? {
+                sink(shorten(&message.log), &message.body, message.position);
+                received.send_modify(|count| *count += 1);
+            }
+            Ok("ended the Consume stream".to_owned())
+        };
+        self.driver.executor.handle().spawn(async move {
+            let problem = consume.await.unwrap_or_else(|status| call_failed("Consume", &status));
+            state.fail_after_exit(&problem).await;
+        });
+    }
+
+    async fn is_drained(&self) -> bool {
+        let (state, mut rpc) = (&self.driver.state, self.driver.rpc.clone());
+        let mut received = self.received.subscribe();
+        let before = *received.borrow();
+        let consumed = match tokio::time::timeout(DRAIN_TIMEOUT, rpc.drain(DrainRequest {})).await {
+            Ok(Ok(response)) => response.into_inner().consumed,
+            Ok(Err(status)) => {
+                state.expect_unavailable("Drain", &status);
+                return false;
+            }
+            Err(_) => return false,
+        };
+        let arrival = tokio::time::timeout(DRAIN_TIMEOUT, received.wait_for(|count| *count >= consumed));
+        let arrived = arrival.await.is_ok();
+        if consumed < before || !arrived {
+            let received = *received.borrow();
+            state.fail(&format!(
+                "reported {consumed} consumed messages in Drain, but sent {received}"
+            ));
+        }
+        self.driver.failure().is_none()
+    }
+}

@@ -1,0 +1,116 @@
+//! Starts and ends a driver's process.
+
+use std::{
+    fs::File,
+    io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _},
+    net::SocketAddr,
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::{Child, ChildStdout, Command, Stdio},
+};
+
+use nix::{
+    sys::{
+        signal::{Signal, killpg},
+        wait::{Id, WaitPidFlag, WaitStatus, waitid},
+    },
+    unistd::Pid,
+};
+use tokio::sync::oneshot;
+
+/// How much of the standard output is searched for the address, in bytes.
+const GREETING_MAX: u64 = 64 << 10;
+/// How much of the end of its output an error quotes, in bytes.
+const TAIL_BYTES: u64 = 1000;
+
+/// A running driver. Dropping it kills its process group.
+pub(super) struct DriverProcess {
+    child: Child,
+}
+
+/// Finds `program` like a node's, and otherwise beside this executable, where `cargo install` puts both.
+#[must_use]
+pub fn find_program(program: &str) -> Option<PathBuf> {
+    crate::command::find_program(program).or_else(|| {
+        let beside = std::env::current_exe().ok()?.with_file_name(program);
+        (!program.contains('/') && beside.is_file()).then_some(beside)
+    })
+}
+
+impl DriverProcess {
+    /// Starts `command` with its output in `log`. The receiver gets the first loopback address that it prints.
+    pub(super) fn spawn(command: &[String], log: &Path) -> std::io::Result<(Self, oneshot::Receiver<SocketAddr>)> {
+        let program = command.first().and_then(|program| find_program(program));
+        let log = File::options().create(true).append(true).open(log)?;
+        let mut child = Command::new(program.ok_or(std::io::ErrorKind::NotFound)?)
+            .args(&command[1..])
+            // The pipe ends when this process does, however it ends.
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(log.try_clone()?)
+            // Ctrl-C must not end the driver while the run is healing.
+            .process_group(0)
+            .spawn()?;
+        let stdout = child.stdout.take();
+        let process = Self { child };
+        let (found, address) = oneshot::channel();
+        let reader = std::thread::Builder::new().name("driver output".to_owned());
+        reader.spawn(move || stdout.map(|stdout| copy_output(stdout, log, found)))?;
+        Ok((process, address))
+    }
+
+    pub(super) fn close_input(&mut self) {
+        self.child.stdin = None;
+    }
+
+    /// Describes how the process ended, if it has. It is not reaped, so that its id stays reserved until the drop.
+    pub(super) fn exit_status(&self) -> Option<String> {
+        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        match waitid(Id::Pid(self.pid()), flags).ok()? {
+            WaitStatus::Exited(_, code) => Some(format!("exited with status {code}")),
+            WaitStatus::Signaled(_, signal, _) => Some(format!("was ended by {signal}")),
+            _ => None,
+        }
+    }
+
+    fn pid(&self) -> Pid {
+        Pid::from_raw(self.child.id().cast_signed())
+    }
+}
+
+impl Drop for DriverProcess {
+    fn drop(&mut self) {
+        // These fail only if the process is already gone.
+        let _ = killpg(self.pid(), Signal::SIGKILL);
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn copy_output(stdout: ChildStdout, mut log: File, found: oneshot::Sender<SocketAddr>) -> std::io::Result<u64> {
+    let mut stdout = BufReader::new(stdout);
+    for line in (&mut stdout).take(GREETING_MAX).split(b'\n') {
+        let line = line?;
+        let address = String::from_utf8_lossy(&line).trim().parse::<SocketAddr>();
+        if let Some(address) = address.ok().filter(|address| address.ip().is_loopback()) {
+            // The receiver is gone if the start has timed out.
+            let _ = found.send(address);
+            break;
+        }
+        log.write_all(&[&line[..], b"\n"].concat())?;
+    }
+    std::io::copy(&mut stdout, &mut log)
+}
+
+/// Returns the end of the file `log` as further lines of an error, or nothing if it is empty.
+pub(super) fn output_tail(log: &Path) -> String {
+    let mut tail = Vec::new();
+    let read = File::open(log).and_then(|mut file| {
+        file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
+        file.take(TAIL_BYTES).read_to_end(&mut tail)
+    });
+    match read {
+        Ok(1..) => format!("\nits output ends with:\n{}", String::from_utf8_lossy(&tail).trim_end()),
+        Ok(0) | Err(_) => String::new(),
+    }
+}
