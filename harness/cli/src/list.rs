@@ -1,9 +1,9 @@
-//! `firedrill list`: lists faults, targets, systems, backends, checks or scenarios.
+//! `firedrill list`: lists faults, targets, systems, presets, backends, checks or scenarios.
 
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use firedrill::scenario::{Scenario, SystemKind};
+use firedrill::scenario::{Preset, Scenario, SystemKind};
 use firedrill_backend as backend;
 use firedrill_check as check;
 use firedrill_core::{base::Exit, target};
@@ -47,6 +47,8 @@ pub(crate) enum Category {
     Targets,
     /// Kinds of system under test
     Systems,
+    /// Built-in systems, for `preset` and `--system`
+    Presets,
     /// Backends that run the nodes
     Backends,
     /// Checks evaluated against the history
@@ -125,6 +127,10 @@ pub(crate) fn rows(what: Category) -> Vec<Row> {
         Category::Systems => SystemKind::all()
             .iter()
             .map(|kind| (kind.name().to_owned(), String::new(), kind.description().to_owned()))
+            .collect(),
+        Category::Presets => Preset::all()
+            .iter()
+            .map(|preset| (preset.name.to_owned(), String::new(), preset.description.clone()))
             .collect(),
         Category::Backends => backend::ALL
             .iter()

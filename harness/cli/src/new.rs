@@ -3,7 +3,7 @@
 use std::{io::Write as _, path::PathBuf};
 
 use clap::ValueEnum;
-use firedrill::scenario::Name;
+use firedrill::scenario::{Name, Preset};
 use firedrill_core::base::Exit;
 
 use crate::output::{note, out};
@@ -11,6 +11,7 @@ use crate::output::{note, out};
 const EXAMPLES: &str = "\
 Examples:
   firedrill new my-drill                           writes my-drill.yaml
+  firedrill new --system nats                      writes nats-drill.yaml; see `firedrill list presets`
   firedrill new --kind command --out drills/db.yaml db-drill
 An existing file is never overwritten.";
 
@@ -18,8 +19,12 @@ An existing file is never overwritten.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The scenario's name: lower-case letters, digits and dashes
-    name: String,
+    /// The scenario's name: lower-case letters, digits and dashes; defaults to PRESET-drill
+    #[arg(required_unless_present = "system")]
+    name: Option<String>,
+    /// Start from a built-in system, such as nats
+    #[arg(long, value_name = "PRESET", conflicts_with = "kind", value_parser = Preset::named)]
+    system: Option<&'static Preset>,
     /// Kind of system under test
     #[arg(long, value_enum, default_value_t)]
     kind: Kind,
@@ -40,6 +45,7 @@ pub(crate) enum Kind {
 
 const MESSAGING: &str = include_str!("templates/messaging.yaml");
 const COMMAND: &str = include_str!("templates/command.yaml");
+const PRESET: &str = include_str!("templates/preset.yaml");
 
 /// Returns the template with the scenario name filled in.
 pub(crate) fn template(kind: Kind, name: &str) -> String {
@@ -51,13 +57,18 @@ pub(crate) fn template(kind: Kind, name: &str) -> String {
 }
 
 pub(crate) fn main(args: &Args) -> Exit {
-    if let Err(error) = args.name.parse::<Name>() {
+    let default_name = args.system.map(|preset| format!("{}-drill", preset.name));
+    let name = args.name.clone().or(default_name).unwrap_or_default();
+    if let Err(error) = name.parse::<Name>() {
         note(&error);
         return Exit::Usage;
     }
-    let path = args.out.clone().unwrap_or_else(|| format!("{}.yaml", args.name).into());
-    let written = std::fs::File::create_new(&path)
-        .and_then(|mut file| file.write_all(template(args.kind, &args.name).as_bytes()));
+    let path = args.out.clone().unwrap_or_else(|| format!("{name}.yaml").into());
+    let text = match args.system {
+        Some(preset) => PRESET.replace("NAME", &name).replace("PRESET", preset.name),
+        None => template(args.kind, &name),
+    };
+    let written = std::fs::File::create_new(&path).and_then(|mut file| file.write_all(text.as_bytes()));
     match written {
         Ok(()) => {
             let path = path.display();

@@ -7,7 +7,7 @@ use firedrill::{
 use firedrill_core::base::Exit;
 
 use crate::{
-    output::{Format, colour, note, out, out_json},
+    output::{Format, note, out, out_json},
     scenarios,
 };
 
@@ -15,6 +15,7 @@ const EXAMPLES: &str = "\
 Examples:
   firedrill plan leader-kill                        look up the scenario by name in scenarios/
   firedrill plan scenarios/outages/whatsapp-2014-vlan.yaml
+  firedrill plan meta-2021-backbone --system nats   also lists what does not carry over to that system
   firedrill plan --format json --seed 7 leader-kill print the plan as it is stored in a run's history
 
 Exits with 3 if a scenario is invalid, and with 4 if the backend, system or build lacks a required capability.";
@@ -29,6 +30,9 @@ pub(crate) struct Args {
     /// Size profile defined by the scenario; `scaled` is the file as written
     #[arg(long, default_value = scenario::SCALED)]
     profile: String,
+    /// Use another system: a preset, a preset file or a scenario file; see `firedrill list presets`
+    #[arg(long, value_name = "FILE_OR_PRESET", conflicts_with = "profile")]
+    system: Option<String>,
     /// Random seed; defaults to the scenario's seed
     #[arg(long)]
     seed: Option<u64>,
@@ -59,11 +63,7 @@ pub(crate) fn main(args: &Args) -> Exit {
 
 fn plan_scenario(name: &str, args: &Args) -> Result<Plan, Exit> {
     let path = scenarios::find(name).unwrap_or_else(|| name.into());
-    let loaded = scenarios::load(&path).and_then(|loaded| loaded.in_profile(&args.profile));
-    let loaded = loaded.map_err(|error| {
-        note(&error.render(colour()));
-        Exit::Invalid
-    })?;
+    let loaded = scenarios::load_variant(&path, &args.profile, args.system.as_deref())?;
     plan::plan(&loaded, args.seed, &args.backend).map_err(|error| {
         note(&format!("{}: {error}", path.display()));
         error.exit()

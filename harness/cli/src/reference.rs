@@ -39,6 +39,7 @@ pub(crate) fn markdown() -> String {
         ("Faults", Category::Faults),
         ("Targets", Category::Targets),
         ("Kinds of systems", Category::Systems),
+        ("Presets", Category::Presets),
         ("Backends", Category::Backends),
         ("Checks", Category::Checks),
     ] {

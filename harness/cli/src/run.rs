@@ -24,7 +24,7 @@ use tonic_types::StatusExt as _;
 use crate::{
     batch::{self, Job},
     github, grpc, metrics,
-    output::{Format, colour, differences, note, out, out_json},
+    output::{Format, differences, note, out, out_json},
     runtime::{self, Signals},
     scenarios,
     watch::ProgressDisplay,
@@ -35,6 +35,8 @@ Examples:
   firedrill run scenarios/outages/whatsapp-2014-vlan.yaml
                                             exit code 0 is a pass; the results are written to runs/
   firedrill run leader-kill --seed 7        look up the scenario by name in scenarios/ and override its seed
+  firedrill run whatsapp-2014-vlan --system nats
+                                            replay the outage's timeline on a NATS cluster
   firedrill run meta-2021-backbone --profile full
                                             use the scenario's larger profile, on a machine with more cores
   firedrill run leader-kill --repeat 5 --out /tmp/five
@@ -76,6 +78,9 @@ pub(crate) struct Args {
     /// Size profile defined by the scenario; `scaled` is the file as written
     #[arg(long, default_value = scenario::SCALED)]
     profile: String,
+    /// Use another system: a preset, a preset file or a scenario file; see `firedrill list presets`
+    #[arg(long, value_name = "FILE_OR_PRESET", conflicts_with = "profile")]
+    system: Option<String>,
     /// Random seed; defaults to the scenario's seed
     #[arg(long)]
     seed: Option<u64>,
@@ -109,6 +114,7 @@ impl Args {
             scenarios: vec![scenario],
             backend,
             profile: scenario::SCALED.to_owned(),
+            system: None,
             seed: Some(seed),
             repeat: Some(1),
             out,
@@ -147,11 +153,7 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
     let (mut jobs, mut sources) = (Vec::new(), Vec::new());
     for name in &args.scenarios {
         let path = scenarios::find(name).unwrap_or_else(|| name.into());
-        let loaded = scenarios::load(&path).and_then(|loaded| loaded.in_profile(&args.profile));
-        let loaded = loaded.map_err(|error| {
-            note(&error.render(colour()));
-            Exit::Invalid
-        })?;
+        let loaded = scenarios::load_variant(&path, &args.profile, args.system.as_deref())?;
         let first = plan::plan(&loaded, args.seed, &args.backend).map_err(|error| {
             note(&format!("{}: {error}", path.display()));
             error.exit()

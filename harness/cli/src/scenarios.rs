@@ -6,8 +6,11 @@ use std::{
 };
 
 pub(crate) use firedrill::scenario::files;
-use firedrill::scenario::{self, LoadedScenario, ScenarioError};
+use firedrill::scenario::{self, LoadedScenario, OnSystemError, ScenarioError};
+use firedrill_core::base::Exit;
 use include_dir::Dir;
+
+use crate::output::{colour, note};
 
 /// Default directory of scenario files.
 pub(crate) const DEFAULT_DIR: &str = "scenarios";
@@ -20,6 +23,7 @@ pub(crate) static BUILT_IN: OnceLock<&Dir<'static>> = OnceLock::new();
 /// Returns the paths of the built-in scenarios.
 pub(crate) fn built_in() -> Vec<PathBuf> {
     let groups = BUILT_IN.get().into_iter().flat_map(|root| root.dirs());
+    let groups = groups.filter(|group| !group.path().ends_with(scenario::PRESETS_DIR));
     let paths = groups.flat_map(Dir::files).map(|file| file.path());
     let scenarios = paths.filter(|path| path.extension().is_some_and(|extension| extension == "yaml"));
     scenarios
@@ -48,4 +52,20 @@ pub(crate) fn load(path: &Path) -> Result<LoadedScenario, ScenarioError> {
         Some(text) => scenario::read(&name, text),
         None => scenario::load(path),
     }
+}
+
+/// Loads a scenario in `profile` and, if one is given, on another `system`. Prints any error.
+pub(crate) fn load_variant(path: &Path, profile: &str, system: Option<&str>) -> Result<LoadedScenario, Exit> {
+    let loaded = load(path).and_then(|loaded| loaded.in_profile(profile));
+    let loaded = loaded.map_err(OnSystemError::from).and_then(|loaded| match system {
+        Some(system) => loaded.on_system(system),
+        None => Ok(loaded),
+    });
+    loaded.map_err(|error| {
+        match &error {
+            OnSystemError::Invalid(error) => note(&error.render(colour())),
+            OnSystemError::Unsupported(message) => note(message),
+        }
+        error.exit()
+    })
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use firedrill::{
     plan,
-    scenario::{self, ScenarioError},
+    scenario::{OnSystemError, ScenarioError},
 };
 use firedrill_core::base::Exit;
 use serde_json::json;
@@ -27,9 +27,12 @@ but is still valid; `firedrill plan` fails on it.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Scenario files, or directories that contain them
+    /// Scenario files, directories that contain them, or names of scenarios in scenarios/
     #[arg(required = true)]
     files: Vec<PathBuf>,
+    /// Use another system: a preset, a preset file or a scenario file; see `firedrill list presets`
+    #[arg(long, value_name = "FILE_OR_PRESET")]
+    system: Option<String>,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -47,7 +50,7 @@ pub(crate) fn main(args: &Args) -> Exit {
     let mut files = Vec::new();
     for path in &args.files {
         if !path.is_dir() {
-            files.push(path.clone());
+            files.push(scenarios::find(&path.to_string_lossy()).unwrap_or_else(|| path.clone()));
             continue;
         }
         match scenarios::files(path) {
@@ -62,7 +65,10 @@ pub(crate) fn main(args: &Args) -> Exit {
             }
         }
     }
-    let findings: Vec<Finding> = files.iter().map(|path| validate_file(path)).collect();
+    let findings: Vec<Finding> = files
+        .iter()
+        .map(|path| validate_file(path, args.system.as_deref()))
+        .collect();
     match args.format {
         Format::Human => findings.iter().for_each(print_human),
         Format::Github => findings.iter().for_each(annotations),
@@ -75,11 +81,19 @@ pub(crate) fn main(args: &Args) -> Exit {
     }
 }
 
-fn validate_file(path: &std::path::Path) -> Finding {
+fn validate_file(path: &std::path::Path, system: Option<&str>) -> Finding {
     // The scenario must also be valid in each of its profiles.
-    let loaded = scenario::load(path).and_then(|loaded| loaded.all_profiles().map(|_| loaded));
-    let unsupported = loaded.as_ref().ok().and_then(|loaded| {
-        let planned = plan::plan(loaded, None, firedrill_backend::ALL[0].name);
+    let mut loaded = scenarios::load(path).and_then(|loaded| loaded.all_profiles().map(|_| loaded));
+    let mut unsupported = None;
+    if let (Ok(own), Some(system)) = (&loaded, system) {
+        match own.on_system(system) {
+            Ok(moved) => loaded = Ok(moved),
+            Err(OnSystemError::Invalid(error)) => loaded = Err(error),
+            Err(OnSystemError::Unsupported(why)) => unsupported = Some(why),
+        }
+    }
+    let unsupported = unsupported.or_else(|| {
+        let planned = plan::plan(loaded.as_ref().ok()?, None, firedrill_backend::ALL[0].name);
         planned.err().map(|error| error.to_string())
     });
     Finding {

@@ -115,6 +115,9 @@ pub struct CommandSpec {
     /// The container image for the nodes, which contains the program.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The command that installs the program, shown if it is missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub install: Option<String>,
     /// The settings of the nodes' containers, if a test supplies them.
     #[serde(skip)]
     pub template: Option<ContainerTemplate>,

@@ -16,6 +16,7 @@ mod fuzz_smoke;
 mod invalid_input;
 mod messaging;
 mod offline;
+mod presets;
 mod ratios;
 mod repeated_steps;
 mod replay;

@@ -89,6 +89,11 @@ fn schema_accepts_all_scenarios_and_rejects_corrupted_ones() {
         let mut value: serde_json::Value = serde_saphyr::from_str(&loaded.text).expect("it parsed earlier");
         let errors: Vec<String> = schema.iter_errors(&value).map(|error| error.to_string()).collect();
         assert!(errors.is_empty(), "{path}: {errors:?}");
+        // The keys to corrupt may be those of a preset.
+        if value["system"].get("preset").is_some() {
+            value = serde_json::to_value(&loaded.scenario).expect("a scenario serialises");
+            assert!(schema.is_valid(&value), "{path} with its preset filled in");
+        }
         let systems = value["systems"].as_object().and_then(|systems| systems.keys().next());
         let nodes = systems.map_or("/system/nodes".to_owned(), |name| format!("/systems/{name}/nodes"));
         let named = value.pointer(&nodes).is_some();
@@ -157,6 +162,8 @@ const UNSOURCED_SECTIONS: &[&str] = &[
     "ratios",
     "scope",
     "incident",
+    // It follows the timeline of `steps`.
+    "portable",
     "expect",
 ];
 

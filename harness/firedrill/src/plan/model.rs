@@ -187,6 +187,9 @@ pub struct ScopePlan {
     /// Aspects of the incident that are not covered yet.
     #[serde(rename = "later")]
     pub not_covered: Vec<String>,
+    /// Parts of the original scenario's mechanism that a replay on another system lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_carried_over: Vec<String>,
 }
 
 /// The real incident that a scenario reproduces.

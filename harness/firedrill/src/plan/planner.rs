@@ -108,6 +108,7 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
         scope: scenario.scope.as_ref().map(|scope| ScopePlan {
             covered: scope.covered.clone(),
             not_covered: scope.not_covered.clone(),
+            not_carried_over: scope.not_carried_over.clone(),
         }),
         incident: scenario.incident.as_ref().map(incident),
         ratios: ratios(scenario),

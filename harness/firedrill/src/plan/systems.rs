@@ -102,6 +102,7 @@ fn command(system: &SystemEntry, path: &str) -> CommandSpec {
             .collect(),
         command: system.command.clone().unwrap_or_default(),
         image: system.image.clone(),
+        install: system.install.clone(),
         template: None,
         volumes: system.volumes.clone().unwrap_or_default(),
         listens: system.listens.clone().unwrap_or_default(),

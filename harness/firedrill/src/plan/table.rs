@@ -75,6 +75,8 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
             .iter()
             .map(|text| ["not covered".to_owned(), text.clone()]);
         rows(out, "scope", &now.chain(later).collect::<Vec<_>>())?;
+        let lacking = scope.not_carried_over.iter().map(|text| [text.clone()]);
+        rows(out, "not carried over to this system", &Vec::from_iter(lacking))?;
     }
     let ratios: Vec<[String; 4]> = plan
         .ratios

@@ -10,7 +10,10 @@ const DEPTH_MAX: usize = 4;
 /// Maximum number of files. Exceeding it is an error, so that no scenario is skipped silently.
 const FILES_MAX: usize = 1000;
 
-/// Returns the scenario files under `dir`, sorted by path.
+/// The name of directories that hold presets instead of scenarios.
+pub const PRESETS_DIR: &str = "presets";
+
+/// Returns the scenario files under `dir`, sorted by path. Subdirectories called [`PRESETS_DIR`] are skipped.
 ///
 /// # Errors
 /// Fails if a directory cannot be read or is more than 4 levels deep, or if there are more than 1000 files.
@@ -25,6 +28,9 @@ fn walk(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
+            if path.ends_with(PRESETS_DIR) {
+                continue;
+            }
             if depth == 0 {
                 return Err(io::Error::other(format!(
                     "{} is more than {DEPTH_MAX} levels deep: specify a subdirectory",

@@ -11,15 +11,49 @@ struct Children(Vec<(String, Location, Spanned<Children>)>);
 /// Returns the location of the value at `path`, or of its key if `in_key` is set. If the path does not exist, returns
 /// that of its nearest ancestor.
 pub(super) fn locate(text: &str, options: Options, path: &[String], in_key: bool) -> Option<Location> {
-    let root: Spanned<Children> = serde_saphyr::from_str_with_options(text, options).ok()?;
-    let (mut key, mut value) = (root.referenced, &root);
-    for segment in path {
-        let Some((_, location, child)) = value.value.0.iter().find(|(name, ..)| name == segment) else {
-            return Some(value.referenced);
-        };
-        (key, value) = (*location, child);
+    Some(Outline::parse(text, options)?.find(path, in_key).0)
+}
+
+/// The locations of all keys and values of a document.
+pub(super) struct Outline(Spanned<Children>);
+
+impl Outline {
+    pub(super) fn parse(text: &str, options: Options) -> Option<Self> {
+        serde_saphyr::from_str_with_options(text, options).ok().map(Self)
     }
-    Some(if in_key { key } else { value.referenced })
+
+    /// Returns what [`locate`] does, and how many segments of `path` exist.
+    pub(super) fn find(&self, path: &[String], in_key: bool) -> (Location, usize) {
+        let (mut key, mut value) = (self.0.referenced, &self.0);
+        for (depth, segment) in path.iter().enumerate() {
+            let Some((_, location, child)) = value.value.0.iter().find(|(name, ..)| name == segment) else {
+                return (value.referenced, depth);
+            };
+            (key, value) = (*location, child);
+        }
+        (if in_key { key } else { value.referenced }, path.len())
+    }
+
+    /// Returns the path of the last key or value that starts at or before a position, and whether it is a key.
+    pub(super) fn path_at(&self, line: u64, column: u64) -> (Vec<String>, bool) {
+        let reached = |location: &Location| (location.line(), location.column()) <= (line, column);
+        let (mut path, mut value) = (Vec::new(), &self.0);
+        while let Some((name, _, child)) = value.value.0.iter().rfind(|(_, key, _)| reached(key)) {
+            path.push(name.clone());
+            value = child;
+        }
+        (path, !reached(&value.referenced))
+    }
+
+    /// Returns the unquoted scalar at `path` as it is written in `text`, unless it is an alias.
+    pub(super) fn token<'a>(&self, path: &[String], text: &'a str) -> Option<&'a str> {
+        let (location, depth) = self.find(path, false);
+        let index = |position: u64| usize::try_from(position).ok()?.checked_sub(1);
+        let line = text.lines().nth(index(location.line())?)?;
+        let (start, _) = line.char_indices().nth(index(location.column())?)?;
+        let token = line[start..].split([' ', '\t', ',', ']', '}']).next()?;
+        (depth == path.len() && !token.starts_with(['*', '&', '!'])).then_some(token)
+    }
 }
 
 impl<'de> Deserialize<'de> for Children {

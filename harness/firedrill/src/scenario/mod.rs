@@ -1,7 +1,7 @@
 //! Scenario files: the system under test, the load, the faults and the expectations.
 //!
 //! ```text
-//! bytes -> reader (bounded, strict) -> model (typed values) -> rules (cross-field validation)
+//! bytes -> reader (bounded, strict) -> presets -> model (typed values) -> rules (cross-field validation)
 //! ```
 //! Every error gives the file, line, column, value and remedy. Whether the machine and the build can run a scenario is
 //! checked later, during planning.
@@ -11,12 +11,15 @@ mod error;
 mod files;
 mod guarantee;
 mod incident;
+mod layers;
 mod load;
 mod load_kind;
 mod locate;
 mod model;
 mod names;
 mod paths;
+mod portable;
+mod preset;
 mod profile;
 mod provenance;
 mod reader;
@@ -30,7 +33,7 @@ pub mod v1;
 
 pub use client_kind::ClientKind;
 pub use error::{Problem, ScenarioError};
-pub use files::files;
+pub use files::{PRESETS_DIR, files};
 pub use guarantee::GuaranteeEntry;
 pub use incident::{Incident, Milestone};
 pub use load::{
@@ -43,6 +46,8 @@ pub use model::{
 };
 pub use names::UnknownName;
 pub use paths::{covers, numbers};
+pub use portable::{OnSystemError, PortableEntry, TimelineEntry};
+pub use preset::Preset;
 pub use provenance::{Provenance, ProvenanceEntry};
 pub(crate) use reader::options as yaml_limits;
 pub(crate) use reader::read_with;

@@ -8,7 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::Value;
 
 use super::{
-    incident::Incident, load::LoadEntry, provenance::ProvenanceEntry, step::Step, system::SystemEntry, units::Name,
+    incident::Incident, load::LoadEntry, portable::PortableEntry, provenance::ProvenanceEntry, step::Step,
+    system::SystemEntry, units::Name,
 };
 
 /// The version of the scenario format that this build reads.
@@ -43,9 +44,8 @@ pub struct Scenario {
     /// Several systems under test, by name. Each load and step must then name its system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub systems: Option<BTreeMap<String, SystemEntry>>,
-    /// The operations that clients issue.
+    /// The operations that clients issue. Required unless a preset provides them.
     #[serde(default)]
-    #[schemars(!default)]
     pub load: Vec<LoadEntry>,
     /// The steady-state conditions. They must hold before the first step, and set the baseline for measuring recovery.
     #[serde(default)]
@@ -69,6 +69,9 @@ pub struct Scenario {
     #[serde(default = "once")]
     #[schemars(range(min = 1, max = 1000))]
     pub repeat: u32,
+    /// The timeline for other systems, which `--system` selects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub portable: Option<PortableEntry>,
     /// The source of each number in the scenario.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub provenance: Vec<ProvenanceEntry>,
@@ -100,6 +103,9 @@ pub struct ScopeEntry {
     /// Aspects of the real incident that it does not cover yet.
     #[serde(default)]
     pub not_covered: Vec<String>,
+    /// Parts of the original scenario's mechanism that a replay lacks. `--system` sets it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_carried_over: Vec<String>,
 }
 
 /// The steady-state conditions.

@@ -11,8 +11,10 @@ use serde_saphyr::Options;
 
 use super::{
     error::ScenarioError,
+    layers::{Source, read_merged},
     locate::locate,
     model::Scenario,
+    preset,
     rules::{Context, Driver},
     step, system_kind,
 };
@@ -87,6 +89,12 @@ pub(crate) fn read_with(path: &str, text: &str, driver: Driver) -> Result<Loaded
             });
         }
     }
+    if let Some(expanded) = preset::expand(path, text, &value, driver)? {
+        let prefix = &[];
+        let loaded = read_merged(path, &expanded, driver, &[Source { path, text, prefix }])?;
+        let text = text.to_owned();
+        return Ok(LoadedScenario { text, ..loaded });
+    }
     if let Err(error) = check_registered(&value) {
         let location = locate(text, options(), &error.path, error.in_key);
         return Err(ScenarioError::located(path, text, location, &error.message));
@@ -126,6 +134,10 @@ pub(super) fn untyped(path: &str, text: &str) -> Result<Value, ScenarioError> {
 /// # Errors
 /// Fails if the file cannot be read or is invalid.
 pub fn load(path: &Path) -> Result<LoadedScenario, ScenarioError> {
+    read(&path.display().to_string(), &read_text(path)?)
+}
+
+pub(super) fn read_text(path: &Path) -> Result<String, ScenarioError> {
     let name = path.display().to_string();
     let failed = |error: std::io::Error| {
         ScenarioError::for_file(
@@ -140,12 +152,12 @@ pub fn load(path: &Path) -> Result<LoadedScenario, ScenarioError> {
     file.take(BYTES_MAX as u64 + 1)
         .read_to_end(&mut bytes)
         .map_err(failed)?;
-    read_bytes(&name, bytes)
+    decode(&name, bytes)
 }
 
-fn read_bytes(name: &str, bytes: Vec<u8>) -> Result<LoadedScenario, ScenarioError> {
+fn decode(name: &str, bytes: Vec<u8>) -> Result<String, ScenarioError> {
     match String::from_utf8(bytes) {
-        Ok(text) => read(name, &text),
+        Ok(text) => Ok(text),
         Err(error) => Err(ScenarioError::for_file(
             name,
             format!("byte {} is not UTF-8", error.utf8_error().valid_up_to() + 1),
@@ -157,7 +169,7 @@ fn read_bytes(name: &str, bytes: Vec<u8>) -> Result<LoadedScenario, ScenarioErro
 /// Fuzzing entry point: parses arbitrary bytes as a scenario. A panic indicates a bug in the parser.
 #[doc(hidden)]
 pub fn fuzz_load(bytes: &[u8]) {
-    if let Err(error) = read_bytes("fuzz.yaml", bytes.to_vec()) {
+    if let Err(error) = decode("fuzz.yaml", bytes.to_vec()).and_then(|text| read("fuzz.yaml", &text)) {
         assert!(!error.problems.is_empty(), "an error has at least one problem");
         let _ = (error.to_string(), error.render(false));
     }

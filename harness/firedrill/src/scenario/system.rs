@@ -22,9 +22,9 @@ pub const NODES_MAX: usize = 15;
 
 /// The system under test.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(deny_unknown_fields)]
+#[schemars(deny_unknown_fields, transform = super::preset::add_to_schema)]
 pub struct SystemEntry {
-    /// The kind of system.
+    /// The kind of system. Required unless `preset` is set.
     pub kind: SystemKind,
     /// Number of nodes (named n1, n2, ...), or their names. Required unless `services` is set.
     #[serde(default, skip_serializing_if = "Nodes::is_unspecified")]
@@ -45,6 +45,9 @@ pub struct SystemEntry {
     /// the host. Without `command`, the image's default command runs. Defaults to plain Debian with the host's program.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// command: the command that installs the program, shown if it is missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub install: Option<String>,
     /// command: with `image`, host files and directories to mount, keyed by container path, such as `{ /data:
     /// "{dir}/data" }`. Placeholders: `{name}`, `{index}`, `{zone}` and `{dir}`. A missing path is created as a
     /// directory. Paths outside the run's directory are read-only unless `use_existing` lists them.
@@ -157,7 +160,15 @@ const fn field(
 }
 
 /// The keys that all kinds accept.
-pub(super) const COMMON_KEYS: &[&str] = &["kind", "nodes", "zones", "project", "start_timeout", "stop_timeout"];
+pub(super) const COMMON_KEYS: &[&str] = &[
+    "kind",
+    "preset",
+    "nodes",
+    "zones",
+    "project",
+    "start_timeout",
+    "stop_timeout",
+];
 
 /// The fields of the built-in kinds. Add a line for each new one.
 pub const FIELDS: &[KindSpecificField] = &[
@@ -167,6 +178,7 @@ pub const FIELDS: &[KindSpecificField] = &[
     field("services", SystemKind::Command, false, |s| s.services.is_some()),
     field("use_existing", SystemKind::Command, false, |s| s.use_existing.is_some()),
     field("image", SystemKind::Command, false, |s| s.image.is_some()),
+    field("install", SystemKind::Command, false, |s| s.install.is_some()),
     field("volumes", SystemKind::Command, false, |s| s.volumes.is_some()),
     field("listens", SystemKind::Command, false, |s| s.listens.is_some()),
     field("env", SystemKind::Command, false, |s| s.env.is_some()),

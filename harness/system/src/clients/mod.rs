@@ -117,11 +117,11 @@ const BUILT_IN: &[ClientInfo] = &[
     },
     ClientInfo {
         name: "redis",
-        description: "appends each item once to a list in Redis 5 or later, on the primary reported by the sentinels, and \
+        description: "appends each item once to a list in Valkey or Redis 5 or later, on the primary reported by the sentinels, and \
          reads the lists back",
         stores_items: true,
         open: |nodes, _| Arc::new(redis::Redis::new(nodes)),
-        status_probe: None,
+        status_probe: Some(|| Box::new(redis::RedisProbe::default())),
     },
 ];
 

@@ -93,6 +93,8 @@ fn missing_program(system: &str, command: &CommandSpec) -> Option<String> {
         .iter()
         .find(|(name, _)| *name == program)
         .map_or("install it, or give its path", |(_, how)| how);
+    let install = command.install.as_ref();
+    let remedy = install.map_or_else(|| remedy.to_owned(), |how| format!("install it with: {}", how.trim()));
     let containers = backend::ALL.iter().find(|it| it.images && command.image.is_some());
     let or = containers.map_or_else(String::new, |it| {
         format!("; or use `--backend {}`, which runs it from the image", it.name)

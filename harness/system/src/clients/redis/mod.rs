@@ -1,6 +1,6 @@
-//! Client for Redis 5 or later, with Sentinel support.
+//! Client for Valkey and Redis 5 or later, with Sentinel support.
 //!
-//! As the Sentinel protocol requires, the client asks a sentinel for the primary after every failed attempt. It also
+//! As the Sentinel protocol requires, the client asks the sentinels for the primary after every failed attempt. It also
 //! asks periodically, because a partitioned primary keeps acknowledging writes. Sentinels identify a node by its peer
 //! address, which the client cannot use, so that address is mapped back to the node.
 //!
@@ -8,7 +8,14 @@
 //! position is the resulting length of the log. Redis replicates after acknowledging, so positions can be assigned
 //! twice and acknowledged writes can be lost; this client exists to detect that.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Mutex, time::Duration};
+mod discovery;
+mod pool;
+mod status;
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use firedrill_core::{
@@ -21,12 +28,10 @@ use firedrill_workload::{
     payload,
 };
 use redis::Value;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
 
-use super::{ClientNode, connect_error::not_connected};
+pub(super) use self::status::RedisProbe;
+use self::{discovery::Discovery, pool::Pool};
+use super::ClientNode;
 
 /// Once this key exists, puts are rejected.
 const FENCE: &str = "firedrill/fence";
@@ -41,10 +46,6 @@ end
 return tonumber(place)";
 /// How long the primary's identity is cached.
 const PRIMARY_TTL: Duration = Duration::from_millis(500);
-/// Timeout for asking one node which node is the primary.
-const LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
-/// Maximum idle connections per node; any more are closed after use.
-const IDLE_MAX: usize = 256;
 /// Items per page of a read.
 const PAGE: usize = 1000;
 const ITEMS_MAX: usize = 2_000_000;
@@ -58,8 +59,6 @@ const REFUSALS: &[&str] = &[
     "MISCONF",
     "BUSY",
 ];
-/// Maximum size of a reply, which must hold a page of the largest items.
-const REPLY_BYTES_MAX: u64 = 128 << 20;
 
 /// A client of one primary and its replicas.
 pub(super) struct Redis {
@@ -67,7 +66,8 @@ pub(super) struct Redis {
     clock: RunClock,
     /// The index of the current primary and when it was last looked up. Cleared by a failed attempt.
     primary: Mutex<Option<(usize, Nanos)>>,
-    kept: Mutex<BTreeMap<SocketAddr, Vec<TcpStream>>>,
+    pool: Arc<Pool>,
+    discovery: Discovery,
 }
 
 /// An attempt on the primary. Dropping it before it succeeds, for example on timeout, clears the cached primary.
@@ -93,7 +93,8 @@ impl Redis {
             nodes,
             clock: RunClock::start(),
             primary: Mutex::default(),
-            kept: Mutex::default(),
+            pool: Arc::default(),
+            discovery: Discovery::default(),
         }
     }
 
@@ -109,7 +110,7 @@ impl Redis {
         };
         let node = &self.nodes[place];
         route.set_node(&node.name);
-        let result = match self.call(node.address, args).await {
+        let result = match self.pool.call(node.address, args).await {
             Ok(Value::ServerError(error)) => Err(classify(error.code())),
             answered => answered,
         };
@@ -132,76 +133,9 @@ impl Redis {
                 *since = now;
             }
         }
-        let found = self.find_primary().await;
+        let found = self.discovery.find_primary(&self.nodes, &self.pool).await;
         *lock(&self.primary) = found.map(|place| (place, now));
         found
-    }
-
-    /// Returns the primary that a sentinel reports or, without sentinels, the first node whose role is master.
-    async fn find_primary(&self) -> Option<usize> {
-        let mut claimed_primary = None;
-        for (place, node) in self.nodes.iter().enumerate() {
-            match self.query(node, &[b"SENTINEL", b"MASTERS"]).await {
-                Some(Value::Array(primaries)) => {
-                    let named = primaries.first().and_then(address_of)?;
-                    return self.nodes.iter().position(|node| node.peer_address == Some(named));
-                }
-                // Only sentinels know this command, so this is a data node.
-                Some(_) if claimed_primary.is_none() => {
-                    let role = self.query(node, &[b"ROLE"]).await;
-                    let leads =
-                        matches!(&role, Some(Value::Array(role)) if role.first().and_then(text) == Some("master"));
-                    claimed_primary = leads.then_some(place);
-                }
-                _ => {}
-            }
-        }
-        claimed_primary
-    }
-
-    async fn query(&self, node: &ClientNode, args: &[&[u8]]) -> Option<Value> {
-        let reply = tokio::time::timeout(LOOKUP_TIMEOUT, self.call(node.address, args)).await;
-        reply.ok()?.ok()
-    }
-
-    async fn call(&self, address: SocketAddr, args: &[&[u8]]) -> Result<Value, CallFailure> {
-        let mut connection = match self.kept(address) {
-            Some(kept) => kept,
-            None => {
-                let stream = TcpStream::connect(address).await;
-                let stream = stream.map_err(|error| not_connected(&error))?;
-                // A socket error here shows up on the first write.
-                let _ = stream.set_nodelay(true);
-                stream
-            }
-        };
-        let lost = || CallFailure::unknown("connection lost");
-        let request = redis::Cmd::new().arg(args).get_packed_command();
-        connection.write_all(&request).await.map_err(|_| lost())?;
-        let (mut decoder, mut input) = (combine::stream::Decoder::new(), (&mut connection).take(REPLY_BYTES_MAX));
-        let reply = redis::parse_redis_value_async(&mut decoder, &mut input)
-            .await
-            .map_err(|_| lost())?;
-        let mut kept = lock(&self.kept);
-        let idle = kept.entry(address).or_default();
-        if idle.len() < IDLE_MAX {
-            idle.push(connection);
-        }
-        Ok(reply)
-    }
-
-    /// Takes an idle connection that is still open from the pool.
-    fn kept(&self, address: SocketAddr) -> Option<TcpStream> {
-        let mut kept = lock(&self.kept);
-        let idle = kept.get_mut(&address)?;
-        while let Some(connection) = idle.pop() {
-            // No reply is pending, so a readable connection has been closed.
-            let ended = connection.try_read(&mut [0]);
-            if matches!(ended, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock) {
-                return Some(connection);
-            }
-        }
-        None
     }
 }
 
@@ -211,21 +145,6 @@ fn text(reply: &Value) -> Option<&str> {
         Value::SimpleString(text) => Some(text),
         _ => None,
     }
-}
-
-/// Extracts the address from a sentinel's description of a primary, a list of alternating names and values.
-fn address_of(primary: &Value) -> Option<SocketAddr> {
-    let Value::Array(fields) = primary else { return None };
-    let value = |name: &str| {
-        let mut pairs = fields.chunks_exact(2);
-        pairs
-            .find(|pair| text(&pair[0]) == Some(name))
-            .and_then(|pair| text(&pair[1]))
-    };
-    Some(SocketAddr::new(
-        value("ip")?.parse().ok()?,
-        value("port")?.parse().ok()?,
-    ))
 }
 
 /// Classifies an error. One caused by the node's state definitely had no effect, because the script has written nothing
@@ -318,15 +237,5 @@ mod tests {
                 "{error}"
             );
         }
-    }
-
-    #[test]
-    fn parses_primary_address_from_sentinel_reply() {
-        let args = ["name", "main", "ip", "172.18.0.1", "port", "34001", "runid", "x"];
-        let args = args.map(|word| Value::BulkString(word.into()));
-        let named = address_of(&Value::Array(args.to_vec()));
-        assert_eq!(named, Some(([172, 18, 0, 1], 34001).into()));
-        assert_eq!(address_of(&Value::Array(args[..4].to_vec())), None);
-        assert_eq!(address_of(&Value::Nil), None);
     }
 }

@@ -1,0 +1,98 @@
+//! Tests presets, their overrides, and `--system`.
+
+use firedrill::scenario::{self, LoadedScenario, Preset, Ready, ScenarioError};
+
+use crate::common::{Bench, assert_output};
+
+fn read(system: &str) -> Result<LoadedScenario, ScenarioError> {
+    let text = format!("version: 2\nname: x\ndescription: X.\nsystem:\n  preset: valkey\n{system}");
+    scenario::read("x.yaml", &text)
+}
+
+#[test]
+fn overrides_change_only_their_own_keys() {
+    let mut expected = read("").unwrap().scenario;
+    let system = expected.system.as_mut().unwrap();
+    let env = system.env.as_mut().unwrap();
+    env.insert("DATA".to_owned(), "1.10".to_owned()).unwrap();
+    env.remove("SELF").unwrap();
+    system.ready = Some(Ready::Http("/up".to_owned()));
+    let changed = read("  env: { DATA: 1.10, SELF: null }\n  ready: { http: /up }\n");
+    assert_eq!(changed.unwrap().scenario, expected);
+}
+
+#[test]
+fn errors_point_into_the_scenario_file() {
+    for (keys, expected) in [
+        ("  nodse: 3\n", "x.yaml:6:3: unknown key `nodse`"),
+        ("  stop_timeout: soon\n", "x.yaml:6:17: `soon`"),
+        ("  env: { A: a, B: \"{nmae}\" }\n", "x.yaml:6:19: "),
+        ("steps:\n  - at: 1s\n    kill: { node: n9 }\n", "x.yaml:8:11: "),
+        ("settle: { timeot: 1s }\n", "x.yaml:6:11: unknown key `timeot`"),
+        ("  ports: [other]\n", "in the preset's `system.env.SELF`"),
+    ] {
+        let error = read(keys).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    let error = scenario::read("x.yaml", "system: { preset: valky }").unwrap_err();
+    let expected = "x.yaml:1:19: unknown preset `valky`; did you mean `valkey`";
+    assert!(error.to_string().starts_with(expected), "{error}");
+}
+
+#[test]
+fn new_scenario_of_each_preset_says_how_to_install_its_server() {
+    for preset in Preset::all() {
+        let bench = Bench::new();
+        let run = |args: &[&str]| {
+            let mut command = bench.firedrill(args);
+            // Presets may start their server through a shell.
+            let output = command.current_dir(bench.path("")).env("PATH", bench.path("")).output();
+            output.unwrap()
+        };
+        std::os::unix::fs::symlink("/bin/sh", bench.path("sh")).unwrap();
+        let file = format!("{}-drill.yaml", preset.name);
+        assert_output(&run(&["new", "--system", preset.name]), 0, &[&file]);
+        assert_output(&run(&["plan", &file]), 0, &["kill"]);
+        let output = run(&["run", &file]);
+        // Some presets need namespaces, which is reported first.
+        if !crate::common::text(&output).contains("docs/isolation.md") {
+            assert_output(&output, 4, &["is not installed; install it with: "]);
+        }
+    }
+}
+
+const OUTAGE: &str = "\
+version: 2
+name: outage
+description: X.
+system: { kind: scripted, nodes: 1, outages: [] }
+load: [{ put: { keys: 1 }, rate: 1/s }]
+portable:
+  description: Y.
+  not_carried_over: [the phones]
+  timelines:
+    - needs: [system.env.VICTIM]
+      steps: [{ at: 1s, kill: { node: $system.env.VICTIM } }]
+    - needs: [system.zones]
+      not_carried_over: [a freeze stands in for the kill]
+      steps: [{ at: 1s, freeze: all }]
+";
+
+#[test]
+fn replay_uses_the_first_timeline_that_fits_the_system() {
+    let bench = Bench::new();
+    let (outage, system) = (bench.scenario(OUTAGE), bench.path("mine.yaml"));
+    for (keys, code, expected) in [
+        ("env: { VICTIM: s2 }", 0, &["outage-on-mine", "s2", "the phones"][..]),
+        ("zones: [a]", 0, &["a freeze stands in", "the phones"]),
+        ("", 4, &["needs `system.zones`"]),
+        ("env: { VICTIM: s9 }", 3, &["s9", ".yaml:11:"]),
+        ("zones: [A]", 3, &["mine.yaml:1:35"]),
+    ] {
+        std::fs::write(&system, format!("system: {{ preset: valkey, {keys} }}")).unwrap();
+        let output = bench.output(&["plan", outage.to_str().unwrap(), "--system", system.to_str().unwrap()]);
+        assert_output(&output, code, expected);
+    }
+    let output = bench.output(&["plan", "leader-kill", "--system", "valkey"]);
+    assert_output(&output, 4, &["runs only on its own system"]);
+}

@@ -1,0 +1,118 @@
+//! Builds a scenario from several files, and reports each error in the file that caused it.
+
+use serde_json::Value;
+
+use super::{
+    error::ScenarioError,
+    locate::Outline,
+    reader::{LoadedScenario, options, read_with},
+    rules::Driver,
+};
+
+/// A file that contributes to a merged scenario.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    pub(super) path: &'a str,
+    pub(super) text: &'a str,
+    /// The keys in the file below which the scenario's top-level keys are.
+    pub(super) prefix: &'a [String],
+}
+
+/// Applies `patch` as in RFC 7386: maps merge by key, null removes a key, and any other value replaces the old one.
+pub(super) fn merge(base: &mut Value, patch: &Value) {
+    let Value::Object(patch) = patch else {
+        return base.clone_from(patch);
+    };
+    let mut merged = base.as_object_mut().map(std::mem::take).unwrap_or_default();
+    for (key, value) in patch {
+        // The key of `ready` selects one kind of probe, so two must not be combined.
+        if value.is_null() || key == "ready" {
+            merged.remove(key);
+        }
+        if !value.is_null() {
+            merge(merged.entry(key).or_insert(Value::Null), value);
+        }
+    }
+    *base = merged.into();
+}
+
+/// Turns the numbers of a system section into text where they would be written back differently, so that an argument
+/// such as `1.10` or `0x10` reaches the program as written.
+pub(super) fn keep_spelling(file: &mut Value, text: &str) {
+    fn visit(value: &mut Value, path: &mut Vec<String>, outline: &Outline, text: &str) {
+        let children: Vec<(String, &mut Value)> = match value {
+            Value::Object(map) => map.iter_mut().map(|(key, child)| (key.clone(), child)).collect(),
+            Value::Array(list) => (0u32..).map(|index| index.to_string()).zip(list).collect(),
+            Value::Number(_) | Value::Bool(_) => {
+                let written = outline
+                    .token(path, text)
+                    .filter(|token| *token != value.to_string().as_str());
+                *value = written.map_or(value.clone(), Value::from);
+                return;
+            }
+            Value::Null | Value::String(_) => return,
+        };
+        for (key, child) in children {
+            path.push(key);
+            visit(child, path, outline, text);
+            path.pop();
+        }
+    }
+    let Some(outline) = Outline::parse(text, options()) else {
+        return;
+    };
+    let names = file["systems"]
+        .as_object()
+        .into_iter()
+        .flat_map(|systems| systems.keys());
+    let mut paths: Vec<_> = names.map(|name| vec!["systems".to_owned(), name.clone()]).collect();
+    paths.push(vec!["system".to_owned()]);
+    for mut path in paths {
+        let system = path.iter().try_fold(&mut *file, |value, key| value.get_mut(key));
+        // Other kinds have real fractions.
+        if let Some(system) = system.filter(|system| system["kind"].is_null() || system["kind"] == "command") {
+            visit(system, &mut path, &outline, text);
+        }
+    }
+}
+
+/// Parses the merged scenario `value`. Each error is located in the first of `sources` that has the most of its path.
+pub(super) fn read_merged(
+    path: &str,
+    value: &Value,
+    driver: Driver,
+    sources: &[Source<'_>],
+) -> Result<LoadedScenario, ScenarioError> {
+    // JSON is valid YAML, and serialising a `Value` cannot fail.
+    let text = serde_json::to_string_pretty(value).unwrap_or_default();
+    read_with(path, &text, driver).map_err(|error| relocate(&error, &text, sources).unwrap_or(error))
+}
+
+fn relocate(error: &ScenarioError, merged: &str, sources: &[Source<'_>]) -> Option<ScenarioError> {
+    let merged = Outline::parse(merged, options())?;
+    let outlines = sources.iter().map(|source| Outline::parse(source.text, options()));
+    let outlines: Vec<Outline> = outlines.collect::<Option<_>>()?;
+    let mut relocated: Option<ScenarioError> = None;
+    for problem in &error.problems {
+        let (path, in_key) = merged.path_at(problem.line, problem.column);
+        let candidates = sources.iter().zip(&outlines).map(|(source, outline)| {
+            let (location, depth) = outline.find(&[source.prefix, &path].concat(), in_key);
+            (source, location, depth.saturating_sub(source.prefix.len()))
+        });
+        let (source, location, depth) = candidates.rev().max_by_key(|(.., depth)| *depth)?;
+        let mut found = ScenarioError::located(source.path, source.text, Some(location), "");
+        found.problems[0].help.clone_from(&problem.help);
+        found.problems[0].message = if depth == path.len() {
+            problem.message.clone()
+        } else {
+            format!("in the preset's `{}`: {}", path.join("."), problem.message)
+        };
+        match &mut relocated {
+            None => relocated = Some(found),
+            Some(first) if first.path == found.path => first.problems.append(&mut found.problems),
+            // An error names one file, so this problem is reported once the others are fixed.
+            Some(_) => {}
+        }
+    }
+    relocated
+}

@@ -1,0 +1,210 @@
+//! `--system`: runs a scenario on another system, by its `portable` section or by exchanging its preset.
+
+use std::path::Path;
+
+use firedrill_core::base::Exit;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{
+    error::ScenarioError,
+    layers::{Source, keep_spelling, merge, read_merged},
+    model::SettleEntry,
+    paths::value_at,
+    preset::{self, Preset},
+    reader::{LoadedScenario, read, read_text, untyped},
+    rules::Driver,
+    step::Step,
+};
+
+/// The scenario's timeline in steps that apply to external systems. `--system` runs it with that system's load.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PortableEntry {
+    /// One sentence that describes what the replay tests.
+    pub description: String,
+    /// The parts of the original mechanism that the replay lacks. `firedrill plan` prints them.
+    pub not_carried_over: Vec<String>,
+    /// Overrides the system's `settle`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settle: Option<SettleEntry>,
+    /// Alternative timelines. The first whose `needs` the system meets is run.
+    pub timelines: Vec<TimelineEntry>,
+}
+
+/// One way to replay a scenario.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TimelineEntry {
+    /// The keys that the system must have, such as `system.releases.bad`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs: Vec<String>,
+    /// What this timeline omits or substitutes, in addition to the section's list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_carried_over: Vec<String>,
+    /// The steps. `$` followed by one of `needs`, such as `$system.release`, stands for the value of that key.
+    #[schemars(with = "Vec<Step>")]
+    pub steps: Vec<Value>,
+}
+
+/// Why a scenario cannot run on another system.
+#[derive(Debug, thiserror::Error)]
+pub enum OnSystemError {
+    /// The scenario or the system's file is invalid.
+    #[error(transparent)]
+    Invalid(#[from] ScenarioError),
+    /// The scenario is tied to its own system, or the other system lacks a key.
+    #[error("{0}")]
+    Unsupported(String),
+}
+
+impl OnSystemError {
+    /// Returns the exit code for this error.
+    #[must_use]
+    pub const fn exit(&self) -> Exit {
+        match self {
+            Self::Invalid(_) => Exit::Invalid,
+            Self::Unsupported(_) => Exit::Capability,
+        }
+    }
+}
+
+impl LoadedScenario {
+    /// Returns this scenario on `system`: the name of a preset, or the path of a preset file or of a scenario.
+    ///
+    /// # Errors
+    /// Fails if the scenario has neither a `portable` section nor a preset, if the system lacks a key that every
+    /// timeline needs, or if the result is invalid.
+    pub fn on_system(&self, system: &str) -> Result<Self, OnSystemError> {
+        let (mut merged, system_text) = system_sections(system)?;
+        let mut file = untyped(&self.path, &self.text)?;
+        keep_spelling(&mut file, &self.text);
+        let own_preset = file["system"].as_object_mut().and_then(|keys| keys.remove("preset"));
+        let mut prefix = Vec::new();
+        if let Some(portable) = &self.scenario.portable {
+            let (index, replay) = self.replay(portable, &file, &merged, system)?;
+            prefix = ["portable", "timelines", &index.to_string()].map(str::to_owned).into();
+            file = replay;
+        } else if own_preset.is_none() {
+            return Err(OnSystemError::Unsupported(format!(
+                "{} runs only on its own system; omit `--system`, or give it a `portable` section or a `preset`",
+                self.path
+            )));
+        }
+        merge(&mut merged, &file);
+        merged["name"] = name_on(self.scenario.name.as_str(), system).into();
+        let own = Source {
+            path: &self.path,
+            text: &self.text,
+            prefix: &prefix,
+        };
+        let other = system_text.as_deref().map(|text| Source {
+            path: system,
+            text,
+            prefix: &[],
+        });
+        let sources: Vec<Source<'_>> = std::iter::once(own).chain(other).collect();
+        Ok(read_merged(&self.path, &merged, Driver::Steps, &sources)?)
+    }
+
+    /// Returns the index of the first timeline that fits `sections`, and the scenario's keys for it.
+    fn replay(
+        &self,
+        portable: &PortableEntry,
+        file: &Value,
+        sections: &Value,
+        system: &str,
+    ) -> Result<(usize, Value), OnSystemError> {
+        let missing = |timeline: &TimelineEntry| {
+            let missing = timeline.needs.iter().filter(|key| value_at(sections, key).is_none());
+            missing.map(|key| format!("`{key}`")).collect::<Vec<_>>().join(" and ")
+        };
+        let mut timelines = portable.timelines.iter().enumerate();
+        let Some((index, timeline)) = timelines.find(|(_, timeline)| missing(timeline).is_empty()) else {
+            return Err(OnSystemError::Unsupported(format!(
+                "{} needs {}, which {system} does not define; see docs/outages.md",
+                self.scenario.name,
+                portable.timelines.last().map_or("a timeline".to_owned(), missing)
+            )));
+        };
+        let mut steps = Value::from(timeline.steps.clone());
+        substitute(&mut steps, sections);
+        let mut replay = json!({
+            "version": file["version"],
+            "description": portable.description,
+            "seed": file["seed"],
+            "incident": file["incident"],
+            "scope": {
+                "covered": [],
+                "not_carried_over": ([&timeline.not_carried_over[..], &portable.not_carried_over].concat()),
+            },
+            "steps": steps,
+        });
+        if portable.settle.is_some() {
+            replay["settle"] = file["portable"]["settle"].clone();
+        }
+        Ok((index, replay))
+    }
+}
+
+/// Returns the scenario sections that `system` provides, and its text if it is a file.
+fn system_sections(system: &str) -> Result<(Value, Option<String>), ScenarioError> {
+    let path = Path::new(system);
+    if !path.is_file() {
+        let preset = Preset::named(system).map_err(|message| {
+            ScenarioError::located(system, "", None, &format!("there is no such file, and {message}"))
+        })?;
+        return Ok((preset.sections()?, None));
+    }
+    let mut text = read_text(path)?;
+    let mut file = untyped(system, &text)?;
+    let is_scenario = file.get("version").is_some();
+    if is_scenario {
+        // This also converts a version 1 file.
+        text = read(system, &text)?.text;
+        file = untyped(system, &text)?;
+    }
+    keep_spelling(&mut file, &text);
+    file = preset::expand(system, &text, &file, Driver::Steps)?.unwrap_or(file);
+    if is_scenario {
+        // Its budgets refer to its own steps.
+        let standby = json!({ "expect": { "standby_nodes": file["expect"]["standby_nodes"] } });
+        let kept = ["system", "load", "steady_state", "settle", "drain_timeout"];
+        if let Some(keys) = file.as_object_mut() {
+            keys.retain(|key, _| kept.contains(&key.as_str()));
+        }
+        merge(&mut file, &standby);
+    }
+    // These are relative to the system's file, but will be read relative to the scenario's.
+    for pointer in ["/system/compose", "/system/tls/ca"] {
+        if let Some(Value::String(relative)) = file.pointer_mut(pointer)
+            && let Ok(absolute) = std::path::absolute(path.with_file_name(&relative))
+        {
+            *relative = absolute.display().to_string();
+        }
+    }
+    Ok((preset::sections(system, &text, &file)?, Some(text)))
+}
+
+/// Replaces each string `$PATH` in `value` with the value at that path of `sections`.
+fn substitute(value: &mut Value, sections: &Value) {
+    match value {
+        Value::String(text) => {
+            if let Some(found) = text.strip_prefix('$').and_then(|path| value_at(sections, path)) {
+                value.clone_from(found);
+            }
+        }
+        Value::Array(list) => list.iter_mut().for_each(|child| substitute(child, sections)),
+        Value::Object(map) => map.values_mut().for_each(|child| substitute(child, sections)),
+        _ => {}
+    }
+}
+
+/// Returns a valid scenario name such as `whatsapp-2014-vlan-on-nats`, which keeps the runs of each system apart.
+fn name_on(scenario: &str, system: &str) -> String {
+    let stem = Path::new(system).file_stem().unwrap_or_default().to_string_lossy();
+    let name = format!("{scenario}-on-{stem}").to_ascii_lowercase();
+    let valid = |letter: char| if letter.is_ascii_alphanumeric() { letter } else { '-' };
+    name.chars().map(valid).take(64).collect()
+}
