@@ -39,9 +39,15 @@ pub enum Capability {
     Sessions,
     /// The system can move a replica on request.
     Placement,
+    /// Commands can run on the system's nodes.
+    Exec,
+    /// Spare nodes can be brought into service.
+    AddMembers,
+    /// Nodes can be removed from the system.
+    RemoveMembers,
     /// The system's nodes can back up their data on request.
     Backups,
-    /// The system's nodes can be started as a different release and report which one they run.
+    /// The system's nodes can be started as a different release.
     Releases,
     /// Operator tools can reach the system over the same network path as users.
     Tools,
@@ -72,6 +78,9 @@ impl Capability {
             Self::Load => "load",
             Self::Sessions => "sessions",
             Self::Placement => "placement",
+            Self::Exec => "exec",
+            Self::AddMembers => "add_members",
+            Self::RemoveMembers => "remove_members",
             Self::Backups => "backups",
             Self::Releases => "releases",
             Self::Tools => "tools",

@@ -11,6 +11,7 @@ mod connect;
 pub mod disk;
 #[cfg(feature = "docker")]
 pub mod docker;
+mod exec;
 mod helper;
 mod info;
 mod isolation;
@@ -44,6 +45,7 @@ pub use capability::Capability;
 pub use config::BackendConfig;
 #[cfg(feature = "docker")]
 pub use docker::ContainerTemplate;
+pub use exec::ExecSpec;
 pub use info::{BackendInfo, CleanupReport};
 pub use isolation::{Egress, IsolationSpec};
 pub use link::SLICES_PER_S;
@@ -98,6 +100,18 @@ pub enum BackendError {
         why: String,
         /// The end of its log.
         log: String,
+    },
+    /// A command on a node failed or did not finish in time.
+    #[error("`{name}` on {node} {how}; the end of its output:\n{output}")]
+    ExecFailed {
+        /// The command's name, such as `init`.
+        name: String,
+        /// The node.
+        node: String,
+        /// Its exit status, or the timeout.
+        how: String,
+        /// Its last lines.
+        output: String,
     },
     /// A start or stop timeout expired. The message names the setting to raise.
     #[error("{0}")]
@@ -247,6 +261,31 @@ pub trait Backend: Send + Sync {
     /// Fails if the node is already running. Also fails, leaving the node stopped, if it cannot be started, exits early
     /// or is not ready in time.
     async fn start(&self, node: &NodeSpec) -> Result<Started, BackendError>;
+
+    /// Runs a command with a node's network, directory and disk, whether or not the node is running, and returns the
+    /// last 4 KiB of its output. Its processes are killed when the first one exits, or if the call is cancelled.
+    ///
+    /// # Errors
+    /// Fails unless the command exits with status 0 in time.
+    async fn exec(&self, command: &ExecSpec) -> Result<String, BackendError> {
+        Err(BackendError::Limit(format!(
+            "backend `{}` cannot run commands on node `{}`",
+            self.name(),
+            command.process.name
+        )))
+    }
+
+    /// Empties the directory and the disk of a stopped node. The run must have created that directory.
+    ///
+    /// # Errors
+    /// Fails if the node is running, or its files cannot be removed.
+    async fn erase(&self, node: &NodeSpec) -> Result<(), BackendError> {
+        Err(BackendError::Limit(format!(
+            "backend `{}` cannot erase the data of node `{}`",
+            self.name(),
+            node.name
+        )))
+    }
 
     /// Returns the running nodes, including frozen ones.
     fn running(&self) -> BTreeSet<String>;

@@ -27,6 +27,7 @@ fn topology() -> Topology {
         }],
         placement_members: ["n1".to_owned()].into(),
         releases: ["1", "2", "2-bad"].map(str::to_owned).into(),
+        external: None,
     }
 }
 

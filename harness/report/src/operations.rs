@@ -39,6 +39,11 @@ const CUTTING_OVER: &[&str] = &[
     "lead",
     "freeze",
     "cut_over",
+    "add_member",
+    "remove_member",
+    "after_join",
+    "switchover",
+    "exec",
 ];
 /// Time after a cut-over that still counts as part of it, while clients find the new node.
 const CUT_OVER_TAIL: Duration = Duration::from_secs(1);

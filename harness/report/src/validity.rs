@@ -104,6 +104,7 @@ fn check_harness(history: &History, problems: &mut Vec<String>) {
             | HarnessKind::NotFenced
             | HarnessKind::NotReadBack
             | HarnessKind::MissingRecords
+            | HarnessKind::HookFailed
             | HarnessKind::TimedOut => problems.push(event.text.clone()),
             _ => {}
         }

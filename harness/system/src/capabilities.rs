@@ -14,6 +14,12 @@ pub fn capabilities(system: &dyn System) -> BTreeSet<Capability> {
         (Capability::Load, true),
         (Capability::LeaderTransfer, system.leadership().is_ok()),
         (Capability::Placement, system.membership().is_ok()),
+        (
+            Capability::AddMembers,
+            system.membership().is_ok() || system.operator().is_ok(),
+        ),
+        (Capability::RemoveMembers, system.membership().is_ok()),
+        (Capability::Exec, system.operator().is_ok()),
         (Capability::Releases, system.releases().is_ok()),
         (Capability::Backups, system.backups().is_ok()),
         (Capability::Tools, system.operator_tools().is_ok()),
@@ -72,6 +78,11 @@ pub trait Releases: Send + Sync {
     /// # Errors
     /// Fails if the node or release is unknown, or the configuration cannot be written.
     fn set_release(&self, node: &str, release: &str) -> Result<(), SystemError>;
+
+    /// Returns whether a node whose status names `reported` can be running `release`.
+    fn is_release(&self, release: &str, reported: &str) -> bool {
+        release == reported
+    }
 }
 
 /// Takes and restores backups.

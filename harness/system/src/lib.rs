@@ -13,6 +13,7 @@ mod command;
 pub mod driver;
 mod error;
 mod health;
+mod operator;
 pub mod scripted;
 mod spec;
 
@@ -29,11 +30,13 @@ pub use backup::{
     VERIFYING, VerifiedBackup, WriterProgress, WriterState, cluster_move_backup_id,
 };
 pub use capabilities::{Backups, Leadership, Membership, OperatorTools, Releases, capabilities};
+pub use command::admin_spec::{AdminSpec, INITIAL_RELEASE, Operations, Release, Role};
 pub use command::{
     Command, ambiguous_port, missing, missing_driver, missing_for_clock_faults, needs_namespaces, why_not_isolated,
 };
 pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;
+pub use operator::{Hook, HookCall, Operator};
 pub use spec::{
     CommandSpec, DiskKind, DriverSpec, Isolation, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage,
     ScriptedReaction, ScriptedSpec, SystemKind, SystemSpec, TlsSpec,
@@ -80,6 +83,12 @@ pub trait System: Any + Send + Sync {
 
     /// Returns the nodes, their zones, and the replica groups with the nodes that may host them.
     fn topology(&self) -> &Topology;
+
+    /// Returns the topology without the nodes that are not members now: spares that have not been started, and nodes that
+    /// were removed and stopped.
+    fn current_topology(&self) -> Topology {
+        self.topology().clone()
+    }
 
     /// Introduces another system of the run, whose addresses this one may need. Called after `other` is laid out and
     /// before this system is.
@@ -152,7 +161,7 @@ pub trait System: Any + Send + Sync {
     /// Returns the replica groups that become unavailable if `nodes` fail, named as in
     /// [`firedrill_core::history::Operation::needs`].
     fn affected_groups(&self, nodes: &[NodeName], observations: &Observations) -> Vec<String> {
-        affected_groups(self.topology(), nodes, observations)
+        affected_groups(&self.current_topology(), nodes, observations)
     }
 
     /// Returns the system's [`Leadership`] interface.
@@ -169,6 +178,14 @@ pub trait System: Any + Send + Sync {
     /// Fails if it has none, which is the default.
     fn membership(&self) -> Result<&dyn Membership, Unsupported> {
         Err(Unsupported::new(self.name(), "membership changes"))
+    }
+
+    /// Returns the system's [`Operator`] interface.
+    ///
+    /// # Errors
+    /// Fails if it has none, which is the default.
+    fn operator(&self) -> Result<&dyn Operator, Unsupported> {
+        Err(Unsupported::new(self.name(), "commands on its nodes"))
     }
 
     /// Returns the system's [`Releases`] interface.

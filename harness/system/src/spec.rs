@@ -7,6 +7,8 @@ use firedrill_core::{base::StopSignal, history::Guarantee};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
+use crate::AdminSpec;
+
 /// One system of a plan.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -166,6 +168,9 @@ pub struct CommandSpec {
     /// TCP services outside the system that nodes in namespaces can reach, as `host:port`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub egress: Vec<String>,
+    /// Roles, hooks, releases, spares and an operator's commands.
+    #[serde(default, skip_serializing_if = "AdminSpec::is_empty")]
+    pub admin: AdminSpec,
 }
 
 /// A driver, and what its system is checked against.

@@ -81,6 +81,8 @@ struct State {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Health {
     pub has_served: bool,
+    /// Set for a spare or a removed node, which gets neither load nor health checks.
+    pub is_absent: bool,
     consecutive_failures: u32,
     /// The number of the most recently started attempt that has ended.
     latest: usize,
@@ -122,12 +124,11 @@ impl Balancer {
         if !route.pinned && !state.nodes[index].in_service() {
             let others: Vec<usize> = (0..count).filter(|&i| state.nodes[i].in_service()).collect();
             if others.is_empty() {
-                let known: Vec<usize> = (0..count).filter(|&i| state.nodes[i].has_served).collect();
-                index = if known.is_empty() {
-                    state.searches % count
-                } else {
-                    known[state.searches % known.len()]
-                };
+                let mut known: Vec<usize> = (0..count).filter(|&i| state.nodes[i].has_served).collect();
+                if known.is_empty() {
+                    known.extend((0..count).filter(|&i| !state.nodes[i].is_absent));
+                }
+                index = known[state.searches.checked_rem(known.len())?];
                 state.searches += 1;
             } else {
                 index = others[route.slot / count % others.len()];
@@ -141,6 +142,19 @@ impl Balancer {
             number: state.started,
             ok: false,
         })
+    }
+
+    /// Takes `node` out of the rotation, or lets health checks bring it in.
+    pub fn set_member(&self, node: &str, member: bool) {
+        let mut state = lock(&self.state);
+        if let Some(index) = self.names.iter().position(|name| name == node) {
+            state.nodes[index] = Health {
+                is_absent: !member,
+                // Attempts that are still in flight no longer count.
+                latest: state.started + 1,
+                ..Health::default()
+            };
+        }
     }
 
     /// Returns the node names, in index order.
@@ -178,7 +192,7 @@ impl Drop for Pick<'_> {
     fn drop(&mut self) {
         let health = &mut lock(&self.balancer.state).nodes[self.index];
         // An attempt from during an outage can time out after the node is back.
-        if self.number < health.latest {
+        if self.number < health.latest || health.is_absent {
             return;
         }
         health.latest = self.number;

@@ -23,6 +23,7 @@ use super::{
     collectors::Collectors,
     container::{Container, ContainerState},
     engine::{self, Owner, REQUEST_TIMEOUT, failed},
+    exec::Exec,
     guard::{self, Guard},
     image,
     launch::{Launch, Launched},
@@ -30,8 +31,13 @@ use super::{
 };
 use crate::{
     Backend, BackendConfig, BackendError, Bypass, Capability, Direction, IsolationSpec, LinkId, LinkRule, NodeLimits,
-    NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, journal::JournalAction,
-    link_net::LinkNet, node_log::NodeLog, otel_env, ready::StartFailure,
+    NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
+    exec::{ExecSpec, empty_directory},
+    journal::JournalAction,
+    link_net::LinkNet,
+    node_log::NodeLog,
+    otel_env,
+    ready::StartFailure,
 };
 
 /// Listen address of client links. Clients run inside the harness.
@@ -393,6 +399,27 @@ impl Backend for DockerBackend {
                 Err(failure.into_error(node, log, remedy))
             }
         }
+    }
+
+    async fn exec(&self, command: &ExecSpec) -> Result<String, BackendError> {
+        let log = command.log(&self.config.logs);
+        let exec = Exec {
+            containers: self.containers.clone(),
+            command: command.clone(),
+            addresses: self.addresses(&command.process.name, &[]).await?.1,
+            log: log.map_err(BackendError::os(&command.action()))?,
+            clock: self.config.clock,
+        };
+        let (_cancel_on_drop, cancel) = tokio::sync::oneshot::channel();
+        self.run_uncancelled(exec.run(cancel)).await
+    }
+
+    async fn erase(&self, node: &NodeSpec) -> Result<(), BackendError> {
+        if self.running(&node.name).is_ok() {
+            return Err(BackendError::AlreadyRunning(node.name.clone()));
+        }
+        self.containers.remove(&node.name).await;
+        empty_directory(node).await
     }
 
     fn running(&self) -> BTreeSet<String> {

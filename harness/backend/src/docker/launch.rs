@@ -126,7 +126,7 @@ impl Launch {
 }
 
 /// Returns the request for a node's container, without its name, labels and network.
-fn request(spec: &NodeSpec, mut image: RunImage) -> ContainerRequest<RunImage> {
+pub(super) fn request(spec: &NodeSpec, mut image: RunImage) -> ContainerRequest<RunImage> {
     let mut request = match spec.template() {
         Some(template) => template.request(image),
         // An image's default command keeps the image's user and working directory, as it may not work with others.

@@ -24,6 +24,7 @@ mod container;
 mod container_limits;
 mod engine;
 mod error;
+mod exec;
 mod existing;
 mod external;
 mod external_limits;

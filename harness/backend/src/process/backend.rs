@@ -30,6 +30,7 @@ use crate::{
     Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
     clock::WallClocks,
     disk::DiskFaults,
+    exec::{ExecSpec, empty_directory},
     journal::{Journal, JournalError},
     link_net::LinkNet,
     namespace::Network,
@@ -58,11 +59,15 @@ pub struct ProcessBackend {
     external: AtomicBool,
     pub(super) ports: Mutex<Ports>,
     pub(super) nodes: Arc<Mutex<BTreeMap<String, Node>>>,
+    pub(super) commands: Commands,
     pub(super) disks: Arc<Disks>,
     clocks: WallClocks,
     pub(super) events: broadcast::Sender<ProcessEvent>,
     pub(super) closed: AtomicBool,
 }
+
+/// The commands that run beside the nodes, each with its node's name.
+type Commands = Arc<Mutex<Vec<(String, Arc<Process>)>>>;
 
 /// A node's process state.
 #[derive(Clone, Debug)]
@@ -86,6 +91,7 @@ impl ProcessBackend {
             external: AtomicBool::new(false),
             ports: Mutex::default(),
             nodes: Arc::default(),
+            commands: Arc::default(),
             disks: Arc::default(),
             clocks: WallClocks::default(),
             events: broadcast::Sender::new(EVENTS),
@@ -268,8 +274,14 @@ impl Backend for ProcessBackend {
         if self.network().is_some() {
             return Ok(upstream);
         }
-        let nodes = Arc::clone(&self.nodes);
-        let resolver = Arc::new(move |far, near| find_dialling_node(&supervisors(&nodes), far, near));
+        let (nodes, commands) = (Arc::clone(&self.nodes), Arc::clone(&self.commands));
+        let resolver = Arc::new(move |far, near| {
+            find_dialling_node(&supervisors(&nodes), far, near).or_else(|| {
+                let commands = lock(&commands).clone();
+                let mut running = commands.into_iter().filter(|(_, process)| !process.has_ended());
+                running.find_map(|(node, process)| find_dialling_node(&[(node, process.supervisor)].into(), far, near))
+            })
+        });
         self.net.open_shared_proxy(to, LOOPBACK, upstream, Some(resolver)).await
     }
 
@@ -326,6 +338,20 @@ impl Backend for ProcessBackend {
                 Err(why.into_error(node, launched.log.tail(launched.log_from), hint))
             }
         }
+    }
+
+    async fn exec(&self, command: &ExecSpec) -> Result<String, BackendError> {
+        self.run_command(command).await
+    }
+
+    async fn erase(&self, node: &NodeSpec) -> Result<(), BackendError> {
+        if self.running(&node.name).is_ok() {
+            return Err(BackendError::AlreadyRunning(node.name.clone()));
+        }
+        let name = node.name.clone();
+        self.disks(move |disks, journal| disks.unmount(&name, journal))
+            .await??;
+        empty_directory(node).await
     }
 
     fn running(&self) -> BTreeSet<String> {
@@ -456,6 +482,9 @@ impl Backend for ProcessBackend {
 
     async fn tear_down(&self) -> Result<TearDownReport, BackendError> {
         self.closed.store(true, Ordering::Release);
+        for (_, command) in lock(&self.commands).drain(..) {
+            command.signal(Signal::SIGKILL);
+        }
         let running: BTreeMap<String, Arc<Process>> = self
             .nodes()
             .iter()

@@ -267,10 +267,10 @@ impl Process {
                     on_change(at, ProcessChange::Continued);
                     self.state.send_replace(ProcessState::Running(at));
                 }
-                Ok(Report::Exited { failed }) => {
+                Ok(Report::Exited { kill_rest }) => {
                     let _ = self.channel.set_timeout(Some(ORPHAN_INTERVAL));
                     lock(&self.signals).first_exited = true;
-                    if failed {
+                    if kill_rest {
                         self.end_after_crash();
                     }
                     self.exits.notify_one();

@@ -31,6 +31,24 @@ use crate::{
 const REOPEN_TIME: Duration = Duration::from_millis(500);
 
 impl ProcessBackend {
+    /// Returns the request that makes a supervisor start the program of `spec`.
+    pub(super) fn launch_request(&self, spec: &NodeSpec) -> Result<Launch, BackendError> {
+        let mut env = spec.env.clone();
+        let effective = otel_env::inherited().into_iter().chain(env.clone()).collect();
+        env.extend(otel_env::resource_attributes(&effective, &spec.name, &self.config));
+        env.insert(MARKER.to_owned(), self.run().to_owned());
+        env.insert(SYSTEM.to_owned(), self.config.system.clone());
+        Ok(Launch {
+            program: spec.program.clone().into(),
+            args: spec.args.clone(),
+            env,
+            dir: spec.dir.clone().into(),
+            namespaces: self.network().map(|it| it.entry(&spec.name)).transpose()?,
+            origin: self.config.clock.origin_monotonic_ns(),
+            ends_with_first: false,
+        })
+    }
+
     /// Spawns and watches the process, without waiting for readiness.
     pub(super) async fn launch(&self, spec: &NodeSpec) -> Result<Launched, BackendError> {
         let what = format!("start node `{}` ({})", spec.name, spec.program.display());
@@ -47,19 +65,7 @@ impl ProcessBackend {
             .await?;
         let log = NodeLog::new(&self.config.logs, &spec.name).map_err(failed)?;
         std::fs::create_dir_all(&spec.dir).map_err(failed)?;
-        let mut env = spec.env.clone();
-        let effective = otel_env::inherited().into_iter().chain(env.clone()).collect();
-        env.extend(otel_env::resource_attributes(&effective, &spec.name, &self.config));
-        env.insert(MARKER.to_owned(), self.run().to_owned());
-        env.insert(SYSTEM.to_owned(), self.config.system.clone());
-        let launch = Launch {
-            program: spec.program.clone().into(),
-            args: spec.args.clone(),
-            env,
-            dir: spec.dir.clone().into(),
-            namespaces: self.network().map(|it| it.entry(&spec.name)).transpose()?,
-            origin: self.config.clock.origin_monotonic_ns(),
-        };
+        let launch = self.launch_request(spec)?;
         let (errors, log_from) = (log.append().map_err(failed)?, log.len());
         let at = self.config.clock.now();
         let spawned = tokio::task::spawn_blocking(move || {

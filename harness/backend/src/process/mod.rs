@@ -9,6 +9,7 @@ mod bypass;
 mod child;
 mod disks;
 mod evidence;
+mod exec;
 mod launch;
 mod ports;
 mod probe;

@@ -28,6 +28,7 @@ fn try_namespaces() -> io::Result<()> {
         egress: Vec::new(),
     })?;
     let launch = Launch {
+        ends_with_first: false,
         program: "/bin/sh".into(),
         args: Vec::new(),
         env: BTreeMap::new(),

@@ -46,6 +46,8 @@ pub(super) struct Launch {
     pub(super) namespaces: Option<NodeEntry>,
     /// The origin of the run clock, in nanoseconds of `CLOCK_MONOTONIC`.
     pub(super) origin: u64,
+    /// Whether the exit of the first process kills the others and gives the exit status.
+    pub(super) ends_with_first: bool,
 }
 
 /// What a supervisor reports, in this order. Pids are those of the host.
@@ -61,8 +63,8 @@ pub(super) enum Report {
     Stopped(Nanos),
     /// The first process was resumed.
     Continued(Nanos),
-    /// The first process has exited. `failed` is false for status 0.
-    Exited { failed: bool },
+    /// The first process has exited. `kill_rest` is set if it failed, or if the others must end with it.
+    Exited { kill_rest: bool },
     /// A process without a parent in the node has exited.
     OrphanExited,
     /// No descendant is left. `how` describes the first process's exit if it failed, and otherwise the last exit.
@@ -88,7 +90,7 @@ fn main(channel: &Channel) -> io::Result<()> {
     // Keep reaping even if the harness is gone.
     let report = |report| drop(channel.send(&report));
     report(Report::Running);
-    reap(first, RunClock::with_origin(launch.origin), report);
+    reap(first, &launch, report);
     Ok(())
 }
 
@@ -126,8 +128,9 @@ fn start(channel: &Channel, launch: &Launch) -> io::Result<Pid> {
 }
 
 /// Reaps children until none is left.
-fn reap(first: Pid, clock: RunClock, report: impl Fn(Report)) {
-    let (mut how, mut first_failed) = (String::new(), false);
+fn reap(first: Pid, launch: &Launch, report: impl Fn(Report)) {
+    let clock = RunClock::with_origin(launch.origin);
+    let (mut how, mut is_final) = (String::new(), false);
     loop {
         let (pid, exit) = match waitpid(None, Some(WaitPidFlag::WUNTRACED | WaitPidFlag::WCONTINUED)) {
             Ok(WaitStatus::Exited(pid, code)) => (pid, format!("exit {code}")),
@@ -143,12 +146,12 @@ fn reap(first: Pid, clock: RunClock, report: impl Fn(Report)) {
             Err(Errno::ECHILD) => return report(Report::Empty { at: clock.now(), how }),
             Ok(_) | Err(_) => continue,
         };
-        if !first_failed {
+        if !is_final {
             how = exit;
         }
         if pid == first {
-            first_failed = how != "exit 0";
-            report(Report::Exited { failed: first_failed });
+            is_final = how != "exit 0" || launch.ends_with_first;
+            report(Report::Exited { kill_rest: is_final });
         } else {
             report(Report::OrphanExited);
         }

@@ -120,6 +120,7 @@ pub(super) fn topology(spec: &MessagingSpec) -> Topology {
             .collect(),
         placement_members: placement_members_of(&initial_members),
         releases: RELEASES.iter().map(|&release| release.to_owned()).collect(),
+        external: None,
     }
 }
 

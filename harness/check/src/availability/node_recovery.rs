@@ -14,7 +14,7 @@ impl Checker for NodeRecovery {
     }
 
     fn description(&self) -> &'static str {
-        "every node of an external system that served before the first fault serves again after the last heal"
+        "every node of an external system that served before the first fault, or was added, serves after the last heal"
     }
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
@@ -22,11 +22,32 @@ impl Checker for NodeRecovery {
         let results = node_results(history, system);
         let none_serving = results.iter().all(|it| it.state != NodeState::Serving);
         let ready_over_http = history.facts.ready_over_http.contains(&system.name);
+        let membership = history.membership_at(&system.name, history.ended);
+        let joined = |node: &str| membership.get(node) == Some(&true);
+        for node in membership.keys().copied().filter(|node| joined(node)) {
+            let judged =
+                |it: &NodeResult<'_>| it.node == node && matches!(it.state, NodeState::Serving | NodeState::Broken);
+            if results.iter().any(judged) || history.facts.standby_nodes.iter().any(|standby| standby == node) {
+                continue;
+            }
+            if reports_replica(history, system, node) {
+                tally.add_assertions(1);
+            } else {
+                tally.inconclusive(|| {
+                    format!("{node} was added, but at the end it neither served nor reported an up-to-date replica; list it in `expect.standby_nodes` if that is normal")
+                });
+            }
+        }
         for result in results {
             let (node, sent, errors) = (result.node, result.at_end.sent, result.at_end.errors);
             if history.facts.standby_nodes.iter().any(|standby| standby == node) {
                 continue;
             }
+            let before = if joined(node) {
+                "was added"
+            } else {
+                "served in the steady state"
+            };
             let error = result.last_error.unwrap_or_default();
             if let Some(fault) = &result.still_down_at {
                 tally.inconclusive(|| {
@@ -42,7 +63,7 @@ impl Checker for NodeRecovery {
                 NodeState::Broken => {
                     tally.add_assertions(1);
                     tally.violated(history.load_end(), || {
-                        format!("{node} served in the steady state, but failed {errors} of its last {sent} requests with no fault active ({error}){}", describe::settle_deadline(history))
+                        format!("{node} {before}, but failed {errors} of its last {sent} requests with no fault active ({error}){}", describe::settle_deadline(history))
                     });
                 }
                 NodeState::Unverified => tally.inconclusive(|| {
@@ -51,10 +72,22 @@ impl Checker for NodeRecovery {
                 NodeState::Replaced | NodeState::NotServing if may_be_broken(&result, ready_over_http) => tally.inconclusive(|| {
                     format!("{node} refused requests at the end ({error}); list it in `expect.standby_nodes` if that is normal, or make `ready` wait until it serves")
                 }),
-                NodeState::Replaced | NodeState::NotServing | NodeState::NotChecked => {}
+                NodeState::Replaced
+                | NodeState::NotServing
+                | NodeState::Removed
+                | NodeState::Spare
+                | NodeState::NotChecked => {}
             }
         }
     }
+}
+
+/// Returns whether the last status of `node` before the end of the load shows a replica that is not known to lag.
+fn reports_replica(history: &History, system: &SystemView, node: &str) -> bool {
+    let mut samples = system.observed.iter().rev();
+    let last = samples.find(|it| it.node == node && it.at <= history.load_end());
+    let groups = last.and_then(|it| it.status.as_ref()).map_or(&[][..], |it| &it.groups);
+    !groups.is_empty() && groups.iter().all(|it| it.in_sync != Some(false))
 }
 
 /// Returns whether a node that speaks the load's protocol still fails health checks. A standby and a broken node both do.

@@ -1,4 +1,4 @@
-//! Checks that no process of the system exited unless the run stopped it or failed its disk.
+//! Checks that no process of the system exited unless the run stopped it, removed it or failed its disk.
 
 use firedrill_core::history::{History, ProcessChange, ProcessEvent, SystemView};
 
@@ -26,7 +26,8 @@ impl Checker for NodeExit {
                 ProcessChange::Started => tally.add_assertions(1),
                 ProcessChange::Stopped { .. } | ProcessChange::Continued => {}
                 ProcessChange::Ended { how, asked_for } => {
-                    if !asked_for && process.at < tear_down && !disk_was_failing(history, process) {
+                    let expected = || disk_was_failing(history, process) || was_removed(history, process);
+                    if !asked_for && process.at < tear_down && !expected() {
                         tally.violated(process.at, || {
                             format!(
                                 "{} (pid {}) exited unexpectedly at {}: {how}",
@@ -40,6 +41,11 @@ impl Checker for NodeExit {
             }
         }
     }
+}
+
+/// Some servers exit when they learn that they are no longer a member.
+fn was_removed(history: &History, exit: &ProcessEvent) -> bool {
+    history.membership_at(&exit.system, exit.at).get(&*exit.node) == Some(&false)
 }
 
 fn disk_was_failing(history: &History, exit: &ProcessEvent) -> bool {

@@ -108,8 +108,11 @@ fn isolate_leader(plane: Plane) -> FaultSpec {
 
 fn transfer_leader() -> FaultSpec {
     FaultSpec::from(TransferLeader {
-        shard: 0,
+        shard: Some(0),
         to: Target::AnyFollower,
+        interrupt: None,
+        expect_outcome: None,
+        timeout: None,
     })
 }
 

@@ -751,6 +751,8 @@ pub enum HarnessKind {
     TimedOut,
     /// A driver crashed, stalled or broke the protocol, so nothing in the run can be blamed on the system.
     DriverFailed,
+    /// An `init` or `setup` command failed, so the system never reached its initial state.
+    HookFailed,
     /// Healing or cleanup failed and left changes on the host.
     Dirty,
     /// The run was interrupted.

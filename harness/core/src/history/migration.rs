@@ -66,6 +66,13 @@ pub enum MigrationChange {
         /// The id of the backup operation.
         backup: String,
     },
+    /// A node of an external system joins or leaves it. Recorded before the node starts, or is told to leave.
+    Membership {
+        /// The node.
+        node: String,
+        /// Whether it is a member from now on.
+        member: bool,
+    },
     /// The controller was killed, and a replacement resumed from the journal.
     TakenOver {
         /// The state that the replacement found.
@@ -141,6 +148,8 @@ pub struct Migration {
     pub covers: Option<Nanos>,
     /// For a restore, the id of the backup.
     pub begins_from: Option<String>,
+    /// When each node joined (`true`) or left (`false`), in order.
+    pub membership: Vec<(Nanos, String, bool)>,
     /// How many times a replacement controller took over.
     pub taken_over: u32,
 }
@@ -303,6 +312,7 @@ impl MigrationBuilder {
                 ended: None,
                 covers: None,
                 begins_from: None,
+                membership: Vec::new(),
                 taken_over: 0,
             },
             at_phase: ProgressCounts::default(),
@@ -356,6 +366,7 @@ impl MigrationBuilder {
             }
             MigrationChange::Covers { until } => self.it.covers = Some(*until),
             MigrationChange::BeginsFrom { backup } => self.it.begins_from = Some(backup.clone()),
+            MigrationChange::Membership { node, member } => self.it.membership.push((event.at, node.clone(), *member)),
             MigrationChange::TakenOver { .. } => self.it.taken_over += 1,
             MigrationChange::Ended { how, done, reason } => {
                 self.close_phase(event.at, bound, *done);

@@ -20,7 +20,7 @@ const CLEAN_RATE_MAX: f64 = 0.01;
 pub enum NodeState {
     /// It served after the last heal.
     Serving,
-    /// It served before the first fault and failed after the last heal.
+    /// It failed after the last heal, although it served before the first fault, or joined nodes that did.
     Broken,
     /// It was the only serving node and another took over, as when a primary is demoted.
     Replaced,
@@ -28,6 +28,10 @@ pub enum NodeState {
     NotServing,
     /// It served before the first fault and got too few requests after the last heal.
     Unverified,
+    /// A step removed it.
+    Removed,
+    /// It is a spare that was never started.
+    Spare,
     /// The run ended early, or with a fault still active.
     NotChecked,
 }
@@ -208,7 +212,36 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
             results[primary].state = NodeState::Replaced;
         }
     }
+    let joined = history.membership_at(&system.name, history.ended);
+    for result in &mut results {
+        let fails = result.at_end.worse_than(RequestCounts::default());
+        let was_started = system.processes.is_empty() || system.processes.iter().any(|it| it.node == result.node);
+        result.state = match (joined.get(result.node), result.state) {
+            (Some(false), _) => NodeState::Removed,
+            // Where only one node serves at a time, a new one is a standby.
+            (Some(true), NodeState::NotServing) if fails && served_before.len() > 1 => NodeState::Broken,
+            (None, NodeState::NotServing) if !was_started => NodeState::Spare,
+            (_, state) => state,
+        };
+    }
     results
+}
+
+impl History {
+    /// Returns the nodes of `system` that joined (`true`) or left (`false`) up to `at`. The latest change counts.
+    #[must_use]
+    pub fn membership_at(&self, system: &str, at: Nanos) -> BTreeMap<&str, bool> {
+        let operations = self.migrations.iter().filter(|it| it.system == system);
+        let mut changes: Vec<_> = operations
+            .flat_map(|it| &it.membership)
+            .filter(|it| it.0 <= at)
+            .collect();
+        changes.sort_by_key(|it| it.0);
+        changes
+            .into_iter()
+            .map(|(_, node, member)| (&**node, *member))
+            .collect()
+    }
 }
 
 fn requests_by_node(system: &SystemView) -> BTreeMap<&str, Vec<Request<'_>>> {

@@ -12,7 +12,7 @@ use rand::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use topology::{Topology, TopologyNode};
+pub use topology::{ExternalNodes, Topology, TopologyNode};
 
 use crate::history::NodeStatus;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{NodeName, TargetError, group_of};
 
-/// The members of a system, known before it starts and fixed for the run.
+/// The members of a system, known before it starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topology {
     /// The nodes, in numeric order of their names.
@@ -17,6 +17,17 @@ pub struct Topology {
     pub placement_members: BTreeSet<NodeName>,
     /// The releases that nodes can run, if the system has several.
     pub releases: Vec<String>,
+    /// Set if the nodes are external programs, whose admin operations the harness runs with an operator's commands.
+    pub external: Option<ExternalNodes>,
+}
+
+/// The state of an external system's nodes that the harness decides, and the nodes do not report.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExternalNodes {
+    /// The spares that have not been added.
+    pub spares: BTreeSet<NodeName>,
+    /// The release on which each node is started.
+    pub releases: BTreeMap<NodeName, String>,
 }
 
 /// A node or gateway in a topology.

@@ -1,24 +1,27 @@
-//! `add_nodes`: moves replicas and leaders onto empty nodes.
+//! `add_nodes`: brings spare nodes into service.
 
+use firedrill_backend::Capability;
 use firedrill_core::target::{NodeName, Target, Topology};
 use firedrill_system::{FILL_PHASES, Goal};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    operation::{Interrupt, check_node_list, goal_step},
+    operation::{Interrupt, JOIN_PHASES, ProcedureStep, check_node_list, goal_step},
     resolve::{ResolveContext, ResolvedFault},
     spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
 goal_step! {
-    /// Brings spare or drained nodes into service. Replicas move first, then leaders.
+    /// Brings spare or drained nodes into service. Replicas move first, then leaders. A system of kind command
+    /// starts its spares one at a time, with the commands in its `operations`.
     pub struct AddNodes {
         /// Names of the nodes to add.
         pub nodes: Vec<NodeName>,
     }
     /// Fault to inject mid-operation. The trigger is a phase (`move_replicas`, `move_leaders`, `aborting`), a phase of
-    /// one of its replica moves (see `move_replica`), or a percentage of moves completed.
+    /// one of its replica moves (see `move_replica`), or a percentage of moves completed. The phases of a system of kind
+    /// command are `add_member`, `init`, `start`, `after_join` and `catch_up`.
     interrupt
 }
 
@@ -27,17 +30,37 @@ crate::register_fault!(AddNodes);
 impl FaultKind for AddNodes {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "add_nodes",
-        summary: "moves replicas, then leaders, onto spare or drained nodes, via the placement group; nothing to heal",
+        summary: "brings spare or drained nodes into service; nothing to heal",
+        evidence: "the placement group reports the outcome; or the new process is ready, has caught up, and serves or \
+         reports a replica at the end",
+        needs: &[Capability::AddMembers],
         example: "add_nodes: { nodes: [n4] }",
         ..PLACEMENT_OPERATION
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         check_node_list(&self.nodes, topology)?;
-        self.options().check(FILL_PHASES)
+        let Some(external) = &topology.external else {
+            return self.options().check(FILL_PHASES);
+        };
+        if let Some(node) = self.nodes.iter().find(|node| !external.spares.contains(*node)) {
+            return Err(SpecError::Invalid(format!(
+                "{node} is not a spare; add one with `spares: 1`, or use `replace_node`"
+            )));
+        }
+        self.options().check_procedure(JOIN_PHASES)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        if context.topology.external.is_some() {
+            let steps = self
+                .nodes
+                .iter()
+                .map(|node| Ok((unused_spare(node, context)?, ProcedureStep::Join)));
+            return Ok(self
+                .common()
+                .resolve_procedure(steps.collect::<Result<_, SpecError>>()?));
+        }
         let nodes = context.nodes(&Target::Nodes(self.nodes.clone()))?;
         let goal = Goal::AddNodes { nodes: nodes.clone() };
         Ok(self.options().resolve_goal(goal, nodes, Vec::new()))
@@ -50,4 +73,12 @@ impl FaultKind for AddNodes {
     fn targets(&self) -> Vec<&Target> {
         Vec::new()
     }
+}
+
+/// Returns `node` if it is a spare that no step has added yet.
+pub(super) fn unused_spare(node: &NodeName, context: &ResolveContext<'_>) -> Result<NodeName, SpecError> {
+    let spare = context.topology.external.as_ref().and_then(|it| it.spares.get(node));
+    spare
+        .cloned()
+        .ok_or_else(|| SpecError::NoMatch(format!("the spare {node} has already been added")))
 }

@@ -3,6 +3,7 @@
 pub(crate) mod add_nodes;
 pub(crate) mod backup;
 pub(crate) mod drain;
+pub(crate) mod exec;
 pub(crate) mod leader_handoff;
 pub(crate) mod migrate;
 pub(crate) mod move_cluster;
@@ -10,6 +11,7 @@ pub(crate) mod move_leader;
 pub(crate) mod move_replica;
 pub(crate) mod rebalance;
 pub(crate) mod remove_nodes;
+pub(crate) mod replace_node;
 pub(crate) mod restore;
 pub(crate) mod rollback;
 pub(crate) mod rolling_restart;

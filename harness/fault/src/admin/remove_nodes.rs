@@ -1,27 +1,31 @@
 //! `remove_nodes`: drains nodes and removes them from the cluster permanently.
 
+use firedrill_backend::Capability;
 use firedrill_core::target::{NodeName, Target, Topology};
 use firedrill_system::{DRAIN_PHASES, Goal};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    operation::{Interrupt, check_node_list, goal_step, groups_held_by},
+    operation::{Interrupt, LEAVE_PHASES, ProcedureStep, check_node_list, goal_step, groups_held_by},
     resolve::{ResolveContext, ResolvedFault},
     spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
 goal_step! {
-    /// Drains nodes and makes them permanently ineligible for replicas. Their processes keep running.
+    /// Drains nodes and makes them permanently ineligible for replicas. Their processes keep running. A system of kind
+    /// command runs `operations.remove_member` for each node, and then stops it.
     pub struct RemoveNodes {
-        /// Names of the nodes to remove. The first five non-spare nodes form the placement group and cannot be removed.
+        /// Names of the nodes to remove. The first five non-spare nodes of the messaging service form its placement group
+        /// and cannot be removed.
         pub nodes: Vec<NodeName>,
         /// Allows the removal even if it puts all replicas of a shard in one zone. Defaults to false.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub any_zone: bool,
     }
     /// Fault to inject mid-operation. The trigger is a phase (`hand_over`, `move_replicas`, `aborting`), a phase of one
-    /// of its replica moves (see `move_replica`), or a percentage of moves completed.
+    /// of its replica moves (see `move_replica`), or a percentage of moves completed. The phases of a system of kind
+    /// command are `remove_member` and `stop`.
     interrupt
 }
 
@@ -30,13 +34,18 @@ crate::register_fault!(RemoveNodes);
 impl FaultKind for RemoveNodes {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "remove_nodes",
-        summary: "drains nodes and removes them permanently, via the placement group; nothing to heal",
+        summary: "removes nodes permanently; nothing to heal",
+        evidence: "the placement group reports the outcome; or the operator's command succeeded and the process exited",
+        needs: &[Capability::RemoveMembers],
         example: "remove_nodes: { nodes: [n4] }",
         ..PLACEMENT_OPERATION
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         check_node_list(&self.nodes, topology)?;
+        if topology.external.is_some() {
+            return self.options().check_procedure(LEAVE_PHASES);
+        }
         if let Some(member) = self
             .nodes
             .iter()
@@ -59,6 +68,13 @@ impl FaultKind for RemoveNodes {
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let nodes = context.nodes(&Target::Nodes(self.nodes.clone()))?;
+        if context.topology.external.is_some() {
+            let steps = nodes.iter().map(|node| (node.clone(), ProcedureStep::Leave)).collect();
+            return Ok(ResolvedFault {
+                affected: nodes,
+                ..self.common().resolve_procedure(steps)
+            });
+        }
         let needs = groups_held_by(&nodes, context);
         let goal = Goal::RemoveNodes {
             nodes: nodes.clone(),

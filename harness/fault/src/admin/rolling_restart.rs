@@ -11,7 +11,7 @@ use crate::{
 };
 
 operation_step! {
-    /// A rolling restart. Each node transfers its leaders, stops, restarts, catches up and takes its leaders back.
+    /// A rolling restart. Each node stops, restarts and catches up. A node of the messaging service then takes its leaders back.
     pub struct RollingRestart {
         /// Nodes to restart. Defaults to all.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -52,15 +52,9 @@ impl FaultKind for RollingRestart {
         name: "rolling_restart",
         group: FaultGroup::Migration,
         summary: "restarts nodes one at a time, in batches with a health gate after each; nothing to heal",
-        evidence: "each process exited, and its replacement became ready and applied the entries that the others had \
-         committed",
+        evidence: "each process exited, and its replacement became ready and, if it reports its status, caught up",
         example: "rolling_restart: { batch: 34%, gate: { health: { require: [\"send.success >= 99%\"], for: 2s, timeout: 10s } } }",
-        needs: &[
-            Capability::Processes,
-            Capability::Observe,
-            Capability::LeaderTransfer,
-            Capability::Load,
-        ],
+        needs: &[Capability::Processes, Capability::Load],
         heals: false,
     };
 

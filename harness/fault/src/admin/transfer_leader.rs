@@ -1,24 +1,52 @@
-//! `transfer_leader`: transfers a shard's leadership gracefully.
+//! `transfer_leader`: transfers leadership gracefully, as in a planned switchover.
 
 use firedrill_backend::Capability;
 use firedrill_core::target::{self, NodeName, ShardRef, Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::{
+    operation::{Interrupt, ProcedureStep, SWITCHOVER_PHASES, operation_step},
     resolve::{Action, ResolveContext, ResolvedFault},
     spec::{FaultGroup, FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
 
-/// Asks a shard's leader to transfer leadership to a follower.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct TransferLeader {
-    /// Shard number, starting at 0.
-    pub shard: u32,
-    /// New leader: the first target node that is a follower of the shard.
-    pub to: Target,
+operation_step! {
+    /// Asks a leader to transfer leadership to a follower. A system of kind command runs `operations.switchover`; only
+    /// it accepts `interrupt`, `expect_outcome` and `timeout`.
+    pub struct TransferLeader {
+        /// Shard number, starting at 0. Required, except for a system of kind command.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub shard: Option<u32>,
+        /// New leader: the first target node that is a follower.
+        pub to: Target,
+    }
+    /// Fault to inject mid-operation. The trigger is a phase (`switchover`, `lead`).
+    interrupt
+}
+
+impl TransferLeader {
+    fn resolve_switchover(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        let leader = context.nodes(&Target::Leader)?;
+        let mut candidates = context.nodes(&self.to)?;
+        if self.to == Target::AnyFollower {
+            // The random choice may hold no replica, like a sentinel.
+            candidates.extend(context.all_nodes());
+        }
+        let followed = |node: &NodeName| {
+            let groups = &context.statuses.get(node)?.groups;
+            Some((node.clone(), groups.iter().find(|it| !it.leader)?.group.clone()))
+        };
+        let (to, group) = candidates
+            .iter()
+            .find_map(followed)
+            .ok_or_else(|| SpecError::NoMatch(format!("none of {} reports being a follower", candidates.join(", "))))?;
+        Ok(ResolvedFault {
+            affected: leader,
+            ..self
+                .common()
+                .resolve_procedure(vec![(to, ProcedureStep::Switchover(group))])
+        })
+    }
 }
 
 crate::register_fault!(TransferLeader);
@@ -27,20 +55,36 @@ impl FaultKind for TransferLeader {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "transfer_leader",
         group: FaultGroup::Consensus,
-        summary: "transfers a shard's leadership gracefully; nothing to heal",
-        evidence: "the new leader reports that it leads in a higher term",
+        summary: "transfers leadership gracefully; nothing to heal",
+        evidence: "the new leader reports that it leads, in a higher term or as the only one",
         example: "transfer_leader: { shard: 0, to: any_follower }",
         needs: &[Capability::LeaderTransfer, Capability::Observe],
         heals: false,
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        check_successor(self.shard, &self.to, topology)
+        let has_options = self.interrupt.is_some() || self.expect_outcome.is_some() || self.timeout.is_some();
+        let invalid = |text: &str| Err(SpecError::Invalid(text.to_owned()));
+        match (self.shard, &topology.external) {
+            (Some(_), None) if has_options => invalid(
+                "only a system of kind command accepts `interrupt`, `expect_outcome` and `timeout`; use `move_leader`",
+            ),
+            (Some(shard), None) => check_successor(shard, &self.to, topology),
+            (None, None) => invalid("no shard is given; add `shard: 0`"),
+            (Some(_), Some(_)) => invalid("a system of kind command has no shards; remove `shard`"),
+            (None, Some(_)) => {
+                target::check(&self.to, topology)?;
+                self.common().check_procedure(SWITCHOVER_PHASES)
+            }
+        }
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let (leader, to) = successor(self.shard, &self.to, context)?;
-        let group = target::group_of(self.shard);
+        let Some(shard) = self.shard else {
+            return self.resolve_switchover(context);
+        };
+        let (leader, to) = successor(shard, &self.to, context)?;
+        let group = target::group_of(shard);
         Ok(ResolvedFault {
             not_running: Vec::new(),
             targets: leader.into_iter().chain([to.clone()]).collect(),
@@ -48,6 +92,10 @@ impl FaultKind for TransferLeader {
             needs: vec![group.clone()],
             action: Action::TransferLeader { group, to },
         })
+    }
+
+    fn interrupt(&self) -> Option<&Interrupt> {
+        self.interrupt.as_ref()
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -13,7 +13,7 @@ use crate::{
 operation_step! {
     /// A rolling upgrade. Works like `rolling_restart`, but restarts each node on another release.
     pub struct Upgrade {
-        /// Release to run: `1`, `2` or `2-bad`.
+        /// Release to run: one of the system's `releases`, or `1`, `2` or `2-bad` for the messaging service.
         pub to: String,
         /// Nodes to upgrade. Defaults to all.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -55,15 +55,9 @@ impl FaultKind for Upgrade {
         group: FaultGroup::Deploy,
         summary: "restarts nodes on another release, in batches with a health gate after each; a failed gate stops or \
          rolls back the upgrade",
-        evidence: "each node reports the new release and has applied the entries that the others had committed",
+        evidence: "each node is ready and, if it reports its status, has caught up and reports the new release or its version",
         example: "upgrade: { to: \"2\", batch: 25%, gate: { health: { require: [\"send.success >= 99%\"], for: 2s, timeout: 10s } }, on_failure: rollback }",
-        needs: &[
-            Capability::Processes,
-            Capability::Observe,
-            Capability::LeaderTransfer,
-            Capability::Load,
-            Capability::Releases,
-        ],
+        needs: &[Capability::Processes, Capability::Load, Capability::Releases],
         heals: false,
     };
 

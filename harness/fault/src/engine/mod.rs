@@ -29,7 +29,6 @@ use firedrill_backend::{
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock},
     history::Recorder,
-    target::Topology,
 };
 use firedrill_system::System;
 use firedrill_workload::{WorkloadControl, WorkloadStats};
@@ -268,8 +267,8 @@ impl Engine {
         let nodes = &self.shared.nodes;
         let (running, links) = (nodes.backend.running(), nodes.backend.links());
         let mut rng = self.shared.streams.stream(&format!("fault:{id}"));
-        let topology: &Topology = nodes.system.topology();
-        spec.check(topology)?;
+        spec.check(nodes.system.topology())?;
+        let topology = &nodes.system.current_topology();
         let resolved = spec.resolve(&mut ResolveContext {
             topology,
             statuses: &snapshot.statuses,
@@ -283,6 +282,10 @@ impl Engine {
             (resolved, needs)
         });
         match resolution {
+            // The target is valid, but selects a spare or a removed node.
+            Err(SpecError::Target(error)) if topology.nodes != nodes.system.topology().nodes => {
+                Ok(Err(SpecError::NoMatch(format!("among the current members, {error}"))))
+            }
             Err(error) if error.is_static() => Err(error.into()),
             resolution => Ok(resolution),
         }

@@ -4,11 +4,13 @@
 use std::sync::Arc;
 
 use firedrill_backend::journal::{Journal, JournalAction, JournalError};
+use firedrill_core::target::NodeName;
 use firedrill_system::AdminOperation;
 use serde::{Deserialize, Serialize};
 
 use super::{
     error::CheckpointError,
+    procedure::ProcedureStep,
     state::{BackupCheckpoint, RestoreCheckpoint, RolloutCheckpoint},
 };
 
@@ -28,6 +30,11 @@ pub(super) enum Checkpoint {
     },
     /// State of a rollout.
     Rolling(Box<RolloutCheckpoint>),
+    /// The steps of a procedure. It is never resumed, because an operator's commands may not be idempotent.
+    Procedure {
+        /// Each step with its node.
+        steps: Vec<(NodeName, ProcedureStep)>,
+    },
     /// State of a backup.
     Keeping(Box<BackupCheckpoint>),
     /// State of a restore.

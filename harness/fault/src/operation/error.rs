@@ -93,7 +93,7 @@ pub(super) enum RolloutError {
         release: String,
         source: Box<SystemError>,
     },
-    #[error("{node} was started on release {expected} but reports {reported}")]
+    #[error("{node} was started on release {expected} but reports {}", if .reported.is_empty() { "no version" } else { .reported })]
     WrongRelease {
         node: NodeName,
         expected: String,
@@ -111,6 +111,29 @@ pub(super) enum RolloutError {
     NoWorkload,
     #[error("after batch {batch}: {source}")]
     HealthGate { batch: usize, source: HealthGateError },
+}
+
+/// Why a procedure stopped.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProcedureError {
+    #[error(transparent)]
+    System(#[from] SystemError),
+    #[error(transparent)]
+    Unsupported(#[from] Unsupported),
+    #[error(transparent)]
+    Backend(#[from] BackendError),
+    #[error(transparent)]
+    Command(#[from] CommandError),
+    #[error(transparent)]
+    CatchUp(#[from] RolloutError),
+    #[error("no other member is running")]
+    NoMember,
+    #[error("no member reported being the leader within `timeout`")]
+    NoLeader,
+    #[error("{0} no longer follows a leader")]
+    NoFollower(NodeName),
+    #[error("`switchover` exited with 0, but {node} was not the only leader within `timeout`; the leaders are [{}]", .claims.join(", "))]
+    NotLeader { node: NodeName, claims: Vec<NodeName> },
 }
 
 /// What the nodes' statuses do not show yet.

@@ -68,6 +68,16 @@ impl GoalOptions<'_> {
         interrupt.check(&all)
     }
 
+    /// Validates the options for a procedure with `phases`.
+    pub(crate) fn check_procedure(&self, phases: &[&str]) -> Result<(), SpecError> {
+        if self.throttle.is_some() {
+            return Err(SpecError::Invalid(
+                "a system of kind command copies data at its own rate; remove `throttle`".to_owned(),
+            ));
+        }
+        self.common.check_procedure(phases)
+    }
+
     /// Builds the operation for `goal`. See [`CommonOptions::resolve`] for the other arguments.
     pub(crate) fn resolve_goal(&self, goal: Goal, targets: Vec<NodeName>, needs: Vec<String>) -> ResolvedFault {
         let throttle = self.throttle.unwrap_or_default();

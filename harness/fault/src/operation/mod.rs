@@ -13,6 +13,7 @@
 //! - `interrupt`, `interrupt_fault`: the interrupt's trigger, and its injection.
 //! - `watcher`: the controller for operations that the system runs.
 //! - `rollout`, `rollout_controller`, `node_restart`, `health_gate`: rollouts, which the harness drives.
+//! - `procedure`, `procedure_controller`: membership changes, switchovers and commands on external systems.
 //! - `rollout_tracking`: registers a rollout with the system.
 //! - `backup_controller`, `restore_controller`: the controllers for backups and restores.
 //! - `command_queue`: serialises commands to nodes.
@@ -35,6 +36,8 @@ mod interrupt_fault;
 mod node_restart;
 mod outcome;
 mod plan;
+mod procedure;
+mod procedure_controller;
 mod progress;
 mod recorder;
 mod restore_controller;
@@ -58,6 +61,7 @@ pub use health_gate::{Health, HealthGate};
 pub use interrupt::{Interrupt, InterruptAction, KillTarget, ParseTriggerError, PartitionSides, Trigger, interrupt_id};
 pub(crate) use plan::{CommonOptions, OperationKind, check_timeout, operation_step};
 pub use plan::{ExpectedOutcome, OperationPlan};
+pub(crate) use procedure::{JOIN_PHASES, LEAVE_PHASES, ProcedureStep, SWITCHOVER_PHASES};
 pub use rollout::{BatchSize, OnFailure, ParseBatchSizeError, ReleaseChange, Rollout, RolloutThrottle};
 pub(crate) use rollout_options::RolloutOptions;
 pub(crate) use runner::{OperationContext, OperationRunner};

@@ -4,12 +4,14 @@
 //! release serves traffic before the next node restarts. A missing answer is never treated as a result. Before the
 //! stop, the node and the leaders of its groups are polled until all have answered. After the start, those leaders'
 //! commit indexes are the catch-up target.
+//!
+//! A node of an external system may report no status, and is then back once it is ready.
 
 use std::time::Duration;
 
 use firedrill_core::{
     base::Nanos,
-    history::NodeStatus,
+    history::{GroupStatus, NodeStatus},
     target::{Observations, leader_of},
 };
 
@@ -18,6 +20,7 @@ use super::{
     rollout_controller::RolloutController,
     state::{NodeRestart, NodeRoles},
 };
+use crate::process::nodes::Nodes;
 
 /// Timeout for determining a node's roles.
 const ROLES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -82,13 +85,24 @@ impl RolloutController {
         if let Err(error) = self.commands.start(node).await {
             return Ok(Err(error.into()));
         }
+        if !self.nodes.reports_status(node) {
+            return Ok(Ok(()));
+        }
         self.enter(&name("catch_up"));
+        let deadline = self.clock.now().plus(CATCH_UP_TIMEOUT).min(until);
         match self
-            .wait_for_catch_up(node, release.as_deref(), &roles.held, until)
+            .nodes
+            .wait_for_catch_up(node, release.as_deref(), &roles.held, deadline)
             .await
         {
-            Ok(previous_poll) => self.previous_poll = Some(previous_poll),
+            Ok((previous_poll, reported)) => {
+                self.previous_poll = Some(previous_poll);
+                self.state.reported.insert(node.to_owned(), reported);
+            }
             Err(reason) => return Ok(Err(reason)),
+        }
+        if self.nodes.system.leadership().is_err() {
+            return Ok(Ok(()));
         }
         self.enter(&name("lead"));
         let led = self.restore_leadership(node, &roles.led).await;
@@ -109,6 +123,9 @@ impl RolloutController {
         if let Some(roles) = self.state.parts.get(node) {
             return Ok(roles.clone());
         }
+        if !self.nodes.reports_status(node) {
+            return Ok(NodeRoles::default());
+        }
         let deadline = self.clock.now().plus(ROLES_TIMEOUT).min(until);
         loop {
             let missing = match roles(node, &self.nodes.observe().await) {
@@ -121,62 +138,6 @@ impl RolloutController {
                     source: missing,
                 });
             }
-            self.clock.sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Waits until `node` reports `release` and has applied the entries that its leaders had committed when it first
-    /// answered. Returns the last time at which it was behind.
-    async fn wait_for_catch_up(
-        &self,
-        node: &str,
-        release: Option<&str>,
-        held: &[String],
-        until: Nanos,
-    ) -> Result<Nanos, RolloutError> {
-        let began = self.clock.now();
-        let deadline = began.plus(CATCH_UP_TIMEOUT).min(until);
-        let mut previous_poll = began;
-        let mut goals: Option<Vec<u64>> = None;
-        loop {
-            let requested_at = self.clock.now();
-            let statuses = self.nodes.observe().await;
-            let missing = match statuses.get(node) {
-                None => StatusError::NoAnswer(node.to_owned()),
-                Some(own) => {
-                    if let Some(release) = release.filter(|release| own.release != **release) {
-                        return Err(RolloutError::WrongRelease {
-                            node: node.to_owned(),
-                            expected: release.to_owned(),
-                            reported: own.release.clone(),
-                        });
-                    }
-                    let known = match goals.take() {
-                        Some(goals) => Ok(goals),
-                        None => held.iter().map(|group| commit_index(group, &statuses)).collect(),
-                    };
-                    match known.map(|known| (first_lagging_group(own, held, &known).map(str::to_owned), known)) {
-                        Ok((None, _)) => return Ok(previous_poll),
-                        Ok((Some(group), known)) => {
-                            goals = Some(known);
-                            StatusError::Behind {
-                                node: node.to_owned(),
-                                group,
-                            }
-                        }
-                        Err(missing) => missing,
-                    }
-                }
-            };
-            if self.clock.now() >= deadline {
-                let waited = self.clock.now().since(began);
-                return Err(RolloutError::CatchUp {
-                    node: node.to_owned(),
-                    waited,
-                    source: missing,
-                });
-            }
-            previous_poll = requested_at;
             self.clock.sleep(POLL_INTERVAL).await;
         }
     }
@@ -206,6 +167,79 @@ impl RolloutController {
     }
 }
 
+impl Nodes {
+    /// Returns whether `node` is expected to answer status requests.
+    fn reports_status(&self, node: &str) -> bool {
+        let topology = self.system.topology();
+        topology.external.is_none() || topology.groups.values().any(|holders| holders.contains(node))
+    }
+
+    /// Waits until `node` reports `release` and has applied the entries that its leaders had committed when it first
+    /// answered. Returns the last time at which it was behind, and the release that it reports.
+    pub(super) async fn wait_for_catch_up(
+        &self,
+        node: &str,
+        release: Option<&str>,
+        held: &[String],
+        deadline: Nanos,
+    ) -> Result<(Nanos, String), RolloutError> {
+        let began = self.clock.now();
+        let mut previous_poll = began;
+        let mut goals: Option<Vec<u64>> = None;
+        loop {
+            let requested_at = self.clock.now();
+            let statuses = self.observe().await;
+            let missing = match statuses.get(node) {
+                None => StatusError::NoAnswer(node.to_owned()),
+                Some(own) => {
+                    let runs = |release| {
+                        self.system
+                            .releases()
+                            .is_ok_and(|it| it.is_release(release, &own.release))
+                    };
+                    if let Some(release) = release.filter(|release| !runs(release)) {
+                        return Err(RolloutError::WrongRelease {
+                            node: node.to_owned(),
+                            expected: release.to_owned(),
+                            reported: own.release.clone(),
+                        });
+                    }
+                    let known = match goals.take() {
+                        Some(goals) => Ok(goals),
+                        None => held.iter().map(|group| commit_index(group, &statuses)).collect(),
+                    };
+                    match known.map(|known| {
+                        (
+                            first_lagging_group(own, held, &known, &statuses).map(str::to_owned),
+                            known,
+                        )
+                    }) {
+                        Ok((None, _)) => return Ok((previous_poll, own.release.clone())),
+                        Ok((Some(group), known)) => {
+                            goals = Some(known);
+                            StatusError::Behind {
+                                node: node.to_owned(),
+                                group,
+                            }
+                        }
+                        Err(missing) => missing,
+                    }
+                }
+            };
+            if self.clock.now() >= deadline {
+                let waited = self.clock.now().since(began);
+                return Err(RolloutError::CatchUp {
+                    node: node.to_owned(),
+                    waited,
+                    source: missing,
+                });
+            }
+            previous_poll = requested_at;
+            self.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
 /// Returns the roles of `node` according to `statuses`, or which status is missing.
 fn roles(node: &str, statuses: &Observations) -> Result<NodeRoles, StatusError> {
     let own = statuses
@@ -222,19 +256,31 @@ fn roles(node: &str, statuses: &Observations) -> Result<NodeRoles, StatusError> 
     Ok(NodeRoles { led, held })
 }
 
-/// Returns the commit index of `group` as reported by its leader.
-fn commit_index(group: &str, statuses: &Observations) -> Result<u64, StatusError> {
-    let leader = leader_of(group, statuses).and_then(|leader| statuses.get(&leader));
-    let status = leader.and_then(|status| status.groups.iter().find(|it| it.group == group));
-    status
-        .map(|status| status.commit)
-        .ok_or_else(|| StatusError::NoLeader(group.to_owned()))
+/// Returns the status of `group` as reported by its leader.
+fn leader_status<'a>(group: &str, statuses: &'a Observations) -> Option<&'a GroupStatus> {
+    let leader = statuses.get(&leader_of(group, statuses)?)?;
+    leader.groups.iter().find(|it| it.group == group)
 }
 
-/// Returns the first group in `held` whose applied index is below its goal.
-fn first_lagging_group<'a>(own: &NodeStatus, held: &'a [String], goals: &[u64]) -> Option<&'a str> {
-    let applied = |group: &String| own.groups.iter().find(|it| it.group == *group).map(|it| it.applied);
+/// Returns the commit index of `group` as reported by its leader.
+fn commit_index(group: &str, statuses: &Observations) -> Result<u64, StatusError> {
+    let commit = leader_status(group, statuses).map(|status| status.commit);
+    commit.ok_or_else(|| StatusError::NoLeader(group.to_owned()))
+}
+
+/// Returns the first group in `held` whose applied index is below its goal, or that is reported as not in sync.
+fn first_lagging_group<'a>(
+    own: &NodeStatus,
+    held: &'a [String],
+    goals: &[u64],
+    statuses: &Observations,
+) -> Option<&'a str> {
+    let lags = |group: &str, goal: u64| {
+        let own = own.groups.iter().find(|it| it.group == group);
+        own.is_none_or(|own| own.applied < goal || own.in_sync == Some(false))
+            || leader_status(group, statuses).is_some_and(|leader| leader.in_sync == Some(false))
+    };
     let mut all = held.iter().zip(goals);
-    all.find(|(group, goal)| applied(group).is_none_or(|applied| applied < **goal))
+    all.find(|(group, goal)| lags(group, **goal))
         .map(|(group, _)| group.as_str())
 }

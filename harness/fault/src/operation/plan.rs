@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     interrupt::{Interrupt, InterruptAction},
+    procedure::ProcedureStep,
     rollout::Rollout,
 };
 use crate::{
@@ -81,7 +82,7 @@ macro_rules! operation_step {
             #[serde(default, skip_serializing_if = "Option::is_none")]
             pub interrupt: Option<$crate::operation::Interrupt>,
             /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
-            /// `any` otherwise.
+            /// `any` otherwise, except for the membership changes and switchovers of a system of kind command.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             pub expect_outcome: Option<$crate::operation::ExpectedOutcome>,
             /// Timeout for the operation. Defaults to 60s.
@@ -109,6 +110,8 @@ pub enum OperationKind {
     Delegated(AdminOperation),
     /// The harness restarts nodes one at a time.
     Rollout(Rollout),
+    /// The harness runs these steps on the nodes of an external system.
+    Procedure(Vec<(NodeName, ProcedureStep)>),
     /// The harness restores all nodes from a backup.
     Restore {
         /// All nodes.

@@ -90,7 +90,7 @@ pub struct Rollout {
 /// A node's change of release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseChange {
-    /// The release that the node reported when the rollout began.
+    /// The release that the node ran when the rollout began.
     pub from: String,
     /// The release to run.
     pub to: String,

@@ -234,7 +234,12 @@ impl RolloutController {
             }
             let back = self.state.back.contains(node);
             let release = self.state.rollout.release(node, back);
-            release.map_or_else(|| node.clone(), |release| format!("{node} reports release {release}"))
+            match (release, self.state.reported.get(node).filter(|it| !it.is_empty())) {
+                (None, _) => node.clone(),
+                (Some(release), Some(reported)) if release == reported => format!("{node} reports release {release}"),
+                (Some(release), Some(reported)) => format!("{node} runs release {release} and reports {reported}"),
+                (Some(release), None) => format!("{node} was started on release {release} and reports no version"),
+            }
         };
         let touched = self.state.touched();
         let descriptions: Vec<String> = touched.iter().map(describe).collect();

@@ -55,7 +55,8 @@ impl RolloutOptions<'_> {
             )));
         }
         if let Some(interrupt) = self.common.interrupt {
-            interrupt.check(ROLLOUT_PHASES)?;
+            let occurs = |phase: &&str| topology.external.is_none() || *phase != "lead";
+            interrupt.check(&Vec::from_iter(ROLLOUT_PHASES.iter().copied().filter(occurs)))?;
             if interrupt.with == InterruptAction::Kill(KillTarget::PlacementLeader) {
                 return Err(SpecError::Invalid(
                     "the placement group does not drive a rollout; kill `source` (the node being restarted) or \
@@ -102,8 +103,11 @@ impl RolloutOptions<'_> {
             .flat_map(|to| nodes.iter().map(move |node| (node, to)));
         for (node, to) in changes {
             // A rollback needs the current release.
-            let reported = context.statuses.get(node).map(|status| status.release.clone());
-            let from = reported.filter(|release| !release.is_empty());
+            let current = match &context.topology.external {
+                Some(external) => external.releases.get(node),
+                None => context.statuses.get(node).map(|status| &status.release),
+            };
+            let from = current.filter(|release| !release.is_empty()).cloned();
             let from = from.ok_or_else(|| SpecError::NoMatch(format!("{node} does not report its release")))?;
             releases.insert(
                 node.clone(),

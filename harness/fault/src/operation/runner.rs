@@ -5,7 +5,7 @@ use std::sync::Arc;
 use firedrill_backend::{BoxError, journal::Journal};
 use firedrill_core::{
     base::{Nanos, RunClock, boxed},
-    history::{FaultChange, MigrationChange, MigrationEnd, Recorder},
+    history::{FaultChange, MigrationChange, MigrationEnd, ProgressCounts, Recorder},
 };
 use firedrill_system::{
     AdminOperation, BACKUP_PHASES, Backup, BackupApi, RESTORE_PHASES, SystemError, cluster_move_backup_id,
@@ -23,6 +23,7 @@ use super::{
     interrupt_fault::{InterruptFault, cancelled},
     outcome::OperationOutcome,
     plan::{OperationKind, OperationPlan},
+    procedure_controller::ProcedureController,
     progress::ObservedProgress,
     recorder::OperationRecorder,
     restore_controller::RestoreController,
@@ -303,6 +304,19 @@ impl OperationRunner<'_> {
                 };
                 tokio::spawn(boxed(rollout_controller.run()))
             }
+            Checkpoint::Procedure { steps } => {
+                let controller = ProcedureController {
+                    nodes: self.context.nodes.clone(),
+                    commands: shared.commands.clone(),
+                    clock: self.context.clock,
+                    recorder: self.recorder(),
+                    progress: shared.progress.clone(),
+                    deadline: shared.deadline,
+                    previous_poll: None,
+                    done: ProgressCounts::default(),
+                };
+                tokio::spawn(boxed(async move { Ok(controller.run(steps).await) }))
+            }
             Checkpoint::Restoring(state) => tokio::spawn(boxed(self.restore_controller(*state, shared)?.run())),
             Checkpoint::Keeping(state) => {
                 let backup_controller = BackupController {
@@ -456,7 +470,7 @@ impl OperationRunner<'_> {
         }
         let left = match shared.checkpoints.read().await {
             Ok(Checkpoint::Rolling(state)) => state.may_be_down(),
-            Ok(Checkpoint::Asked { .. } | Checkpoint::Keeping(_)) => return,
+            Ok(Checkpoint::Asked { .. } | Checkpoint::Keeping(_) | Checkpoint::Procedure { .. }) => return,
             // Nothing was stopped yet.
             Ok(Checkpoint::Restoring(state)) if state.backup.is_none() => return,
             Ok(Checkpoint::Restoring(state)) if state.can_start() => state.nodes,
@@ -506,6 +520,7 @@ impl OperationKind {
                 version: 0,
             },
             Self::Rollout(rollout) => Checkpoint::Rolling(Box::new(RolloutCheckpoint::new(rollout.clone()))),
+            Self::Procedure(steps) => Checkpoint::Procedure { steps: steps.clone() },
             Self::Restore {
                 nodes,
                 from,
@@ -536,7 +551,7 @@ impl OperationKind {
     fn phase_order(&self) -> Option<&'static [&'static str]> {
         match self {
             Self::Delegated(request) => Some(request.phases()),
-            Self::Rollout(_) => None,
+            Self::Rollout(_) | Self::Procedure(_) => None,
             Self::Backup { .. } => Some(BACKUP_PHASES),
             Self::Restore { .. } => Some(RESTORE_PHASES),
         }

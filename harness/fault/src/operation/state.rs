@@ -105,6 +105,9 @@ pub(super) struct RolloutCheckpoint {
     pub(super) back: Vec<NodeName>,
     /// Nodes that could not be rolled back, with the reason.
     pub(super) lost: BTreeMap<NodeName, String>,
+    /// The release or version that each restarted node reported, if any.
+    #[serde(default)]
+    pub(super) reported: BTreeMap<NodeName, String>,
     /// The ID under which the system tracks the rollout or its rollback, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) operation: Option<u64>,
@@ -129,6 +132,7 @@ impl RolloutCheckpoint {
             red: None,
             back: Vec::new(),
             lost: BTreeMap::new(),
+            reported: BTreeMap::new(),
             operation: None,
         }
     }
@@ -159,7 +163,7 @@ pub(super) struct NodeRestart {
 }
 
 /// The replica groups of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NodeRoles {
     /// The groups that it leads (`led`), and all groups of which it has a replica (`held`).
     pub(super) led: Vec<String>,

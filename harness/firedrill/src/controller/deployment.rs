@@ -9,12 +9,14 @@ use std::{
 use firedrill_backend as backend;
 use firedrill_backend::{Backend, BackendConfig, Direction, LinkRule, journal::Journal};
 use firedrill_core::{
-    base::{RngStreams, RunClock},
+    base::{RngStreams, RunClock, boxed},
     history::{Event, GroupStatus, HarnessEvent, HarnessKind, Recorder},
     target::{Observations, leader_of},
 };
 use firedrill_fault::{Engine, EngineParts, LEASE, LinkRules};
-use firedrill_system::{System, SystemError, SystemSpec, WorkloadContext as Clients, wait_until_healthy};
+use firedrill_system::{
+    Hook, HookCall, System, SystemError, SystemSpec, WorkloadContext as Clients, wait_until_healthy,
+};
 use firedrill_workload::{
     LoadSpec, NoopWorkload, UserTrackers, Workload,
     items::{Closures, ItemConfig, ItemWorkload},
@@ -67,7 +69,7 @@ pub(super) struct Deployment {
     context: RunContext,
     pub(super) statuses: StatusCache,
     /// Node starts in progress.
-    starting: JoinSet<Result<firedrill_backend::Started, firedrill_backend::BackendError>>,
+    starting: JoinSet<Result<(), Halt>>,
     observers: JoinSet<()>,
     stop_observing: watch::Sender<bool>,
     processes: JoinHandle<()>,
@@ -219,22 +221,21 @@ impl Deployment {
     /// returns.
     pub(super) async fn start(&mut self) -> Result<(), Halt> {
         self.apply_base_latency().await?;
-        for node in &self.system.topology().nodes {
-            let (backend, spec) = (Arc::clone(&self.backend), self.system.node_spec(&node.name)?);
-            self.starting.spawn(async move { backend.start(&spec).await });
-        }
-        while let Some(started) = self.starting.join_next().await {
-            started?.map_err(start_failed)?;
+        let members: Vec<_> = self
+            .system
+            .current_topology()
+            .nodes
+            .into_iter()
+            .map(|it| it.name)
+            .collect();
+        self.start_together(members.clone()).await?;
+        if let Some(first) = members.first() {
+            run_hook(self.system.as_ref(), self.backend.as_ref(), Hook::Setup, first).await?;
         }
         let one_by_one = self.system.sequential_processes();
-        let auxiliary = self.system.auxiliary_processes();
-        for name in auxiliary.into_iter().filter(|name| !one_by_one.contains(name)) {
-            let (backend, spec) = (Arc::clone(&self.backend), self.system.node_spec(&name)?);
-            self.starting.spawn(async move { backend.start(&spec).await });
-        }
-        while let Some(started) = self.starting.join_next().await {
-            started?.map_err(start_failed)?;
-        }
+        let mut auxiliary = self.system.auxiliary_processes();
+        auxiliary.retain(|name| !one_by_one.contains(name));
+        self.start_together(auxiliary).await?;
         let mut running = Vec::new();
         for name in one_by_one {
             let spec = self.system.node_spec(&name)?;
@@ -255,6 +256,24 @@ impl Deployment {
         Ok(())
     }
 
+    async fn start_together(&mut self, names: Vec<String>) -> Result<(), Halt> {
+        for name in names {
+            let (system, backend) = (Arc::clone(&self.system), Arc::clone(&self.backend));
+            self.starting.spawn(boxed(async move {
+                run_hook(system.as_ref(), backend.as_ref(), Hook::Init, &name).await?;
+                backend
+                    .start(&system.node_spec(&name)?)
+                    .await
+                    .map(drop)
+                    .map_err(start_failed)
+            }));
+        }
+        while let Some(started) = self.starting.join_next().await {
+            started??;
+        }
+        Ok(())
+    }
+
     /// Brings the system into the initial state that the workload expects.
     pub(super) async fn arrange(&self) -> Result<(), Halt> {
         let arranged = self.system.apply_initial_placement(self.context.clock).await;
@@ -269,7 +288,7 @@ impl Deployment {
     /// Returns whether every replica has applied its group's highest reported commit index, within [`LAG_MAX`].
     pub(super) fn replicas_caught_up(&self) -> bool {
         let statuses = self.statuses();
-        self.system.topology().groups.iter().all(|(group, holders)| {
+        self.system.current_topology().groups.iter().all(|(group, holders)| {
             // Replicas move: the topology gives their number and the node statuses give their location.
             let reports = statuses.values().flat_map(|status| &status.groups);
             let replicas: Vec<_> = reports.filter(|status| status.group == *group).collect();
@@ -328,6 +347,20 @@ impl Deployment {
             }),
         }
     }
+}
+
+/// Runs `hook` on a node, if the system has one.
+async fn run_hook(system: &dyn System, backend: &dyn Backend, hook: Hook<'_>, on: &str) -> Result<(), Halt> {
+    let Ok(operator) = system.operator() else { return Ok(()) };
+    let call = HookCall {
+        hook,
+        on,
+        target: None,
+        leader: None,
+        timeout: system.node_spec(on)?.start_timeout,
+    };
+    let result = operator.run(backend, call).await;
+    result.map(drop).map_err(|error| Halt::HookFailed(error.to_string()))
 }
 
 fn start_failed(error: backend::BackendError) -> Halt {

@@ -11,6 +11,8 @@ pub(super) enum Halt {
     TimedOut(String),
     /// A driver crashed, stalled or broke the protocol.
     Driver(String),
+    /// An `init` or `setup` command failed.
+    HookFailed(String),
     /// The harness failed, or the system failed before any fault was injected.
     Failed(String),
 }

@@ -302,6 +302,7 @@ impl Run {
             Err(Halt::Driver(reason)) => self.note(HarnessKind::DriverFailed, reason),
             Err(Halt::Interrupted) => self.note(HarnessKind::Interrupted, "stop requested; healing"),
             Err(Halt::TimedOut(reason)) => self.note(HarnessKind::TimedOut, reason),
+            Err(Halt::HookFailed(reason)) => self.note(HarnessKind::HookFailed, reason),
             Err(Halt::Failed(reason)) => self.note(HarnessKind::Failure, reason),
         }
         // Failed heals are already in the history, with their evidence.

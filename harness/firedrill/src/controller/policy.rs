@@ -2,6 +2,7 @@
 
 use std::path::{Component, Path};
 
+use firedrill_fault::{Exec, FaultSpec};
 use firedrill_system::{CommandSpec, SystemKind, SystemSpec};
 
 use super::{error::RunError, run_dir::RUNS_DIR};
@@ -11,7 +12,7 @@ use super::{error::RunError, run_dir::RUNS_DIR};
 /// An allowed program runs with the caller's arguments, so callers can do whatever that program can.
 #[derive(Clone, Debug, Default)]
 pub struct Policy {
-    /// Programs that may be the first word of a `command`, spelled as in the scenario.
+    /// Programs that may be the first word of a `command` or a hook, spelled as in the scenario.
     pub programs: Vec<String>,
     /// Container images, spelled as in the scenario. Any command may run in them.
     pub images: Vec<String>,
@@ -31,7 +32,14 @@ impl Policy {
         let (uses_images, existing) = backend.map_or((false, false), |backend| (backend.images, backend.existing));
         for system in systems.iter().filter(|_| !self.any) {
             let of_command = || match &system.kind {
-                SystemKind::Command(spec) => self.refusal(spec, uses_images),
+                SystemKind::Command(spec) => {
+                    let operations = &spec.admin.operations;
+                    let commands: Vec<&[String]> = operations.commands().map(|(_, command)| command).collect();
+                    spec.variants(&commands).into_iter().find_map(|mut variant| {
+                        variant.env.extend(operations.join_env.clone());
+                        self.refusal(&variant, uses_images)
+                    })
+                }
                 _ => None,
             };
             if let Some((what, option)) = self.project_refusal(system, existing).or_else(of_command) {
@@ -43,6 +51,18 @@ impl Policy {
             }
         }
         Ok(())
+    }
+
+    /// Checks a planned or injected fault. The program of an `exec` must be allowed even if it runs in an image.
+    pub(super) fn check_fault(&self, fault: &FaultSpec) -> Result<(), RunError> {
+        let program = fault.get::<Exec>().and_then(|exec| exec.command.first());
+        match program.filter(|program| !self.any && !self.programs.contains(program)) {
+            None => Ok(()),
+            Some(program) => Err(RunError::NotAllowed(format!(
+                "`exec` uses the program `{program}`, which this controller does not allow; its operator can start it \
+                 with `firedrill serve --allow-program {program}`"
+            ))),
+        }
     }
 
     /// Like [`Self::refusal`], for the existing containers of `system`. `existing` is whether the backend uses any.

@@ -170,6 +170,9 @@ impl Controller {
         if let Some(policy) = &self.policy {
             let systems = plan::systems(&scenario.scenario, path).map_err(rejected)?;
             policy.check(&systems, backend, request.dir.as_deref())?;
+            for step in &scenario.scenario.steps {
+                policy.check_fault(&step.fault)?;
+            }
         }
         let plan = plan::plan(&scenario, request.seed, backend).map_err(rejected)?;
         // Planning does not depend on the machine, so check the machine separately before starting anything.
@@ -297,6 +300,9 @@ impl Controller {
         let step: Step = serde_saphyr::from_str_with_options(step_yaml, scenario::yaml_limits())
             .map_err(|error| RunError::Invalid(error.to_string()))?;
         let lease = lease_of(&step, lease)?;
+        if let Some(policy) = &self.policy {
+            policy.check_fault(&step.fault)?;
+        }
         if let Some(cluster) = self.hold(id)? {
             cluster.admit_fault().await?;
         }

@@ -138,6 +138,14 @@ impl Run {
     /// Keeps the workload running after the last heal until it is steady again or the settle timeout expires. Lagging
     /// replicas and disconnected sessions count as not steady, even if the connected clients succeed.
     async fn settle(&mut self, before: &[steady::SystemProgress]) -> Result<(), Halt> {
+        // Removed nodes do not serve again.
+        let before = &mut before.to_vec();
+        for ((_, progress), deployment) in before.iter_mut().zip(&self.deployments) {
+            let members = deployment.system.current_topology().nodes;
+            progress
+                .nodes_serving
+                .retain(|node| members.iter().any(|it| it.name == *node));
+        }
         let settle = self.plan.settle;
         let hold = Duration::from_millis(settle.stable_for_ms);
         let deadline = self.clock.now().plus(Duration::from_millis(settle.timeout_ms));

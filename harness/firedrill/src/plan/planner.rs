@@ -148,7 +148,7 @@ fn plan_step(
                 "use a system of kind command with `disk: volatile`, on `--backend process`".to_owned()
             }
             None if missing.contains(&Capability::Limits) => backend::CONTAINERS_MISSING.unwrap_or(LIST).to_owned(),
-            None => LIST.to_owned(),
+            None => command_remedy(&missing, system).unwrap_or(LIST).to_owned(),
         };
         return Err(PlanError::Capability(format!(
             "step `{id}` needs {}, which neither the backend `{}` nor a system of kind {} provides; {remedy}",
@@ -172,6 +172,23 @@ fn plan_step(
         heal_after_ms: step.heal_after.map(firedrill_core::base::HumanDuration::as_millis),
         system: name.to_owned(),
     })
+}
+
+/// Returns what a system of kind command must define to get one of the `missing` capabilities.
+fn command_remedy(missing: &[Capability], system: &SystemEntry) -> Option<&'static str> {
+    let remedy = |capability: &Capability| match capability {
+        Capability::Exec | Capability::AddMembers => Some("let firedrill start the nodes from `command` or `image`"),
+        Capability::RemoveMembers => {
+            Some("add `operations.remove_member`, and `add_member` if nodes must be announced")
+        }
+        Capability::LeaderTransfer => Some("add `operations.switchover`"),
+        Capability::Releases => Some("add `releases`"),
+        Capability::Placement => Some(
+            "to replace a member, use `replace_node` and define `operations.remove_member` and `operations.add_member`",
+        ),
+        _ => None,
+    };
+    missing.iter().find_map(remedy).filter(|_| system.kind == Kind::Command)
 }
 
 /// Checks that a running system and its backend can apply a fault that was not planned.

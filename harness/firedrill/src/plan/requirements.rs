@@ -3,6 +3,7 @@
 
 use firedrill_backend as backend;
 use firedrill_backend::Capability;
+use firedrill_fault::{AddNodes, Exec, RemoveNodes, ReplaceNode, TransferLeader};
 use firedrill_system as system;
 use firedrill_system::{CommandSpec, SystemKind, SystemSpec};
 
@@ -28,9 +29,17 @@ pub fn missing(plan: &Plan) -> Option<String> {
             )
         });
     }
+    if let Some(reason) = plan
+        .systems
+        .iter()
+        .find_map(|spec| unsupported_operation(plan, spec, backend.images))
+    {
+        return Some(reason);
+    }
+    let processes: Vec<SystemSpec> = plan.systems.iter().flat_map(|spec| variants(plan, spec)).collect();
     let image_only =
         |spec: &&SystemSpec| command(spec).is_some_and(|command| command.command.is_empty() && command.image.is_some());
-    if let Some(system) = plan.systems.iter().filter(|_| !backend.images).find(image_only) {
+    if let Some(system) = processes.iter().filter(|_| !backend.images).find(image_only) {
         return Some(format!(
             "system `{}` runs an image, but the backend `{}` does not use containers; use `--backend docker`",
             system.name, backend.name
@@ -44,18 +53,15 @@ pub fn missing(plan: &Plan) -> Option<String> {
         ));
     }
     let image = |spec| command(spec)?.image.as_deref();
-    let images: Vec<&str> = plan.systems.iter().filter_map(image).collect();
+    let images: Vec<&str> = processes.iter().filter_map(image).collect();
     // A program inside an image does not need to be installed on the host.
-    let mut on_host = plan
-        .systems
-        .iter()
-        .filter(|spec| !backend.images || image(spec).is_none());
+    let mut on_host = processes.iter().filter(|spec| !backend.images || image(spec).is_none());
     let needs_links = plan
         .steps
         .iter()
         .any(|step| step.fault.needs().contains(&Capability::Links));
     (backend.missing)(&images)
-        .or_else(|| plan.systems.iter().find_map(|spec| missing_namespaces(plan, spec)))
+        .or_else(|| processes.iter().find_map(|spec| missing_namespaces(plan, spec)))
         .or_else(|| on_host.find_map(system::missing))
         .or_else(|| plan.systems.iter().find_map(system::missing_driver))
         .or_else(|| needs_links.then(backend.missing_for_links).flatten())
@@ -63,6 +69,54 @@ pub fn missing(plan: &Plan) -> Option<String> {
             let mut shifted = plan.systems.iter().filter(|spec| plan.shifts_clocks(&spec.name));
             shifted.find_map(system::missing_for_clock_faults)
         })
+}
+
+/// Returns one spec for each distinct process that `plan` may start on the nodes of `spec`.
+fn variants(plan: &Plan, spec: &SystemSpec) -> Vec<SystemSpec> {
+    let Some(command) = command(spec) else {
+        return vec![spec.clone()];
+    };
+    let faults = || {
+        plan.steps
+            .iter()
+            .filter(|it| it.system == spec.name)
+            .map(|it| &it.fault)
+    };
+    let is_used = |key: &str| {
+        faults().any(|fault| match key {
+            "switchover" => fault.is::<TransferLeader>(),
+            "remove_member" => fault.is::<RemoveNodes>() || fault.is::<ReplaceNode>(),
+            _ => fault.is::<AddNodes>() || fault.is::<ReplaceNode>(),
+        })
+    };
+    let operations = command.admin.operations.commands().filter(|(key, _)| is_used(key));
+    let steps = faults().filter_map(|fault| Some(fault.get::<Exec>()?.command.as_slice()));
+    let commands: Vec<&[String]> = operations.map(|(_, command)| command).chain(steps).collect();
+    let variant = |command| SystemSpec {
+        kind: SystemKind::Command(command),
+        ..spec.clone()
+    };
+    command.variants(&commands).into_iter().map(variant).collect()
+}
+
+/// Returns why an upgrade or a replacement would not do what it says. `images` is whether the backend runs images.
+fn unsupported_operation(plan: &Plan, spec: &SystemSpec, images: bool) -> Option<String> {
+    let command = command(spec)?;
+    let mut releases = command.admin.releases.iter().filter(|_| !images);
+    if let Some((name, _)) = releases.find(|(_, it)| it.image.is_some() && it.command.is_none() && it.program.is_none())
+    {
+        return Some(format!(
+            "release `{name}` is an image, but the backend `{}` does not use containers; use `--backend docker`",
+            plan.backend
+        ));
+    }
+    let mut steps = plan.steps.iter().filter(|step| step.system == spec.name);
+    let step = steps.find(|step| step.fault.is::<ReplaceNode>())?;
+    let kept = command.use_existing.first()?;
+    Some(format!(
+        "step `{}` must erase a node's data, but the run never erases `{kept}` of `use_existing`; keep the data in `{{dir}}`",
+        step.id
+    ))
 }
 
 /// Explains why the nodes of `system` are connected by proxies, if `plan` could give them namespaces but does not.

@@ -129,6 +129,7 @@ fn command(system: &SystemEntry, path: &str) -> CommandSpec {
         }),
         isolation: system.isolation,
         egress: system.egress.clone().unwrap_or_default(),
+        admin: system.admin_spec(),
     }
 }
 

@@ -155,6 +155,8 @@ fn kind_text(system: &SystemSpec) -> String {
             if !spec.attach.is_empty() {
                 return format!("command, {nodes} existing containers");
             }
+            let first = spec.nodes.keys().next().map_or("", String::as_str);
+            let spec = spec.of_node(first, spec.admin.first_release());
             if let (Some(image), []) = (&spec.image, spec.command.as_slice()) {
                 return format!("command, {nodes} nodes{disk}, image {image}");
             }

@@ -6,7 +6,7 @@
 use std::{borrow::Cow, collections::BTreeMap, fmt};
 
 use firedrill_core::base::{HumanDuration, StopSignal};
-use firedrill_system::Isolation;
+use firedrill_system::{Isolation, Operations, Release, Role};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -32,13 +32,22 @@ pub struct SystemEntry {
     /// Zone names. Nodes are assigned to them round-robin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zones: Option<Vec<Name>>,
+    /// Number of spare nodes, numbered after the last of `nodes`, which `add_nodes` brings into service. Those of the
+    /// messaging service run without replicas until then. Those of a system of kind command are not started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spares: Option<u32>,
+    /// The release on which the nodes first start. For kind command, one of `releases`; by default the system's own
+    /// command, as release `initial`. For the messaging service, `1`, `2` (the default) or `2-bad`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
     /// The running Compose project whose services are the nodes, for `--backend existing`. The run touches no container
     /// outside it. A system of kind command also needs `attach`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
     /// command: the program and its arguments. Placeholders: `{name}`, `{index}` (starting at 1), `{zone}`, `{ip}`,
     /// `{dir}` (the node's directory), `{disk}` (its disk), `{listen:client}` (the address to listen on), `{port:client}`
-    /// (that address's port), `{address:client}` (the address that others connect to) and `{peers}`.
+    /// (that address's port), `{address:client}` (the address that others connect to) and `{peers}`. A prefix selects
+    /// another node, as in `{n1.address:client}` or `{leader.ip}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<Vec<String>>,
     /// command: the image to use when nodes run as containers. The program is then looked up in the image instead of on
@@ -78,6 +87,22 @@ pub struct SystemEntry {
     /// command: environment variables, with the same placeholders as `command`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env: Option<std::collections::BTreeMap<String, String>>,
+    /// command: groups of nodes with their own `command`, `env` or `init`, by name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roles: Option<BTreeMap<String, Role>>,
+    /// command: runs on each node before its first start, and again after its data was erased. It has the node's
+    /// placeholders, environment and network, and must succeed within `start_timeout`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub init: Option<Vec<String>>,
+    /// command: like `init`, but runs once, on the first node, when all nodes are ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setup: Option<Vec<String>>,
+    /// command: the releases that `release`, `upgrade` and `rollback` can name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub releases: Option<BTreeMap<String, Release>>,
+    /// command: the commands behind `transfer_leader`, `add_nodes`, `remove_nodes` and `replace_node`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operations: Option<Operations>,
     /// command: names of the ports that each node listens on. `client` receives the load. Defaults to `[client]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ports: Option<Vec<Name>>,
@@ -165,6 +190,8 @@ pub(super) const COMMON_KEYS: &[&str] = &[
     "preset",
     "nodes",
     "zones",
+    "spares",
+    "release",
     "project",
     "start_timeout",
     "stop_timeout",
@@ -182,6 +209,11 @@ pub const FIELDS: &[KindSpecificField] = &[
     field("volumes", SystemKind::Command, false, |s| s.volumes.is_some()),
     field("listens", SystemKind::Command, false, |s| s.listens.is_some()),
     field("env", SystemKind::Command, false, |s| s.env.is_some()),
+    field("roles", SystemKind::Command, false, |s| s.roles.is_some()),
+    field("init", SystemKind::Command, false, |s| s.init.is_some()),
+    field("setup", SystemKind::Command, false, |s| s.setup.is_some()),
+    field("releases", SystemKind::Command, false, |s| s.releases.is_some()),
+    field("operations", SystemKind::Command, false, |s| s.operations.is_some()),
     field("ports", SystemKind::Command, false, |s| s.ports.is_some()),
     field("peers", SystemKind::Command, false, |s| s.peers.is_some()),
     field("disk", SystemKind::Command, false, |s| s.disk.is_some()),

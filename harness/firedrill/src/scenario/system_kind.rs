@@ -53,6 +53,11 @@ pub trait SystemSettings: Any + Debug + Send + Sync {
         false
     }
 
+    /// Returns whether the system uses the keys `spares` and `release`.
+    fn has_spares_and_releases(&self) -> bool {
+        false
+    }
+
     /// Returns whether the system must start after those that depend on no other.
     fn depends_on_other_system(&self) -> bool {
         false

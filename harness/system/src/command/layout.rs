@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -14,13 +14,13 @@ use firedrill_backend as backend;
 use firedrill_backend::{
     Backend, BoxError, Image, LinkId, NodeSpec, Plane, Ready, ReadyCheck, START_TIMEOUT, StopPolicy, disk::DiskSpec,
 };
-use firedrill_core::{
-    base::{Field, Template},
-    target::{NodeName, Topology, TopologyNode},
-};
+use firedrill_core::target::{NodeName, Topology, TopologyNode};
 use firedrill_workload::{RequestSpec, Route};
 
-use super::program;
+use super::{
+    placeholders::{ClusterValues, DISK, Placeholders, Scope},
+    program,
+};
 use crate::{
     CommandSpec, DiskKind, SystemError,
     clients::{self, ClientNode, Tls},
@@ -30,21 +30,26 @@ use crate::{
 const READY_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The port that receives the load.
 pub(super) const CLIENT: &str = "client";
-/// Subdirectories of a node's directory: the mount point of its emulated disk, and the disk's durable contents.
-const DISK: &str = "disk";
+/// The subdirectory of a node's directory that holds the durable contents of its emulated disk.
 const DURABLE: &str = "durable";
 /// The name of the single client group.
 const ALL_CLIENTS: &str = "all";
 
 /// The ports, links and node specs of a laid-out system.
+#[derive(Default)]
 pub(super) struct Layout {
     pub(super) nodes: BTreeMap<NodeName, NodeLayout>,
     /// The link address that clients use for each node.
     pub(super) client_links: BTreeMap<NodeName, SocketAddr>,
+    /// Empty for existing containers.
+    pub(super) placeholders: BTreeMap<NodeName, Placeholders>,
+    /// Whether the backend runs nodes from their container images.
+    images: bool,
 }
 
 pub(super) struct NodeLayout {
-    pub(super) spec: NodeSpec,
+    /// Set for an existing container.
+    attached: Option<NodeSpec>,
     /// The node's direct client address, bypassing the links.
     pub(super) client_listen: SocketAddr,
     /// The address at which other nodes reach the same port.
@@ -53,51 +58,34 @@ pub(super) struct NodeLayout {
     pub(super) ports: BTreeMap<String, (SocketAddr, SocketAddr)>,
 }
 
-/// The values of a node's placeholders.
-struct Placeholders<'a> {
-    node: &'a TopologyNode,
-    /// Starts at 1.
-    index: usize,
-    ip: IpAddr,
-    dir: &'a Path,
-    /// The mount point of its emulated disk, if it has one.
-    disk: Option<PathBuf>,
-    /// Its listen addresses, by port name.
-    listens: BTreeMap<&'a str, SocketAddr>,
-    /// The addresses that other nodes use for those ports.
-    addresses: BTreeMap<&'a str, SocketAddr>,
-}
-
-impl Placeholders<'_> {
-    fn fill(&self, field: &Field, peers: Option<&str>) -> Option<String> {
-        match (field.name.as_str(), field.argument.as_str(), peers) {
-            ("name", "", _) => Some(self.node.name.clone()),
-            ("index", "", _) => Some(self.index.to_string()),
-            ("zone", "", _) => Some(self.node.zone.clone()),
-            ("ip", "", _) => Some(self.ip.to_string()),
-            ("address", port, _) => self.addresses.get(port).map(ToString::to_string),
-            ("port", port, Some(_)) => self.listens.get(port).map(|local| local.port().to_string()),
-            ("listen", port, Some(_)) => self.listens.get(port).map(ToString::to_string),
-            ("dir", "", Some(_)) => Some(self.dir.display().to_string()),
-            ("disk", "", Some(_)) => Some(self.disk.as_ref()?.display().to_string()),
-            ("peers", "", Some(peers)) => Some(peers.to_owned()),
-            _ => None,
+impl Layout {
+    /// Returns the spec of a process on `node`. `spec` holds its command, environment and image.
+    pub(super) fn process(
+        &self,
+        spec: &CommandSpec,
+        node: &str,
+        cluster: &ClusterValues,
+    ) -> Result<NodeSpec, SystemError> {
+        let unknown = || SystemError::Invalid(format!("there is no node `{node}`"));
+        let layout = self.nodes.get(node).ok_or_else(unknown)?;
+        if let Some(attached) = &layout.attached {
+            return Ok(attached.clone());
         }
+        let scope = Scope {
+            own: self.placeholders.get(node).ok_or_else(unknown)?,
+            nodes: &self.placeholders,
+            cluster,
+        };
+        node_spec(spec, scope, (self.images, layout.client_listen))
     }
-}
-
-fn fill(text: &str, placeholders: &Placeholders<'_>, peers: Option<&str>) -> Result<String, SystemError> {
-    let template = Template::parse(text).map_err(SystemError::other)?;
-    template
-        .fill(|field| placeholders.fill(field, peers))
-        .map_err(|field| SystemError::Invalid(format!("unknown placeholder `{field}` in `{text}`")))
 }
 
 /// Validates `spec` by expanding all templates for a dummy node, before any resources are allocated.
 pub(super) fn check(name: &str, spec: &CommandSpec) -> Result<(), SystemError> {
     let invalid = |what: String| SystemError::Invalid(what).in_system(name);
-    let started = !spec.command.is_empty() || spec.image.is_some();
-    if spec.nodes.is_empty() || started != spec.attach.is_empty() {
+    let variants = spec.variants(&[]);
+    let is_started = |spec: &CommandSpec| !spec.command.is_empty() || spec.image.is_some();
+    if spec.nodes.is_empty() || variants.iter().any(|it| is_started(it) != spec.attach.is_empty()) {
         return Err(invalid(
             "it needs a node, and either a command, an image or ports to attach to".to_owned(),
         ));
@@ -108,28 +96,35 @@ pub(super) fn check(name: &str, spec: &CommandSpec) -> Result<(), SystemError> {
         )));
     }
     let dummy_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-    let node = TopologyNode {
-        name: String::new(),
-        zone: String::new(),
-    };
-    let placeholders = Placeholders {
-        node: &node,
+    let ports: BTreeMap<_, _> = spec.ports.iter().map(|port| (port.clone(), dummy_address)).collect();
+    let own = &Placeholders {
+        node: TopologyNode {
+            name: String::new(),
+            zone: String::new(),
+        },
         index: 1,
         ip: dummy_address.ip(),
-        dir: Path::new(""),
-        disk: spec.disk.map(|_| PathBuf::new()),
-        listens: spec.ports.iter().map(|port| (port.as_str(), dummy_address)).collect(),
-        addresses: spec.ports.iter().map(|port| (port.as_str(), dummy_address)).collect(),
+        dir: PathBuf::new(),
+        listens: ports.clone(),
+        addresses: ports,
     };
+    let cluster = &ClusterValues::default();
+    let names = spec.nodes.keys().chain([&cluster.leader]);
+    let nodes = &names.map(|name| (name.clone(), own.clone())).collect();
+    let scope = Scope { own, nodes, cluster };
     tls(spec).map_err(|e| e.in_system(name))?;
-    fill(&spec.peers, &placeholders, None).map_err(|e| e.in_system(name))?;
-    let volumes = spec.volumes.values();
-    for text in spec.command.iter().chain(spec.env.values()).chain(volumes) {
-        fill(text, &placeholders, Some("")).map_err(|e| e.in_system(name))?;
+    own.peer_entry(&spec.peers).map_err(|e| e.in_system(name))?;
+    for spec in &variants {
+        for text in spec
+            .command
+            .iter()
+            .chain(spec.env.values())
+            .chain(spec.volumes.values())
+        {
+            scope.fill(text).map_err(|e| e.in_system(name))?;
+        }
     }
-    ready(spec, &placeholders, dummy_address)
-        .map(|_| ())
-        .map_err(|e| e.in_system(name))
+    ready(spec, own, dummy_address).map(drop).map_err(|e| e.in_system(name))
 }
 
 pub(super) async fn lay_out(
@@ -150,13 +145,11 @@ pub(super) async fn lay_out(
     let plane = |port: &String| if port == CLIENT { Plane::Client } else { Plane::Peer };
     let planes: Vec<Plane> = spec.ports.iter().map(plane).collect();
 
-    let images = backend::find(backend.name()).is_some_and(|info| info.images);
-    let dirs: Vec<PathBuf> = topology.nodes.iter().map(|node| dir.join(&node.name)).collect();
     let mut all = Vec::new();
     for (position, node) in topology.nodes.iter().enumerate() {
         let local = backend.reserve(&node.name, &planes).await;
         let local = local.map_err(|e| failed_to("reserve addresses", e.into()))?;
-        let mut listens: BTreeMap<&str, SocketAddr> = spec.ports.iter().map(String::as_str).zip(local).collect();
+        let mut listens: BTreeMap<String, SocketAddr> = spec.ports.iter().cloned().zip(local).collect();
         let ip = backend.node_ip(&node.name).unwrap_or_else(|| listens[CLIENT].ip());
         // Fixed ports are accepted only if each node has its own network namespace.
         for (name, port) in &spec.listens {
@@ -167,7 +160,10 @@ pub(super) async fn lay_out(
         let mut addresses = BTreeMap::new();
         for (name, local) in &listens {
             let proxy = backend.open_shared_proxy(&node.name, *local).await;
-            addresses.insert(*name, proxy.map_err(|e| failed_to("open a shared proxy", e.into()))?);
+            addresses.insert(
+                name.clone(),
+                proxy.map_err(|e| failed_to("open a shared proxy", e.into()))?,
+            );
         }
         let client = listens[CLIENT];
         for other in topology.nodes.iter().filter(|other| other.name != node.name) {
@@ -178,42 +174,34 @@ pub(super) async fn lay_out(
                 .map_err(|e| failed_to("open a link", e.into()))?;
         }
         all.push(Placeholders {
-            node,
+            node: node.clone(),
             index: position + 1,
             ip,
-            dir: &dirs[position],
-            disk: spec.disk.map(|_| dirs[position].join(DISK)),
+            dir: dir.join(&node.name),
             listens,
             addresses,
         });
     }
 
-    let peers: Vec<String> = all
-        .iter()
-        .map(|placeholders| fill(&spec.peers, placeholders, None))
-        .collect::<Result<_, _>>()?;
-    let peers = peers.join(",");
     let mut layout = Layout {
-        nodes: BTreeMap::new(),
-        client_links: BTreeMap::new(),
+        images: backend::find(backend.name()).is_some_and(|info| info.images),
+        ..Layout::default()
     };
-    for placeholders in &all {
-        let name = &placeholders.node.name;
-        std::fs::create_dir_all(placeholders.dir)
-            .map_err(|e| failed_to(&format!("create {}", placeholders.dir.display()), e.into()))?;
+    for placeholders in all {
+        let name = &placeholders.node.name.clone();
         let client_listen = placeholders.listens[CLIENT];
         let direct = backend.expose(name, client_listen).await;
         let direct = direct.map_err(|e| failed_to("expose a port", e.into()))?;
         let node = NodeLayout {
-            spec: node_spec(spec, placeholders, &peers, (images, direct))
-                .map_err(|e| failed_to("build a node's command", e.into()))?,
+            attached: None,
             client_listen: direct,
             client_address: placeholders.addresses[CLIENT],
             ports: (placeholders.listens.iter())
-                .map(|(name, listen)| ((*name).to_owned(), (*listen, placeholders.addresses[name])))
+                .map(|(name, listen)| (name.clone(), (*listen, placeholders.addresses[name])))
                 .collect(),
         };
         layout.nodes.insert(name.clone(), node);
+        layout.placeholders.insert(name.clone(), placeholders);
         let link = LinkId::clients(ALL_CLIENTS, name);
         let dial = backend.open_link(link, client_listen).await;
         layout
@@ -231,10 +219,7 @@ async fn attach(
     dir: &Path,
 ) -> Result<Layout, SystemError> {
     let dummy_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-    let mut layout = Layout {
-        nodes: BTreeMap::new(),
-        client_links: BTreeMap::new(),
-    };
+    let mut layout = Layout::default();
     for (position, node) in topology.nodes.iter().enumerate() {
         if let Some(id) = spec.container_ids.get(&node.name) {
             backend.select_container(&node.name, id)?;
@@ -249,12 +234,11 @@ async fn attach(
             dial = backend.open_link(link, address).await?;
             layout.client_links.insert(node.name.clone(), dial);
             let placeholders = Placeholders {
-                node,
+                node: node.clone(),
                 index: position + 1,
                 ip: local.ip(),
-                dir,
-                disk: None,
-                listens: BTreeMap::from([(CLIENT, dial)]),
+                dir: dir.to_owned(),
+                listens: BTreeMap::from([(CLIENT.to_owned(), dial)]),
                 addresses: BTreeMap::new(),
             };
             readiness = match ready(spec, &placeholders, dial)? {
@@ -278,7 +262,7 @@ async fn attach(
             stop: StopPolicy::default(),
         };
         let node_layout = NodeLayout {
-            spec,
+            attached: Some(spec),
             client_listen: dial,
             client_address: address,
             ports: BTreeMap::new(),
@@ -288,21 +272,25 @@ async fn attach(
     Ok(layout)
 }
 
-/// Builds a node's spec. `images` is whether the backend runs nodes from the system's container image, and the
+/// Builds a node's spec and creates its directories. `images` is whether the backend runs nodes from the system's container image, and the
 /// host reaches the node's client port at `direct`.
 fn node_spec(
     spec: &CommandSpec,
-    placeholders: &Placeholders<'_>,
-    peers: &str,
+    scope: Scope<'_>,
     (images, direct): (bool, SocketAddr),
 ) -> Result<NodeSpec, SystemError> {
+    let placeholders = scope.own;
     let argv: Vec<String> = spec
         .command
         .iter()
-        .map(|word| fill(word, placeholders, Some(peers)))
+        .map(|word| scope.fill(word))
         .collect::<Result<_, _>>()?;
+    let disk = placeholders.dir.join(DISK);
+    // The backend creates the mount point of an emulated disk, which the harness must not touch.
+    let dir = if spec.disk.is_some() { &placeholders.dir } else { &disk };
+    std::fs::create_dir_all(dir).map_err(|e| SystemError::failed(format!("create {}", dir.display()), e))?;
     let image = match &spec.image {
-        Some(name) if images => Some(image(name, spec, placeholders, peers)?),
+        Some(name) if images => Some(image(name, spec, scope)?),
         _ => None,
     };
     let found = match (argv.first(), &image) {
@@ -317,7 +305,7 @@ fn node_spec(
     let env = spec
         .env
         .iter()
-        .map(|(name, value)| Ok((name.clone(), fill(value, placeholders, Some(peers))?)))
+        .map(|(name, value)| Ok((name.clone(), scope.fill(value)?)))
         .collect::<Result<_, SystemError>>()?;
     Ok(NodeSpec {
         name: placeholders.node.name.clone(),
@@ -326,10 +314,10 @@ fn node_spec(
         program: found,
         args: argv.get(1..).unwrap_or_default().to_vec(),
         env,
-        dir: placeholders.dir.to_owned(),
+        dir: placeholders.dir.clone(),
         // Mounted apart from the working directory, so that the harness never blocks on a disk that it serves itself.
-        disk: spec.disk.zip(placeholders.disk.clone()).map(|(kind, mount)| DiskSpec {
-            mount,
+        disk: spec.disk.map(|kind| DiskSpec {
+            mount: disk,
             backing: placeholders.dir.join(DURABLE),
             honour_fsync: kind == DiskKind::Volatile,
         }),
@@ -341,17 +329,17 @@ fn node_spec(
 }
 
 /// Returns the image `name` with a node's bind mounts. A missing source is created as a directory.
-fn image(name: &str, spec: &CommandSpec, placeholders: &Placeholders<'_>, peers: &str) -> Result<Image, SystemError> {
+fn image(name: &str, spec: &CommandSpec, scope: Scope<'_>) -> Result<Image, SystemError> {
     let (mut volumes, mut writable) = (BTreeMap::new(), BTreeSet::new());
     for (container_path, host_path) in &spec.volumes {
         let opted_in = spec.use_existing.contains(host_path);
-        let host_path = fill(host_path, placeholders, Some(peers))?;
+        let host_path = scope.fill(host_path)?;
         let failed = |e: std::io::Error| SystemError::failed(format!("create {host_path} for {container_path}"), e);
         let path = std::path::absolute(&host_path).map_err(failed)?;
         if !path.exists() {
             std::fs::create_dir_all(&path).map_err(failed)?;
         }
-        let system_dir = placeholders.dir.join("..").canonicalize().map_err(failed)?;
+        let system_dir = scope.own.dir.join("..").canonicalize().map_err(failed)?;
         if opted_in || path.canonicalize().map_err(failed)?.starts_with(system_dir) {
             writable.insert(PathBuf::from(container_path));
         }
@@ -366,7 +354,7 @@ fn image(name: &str, spec: &CommandSpec, placeholders: &Placeholders<'_>, peers:
 }
 
 /// Parses the readiness check `tcp:PORT`, `http:PATH` or `grpc:SERVICE`. The last two query the client port directly.
-fn ready(spec: &CommandSpec, placeholders: &Placeholders<'_>, client_listen: SocketAddr) -> Result<Ready, SystemError> {
+fn ready(spec: &CommandSpec, placeholders: &Placeholders, client_listen: SocketAddr) -> Result<Ready, SystemError> {
     let readiness = &spec.ready;
     let unknown = || {
         SystemError::Invalid(format!(
@@ -391,7 +379,7 @@ fn ready(spec: &CommandSpec, placeholders: &Placeholders<'_>, client_listen: Soc
 fn request_check(
     client: &str,
     spec: &CommandSpec,
-    placeholders: &Placeholders<'_>,
+    placeholders: &Placeholders,
     client_listen: SocketAddr,
 ) -> Result<Ready, SystemError> {
     let readiness = &spec.ready;

@@ -4,14 +4,19 @@
 //! applies: kill, stop, freeze, partition, delay. Leadership is known only if the client can query it.
 //!
 //! - `driver`: starts the driver, if the system has one.
-//! - `layout`: ports, links and command templates.
+//! - `admin_spec`: roles, hooks, releases and an operator's commands.
+//! - `layout`, `placeholders`: ports, links and command templates.
+//! - `members`: the current members and their releases, and the commands that run on them.
 //! - `network`: namespaces or proxies, and access to outside services.
 //! - `program`: finds programs on the host.
 //! - `terms`: numbers the leaders of a system without terms.
 
+pub(crate) mod admin_spec;
 mod driver;
 mod layout;
+mod members;
 mod network;
+mod placeholders;
 mod program;
 mod terms;
 #[cfg(test)]
@@ -30,7 +35,7 @@ use firedrill_backend::{Backend, Capability, NodeSpec, START_TIMEOUT};
 use firedrill_core::{
     base::{RunClock, lock},
     history::{NodeStatus, Recorder},
-    target::{NodeName, Topology, TopologyNode},
+    target::{ExternalNodes, NodeName, Topology, TopologyNode},
 };
 use firedrill_workload::{
     LoadSpec, RequestSpec, Workload,
@@ -38,9 +43,9 @@ use firedrill_workload::{
     items::{ItemConfig, ItemWorkload},
 };
 
-use self::{layout::Layout, terms::InferredTerms};
+use self::{layout::Layout, members::Members, terms::InferredTerms};
 use crate::{
-    ClientLinks, CommandSpec, Lifecycle, System, SystemError, WorkloadContext,
+    ClientLinks, CommandSpec, Lifecycle, Operator, Releases, System, SystemError, Unsupported, WorkloadContext,
     clients::{self, ClientInfo, ClientNode, StatusProbe},
     driver::Driver,
 };
@@ -61,6 +66,7 @@ pub struct Command {
     topology: Topology,
     lifecycle: Lifecycle,
     layout_state: Option<Layout>,
+    members: Mutex<Members>,
     /// Queries node status directly, bypassing the links.
     status_probe: Option<Box<dyn StatusProbe>>,
     /// Set once a system with a driver is laid out.
@@ -90,6 +96,7 @@ impl Command {
             client,
             lifecycle: Lifecycle::default(),
             layout_state: None,
+            members: Mutex::new(Members::new(spec)),
             status_probe: client.and_then(|client| client.status_probe).map(|create| create()),
             driver: None,
             terms: Mutex::default(),
@@ -150,7 +157,13 @@ fn topology(spec: &CommandSpec, client: Option<&ClientInfo>) -> Topology {
             zone: zone.clone(),
         })
         .collect();
-    nodes.sort_by(|a, b| (a.name.len(), &a.name).cmp(&(b.name.len(), &b.name)));
+    nodes.sort_by_key(|node| {
+        (
+            spec.admin.spares.contains(&node.name),
+            node.name.len(),
+            node.name.clone(),
+        )
+    });
     let groups = if let Some(client) = client.filter(|client| client.status_probe.is_some()) {
         BTreeMap::from([(client.name.to_owned(), spec.nodes.keys().cloned().collect())])
     } else if spec.driver.is_some() {
@@ -162,6 +175,11 @@ fn topology(spec: &CommandSpec, client: Option<&ClientInfo>) -> Topology {
     Topology {
         nodes,
         groups,
+        releases: spec.admin.release_names(),
+        external: Some(ExternalNodes {
+            spares: spec.admin.spares.clone(),
+            ..ExternalNodes::default()
+        }),
         ..Topology::default()
     }
 }
@@ -208,13 +226,25 @@ impl System for Command {
     }
 
     fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
-        let spec = self
-            .layout_state()?
-            .nodes
-            .get(node)
-            .map(|layout_state| layout_state.spec.clone());
-        spec.map(|spec| self.lifecycle.apply(spec))
-            .ok_or_else(|| SystemError::unknown_node(node, &self.name))
+        self.start_spec(node)
+    }
+
+    fn current_topology(&self) -> Topology {
+        lock(&self.members).restrict(self.topology.clone())
+    }
+
+    fn operator(&self) -> Result<&dyn Operator, Unsupported> {
+        match self.spec.attach.is_empty() {
+            true => Ok(self),
+            false => Err(Unsupported::new(&self.name, "commands in existing containers")),
+        }
+    }
+
+    fn releases(&self) -> Result<&dyn Releases, Unsupported> {
+        match self.spec.admin.releases.is_empty() {
+            true => Err(Unsupported::new(&self.name, "releases")),
+            false => Ok(self),
+        }
     }
 
     fn direct_address(&self, node: &str) -> Option<SocketAddr> {
@@ -265,14 +295,16 @@ impl System for Command {
     }
 
     fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
+        let client = match self.driver_client(loads) {
+            Some(client) => client,
+            None => self.built_in_client(loads)?,
+        };
+        lock(&self.members).set_client(&client);
         let workload = ItemWorkload::new(ItemConfig {
             system: self.name.clone(),
             number: context.number,
             loads: loads.to_vec(),
-            client: match self.driver_client(loads) {
-                Some(client) => client,
-                None => self.built_in_client(loads)?,
-            },
+            client,
             labels: BTreeMap::new(),
             recorder: context.recorder,
             clock: context.clock,
@@ -283,8 +315,11 @@ impl System for Command {
 
     fn extra_capabilities(&self) -> Vec<Capability> {
         let observe = (!self.topology.groups.is_empty()).then_some(Capability::Observe);
+        let operations = &self.spec.admin.operations;
         observe
             .into_iter()
+            .chain(operations.switchover.as_ref().map(|_| Capability::LeaderTransfer))
+            .chain(operations.remove_member.as_ref().map(|_| Capability::RemoveMembers))
             .chain(self.spec.disk.map(|_| Capability::VolatileDisk))
             .chain(self.spec.disk.map(|_| Capability::FuseDisk))
             // Whether the host has namespaces is checked with the other requirements of a plan.

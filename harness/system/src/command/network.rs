@@ -22,7 +22,10 @@ const COLLECTOR_RESOLVE_TIMEOUT: Duration = Duration::from_millis(500);
 pub fn why_not_isolated(spec: &CommandSpec) -> Option<&'static str> {
     match spec.isolation {
         Some(Isolation::Proxy) => Some("the scenario sets `isolation: proxy`"),
-        None if spec.listens.is_empty() && spec.nodes.len() > 1 && names_erlang_node_on_loopback(spec) => {
+        None if spec.listens.is_empty()
+            && spec.nodes.len() > 1
+            && spec.variants(&[]).iter().any(names_erlang_node_on_loopback) =>
+        {
             Some("Erlang nodes named `...@localhost` need one shared `epmd`; use `...@{name}` for namespaces")
         }
         _ => namespaces_unavailable(),

@@ -18,6 +18,7 @@ const INSTALL: &[(&str, &str)] = &[
         "etcd",
         "on Debian and Ubuntu `apt-get install etcd-server`, elsewhere from etcd.io",
     ),
+    ("etcdctl", "on Debian and Ubuntu `apt-get install etcd-client`"),
     ("redis-server", "on Debian and Ubuntu `apt-get install redis-server`"),
 ];
 /// Shells whose `-c` script is searched for the program that the node executes.
@@ -75,6 +76,7 @@ pub fn missing_for_clock_faults(spec: &SystemSpec) -> Option<String> {
         let SystemKind::Command(command) = &spec.kind else {
             return None;
         };
+        let command = &command.of_node(command.nodes.keys().next()?, command.admin.first_release());
         let describe = |name: &str| Some(format!("`{name}` {}", backend::clock::unsupported(&find(name)?)?));
         // A script may choose among several programs, so it is refused only if none of them can work.
         let executed: Option<Vec<String>> = exec_targets(command).into_iter().map(describe).collect();

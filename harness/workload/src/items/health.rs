@@ -45,7 +45,7 @@ async fn watch(shared: Arc<Shared>, index: usize) {
         let health = balancer.health(index);
         let due =
             health.has_served || balancer.all_down() || last.is_none_or(|at| clock.now().since(at) >= STANDBY_INTERVAL);
-        if due && !health.in_service() && checks.len() < IN_FLIGHT_MAX {
+        if due && !health.is_absent && !health.in_service() && checks.len() < IN_FLIGHT_MAX {
             last = Some(clock.now());
             checks.spawn(check(Arc::clone(&shared), index, balancer.names()[index].clone()));
         }

@@ -27,10 +27,6 @@ pub struct MessagingEntry {
     /// otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u32>,
-    /// messaging: number of spare nodes, numbered after the last of `nodes`. They run and can be targeted, but hold no
-    /// replicas until a step adds them or moves data to them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub spares: Option<u32>,
     /// messaging: system-wide login rate limit, split equally between the nodes. Each node allows a burst of 50 ms
     /// worth of logins, and at least two.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -55,9 +51,6 @@ pub struct MessagingEntry {
     /// messaging: minimum election timeout. Each node waits between one and two times this value. Defaults to 300ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub election_timeout: Option<HumanDuration>,
-    /// messaging: the initial release of the nodes: `1`, `2` or `2-bad`. Defaults to `2`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub release: Option<String>,
     /// messaging: whether a shard switches irreversibly to protocol version 2 once all its nodes support it. Defaults
     /// to true.
     #[serde(default, skip_serializing_if = "Option::is_none")]

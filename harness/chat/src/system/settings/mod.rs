@@ -12,7 +12,7 @@ pub use entry::{
     CohortEntry, DiscoveryEntry, HealthRule, LoginRampEntry, MessagingEntry, Protection, RegistryEntry, RegistryMode,
     SHARDS, StatusPageEntry, VerificationEntry,
 };
-use firedrill::scenario::{Findings, NODES_MAX, Scenario, SystemEntry, SystemSettings};
+use firedrill::scenario::{Findings, Scenario, SystemEntry, SystemSettings};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
 pub use injected_bugs::{InjectedBugs, injected_bugs};
 pub use spec::{CohortSpec, GatewaysSpec, GuestSpec, MessagingSpec, RELEASES, StatusPageSpec, VerificationSpec};
@@ -28,13 +28,7 @@ impl SystemSettings for MessagingEntry {
     fn topology(&self, system: &SystemEntry) -> Topology {
         let mut names = system.nodes.names();
         let placement_members = placement_members_of(&names);
-        let room = NODES_MAX.saturating_sub(names.len());
-        let spares = usize::try_from(self.spares.unwrap_or(0)).unwrap_or(usize::MAX);
-        names.extend(
-            (names.len() + 1..)
-                .take(spares.min(room))
-                .map(|number| format!("n{number}")),
-        );
+        names.extend(system.spare_names());
         let zones: Vec<String> = system.zones.iter().flatten().map(ToString::to_string).collect();
         let gateways = gateway_names(&zones, self.gateways.unwrap_or(0).min(rules::GATEWAYS_MAX)).into_iter();
         Topology {
@@ -50,6 +44,10 @@ impl SystemSettings for MessagingEntry {
 
     fn plan(&self, name: &str, system: &SystemEntry, scenario: &Scenario) -> serde_json::Result<serde_json::Value> {
         serde_json::to_value(plan::spec(self, system, name, scenario))
+    }
+
+    fn has_spares_and_releases(&self) -> bool {
+        true
     }
 
     fn can_attach(&self) -> bool {

@@ -87,7 +87,7 @@ pub(super) fn spec(system: &MessagingEntry, common: &SystemEntry, name: &str, sc
         let ramp = json!({ "from_per_second": from, "over_ms": ramp.over.as_millis() });
         settings.insert("login_ramp".to_owned(), ramp);
     }
-    if let Some(release) = &system.release {
+    if let Some(release) = &common.release {
         settings.insert("release".to_owned(), release.clone().into());
     }
     if let Some(finalize) = system.finalize {
@@ -124,7 +124,7 @@ pub(super) fn spec(system: &MessagingEntry, common: &SystemEntry, name: &str, sc
             })
             .collect(),
         replicas: system.replicas,
-        spares: system.spares.unwrap_or(0),
+        spares: common.spares.unwrap_or(0),
         status_page: system.status_page.as_ref().map(|page| StatusPageSpec {
             backlog_threshold: page.backlog_threshold.unwrap_or(BACKLOG_THRESHOLD),
         }),

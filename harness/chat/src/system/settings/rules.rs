@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use firedrill::scenario::{Findings, NODES_MAX, Name, Scenario, SystemEntry};
+use firedrill::scenario::{Findings, Name, Scenario, SystemEntry};
 use firedrill_core::base::{HumanDuration, did_you_mean};
 
 use super::{
@@ -32,13 +32,6 @@ pub(super) fn validate(
     path: &str,
     findings: &mut Findings<'_>,
 ) {
-    let nodes = common.nodes.count();
-    if let Some(spares) = system.spares {
-        let room = u32::try_from(NODES_MAX.saturating_sub(nodes)).unwrap_or(0);
-        findings.check((1..=room).contains(&spares), &format!("{path}.spares"), || {
-            format!("`spares: {spares}` is out of range for {nodes} nodes; use 1 to {room}, or remove it")
-        });
-    }
     if let Some(replicas) = system.replicas {
         let max = u32::try_from(common.nodes.count())
             .unwrap_or(u32::MAX)
@@ -88,7 +81,7 @@ pub(super) fn validate(
             || format!("`{timeout}` is out of range; use 50ms to 60s"),
         );
     }
-    if let Some(release) = &system.release {
+    if let Some(release) = &common.release {
         findings.check(RELEASES.contains(&release.as_str()), &format!("{path}.release"), || {
             format!(
                 "there is no release `{release}`; {}",
@@ -99,15 +92,20 @@ pub(super) fn validate(
     overload(system, common, path, findings);
     discovery(scenario, system, path, findings);
     if common.project.is_some() {
-        attached(system, path, findings);
+        attached(system, common, path, findings);
     }
 }
 
 /// Rejects the settings that configure nodes or links, because running nodes would ignore them.
-fn attached(system: &MessagingEntry, path: &str, findings: &mut Findings<'_>) {
+fn attached(system: &MessagingEntry, common: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
     let given = serde_json::to_value(system).unwrap_or_default();
-    for key in given.as_object().into_iter().flat_map(serde_json::Map::keys) {
-        let applies = ["shards", "cohorts", "stale_reader"].contains(&key.as_str());
+    let own = given.as_object().into_iter().flat_map(serde_json::Map::keys);
+    let common = [
+        common.spares.map(|_| "spares"),
+        common.release.as_ref().map(|_| "release"),
+    ];
+    for key in own.map(String::as_str).chain(common.into_iter().flatten()) {
+        let applies = ["shards", "cohorts", "stale_reader"].contains(&key);
         findings.check(applies, &format!("{path}.{key}"), || {
             format!("with `project`, the nodes are configured outside the scenario; remove `{key}`")
         });

@@ -2,7 +2,7 @@
 
 use firedrill_core::base::{Template, did_you_mean};
 
-use super::findings::Findings;
+use super::{admin, findings::Findings};
 use crate::scenario::{
     client_kind::ClientKind,
     system::{Ready, SystemEntry},
@@ -10,7 +10,7 @@ use crate::scenario::{
 };
 
 /// Placeholders allowed in `command` and `env`.
-const COMMAND_FIELDS: &[&str] = &[
+pub(super) const COMMAND_FIELDS: &[&str] = &[
     "name", "index", "zone", "ip", "dir", "disk", "port", "listen", "address", "peers",
 ];
 /// Placeholders allowed in a volume's host path.
@@ -20,11 +20,6 @@ const PEERS_FIELDS: &[&str] = &["name", "index", "zone", "ip", "address"];
 
 /// Validates the fields that are specific to `command` systems.
 pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    if let Some(command) = &system.command {
-        findings.check(!command.is_empty(), &format!("{path}.command"), || {
-            "the command is empty; write the program and its arguments".to_owned()
-        });
-    }
     if system.kind != SystemKind::Command {
         return;
     }
@@ -40,13 +35,7 @@ pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<
         &format!("{path}.ports"),
         || "no port is named `client`, which receives the load; add it".to_owned(),
     );
-    let args = system.command.iter().flatten().enumerate();
-    for (i, arg) in args {
-        template(arg, COMMAND_FIELDS, &ports, &format!("{path}.command[{i}]"), findings);
-    }
-    for (name, value) in system.env.iter().flatten() {
-        template(value, COMMAND_FIELDS, &ports, &format!("{path}.env.{name}"), findings);
-    }
+    admin::commands(system, path, findings);
     volumes(system, &format!("{path}.volumes"), findings);
     // Entries for a compose file are checked once Compose has resolved it.
     for entry in system
@@ -81,20 +70,6 @@ pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<
             )
         });
     }
-    let on_disk =
-        |text: &String| Template::parse(text).is_ok_and(|text| text.fields().any(|field| field.name == "disk"));
-    let mut texts = system
-        .command
-        .iter()
-        .flatten()
-        .chain(system.env.iter().flat_map(|env| env.values()));
-    let used = texts.any(on_disk);
-    findings.check(used || system.disk.is_none(), &format!("{path}.disk"), || {
-        "the disk is unused; put `{disk}` in the command or environment as the data directory".to_owned()
-    });
-    findings.check(!used || system.disk.is_some(), &format!("{path}.command"), || {
-        "`{disk}` is used, but the nodes have no disk; add `disk: volatile`".to_owned()
-    });
     if let Some(peers) = &system.peers {
         template(peers, PEERS_FIELDS, &ports, &format!("{path}.peers"), findings);
     }
@@ -113,7 +88,8 @@ pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<
 }
 
 fn volumes(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    findings.check(system.volumes.is_none() || system.image.is_some(), path, || {
+    let has_image = system.image.is_some() || system.releases.iter().flatten().any(|(_, it)| it.image.is_some());
+    findings.check(system.volumes.is_none() || has_image, path, || {
         "`volumes` requires an image; add `image`, or remove `volumes`".to_owned()
     });
     for (container_path, host_path) in system.volumes.iter().flatten() {
@@ -134,7 +110,7 @@ fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
         "`services` already lists the nodes; remove it or `nodes`".to_owned()
     });
     if system.attach.is_none() && !composed {
-        return findings.check(system.command.is_some() || system.image.is_some(), path, || {
+        return findings.check(admin::every_node_can_start(system), path, || {
             "a system of kind command needs `command`, `image`, `compose`, or `attach` for running containers; \
              add one"
                 .to_owned()
@@ -147,6 +123,12 @@ fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
         ("volumes", system.volumes.is_some()),
         ("listens", system.listens.is_some()),
         ("env", system.env.is_some()),
+        ("roles", system.roles.is_some()),
+        ("init", system.init.is_some()),
+        ("setup", system.setup.is_some()),
+        ("releases", system.releases.is_some()),
+        ("spares", system.spares.is_some()),
+        ("operations", system.operations.is_some()),
         ("ports", system.ports.is_some()),
         ("peers", system.peers.is_some()),
         ("disk", system.disk.is_some()),
@@ -172,14 +154,15 @@ fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
 }
 
 /// Reports unmatched braces, unknown placeholders and unknown ports in `text`.
-fn template(text: &str, fields: &[&str], ports: &[String], path: &str, findings: &mut Findings<'_>) {
+pub(super) fn template(text: &str, fields: &[&str], ports: &[String], path: &str, findings: &mut Findings<'_>) {
     let template = match Template::parse(text) {
         Ok(template) => template,
         Err(error) => return findings.add(path, error.to_string()),
     };
     for field in template.fields() {
         let known = fields.iter().any(|known| *known == field.name);
-        let chooses_port = matches!(field.name.as_str(), "port" | "listen" | "address");
+        let name = field.name.rsplit('.').next().unwrap_or_default();
+        let chooses_port = matches!(name, "port" | "listen" | "address");
         if matches!(field.name.as_str(), "port" | "listen") && !known {
             findings.add(
                 path,
@@ -197,7 +180,7 @@ fn template(text: &str, fields: &[&str], ports: &[String], path: &str, findings:
                 path,
                 format!("`{field}`: no port is named `{}`; {hint}", field.argument),
             );
-        } else if !chooses_port && !field.argument.is_empty() {
+        } else if !chooses_port && name != "printed" && !field.argument.is_empty() {
             findings.add(path, format!("`{field}` takes no argument; use `{{{}}}`", field.name));
         }
     }

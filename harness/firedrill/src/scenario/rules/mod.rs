@@ -2,6 +2,7 @@
 //!
 //! Each finding has the path of the offending value, which the reader converts to a line and column.
 
+mod admin;
 mod command;
 mod driver;
 mod expected;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use firedrill_core::base::{DURATION_MAX, HumanDuration};
-use firedrill_fault::Flap;
+use firedrill_fault::{Exec, Flap};
 
-use super::{findings::Findings, systems::named_system};
+use super::{admin::Templates, findings::Findings, systems::named_system};
 use crate::scenario::{model::Scenario, step::Step};
 
 /// Maximum steps per scenario.
@@ -103,5 +103,8 @@ fn one_step(scenario: &Scenario, step: &Step, path: &str, findings: &mut Finding
         && let Err(error) = step.fault.check(&system.topology())
     {
         findings.add(&format!("{path}.{}", info.name), error.to_string());
+    }
+    if let (Some(system), Some(exec)) = (system, step.fault.get::<Exec>()) {
+        Templates::new(system).command(&exec.command, &format!("{path}.exec.command"), findings);
     }
 }

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use firedrill_core::{
     base::did_you_mean,
-    target::{Topology, TopologyNode},
+    target::{ExternalNodes, Topology, TopologyNode},
 };
+use firedrill_system::AdminSpec;
 
 use super::{command::command, findings::Findings};
 use crate::scenario::{
@@ -31,7 +32,35 @@ impl SystemEntry {
     pub fn topology(&self) -> Topology {
         match self.registered_settings() {
             Some(settings) => settings.topology(self),
+            None if self.kind == SystemKind::Command => Topology {
+                releases: self.admin_spec().release_names(),
+                external: Some(ExternalNodes {
+                    spares: self.spare_names().into_iter().collect(),
+                    ..ExternalNodes::default()
+                }),
+                ..self.topology_of([self.all_nodes().names(), self.spare_names()].concat())
+            },
             None => self.topology_of(self.all_nodes().names()),
+        }
+    }
+
+    /// Returns the names of the spares. An excessive count, which validation rejects, is capped here.
+    #[must_use]
+    pub fn spare_names(&self) -> Vec<String> {
+        let numbers = self.all_nodes().count().saturating_add(1)..=NODES_MAX;
+        let numbers = numbers.zip(0..self.spares.unwrap_or(0));
+        numbers.map(|(number, _)| format!("n{number}")).collect()
+    }
+
+    pub(crate) fn admin_spec(&self) -> AdminSpec {
+        AdminSpec {
+            roles: self.roles.clone().unwrap_or_default(),
+            init: self.init.clone().unwrap_or_default(),
+            setup: self.setup.clone().unwrap_or_default(),
+            releases: self.releases.clone().unwrap_or_default(),
+            release: self.release.clone(),
+            spares: self.spare_names().into_iter().collect(),
+            operations: self.operations.clone().unwrap_or_default(),
         }
     }
 
@@ -158,6 +187,7 @@ fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut
         });
     }
     command(system, path, findings);
+    spares_and_release(system, path, findings);
     project(system, path, findings);
     for (i, outage) in system.outages.iter().flatten().enumerate() {
         let path = format!("{path}.outages[{i}].effect");
@@ -175,6 +205,32 @@ fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut
             }
             EffectEntry::Dead | EffectEntry::Silent => {}
         }
+    }
+}
+
+fn spares_and_release(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
+    let settings = system.registered_settings();
+    let supported = system.kind == SystemKind::Command || settings.is_some_and(SystemSettings::has_spares_and_releases);
+    for (key, given) in [
+        ("spares", system.spares.is_some()),
+        ("release", system.release.is_some()),
+    ] {
+        findings.check(supported || !given, &format!("{path}.{key}"), || {
+            format!("`{key}` is not valid for kind {}; remove it", system.kind.name())
+        });
+    }
+    let Some(spares) = system.spares else { return };
+    let (nodes, path) = (system.all_nodes(), format!("{path}.spares"));
+    let room = u32::try_from(NODES_MAX.saturating_sub(nodes.count())).unwrap_or(0);
+    findings.check((1..=room).contains(&spares), &path, || {
+        let nodes = nodes.count();
+        format!("`spares: {spares}` is out of range for {nodes} nodes; use 1 to {room}, or remove it")
+    });
+    for name in system.spare_names().iter().filter(|name| nodes.names().contains(name)) {
+        findings.add(
+            &path,
+            format!("a spare is named `{name}`, like one of `nodes`; rename that node"),
+        );
     }
 }
 

@@ -27,6 +27,8 @@ struct StatusResponse {
     raft_applied_index: u64,
     #[serde(default, rename = "dbSize", deserialize_with = "number")]
     db_size: u64,
+    #[serde(default)]
+    version: String,
 }
 
 /// Parses a 64-bit number, which etcd encodes as a JSON string.
@@ -109,6 +111,7 @@ fn translate(answer: &StatusResponse) -> NodeStatus {
     NodeStatus {
         groups: vec![group],
         gauges: gauges.into(),
+        release: answer.version.clone(),
         ..NodeStatus::default()
     }
 }

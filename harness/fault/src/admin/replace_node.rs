@@ -1,0 +1,76 @@
+//! `replace_node`: replaces a member of an external system that has lost its data.
+
+use firedrill_backend::Capability;
+use firedrill_core::target::{self, NodeName, Target, Topology};
+
+use super::add_nodes::unused_spare;
+use crate::{
+    operation::{Interrupt, JOIN_PHASES, ProcedureStep, operation_step},
+    resolve::{ResolveContext, ResolvedFault},
+    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec_error::SpecError,
+};
+
+operation_step! {
+    /// Kills a node of a system of kind command, erases its directory and runs `operations.remove_member`. Then adds an
+    /// empty node, like `add_nodes`.
+    pub struct ReplaceNode {
+        /// The node to replace. If the target selects several, the first is used.
+        pub on: Target,
+        /// The spare that takes its place. By default the node itself joins again, under the same name and addresses.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub with: Option<NodeName>,
+    }
+    /// Fault to inject mid-operation. The trigger is a phase: `stop`, `erase`, `remove_member`, `add_member`, `init`,
+    /// `start`, `after_join` or `catch_up`.
+    interrupt
+}
+
+crate::register_fault!(ReplaceNode);
+
+impl FaultKind for ReplaceNode {
+    const INFO: FaultKindInfo = FaultKindInfo {
+        name: "replace_node",
+        group: FaultGroup::Migration,
+        summary: "kills a node, erases its data and lets an empty node join in its place; nothing to heal",
+        evidence: "the process exited and its directory is empty; the new process is ready, has caught up, and serves \
+         or reports a replica at the end",
+        example: "replace_node: { on: { node: n3 } }",
+        needs: &[Capability::Exec, Capability::RemoveMembers],
+        heals: false,
+    };
+
+    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
+        target::check(&self.on, topology)?;
+        if let (Some(node), Some(external)) = (&self.with, &topology.external)
+            && !external.spares.contains(node)
+        {
+            return Err(SpecError::Invalid(format!(
+                "{node} is not a spare; add one with `spares: 1`, or remove `with`"
+            )));
+        }
+        self.common()
+            .check_procedure(&[&["stop", "erase", "remove_member"], JOIN_PHASES].concat())
+    }
+
+    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        let old = context.nodes(&self.on)?.swap_remove(0);
+        let new = match &self.with {
+            Some(spare) => unused_spare(spare, context)?,
+            None => old.clone(),
+        };
+        let steps = vec![(old.clone(), ProcedureStep::Discard), (new, ProcedureStep::Join)];
+        Ok(ResolvedFault {
+            affected: vec![old],
+            ..self.common().resolve_procedure(steps)
+        })
+    }
+
+    fn interrupt(&self) -> Option<&Interrupt> {
+        self.interrupt.as_ref()
+    }
+
+    fn targets(&self) -> Vec<&Target> {
+        vec![&self.on]
+    }
+}

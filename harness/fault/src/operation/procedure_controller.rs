@@ -1,0 +1,264 @@
+//! The controller for procedures, in which the harness acts as the operator of an external system.
+//!
+//! A command's exit status only shows that it was accepted. Wherever nodes report their status, the result is confirmed
+//! from that.
+
+use std::time::Duration;
+
+use firedrill_core::{
+    base::{Nanos, RunClock},
+    history::{MigrationChange, MigrationEnd, ProgressCounts},
+    target::{NodeName, Observations, busiest_leader, leader_of},
+};
+use firedrill_system::{Hook, HookCall, Operator};
+use tokio::sync::watch;
+
+use super::{
+    command_queue::NodeCommandQueue, error::ProcedureError, outcome::OperationOutcome, procedure::ProcedureStep,
+    progress::ObservedProgress, recorder::OperationRecorder,
+};
+use crate::{evidence::Evidence, process::nodes::Nodes};
+
+/// Interval between polls, which bounds the error of the recorded times.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Drives one procedure.
+pub(super) struct ProcedureController {
+    pub(super) nodes: Nodes,
+    pub(super) commands: NodeCommandQueue,
+    pub(super) clock: RunClock,
+    pub(super) recorder: OperationRecorder,
+    pub(super) progress: watch::Sender<ObservedProgress>,
+    /// When the operation times out.
+    pub(super) deadline: Nanos,
+    /// For a phase whose end is detected by polling, the last poll at which it had not ended.
+    pub(super) previous_poll: Option<Nanos>,
+    pub(super) done: ProgressCounts,
+}
+
+impl ProcedureController {
+    /// Runs the steps until one fails, which stops the operation.
+    pub(super) async fn run(mut self, steps: Vec<(NodeName, ProcedureStep)>) -> OperationOutcome {
+        self.done.items_total = steps.len() as u64;
+        let (mut end, mut evidence) = (MigrationEnd::Completed, Vec::new());
+        for (node, step) in &steps {
+            self.progress.send_modify(|it| it.target = vec![node.clone()]);
+            let result = match step {
+                ProcedureStep::Exec(command) => self.exec(node, command).await,
+                ProcedureStep::Join => self.join(node).await,
+                ProcedureStep::Leave => self.leave(node).await,
+                ProcedureStep::Discard => self.discard(node).await,
+                ProcedureStep::Switchover(group) => self.switch_over(node, group).await,
+            };
+            match result {
+                Ok(text) => evidence.push(text),
+                Err(error) => {
+                    end = MigrationEnd::Stopped;
+                    evidence.push(error.to_string());
+                    break;
+                }
+            }
+            self.done.items += 1;
+        }
+        let at = self.clock.now();
+        OperationOutcome {
+            end,
+            at,
+            since: self.previous_poll.unwrap_or(at),
+            operation: None,
+            done: self.done,
+            text: evidence.join("; "),
+        }
+    }
+
+    async fn exec(&mut self, node: &str, command: &[String]) -> Result<String, ProcedureError> {
+        let leader = busiest_leader(&self.nodes.system.current_topology(), &self.nodes.observe().await);
+        self.hook(Hook::Exec(command), node, node, leader.as_deref()).await?;
+        Ok(format!("the command exited with 0 on {node}"))
+    }
+
+    async fn join(&mut self, node: &str) -> Result<String, ProcedureError> {
+        let (leader, _) = self.find_members(node).await?;
+        let printed = self.hook(Hook::AddMember, &leader, node, Some(&leader)).await?;
+        self.record_membership(node, true);
+        self.operator()?.join(node, &leader, &printed)?;
+        self.hook(Hook::Init, node, node, Some(&leader)).await?;
+        self.enter("start", node);
+        let started = self.commands.start(node).await?;
+        self.hook(Hook::AfterJoin, node, node, Some(&leader)).await?;
+        let groups = self.nodes.system.topology().groups.iter();
+        let held: Vec<String> = groups.filter(|it| it.1.contains(node)).map(|it| it.0.clone()).collect();
+        if held.is_empty() {
+            return Ok(started.text);
+        }
+        self.enter("catch_up", node);
+        let (previous_poll, _) = self.nodes.wait_for_catch_up(node, None, &held, self.deadline).await?;
+        self.previous_poll = Some(previous_poll);
+        Ok(format!("{} and reports that it has caught up", started.text))
+    }
+
+    async fn leave(&mut self, node: &str) -> Result<String, ProcedureError> {
+        let (leader, other) = self.find_members(node).await?;
+        self.record_membership(node, false);
+        if let Err(error) = self.hook(Hook::RemoveMember, &other, node, Some(&leader)).await {
+            // It may still be a member, so the checks must still apply to it.
+            self.record_membership(node, true);
+            return Err(error);
+        }
+        self.operator()?.leave(node)?;
+        self.enter("stop", node);
+        let stopped = self.commands.stop(node).await;
+        // A removed node may exit by itself just before the signal.
+        if self.nodes.backend.running().contains(node) {
+            stopped?;
+        }
+        Ok(format!("{node} was removed, and its process has exited"))
+    }
+
+    async fn discard(&mut self, node: &str) -> Result<String, ProcedureError> {
+        self.enter("stop", node);
+        self.commands.kill_all(&[node.to_owned()]).await?;
+        self.record_membership(node, false);
+        self.operator()?.leave(node)?;
+        self.enter("erase", node);
+        self.nodes.backend.erase(&self.nodes.system.node_spec(node)?).await?;
+        let (leader, other) = self.find_members(node).await?;
+        self.hook(Hook::RemoveMember, &other, node, Some(&leader)).await?;
+        Ok(format!("{node} was killed, erased and removed"))
+    }
+
+    async fn switch_over(&mut self, to: &str, group: &str) -> Result<String, ProcedureError> {
+        let from = leader_of(group, &self.nodes.observe().await).filter(|from| from != to);
+        let from = from.ok_or_else(|| ProcedureError::NoFollower(to.to_owned()))?;
+        self.progress.send_modify(|it| it.source = vec![from.clone()]);
+        self.hook(Hook::Switchover, &from, to, Some(&from)).await?;
+        self.enter("lead", to);
+        let switched = self.poll(|statuses| is_sole_leader(to, group, statuses).then_some(()));
+        switched.await.map_err(|statuses| ProcedureError::NotLeader {
+            node: to.to_owned(),
+            claims: leaders(group, &statuses).map(|(node, _)| node.clone()).collect(),
+        })?;
+        Ok(format!("{to} reports that it leads {group} in place of {from}"))
+    }
+
+    /// Waits for a leader, if the system reports one. Returns it, or else the first running member, and a member other
+    /// than `subject` on which to run commands.
+    async fn find_members(&mut self, subject: &str) -> Result<(NodeName, NodeName), ProcedureError> {
+        let (topology, running) = (self.nodes.system.current_topology(), self.nodes.backend.running());
+        let mut members = topology.nodes.iter().map(|node| &node.name);
+        let other = members.find(|name| *name != subject && running.contains(*name));
+        let other = other.ok_or(ProcedureError::NoMember)?.clone();
+        let leader = if topology.groups.is_empty() {
+            other.clone()
+        } else {
+            let leader = self.poll(|statuses| busiest_leader(&topology, statuses)).await;
+            self.previous_poll = None;
+            leader.map_err(|_| ProcedureError::NoLeader)?
+        };
+        let other = if leader == subject { other } else { leader.clone() };
+        self.progress.send_modify(|it| it.source = vec![other.clone()]);
+        Ok((leader, other))
+    }
+
+    /// Polls the nodes until `find` returns a value. At the deadline, returns their last statuses as the error.
+    async fn poll<T>(&mut self, find: impl Fn(&Observations) -> Option<T>) -> Result<T, Observations> {
+        self.previous_poll = Some(self.clock.now());
+        loop {
+            let requested_at = self.clock.now();
+            let statuses = self.nodes.observe().await;
+            if let Some(found) = find(&statuses) {
+                return Ok(found);
+            }
+            self.previous_poll = Some(requested_at);
+            if self.clock.now() >= self.deadline {
+                return Err(statuses);
+            }
+            self.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Runs `hook` as a phase, if it has a command, and returns its output.
+    async fn hook(
+        &mut self,
+        hook: Hook<'_>,
+        on: &str,
+        target: &str,
+        leader: Option<&str>,
+    ) -> Result<String, ProcedureError> {
+        if self.operator()?.command(hook, on).is_empty() {
+            return Ok(String::new());
+        }
+        self.enter(hook.name(), target);
+        let call = HookCall {
+            hook,
+            on,
+            target: Some(target),
+            leader,
+            timeout: self.deadline.since(self.clock.now()),
+        };
+        Ok(self.operator()?.run(self.nodes.backend.as_ref(), call).await?)
+    }
+
+    fn operator(&self) -> Result<&dyn Operator, ProcedureError> {
+        Ok(self.nodes.system.operator()?)
+    }
+
+    fn record_membership(&self, node: &str, member: bool) {
+        let (at, node) = (self.clock.now(), node.to_owned());
+        self.recorder
+            .record((at, at), None, MigrationChange::Membership { node, member });
+    }
+
+    fn enter(&mut self, phase: &str, node: &str) {
+        let (at, phase) = (self.clock.now(), format!("{phase} {node}"));
+        let since = self.previous_poll.take().unwrap_or(at);
+        self.progress.send_modify(|progress| {
+            let text = format!("began with `{phase}`");
+            progress.began.get_or_insert(Evidence { at, text });
+        });
+        self.recorder.enter(&self.progress, &phase, (at, since), self.done);
+    }
+}
+
+/// Returns the nodes that report leading `group`, with their terms. An inferred term is 0, because nothing stops the
+/// earlier leader of such a system from accepting writes.
+fn leaders<'a>(group: &'a str, statuses: &'a Observations) -> impl Iterator<Item = (&'a NodeName, u64)> {
+    statuses.iter().filter_map(move |(node, status)| {
+        let led = status.groups.iter().find(|it| it.group == group && it.leader)?;
+        Some((node, if led.term_inferred { 0 } else { led.term }))
+    })
+}
+
+/// Returns whether `node` reports leading `group`, and any other such report is of an earlier term.
+fn is_sole_leader(node: &str, group: &str, statuses: &Observations) -> bool {
+    let own = leaders(group, statuses).find(|(leader, _)| *leader == node);
+    own.is_some_and(|(_, own)| leaders(group, statuses).all(|(other, term)| other == node || term < own))
+}
+
+#[cfg(test)]
+mod tests {
+    use firedrill_core::history::{GroupStatus, NodeStatus};
+
+    use super::*;
+
+    #[test]
+    fn two_primaries_without_terms_are_not_a_switchover() {
+        let switched = |claims: &[(&str, u64)], term_inferred| {
+            let status = |term| NodeStatus {
+                groups: vec![GroupStatus {
+                    leader: true,
+                    term,
+                    term_inferred,
+                    ..GroupStatus::default()
+                }],
+                ..NodeStatus::default()
+            };
+            let statuses = claims.iter().map(|(node, term)| ((*node).to_owned(), status(*term)));
+            is_sole_leader("n1", "", &statuses.collect())
+        };
+        assert!(switched(&[("n1", 2)], true));
+        assert!(switched(&[("n1", 3), ("n2", 2)], false));
+        assert!(!switched(&[("n1", 3), ("n2", 2)], true));
+        assert!(!switched(&[("n2", 2)], false));
+    }
+}

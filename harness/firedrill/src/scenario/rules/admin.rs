@@ -1,0 +1,161 @@
+//! Validates the commands of an external system: those of its nodes, roles, releases, hooks and operations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use firedrill_core::base::{Template, did_you_mean};
+
+use super::{
+    command::{COMMAND_FIELDS, template},
+    findings::Findings,
+};
+use crate::scenario::system::SystemEntry;
+
+/// Checks the placeholders of commands.
+pub(super) struct Templates {
+    fields: Vec<String>,
+    ports: Vec<String>,
+    /// Whether any text so far has used `{disk}`.
+    uses_disk: bool,
+}
+
+impl Templates {
+    /// Allows the placeholders of `command`, also for the leader and for each node by name.
+    pub(super) fn new(system: &SystemEntry) -> Self {
+        let mut templates = Self {
+            fields: COMMAND_FIELDS.iter().map(ToString::to_string).collect(),
+            ports: system.port_names(),
+            uses_disk: false,
+        };
+        templates.allow_node("leader");
+        for node in system.topology().nodes {
+            templates.allow_node(&node.name);
+        }
+        templates
+    }
+
+    fn allow_node(&mut self, node: &str) {
+        let of_node = COMMAND_FIELDS.iter().filter(|field| **field != "peers");
+        self.fields.extend(of_node.map(|field| format!("{node}.{field}")));
+    }
+
+    pub(super) fn command(&mut self, command: &[String], path: &str, findings: &mut Findings<'_>) {
+        for (i, word) in command.iter().enumerate() {
+            self.text(word, &format!("{path}[{i}]"), findings);
+        }
+    }
+
+    fn env(&mut self, env: &BTreeMap<String, String>, path: &str, findings: &mut Findings<'_>) {
+        for (name, value) in env {
+            self.text(value, &format!("{path}.{name}"), findings);
+        }
+    }
+
+    fn text(&mut self, text: &str, path: &str, findings: &mut Findings<'_>) {
+        self.uses_disk |= Template::parse(text).is_ok_and(|text| text.fields().any(|field| field.name == "disk"));
+        let fields: Vec<&str> = self.fields.iter().map(String::as_str).collect();
+        template(text, &fields, &self.ports, path, findings);
+    }
+}
+
+pub(super) fn commands(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
+    let (admin, mut templates) = (system.admin_spec(), Templates::new(system));
+    let mut process = |path: &str, command: &Option<Vec<String>>, env, findings: &mut Findings<'_>| {
+        findings.check(
+            command.as_ref().is_none_or(|it| !it.is_empty()),
+            &format!("{path}.command"),
+            || "the command is empty; write the program and its arguments".to_owned(),
+        );
+        templates.command(
+            command.as_deref().unwrap_or_default(),
+            &format!("{path}.command"),
+            findings,
+        );
+        templates.env(env, &format!("{path}.env"), findings);
+    };
+    let env = system.env.clone().unwrap_or_default();
+    process(path, &system.command, &env, findings);
+    for (name, role) in &admin.roles {
+        process(&format!("{path}.roles.{name}"), &role.command, &role.env, findings);
+    }
+    for (name, release) in &admin.releases {
+        process(
+            &format!("{path}.releases.{name}"),
+            &release.command,
+            &release.env,
+            findings,
+        );
+    }
+    findings.check(
+        templates.uses_disk || system.disk.is_none(),
+        &format!("{path}.disk"),
+        || "the disk is unused; put `{disk}` in the command or environment as the data directory".to_owned(),
+    );
+    templates.command(&admin.init, &format!("{path}.init"), findings);
+    templates.command(&admin.setup, &format!("{path}.setup"), findings);
+    for (name, role) in &admin.roles {
+        let init = role.init.as_deref().unwrap_or_default();
+        templates.command(init, &format!("{path}.roles.{name}.init"), findings);
+    }
+    roles(system, path, findings);
+    if let Some(release) = &admin.release {
+        findings.check(admin.releases.contains_key(release), &format!("{path}.release"), || {
+            let hint = did_you_mean(release, admin.releases.keys().map(String::as_str));
+            format!("`releases` has no release `{release}`; {hint}")
+        });
+    }
+    let (operations, path) = (&admin.operations, format!("{path}.operations"));
+    let runs_image_command = system.command.is_none() && system.image.is_some();
+    findings.check(
+        operations.join_args.is_empty() || !runs_image_command,
+        &format!("{path}.join_args"),
+        || "`join_args` cannot extend an image's default command; add `command`, or use `join_env`".to_owned(),
+    );
+    let mut joining = Templates::new(system);
+    joining
+        .fields
+        .extend(operations.add_member.as_ref().map(|_| "printed".to_owned()));
+    joining.command(&operations.join_args, &format!("{path}.join_args"), findings);
+    joining.env(&operations.join_env, &format!("{path}.join_env"), findings);
+    templates.allow_node("target");
+    for (key, command) in operations.commands() {
+        templates.command(command, &format!("{path}.{key}"), findings);
+    }
+}
+
+fn roles(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
+    let nodes: Vec<String> = system.topology().nodes.into_iter().map(|node| node.name).collect();
+    let mut assigned = BTreeSet::new();
+    for (name, role) in system.roles.iter().flatten() {
+        let path = format!("{path}.roles.{name}.nodes");
+        for node in &role.nodes {
+            findings.check(nodes.contains(node), &path, || {
+                format!(
+                    "there is no node `{node}`; {}",
+                    did_you_mean(node, nodes.iter().map(String::as_str))
+                )
+            });
+            findings.check(assigned.insert(node), &path, || {
+                format!("`{node}` already has a role; list each node once")
+            });
+        }
+    }
+}
+
+/// Returns whether each node has a command or an image on every release.
+pub(super) fn every_node_can_start(system: &SystemEntry) -> bool {
+    let admin = system.admin_spec();
+    let from_role = |node: &String| {
+        admin
+            .roles
+            .values()
+            .any(|it| it.command.is_some() && it.nodes.contains(node))
+    };
+    let from_release = |name: &String| {
+        let release = admin.releases.get(name);
+        release.is_some_and(|it| it.command.is_some() || it.program.is_some() || it.image.is_some())
+    };
+    system.command.is_some()
+        || system.image.is_some()
+        || admin.release_names().iter().all(from_release)
+        || (system.roles.is_some() && system.topology().nodes.iter().all(|node| from_role(&node.name)))
+}
