@@ -1,0 +1,39 @@
+//! `firedrill-driver`: drivers for NATS JetStream, RabbitMQ and PostgreSQL.
+//!
+//! `serve` implements `firedrill.v1.Driver` for any [`system::System`], and each system is one module.
+
+mod connections;
+mod nats;
+mod postgres;
+mod rabbitmq;
+mod serve;
+mod system;
+
+use std::process::ExitCode;
+
+const USAGE: &str = "usage: firedrill-driver nats|rabbitmq|postgres
+
+firedrill starts this program for a scenario with `driver: [firedrill-driver, nats]`.";
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let served = match arguments.join(" ").as_str() {
+        "nats" => serve::run::<nats::Nats>().await,
+        "rabbitmq" => serve::run::<rabbitmq::RabbitMq>().await,
+        "postgres" => serve::run::<postgres::Postgres>().await,
+        "--help" | "-h" => {
+            println!("{USAGE}");
+            Ok(())
+        }
+        _ => {
+            eprintln!("{USAGE}");
+            return ExitCode::from(2);
+        }
+    };
+    if let Err(error) = served {
+        eprintln!("error: {error:#}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}

@@ -1,0 +1,262 @@
+//! RabbitMQ: one quorum queue for all logs, with publisher confirms and one consumer that acknowledges manually.
+
+mod roles;
+
+use std::{
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use firedrill_proto::firedrill::v1::{replica_status::Role, *};
+use futures_util::StreamExt;
+use lapin::{
+    BasicProperties, Channel, Confirmation, ConnectionProperties, Consumer,
+    options::{BasicPublishOptions, QueueDeclareOptions},
+    types::{AMQPValue, FieldTable},
+};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+use tonic::async_trait;
+
+use self::roles::{Counters, Group};
+use crate::{
+    connections::{ByAddress, Connection, Shared, http_get},
+    system::{Failure, OWN_LOG, Sink, System, direct},
+};
+
+const QUEUE: &str = "firedrill";
+const PREFETCH: u16 = 500;
+/// The broker closes a silent connection after about two heartbeats, and then redelivers its messages.
+const HEARTBEAT_SECONDS: u32 = 5;
+/// After this long without a delivery the consumer publishes a marker, and after twice as long it moves on.
+const CONSUMER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A publisher is replaced after this long without a confirmation. A channel whose first publish reached a leader that
+/// was then deposed blocks for over a minute. The limit is longer than an election after a freeze.
+const PUBLISHER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The Raft counters of each queue. Unlike the queue statistics, they are not sampled every five seconds.
+const METRICS: &str = "/metrics/detailed?family=ra_metrics";
+/// How long a node's status is reused. Each query costs the node about 7 ms of CPU time.
+const STATUS_TTL: Duration = Duration::from_millis(200);
+
+#[derive(Default)]
+pub struct RabbitMq {
+    publishers: Shared<Publisher>,
+    /// The address and channel of the consumer, and the highest marker that it has received.
+    consumer: Mutex<Option<(String, Channel, watch::Receiver<u64>)>>,
+    markers: AtomicU64,
+    statuses: ByAddress<tokio::sync::Mutex<Option<(Instant, ReplicaStatus)>>>,
+    group: Mutex<Group>,
+}
+
+/// Opens a connection with one channel. It stays open until both are dropped.
+async fn open_channel(address: &str) -> Result<(lapin::Connection, Channel)> {
+    let uri = format!("amqp://{address}/%2f?heartbeat={HEARTBEAT_SECONDS}");
+    let connection = lapin::Connection::connect(&uri, ConnectionProperties::default()).await?;
+    let channel = connection.create_channel().await?;
+    Ok((connection, channel))
+}
+
+#[derive(Clone)]
+pub struct Publisher {
+    channel: Channel,
+    /// The time of the first publish since the last confirmation.
+    waiting_since: Arc<Mutex<Option<Instant>>>,
+}
+
+impl Connection for Publisher {
+    async fn open(address: &str) -> Result<Self> {
+        let (_, channel) = open_channel(address).await?;
+        channel.confirm_select(Default::default()).await?;
+        let waiting_since = Arc::default();
+        Ok(Self { channel, waiting_since })
+    }
+
+    fn is_open(&self) -> bool {
+        let waiting_since = *self.waiting_since.lock().unwrap();
+        self.channel.status().connected() && waiting_since.is_none_or(|since| since.elapsed() < PUBLISHER_TIMEOUT)
+    }
+}
+
+impl Publisher {
+    /// Publishes a persistent message whose `type` property is the log.
+    async fn publish(&self, log: &str, body: &[u8]) -> lapin::Result<Confirmation> {
+        let options = BasicPublishOptions {
+            mandatory: true,
+            immediate: false,
+        };
+        let properties = BasicProperties::default().with_delivery_mode(2).with_type(log.into());
+        self.waiting_since.lock().unwrap().get_or_insert_with(Instant::now);
+        let sent = self
+            .channel
+            .basic_publish("".into(), QUEUE.into(), options, body, properties);
+        let confirmation = sent.await?.await?;
+        *self.waiting_since.lock().unwrap() = None;
+        Ok(confirmation)
+    }
+}
+
+/// Fails unless the queue has exactly one consumer. A broker that cannot reach the queue's leader reports none.
+async fn ensure_sole_consumer(channel: &Channel) -> Result<()> {
+    let passive = QueueDeclareOptions {
+        passive: true,
+        ..QueueDeclareOptions::default()
+    };
+    let queue = channel.queue_declare(QUEUE.into(), passive, FieldTable::default());
+    let consumers = queue.await?.consumer_count();
+    ensure!(consumers == 1, "the queue has {consumers} consumers instead of one");
+    Ok(())
+}
+
+impl RabbitMq {
+    /// Passes deliveries on until they stop, and sets `marker` to the highest marker among them.
+    async fn receive(
+        &self,
+        address: &str,
+        deliveries: &mut Consumer,
+        marker: &watch::Sender<u64>,
+        sink: &Sink,
+    ) -> Result<()> {
+        loop {
+            let delivery = match timeout(CONSUMER_TIMEOUT, deliveries.next()).await {
+                Ok(delivery) => delivery,
+                // A node that is cut off from its peers keeps sending heartbeats, so only a delivery shows that it works.
+                Err(_) => {
+                    timeout(CONSUMER_TIMEOUT, self.publish_marker(address)).await??;
+                    timeout(CONSUMER_TIMEOUT, deliveries.next()).await?
+                }
+            };
+            let Some(delivery) = delivery.transpose()? else {
+                bail!("the broker cancelled the consumer");
+            };
+            let log = delivery.properties.kind().as_ref().map_or("", |log| log.as_str());
+            if let (OWN_LOG, Ok(number)) = (log, delivery.data.as_slice().try_into()) {
+                marker.send_modify(|highest| *highest = u64::from_be_bytes(number).max(*highest));
+            }
+            let message = ConsumedMessage {
+                log: log.to_owned(),
+                body: delivery.data,
+                position: None,
+            };
+            sink.send(message).await?;
+            timeout(2 * CONSUMER_TIMEOUT, delivery.acker.ack(Default::default())).await??;
+        }
+    }
+
+    /// Publishes the next marker, and returns its number. It avoids the consumer's channel, which must never block
+    /// while it holds messages.
+    async fn publish_marker(&self, address: &str) -> Result<u64> {
+        let number = self.markers.fetch_add(1, Ordering::SeqCst) + 1;
+        let publisher = self.publishers.connect(address).await?;
+        publisher.publish(OWN_LOG, &number.to_be_bytes()).await?;
+        Ok(number)
+    }
+}
+
+#[async_trait]
+impl System for RabbitMq {
+    type Connection = Publisher;
+
+    fn new(_: Vec<DriverNode>) -> Self {
+        Self::default()
+    }
+
+    fn features() -> DriverFeatures {
+        DriverFeatures {
+            description: "lapin 4 without automatic recovery. The broker itself resends unconfirmed publishes to a \
+                          new queue leader."
+                .to_owned(),
+            routes: false,
+            idempotent: false,
+            consumes: true,
+            reads: false,
+            reports_status: true,
+        }
+    }
+
+    async fn set_up(&self, address: &str) -> Result<()> {
+        let mut arguments = FieldTable::default();
+        arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
+        // By default a message is dropped after 20 redeliveries, which the consumer's own failovers could cause.
+        arguments.insert("x-delivery-limit".into(), AMQPValue::LongInt(i32::MAX));
+        let (_, channel) = open_channel(address).await?;
+        let durable = QueueDeclareOptions::durable();
+        channel.queue_declare(QUEUE.into(), durable, arguments).await?;
+        Ok(())
+    }
+
+    async fn connect(&self, address: &str) -> Result<Publisher> {
+        self.publishers.connect(address).await
+    }
+
+    async fn put(&self, publisher: Publisher, put: PerformRequest) -> Result<Option<u64>, Failure> {
+        let reason = match publisher.publish(&put.log, &put.body).await {
+            Ok(Confirmation::Ack(None)) => return Ok(None),
+            // lapin gives a returned message to the next confirmation, which may be that of another publish.
+            Ok(Confirmation::Ack(Some(_))) => "returned as unroutable",
+            Ok(_) => "not confirmed",
+            Err(_) => "connection lost",
+        };
+        Err(Failure::Unknown(reason.to_owned()))
+    }
+
+    async fn consume(&self, address: &str, sink: &Sink) -> Result<()> {
+        let subscribe = async {
+            let (connection, channel) = open_channel(address).await?;
+            channel.basic_qos(PREFETCH, Default::default()).await?;
+            let deliveries = channel.basic_consume(QUEUE.into(), "".into(), Default::default(), FieldTable::default());
+            anyhow::Ok((deliveries.await?, channel, connection))
+        };
+        let (mut deliveries, channel, connection) = timeout(2 * CONSUMER_TIMEOUT, subscribe).await??;
+        let (marker, received_marker) = watch::channel(0);
+        *self.consumer.lock().unwrap() = Some((address.to_owned(), channel, received_marker));
+        let result = self.receive(address, &mut deliveries, &marker, sink).await;
+        *self.consumer.lock().unwrap() = None;
+        // Dropping `deliveries` first would cancel the consumer. If that request reaches a leader that is then deposed,
+        // the channel keeps its messages for over a minute.
+        tokio::spawn(async move {
+            let _ = timeout(CONSUMER_TIMEOUT, connection.close(200, "".into())).await;
+            drop(deliveries);
+        });
+        result
+    }
+
+    /// The queue's message count leaves out what an earlier connection still holds unacknowledged. Once that consumer
+    /// is gone, its messages are redelivered before newer ones, so they arrive before a marker.
+    async fn drain(&self) -> Result<()> {
+        let consumer = self.consumer.lock().unwrap().clone();
+        let (address, channel, mut received) = consumer.context("the consumer is not connected")?;
+        ensure_sole_consumer(&channel).await?;
+        let marker = self.publish_marker(&address).await?;
+        let arrived = received.wait_for(|highest| *highest >= marker).await.is_ok();
+        ensure!(arrived, "the consumer lost its connection");
+        ensure_sole_consumer(&channel).await
+    }
+
+    async fn status(&self, node: &DriverNode) -> Result<ReplicaStatus> {
+        let address = direct(node, "metrics")?;
+        let cached = self.statuses.get(address);
+        let mut cached = cached.lock().await;
+        if let Some((_, status)) = cached.as_ref().filter(|(at, _)| at.elapsed() < STATUS_TTL) {
+            return Ok(status.clone());
+        }
+        let asked = Instant::now();
+        let metrics = http_get(address, METRICS).await?;
+        let version = metrics.split("rabbitmq_version=\"").nth(1);
+        let mut status = match Counters::parse(&metrics) {
+            Some(counters) => self.group.lock().unwrap().observe(&node.name, counters, asked),
+            None => ReplicaStatus {
+                role: Role::None.into(),
+                ..ReplicaStatus::default()
+            },
+        };
+        status.version = version.and_then(|rest| rest.split('"').next()).unwrap_or("").to_owned();
+        *cached = Some((asked, status.clone()));
+        Ok(status)
+    }
+}

@@ -1,0 +1,284 @@
+//! Serves `firedrill.v1.Driver` for a [`System`].
+
+use std::{
+    io,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use anyhow::{Context, Result, anyhow};
+use firedrill_proto::firedrill::v1::{
+    driver_server::{Driver, DriverServer},
+    perform_request::Kind,
+    perform_response::Outcome,
+    *,
+};
+use futures_util::{StreamExt, stream};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep, timeout, timeout_at},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{
+    Request, Response, Status, Streaming, async_trait,
+    codegen::BoxStream,
+    transport::{Server, server::TcpIncoming},
+};
+
+use crate::system::{Failure, OWN_LOG, Sink, System};
+
+/// Answers and messages that may wait for firedrill to read them.
+const BUFFER: usize = 4096;
+/// The longest that one call may take. firedrill repeats SetUp and Drain.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
+/// The pause before the consumer tries the next node.
+const FAILOVER_PAUSE: Duration = Duration::from_millis(50);
+
+/// Prints the address, and serves until standard input ends.
+pub async fn run<S: System>() -> Result<()> {
+    let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).context("cannot listen on 127.0.0.1")?;
+    println!("{}", incoming.local_addr()?);
+    let (ended, input_ended) = oneshot::channel();
+    std::thread::spawn(move || ended.send(io::copy(&mut io::stdin(), &mut io::sink())));
+    let service = DriverServer::new(Service::<S> {
+        configured: OnceLock::new(),
+        consumed: Arc::default(),
+        set_ups: AtomicUsize::new(0),
+    });
+    let server = Server::builder().add_service(service.max_decoding_message_size(usize::MAX));
+    tokio::select! {
+        served = server.serve_with_incoming(incoming.with_nodelay(Some(true))) => Ok(served?),
+        _ = input_ended => Ok(()),
+    }
+}
+
+struct Service<S> {
+    configured: OnceLock<(Arc<S>, Vec<DriverNode>)>,
+    consumed: Arc<AtomicU64>,
+    /// The number of SetUp calls. Each uses the next node.
+    set_ups: AtomicUsize,
+}
+
+impl<S> Service<S> {
+    fn configured(&self) -> Result<&(Arc<S>, Vec<DriverNode>), Status> {
+        let configured = self.configured.get();
+        configured.ok_or_else(|| Status::failed_precondition("call Configure first"))
+    }
+}
+
+#[async_trait]
+impl<S: System> Driver for Service<S> {
+    type PerformStream = ReceiverStream<Result<PerformResponse, Status>>;
+    type ConsumeStream = ReceiverStream<Result<ConsumedMessage, Status>>;
+    type ReadLogStream = BoxStream<StoredItem>;
+
+    async fn configure(&self, request: Request<ConfigureRequest>) -> Result<Response<DriverFeatures>, Status> {
+        let nodes = request.into_inner().nodes;
+        if nodes.is_empty() {
+            return Err(Status::invalid_argument("there are no nodes"));
+        }
+        let first = self.configured.set((Arc::new(S::new(nodes.clone())), nodes));
+        first.map_err(|_| Status::failed_precondition("Configure was already called"))?;
+        Ok(Response::new(S::features()))
+    }
+
+    async fn set_up(&self, _: Request<SetUpRequest>) -> Result<Response<SetUpResponse>, Status> {
+        let (system, nodes) = self.configured()?;
+        let node = &nodes[self.set_ups.fetch_add(1, Ordering::Relaxed) % nodes.len()];
+        within(CALL_TIMEOUT, system.set_up(&node.address)).await?;
+        Ok(Response::new(SetUpResponse {}))
+    }
+
+    async fn perform(
+        &self,
+        request: Request<Streaming<PerformRequest>>,
+    ) -> Result<Response<Self::PerformStream>, Status> {
+        let system = Arc::clone(&self.configured()?.0);
+        let mut requests = request.into_inner();
+        let (sender, answers) = mpsc::channel(BUFFER);
+        tokio::spawn(async move {
+            while let Some(Ok(request)) = requests.next().await {
+                let (system, sender) = (Arc::clone(&system), sender.clone());
+                tokio::spawn(async move { sender.send(Ok(perform(&*system, request).await)).await.is_ok() });
+            }
+        });
+        Ok(Response::new(answers.into()))
+    }
+
+    async fn consume(&self, _: Request<ConsumeRequest>) -> Result<Response<Self::ConsumeStream>, Status> {
+        require(S::features().consumes)?;
+        let (system, nodes) = self.configured()?.clone();
+        let (sender, messages) = mpsc::channel(BUFFER);
+        let count = Arc::clone(&self.consumed);
+        tokio::spawn(async move {
+            let sink = Sink { sender, count };
+            for node in nodes.iter().cycle().take_while(|_| !sink.sender.is_closed()) {
+                if let Err(error) = system.consume(&node.address, &sink).await {
+                    eprintln!("the consumer left {}: {error:#}", node.name);
+                }
+                sleep(FAILOVER_PAUSE).await;
+            }
+        });
+        Ok(Response::new(messages.into()))
+    }
+
+    async fn drain(&self, _: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {
+        require(S::features().consumes)?;
+        within(CALL_TIMEOUT, self.configured()?.0.drain()).await?;
+        let consumed = self.consumed.load(Ordering::SeqCst);
+        Ok(Response::new(DrainResponse { consumed }))
+    }
+
+    async fn read_log(&self, request: Request<ReadLogRequest>) -> Result<Response<Self::ReadLogStream>, Status> {
+        require(S::features().reads)?;
+        let items = within(READ_TIMEOUT, self.configured()?.0.read(&request.get_ref().log)).await?;
+        Ok(Response::new(stream::iter(items).map(Ok).boxed()))
+    }
+
+    async fn get_replica_status(
+        &self,
+        request: Request<GetReplicaStatusRequest>,
+    ) -> Result<Response<ReplicaStatus>, Status> {
+        let (system, nodes) = self.configured()?;
+        let name = &request.get_ref().node;
+        let node = nodes.iter().find(|node| node.name == *name);
+        let node = node.ok_or_else(|| Status::invalid_argument(format!("there is no node `{name}`")))?;
+        Ok(Response::new(within(CALL_TIMEOUT, system.status(node)).await?))
+    }
+}
+
+fn require(feature: bool) -> Result<(), Status> {
+    let missing = || Status::unimplemented("this driver does not have that feature");
+    feature.then_some(()).ok_or_else(missing)
+}
+
+/// Turns an error or a timeout into UNAVAILABLE.
+async fn within<T>(limit: Duration, call: impl Future<Output = Result<T>>) -> Result<T, Status> {
+    let result = timeout(limit, call).await;
+    let result = result.unwrap_or_else(|_| Err(anyhow!("no answer within {limit:?}")));
+    result.map_err(|error| Status::unavailable(format!("{error:#}")))
+}
+
+async fn perform<S: System>(system: &S, request: PerformRequest) -> PerformResponse {
+    let mut response = PerformResponse {
+        id: request.id,
+        ..PerformResponse::default()
+    };
+    let result = match request.kind() {
+        Kind::Ping => Ok(None),
+        Kind::Put => attempt(system, request, &mut response.node).await,
+        Kind::Request => {
+            let write = PerformRequest {
+                log: OWN_LOG.to_owned(),
+                item: request.id,
+                body: Vec::new(),
+                ..request
+            };
+            attempt(system, write, &mut response.node).await.map(|_| None)
+        }
+        Kind::Unspecified => Err(Failure::Failed("unknown kind of operation".to_owned())),
+    };
+    let outcome;
+    (outcome, response.position, response.error) = match result {
+        Ok(position) => (Outcome::Ok, position, String::new()),
+        Err(Failure::Failed(reason)) => (Outcome::Failed, None, reason),
+        Err(Failure::Unknown(reason)) => (Outcome::Unknown, None, reason),
+    };
+    response.set_outcome(outcome);
+    response
+}
+
+/// Makes one attempt within its timeout. If the system routes, sets `routed_to` to the node's name.
+async fn attempt<S: System>(system: &S, put: PerformRequest, routed_to: &mut String) -> Result<Option<u64>, Failure> {
+    // Timers round up to a millisecond, and the answer needs time to reach firedrill.
+    let deadline = Instant::now() + Duration::from_millis(put.timeout_ms.saturating_sub(2).into());
+    let mut address = &put.address;
+    if S::features().routes {
+        let node = system.route().ok_or_else(|| Failure::Failed("no primary".to_owned()))?;
+        routed_to.clone_from(&node.name);
+        address = &node.address;
+    }
+    let connection = match timeout_at(deadline, system.connect(address)).await {
+        Ok(Ok(connection)) => connection,
+        Ok(Err(error)) => return Err(Failure::Failed(connect_failure(&error))),
+        Err(_) => return Err(Failure::Failed("timeout before sending".to_owned())),
+    };
+    let answer = timeout_at(deadline, system.put(connection, put)).await;
+    answer.unwrap_or_else(|_| Err(Failure::Unknown("timeout".to_owned())))
+}
+
+fn connect_failure(error: &anyhow::Error) -> String {
+    let cause = error.chain().find_map(|cause| cause.downcast_ref::<io::Error>());
+    match cause.map(io::Error::kind) {
+        Some(kind @ (io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)) => kind.to_string(),
+        _ => "cannot connect".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    /// Behaves as the address says.
+    struct Scripted;
+
+    #[async_trait]
+    impl System for Scripted {
+        type Connection = ();
+
+        fn new(_: Vec<DriverNode>) -> Self {
+            Self
+        }
+
+        fn features() -> DriverFeatures {
+            DriverFeatures::default()
+        }
+
+        async fn set_up(&self, _: &str) -> Result<()> {
+            Ok(())
+        }
+
+        async fn connect(&self, address: &str) -> Result<()> {
+            sleep(Duration::from_millis(60)).await;
+            match address {
+                "refuses" => Err(io::Error::from(io::ErrorKind::ConnectionRefused)).context("127.0.0.1:1"),
+                "never accepts" => pending().await,
+                _ => Ok(()),
+            }
+        }
+
+        async fn put(&self, (): (), _: PerformRequest) -> Result<Option<u64>, Failure> {
+            pending().await
+        }
+
+        async fn status(&self, _: &DriverNode) -> Result<ReplicaStatus> {
+            pending().await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_put_is_answered_in_time_and_fails_only_if_it_was_not_sent() {
+        for (address, outcome, error) in [
+            ("refuses", Outcome::Failed, "connection refused"),
+            ("never accepts", Outcome::Failed, "timeout before sending"),
+            ("never answers", Outcome::Unknown, "timeout"),
+        ] {
+            let request = PerformRequest {
+                kind: Kind::Put.into(),
+                address: address.to_owned(),
+                timeout_ms: 100,
+                ..PerformRequest::default()
+            };
+            let start = Instant::now();
+            let response = perform(&Scripted, request).await;
+            assert_eq!((response.outcome(), response.error.as_str()), (outcome, error));
+            assert!(start.elapsed() < Duration::from_millis(100), "{address}");
+        }
+    }
+}
