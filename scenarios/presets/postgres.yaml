@@ -1,0 +1,67 @@
+description: PostgreSQL with a primary and two standbys, of which one must confirm each commit
+install: scenarios/systems/install.sh PREFIX, or `micromamba install -c conda-forge postgresql`
+system:
+  kind: command
+  nodes: 3
+  listens: { client: 5432 }
+  peers: "{name}"
+  env:
+    # `local` makes replication asynchronous.
+    SYNCHRONOUS_COMMIT: "on"
+    PGDATA: "{disk}/data"
+    PGUSER: postgres
+    PGCONNECT_TIMEOUT: "2"
+    NODES: "{peers}"
+    # A file that names the primary. It stands in for the configuration store of a failover manager.
+    PRIMARY: "{dir}/../primary"
+  # Writes the script for a failover: `exec: { on: NODE, command: [sh, promote] }`.
+  init:
+    - sh
+    - -ec
+    - |
+      [ -e "$PRIMARY" ] || echo "$NODES" | cut -d, -f1 > "$PRIMARY"
+      cat > promote <<'END'
+      set -e
+      # Only the standby with the most WAL is sure to have every confirmed commit.
+      received="SELECT greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0' WHERE pg_is_in_recovery()"
+      best=$(for node in $(echo "$NODES" | tr , ' '); do
+        [ "$node" = "$(cat "$PRIMARY")" ] || psql -h "$node" -XAtc "$received" | sed "s/$/ $node/"
+      done | sort -n | tail -n 1 | cut -d' ' -f2)
+      [ -n "$best" ] || {{ echo "no standby answers" >&2; exit 1; }}
+      echo "$best" > "$PRIMARY"
+      [ "$(psql -h "$best" -XAtc 'SELECT pg_promote()')" = t ]
+      echo "promoted $best"
+      END
+  command:
+    - sh
+    - -c
+    - |
+      set -e
+      # PostgreSQL refuses to run as root, so its programs see themselves as the user `nobody`.
+      as="unshare --map-user=65534"
+      primary="host=$NODES user=postgres target_session_attrs=primary connect_timeout=2"
+      new=$PGDATA.new
+      rm -rf "$new" "$PGDATA/postmaster.pid"
+      if [ "$(cat "$PRIMARY")" = {name} ]; then
+        [ -d "$PGDATA" ] || {{ $as initdb --auth=trust --username=postgres --no-locale "$new"
+          printf 'host %s all samenet trust\n' all replication >> "$new/pg_hba.conf"; sync "$new/pg_hba.conf"; }}
+      elif [ ! -e "$PGDATA/standby.signal" ]; then
+        # A new standby, or a former primary whose WAL may have diverged.
+        rm -rf "$PGDATA"
+        until $as pg_basebackup --dbname="$primary" --pgdata="$new" --checkpoint=fast --write-recovery-conf; do sleep 0.5; done
+      fi
+      [ ! -d "$new" ] || {{ mv "$new" "$PGDATA"; sync "{disk}"; }}
+      exec unshare --map-user=65534 postgres -h '*' -k '' -c shared_buffers=32MB -c wal_keep_size=256MB \
+        -c primary_conninfo="$primary application_name={name}" -c wal_retrieve_retry_interval=200ms \
+        -c synchronous_standby_names='ANY 1 (*)' -c synchronous_commit="$SYNCHRONOUS_COMMIT"
+  ready: { tcp: client }
+  # SIGTERM would wait for open sessions.
+  stop_signal: SIGINT
+  driver: [firedrill-driver, postgres]
+load:
+  - put: { keys: 4, size: 256B }
+    rate: 100/s
+    probe: 50/s
+steady_state: { for: 3s, timeout: 60s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
+settle: { stable_for: 3s, timeout: 60s }
+drain_timeout: 30s

@@ -1,0 +1,15 @@
+# See docs/systems/nats.md. The control for nats-power-loss.yaml.
+version: 2
+name: nats-power-loss-sync-always
+description: All JetStream servers lose power. They sync each message before acknowledging it, so none is lost.
+seed: 1
+system:
+  preset: nats
+  disk: volatile
+  env: { JETSTREAM: "sync_interval: always" }
+steps:
+  - at: 1s
+    power_loss: all
+    heal_after: 1s
+expect:
+  checks: all

@@ -1,0 +1,16 @@
+# See docs/systems/nats.md. The control is nats-power-loss-sync-always.yaml.
+version: 2
+name: nats-power-loss
+description: All JetStream servers lose power. By default they sync every two minutes, so acknowledged messages are lost.
+seed: 1
+system:
+  preset: nats
+  disk: volatile
+  env: { JETSTREAM: "sync_interval: 2m" }
+steps:
+  - at: 1s
+    power_loss: all
+    heal_after: 1s
+expect:
+  exit: 7
+  violates: [lost-acked]
