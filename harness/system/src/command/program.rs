@@ -141,7 +141,8 @@ fn exec_targets(command: &CommandSpec) -> Vec<&str> {
         // Skip comments.
         let mut words = words.take_while(|word| !word.starts_with('#'));
         while words.any(|word| word == "exec") {
-            targets.extend(words.next());
+            // `unshare` only changes the user of the program that follows its options.
+            targets.extend(words.find(|word| *word != "unshare" && !word.starts_with("--")));
         }
     }
     targets
