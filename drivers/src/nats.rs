@@ -1,14 +1,18 @@
 //! NATS JetStream: one replicated stream with a subject for each log, and one durable pull consumer.
 
-use std::{error::Error as _, time::Duration};
+use std::{
+    error::Error as _,
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
 
 use anyhow::{Context, Result, ensure};
 use async_nats::{
     Client, ConnectOptions, Event,
     jetstream::{
-        self,
+        self, ErrorCode,
         consumer::{PullConsumer, pull},
-        context::PublishErrorKind,
+        context::{GetStreamErrorKind, PublishErrorKind},
         message::PublishMessage,
         stream::{self, ClusterInfo, RawMessageErrorKind, Stream},
     },
@@ -114,19 +118,29 @@ impl Nats {
         self.nodes.len().min(MAX_REPLICAS)
     }
 
-    /// Returns the stream, through the first node that reaches a leader with a quorum.
-    async fn stream(&self) -> Result<(Session, Stream)> {
+    /// Returns the stream, through the first node that reaches a leader with a quorum. Returns `None` if all nodes
+    /// say that it does not exist: a power loss can erase a stream that was never synced.
+    async fn stream(&self) -> Result<Option<(Session, Stream)>> {
+        let not_found = &AtomicUsize::new(0);
         let attempts = self.nodes.iter().map(|node| {
             Box::pin(async move {
                 let session = self.sessions.connect(&node.address).await?;
-                let stream = session.jetstream.get_stream(NAME).await?;
+                let stream = session.jetstream.get_stream(NAME).await.inspect_err(|error| {
+if matches!(error.kind(), GetStreamErrorKind::JetStream(it) if it.error_code() == ErrorCode::STREAM_NOT_FOUND) {
+not_found.fetch_add(1, Ordering::Relaxed);
+}
+})?;
                 let cluster = stream.cached_info().cluster.as_ref();
                 let led = cluster.is_none_or(|cluster| has_quorum(cluster, self.replicas()));
                 ensure!(led, "the stream has no leader with a quorum");
                 Ok((session, stream))
             })
         });
-        Ok(select_ok(attempts).await?.0)
+        match select_ok(attempts).await {
+            Ok((found, _)) => Ok(Some(found)),
+            Err(_) if not_found.load(Ordering::Relaxed) == self.nodes.len() => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -213,7 +227,9 @@ impl System for Nats {
     }
 
     async fn drain(&self) -> Result<()> {
-        let (_session, stream) = self.stream().await?;
+        let Some((_session, stream)) = self.stream().await? else {
+            return Ok(());
+        };
         let consumer = stream.consumer_info(NAME).await?;
         // `num_pending` comes from the consumer leader's replica of the stream, which may be behind.
         let last = stream.cached_info().state.last_sequence;
@@ -226,7 +242,9 @@ impl System for Nats {
     }
 
     async fn read(&self, log: &str) -> Result<Vec<StoredItem>> {
-        let (session, stream) = self.stream().await?;
+        let Some((session, stream)) = self.stream().await? else {
+            return Ok(Vec::new());
+        };
         let subject = format!("{NAME}.{log}");
         let length = stream.cached_info().state.last_sequence / READ_RANGES + 1;
         let ranges = (0..READ_RANGES).map(|i| read_range(&stream, &subject, i * length + 1, (i + 1) * length));

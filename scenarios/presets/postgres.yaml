@@ -22,14 +22,24 @@ system:
       [ -e "$PRIMARY" ] || echo "$NODES" | cut -d, -f1 > "$PRIMARY"
       cat > promote <<'END'
       set -e
+      ask() {{ psql -h "$1" -XAtqc "$2"; }}
+      follow() {{ ask "$1" "ALTER SYSTEM SET primary_conninfo = '$2'" && ask "$1" "SELECT FROM pg_reload_conf()"; }}
+      # Detach the standbys first. WAL that arrived late could put one ahead of the new primary.
+      for node in $(echo "$NODES" | tr , '\n' | grep -vxFf "$PRIMARY"); do
+        follow "$node" "" && standbys="$standbys $node"
+      done
+      [ -n "$standbys" ] || {{ echo "no standby answers" >&2; exit 1; }}
+      for node in $standbys; do
+        for try in $(seq 100); do [ "$(ask "$node" 'SELECT pid FROM pg_stat_wal_receiver')" ] || continue 2; sleep 0.1; done
+        echo "$node is still receiving WAL" >&2; exit 1
+      done
       # Only the standby with the most WAL is sure to have every confirmed commit.
-      received="SELECT greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0' WHERE pg_is_in_recovery()"
-      best=$(for node in $(echo "$NODES" | tr , ' '); do
-        [ "$node" = "$(cat "$PRIMARY")" ] || psql -h "$node" -XAtc "$received" | sed "s/$/ $node/"
-      done | sort -n | tail -n 1 | cut -d' ' -f2)
-      [ -n "$best" ] || {{ echo "no standby answers" >&2; exit 1; }}
+      best=$(for node in $standbys; do
+        ask "$node" "SELECT greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0', '$node'"
+      done | sort -n | tail -n 1 | cut -d'|' -f2)
       echo "$best" > "$PRIMARY"
-      [ "$(psql -h "$best" -XAtc 'SELECT pg_promote()')" = t ]
+      [ "$(ask "$best" 'SELECT pg_promote()')" = t ]
+      for node in $standbys; do follow "$node" "host=$best"; done
       echo "promoted $best"
       END
   command:
@@ -39,7 +49,6 @@ system:
       set -e
       # PostgreSQL refuses to run as root, so its programs see themselves as the user `nobody`.
       as="unshare --map-user=65534"
-      primary="host=$NODES user=postgres target_session_attrs=primary connect_timeout=2"
       new=$PGDATA.new
       rm -rf "$new" "$PGDATA/postmaster.pid"
       if [ "$(cat "$PRIMARY")" = {name} ]; then
@@ -48,11 +57,12 @@ system:
       elif [ ! -e "$PGDATA/standby.signal" ]; then
         # A new standby, or a former primary whose WAL may have diverged.
         rm -rf "$PGDATA"
-        until $as pg_basebackup --dbname="$primary" --pgdata="$new" --checkpoint=fast --write-recovery-conf; do sleep 0.5; done
+        until $as pg_basebackup -h "$(cat "$PRIMARY")" -D "$new" --checkpoint=fast --write-recovery-conf; do sleep 0.5; done
       fi
       [ ! -d "$new" ] || {{ mv "$new" "$PGDATA"; sync "{disk}"; }}
+      echo "primary_conninfo = 'host=$(cat "$PRIMARY")'" >> "$PGDATA/postgresql.auto.conf"
       exec unshare --map-user=65534 postgres -h '*' -k '' -c shared_buffers=32MB -c wal_keep_size=256MB \
-        -c primary_conninfo="$primary application_name={name}" -c wal_retrieve_retry_interval=200ms \
+        -c cluster_name={name} -c wal_retrieve_retry_interval=200ms \
         -c synchronous_standby_names='ANY 1 (*)' -c synchronous_commit="$SYNCHRONOUS_COMMIT"
   ready: { tcp: client }
   # SIGTERM would wait for open sessions.

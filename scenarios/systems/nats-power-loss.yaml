@@ -7,6 +7,7 @@ system:
   preset: nats
   disk: volatile
   env: { JETSTREAM: "sync_interval: 2m" }
+load: [{ put: { keys: 4, size: 256B }, rate: 20/s, probe: 20/s }]
 steps:
   - at: 1s
     power_loss: all
