@@ -42,4 +42,5 @@ load:
     probe: 50/s
 steady_state: { for: 3s, timeout: 60s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
 settle: { stable_for: 3s, timeout: 90s }
-drain_timeout: 30s
+# After a freeze or partition, the broker can take 65 s to release the messages of a closed connection.
+drain_timeout: 90s

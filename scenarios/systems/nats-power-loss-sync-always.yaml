@@ -12,5 +12,6 @@ steps:
   - at: 1s
     power_loss: all
     heal_after: 1s
+settle: { timeout: 30s }
 expect:
   checks: all

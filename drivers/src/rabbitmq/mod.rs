@@ -5,7 +5,7 @@ mod roles;
 use std::{
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -36,9 +36,9 @@ const PREFETCH: u16 = 500;
 const HEARTBEAT_SECONDS: u32 = 5;
 /// After this long without a delivery the consumer publishes a marker, and after twice as long it moves on.
 const CONSUMER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A publisher is replaced after this long without a confirmation. A channel whose first publish reached a leader that
-/// was then deposed blocks for over a minute. The limit is longer than an election after a freeze.
-const PUBLISHER_TIMEOUT: Duration = Duration::from_secs(15);
+/// A publisher is replaced if its first publish is not confirmed within this time. That publish blocks the channel for
+/// over a minute if it reaches a leader that is then deposed. Later ones are resent by the broker.
+const FIRST_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The Raft counters of each queue. Unlike the queue statistics, they are not sampled every five seconds.
 const METRICS: &str = "/metrics/detailed?family=ra_metrics";
 /// How long a node's status is reused. Each query costs the node about 7 ms of CPU time.
@@ -65,21 +65,25 @@ async fn open_channel(address: &str) -> Result<(lapin::Connection, Channel)> {
 #[derive(Clone)]
 pub struct Publisher {
     channel: Channel,
-    /// The time of the first publish since the last confirmation.
-    waiting_since: Arc<Mutex<Option<Instant>>>,
+    opened: Instant,
+    /// Whether any publish has been confirmed.
+    confirmed: Arc<AtomicBool>,
 }
 
 impl Connection for Publisher {
     async fn open(address: &str) -> Result<Self> {
         let (_, channel) = open_channel(address).await?;
         channel.confirm_select(Default::default()).await?;
-        let waiting_since = Arc::default();
-        Ok(Self { channel, waiting_since })
+        Ok(Self {
+            channel,
+            opened: Instant::now(),
+            confirmed: Arc::default(),
+        })
     }
 
     fn is_open(&self) -> bool {
-        let waiting_since = *self.waiting_since.lock().unwrap();
-        self.channel.status().connected() && waiting_since.is_none_or(|since| since.elapsed() < PUBLISHER_TIMEOUT)
+        let blocked = !self.confirmed.load(Ordering::Relaxed) && self.opened.elapsed() > FIRST_CONFIRM_TIMEOUT;
+        self.channel.status().connected() && !blocked
     }
 }
 
@@ -91,12 +95,11 @@ impl Publisher {
             immediate: false,
         };
         let properties = BasicProperties::default().with_delivery_mode(2).with_type(log.into());
-        self.waiting_since.lock().unwrap().get_or_insert_with(Instant::now);
         let sent = self
             .channel
             .basic_publish("".into(), QUEUE.into(), options, body, properties);
         let confirmation = sent.await?.await?;
-        *self.waiting_since.lock().unwrap() = None;
+        self.confirmed.store(true, Ordering::Relaxed);
         Ok(confirmation)
     }
 }
@@ -206,10 +209,16 @@ impl System for RabbitMq {
     }
 
     async fn consume(&self, address: &str, sink: &Sink) -> Result<()> {
+        // Subscribes only once this node reaches a leader. A subscription that is abandoned during an election can still
+        // take effect much later, and then holds messages.
+        let number = timeout(CONSUMER_TIMEOUT, self.publish_marker(address)).await??;
+        // The broker may not know yet that the previous consumer is gone, and would give it every other message.
+        let mut arguments = FieldTable::default();
+        arguments.insert("x-priority".into(), AMQPValue::LongInt(number.try_into()?));
         let subscribe = async {
             let (connection, channel) = open_channel(address).await?;
             channel.basic_qos(PREFETCH, Default::default()).await?;
-            let deliveries = channel.basic_consume(QUEUE.into(), "".into(), Default::default(), FieldTable::default());
+            let deliveries = channel.basic_consume(QUEUE.into(), "".into(), Default::default(), arguments);
             anyhow::Ok((deliveries.await?, channel, connection))
         };
         let (mut deliveries, channel, connection) = timeout(2 * CONSUMER_TIMEOUT, subscribe).await??;
