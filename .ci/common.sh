@@ -27,7 +27,7 @@ scenarios() { .ci/scenarios.py "$firedrill" "$out/$1" "${@:2}"; }
 install_tools() {
   docker info >/dev/null || { echo "CI needs a running Docker engine and docker-compose"; return 1; }
   local missing=() sudo=() pair
-  for pair in etcd:etcd-server redis-server:redis-server fusermount3:fuse3 debootstrap:debootstrap nft:nftables \
+  for pair in etcd:etcd-server etcdctl:etcd-client redis-server:redis-server fusermount3:fuse3 debootstrap:debootstrap nft:nftables \
     strip:binutils python3:python3 chromium:chromium rsvg-convert:librsvg2-bin; do
     command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
   done

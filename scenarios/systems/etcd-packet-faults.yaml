@@ -1,15 +1,12 @@
 # yaml-language-server: $schema=../scenario.schema.json
-# Needs `etcd` (Debian and Ubuntu: apt-get install etcd-server) and a host that allows namespaces; see `firedrill doctor`.
+# Needs a host that allows namespaces; see `firedrill doctor`.
 version: 2
 name: etcd-packet-faults
 description: >-
   Three etcd nodes keep their default ports and find each other by host name, while their packets are reordered, duplicated, reset
   and rejected.
-seed: 1
 system:
-  kind: command
-  nodes: 3
-  ports: [client, peer]
+  preset: etcd
   listens: { client: 2379, peer: 2380 }
   command:
     - etcd
@@ -23,15 +20,6 @@ system:
     - --logger=zap
     - --log-level=warn
   peers: "{name}=http://{name}:2380"
-  ready: { tcp: client }
-  client: etcd
-load:
-  - put: { keys: 16, size: 256B }
-    rate: 100/s
-    probe: 50/s
-    timeout: 2s
-    retry: { attempts: 4, base: 20ms, cap: 500ms }
-steady_state: { for: 2s, timeout: 30s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
 steps:
   - at: 0s
     reorder: { from: all, to: all, percent: 25, delay: 20ms }
@@ -45,8 +33,5 @@ steps:
   - at: 8s
     partition: { groups: [leader, all], reject: true }
     heal_after: 4s
-settle: { stable_for: 2s, timeout: 20s }
-drain_timeout: 10s
 expect:
   recovery: ["put.time_to_recover_after_heal < 5s"]
-  checks: all

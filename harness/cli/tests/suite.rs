@@ -118,7 +118,7 @@ fn skips_scenarios_with_missing_requirements() {
         assert_ne!(text, changed);
         changed
     };
-    let direct = without("etcd-leader-kill.yaml", "- etcd\n", "- no-such-program-anywhere\n");
+    let direct = without("etcd-packet-faults.yaml", "- etcd\n", "- no-such-program-anywhere\n");
     let shell = without(
         "redis-sentinel-failover.yaml",
         "exec redis-server",

@@ -42,7 +42,6 @@ fn state(result: &NodeResult<'_>) -> String {
         NodeState::NotServing => format!("not serving, as in the steady state ({error})"),
         NodeState::Unverified => "too few requests after the last heal".to_owned(),
         NodeState::Removed => "removed".to_owned(),
-        NodeState::Spare => "spare, never started".to_owned(),
         NodeState::NotChecked => "not checked".to_owned(),
     }
 }

@@ -75,7 +75,6 @@ impl Checker for NodeRecovery {
                 NodeState::Replaced
                 | NodeState::NotServing
                 | NodeState::Removed
-                | NodeState::Spare
                 | NodeState::NotChecked => {}
             }
         }

@@ -1,6 +1,8 @@
 //! Tests `node-recovery` with three nodes, a fault from 6 s to 8 s, and load until 13 s.
 
-use firedrill_core::history::{HealthCheck, NodeState, node_results};
+use firedrill_core::history::{
+    GroupStatus, HealthCheck, MigrationChange, NodeState, NodeStatus, Observed, build, node_results,
+};
 
 use super::*;
 
@@ -43,6 +45,16 @@ fn evaluate(
     edit_plan: impl Fn(&mut serde_json::Value),
     ok: impl Fn(u8, u64) -> Option<bool>,
 ) -> (Finding, Vec<NodeState>) {
+    evaluate_with(Vec::new(), faults, error, edit_plan, ok)
+}
+
+fn evaluate_with(
+    more_events: Vec<Event>,
+    faults: &[(u64, u64)],
+    error: &str,
+    edit_plan: impl Fn(&mut serde_json::Value),
+    ok: impl Fn(u8, u64) -> Option<bool>,
+) -> (Finding, Vec<NodeState>) {
     let fault = |(from, to): &(u64, u64)| OutageSpec::ms(*from, *to, Effect::Slow(1.0));
     let script = Script {
         outages: faults.iter().map(fault).collect(),
@@ -50,6 +62,7 @@ fn evaluate(
     };
     let mut events = script.events();
     events.retain(|event| matches!(event, Event::Phase(_) | Event::Fault(_)));
+    events.extend(more_events);
     for ms in (0..13_000).step_by(10) {
         events.extend((1..=3).filter_map(|node| {
             Some(Event::HealthCheck(HealthCheck {
@@ -82,6 +95,44 @@ fn node_that_stays_broken_is_flaky_or_relapses_fails() {
     assert_eq!(check_n2(|ms| Some(ms < 6000)), broken);
     assert_eq!(check_n2(|ms| Some(ms < 6000 || ms % 40 != 0)), broken);
     assert_eq!(check_n2(|ms| Some(ms < 6000 || (8000..12_500).contains(&ms))), broken);
+}
+
+#[test]
+fn added_node_must_serve_or_be_an_up_to_date_standby() {
+    // n3 joins at 7 s and never serves. The first `serving` nodes always do.
+    let verdict = |serving: u8, in_sync: Option<bool>| {
+        let (node, member) = ("n3".to_owned(), true);
+        let joined = build::migration(
+            "1-add_nodes",
+            None,
+            7000,
+            0,
+            MigrationChange::Membership { node, member },
+        );
+        let status = in_sync.map(|_| NodeStatus {
+            groups: vec![GroupStatus {
+                in_sync,
+                ..GroupStatus::default()
+            }],
+            ..NodeStatus::default()
+        });
+        let observed = Observed {
+            at: Nanos::from_millis(12_000),
+            asked: None,
+            system: "main".to_owned(),
+            node: "n3".to_owned(),
+            status,
+        };
+        let events = vec![Event::Migration(joined), Event::Observed(observed)];
+        let ok = |node, ms| (node < 3 || ms >= 7000).then_some(node <= serving);
+        evaluate_with(events, &[(6000, 8000)], "read-only", |_| {}, ok)
+            .0
+            .verdict
+    };
+    assert_eq!(verdict(2, Some(true)), Verdict::Fail);
+    assert_eq!(verdict(1, Some(true)), Verdict::Pass);
+    assert_eq!(verdict(1, Some(false)), Verdict::Inconclusive);
+    assert_eq!(verdict(1, None), Verdict::Inconclusive);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Runs the CLI against a real three-node etcd, with three leader kills or three cluster-wide power losses. The tests
+//! Runs the CLI against a real three-node etcd, with leader kills, power losses and admin operations. The tests
 //! are skipped if etcd or FUSE is unavailable.
 
 use std::{
@@ -13,32 +13,36 @@ use nix::{
     unistd::Pid,
 };
 
-use crate::common::{Bench, conclusive, text};
+use crate::common::{Bench, assert_output, conclusive, text};
 
 /// Maximum duration of one scenario run, in seconds.
 const RUN_TIME_MAX_S: u64 = 60;
 /// Runs one cluster at a time, because two would distort each other's timing.
 static SERIAL: Mutex<()> = Mutex::new(());
 
-/// Returns scenarios/systems/etcd-leader-kill.yaml with fewer kills.
-fn scenario() -> String {
-    let yaml = lighter("systems/etcd-leader-kill.yaml");
-    let (head, rest) = yaml.split_once("\nsteps:\n").expect("it has steps");
-    let (_, tail) = rest.split_once("\nsettle:").expect("`settle` follows the steps");
-    let kills: String = [500, 8637, 16_774]
-        .map(|ms| format!("  - at: {ms}ms\n    kill: leader\n    heal_after: 4200ms\n"))
-        .concat();
-    // Concurrent tests may delay the load generator.
-    format!("{head}\nvalidity: {{ lag_p99: 250ms }}\nsteps:\n{kills}\nsettle:{tail}")
+/// Returns a scenario from scenarios/systems. Concurrent tests may delay the load generator, so its lag limit is raised.
+fn shipped(name: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../scenarios/systems")
+        .join(name);
+    let yaml = std::fs::read_to_string(path).expect("the scenario is in the repository");
+    format!("{yaml}validity: {{ lag_p99: 250ms }}\n")
 }
 
-/// Returns a repository scenario with reduced load. At full load, a debug harness and three etcd nodes saturate two
-/// slow cores.
-fn lighter(path: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios").join(path);
-    let yaml = std::fs::read_to_string(path).expect("the scenario is in the repository");
-    yaml.replace("rate: 300/s", "rate: 100/s")
-        .replace("probe: 100/s", "probe: 50/s")
+/// Returns a scenario on the preset, with further keys of `system`.
+fn with_preset(system: &str, steps: &str) -> String {
+    format!(
+        "version: 2
+name: etcd
+description: An admin operation on etcd.
+system: {{ preset: etcd, {system} }}
+steady_state: {{ for: 1s }}
+steps:
+{steps}
+settle: {{ stable_for: 1s }}
+validity: {{ lag_p99: 250ms }}
+"
+    )
 }
 
 /// Returns the mounts under the run's output directory.
@@ -54,7 +58,7 @@ fn mounts(bench: &Bench) -> Vec<String> {
 
 pub(crate) fn replaces_killed_leader() {
     let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
-    let (bench, output) = conclusive(|bench| bench.run(&scenario()));
+    let (bench, output) = conclusive(|bench| bench.run(&shipped("etcd-leader-kill.yaml")));
     let text = text(&output);
     assert_eq!(output.status.code(), Some(0), "{text}");
     let run = bench.run_json();
@@ -89,9 +93,44 @@ pub(crate) fn replaces_killed_leader() {
     assert!(lost["assertions"].as_u64().is_some_and(|count| count > 1000), "{lost}");
 }
 
+pub(crate) fn switchover_and_upgrade_are_confirmed_by_the_nodes() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let system = "operations: { switchover: [sh, -c, exit] }, releases: { '99.1': {} }";
+    let steps = "  - { at: 0s, transfer_leader: { to: any_follower, timeout: 1s } }
+  - { at: 2s, upgrade: { to: '99.1', on: any_follower, batch: 100%, gate: none } }";
+    let output = Bench::new().run(&with_preset(system, steps));
+    assert_output(
+        &output,
+        5,
+        &["`switchover` exited with 0, but", "on release 99.1 but reports 3."],
+    );
+}
+
+pub(crate) fn replaces_a_member_although_the_leader_is_killed() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let steps = "  - at: 0s
+    replace_node: { on: any_follower, with: n4, interrupt: { at: start, with: { kill: source } } }
+  - when: { event: steady, timeout: 60s }
+    exec: { on: { node: n4 }, command: [etcdctl, member, list] }";
+    let (bench, output) = conclusive(|bench| bench.run(&with_preset("spares: 1", steps)));
+    assert_output(&output, 0, &["1-replace_node-interrupt"]);
+    let run = bench.run_json();
+    let old = run["faults"][0]["targets"][0].as_str().expect("the replaced node");
+    assert_eq!(
+        crate::migrations::phases(&run)[0],
+        format!("stop {old}, erase {old}, remove_member {old}, add_member n4, start n4, catch_up n4")
+    );
+    let members = std::fs::read_to_string(bench.path("out/logs/main/n4.exec.log")).expect("the command's log");
+    assert_eq!(members.matches(", started, ").count(), 3, "{members}");
+    assert!(
+        members.contains(" n4,") && !members.contains(&format!(" {old},")),
+        "{members}"
+    );
+}
+
 pub(crate) fn missing_program_is_named() {
     let bench = Bench::new();
-    let absent = scenario().replace("- etcd\n", "- etcd-that-is-not-there\n");
+    let absent = with_preset("command: [etcd-that-is-not-there]", "  - { at: 0s, kill: leader }");
     let output = bench.run(&absent);
     let text = text(&output);
     assert_eq!(output.status.code(), Some(4), "{text}");
@@ -106,7 +145,7 @@ pub(crate) fn keeps_acked_writes_over_power_loss() {
     let took = Cell::new(Nanos(0));
     let (bench, output) = conclusive(|bench| {
         let clock = RunClock::start();
-        let output = bench.run(&lighter("systems/etcd-power-loss.yaml"));
+        let output = bench.run(&shipped("etcd-power-loss.yaml"));
         took.set(clock.now());
         assert!(mounts(bench).is_empty(), "{:?}", mounts(bench));
         output
@@ -139,7 +178,7 @@ pub(crate) fn interrupted_run_leaves_no_mount() {
     let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     for (sent, mounted) in [(Signal::SIGINT, 0), (Signal::SIGKILL, 3)] {
         let bench = Bench::new();
-        let mut run = bench.start(&lighter("systems/etcd-power-loss.yaml"));
+        let mut run = bench.start(&shipped("etcd-power-loss.yaml"));
         run.until("1-power_loss healed");
         assert_eq!(mounts(&bench).len(), 3, "each node has its disk");
         kill(

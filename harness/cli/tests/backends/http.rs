@@ -21,6 +21,11 @@ pub(super) fn serve(address: &str, after_restart: &str) {
     } else {
         after_restart
     };
+    respond(address, authorized);
+}
+
+/// Answers 401 without the token, and `authorized` with it.
+pub(super) fn respond(address: &str, authorized: &str) {
     std::thread::scope(|scope| {
         for stream in TcpListener::bind(address).unwrap().incoming().flatten() {
             scope.spawn(move || {

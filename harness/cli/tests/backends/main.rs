@@ -28,6 +28,7 @@ mod images;
 mod isolation;
 mod lifecycle;
 mod links;
+mod migrations;
 mod missed_faults;
 mod nodes;
 #[cfg(feature = "docker")]
@@ -73,6 +74,7 @@ const BODIES: &[(&str, Body)] = bodies![
     nodes::teardown_kills_node_that_ignores_sigterm,
     nodes::teardown_stops_starting_node,
     nodes::limits_are_enforced_or_rejected,
+    migrations::commands_report_failure_and_leave_no_process,
     links::peer_link_supports_one_way_cut_and_delay,
     links::link_enforces_connection_limit,
     links::shared_proxy_identifies_dialling_node,
@@ -136,6 +138,9 @@ fn main() -> ExitCode {
 fn host_trials() -> Vec<Trial> {
     let process = backend::find("process").unwrap();
     let (no_etcd, no_redis) = (missing_program("etcd"), missing_program("redis-server"));
+    let no_etcdctl = std::process::Command::new("etcdctl").arg("version").output().err();
+    let no_etcdctl = no_etcdctl.map(|_| "etcdctl is not installed".to_owned());
+    let no_etcd_or_etcdctl = no_etcd.as_ref().or(no_etcdctl.as_ref());
     let no_fuse = backend::disk::available().err().map(|error| error.to_string());
     let no_etcd_or_fuse = no_etcd.as_ref().or(no_fuse.as_ref());
     let no_namespaces = backend::process::namespaces_unavailable().map(str::to_owned);
@@ -212,6 +217,19 @@ fn host_trials() -> Vec<Trial> {
         named!(
             None,
             server_faults::crash_loop_and_repeated_kill_restart_the_node_each_time
+        ),
+        named!(None, migrations::nodes_are_added_removed_and_restarted),
+        named!(None, migrations::new_node_that_never_serves_fails_the_run),
+        named!(None, migrations::health_gate_rolls_back_a_bad_release),
+        named!(None, migrations::failing_command_makes_the_run_inconclusive),
+        named!(None, migrations::missing_program_or_operation_is_refused),
+        named!(
+            no_etcd.as_ref(),
+            etcd::switchover_and_upgrade_are_confirmed_by_the_nodes
+        ),
+        named!(
+            no_etcd_or_etcdctl,
+            etcd::replaces_a_member_although_the_leader_is_killed
         ),
         named!(None, etcd::missing_program_is_named),
         named!(no_etcd.as_ref(), etcd::replaces_killed_leader),

@@ -33,6 +33,7 @@ pub(super) fn run(role: &str) {
         ["finds", dir] => super::disk::verify_after_power_loss(dir.as_ref()),
         ["drains", address] => super::lifecycle::serve(address),
         ["http-token", address, after_restart] => super::http::serve(address, after_restart),
+        ["member", address] => super::migrations::serve(address),
         ["witness", address, task] => super::server_faults::serve(address, task),
         ["early", ..] => {
             eprintln!("no such luck");

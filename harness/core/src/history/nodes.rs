@@ -30,8 +30,6 @@ pub enum NodeState {
     Unverified,
     /// A step removed it.
     Removed,
-    /// It is a spare that was never started.
-    Spare,
     /// The run ended early, or with a fault still active.
     NotChecked,
 }
@@ -215,12 +213,10 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
     let joined = history.membership_at(&system.name, history.ended);
     for result in &mut results {
         let fails = result.at_end.worse_than(RequestCounts::default());
-        let was_started = system.processes.is_empty() || system.processes.iter().any(|it| it.node == result.node);
         result.state = match (joined.get(result.node), result.state) {
             (Some(false), _) => NodeState::Removed,
             // Where only one node serves at a time, a new one is a standby.
             (Some(true), NodeState::NotServing) if fails && served_before.len() > 1 => NodeState::Broken,
-            (None, NodeState::NotServing) if !was_started => NodeState::Spare,
             (_, state) => state,
         };
     }

@@ -86,7 +86,7 @@ impl RolloutController {
             return Ok(Err(error.into()));
         }
         if !self.nodes.reports_status(node) {
-            return Ok(Ok(()));
+            return Ok(self.nodes.check_release(node, release.as_deref(), ""));
         }
         self.enter(&name("catch_up"));
         let deadline = self.clock.now().plus(CATCH_UP_TIMEOUT).min(until);
@@ -174,6 +174,18 @@ impl Nodes {
         topology.external.is_none() || topology.groups.values().any(|holders| holders.contains(node))
     }
 
+    /// Fails if `node` was started on `release`, but what it `reported` does not fit.
+    fn check_release(&self, node: &str, release: Option<&str>, reported: &str) -> Result<(), RolloutError> {
+        let runs = |release| self.system.releases().is_ok_and(|it| it.is_release(release, reported));
+        release.filter(|release| !runs(release)).map_or(Ok(()), |release| {
+            Err(RolloutError::WrongRelease {
+                node: node.to_owned(),
+                expected: release.to_owned(),
+                reported: reported.to_owned(),
+            })
+        })
+    }
+
     /// Waits until `node` reports `release` and has applied the entries that its leaders had committed when it first
     /// answered. Returns the last time at which it was behind, and the release that it reports.
     pub(super) async fn wait_for_catch_up(
@@ -192,18 +204,7 @@ impl Nodes {
             let missing = match statuses.get(node) {
                 None => StatusError::NoAnswer(node.to_owned()),
                 Some(own) => {
-                    let runs = |release| {
-                        self.system
-                            .releases()
-                            .is_ok_and(|it| it.is_release(release, &own.release))
-                    };
-                    if let Some(release) = release.filter(|release| !runs(release)) {
-                        return Err(RolloutError::WrongRelease {
-                            node: node.to_owned(),
-                            expected: release.to_owned(),
-                            reported: own.release.clone(),
-                        });
-                    }
+                    self.check_release(node, release, &own.release)?;
                     let known = match goals.take() {
                         Some(goals) => Ok(goals),
                         None => held.iter().map(|group| commit_index(group, &statuses)).collect(),
@@ -283,4 +284,27 @@ fn first_lagging_group<'a>(
     let mut all = held.iter().zip(goals);
     all.find(|(group, goal)| lags(group, **goal))
         .map(|(group, _)| group.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_lags_while_it_or_its_leader_reports_that_it_is_not_in_sync() {
+        let status = |leader, in_sync| NodeStatus {
+            groups: vec![GroupStatus {
+                leader,
+                in_sync,
+                ..GroupStatus::default()
+            }],
+            ..NodeStatus::default()
+        };
+        let lags = |own, of_leader| {
+            let statuses = [("n1".to_owned(), status(true, of_leader))].into();
+            first_lagging_group(&status(false, own), &[String::new()], &[0], &statuses).is_some()
+        };
+        assert!(!lags(None, None) && !lags(Some(true), Some(true)));
+        assert!(lags(Some(false), None) && lags(None, Some(false)));
+    }
 }

@@ -6,7 +6,7 @@ use firedrill_backend::{Backend, BackendError, NodeSignal};
 use firedrill_core::{
     base::{Nanos, RunClock},
     history::{Event, HarnessEvent, HarnessKind, NodeStatus, Recorder},
-    target::{NodeName, Observations},
+    target::{NodeName, Observations, Topology},
 };
 use firedrill_system::System;
 use tokio::task::JoinSet;
@@ -155,6 +155,13 @@ impl Nodes {
     }
 
     async fn start_one(&self, node: &str) -> Result<Evidence, HealError> {
+        let has_node = |topology: &Topology| topology.nodes.iter().any(|it| it.name == node);
+        if has_node(self.system.topology()) && !has_node(&self.system.current_topology()) {
+            return Ok(Evidence {
+                at: self.clock.now(),
+                text: format!("{node}: removed, so it stays down"),
+            });
+        }
         let spec = self.system.node_spec(node).map_err(HealError::dirty)?;
         match self.backend.start(&spec).await {
             Ok(started) => Ok(Evidence {

@@ -175,6 +175,42 @@ mod tests {
     }
 
     #[test]
+    fn roles_hooks_releases_and_exec_need_allowed_programs() {
+        let policy = Policy {
+            programs: vec!["store".to_owned()],
+            ..Policy::default()
+        };
+        let is_allowed = |admin: &str| {
+            let system = SystemSpec {
+                name: "main".to_owned(),
+                kind: SystemKind::Command(CommandSpec {
+                    nodes: [("n1".to_owned(), String::new())].into(),
+                    command: vec!["store".to_owned()],
+                    admin: serde_saphyr::from_str(admin).unwrap(),
+                    ..CommandSpec::default()
+                }),
+                lifecycle: firedrill_system::Lifecycle::default(),
+                project: None,
+            };
+            policy.check(&[system], "process", None).is_ok()
+        };
+        assert!(is_allowed("init: [store, format]"));
+        for admin in [
+            "init: [sh]",
+            "setup: [sh]",
+            "roles: { a: { nodes: [n1], command: [sh] } }",
+            "releases: { a: { program: sh } }",
+            "releases: { a: { env: { PATH: . } } }",
+            "operations: { after_join: [sh] }",
+            "operations: { join_env: { LD_PRELOAD: a.so } }",
+        ] {
+            assert!(!is_allowed(admin), "{admin}");
+        }
+        let exec = |program| serde_saphyr::from_str(&format!("exec: {{ on: all, command: [{program}] }}")).unwrap();
+        assert!(policy.check_fault(&exec("store")).is_ok() && policy.check_fault(&exec("sh")).is_err());
+    }
+
+    #[test]
     fn allowed_program_or_image_does_not_open_the_rest_of_the_host() {
         let policy = Policy {
             programs: vec!["store".to_owned()],
