@@ -131,8 +131,8 @@ fn added_node_must_serve_or_be_an_up_to_date_standby() {
     };
     assert_eq!(verdict(2, Some(true)), Verdict::Fail);
     assert_eq!(verdict(1, Some(true)), Verdict::Pass);
-    assert_eq!(verdict(1, Some(false)), Verdict::Inconclusive);
-    assert_eq!(verdict(1, None), Verdict::Inconclusive);
+    assert_eq!(verdict(1, Some(false)), Verdict::Unknown);
+    assert_eq!(verdict(1, None), Verdict::Unknown);
 }
 
 #[test]
