@@ -31,7 +31,16 @@ system:
       echo "cluster_formation.peer_discovery_backend = classic_config"
       echo "{peers}" | tr , '\n' | sed 's/.*@\(.*\)/cluster_formation.classic_config.nodes.\1 = &/'
       echo "$CONFIG"
-  command: [rabbitmq-server]
+  command:
+    - sh
+    - -c
+    - |
+      # RabbitMQ relies on the file system to commit its renames and small settings files, which a volatile disk never
+      # does by itself. This syncs those, but no messages.
+      while mountpoint -q "{disk}" && sleep 1 && kill -0 $$; do
+        find "{disk}" \( -type d -o -name '.*' -o -name '*.dets' -o -name '*.config' -o -name '*.txt' -o -name '*feature_flags' \) -exec sync {{}} +
+      done 2>/dev/null &
+      exec rabbitmq-server
   ready: { tcp: client }
   start_timeout: 3m
   driver: [firedrill-driver, rabbitmq]
