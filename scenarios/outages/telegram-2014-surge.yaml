@@ -115,6 +115,25 @@ expect:
     - send.worst_gap < 1s
     - deliver.drained < 2s
   checks: all
+portable:
+  description: The load rises to 17 times its usual rate for 30 s, and a server is added after 8 s.
+  not_carried_over:
+    - sign-ups and address book imports; the system's own load is multiplied
+    - one zone at its capacity; whether the surge overloads the system depends on its load and on the host
+    - the move of shards to two new servers; one joins, and another replica of the same data may add work instead of capacity
+  settle: { timeout: 90s }
+  timelines:
+    - needs: [system.operations.add_member]
+      system: { spares: 1 }
+      steps: &surge
+        - at: 0s
+          load: { factor: 17.24 }
+          heal_after: 30s
+        - at: 8s
+          add_nodes: { nodes: [$spare], expect_outcome: completed, timeout: 2m }
+    - needs: [system.operations.after_join]
+      system: { spares: 1 }
+      steps: *surge
 ratios:
   utilisation:
     waived:

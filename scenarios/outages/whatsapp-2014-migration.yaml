@@ -81,6 +81,28 @@ expect:
     - send.time_to_recover_after_heal < 10s
     - deliver.drained < 3s
   checks: all
+portable:
+  description: Two servers are replaced by empty ones under load, and the source of the first copy is killed.
+  not_carried_over:
+    - the move of single shards to other hosts; a whole server is erased, and an empty one joins under its name
+    - the throttled copy of a large data set; there is only the data that the run has written
+    - the kill of the migration controller at a cut-over; the leader is replaced instead
+  settle: { timeout: 90s }
+  timelines:
+    - needs: [system.operations.remove_member]
+      steps: &replacements
+        - at: 0s
+          replace_node:
+            on: any_follower
+            interrupt: { at: start, with: { kill: source }, heal_after: 3s }
+            expect_outcome: completed
+            timeout: 2m
+        - when: { event: steady, timeout: 60s }
+          replace_node: { on: leader, expect_outcome: completed, timeout: 2m }
+    - not_carried_over:
+        - the change of membership; the system has no `operations.remove_member`, so the others are not told of the erasure
+      system: { operations: { remove_member: [] } }
+      steps: *replacements
 ratios:
   utilisation:
     waived:

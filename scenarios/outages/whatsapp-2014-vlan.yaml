@@ -66,6 +66,16 @@ expect:
     # The service fails no more often than the network does.
     - send.relapses < 10
   checks: all
+portable:
+  description: The network between all servers flaps for a minute while clients stay connected.
+  not_carried_over:
+    - the fan-out to 1200 devices and the login limit; the load is the system's own
+    - the ratio of each cut to the election timeout; a system that takes over 4 s to detect a failure sees only delays
+  settle: { timeout: 90s }
+  timelines:
+    - steps:
+        - at: 0s
+          flap: { partition: { all_nodes: true, plane: peer }, on: 4s, off: 3s, times: 9 }
 ratios:
   utilisation:
     waived:

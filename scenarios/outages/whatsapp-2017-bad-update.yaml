@@ -91,6 +91,25 @@ expect:
     - send[fault:5-rollback].sessions_back < 3s
     - deliver.drained < 5s
   checks: all
+portable:
+  description: A release that looks healthy but serves no client reaches every server, and is rolled back after 50 s.
+  not_carried_over:
+    - the app that opens while sending fails; there is one kind of operation
+    - users who restart their phones, and messages queued on them; operations are retried only as the load's `retry` says
+  settle: { timeout: 90s }
+  timelines:
+    - needs: [system.releases.bad]
+      steps: &rollout
+        - at: 0s
+          upgrade: { to: bad, batch: 33%, gate: none, expect_outcome: completed, timeout: 2m }
+        - at: 50s
+          rollback: { to: $release, batch: 33%, gate: none, expect_outcome: completed, timeout: 2m }
+    - not_carried_over:
+        - >-
+          a defect in the program; the system has no `releases.bad`, so nodes restart on the same program and firedrill resets
+          their client connections until they are rolled back
+      system: { releases: { bad: { resets_clients: true } } }
+      steps: *rollout
 ratios:
   utilisation:
     waived:
