@@ -83,6 +83,11 @@ pub trait Releases: Send + Sync {
     fn is_release(&self, release: &str, reported: &str) -> bool {
         release == reported
     }
+
+    /// Returns whether client connections to a node that runs `release` are reset, or `None` if no release asks for that.
+    fn resets_clients(&self, _release: &str) -> Option<bool> {
+        None
+    }
 }
 
 /// Takes and restores backups.

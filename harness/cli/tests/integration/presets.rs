@@ -1,6 +1,9 @@
 //! Tests presets, their overrides, and `--system`.
 
-use firedrill::scenario::{self, LoadedScenario, Preset, Ready, ScenarioError};
+use firedrill::{
+    plan,
+    scenario::{self, LoadedScenario, Preset, Ready, ScenarioError},
+};
 
 use crate::common::{Bench, assert_output};
 
@@ -14,10 +17,10 @@ fn overrides_change_only_their_own_keys() {
     let mut expected = read("").unwrap().scenario;
     let system = expected.system.as_mut().unwrap();
     let env = system.env.as_mut().unwrap();
-    env.insert("DATA".to_owned(), "1.10".to_owned()).unwrap();
-    env.remove("SELF").unwrap();
+    env.insert("OPTIONS".to_owned(), "1.10".to_owned()).unwrap();
+    env.remove("FAILOVER_MODE").unwrap();
     system.ready = Some(Ready::Http("/up".to_owned()));
-    let changed = read("  env: { DATA: 1.10, SELF: null }\n  ready: { http: /up }\n");
+    let changed = read("  env: { OPTIONS: 1.10, FAILOVER_MODE: null }\n  ready: { http: /up }\n");
     assert_eq!(changed.unwrap().scenario, expected);
 }
 
@@ -29,7 +32,7 @@ fn errors_point_into_the_scenario_file() {
         ("  env: { A: a, B: \"{nmae}\" }\n", "x.yaml:6:19: "),
         ("steps:\n  - at: 1s\n    kill: { node: n9 }\n", "x.yaml:8:11: "),
         ("settle: { timeot: 1s }\n", "x.yaml:6:11: unknown key `timeot`"),
-        ("  ports: [other]\n", "in the preset's `system.env.SELF`"),
+        ("  ports: [other]\n", "in the preset's `system.peers`"),
     ] {
         let error = read(keys).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
@@ -71,8 +74,8 @@ portable:
   description: Y.
   not_carried_over: [the phones]
   timelines:
-    - needs: [system.env.VICTIM]
-      steps: [{ at: 1s, kill: { node: $system.env.VICTIM } }]
+    - needs: [system.egress]
+      steps: [{ at: 1s, kill: { node: n2 } }]
     - needs: [system.zones]
       not_carried_over: [a freeze stands in for the kill]
       steps: [{ at: 1s, freeze: all }]
@@ -83,10 +86,10 @@ fn replay_uses_the_first_timeline_that_fits_the_system() {
     let bench = Bench::new();
     let (outage, system) = (bench.scenario(OUTAGE), bench.path("mine.yaml"));
     for (keys, code, expected) in [
-        ("env: { VICTIM: s2 }", 0, &["outage-on-mine", "s2", "the phones"][..]),
+        ("egress: []", 0, &["outage-on-mine", "n2", "the phones"][..]),
         ("zones: [a]", 0, &["a freeze stands in", "the phones"]),
-        ("", 4, &["needs `system.zones`"]),
-        ("env: { VICTIM: s9 }", 3, &["s9", ".yaml:11:"]),
+        ("", 4, &["needs `system.egress` or `system.zones`"]),
+        ("egress: [], nodes: 1, roles: null", 3, &["n2", ".yaml:11:"]),
         ("zones: [A]", 3, &["mine.yaml:1:35"]),
     ] {
         std::fs::write(&system, format!("system: {{ preset: valkey, {keys} }}")).unwrap();
@@ -95,4 +98,35 @@ fn replay_uses_the_first_timeline_that_fits_the_system() {
     }
     let output = bench.output(&["plan", "leader-kill", "--system", "valkey"]);
     assert_output(&output, 4, &["runs only on its own system"]);
+}
+
+#[test]
+fn outages_plan_on_every_preset_or_name_the_missing_key() {
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios/outages");
+    let outages = scenario::files(&directory).unwrap().into_iter();
+    let outages = outages.map(|path| scenario::load(&path).unwrap());
+    let (mut planned, mut refused) = (0, Vec::new());
+    for outage in outages.filter(|outage| outage.scenario.portable.is_some()) {
+        for preset in Preset::all() {
+            match outage.on_system(preset.name) {
+                Ok(replay) => {
+                    let table = plan::table(&plan::plan(&replay, None, "process").unwrap());
+                    assert!(
+                        table.contains("not carried over") && !table.contains("$spare"),
+                        "{table}"
+                    );
+                    planned += 1;
+                }
+                Err(error) => {
+                    assert!(error.to_string().contains("`system.operations.add_member`"), "{error}");
+                    refused.push(preset.name);
+                }
+            }
+        }
+    }
+    assert_eq!(planned + refused.len(), 5 * Preset::all().len());
+    assert!(
+        refused.iter().all(|name| ["postgres", "valkey"].contains(name)),
+        "{refused:?}"
+    );
 }

@@ -323,6 +323,11 @@ pub fn resolve(
             if others.iter().any(|name| observations.contains_key(name)) {
                 others.retain(|name| observations.contains_key(name));
             }
+            // A node that holds no replica, like a sentinel, follows nothing.
+            let has_replica = |name: &NodeName| observations.get(name).is_some_and(|it| !it.groups.is_empty());
+            if topology.external.is_some() && others.iter().any(has_replica) {
+                others.retain(has_replica);
+            }
             others.choose(rng).cloned().into_iter().collect()
         }
         Target::LeaderOf(shard) => vec![leader(shard.shard, observations)?],

@@ -9,11 +9,13 @@
 
 use std::time::Duration;
 
+use firedrill_backend::{Direction, LinkRule, Plane};
 use firedrill_core::{
     base::Nanos,
     history::{GroupStatus, NodeStatus},
     target::{Observations, leader_of},
 };
+use firedrill_system::SystemError;
 
 use super::{
     error::{OperationError, RolloutError, StatusError},
@@ -74,7 +76,7 @@ impl RolloutController {
         self.enter(&name("start"));
         let release = self.state.rollout.release(node, is_rollback).map(str::to_owned);
         if let Some(release) = &release
-            && let Err(error) = self.nodes.system.releases()?.set_release(node, release)
+            && let Err(error) = self.nodes.set_release(node, release).await
         {
             return Ok(Err(RolloutError::SetRelease {
                 node: node.to_owned(),
@@ -168,6 +170,23 @@ impl RolloutController {
 }
 
 impl Nodes {
+    /// Sets the release that `node` runs from its next start, and applies the defect that the release simulates.
+    async fn set_release(&self, node: &str, release: &str) -> Result<(), SystemError> {
+        let releases = self.system.releases()?;
+        releases.set_release(node, release)?;
+        if let Some(reset) = releases.resets_clients(release) {
+            let rule = LinkRule {
+                reset,
+                ..LinkRule::default()
+            };
+            let links = self.backend.links().into_iter();
+            let links = links.filter(|link| link.plane == Plane::Client && link.to == node);
+            let rules: Vec<_> = links.map(|link| (link, Direction::Forward, rule)).collect();
+            self.backend.set_rules(&rules).await?;
+        }
+        Ok(())
+    }
+
     /// Returns whether `node` is expected to answer status requests.
     fn reports_status(&self, node: &str) -> bool {
         let topology = self.system.topology();

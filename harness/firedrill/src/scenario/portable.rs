@@ -5,7 +5,7 @@ use std::path::Path;
 use firedrill_core::base::Exit;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::{
     error::ScenarioError,
@@ -43,7 +43,10 @@ pub struct TimelineEntry {
     /// What this timeline omits or substitutes, in addition to the section's list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_carried_over: Vec<String>,
-    /// The steps. `$` followed by one of `needs`, such as `$system.release`, stands for the value of that key.
+    /// Keys that are merged into the system, such as `spares`.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub system: Map<String, Value>,
+    /// The steps. `$release` stands for the release on which the system starts, and `$spare` for its first spare.
     #[schemars(with = "Vec<Step>")]
     pub steps: Vec<Value>,
 }
@@ -105,7 +108,18 @@ impl LoadedScenario {
             prefix: &[],
         });
         let sources: Vec<Source<'_>> = std::iter::once(own).chain(other).collect();
-        Ok(read_merged(&self.path, &merged, Driver::Steps, &sources)?)
+        let read = |value: &Value| read_merged(&self.path, value, Driver::Steps, &sources);
+        if self.scenario.portable.is_some() {
+            let mut steps = std::mem::replace(&mut merged["steps"], json!([]));
+            let system = read(&merged)?.scenario.system;
+            let admin = system.map(|system| system.admin_spec()).unwrap_or_default();
+            substitute(&mut steps, "$release", admin.first_release());
+            if let Some(spare) = admin.spares.first() {
+                substitute(&mut steps, "$spare", spare);
+            }
+            merged["steps"] = steps;
+        }
+        Ok(read(&merged)?)
     }
 
     /// Returns the index of the first timeline that fits `sections`, and the scenario's keys for it.
@@ -125,11 +139,9 @@ impl LoadedScenario {
             return Err(OnSystemError::Unsupported(format!(
                 "{} needs {}, which {system} does not define; see docs/outages.md",
                 self.scenario.name,
-                portable.timelines.last().map_or("a timeline".to_owned(), missing)
+                Vec::from_iter(portable.timelines.iter().map(missing)).join(" or ")
             )));
         };
-        let mut steps = Value::from(timeline.steps.clone());
-        substitute(&mut steps, sections);
         let mut replay = json!({
             "version": file["version"],
             "description": portable.description,
@@ -139,7 +151,8 @@ impl LoadedScenario {
                 "covered": [],
                 "not_carried_over": ([&timeline.not_carried_over[..], &portable.not_carried_over].concat()),
             },
-            "steps": steps,
+            "system": timeline.system,
+            "steps": timeline.steps,
         });
         if portable.settle.is_some() {
             replay["settle"] = file["portable"]["settle"].clone();
@@ -187,16 +200,12 @@ fn system_sections(system: &str) -> Result<(Value, Option<String>), ScenarioErro
     Ok((preset::sections(system, &text, &file)?, Some(text)))
 }
 
-/// Replaces each string `$PATH` in `value` with the value at that path of `sections`.
-fn substitute(value: &mut Value, sections: &Value) {
+/// Replaces each string `variable` in `value` with `name`.
+fn substitute(value: &mut Value, variable: &str, name: &str) {
     match value {
-        Value::String(text) => {
-            if let Some(found) = text.strip_prefix('$').and_then(|path| value_at(sections, path)) {
-                value.clone_from(found);
-            }
-        }
-        Value::Array(list) => list.iter_mut().for_each(|child| substitute(child, sections)),
-        Value::Object(map) => map.values_mut().for_each(|child| substitute(child, sections)),
+        Value::String(text) if text == variable => name.clone_into(text),
+        Value::Array(list) => list.iter_mut().for_each(|child| substitute(child, variable, name)),
+        Value::Object(map) => map.values_mut().for_each(|child| substitute(child, variable, name)),
         _ => {}
     }
 }

@@ -67,6 +67,10 @@ pub struct Release {
     /// to the release's name if that is a number with dots and the node reports a version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// Simulates a release that looks healthy but serves no client: from a node's upgrade to it until its next upgrade or
+    /// rollback, the load's connections to that node are reset. Healing a `plane: client` fault on the node ends that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub resets_clients: bool,
 }
 
 /// An operator's commands. `{target.name}`, `{target.address:peer}` and so on describe the node that changes.

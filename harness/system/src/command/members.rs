@@ -209,4 +209,10 @@ impl Releases for Command {
     fn is_release(&self, release: &str, reported: &str) -> bool {
         self.spec.admin.accepts_version(release, reported)
     }
+
+    fn resets_clients(&self, release: &str) -> Option<bool> {
+        let releases = &self.spec.admin.releases;
+        let resets = releases.get(release).is_some_and(|it| it.resets_clients);
+        releases.values().any(|it| it.resets_clients).then_some(resets)
+    }
 }
