@@ -41,6 +41,10 @@ system:
         find "{disk}" \( -type d -o -name '.*' -o -name '*.dets' -o -name '*.config' -o -name '*.txt' -o -name '*feature_flags' \) -exec sync {{}} +
       done 2>/dev/null &
       exec rabbitmq-server
+  operations:
+    # A new node joins the cluster by peer discovery, but a quorum queue must be told to use it.
+    after_join: [rabbitmq-queues, --erlang-cookie, firedrill, grow, "rabbit@{name}", all]
+    remove_member: [rabbitmqctl, --erlang-cookie, firedrill, forget_cluster_node, "rabbit@{target.name}"]
   ready: { tcp: client }
   start_timeout: 3m
   driver: [firedrill-driver, rabbitmq]
