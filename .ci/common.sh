@@ -5,7 +5,8 @@ export CARGO_TARGET_DIR="${CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/firedrill/c
 export CARGO_INCREMENTAL=0
 # With CI set, a test whose tool is missing fails instead of being skipped.
 export CI=true
-PATH=$PATH:/usr/sbin:$CARGO_TARGET_DIR/tools/bin:$CARGO_TARGET_DIR/jaeger/bin
+servers=$CARGO_TARGET_DIR/servers
+PATH=$PATH:/usr/sbin:$CARGO_TARGET_DIR/tools/bin:$CARGO_TARGET_DIR/jaeger/bin:$servers/bin:$CARGO_TARGET_DIR/drivers/debug
 firedrill=$CARGO_TARGET_DIR/release/firedrill
 python=$CARGO_TARGET_DIR/python/bin/python
 
@@ -45,6 +46,7 @@ install_tools() {
   fi
   command -v jaeger-all-in-one >/dev/null ||
     micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/jaeger" --channel conda-forge jaeger-all-in-one=1.31.0
+  scenarios/systems/install.sh "$servers"
   [ -x "$python" ] || python3 -m venv "$CARGO_TARGET_DIR/python"
   "$python" -m pip install --quiet --disable-pip-version-check --requirement docker/telemetry/requirements.txt './python[test]'
   docker/base-image.sh
@@ -52,11 +54,17 @@ install_tools() {
   docker build --quiet --network host --tag firedrill-redis:local docker/redis
 }
 
+build_drivers() { cargo build --locked --manifest-path drivers/Cargo.toml --target-dir "$CARGO_TARGET_DIR/drivers"; }
+
+# with_servers COMMAND...: prefers the installed servers to older ones of the host.
+with_servers() { PATH=$servers/bin:$PATH "$@"; }
+
 # Cargo compares modification times, so it could mistake another checkout's build for this one's.
 discard_other_checkouts_build() {
   local stamp=$CARGO_TARGET_DIR/checkout profile
   if [ "$(cat "$stamp" 2>/dev/null)" = "$PWD" ]; then return; fi
   for profile in dev release; do cargo clean --quiet --profile "$profile" --workspace; done
+  cargo clean --quiet --manifest-path drivers/Cargo.toml --target-dir "$CARGO_TARGET_DIR/drivers" --workspace
   echo "$PWD" >"$stamp"
 }
 
