@@ -53,7 +53,7 @@ pub(crate) fn main(args: &Args) -> Exit {
         note("same plan; running it again");
         let file = file.display().to_string();
         let run_args = run::Args::single(file, plan.seed, plan.backend, args.out.clone(), args.format);
-        return run::main(&run_args.in_profile(plan.profile));
+        return run::main(&run_args.in_variant(plan.profile, plan.on_system));
     }
     match args.format {
         Format::Json => out_json(&plan),
@@ -90,6 +90,12 @@ fn again(dir: &Path) -> Result<VerifiedPlan, (Exit, String)> {
     let loaded = crate::scenarios::load(&file)
         .and_then(|loaded| loaded.in_profile(profile))
         .map_err(|error| (Exit::Invalid, error.render(false)))?;
+    let loaded = match &old.on_system {
+        Some(system) => loaded
+            .on_system(system)
+            .map_err(|error| (error.exit(), error.to_string()))?,
+        None => loaded,
+    };
     // Use the original path, so that the plan does not depend on the current directory.
     let with_original_path = scenario::LoadedScenario {
         path: old.path.clone(),

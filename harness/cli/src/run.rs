@@ -126,9 +126,10 @@ impl Args {
         }
     }
 
-    /// Sets the profile, if one is given.
-    pub(crate) fn in_profile(self, profile: Option<String>) -> Self {
+    /// Sets the profile and the system, if they are given.
+    pub(crate) fn in_variant(self, profile: Option<String>, system: Option<String>) -> Self {
         Self {
+            system,
             profile: profile.unwrap_or(self.profile),
             ..self
         }

@@ -93,16 +93,20 @@ impl RunAnalysis {
             return command.to_owned();
         }
         let path = self.history.header.plan["path"].as_str().filter(|p| !p.is_empty());
-        let scenario = path.unwrap_or(&facts.scenario);
-        let scenario = if scenario.contains(|c: char| c.is_whitespace() || "'\"$`\\&;|<>()*?".contains(c)) {
-            format!("'{}'", scenario.replace('\'', r"'\''"))
-        } else {
-            scenario.to_owned()
+        let quote = |word: &str| {
+            if word.contains(|c: char| c.is_whitespace() || "'\"$`\\&;|<>()*?".contains(c)) {
+                format!("'{}'", word.replace('\'', r"'\''"))
+            } else {
+                word.to_owned()
+            }
         };
+        let scenario = quote(path.unwrap_or(&facts.scenario));
+        let system = self.history.header.plan["on_system"].as_str();
+        let system = system.map(|it| format!(" --system {}", quote(it))).unwrap_or_default();
         let profile = self.history.header.plan["profile"].as_str();
         let profile = profile.map(|name| format!(" --profile {name}")).unwrap_or_default();
         format!(
-            "firedrill run {scenario}{profile} --seed {} --backend {}",
+            "firedrill run {scenario}{profile}{system} --seed {} --backend {}",
             facts.seed, facts.backend
         )
     }

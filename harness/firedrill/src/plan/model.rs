@@ -27,6 +27,9 @@ pub struct Plan {
     /// The profile applied to the scenario, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<String>,
+    /// The value of `--system`, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_system: Option<String>,
     /// The scenario's description.
     #[serde(rename = "about")]
     pub description: String,

@@ -69,6 +69,7 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
         scenario: scenario.name.to_string(),
         path: loaded.path.clone(),
         profile: scenario.profile.clone(),
+        on_system: scenario.on_system.clone(),
         description: scenario.description.trim().to_owned(),
         seed,
         backend: backend.name.to_owned(),

@@ -84,6 +84,9 @@ pub struct Scenario {
     /// The applied profile. `--profile` sets it; do not set it in a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<String>,
+    /// The file or preset whose system is used. `--system` sets it; do not set it in a file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_system: Option<String>,
 }
 
 const fn drain() -> HumanDuration {

@@ -97,6 +97,7 @@ impl LoadedScenario {
         }
         merge(&mut merged, &file);
         merged["name"] = name_on(self.scenario.name.as_str(), system).into();
+        merged["on_system"] = system.into();
         let own = Source {
             path: &self.path,
             text: &self.text,

@@ -68,6 +68,8 @@ pub(super) struct Redis {
     primary: Mutex<Option<(usize, Nanos)>>,
     pool: Arc<Pool>,
     discovery: Discovery,
+    /// Held during a lookup. The value is when the last one ended.
+    lookup: tokio::sync::Mutex<Nanos>,
 }
 
 /// An attempt on the primary. Dropping it before it succeeds, for example on timeout, clears the cached primary.
@@ -95,6 +97,7 @@ impl Redis {
             primary: Mutex::default(),
             pool: Arc::default(),
             discovery: Discovery::default(),
+            lookup: tokio::sync::Mutex::default(),
         }
     }
 
@@ -133,9 +136,16 @@ impl Redis {
                 *since = now;
             }
         }
-        let found = self.discovery.find_primary(&self.nodes, &self.pool).await;
-        *lock(&self.primary) = found.map(|place| (place, now));
-        found
+        // Callers share one lookup. Otherwise slow sentinels would get several requests per put, and stay slow.
+        let mut last_ended = self.lookup.lock().await;
+        if *last_ended <= now {
+            // Without an answer, a primary that still works is kept.
+            if let Some(place) = self.discovery.find_primary(&self.nodes, &self.pool).await {
+                *lock(&self.primary) = Some((place, now));
+            }
+            *last_ended = self.clock.now();
+        }
+        lock(&self.primary).map(|(place, _)| place)
     }
 }
 
