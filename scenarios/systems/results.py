@@ -77,8 +77,9 @@ def fault_scenario(system, fault, at=1):
 
 def independent_scenario(system):
     """A leader kill while independent_client.py writes from another node."""
-    scenario = fault_scenario(system, "kill", at=3)
-    seconds = str(SYSTEMS[system][1]["kill"] + 5)
+    # A client that takes longer than this to start misses the outage, and so disagrees.
+    scenario = fault_scenario(system, "kill", at=5)
+    seconds = str(SYSTEMS[system][1]["kill"] + 7)
     command = [sys.executable, str(HERE / "independent_client.py"), system, "{address:client}", seconds, "{dir}/independent.json"]
     node = {"valkey": {"node": "s1"}, "postgres": {"node": "n3"}}.get(system, "any_follower")
     scenario["steps"].insert(0, {"at": "0s", "exec": {"on": node, "command": command}})
