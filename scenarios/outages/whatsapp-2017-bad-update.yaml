@@ -92,24 +92,41 @@ expect:
     - deliver.drained < 5s
   checks: all
 portable:
-  description: A release that looks healthy but serves no client reaches every server, and is rolled back after 50 s.
+  description: A release that looks healthy but serves no client reaches every server, and is rolled back 45 s later.
   not_carried_over:
     - the app that opens while sending fails; there is one kind of operation
     - users who restart their phones, and messages queued on them; operations are retried only as the load's `retry` says
   settle: { timeout: 90s }
+  # One batch holds all nodes, so the gate stops nothing. Its timeout is the time until the operators roll back.
   timelines:
-    - needs: [system.releases.bad]
-      steps: &rollout
+    - needs: [system.releases.bad, "load[0].put"]
+      steps: &put
         - at: 0s
-          upgrade: { to: bad, batch: 33%, gate: none, expect_outcome: completed, timeout: 2m }
-        - at: 50s
-          rollback: { to: $release, batch: 33%, gate: none, expect_outcome: completed, timeout: 2m }
-    - not_carried_over:
+          upgrade:
+            to: bad
+            batch: 100%
+            gate: { health: { require: ["put.success >= 99%"], for: 1s, timeout: 45s } }
+            on_failure: rollback
+            expect_outcome: aborted
+            timeout: 4m
+    - needs: [system.releases.bad, "load[0].request"]
+      steps: &request
+        - at: 0s
+          upgrade:
+            to: bad
+            batch: 100%
+            gate: { health: { require: ["request.success >= 99%"], for: 1s, timeout: 45s } }
+            on_failure: rollback
+            expect_outcome: aborted
+            timeout: 4m
+    - needs: ["load[0].put"]
+      not_carried_over: &substitute
         - >-
           a defect in the program; the system has no `releases.bad`, so nodes restart on the same program and firedrill resets
           their client connections until they are rolled back
-      system: { releases: { bad: { resets_clients: true } } }
-      steps: *rollout
+      system: &bad { releases: { bad: { resets_clients: true } } }
+      steps: *put
+    - { needs: ["load[0].request"], not_carried_over: *substitute, system: *bad, steps: *request }
 ratios:
   utilisation:
     waived:

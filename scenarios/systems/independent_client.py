@@ -64,7 +64,7 @@ def main():
     system, address, seconds, output = sys.argv[1:]
     write = {client.__name__: client for client in (etcd, valkey, postgres, nats, rabbitmq)}[system](*address.rsplit(":", 1))
     successes, longest_failure = [], 0
-    end = time.monotonic() + float(seconds)
+    first_deadline, end = time.monotonic() + 1, time.monotonic() + float(seconds)
     while (began := time.monotonic()) < end:
         try:
             succeeded = write()
@@ -74,6 +74,8 @@ def main():
         now = time.monotonic()
         if succeeded:
             successes.append((now, now - began))
+        elif not successes and now > first_deadline:
+            sys.exit("no write succeeded at the start, so the outage may have begun earlier")
         else:
             longest_failure = max(longest_failure, now - began)
         time.sleep(PAUSE)

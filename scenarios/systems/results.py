@@ -77,7 +77,7 @@ def fault_scenario(system, fault, at=1):
 
 def independent_scenario(system):
     """A leader kill while independent_client.py writes from another node."""
-    # A client that takes longer than this to start misses the outage, and so disagrees.
+    # A client that takes longer than this to start misses the outage, and then fails or disagrees.
     scenario = fault_scenario(system, "kill", at=5)
     seconds = str(SYSTEMS[system][1]["kill"] + 7)
     command = [sys.executable, str(HERE / "independent_client.py"), system, "{address:client}", seconds, "{dir}/independent.json"]
