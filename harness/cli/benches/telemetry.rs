@@ -59,7 +59,7 @@ async fn measure(bench: &Bench) -> Result<()> {
         &["round", "without export", "with export", "ratio"],
     );
     let mut ratios = Vec::new();
-    for round in 0..bench.args.rounds(1, 10) {
+    for round in 0..bench.args.rounds(2, 10) {
         let pids = [AtomicU32::new(0), AtomicU32::new(0)];
         // The run that is moved first gains a few percent, so the two take turns.
         let (first, second) = if round % 2 == 0 { (0, 1) } else { (1, 0) };
@@ -82,6 +82,8 @@ async fn measure(bench: &Bench) -> Result<()> {
         ];
         table.row((round + 1).to_string(), cells);
     }
+    // Each pair of rounds has both orders, so the advantage of one order cancels instead of counting as noise.
+    let mut ratios: Vec<f64> = ratios.chunks_exact(2).map(|pair| (pair[0] * pair[1]).sqrt()).collect();
     ratios.sort_by(f64::total_cmp);
     let received = RECEIVED_BYTES.load(Ordering::Relaxed);
     if received == 0 && !endpoint.is_empty() {
@@ -91,7 +93,7 @@ async fn measure(bench: &Bench) -> Result<()> {
     let mean = ratios.iter().sum::<f64>() / rounds;
     let variance = ratios.iter().map(|it| (it - mean).powi(2)).sum::<f64>() / (rounds - 1.0);
     table.note(format!(
-        "Mean ratio: {mean:.3} ± {:.3} (two standard errors). Median: {:.3}. The collector received {} kB.",
+        "Mean ratio of pairs of rounds: {mean:.3} ± {:.3} (two standard errors). Median: {:.3}. The collector received {} kB.",
         2.0 * (variance / rounds).sqrt(),
         median(&ratios).unwrap_or(f64::NAN),
         received / 1000
