@@ -266,6 +266,7 @@ impl System for Nats {
             term: 0,
             in_sync,
             version: server.version,
+            delay_ms: 0,
         })
     }
 }

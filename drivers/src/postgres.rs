@@ -259,6 +259,7 @@ impl System for Postgres {
             // Two standbys that are both promoted can choose the same timeline.
             term: 0,
             version: row.try_get(1)?,
+            delay_ms: 0,
             in_sync: row.try_get(2)?,
         })
     }

@@ -265,6 +265,8 @@ impl System for RabbitMq {
             },
         };
         status.version = version.and_then(|rest| rest.split('"').next()).unwrap_or("").to_owned();
+        // A new leader shows only in its second set of counters.
+        status.delay_ms = 2 * STATUS_TTL.as_millis() as u32;
         *cached = Some((asked, status.clone()));
         Ok(status)
     }

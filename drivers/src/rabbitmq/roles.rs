@@ -70,7 +70,7 @@ impl Group {
             role: if leads { Role::Leader } else { Role::Follower }.into(),
             term: counters.term,
             in_sync: (!leads).then(|| self.progress.is_some_and(close)),
-            version: String::new(),
+            ..ReplicaStatus::default()
         }
     }
 }

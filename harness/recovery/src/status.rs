@@ -7,7 +7,10 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{FaultWindow, GroupStatus, History, Observed, SessionChange, SystemView, min_recovered_sessions},
+    history::{
+        FaultWindow, GroupStatus, History, Observed, STATUS_DELAY_GAUGE, SessionChange, SystemView,
+        min_recovered_sessions,
+    },
 };
 
 use crate::{
@@ -64,7 +67,7 @@ pub(crate) struct StatusContext<'a> {
 impl StatusContext<'_> {
     /// Returns the error bound of a change of term or leader, which is recorded as soon as it is polled. The change
     /// occurred since the previous poll, so the bound is the poll interval plus response time and harness lag, capped
-    /// by the time since the node's last recorded sample.
+    /// by the time since the node's last recorded sample. The delay that a driver declares comes on top.
     fn change_bound(&self, at: &Observed) -> u64 {
         let since_last = self.since_last_sample(at);
         let planned = self.history.facts.observe_every.map(|every| {
@@ -75,9 +78,12 @@ impl StatusContext<'_> {
                 .0
                 .saturating_add(harness_lag)
         });
-        planned.map_or(since_last.min(Nanos::from_duration(OBSERVED_EVERY).0), |planned| {
-            planned.min(since_last)
-        })
+        let polling = planned
+            .unwrap_or(Nanos::from_duration(OBSERVED_EVERY).0)
+            .min(since_last);
+        let delay_ms = at.status.as_ref().and_then(|it| it.gauges.get(STATUS_DELAY_GAUGE));
+        let delay = delay_ms.and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
+        polling.saturating_add(Nanos::from_duration(delay.unwrap_or_default()).0)
     }
 
     /// Returns the time since the node's previous recorded sample.

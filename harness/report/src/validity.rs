@@ -100,6 +100,7 @@ fn check_harness(history: &History, problems: &mut Vec<String>) {
             HarnessKind::Stalled => problems.push(format!("the harness stalled at {at:.3} s: {}", event.text)),
             HarnessKind::NotSteady => problems.push(format!("the steady state was never reached: {}", event.text)),
             HarnessKind::NotTriggered
+            | HarnessKind::NotInSync
             | HarnessKind::NotDrained
             | HarnessKind::NotFenced
             | HarnessKind::NotReadBack

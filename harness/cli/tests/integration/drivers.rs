@@ -2,12 +2,12 @@
 
 use std::{process::Output, time::Duration};
 
-use firedrill::{check::Verdict, report, scenario};
+use firedrill::{check::Verdict, recovery::Measurement, report, scenario};
 use serde_json::json;
 
 use crate::{
     common::{Bench, assert_output, conclusive},
-    fake_broker::{SYNC_TIME, command},
+    fake_broker::{STATUS_DELAY_MS, SYNC_TIME, command},
 };
 
 fn yaml(driver: &[String], guarantee: &str, steps: &str) -> String {
@@ -129,10 +129,23 @@ fn leader_kills_wait_for_replicas_and_measure_failover_without_terms() {
         row.failover_ms.value().is_some() && row.detect_ms.value().is_none(),
         "{row:?}"
     );
+    let is_wide = |bound: f64| bound >= STATUS_DELAY_MS.into();
+    assert!(matches!(row.failover_ms, Measurement::Value { bound, .. } if is_wide(bound)));
     let consensus = analysis.findings.iter().find(|it| it.name == "consensus").unwrap();
     assert_eq!(consensus.verdict, Verdict::NotExercised);
     let delays = analysis.history.systems["main"].events::<firedrill::history::DriverDelay>();
     assert!(delays.count() > 10);
+}
+
+#[test]
+fn a_replica_that_never_catches_up_does_not_pass() {
+    let steps = "{ at: 0s, kill: { node: n2 }, heal_after: 500ms }";
+    let yaml = yaml(&command("diverges"), "exactly_once", steps).replace("timeout: 30s", "timeout: 4s");
+    assert_output(
+        &Bench::new().run(&yaml),
+        5,
+        &["not in sync, at the end of `settle.timeout`"],
+    );
 }
 
 #[test]

@@ -32,6 +32,7 @@ use tonic::{Request, Response, Status, Streaming, transport::server::TcpIncoming
 const VICTIM: u64 = 30;
 /// How long a returning node is out of sync.
 pub(crate) const SYNC_TIME: Duration = Duration::from_secs(2);
+pub(crate) const STATUS_DELAY_MS: u32 = 5000;
 
 type Reply<T> = Result<Response<T>, Status>;
 type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -267,10 +268,12 @@ impl Driver for Broker {
             state.last_down.insert(name, now);
             return Err(Status::unavailable("down"));
         }
+        let has_synced = |down: &Nanos| now.since(*down) >= SYNC_TIME && !self.has("diverges");
         let leads = *state.leader.get_or_insert_with(|| name.clone()) == name;
         Ok(Response::new(ReplicaStatus {
             role: if leads { Role::Leader } else { Role::Follower }.into(),
-            in_sync: Some(state.last_down.get(&name).is_none_or(|at| now.since(*at) >= SYNC_TIME)),
+            in_sync: Some(state.last_down.get(&name).is_none_or(has_synced)),
+            delay_ms: STATUS_DELAY_MS,
             ..ReplicaStatus::default()
         }))
     }

@@ -614,6 +614,9 @@ pub struct NodeStatus {
     pub gauges: BTreeMap<String, f64>,
 }
 
+/// The gauge that holds how long a change of role can take to show in a node's status, in milliseconds.
+pub const STATUS_DELAY_GAUGE: &str = "status_delay_ms";
+
 /// The status of one replica group on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupStatus {
@@ -735,6 +738,8 @@ pub enum HarnessKind {
     Stalled,
     /// The steady state was not reached in time.
     NotSteady,
+    /// An external system still had no leader, or a replica out of sync, when the settle phase timed out.
+    NotInSync,
     /// The drain timed out.
     NotDrained,
     /// The fence after the drain was not confirmed everywhere: an earlier attempt may still take effect.

@@ -177,6 +177,15 @@ impl Run {
                 };
                 let text = format!("the workload did not settle within {} ms: {reason}", settle.timeout_ms);
                 self.note(HarnessKind::Note, text);
+                // Clients do not notice a replica that never returns, so no other check would.
+                for deployment in self.deployments.iter().filter(|it| !it.is_ready_for_fault()) {
+                    let text = format!(
+                        "{} had no leader, or a replica that was not in sync, at the end of `settle.timeout`; see the \
+                         nodes' logs, or raise it",
+                        deployment.name
+                    );
+                    self.note(HarnessKind::NotInSync, text);
+                }
                 return Ok(());
             }
         }

@@ -21,7 +21,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, RunClock, lock},
-    history::{DriverDelay, Event, GroupStatus, HarnessEvent, HarnessKind, NodeStatus, Recorder},
+    history::{DriverDelay, Event, GroupStatus, HarnessEvent, HarnessKind, NodeStatus, Recorder, STATUS_DELAY_GAUGE},
 };
 pub use firedrill_proto::firedrill::v1::DriverNode;
 use firedrill_proto::firedrill::v1::{
@@ -255,9 +255,11 @@ impl Driver {
             in_sync: status.in_sync,
             ..GroupStatus::default()
         });
+        let delay = (status.delay_ms > 0).then(|| (STATUS_DELAY_GAUGE.to_owned(), status.delay_ms.into()));
         Some(NodeStatus {
             groups: Vec::from_iter(group),
             release: shorten(&status.version),
+            gauges: delay.into_iter().collect(),
             ..NodeStatus::default()
         })
     }
