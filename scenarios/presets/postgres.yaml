@@ -24,11 +24,11 @@ system:
       set -e
       ask() {{ psql -h "$1" -XAtqc "$2"; }}
       follow() {{ ask "$1" "ALTER SYSTEM SET primary_conninfo = '$2'" && ask "$1" "SELECT FROM pg_reload_conf()"; }}
+      standbys=$(echo "$NODES" | tr , '\n' | grep -vxFf "$PRIMARY")
+      # A commit may be on any one standby, so promoting without all of them could lose it.
+      for node in $standbys; do ask "$node" 'SELECT' || {{ echo "the standby $node does not answer" >&2; exit 1; }}; done
       # Detach the standbys first. WAL that arrived late could put one ahead of the new primary.
-      for node in $(echo "$NODES" | tr , '\n' | grep -vxFf "$PRIMARY"); do
-        follow "$node" "" && standbys="$standbys $node"
-      done
-      [ -n "$standbys" ] || {{ echo "no standby answers" >&2; exit 1; }}
+      for node in $standbys; do follow "$node" ""; done
       for node in $standbys; do
         for try in $(seq 100); do [ "$(ask "$node" 'SELECT pid FROM pg_stat_wal_receiver')" ] || continue 2; sleep 0.1; done
         echo "$node is still receiving WAL" >&2; exit 1

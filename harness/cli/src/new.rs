@@ -46,6 +46,8 @@ pub(crate) enum Kind {
 const MESSAGING: &str = include_str!("templates/messaging.yaml");
 const COMMAND: &str = include_str!("templates/command.yaml");
 const PRESET: &str = include_str!("templates/preset.yaml");
+/// PostgreSQL does not fail over by itself.
+const PROMOTION: &str = "  - { at: 2s, exec: { on: { node: n2 }, command: [sh, promote] } }\n";
 
 /// Returns the template with the scenario name filled in.
 pub(crate) fn template(kind: Kind, name: &str) -> String {
@@ -65,7 +67,11 @@ pub(crate) fn main(args: &Args) -> Exit {
     }
     let path = args.out.clone().unwrap_or_else(|| format!("{name}.yaml").into());
     let text = match args.system {
-        Some(preset) => PRESET.replace("NAME", &name).replace("PRESET", preset.name),
+        Some(preset) => {
+            let promotion = if preset.name == "postgres" { PROMOTION } else { "" };
+            let text = PRESET.replace("PROMOTION", promotion);
+            text.replace("NAME", &name).replace("PRESET", preset.name)
+        }
         None => template(args.kind, &name),
     };
     let written = std::fs::File::create_new(&path).and_then(|mut file| file.write_all(text.as_bytes()));

@@ -117,6 +117,10 @@ fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAc
             unread.insert(item.log.as_str());
             continue;
         };
+        // A driver has no fence, so an unacknowledged write can take effect after the read and still be consumed.
+        if system.has_consumer() && item.acked.is_none() && item.known_committed_at() > read.began {
+            continue;
+        }
         tally.add_assertions(1);
         if !stored.contains(&item.item) && !overwritten(system, item, read) {
             tally.violated(item.known_committed_at(), || {

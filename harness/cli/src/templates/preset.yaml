@@ -12,5 +12,5 @@ steps:
   - at: 1s
     kill: leader
     heal_after: 15s
-expect:
+PROMOTIONexpect:
   recovery: ["put.worst_gap < 14s"]  # shorter than `heal_after`, so only a failover can meet it

@@ -140,12 +140,14 @@ fn leader_kills_wait_for_replicas_and_measure_failover_without_terms() {
 #[test]
 fn a_replica_that_never_catches_up_does_not_pass() {
     let steps = "{ at: 0s, kill: { node: n2 }, heal_after: 500ms }";
-    let yaml = yaml(&command("diverges"), "exactly_once", steps).replace("timeout: 30s", "timeout: 4s");
-    assert_output(
-        &Bench::new().run(&yaml),
-        5,
-        &["not in sync, at the end of `settle.timeout`"],
-    );
+    for_each(&["diverges", "loses-replica"], |defect| {
+        let yaml = yaml(&command(defect), "exactly_once", steps).replace("timeout: 30s", "timeout: 4s");
+        assert_output(
+            &Bench::new().run(&yaml),
+            5,
+            &["not in sync, at the end of `settle.timeout`"],
+        );
+    });
 }
 
 #[test]

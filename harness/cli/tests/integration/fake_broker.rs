@@ -268,6 +268,13 @@ impl Driver for Broker {
             state.last_down.insert(name, now);
             return Err(Status::unavailable("down"));
         }
+        if self.has("loses-replica") && state.last_down.contains_key(&name) {
+            let role = Role::None.into();
+            return Ok(Response::new(ReplicaStatus {
+                role,
+                ..ReplicaStatus::default()
+            }));
+        }
         let has_synced = |down: &Nanos| now.since(*down) >= SYNC_TIME && !self.has("diverges");
         let leads = *state.leader.get_or_insert_with(|| name.clone()) == name;
         Ok(Response::new(ReplicaStatus {

@@ -326,8 +326,11 @@ fn every_fault_has_a_scenario() {
 
 #[test]
 fn every_operation_has_a_migration_scenario() {
-    let migrations = of("migration");
-    let steps = migrations.iter().flat_map(|(_, loaded)| &loaded.scenario.steps);
+    let (migrations, systems) = (of("migration"), of("systems"));
+    let steps = migrations
+        .iter()
+        .chain(&systems)
+        .flat_map(|(_, loaded)| &loaded.scenario.steps);
     let used: BTreeSet<&str> = steps.map(|step| step.fault.kind()).collect();
     let missing: Vec<&str> = fault::all()
         .iter()
@@ -335,5 +338,8 @@ fn every_operation_has_a_migration_scenario() {
         .map(|kind| kind.name)
         .filter(|kind| !used.contains(kind))
         .collect();
-    assert!(missing.is_empty(), "no scenario in migration/ has {missing:?}");
+    assert!(
+        missing.is_empty(),
+        "no scenario in migration/ or systems/ has {missing:?}"
+    );
 }

@@ -297,8 +297,7 @@ impl Deployment {
             // lag.
             let caught_up =
                 |it: &&GroupStatus| it.applied.saturating_add(LAG_MAX) >= commit && it.in_sync != Some(false);
-            // A node that answers without a replica, such as a sentinel, is not waited for.
-            let holds_none = |node: &&String| statuses.get(*node).is_some_and(|status| status.groups.is_empty());
+            let holds_none = |node: &&String| self.statuses.is_without_replica(node);
             let without_replica = holders.iter().filter(holds_none).filter(|_| self.is_external()).count();
             replicas.len() + without_replica >= holders.len() && replicas.iter().all(caught_up)
         })

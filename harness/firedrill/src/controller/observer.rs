@@ -1,7 +1,7 @@
 //! Polls each node's status throughout a run and records the responses and failures.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -23,6 +23,8 @@ const RECORD_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug, Default)]
 pub(super) struct StatusCache {
     last: Arc<Mutex<BTreeMap<String, NodeStatus>>>,
+    /// The nodes that have ever reported a replica.
+    holders: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl StatusCache {
@@ -31,7 +33,16 @@ impl StatusCache {
         lock(&self.last).clone()
     }
 
+    /// Returns whether `node` responds but has never held a replica, like a sentinel.
+    pub(super) fn is_without_replica(&self, node: &str) -> bool {
+        let responds = lock(&self.last).contains_key(node);
+        responds && !lock(&self.holders).contains(node)
+    }
+
     fn set(&self, node: &str, status: Option<NodeStatus>) {
+        if status.as_ref().is_some_and(|status| !status.groups.is_empty()) {
+            lock(&self.holders).insert(node.to_owned());
+        }
         let mut last = lock(&self.last);
         match status {
             Some(status) => {

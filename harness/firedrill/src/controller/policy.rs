@@ -60,7 +60,7 @@ impl Policy {
             None => Ok(()),
             Some(program) => Err(RunError::NotAllowed(format!(
                 "`exec` uses the program `{program}`, which this controller does not allow; its operator can start it \
-                 with `firedrill serve --allow-program {program}`"
+                 with `firedrill serve --allow-program {program}`, which also lets callers run it on the host"
             ))),
         }
     }
