@@ -11,7 +11,7 @@ use crate::{
     runtime::block_on,
 };
 
-const EXAMPLES: &str = "\
+pub(crate) const EXAMPLES: &str = "\
 Examples:
   firedrill driver test -- python3 my_driver.py
   firedrill driver test --port monitor -- firedrill-driver nats

@@ -106,7 +106,7 @@ enum Command {
     /// Check this machine's prerequisites
     Doctor(doctor::Args),
     /// Work with drivers: programs that talk to a system under test
-    #[command(subcommand)]
+    #[command(subcommand, after_help = driver::EXAMPLES)]
     Driver(driver::Command),
     /// Create a commented scenario file from a template
     New(new::Args),

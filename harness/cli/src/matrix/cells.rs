@@ -161,11 +161,12 @@ mod tests {
             definition["properties"]["interrupt"].is_object()
         };
         // `restore` has its own scenario: cells run under load, and a restore discards writes made since the backup.
-        let excluded = "restore";
+        // The other two can be interrupted only on external systems.
+        let excluded = ["restore", "replace_node", "transfer_leader"];
         let interruptible: BTreeSet<&str> = fault::all()
             .iter()
             .map(|it| it.name)
-            .filter(|it| accepts_interrupt(it) && *it != excluded)
+            .filter(|it| accepts_interrupt(it) && !excluded.contains(it))
             .collect();
         let in_matrix: BTreeSet<&str> = ALL.iter().map(|it| it.fault_kind).collect();
         assert_eq!(in_matrix, interruptible);

@@ -179,7 +179,7 @@ pub(crate) fn interrupted_run_leaves_no_mount() {
     for (sent, mounted) in [(Signal::SIGINT, 0), (Signal::SIGKILL, 3)] {
         let bench = Bench::new();
         let mut run = bench.start(&shipped("etcd-power-loss.yaml"));
-        run.until("1-power_loss healed");
+        run.until("1-power_loss-1 healed");
         assert_eq!(mounts(&bench).len(), 3, "each node has its disk");
         kill(
             Pid::from_raw(i32::try_from(run.child.id()).expect("a process id")),
