@@ -22,8 +22,9 @@ def call(*command):
     return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=True).stdout.split()
 
 
-def etcd(host, port):
-    return lambda: call("etcdctl", f"--endpoints={host}:{port}", "put", "independent", "1") == ["OK"]
+def etcd(_host, _port):
+    # The preset sets ETCDCTL_ENDPOINTS.
+    return lambda: call("etcdctl", "put", "independent", "1") == ["OK"]
 
 
 def valkey(host, port):

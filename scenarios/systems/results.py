@@ -52,6 +52,8 @@ class Cell:
 
     @property
     def name(self):
+        if self.section == "losses":  # A scenario may have the name of a fault cell.
+            return f"{self.what}-loss-pair"
         return self.what if self.what.startswith(self.system) else f"{self.system}-{self.what}"
 
 
@@ -78,8 +80,8 @@ def fault_scenario(system, fault, at=1):
 def independent_scenario(system):
     """A leader kill while independent_client.py writes from another node."""
     # A client that takes longer than this to start misses the outage, and then fails or disagrees.
-    scenario = fault_scenario(system, "kill", at=5)
-    seconds = str(SYSTEMS[system][1]["kill"] + 7)
+    scenario = fault_scenario(system, "kill", at=10)
+    seconds = str(SYSTEMS[system][1]["kill"] + 12)
     command = [sys.executable, str(HERE / "independent_client.py"), system, "{address:client}", seconds, "{dir}/independent.json"]
     node = {"valkey": {"node": "s1"}, "postgres": {"node": "n3"}}.get(system, "any_follower")
     scenario["steps"].insert(0, {"at": "0s", "exec": {"on": node, "command": command}})
