@@ -8,6 +8,12 @@ background: >-
   unsynced writes in memory, and a power loss drops them on all nodes between the same two writes. etcd acknowledges a
   put once a majority has synced it to the log, so only in-flight puts may be lost.
 system: { preset: etcd, disk: volatile }
+load:
+  - put: { keys: 16, size: 256B }
+    rate: 300/s
+    probe: 100/s
+    timeout: 2s
+    retry: { attempts: 4, base: 20ms, cap: 500ms }
 steps:
   - { at: 500ms, every: 7500ms, times: 3, power_loss: all, heal_after: 1s }
 expect:
