@@ -126,10 +126,8 @@ impl Nats {
             Box::pin(async move {
                 let session = self.sessions.connect(&node.address).await?;
                 let stream = session.jetstream.get_stream(NAME).await.inspect_err(|error| {
-if matches!(error.kind(), GetStreamErrorKind::JetStream(it) if it.error_code() == ErrorCode::STREAM_NOT_FOUND) {
-not_found.fetch_add(1, Ordering::Relaxed);
-}
-})?;
+                    not_found.fetch_add(is_not_found(&error.kind()).into(), Ordering::Relaxed);
+                })?;
                 let cluster = stream.cached_info().cluster.as_ref();
                 let led = cluster.is_none_or(|cluster| has_quorum(cluster, self.replicas()));
                 ensure!(led, "the stream has no leader with a quorum");
@@ -269,6 +267,10 @@ impl System for Nats {
             delay_ms: 0,
         })
     }
+}
+
+fn is_not_found(error: &GetStreamErrorKind) -> bool {
+    matches!(error, GetStreamErrorKind::JetStream(it) if it.error_code() == ErrorCode::STREAM_NOT_FOUND)
 }
 
 /// Reads the messages of `subject` with sequences from `first` to `last`. Only the stream's leader answers these

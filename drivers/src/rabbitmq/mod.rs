@@ -46,6 +46,7 @@ const STATUS_TTL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub struct RabbitMq {
+    node_count: usize,
     publishers: Shared<Publisher>,
     /// The address and channel of the consumer, and the highest marker that it has received.
     consumer: Mutex<Option<(String, Channel, watch::Receiver<u64>)>>,
@@ -165,8 +166,11 @@ impl RabbitMq {
 impl System for RabbitMq {
     type Connection = Publisher;
 
-    fn new(_: Vec<DriverNode>) -> Self {
-        Self::default()
+    fn new(nodes: Vec<DriverNode>) -> Self {
+        Self {
+            node_count: nodes.len(),
+            ..Self::default()
+        }
     }
 
     fn features() -> DriverFeatures {
@@ -187,6 +191,9 @@ impl System for RabbitMq {
         arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
         // By default a message is dropped after 20 redeliveries, which the consumer's own failovers could cause.
         arguments.insert("x-delivery-limit".into(), AMQPValue::LongInt(i32::MAX));
+        // A replica on every running node. The default is three.
+        let group_size = AMQPValue::LongInt(self.node_count.try_into()?);
+        arguments.insert("x-quorum-initial-group-size".into(), group_size);
         let (_, channel) = open_channel(address).await?;
         let durable = QueueDeclareOptions::durable();
         channel.queue_declare(QUEUE.into(), durable, arguments).await?;

@@ -48,7 +48,8 @@ fn is_consumed_only(system: &SystemView) -> bool {
     system.has_consumer() && system.reads.is_empty()
 }
 
-/// What the final read and a driver's consumer show about acknowledged writes. The true loss is between `lost` and `lost + unverified`.
+/// What the final read and a driver's consumer show about acknowledged writes. The true loss is between `lost` and
+/// `lost + unverified`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct DataLoss {
     /// Writes that were acknowledged.

@@ -106,6 +106,14 @@ pub(crate) fn switchover_and_upgrade_are_confirmed_by_the_nodes() {
     );
 }
 
+pub(crate) fn removal_is_confirmed_by_the_leader() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let system = "operations: { remove_member: [sh, -c, exit] }";
+    let steps = "  - { at: 0s, remove_nodes: { nodes: [n3], timeout: 1s } }";
+    let output = Bench::new().run(&with_preset(system, steps));
+    assert_output(&output, 5, &["no leader reported a membership without n3"]);
+}
+
 pub(crate) fn replaces_a_member_although_the_leader_is_killed() {
     let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let steps = "  - at: 0s
@@ -120,6 +128,8 @@ pub(crate) fn replaces_a_member_although_the_leader_is_killed() {
         crate::migrations::phases(&run)[0],
         format!("stop {old}, erase {old}, remove_member {old}, add_member n4, start n4, catch_up n4")
     );
+    let evidence = run["operations"][0].to_string();
+    assert!(evidence.contains("the leader reports 2 members"), "{evidence}");
     let members = std::fs::read_to_string(bench.path("out/logs/main/n4.exec.log")).expect("the command's log");
     assert_eq!(members.matches(", started, ").count(), 3, "{members}");
     assert!(
@@ -141,7 +151,6 @@ pub(crate) fn missing_program_is_named() {
 }
 
 pub(crate) fn keeps_acked_writes_over_power_loss() {
-    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let took = Cell::new(Nanos(0));
     let (bench, output) = conclusive(|bench| {
         let clock = RunClock::start();
@@ -175,7 +184,6 @@ pub(crate) fn keeps_acked_writes_over_power_loss() {
 }
 
 pub(crate) fn interrupted_run_leaves_no_mount() {
-    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     for (sent, mounted) in [(Signal::SIGINT, 0), (Signal::SIGKILL, 3)] {
         let bench = Bench::new();
         let mut run = bench.start(&shipped("etcd-power-loss.yaml"));

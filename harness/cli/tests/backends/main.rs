@@ -43,7 +43,14 @@ mod testcontainers;
 #[cfg(feature = "docker")]
 mod user_data;
 
-use std::{collections::BTreeMap, path::Path, pin::Pin, process::ExitCode, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    pin::Pin,
+    process::ExitCode,
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
 
 use firedrill::{
     backend::{
@@ -56,6 +63,14 @@ use libtest_mimic::{Arguments, Trial};
 
 /// Timeout for expected events. Containers are slow on a machine that is busy with other tests.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Tests that run while no other does. Beside other tests, etcd on FUSE cannot keep up with its load on two cores.
+const ALONE: [&str; 2] = [
+    "etcd::keeps_acked_writes_over_power_loss",
+    "etcd::interrupted_run_leaves_no_mount",
+];
+/// Each test holds this: exclusively if it is in [`ALONE`].
+static HOST: RwLock<()> = RwLock::new(());
 
 /// A test body. Afterwards its backend is torn down and must leave nothing behind.
 type Body = for<'a> fn(&'a Bench) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
@@ -231,6 +246,7 @@ fn host_trials() -> Vec<Trial> {
             no_etcd_or_etcdctl,
             etcd::replaces_a_member_although_the_leader_is_killed
         ),
+        named!(no_etcd.as_ref(), etcd::removal_is_confirmed_by_the_leader),
         named!(None, etcd::missing_program_is_named),
         named!(no_etcd.as_ref(), etcd::replaces_killed_leader),
         named!(no_redis.as_ref(), redis::loses_acked_writes_only_without_aof, async),
@@ -254,9 +270,16 @@ fn missing_program(program: &str) -> Option<String> {
 fn trial(name: String, missing: Option<&String>, test: impl FnOnce() + Send + 'static) -> Trial {
     let required = std::env::var_os("CI").is_some();
     let why = missing.cloned();
+    let runs_alone = ALONE.contains(&name.as_str());
     let trial = Trial::test(name, move || match why {
         Some(why) => Err(why.into()),
+        None if runs_alone => {
+            let _exclusive = HOST.write().unwrap_or_else(PoisonError::into_inner);
+            test();
+            Ok(())
+        }
         None => {
+            let _shared = HOST.read().unwrap_or_else(PoisonError::into_inner);
             test();
             Ok(())
         }

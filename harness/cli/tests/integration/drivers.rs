@@ -151,6 +151,14 @@ fn a_replica_that_never_catches_up_does_not_pass() {
 }
 
 #[test]
+fn a_node_needs_no_replica_only_if_the_leader_misses_none() {
+    assert_output(&run("one-replica", "exactly_once").1, 0, &[]);
+    let yaml = yaml(&command("one-replica silent-leader"), "exactly_once", "");
+    let output = Bench::new().run(&yaml.replace("timeout: 60s", "timeout: 5s"));
+    assert_output(&output, 5, &["a replica that is not in sync"]);
+}
+
+#[test]
 fn an_unclear_guarantee_is_rejected() {
     for guarantee in ["ordered", "at_least_once, exactly_once"] {
         let error = scenario::read("s.yaml", &yaml(&command(""), guarantee, "")).unwrap_err();

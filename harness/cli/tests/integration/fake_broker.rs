@@ -268,7 +268,8 @@ impl Driver for Broker {
             state.last_down.insert(name, now);
             return Err(Status::unavailable("down"));
         }
-        if self.has("loses-replica") && state.last_down.contains_key(&name) {
+        let has_lost_it = self.has("loses-replica") && state.last_down.contains_key(&name);
+        if has_lost_it || (self.has("one-replica") && name == "n2") {
             let role = Role::None.into();
             return Ok(Response::new(ReplicaStatus {
                 role,
@@ -277,9 +278,10 @@ impl Driver for Broker {
         }
         let has_synced = |down: &Nanos| now.since(*down) >= SYNC_TIME && !self.has("diverges");
         let leads = *state.leader.get_or_insert_with(|| name.clone()) == name;
+        let in_sync = state.last_down.get(&name).is_none_or(has_synced);
         Ok(Response::new(ReplicaStatus {
             role: if leads { Role::Leader } else { Role::Follower }.into(),
-            in_sync: Some(state.last_down.get(&name).is_none_or(has_synced)),
+            in_sync: (!(leads && self.has("silent-leader"))).then_some(in_sync),
             delay_ms: STATUS_DELAY_MS,
             ..ReplicaStatus::default()
         }))

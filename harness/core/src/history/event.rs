@@ -616,6 +616,8 @@ pub struct NodeStatus {
 
 /// The gauge that holds how long a change of role can take to show in a node's status, in milliseconds.
 pub const STATUS_DELAY_GAUGE: &str = "status_delay_ms";
+/// The gauge in which the leader of an external system reports its configured members, including itself.
+pub const MEMBERS_GAUGE: &str = "members";
 
 /// The status of one replica group on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

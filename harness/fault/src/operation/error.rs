@@ -134,6 +134,8 @@ pub(super) enum ProcedureError {
     NoFollower(NodeName),
     #[error("`switchover` exited with 0, but {node} was not the only leader within `timeout`; the leaders are [{}]", .claims.join(", "))]
     NotLeader { node: NodeName, claims: Vec<NodeName> },
+    #[error("`remove_member` exited with 0, but within `timeout` no leader reported a membership without {0}")]
+    StillMember(NodeName),
 }
 
 /// What the nodes' statuses do not show yet.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use firedrill_core::{
     base::{Nanos, RunClock},
-    history::{MigrationChange, MigrationEnd, ProgressCounts},
+    history::{MEMBERS_GAUGE, MigrationChange, MigrationEnd, ProgressCounts},
     target::{NodeName, Observations, busiest_leader, leader_of},
 };
 use firedrill_system::{Hook, HookCall, Operator};
@@ -100,11 +100,9 @@ impl ProcedureController {
     async fn leave(&mut self, node: &str) -> Result<String, ProcedureError> {
         let (leader, other) = self.find_members(node).await?;
         self.record_membership(node, false);
-        if let Err(error) = self.hook(Hook::RemoveMember, &other, node, Some(&leader)).await {
-            // It may still be a member, so the checks must still apply to it.
-            self.record_membership(node, true);
-            return Err(error);
-        }
+        let removed = self.remove_member(node, &other, &leader).await;
+        // After an error it may still be a member, so the checks must still apply to it.
+        let removed = removed.inspect_err(|_| self.record_membership(node, true))?;
         self.operator()?.leave(node)?;
         self.enter("stop", node);
         let stopped = self.commands.stop(node).await;
@@ -112,7 +110,7 @@ impl ProcedureController {
         if self.nodes.backend.running().contains(node) {
             stopped?;
         }
-        Ok(format!("{node} was removed, and its process has exited"))
+        Ok(format!("{node} has exited, and {removed}"))
     }
 
     async fn discard(&mut self, node: &str) -> Result<String, ProcedureError> {
@@ -123,8 +121,31 @@ impl ProcedureController {
         self.enter("erase", node);
         self.nodes.backend.erase(&self.nodes.system.node_spec(node)?).await?;
         let (leader, other) = self.find_members(node).await?;
-        self.hook(Hook::RemoveMember, &other, node, Some(&leader)).await?;
-        Ok(format!("{node} was killed, erased and removed"))
+        let removed = self.remove_member(node, &other, &leader).await?;
+        Ok(format!("{node} was killed and erased, and {removed}"))
+    }
+
+    /// Runs `remove_member`, and waits until the leader counts only the other members. Returns the evidence.
+    async fn remove_member(&mut self, node: &str, on: &str, leader: &str) -> Result<String, ProcedureError> {
+        self.hook(Hook::RemoveMember, on, node, Some(leader)).await?;
+        let topology = self.nodes.system.current_topology();
+        let others = topology.nodes.iter().filter(|it| it.name != node).count();
+        let others = f64::from(u32::try_from(others).unwrap_or(u32::MAX));
+        let mut members = None;
+        if !topology.groups.is_empty() {
+            let reported = self.poll(|statuses| {
+                let leader = statuses.get(&busiest_leader(&topology, statuses)?)?;
+                let members = leader.gauges.get(MEMBERS_GAUGE).copied();
+                members.is_none_or(|members| members <= others).then_some(members)
+            });
+            members = reported
+                .await
+                .map_err(|_| ProcedureError::StillMember(node.to_owned()))?;
+        }
+        Ok(match members {
+            Some(members) => format!("the leader reports {members} members"),
+            None => "its removal is unconfirmed, because the system does not report its members".to_owned(),
+        })
     }
 
     async fn switch_over(&mut self, to: &str, group: &str) -> Result<String, ProcedureError> {

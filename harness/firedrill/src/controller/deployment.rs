@@ -297,8 +297,10 @@ impl Deployment {
             // lag.
             let caught_up =
                 |it: &&GroupStatus| it.applied.saturating_add(LAG_MAX) >= commit && it.in_sync != Some(false);
-            let holds_none = |node: &&String| self.statuses.is_without_replica(node);
-            let without_replica = holders.iter().filter(holds_none).filter(|_| self.is_external()).count();
+            // A node without a replica is a sentinel, or has yet to get one. Only the leader can tell that none is missing.
+            let is_complete = self.is_external() && replicas.iter().any(|it| it.leader && it.in_sync == Some(true));
+            let is_excused = |node: &&String| is_complete && self.statuses.is_without_replica(node);
+            let without_replica = holders.iter().filter(is_excused).count();
             replicas.len() + without_replica >= holders.len() && replicas.iter().all(caught_up)
         })
     }

@@ -1,8 +1,8 @@
 //! Queries an etcd node's role and Raft progress through its JSON API.
 
-use std::net::SocketAddr;
+use std::{collections::BTreeMap, net::SocketAddr};
 
-use firedrill_core::history::{GroupStatus, NodeStatus};
+use firedrill_core::history::{GroupStatus, MEMBERS_GAUGE, NodeStatus};
 use serde::{Deserialize, Deserializer, de};
 
 use super::{super::http1::Http1, GROUP};
@@ -59,6 +59,9 @@ struct RaftStatus {
     term: u64,
     #[serde(rename = "raftState")]
     state: String,
+    /// One entry for each member. Only a leader has them.
+    #[serde(default)]
+    progress: BTreeMap<String, de::IgnoredAny>,
 }
 
 /// Returns the status of the node at `address`, or `None` if there is no valid response.
@@ -86,6 +89,9 @@ fn apply_raft_status(status: &mut NodeStatus, variables: &[u8]) -> Option<()> {
     for group in &mut status.groups {
         group.leader = raft.state == "StateLeader";
         group.term = raft.term;
+    }
+    if let Ok(members @ 1..) = u32::try_from(raft.progress.len()) {
+        status.gauges.insert(MEMBERS_GAUGE.to_owned(), members.into());
     }
     Some(())
 }

@@ -16,6 +16,8 @@ use crate::clients::ClientNode;
 
 /// Timeout for asking one node which node is the primary.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
+/// The wait for the other sentinels once most have answered. Waiting longer for a frozen one would add to the outage.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 pub(super) struct Discovery {
@@ -54,7 +56,14 @@ impl Discovery {
                     Some((index, answer.ok()??))
                 });
             }
-            for (index, answer) in requests.join_all().await.into_iter().flatten() {
+            let asked = requests.len();
+            loop {
+                let has_majority = 2 * views.len() > asked;
+                let wait = if has_majority { STRAGGLER_TIMEOUT } else { Duration::MAX };
+                let Ok(Some(joined)) = tokio::time::timeout(wait, requests.join_next()).await else {
+                    break;
+                };
+                let Ok(Some((index, answer))) = joined else { continue };
                 lock(&self.is_sentinel).insert(index, matches!(answer, Answer::Sentinel(_)));
                 match answer {
                     Answer::Sentinel(view) => views.push(view),
@@ -134,5 +143,29 @@ mod tests {
         ];
         let found = Discovery::default().find_primary(&nodes, &Arc::default()).await;
         assert_eq!(found, Some(1));
+    }
+
+    #[tokio::test]
+    async fn frozen_sentinel_does_not_delay_the_majority() {
+        let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut nodes = vec![sentinel(1, 2, 4, "master").await, sentinel(2, 2, 4, "master").await];
+        nodes.push(ClientNode {
+            address: frozen.local_addr().unwrap(),
+            ..sentinel(3, 3, 9, "master").await
+        });
+        let (discovery, pool) = (Discovery::default(), Arc::default());
+        let majority_answered = async {
+            while lock(&discovery.is_sentinel).len() < 2 {
+                tokio::task::yield_now().await;
+            }
+            // The rest is in virtual time, in which the earlier timer always fires first.
+            tokio::time::pause();
+            tokio::time::timeout(2 * STRAGGLER_TIMEOUT, std::future::pending::<()>()).await
+        };
+        tokio::select! {
+            biased;
+            found = discovery.find_primary(&nodes, &pool) => assert_eq!(found, Some(1)),
+            _ = majority_answered => panic!("the lookup waits for the frozen sentinel"),
+        }
     }
 }
