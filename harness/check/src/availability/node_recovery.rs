@@ -2,7 +2,9 @@
 //!
 //! Clients fail over to other nodes, so service-wide metrics do not show a node that came back broken.
 
-use firedrill_core::history::{History, NodeResult, NodeState, SystemView, node_results};
+use std::collections::BTreeMap;
+
+use firedrill_core::history::{HarnessKind, History, NodeResult, NodeState, Phase, SystemView, node_results};
 
 use crate::{CheckAccumulator, Checker, describe};
 
@@ -19,6 +21,7 @@ impl Checker for NodeRecovery {
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no load was sent to the nodes of an external system after the last heal");
+        check_replicas(history, system, tally);
         let results = node_results(history, system);
         let none_serving = results.iter().all(|it| it.state != NodeState::Serving);
         let ready_over_http = history.facts.ready_over_http.contains(&system.name);
@@ -78,6 +81,31 @@ impl Checker for NodeRecovery {
                 | NodeState::NotChecked => {}
             }
         }
+    }
+}
+
+/// Reports each node that saw a replica out of sync for the whole second half of a settle phase that timed out. A
+/// missing status or a brief lag proves nothing, and only makes the run inconclusive.
+fn check_replicas(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    let settle = history.phases.start(Phase::Settle);
+    let Some(settle) = settle.filter(|_| history.has_event(HarnessKind::NotInSync)) else {
+        return;
+    };
+    let end = history.load_end();
+    let window = settle.plus(end.since(settle) / 2)..=end;
+    let mut lags = BTreeMap::new();
+    for sample in system.observed.iter().filter(|it| window.contains(&it.at)) {
+        if let Some(status) = &sample.status {
+            *lags.entry(&sample.node).or_insert(true) &= status.groups.iter().any(|it| it.in_sync == Some(false));
+        }
+    }
+    lags.retain(|node, lags| *lags && !history.facts.standby_nodes.contains(node));
+    for node in lags.keys() {
+        tally.add_assertions(1);
+        tally.violated(end, || {
+            let deadline = describe::settle_deadline(history);
+            format!("{node} kept reporting that it, or a replica that follows it, is not in sync, with no fault active{deadline}")
+        });
     }
 }
 

@@ -140,13 +140,17 @@ fn leader_kills_wait_for_replicas_and_measure_failover_without_terms() {
 #[test]
 fn a_replica_that_never_catches_up_does_not_pass() {
     let steps = "{ at: 0s, kill: { node: n2 }, heal_after: 500ms }";
-    for_each(&["diverges", "loses-replica"], |defect| {
+    let cases = [
+        (
+            "diverges",
+            7,
+            "n2 kept reporting that it, or a replica that follows it, is not in sync",
+        ),
+        ("loses-replica", 5, "not in sync, at the end of `settle.timeout`"),
+    ];
+    for_each(&cases, |(defect, exit, text)| {
         let yaml = yaml(&command(defect), "exactly_once", steps).replace("timeout: 30s", "timeout: 4s");
-        assert_output(
-            &Bench::new().run(&yaml),
-            5,
-            &["not in sync, at the end of `settle.timeout`"],
-        );
+        assert_output(&Bench::new().run(&yaml), *exit, &[text]);
     });
 }
 
