@@ -1,5 +1,5 @@
 description: etcd with three members and its default timing
-install: scenarios/systems/install.sh PREFIX, or `apt-get install etcd-server etcd-client`
+install: "`apt-get install etcd-server etcd-client`, or scenarios/systems/install.sh in firedrill's repository"
 system:
   kind: command
   nodes: 3

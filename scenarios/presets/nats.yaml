@@ -1,5 +1,5 @@
 description: NATS JetStream with a stream replicated on three servers
-install: scenarios/systems/install.sh PREFIX, or `apt-get install nats-server`
+install: "`apt-get install nats-server`, or scenarios/systems/install.sh in firedrill's repository"
 system:
   kind: command
   nodes: 3

@@ -1,5 +1,5 @@
 description: PostgreSQL with a primary and two standbys, of which one must confirm each commit
-install: scenarios/systems/install.sh PREFIX, or `micromamba install -c conda-forge postgresql`
+install: "`micromamba install -c conda-forge postgresql`, or scenarios/systems/install.sh in firedrill's repository"
 system:
   kind: command
   nodes: 3

@@ -1,5 +1,5 @@
 description: RabbitMQ with a quorum queue on three nodes
-install: scenarios/systems/install.sh PREFIX, or `micromamba install -c conda-forge rabbitmq-server`
+install: "`micromamba install -c conda-forge rabbitmq-server`, or scenarios/systems/install.sh in firedrill's repository"
 system:
   kind: command
   nodes: 3

@@ -1,5 +1,5 @@
 description: Valkey with one primary, one replica and three sentinels
-install: scenarios/systems/install.sh PREFIX, or `micromamba install -c conda-forge valkey-server`
+install: "`micromamba install -c conda-forge valkey-server`, or scenarios/systems/install.sh in firedrill's repository"
 system:
   kind: command
   nodes: [n1, n2, s1, s2, s3]

@@ -34,7 +34,7 @@ mod traffic;
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -285,6 +285,12 @@ pub trait Backend: Send + Sync {
             self.name(),
             node.name
         )))
+    }
+
+    /// Returns a file that a running node has open for writing and that [`Backend::erase`] would leave, if the backend
+    /// can see one. The node's log does not count.
+    fn file_written_outside(&self, _node: &NodeSpec) -> Option<PathBuf> {
+        None
     }
 
     /// Returns the running nodes, including frozen ones.

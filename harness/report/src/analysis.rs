@@ -48,17 +48,15 @@ pub struct RunAnalysis {
 impl RunAnalysis {
     /// Returns the limits of the run that a reader should know, whatever the verdict.
     pub fn warnings(&self) -> impl Iterator<Item = &str> {
-        let fallbacks = self
-            .history
-            .harness
-            .iter()
-            .filter(|it| it.kind == HarnessKind::ProxyFallback);
+        let events = self.history.harness.iter();
+        let events = events.filter(|it| matches!(it.kind, HarnessKind::ProxyFallback | HarnessKind::Unconfirmed));
+        let texts: BTreeSet<&str> = events.map(|event| event.text.as_str()).collect();
         let allowed = self
             .findings
             .iter()
             .filter(|it| it.verdict == Verdict::NotExercised && it.violated > 0);
         let allowed = allowed.filter_map(|finding| finding.reason.as_deref());
-        fallbacks.map(|event| event.text.as_str()).chain(allowed)
+        texts.into_iter().chain(allowed)
     }
 
     /// Returns the run's exit code.

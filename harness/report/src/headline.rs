@@ -276,7 +276,7 @@ fn writes_lost(analysis: &RunAnalysis) -> Answer {
     };
     let scope = match (lost, unverified, loss_verdict(analysis)) {
         (0, 0, Some(Verdict::Pass)) | (1.., 0, _) => "exact".to_owned(),
-        (1.., _, _) => format!("up to {unverified} more could not be read back"),
+        (1.., _, _) => format!("up to {unverified} more could not be verified"),
         (0, _, Some(Verdict::Fail)) => {
             let reason = "`lost-acked` is violated, although no acknowledged write is missing from the final read";
             return Answer {
@@ -289,7 +289,7 @@ fn writes_lost(analysis: &RunAnalysis) -> Answer {
             return Answer::missing(label, "unknown", reason);
         }
         (0, _, _) => {
-            let reason = format!("unknown: {unverified} of {acknowledged} could not be read back");
+            let reason = format!("unknown: {unverified} of {acknowledged} could not be verified");
             return Answer::missing(label, "unknown", reason);
         }
     };

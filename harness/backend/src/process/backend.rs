@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::PathBuf,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
@@ -22,6 +23,7 @@ use super::{
     bypass,
     child::{Process, ProcessState},
     disks::Disks,
+    open_files,
     ports::Ports,
     sweep::clean_up_run,
 };
@@ -352,6 +354,12 @@ impl Backend for ProcessBackend {
         self.disks(move |disks, journal| disks.unmount(&name, journal))
             .await??;
         empty_directory(node).await
+    }
+
+    fn file_written_outside(&self, node: &NodeSpec) -> Option<PathBuf> {
+        let own = [&node.dir, &self.config.logs].map(|dir| dir.canonicalize().unwrap_or_else(|_| dir.clone()));
+        let mut files = self.pids(&node.name).ok()?.into_iter().flat_map(open_files::writable);
+        files.find(|file| !own.iter().any(|dir| file.starts_with(dir)))
     }
 
     fn running(&self) -> BTreeSet<String> {

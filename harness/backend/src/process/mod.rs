@@ -11,6 +11,7 @@ mod disks;
 mod evidence;
 mod exec;
 mod launch;
+mod open_files;
 mod ports;
 mod probe;
 mod supervisor;

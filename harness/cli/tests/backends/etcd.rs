@@ -95,14 +95,19 @@ pub(crate) fn replaces_killed_leader() {
 
 pub(crate) fn switchover_and_upgrade_are_confirmed_by_the_nodes() {
     let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
-    let system = "operations: { switchover: [sh, -c, exit] }, releases: { '99.1': {} }";
+    let system = "operations: { switchover: [sh, -c, exit] }, releases: { '99.1': {}, same: {} }";
     let steps = "  - { at: 0s, transfer_leader: { to: any_follower, timeout: 1s } }
-  - { at: 2s, upgrade: { to: '99.1', on: any_follower, batch: 100%, gate: none } }";
+  - { at: 2s, upgrade: { to: '99.1', on: any_follower, batch: 100%, gate: none } }
+  - { when: { event: steady, timeout: 30s }, upgrade: { to: same, on: leader, batch: 100%, gate: none } }";
     let output = Bench::new().run(&with_preset(system, steps));
     assert_output(
         &output,
         5,
-        &["`switchover` exited with 0, but", "on release 99.1 but reports 3."],
+        &[
+            "`switchover` exited with 0, but",
+            "on release 99.1 but reports 3.",
+            "both before and after the change to release same",
+        ],
     );
 }
 

@@ -235,6 +235,7 @@ fn host_trials() -> Vec<Trial> {
         ),
         named!(None, migrations::nodes_are_added_removed_and_restarted),
         named!(None, migrations::new_node_that_never_serves_fails_the_run),
+        named!(None, migrations::replacement_that_keeps_its_data_is_inconclusive),
         named!(None, migrations::health_gate_rolls_back_a_bad_release),
         named!(None, migrations::failing_command_makes_the_run_inconclusive),
         named!(None, migrations::missing_program_or_operation_is_refused),

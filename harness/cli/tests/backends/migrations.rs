@@ -132,7 +132,11 @@ pub(super) fn nodes_are_added_removed_and_restarted() {
         { "when": { "event": "steady", "timeout": "30s" }, "exec": { "on": "all", "command": sh("echo {n2.name}") } },
     ]);
     let (bench, output) = conclusive(|bench| bench.run(&scenario(system.clone(), steps.clone())));
-    assert_output(&output, 0, &[]);
+    assert_output(
+        &output,
+        0,
+        &["warning: 2-remove_nodes: the removal of n1 is unconfirmed"],
+    );
     assert!(!text(&output).contains("did not settle"), "{}", text(&output));
     let run = bench.run_json();
     assert_eq!(
@@ -162,6 +166,21 @@ pub(super) fn new_node_that_never_serves_fails_the_run() {
         7,
         &["n4 was added, but failed", "n2: removed, so it stays down"],
     );
+}
+
+pub(super) fn replacement_that_keeps_its_data_is_inconclusive() {
+    let steps = json!([{ "at": "0s", "replace_node": { "on": { "node": "n2" } } }]);
+    let program = std::env::current_exe().unwrap();
+    let writing_to = |file: &str| {
+        let command = json!(["sh", "-c", format!("exec \"$0\" 5>>{file}"), program]);
+        scenario(
+            json!({ "command": command, "operations": { "remove_member": [] } }),
+            steps.clone(),
+        )
+    };
+    assert_output(&conclusive(|bench| bench.run(&writing_to("{dir}/data"))).1, 0, &[]);
+    let output = Bench::new().run(&writing_to("{dir}.data"));
+    assert_output(&output, 5, &["n2.data, which was not erased"]);
 }
 
 pub(super) fn health_gate_rolls_back_a_bad_release() {

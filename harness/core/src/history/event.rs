@@ -750,6 +750,8 @@ pub enum HarnessKind {
     NotReadBack,
     /// Nodes share the host's network and are connected by proxies, which cover less traffic than namespaces.
     ProxyFallback,
+    /// An operation completed, but the system's own reports do not show its effect.
+    Unconfirmed,
     /// A step's trigger condition never occurred, or its fault missed its targets or their traffic.
     NotTriggered,
     /// A program that reports its own operations left some out, or reported nothing to check.

@@ -1,6 +1,6 @@
 //! The errors of operation controllers.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use firedrill_backend::{BackendError, journal::JournalError};
 use firedrill_core::target::NodeName;
@@ -136,6 +136,8 @@ pub(super) enum ProcedureError {
     NotLeader { node: NodeName, claims: Vec<NodeName> },
     #[error("`remove_member` exited with 0, but within `timeout` no leader reported a membership without {0}")]
     StillMember(NodeName),
+    #[error("{node} writes to {}, which was not erased; keep its files below `{{dir}}` or `{{disk}}`", .file.display())]
+    NotErased { node: NodeName, file: PathBuf },
 }
 
 /// What the nodes' statuses do not show yet.

@@ -63,7 +63,11 @@ impl RolloutController {
             progress.source = vec![node.to_owned()];
             progress.target = vec![node.to_owned()];
         });
+        let mut version_before = None;
         if !self.state.turn.as_ref().is_some_and(|restart| restart.ended) {
+            if self.nodes.system.topology().external.is_some() && !is_rollback {
+                version_before = self.nodes.system.observe(node).await.map(|status| status.release);
+            }
             self.enter(&name("stop"));
             if let Err(error) = self.commands.stop(node).await {
                 return Ok(Err(error.into()));
@@ -99,6 +103,9 @@ impl RolloutController {
         {
             Ok((previous_poll, reported)) => {
                 self.previous_poll = Some(previous_poll);
+                if let Some(release) = release.filter(|_| version_before.as_ref() == Some(&reported)) {
+                    self.warn_same_version(&release, &reported);
+                }
                 self.state.reported.insert(node.to_owned(), reported);
             }
             Err(reason) => return Ok(Err(reason)),
@@ -118,6 +125,15 @@ impl RolloutController {
             tracing::warn!(node, "{reason}");
             Ok(())
         }))
+    }
+
+    fn warn_same_version(&self, release: &str, version: &str) {
+        let releases = self.nodes.system.releases();
+        let is_simulated = releases.is_ok_and(|it| it.resets_clients(release) == Some(true));
+        if !version.is_empty() && !is_simulated {
+            let text = format!("nodes report version {version} both before and after the change to release {release}");
+            self.recorder.warn_unconfirmed(&text);
+        }
     }
 
     /// Returns the roles of `node` before its first restart, polling until it and its groups' leaders have answered.

@@ -41,10 +41,16 @@ impl ProcedureController {
     pub(super) async fn run(mut self, steps: Vec<(NodeName, ProcedureStep)>) -> OperationOutcome {
         self.done.items_total = steps.len() as u64;
         let (mut end, mut evidence) = (MigrationEnd::Completed, Vec::new());
+        let was_erased = |node: &NodeName| {
+            steps
+                .iter()
+                .any(|it| it.0 == *node && matches!(it.1, ProcedureStep::Discard))
+        };
         for (node, step) in &steps {
             self.progress.send_modify(|it| it.target = vec![node.clone()]);
             let result = match step {
                 ProcedureStep::Exec(command) => self.exec(node, command).await,
+                ProcedureStep::Join if was_erased(node) => self.rejoin(node).await,
                 ProcedureStep::Join => self.join(node).await,
                 ProcedureStep::Leave => self.leave(node).await,
                 ProcedureStep::Discard => self.discard(node).await,
@@ -97,6 +103,22 @@ impl ProcedureController {
         Ok(format!("{} and reports that it has caught up", started.text))
     }
 
+    /// Adds a node that was erased. If it keeps its data somewhere else, it has only been restarted.
+    async fn rejoin(&mut self, node: &str) -> Result<String, ProcedureError> {
+        let joined = self.join(node).await?;
+        match self
+            .nodes
+            .backend
+            .file_written_outside(&self.nodes.system.node_spec(node)?)
+        {
+            Some(file) => Err(ProcedureError::NotErased {
+                node: node.to_owned(),
+                file,
+            }),
+            None => Ok(joined),
+        }
+    }
+
     async fn leave(&mut self, node: &str) -> Result<String, ProcedureError> {
         let (leader, other) = self.find_members(node).await?;
         self.record_membership(node, false);
@@ -142,10 +164,12 @@ impl ProcedureController {
                 .await
                 .map_err(|_| ProcedureError::StillMember(node.to_owned()))?;
         }
-        Ok(match members {
-            Some(members) => format!("the leader reports {members} members"),
-            None => "its removal is unconfirmed, because the system does not report its members".to_owned(),
-        })
+        let Some(members) = members else {
+            let text = format!("the removal of {node} is unconfirmed, because the system does not report its members");
+            self.recorder.warn_unconfirmed(&text);
+            return Ok(text);
+        };
+        Ok(format!("the leader reports {members} members"))
     }
 
     async fn switch_over(&mut self, to: &str, group: &str) -> Result<String, ProcedureError> {

@@ -70,10 +70,16 @@ impl OperationRecorder {
 
     /// Marks the run inconclusive because it did not exercise what the scenario intended.
     pub(super) fn mark_inconclusive(&self, text: String) {
-        self.recorder.record(Event::Harness(HarnessEvent {
-            at: self.clock.now(),
-            kind: HarnessKind::NotTriggered,
-            text,
-        }));
+        self.note(HarnessKind::NotTriggered, text);
+    }
+
+    /// Adds a warning to the run's summary, because the system does not show the operation's effect.
+    pub(super) fn warn_unconfirmed(&self, text: &str) {
+        self.note(HarnessKind::Unconfirmed, format!("{}: {text}", self.id));
+    }
+
+    fn note(&self, kind: HarnessKind, text: String) {
+        let at = self.clock.now();
+        self.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
     }
 }

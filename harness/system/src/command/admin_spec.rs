@@ -127,11 +127,12 @@ impl AdminSpec {
 
     /// Returns whether a node that reports the version `reported`, which may be empty, can be running `release`.
     pub(super) fn accepts_version(&self, release: &str, reported: &str) -> bool {
-        let is_version = release.contains('.') && release.split('.').all(|part| part.parse::<u32>().is_ok());
-        let implied = (is_version && !reported.is_empty()).then_some(release);
+        let (number, reported) = (release.trim_start_matches('v'), reported.trim_start_matches('v'));
+        let is_version = number.contains('.') && number.split('.').all(|part| part.parse::<u32>().is_ok());
+        let implied = (is_version && !reported.is_empty()).then_some(number);
         let stated = self.releases.get(release).and_then(|it| it.version.as_deref());
         stated.or(implied).is_none_or(|version| {
-            let rest = reported.strip_prefix(version);
+            let rest = reported.strip_prefix(version.trim_start_matches('v'));
             rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()))
         })
     }
@@ -214,6 +215,9 @@ mod tests {
             ("3.5", "3.5.30", true),
             ("3.5", "3.4.23", false),
             ("3.5", "3.50.1", false),
+            ("v3.5", "3.4.23", false),
+            ("v3.5", "3.5.30", true),
+            ("3.5", "v3.5.30", true),
             ("3.5", "", true),
             ("new", "2.1", true),
             ("new", "", false),
