@@ -174,7 +174,7 @@ pub(super) fn replacement_that_keeps_its_data_is_inconclusive() {
     let writing_to = |file: &str| {
         let command = json!(["sh", "-c", format!("exec \"$0\" 5>>{file}"), program]);
         scenario(
-            json!({ "command": command, "operations": { "remove_member": [] } }),
+            json!({ "command": command, "operations": { "remove_member": ["sleep", "1"] } }),
             steps.clone(),
         )
     };

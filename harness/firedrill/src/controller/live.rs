@@ -283,8 +283,8 @@ pub fn describe_operation_change(change: &MigrationChange) -> (&'static str, Str
         MigrationChange::Moved {
             group, from, to, phase, ..
         } => ("moved", format!("{group} from {from} to {to}: {phase}")),
-        MigrationChange::Membership { node, member: true } => ("joining", node.clone()),
-        MigrationChange::Membership { node, member: false } => ("leaving", node.clone()),
+        MigrationChange::Membership { node, member: true } => ("noted", format!("{node} is joining")),
+        MigrationChange::Membership { node, member: false } => ("noted", format!("{node} is leaving")),
         MigrationChange::Covers { until } => (
             "noted",
             format!("covers writes acknowledged by {:.3} s", until.as_millis_f64() / 1e3),
