@@ -137,7 +137,9 @@ pub(super) fn nodes_are_added_removed_and_restarted() {
         0,
         &["warning: 2-remove_nodes: the removal of n1 is unconfirmed"],
     );
-    assert!(!text(&output).contains("did not settle"), "{}", text(&output));
+    for unexpected in ["did not settle", "unspecified"] {
+        assert!(!text(&output).contains(unexpected), "{}", text(&output));
+    }
     let run = bench.run_json();
     assert_eq!(
         phases(&run),
