@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{MapAccess, value::MapAccessDeserializer},
+};
 
 use super::{
     Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, MigrationEvent, Placement,
@@ -118,9 +121,10 @@ impl Event {
 }
 
 /// Implements the access to, and the serialization of, the `Custom` variant of an enum. With `remote = "Self"`, serde
-/// derives inherent functions that handle the other variants.
+/// derives inherent functions that handle the other variants. The listed ones are frequent, and are read without a
+/// buffer.
 macro_rules! open_enum {
-    ($name:ident, $family:ident) => {
+    ($name:ident, $family:ident $(, $tag:literal => $variant:ident)*) => {
         impl $name {
             /// Wraps a payload whose type is registered with [`register_payload!`](crate::register_payload).
             #[must_use]
@@ -153,6 +157,13 @@ macro_rules! open_enum {
                 Self::deserialize(deserializer)
             }
 
+            fn from_tagged<'de, A: MapAccess<'de>>(tag: &'static str, fields: A) -> Result<Self, A::Error> {
+                $(if tag == $tag {
+                    return Deserialize::deserialize(MapAccessDeserializer::new(fields)).map(Self::$variant);
+                })*
+                open_enum::buffered(tag, fields)
+            }
+
             fn from_custom(payload: Custom<dyn $family>) -> Self {
                 Self::Custom(payload)
             }
@@ -175,7 +186,7 @@ macro_rules! open_enum {
     };
 }
 
-open_enum!(Event, CustomEvent);
+open_enum!(Event, CustomEvent, "op" => Op, "shown" => Delivered, "observed" => Observed, "read" => Read);
 open_enum!(Subject, CustomSubject);
 
 /// The phases of a run, in order.

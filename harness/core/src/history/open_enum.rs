@@ -17,6 +17,8 @@ pub(super) trait OpenEnum: Sized {
     type Family: Family + ?Sized;
 
     fn from_built_in<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
+    /// Deserializes the built-in variant `tag` from the fields that follow the tag.
+    fn from_tagged<'de, A: MapAccess<'de>>(tag: &'static str, fields: A) -> Result<Self, A::Error>;
     fn from_custom(payload: Custom<Self::Family>) -> Self;
 }
 
@@ -45,11 +47,7 @@ impl<'de, T: OpenEnum> de::Visitor<'de> for TagVisitor<T> {
         if key == T::Family::TAG
             && let Some(tag) = built_in(Some(&first))
         {
-            return T::from_built_in(value::MapAccessDeserializer::new(WithTag {
-                key: Some(T::Family::TAG),
-                value: Some(tag),
-                rest: map,
-            }));
+            return T::from_tagged(tag, map);
         }
         let mut fields = Map::deserialize(value::MapAccessDeserializer::new(map))?;
         fields.insert(key, first);
@@ -58,6 +56,12 @@ impl<'de, T: OpenEnum> de::Visitor<'de> for TagVisitor<T> {
         }
         Custom::decode(fields).map(T::from_custom)
     }
+}
+
+/// Implements [`OpenEnum::from_tagged`] with serde's derived code, which copies all fields into a buffer first.
+pub(super) fn buffered<'de, T: OpenEnum, A: MapAccess<'de>>(tag: &'static str, rest: A) -> Result<T, A::Error> {
+    let (key, value) = (Some(T::Family::TAG), Some(tag));
+    T::from_built_in(value::MapAccessDeserializer::new(WithTag { key, value, rest }))
 }
 
 /// Yields the tag that was already read, then the remaining fields.
