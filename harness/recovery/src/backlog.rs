@@ -11,6 +11,7 @@ use crate::{episode::Episode, measurement::Measurement, status::StatusContext};
 
 /// A backlog that forms after the heal counts if it lasts this long and exceeds twice the usual level. Less is jitter.
 const BACKLOG_MIN: Duration = Duration::from_millis(250);
+const NEVER: Nanos = Nanos(u64::MAX);
 
 /// Returns the number of pending deliveries after each change, counting those that `member` accepts.
 #[must_use]
@@ -35,13 +36,60 @@ pub fn pending_series(system: &SystemView, member: &dyn Fn(&Delivery) -> bool) -
         .collect()
 }
 
+/// The acknowledged messages of one client group, indexed once for all episodes.
+pub(crate) struct Backlog {
+    /// When each was acknowledged, and when it was delivered or else [`NEVER`]. Sorted.
+    deliveries: Vec<(Nanos, Nanos)>,
+    /// The latest delivery among the messages up to each one.
+    latest_delivery: Vec<Nanos>,
+    /// The longest time from acknowledgement to delivery in the steady phase.
+    usual_delay: Duration,
+    /// The highest backlog in the steady phase.
+    usual_level: i64,
+    /// The start, end and peak of each interval above that level, in order.
+    excursions: Vec<(Nanos, Nanos, i64)>,
+}
+
+impl Backlog {
+    /// Indexes the deliveries that `member` accepts. Returns `None` without a steady phase.
+    pub(crate) fn of(context: &StatusContext<'_>, member: &dyn Fn(&Delivery) -> bool) -> Option<Self> {
+        let (from, to) = context.history.phases.window(Phase::Steady, context.history.ended)?;
+        let selected = context.system.deliveries.iter().filter(|d| member(d));
+        let mut deliveries: Vec<_> = selected
+            .filter_map(|d| Some((d.acked?, d.delivered.unwrap_or(NEVER))))
+            .collect();
+        deliveries.sort_unstable();
+        let steady = deliveries.iter().filter(|(acked, shown)| *acked >= from && *shown < to);
+        let usual_delay = steady.map(|(acked, shown)| shown.since(*acked)).max();
+        let latest_delivery = deliveries.iter().scan(Nanos(0), |latest, (_, shown)| {
+            *latest = (*latest).max(*shown);
+            Some(*latest)
+        });
+
+        let series = pending_series(context.system, member);
+        let steady = series.iter().filter(|(at, _)| (from..to).contains(at));
+        let usual_level = steady.map(|(_, pending)| *pending).max().unwrap_or(0);
+        let (mut above, mut excursions) = (None::<(Nanos, i64)>, Vec::new());
+        for (at, pending) in series.into_iter().chain([(NEVER, 0)]) {
+            if pending > usual_level {
+                above = Some(above.map_or((at, pending), |(since, peak)| (since, peak.max(pending))));
+            } else if let Some((since, peak)) = above.take() {
+                excursions.push((since, at, peak));
+            }
+        }
+        Some(Self {
+            latest_delivery: latest_delivery.collect(),
+            deliveries,
+            usual_delay: usual_delay.unwrap_or_default(),
+            usual_level,
+            excursions,
+        })
+    }
+}
+
 /// Returns the time from the heal until the messages held up by the fault are delivered and the backlog has returned,
 /// for the last time, to its highest level of the steady phase. `None` without a heal or without acknowledged messages.
-pub(crate) fn drained(
-    context: &StatusContext<'_>,
-    episode: &Episode,
-    member: &dyn Fn(&Delivery) -> bool,
-) -> Measurement {
+pub(crate) fn drained(context: &StatusContext<'_>, episode: &Episode, backlog: Option<&Backlog>) -> Measurement {
     let Some(healed) = episode.healed.filter(|_| episode.heals) else {
         return if episode.heals {
             Measurement::Never
@@ -49,44 +97,28 @@ pub(crate) fn drained(
             Measurement::None
         };
     };
-    let Some((from, to)) = context.history.phases.window(Phase::Steady, context.history.ended) else {
+    let Some(backlog) = backlog else {
         return Measurement::Unresolved;
     };
-    let never = Nanos(u64::MAX);
-    let selected = context.system.deliveries.iter().filter(|d| member(d));
-    let mut deliveries: Vec<_> = selected
-        .filter_map(|d| Some((d.acked?, d.delivered.unwrap_or(never))))
-        .collect();
-    deliveries.sort_unstable();
+    let deliveries = &backlog.deliveries;
     if deliveries.last().is_none_or(|(acked, _)| *acked < episode.effective) {
         return Measurement::None;
     }
-    let baseline = deliveries.iter().filter(|(acked, shown)| *acked >= from && *shown < to);
-    let usual = baseline
-        .map(|(acked, shown)| shown.since(*acked))
-        .max()
-        .unwrap_or_default();
     // Count every message up to the first one after the heal that is delivered with normal latency.
-    let delayed = deliveries
+    let before_heal = deliveries.partition_point(|(acked, _)| *acked <= healed);
+    let delayed = deliveries[before_heal..]
         .iter()
-        .take_while(|(acked, shown)| *acked <= healed || (*acked < episode.horizon && shown.since(*acked) > usual));
-    let mut drained = delayed.map(|(_, shown)| *shown).fold(healed, Nanos::max);
-
-    let series = pending_series(context.system, member);
-    let baseline = series.iter().filter(|(at, _)| (from..to).contains(at));
-    let level = baseline.map(|(_, pending)| *pending).max().unwrap_or(0);
-    let mut above: Option<(Nanos, i64)> = None;
-    for (at, pending) in series.into_iter().chain([(never, 0)]) {
-        if pending > level {
-            above = Some(above.map_or((at, pending), |(since, peak)| (since, peak.max(pending))));
-        } else if let Some((since, peak)) = above.take()
-            && (since <= healed || (since < episode.horizon && at.since(since) >= BACKLOG_MIN && peak > 2 * level))
-        {
-            drained = drained.max(at);
-        }
+        .take_while(|(acked, shown)| *acked < episode.horizon && shown.since(*acked) > backlog.usual_delay);
+    let last_delivery = backlog.latest_delivery[..before_heal + delayed.count()].last();
+    let last_excursion = backlog.excursions.iter().rfind(|(since, until, peak)| {
+        *since <= healed
+            || (*since < episode.horizon && until.since(*since) >= BACKLOG_MIN && *peak > 2 * backlog.usual_level)
+    });
+    let ends = last_delivery
+        .into_iter()
+        .chain(last_excursion.map(|(_, until, _)| until));
+    match ends.copied().fold(healed, Nanos::max) {
+        NEVER => Measurement::Never,
+        drained => Measurement::between(healed, drained, context.harness_lag.at(drained)),
     }
-    if drained == never {
-        return Measurement::Never;
-    }
-    Measurement::between(healed, drained, context.harness_lag.at(drained))
 }

@@ -36,7 +36,7 @@ impl Baseline {
     /// conditions, or else from the steady phase plus a margin. Returns `None` if no operation succeeded in the steady
     /// phase.
     #[must_use]
-    pub fn of(history: &History, system: &str, class: Class, group: &str, samples: &[Sample]) -> Option<Self> {
+    pub fn of(history: &History, system: &str, class: Class, group: &str, samples: &[Sample<'_>]) -> Option<Self> {
         let (from, to) = history.phases.window(Phase::Steady, history.ended)?;
         let mut latencies: Vec<Duration> = Vec::new();
         let mut operations = 0usize;
@@ -66,33 +66,26 @@ impl Baseline {
 
     /// Returns whether the operation failed or took longer than `p99_max`.
     #[must_use]
-    pub fn is_bad(&self, sample: &Sample) -> bool {
+    pub fn is_bad(&self, sample: &Sample<'_>) -> bool {
         !sample.ok || sample.latency() > self.p99_max
     }
 
     /// Returns whether the operation is bad only because of the harness's own lag, which says nothing about the system.
     #[must_use]
-    pub fn is_harness_lag(&self, sample: &Sample) -> bool {
+    pub fn is_harness_lag(&self, sample: &Sample<'_>) -> bool {
         self.is_bad(sample) && sample.ok && sample.latency().saturating_sub(sample.lag) <= self.p99_max
     }
 
     /// Returns when the client noticed a bad operation: at its first error, or when it exceeded the latency limit.
     #[must_use]
-    pub fn noticed_at(&self, sample: &Sample) -> Nanos {
+    pub fn noticed_at(&self, sample: &Sample<'_>) -> Nanos {
         let seen = sample.first_error.unwrap_or(sample.done).min(sample.done);
         seen.min(sample.intended.plus(self.p99_max))
     }
 
     /// Returns when a bad operation became evidence against the system: when it was noticed, but not before it was sent.
-    pub(crate) fn onset(&self, sample: &Sample) -> Nanos {
+    pub(crate) fn onset(&self, sample: &Sample<'_>) -> Nanos {
         self.noticed_at(sample).max(sample.intended.plus(sample.lag))
-    }
-
-    /// Returns a copy with a different minimum success ratio.
-    #[must_use]
-    pub const fn with_success(mut self, success_min: f64) -> Self {
-        self.success_min = success_min;
-        self
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
 /// Returns the largest fraction of bad operations in any full `stable_for` window between `recovered` and `end`. `samples`
 /// must be sorted by `intended`.
 pub(crate) fn second_dip(
-    samples: &[Sample],
+    samples: &[Sample<'_>],
     baseline: &Baseline,
     stable_for: Duration,
     recovered: Nanos,
@@ -72,11 +72,11 @@ mod tests {
     }
 
     /// Returns one operation every 20 ms for `total_ms`. Those for which `fails` returns true fail.
-    fn generate(total_ms: u64, fails: impl Fn(u64) -> bool) -> Vec<Sample> {
+    fn generate(total_ms: u64, fails: impl Fn(u64) -> bool) -> Vec<Sample<'static>> {
         (0..total_ms / 20).map(|n| sample(n * 20, 1, !fails(n * 20))).collect()
     }
 
-    fn dip(samples: &[Sample], recovered: u64, end: u64) -> Measurement {
+    fn dip(samples: &[Sample<'_>], recovered: u64, end: u64) -> Measurement {
         second_dip(samples, &baseline(), HOLD, at(recovered), at(end))
     }
 

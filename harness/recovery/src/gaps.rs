@@ -33,23 +33,24 @@ pub struct ClientGaps {
 }
 
 /// Returns whether the operation depended on a shard that the episode affected.
-pub(crate) fn is_affected(episode: &Episode, sample: &Sample) -> bool {
-    episode.needs.is_empty() || sample.needs.is_empty() || episode.needs.contains(&sample.needs)
+pub(crate) fn is_affected(episode: &Episode, sample: &Sample<'_>) -> bool {
+    episode.needs.is_empty() || sample.needs.is_empty() || episode.needs.iter().any(|it| it == sample.needs)
 }
 
 /// Returns whether gaps on the operation's shard count for the episode. All shards count for the whole run.
-fn is_watched(episode: &Episode, sample: &Sample) -> bool {
+fn is_watched(episode: &Episode, sample: &Sample<'_>) -> bool {
     episode.fault == RUN || is_affected(episode, sample)
 }
 
 /// Returns the distribution of each client's longest latency during the episode, or `None` if there were no operations.
 #[must_use]
-pub(crate) fn client_gaps(episode: &Episode, samples: &[Sample], late: &HarnessLag) -> Option<ClientGaps> {
+pub(crate) fn client_gaps(episode: &Episode, samples: &[Sample<'_>], late: &HarnessLag) -> Option<ClientGaps> {
     // Per session, the latency and the harness's lag.
     let mut longest: BTreeMap<u64, (Duration, Duration)> = BTreeMap::new();
-    for sample in samples.iter().filter(|s| !s.probe && is_watched(episode, s)) {
-        if sample.done >= episode.watched_from && sample.intended < episode.horizon {
-            let known = longest.entry(sample.session).or_default();
+    let before_horizon = samples.iter().filter(|s| s.intended < episode.horizon);
+    for sample in before_horizon.filter(|s| s.done >= episode.watched_from && !s.probe && is_watched(episode, s)) {
+        let known = longest.entry(sample.session).or_default();
+        if sample.latency() >= known.0 {
             let record_lag = Duration::from_nanos(late.at(sample.done)).min(sample.latency());
             *known = (*known).max((sample.latency(), sample.lag.max(record_lag)));
         }
@@ -73,12 +74,12 @@ pub(crate) fn client_gaps(episode: &Episode, samples: &[Sample], late: &HarnessL
 
 /// Returns the longest interval between two probe successes on an affected shard. Without a probe, uses all operations
 /// on each such shard.
-pub(crate) fn worst_gap(episode: &Episode, samples: &[Sample]) -> Measurement {
+pub(crate) fn worst_gap(episode: &Episode, samples: &[Sample<'_>]) -> Measurement {
     let probed = samples.iter().any(|s| s.probe);
     // Group probes by log, because a log can be handed off to another shard mid-run.
-    let mut series: BTreeMap<&str, Vec<&Sample>> = BTreeMap::new();
+    let mut series: BTreeMap<&str, Vec<&Sample<'_>>> = BTreeMap::new();
     for sample in samples.iter().filter(|s| s.probe == probed && is_watched(episode, s)) {
-        let name = sample.log.as_deref().unwrap_or(&sample.needs);
+        let name = sample.log.unwrap_or(sample.needs);
         series.entry(name).or_default().push(sample);
     }
     series
@@ -93,7 +94,7 @@ pub(crate) fn worst_gap(episode: &Episode, samples: &[Sample]) -> Measurement {
 
 /// A run of consecutive operations, and the interval that they cover.
 struct TrafficInterval<'s, 'a> {
-    samples: &'s [&'a Sample],
+    samples: &'s [&'a Sample<'a>],
     from: Nanos,
     to: Nanos,
     spacing: Duration,
@@ -106,8 +107,8 @@ struct TrafficInterval<'s, 'a> {
 /// according to `all`.
 fn traffic_intervals<'s, 'a>(
     episode: &Episode,
-    samples: &'s [&'a Sample],
-    all: &[Sample],
+    samples: &'s [&'a Sample<'a>],
+    all: &[Sample<'_>],
     probed: bool,
 ) -> Vec<TrafficInterval<'s, 'a>> {
     let Some(spacing) = median_spacing(samples) else {
@@ -118,7 +119,7 @@ fn traffic_intervals<'s, 'a>(
         let next = all.partition_point(|s| s.intended <= from.plus(spacing * IDLE_SPACINGS));
         all.get(next).is_some_and(|s| s.intended < to)
     };
-    let moved = |last: &Sample, to: Nanos| {
+    let moved = |last: &Sample<'_>, to: Nanos| {
         let later = all.iter().skip_while(|s| s.intended < last.intended);
         let mut meanwhile = later.take_while(|s| s.intended < to);
         idle(last.intended, to) && meanwhile.any(|s| s.ok && s.session == last.session)
@@ -211,7 +212,7 @@ fn longest_gap(episode: &Episode, interval: &TrafficInterval<'_, '_>) -> Option<
 
 /// Returns the largest lag among operations that completed together at `at`. After a stall all delayed operations
 /// complete at once, and the first may have the least lag.
-fn lag_at(samples: &[&Sample], at: Nanos) -> Duration {
+fn lag_at(samples: &[&Sample<'_>], at: Nanos) -> Duration {
     let until = at.plus(CATCH_UP);
     let together = samples
         .iter()
@@ -219,7 +220,7 @@ fn lag_at(samples: &[&Sample], at: Nanos) -> Duration {
     together.map(|s| s.lag).max().unwrap_or_default()
 }
 
-fn median_spacing(samples: &[&Sample]) -> Option<Duration> {
+fn median_spacing(samples: &[&Sample<'_>]) -> Option<Duration> {
     // Deliveries of one message to several devices share a scheduled time.
     let mut gaps: Vec<Duration> = samples
         .windows(2)
@@ -235,10 +236,10 @@ mod tests {
     use super::*;
     use crate::tests;
 
-    fn sample(at: u64, latency: u64, ok: bool, session: u64, probe: bool, needs: &str) -> Sample {
+    fn sample(at: u64, latency: u64, ok: bool, session: u64, probe: bool, needs: &'static str) -> Sample<'static> {
         Sample {
             session,
-            needs: needs.to_owned(),
+            needs,
             probe,
             ..tests::sample(at, latency, ok)
         }
@@ -277,7 +278,7 @@ mod tests {
                     "shard:0"
                 };
                 let mut sample = sample(at, 1, !(1700..2000).contains(&at), 0, true, shard);
-                sample.log = Some("c:1".to_owned());
+                sample.log = Some("c:1");
                 sample
             })
             .collect();
@@ -326,7 +327,7 @@ mod tests {
 
     #[test]
     fn gap_bound_includes_harness_lag() {
-        let with_stall = |stall: std::ops::Range<u64>| -> Vec<Sample> {
+        let with_stall = |stall: std::ops::Range<u64>| -> Vec<Sample<'static>> {
             let samples = (0..5000).step_by(100).map(|at| {
                 let on = if stall.contains(&at) { stall.end } else { at };
                 let mut sample = sample(at, on - at + 1, !(1000..2500).contains(&on), 0, true, "s");

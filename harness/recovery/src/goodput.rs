@@ -21,7 +21,7 @@ const WINDOW_MIN_S: f64 = 1.0;
 
 /// Returns successes per second from the fault's effect to its heal, divided by the rate in the steady phase.
 #[must_use]
-pub(crate) fn goodput(history: &History, episode: &Episode, samples: &[Sample]) -> Measurement {
+pub(crate) fn goodput(history: &History, episode: &Episode, samples: &[Sample<'_>]) -> Measurement {
     let Some(steady) = history.phases.window(Phase::Steady, history.ended) else {
         return Measurement::Unresolved;
     };
@@ -32,7 +32,7 @@ pub(crate) fn goodput(history: &History, episode: &Episode, samples: &[Sample]) 
     goodput_ratio(samples, steady, during)
 }
 
-fn goodput_ratio(samples: &[Sample], steady: (Nanos, Nanos), during: (Nanos, Nanos)) -> Measurement {
+fn goodput_ratio(samples: &[Sample<'_>], steady: (Nanos, Nanos), during: (Nanos, Nanos)) -> Measurement {
     let seconds = |(from, to): (Nanos, Nanos)| to.since(from).as_secs_f64();
     if seconds(steady) < WINDOW_MIN_S || seconds(during) < WINDOW_MIN_S {
         return Measurement::Unresolved;
@@ -56,8 +56,8 @@ fn goodput_ratio(samples: &[Sample], steady: (Nanos, Nanos), during: (Nanos, Nan
 }
 
 /// Counts the successes that would have completed before `edge` without harness lag.
-fn delayed_across(samples: &[Sample], edge: Nanos) -> usize {
-    let crossed = |s: &&Sample| s.ok && s.done >= edge && s.done.minus(s.lag) < edge;
+fn delayed_across(samples: &[Sample<'_>], edge: Nanos) -> usize {
+    let crossed = |s: &&Sample<'_>| s.ok && s.done >= edge && s.done.minus(s.lag) < edge;
     samples.iter().filter(crossed).count()
 }
 
@@ -68,7 +68,7 @@ mod tests {
 
     /// Returns one operation every 10 ms. One in every `of` succeeds, and each completes `late` ms after its scheduled
     /// time.
-    fn samples(from: u64, to: u64, of: u64, late: u64) -> Vec<Sample> {
+    fn samples(from: u64, to: u64, of: u64, late: u64) -> Vec<Sample<'static>> {
         let sample = |n: u64| sample(n * 10, late, n.is_multiple_of(of));
         (from / 10..to / 10).map(sample).collect()
     }

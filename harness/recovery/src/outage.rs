@@ -48,8 +48,8 @@ impl Outage {
 }
 
 /// Samples with prefix sums, so that a window can be evaluated without scanning it.
-struct PrefixSums<'a> {
-    samples: &'a [Sample],
+pub(crate) struct PrefixSums<'a> {
+    samples: &'a [Sample<'a>],
     bad: Vec<bool>,
     /// Whether each operation is bad because of the service rather than harness lag.
     service_bad: Vec<bool>,
@@ -61,7 +61,7 @@ struct PrefixSums<'a> {
 }
 
 impl<'a> PrefixSums<'a> {
-    fn new(samples: &'a [Sample], baseline: &Baseline, stable_for: Duration, load_end: Nanos) -> Self {
+    pub(crate) fn new(samples: &'a [Sample<'a>], baseline: &Baseline, stable_for: Duration, load_end: Nanos) -> Self {
         let (mut failed_before, mut slow_before) = (vec![0], vec![0]);
         let (mut failed, mut slow) = (0, 0);
         for sample in samples {
@@ -92,7 +92,7 @@ impl<'a> PrefixSums<'a> {
     }
 
     /// Returns whether the window starting at `at` is within the baseline, or `None` if it has too few operations.
-    fn within_baseline(&self, at: usize) -> Option<bool> {
+    fn within_baseline(&self, at: usize, success_min: f64) -> Option<bool> {
         let end = self.window_end(at);
         let operations = end - at;
         if operations < OPERATIONS_MIN {
@@ -105,7 +105,7 @@ impl<'a> PrefixSums<'a> {
         // they may be the start of an outage that outlasts the load.
         let start = self.samples[at].intended.min(self.load_end.minus(self.stable_for));
         let full = end - self.samples[..at].partition_point(|s| s.intended < start);
-        Some(failed <= tolerated(operations, self.baseline.success_min) && slow <= full / 100)
+        Some(failed <= tolerated(operations, success_min) && slow <= full / 100)
     }
 
     fn whole(&self, at: usize) -> bool {
@@ -213,18 +213,26 @@ fn ratio(part: usize, whole: usize) -> f64 {
 
 /// Returns all intervals outside the baseline, in order. `samples` must be sorted by `intended`.
 #[must_use]
-pub fn outages(samples: &[Sample], baseline: &Baseline, stable_for: Duration, load_end: Nanos) -> Vec<Outage> {
-    let sums = PrefixSums::new(samples, baseline, stable_for, load_end);
+pub fn outages(samples: &[Sample<'_>], baseline: &Baseline, stable_for: Duration, load_end: Nanos) -> Vec<Outage> {
+    find(
+        &PrefixSums::new(samples, baseline, stable_for, load_end),
+        baseline.success_min,
+    )
+}
+
+/// Returns the outages for the success ratio `success_min`, in place of the baseline's.
+pub(crate) fn find(sums: &PrefixSums<'_>, success_min: f64) -> Vec<Outage> {
+    let (samples, stable_for) = (sums.samples, sums.stable_for);
     let mut found = Vec::new();
     let mut at = 0;
     while at < samples.len() {
-        if !sums.bad[at] || sums.within_baseline(at) != Some(false) {
+        if !sums.bad[at] || sums.within_baseline(at, success_min) != Some(false) {
             at += 1;
             continue;
         }
         let begin = sums.begin(at);
         let recovered = (begin + 1..samples.len())
-            .find(|i| !sums.bad[*i] && sums.whole(*i) && sums.within_baseline(*i) == Some(true));
+            .find(|i| !sums.bad[*i] && sums.whole(*i) && sums.within_baseline(*i, success_min) == Some(true));
         let stop = recovered.unwrap_or(samples.len());
         // The bad fraction at each end of the outage, over at most one window.
         let head = sums.window_end(begin).min(stop).max(begin + 1);
@@ -247,14 +255,8 @@ pub fn outages(samples: &[Sample], baseline: &Baseline, stable_for: Duration, lo
 
 /// Splits `outages` at healthy intervals that last [`UPTIME_MIN`] or are cut short by one of `fault_starts`.
 /// An interval must hold more consecutive good operations than chance would give during the outage.
-pub(crate) fn split(
-    outages: &[Outage],
-    samples: &[Sample],
-    baseline: &Baseline,
-    fault_starts: &[Nanos],
-) -> Vec<Outage> {
-    // No window is evaluated here, so `stable_for` and the end of the load do not matter.
-    let sums = PrefixSums::new(samples, baseline, Duration::ZERO, Nanos(0));
+pub(crate) fn split(outages: &[Outage], sums: &PrefixSums<'_>, fault_starts: &[Nanos]) -> Vec<Outage> {
+    let (samples, baseline) = (sums.samples, &sums.baseline);
     let index = |at: Nanos| samples.partition_point(|s| s.intended < at);
     let by_chance = |from, to| successes_by_chance(sums.bad_fraction(from, to), to - from);
     let mut pieces = Vec::new();
@@ -309,7 +311,7 @@ mod tests {
     }
 
     /// Returns one operation every `gap_ms` for `total_ms`. Those for which `bad` returns true fail.
-    fn generate(gap_ms: u64, total_ms: u64, bad: impl Fn(u64) -> bool) -> Vec<Sample> {
+    fn generate(gap_ms: u64, total_ms: u64, bad: impl Fn(u64) -> bool) -> Vec<Sample<'static>> {
         let sample = |n: u64| Sample {
             session: n % 7,
             ..sample(n * gap_ms, 2, !bad(n * gap_ms))
@@ -317,7 +319,7 @@ mod tests {
         (0..total_ms / gap_ms).map(sample).collect()
     }
 
-    fn found(samples: &[Sample], total_ms: u64) -> Vec<(f64, Option<f64>)> {
+    fn found(samples: &[Sample<'_>], total_ms: u64) -> Vec<(f64, Option<f64>)> {
         outages(samples, &baseline(), HOLD, Nanos::from_millis(total_ms))
             .iter()
             .map(|o| (o.from.as_millis_f64(), o.to.map(Nanos::as_millis_f64)))
@@ -417,7 +419,7 @@ mod tests {
     }
 
     /// Like `generate`, but the generator stalls from `stall_start` until `on` and then sends what it missed.
-    fn with_stall(stall_start: u64, on: u64, dead: Range<u64>) -> Vec<Sample> {
+    fn with_stall(stall_start: u64, on: u64, dead: Range<u64>) -> Vec<Sample<'static>> {
         let mut samples = generate(4, 20_000, |_| false);
         for sample in &mut samples {
             let scheduled = sample.intended;

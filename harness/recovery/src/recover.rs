@@ -1,18 +1,19 @@
 //! Builds the recovery table: one row per fault and one for the run, for each class, client group and system.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::history::{Class, History, SystemView};
 
 use crate::{
+    backlog::Backlog,
     baseline::Baseline,
     episode::{RUN, episodes, start},
     harness_lag::HarnessLag,
     measurement::Measurement,
-    outage::{Outage, outages, split},
+    outage::{Outage, PrefixSums, find, split},
     row::Row,
     row_builder::RowBuilder,
-    sample::{ALL_CLIENTS, classes, groups, samples},
+    sample::{ALL_CLIENTS, Members, classes, groups, samples_of},
     status::{StatusContext, elections},
 };
 
@@ -69,33 +70,46 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
         .faults_of(&system.name)
         .filter(|fault| fault.effective.is_some());
     let starts: Vec<_> = faults.map(start).collect();
-    for class in classes(history, system) {
-        for group in groups(system) {
-            let samples = samples(history, system, class, &group);
+    let classes = classes(history, system);
+    for group in groups(system) {
+        let members = Members::of(system, &group);
+        for &class in &classes {
+            let samples = samples_of(history, system, class, &members, &lag);
             if samples.is_empty() {
                 continue;
             }
             let baseline = Baseline::of(history, &system.name, class, &group, &samples);
             let stable_for = history.facts.stable_for;
-            let find = |baseline: Baseline| outages(&samples, &baseline, stable_for, history.load_end());
-            let pieces = |baseline: Baseline| split(&find(baseline), &samples, &baseline, &starts);
+            let sums = baseline.map(|it| PrefixSums::new(&samples, &it, stable_for, history.load_end()));
+            let outages = |success_min| Some(find(sums.as_ref()?, success_min));
+            let pieces = |outages: &[Outage]| Some(split(outages, sums.as_ref()?, &starts));
+            let whole = baseline.and_then(|it| outages(it.success_min));
+            let mut successes: Vec<_> = samples.iter().filter(|s| s.ok).collect();
+            successes.sort_by_key(|s| s.done);
+            let mut users = BTreeSet::new();
+            users.extend(samples.iter().filter(|s| !s.probe).map(|s| s.session));
+            let backlog = || Backlog::of(&context, &|delivery| members.contains(delivery.session));
             let builder = RowBuilder {
                 history,
                 system,
                 context: &context,
                 class,
                 group: &group,
-                outages: baseline.map(pieces),
+                members: &members,
+                successes,
+                users: users.len(),
+                backlog: (class == Class::Deliver).then(backlog).flatten(),
+                outages: whole.as_deref().and_then(pieces),
                 outages_by_threshold: THRESHOLDS
                     .iter()
-                    .filter_map(|(name, ratio)| Some((*name, *ratio, pieces(baseline?.with_success(*ratio)))))
+                    .filter_map(|(name, ratio)| Some((*name, *ratio, pieces(&outages(*ratio)?)?)))
                     .collect(),
                 samples: &samples,
                 baseline,
             };
             if group == ALL_CLIENTS {
                 found.baselines.extend(baseline.map(|baseline| (class, baseline)));
-                found.outages.extend(baseline.map(|baseline| (class, find(baseline))));
+                found.outages.extend(whole.map(|whole| (class, whole)));
                 found
                     .downtime
                     .extend(builder.outages.clone().map(|pieces| (class, pieces)));
@@ -107,8 +121,8 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
             found.rows.extend(rows.iter().map(|row| aggregate(history, row, &rows)));
         }
     }
-    let order: Vec<&str> = classes(history, system).into_iter().map(Class::name).collect();
-    found.rows.sort_by_key(|row| {
+    let order: Vec<&str> = classes.into_iter().map(Class::name).collect();
+    found.rows.sort_by_cached_key(|row| {
         let episode_index = episodes.iter().position(|e| e.fault == row.fault);
         let class = order.iter().position(|name| *name == row.class);
         (episode_index, class, row.group != ALL_CLIENTS, row.group.clone())

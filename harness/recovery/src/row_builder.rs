@@ -4,12 +4,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis},
-    history::{Class, Delivery, History, SystemView},
+    history::{Class, History, SystemView},
 };
 
 use crate::{
     amplification::amplification,
-    backlog::drained,
+    backlog::{Backlog, drained},
     baseline::Baseline,
     dip::second_dip,
     episode::Episode,
@@ -21,7 +21,7 @@ use crate::{
     outage::{OPERATIONS_MIN, Outage},
     replica_catch_up::replica_catch_up,
     row::Row,
-    sample::{ALL_CLIENTS, Sample, count},
+    sample::{Members, Sample, count},
     status::{StatusContext, sessions_back},
 };
 
@@ -37,7 +37,14 @@ pub(crate) struct RowBuilder<'a> {
     pub(crate) context: &'a StatusContext<'a>,
     pub(crate) class: Class,
     pub(crate) group: &'a str,
-    pub(crate) samples: &'a [Sample],
+    pub(crate) members: &'a Members,
+    pub(crate) samples: &'a [Sample<'a>],
+    /// The successful samples, sorted by `done`.
+    pub(crate) successes: Vec<&'a Sample<'a>>,
+    /// The number of sessions, excluding probes.
+    pub(crate) users: usize,
+    /// Only deliveries have one.
+    pub(crate) backlog: Option<Backlog>,
     pub(crate) baseline: Option<Baseline>,
     pub(crate) outages: Option<Vec<Outage>>,
     pub(crate) outages_by_threshold: Vec<(&'static str, f64, Vec<Outage>)>,
@@ -55,15 +62,6 @@ struct OutageSlice {
 }
 
 impl RowBuilder<'_> {
-    fn member(&self, session: u64) -> bool {
-        self.group == ALL_CLIENTS
-            || self
-                .system
-                .session_groups
-                .get(&session)
-                .is_some_and(|labels| labels.contains(self.group))
-    }
-
     pub(crate) fn row(&self, episode: &Episode, told: (Measurement, Measurement)) -> Row {
         let slices = self.outages.as_ref().map(|outages| self.slices(episode, outages));
         let resolved = self.resolved(episode);
@@ -98,7 +96,9 @@ impl RowBuilder<'_> {
                 None => Measurement::None,
             },
             drained_after_heal_ms: from_heal(self.drained(episode)),
-            sessions_back_after_heal_ms: from_heal(sessions_back(self.context, episode, heal, &|id| self.member(id))),
+            sessions_back_after_heal_ms: from_heal(sessions_back(self.context, episode, heal, &|id| {
+                self.members.contains(id)
+            })),
             replica_catch_up_ms: from_heal(replica_catch_up(self.system, episode, heal)),
             time_to_full_recovery_ms: Measurement::None,
             all_clear_after_heal_ms: all_clear(self.system, episode, heal, self.status_page_until(episode)),
@@ -111,11 +111,7 @@ impl RowBuilder<'_> {
             second_dip: self.second_dip(episode, slices.as_deref(), resolved),
             lost_user_seconds: self.lost(episode, slices.as_deref(), resolved),
             goodput: goodput(self.history, episode, self.samples),
-            amplification: amplification(
-                self.class,
-                self.system.operations.iter().filter(|it| self.member(it.session)),
-                episode,
-            ),
+            amplification: amplification(self.class, &self.system.operations, self.members, episode),
             bound_ms: 0.0,
             bounds_ms: BTreeMap::new(),
             bounds: BTreeMap::new(),
@@ -159,7 +155,7 @@ impl RowBuilder<'_> {
         self.baseline.is_some() && count(inside) >= count(OPERATIONS_MIN) * stretches.max(1.0)
     }
 
-    fn between(&self, from: Nanos, to: Nanos) -> &[Sample] {
+    fn between(&self, from: Nanos, to: Nanos) -> &[Sample<'_>] {
         let first = self.samples.partition_point(|s| s.intended < from);
         let last = self.samples.partition_point(|s| s.intended < to).max(first);
         &self.samples[first..last]
@@ -181,12 +177,12 @@ impl RowBuilder<'_> {
         let (Some(baseline), Some(slices)) = (self.baseline, slices) else {
             return Measurement::Unresolved;
         };
-        let inside_outage = |s: &Sample| {
+        let inside_outage = |s: &Sample<'_>| {
             slices
                 .iter()
                 .any(|o| s.intended >= o.from && o.to.is_none_or(|to| s.intended < to))
         };
-        let elsewhere = |s: &Sample| {
+        let elsewhere = |s: &Sample<'_>| {
             let mut outages = self.outages.iter().flatten();
             episode.caused_by_later(baseline.onset(s), s.done)
                 || outages.any(|o| o.from <= s.intended && o.to.is_none_or(|to| s.intended < to))
@@ -236,7 +232,7 @@ impl RowBuilder<'_> {
 
     /// Returns zero, bounded by the longest interval after `origin` in which no `relevant` operation was sent: an outage
     /// could have hidden there. `None` without a fault or without such traffic.
-    fn zero_impact(&self, episode: &Episode, origin: Nanos, relevant: impl Fn(&Sample) -> bool) -> Measurement {
+    fn zero_impact(&self, episode: &Episode, origin: Nanos, relevant: impl Fn(&Sample<'_>) -> bool) -> Measurement {
         let traffic = self.between(origin, episode.horizon).iter().filter(|s| relevant(s));
         let mut sent: Vec<Nanos> = traffic.map(|s| s.intended.plus(s.lag)).collect();
         if sent.is_empty() || self.history.faults_of(&self.system.name).all(|f| f.effective.is_none()) {
@@ -296,23 +292,21 @@ impl RowBuilder<'_> {
             return Measurement::Unresolved;
         };
         let affected = || self.samples.iter().filter(|s| is_affected(episode, s));
-        let direct = |s: &Sample| s.intended <= episode.effective.plus(BLIP_MAX);
-        let in_outage = |s: &Sample| {
+        let direct = |s: &Sample<'_>| s.intended <= episode.effective.plus(BLIP_MAX);
+        let in_outage = |s: &Sample<'_>| {
             let mut slices = slices.iter();
             slices.any(|slice| s.done >= slice.from && slice.to.is_none_or(|to| s.intended < to))
         };
         // An error within the baseline's tolerance is the fault's only if it directly follows it.
-        let harmed = |s: &Sample| {
+        let harmed = |s: &Sample<'_>| {
             let blamed = (!s.ok && direct(s)) || in_outage(s);
             blamed
                 && *impact != Measurement::None
                 && s.done >= episode.effective
                 && !episode.superseded(baseline.onset(s))
         };
-        let mut successes: Vec<&Sample> = affected().filter(|s| s.ok).collect();
-        successes.sort_by_key(|s| s.done);
-        let mut successes = successes.into_iter().peekable();
-        let mut interruption: Option<(Duration, Option<&Sample>)> = None;
+        let mut successes = self.successes_from(episode, episode.effective).peekable();
+        let mut interruption: Option<(Duration, Option<&Sample<'_>>)> = None;
         let (mut good_in_a_row, mut recovered) = (0, false);
         for sample in affected() {
             good_in_a_row = if baseline.is_bad(sample) { 0 } else { good_in_a_row + 1 };
@@ -351,23 +345,26 @@ impl RowBuilder<'_> {
         if *impact == Measurement::None {
             return self.zero_impact(episode, healed, |s| is_affected(episode, s));
         }
-        let affected = self.samples.iter().filter(|s| is_affected(episode, s));
-        // Logins and the like may all have succeeded before the heal, which leaves nothing to wait for.
-        let last = affected.clone().max_by_key(|s| s.done);
-        if last.is_some_and(|s| s.ok && s.done < healed) {
-            return Measurement::None;
+        if let Some(ok) = self.successes_from(episode, healed).next() {
+            return Measurement::between(healed, ok.done, self.success_bound(episode, ok));
         }
-        affected
-            .filter(|s| s.ok && s.done >= healed)
-            .min_by_key(|s| s.done)
-            .map_or(Measurement::Never, |ok| {
-                Measurement::between(healed, ok.done, self.success_bound(episode, ok))
-            })
+        // Logins and the like may all have succeeded before the heal, which leaves nothing to wait for.
+        let affected = self.samples.iter().filter(|s| is_affected(episode, s));
+        match affected.max_by_key(|s| s.done) {
+            Some(last) if last.ok => Measurement::None,
+            _ => Measurement::Never,
+        }
+    }
+
+    /// Returns the successes on the episode's shards that completed at or after `from`, in that order.
+    fn successes_from(&self, episode: &Episode, from: Nanos) -> impl Iterator<Item = &Sample<'_>> {
+        let later = &self.successes[self.successes.partition_point(|s| s.done < from)..];
+        later.iter().copied().filter(move |s| is_affected(episode, s))
     }
 
     /// Returns the error bound of a first success. The shard may have recovered at any time since the previous attempt
     /// was sent.
-    fn success_bound(&self, episode: &Episode, ok: &Sample) -> u64 {
+    fn success_bound(&self, episode: &Episode, ok: &Sample<'_>) -> u64 {
         let before = self
             .samples
             .iter()
@@ -387,8 +384,7 @@ impl RowBuilder<'_> {
         if self.class != Class::Deliver {
             return Measurement::None;
         }
-        let member = |delivery: &Delivery| self.member(delivery.session);
-        drained(self.context, episode, &member)
+        drained(self.context, episode, self.backlog.as_ref())
     }
 
     fn downtime(&self, episode: &Episode, slices: Option<&[OutageSlice]>, resolved: bool) -> Measurement {
@@ -441,8 +437,6 @@ impl RowBuilder<'_> {
         let (Some(baseline), Some(slices), true) = (self.baseline, slices, resolved) else {
             return Measurement::Unresolved;
         };
-        let users: std::collections::BTreeSet<u64> =
-            self.samples.iter().filter(|s| !s.probe).map(|s| s.session).collect();
         let stretches: Vec<OutageStats> = slices
             .iter()
             .map(|slice| {
@@ -457,7 +451,7 @@ impl RowBuilder<'_> {
                 }
             })
             .collect();
-        lost(&stretches, users.len())
+        lost(&stretches, self.users)
     }
 
     /// Returns `time_to_recover` for other success ratios. A ratio is unresolved if a window has too few operations to measure

@@ -14,7 +14,7 @@ pub const ALL_CLIENTS: &str = "all";
 
 /// One operation as its user experienced it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Sample {
+pub struct Sample<'a> {
     /// The scheduled send time.
     pub intended: Nanos,
     /// When the deciding attempt was sent.
@@ -26,18 +26,18 @@ pub struct Sample {
     /// Its session.
     pub session: u64,
     /// The shard that it depended on.
-    pub needs: String,
+    pub needs: &'a str,
     /// Whether the probe sent it.
     pub probe: bool,
     /// For a probe, the log that it writes to. This stays the same across a handoff to another shard.
-    pub log: Option<String>,
+    pub log: Option<&'a str>,
     /// When its client first saw an error, even if a retry succeeded.
     pub first_error: Option<Nanos>,
     /// The harness's lag in sending the first attempt or in recording the outcome.
     pub lag: Duration,
 }
 
-impl Sample {
+impl Sample<'_> {
     /// Returns the user-visible latency, measured from the scheduled time.
     #[must_use]
     pub const fn latency(&self) -> Duration {
@@ -82,6 +82,25 @@ pub fn groups(system: &SystemView) -> Vec<String> {
         .collect()
 }
 
+/// The sessions of one client group, sorted. `None` stands for all sessions.
+pub(crate) struct Members(Option<Vec<u64>>);
+
+impl Members {
+    pub(crate) fn of(system: &SystemView, group: &str) -> Self {
+        let labelled = system
+            .session_groups
+            .iter()
+            .filter(|(_, labels)| labels.contains(group));
+        Self((group != ALL_CLIENTS).then(|| labelled.map(|(session, _)| *session).collect()))
+    }
+
+    pub(crate) fn contains(&self, session: u64) -> bool {
+        self.0
+            .as_ref()
+            .is_none_or(|sessions| sessions.binary_search(&session).is_ok())
+    }
+}
+
 /// Returns when sampling starts: the steady phase, else the disturb phase, else the origin.
 #[must_use]
 pub(crate) fn load_start(history: &History) -> Nanos {
@@ -95,23 +114,32 @@ pub(crate) fn load_start(history: &History) -> Nanos {
 
 /// Returns the operations of `class` by the clients in `group` during the load, sorted by `intended`.
 #[must_use]
-pub fn samples(history: &History, system: &SystemView, class: Class, group: &str) -> Vec<Sample> {
+pub fn samples<'a>(history: &History, system: &'a SystemView, class: Class, group: &str) -> Vec<Sample<'a>> {
+    samples_of(
+        history,
+        system,
+        class,
+        &Members::of(system, group),
+        &HarnessLag::of(system),
+    )
+}
+
+pub(crate) fn samples_of<'a>(
+    history: &History,
+    system: &'a SystemView,
+    class: Class,
+    members: &Members,
+    harness_lag: &HarnessLag,
+) -> Vec<Sample<'a>> {
     let (from, to) = (load_start(history), history.load_end());
-    let harness_lag = HarnessLag::of(system);
     let in_window = |at: Nanos| at >= from && at < to;
-    let member = |session: u64| {
-        group == ALL_CLIENTS
-            || system
-                .session_groups
-                .get(&session)
-                .is_some_and(|labels| labels.contains(group))
-    };
+    let member = |session: u64| members.contains(session);
     let log = |o: &LogicalOp| {
         let item = o.probe.then(|| system.items.get(&o.id)).flatten();
-        item.map(|item| item.log.clone())
+        item.map(|item| item.log.as_str())
     };
     if class == Class::Deliver {
-        return deliveries(history, system, &harness_lag, &in_window, &member);
+        return deliveries(history, system, harness_lag, &in_window, &member);
     }
     system
         .operations
@@ -123,7 +151,7 @@ pub fn samples(history: &History, system: &SystemView, class: Class, group: &str
             done: o.done,
             ok: o.served(),
             session: o.session,
-            needs: o.needs.clone(),
+            needs: &o.needs,
             probe: o.probe,
             log: log(o),
             first_error: o.first_error,
@@ -135,13 +163,13 @@ pub fn samples(history: &History, system: &SystemView, class: Class, group: &str
 
 /// Returns a sample per expected delivery. An undelivered message fails at the end of the history if it was committed,
 /// and otherwise when its send ended.
-fn deliveries(
+fn deliveries<'a>(
     history: &History,
-    system: &SystemView,
+    system: &'a SystemView,
     harness_lag: &HarnessLag,
     in_window: &dyn Fn(Nanos) -> bool,
     member: &dyn Fn(u64) -> bool,
-) -> Vec<Sample> {
+) -> Vec<Sample<'a>> {
     system
         .deliveries
         .iter()
@@ -159,13 +187,13 @@ fn deliveries(
                 done,
                 ok: d.delivered.is_some(),
                 session: d.session,
-                needs: d.needs.clone(),
+                needs: &d.needs,
                 probe: d.probe,
                 log: d
                     .probe
                     .then(|| system.items.get(&d.item))
                     .flatten()
-                    .map(|item| item.log.clone()),
+                    .map(|item| item.log.as_str()),
                 first_error: None,
                 lag: record_lag.max(d.sent.since(d.intended)),
             }

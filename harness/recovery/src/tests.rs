@@ -21,14 +21,14 @@ pub(crate) const fn at(ms: u64) -> Nanos {
 }
 
 /// Returns an operation that was sent on time at `ms` and completed `latency_ms` later.
-pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample {
+pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample<'static> {
     Sample {
         intended: at(ms),
         sent: at(ms),
         done: at(ms + latency_ms),
         ok,
         session: 1,
-        needs: String::new(),
+        needs: "",
         probe: false,
         log: None,
         first_error: None,

@@ -340,7 +340,7 @@ fn refused_p99(history: &History, system: &SystemView, class: Class, group: &str
 }
 
 /// Returns the fraction of users with at least 99.9% successful operations. Probes are excluded.
-fn users_within_slo(samples: &[Sample]) -> Measurement {
+fn users_within_slo(samples: &[Sample<'_>]) -> Measurement {
     let mut users: BTreeMap<u64, (usize, usize)> = BTreeMap::new();
     for sample in samples.iter().filter(|sample| !sample.probe) {
         let (failed, all) = users.entry(sample.session).or_default();
@@ -361,7 +361,7 @@ fn ratio(part: usize, whole: usize) -> Measurement {
 }
 
 /// Returns the latency at the given quantile, in thousandths. Failed operations count as infinitely slow.
-fn percentile(samples: &[Sample], per_mille: usize) -> Measurement {
+fn percentile(samples: &[Sample<'_>], per_mille: usize) -> Measurement {
     let mut durations: Vec<Duration> = samples.iter().filter(|s| s.ok).map(Sample::latency).collect();
     durations.sort_unstable();
     let rank = (samples.len() * per_mille).div_ceil(1000).max(1) - 1;
