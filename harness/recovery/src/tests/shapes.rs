@@ -187,6 +187,26 @@ fn backlog_formed_after_heal_counts_in_drained() {
 }
 
 #[test]
+fn drained_waits_for_the_last_backlog_and_for_a_single_late_message() {
+    for (held, truth) in [
+        (&[(6500, 7400, 7400), (8000, 9400, 9400)][..], 3400.0),
+        (&[(4800, 4810, 8400)], 2400.0),
+    ] {
+        let mut events = run(&[(5000, 6000)], &[(5000, 6000)]);
+        for event in &mut events {
+            if let Event::Delivered(shown) = event
+                && let Some((.., until)) = held
+                    .iter()
+                    .find(|(from, to, _)| (at(*from)..at(*to)).contains(&shown.at))
+            {
+                shown.at = at(*until);
+            }
+        }
+        expect(&analyse(events), "run", "deliver.drained", truth);
+    }
+}
+
+#[test]
 fn shard_has_no_gap_after_handing_off_traffic() {
     for until in [9000, 16_000] {
         let mut events = run(&[(5000, 5500)], &[(5000, 5500)]);
