@@ -7,10 +7,10 @@ use firedrill_core::base::RunClock;
 use crate::{Backend, BackendConfig, BackendError, Capability, journal::JournalAction};
 
 /// A boxed future.
-pub(crate) type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Future that resolves to a started backend.
-pub(crate) type StartFuture = BoxedFuture<Result<Arc<dyn Backend>, BackendError>>;
+pub type StartFuture = BoxedFuture<Result<Arc<dyn Backend>, BackendError>>;
 
 /// The result of cleaning up a run's resources on the backends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,19 +35,27 @@ pub struct BackendInfo {
     /// Returns what this machine additionally lacks for network faults between nodes.
     pub missing_for_links: fn() -> Option<String>,
     /// Starts the backend for one system.
-    pub(crate) start: fn(BackendConfig) -> StartFuture,
+    pub start: fn(BackendConfig) -> StartFuture,
     /// Whether nodes can have volatile disks.
     pub disks: bool,
     /// Whether nodes run from the container images that systems name, rather than as host programs.
     pub images: bool,
     /// Whether nodes are existing containers named by the system. Such a backend cannot create nodes.
     pub existing: bool,
+    /// The kinds of system that it runs in virtual time. Empty for a backend that runs in real time.
+    pub simulates: &'static [&'static str],
     /// Cleans up what a run left on this backend, given the run id. The outstanding journal actions indicate whether
     /// there can be anything; they are `None` if unknown.
-    pub(crate) clean_up_run: fn(String, Option<Vec<JournalAction>>, RunClock) -> BoxedFuture<CleanupReport>,
+    pub clean_up_run: fn(String, Option<Vec<JournalAction>>, RunClock) -> BoxedFuture<CleanupReport>,
 }
 
 impl BackendInfo {
+    /// Returns whether it runs in virtual time.
+    #[must_use]
+    pub const fn is_virtual(&self) -> bool {
+        !self.simulates.is_empty()
+    }
+
     /// Starts the backend for one system.
     ///
     /// # Errors

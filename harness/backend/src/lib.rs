@@ -46,7 +46,9 @@ pub use config::BackendConfig;
 #[cfg(feature = "docker")]
 pub use docker::ContainerTemplate;
 pub use exec::ExecSpec;
-pub use info::{BackendInfo, CleanupReport};
+#[doc(hidden)]
+pub use firedrill_core::registry::inventory;
+pub use info::{BackendInfo, BoxedFuture, CleanupReport, StartFuture};
 pub use isolation::{Egress, IsolationSpec};
 pub use link::SLICES_PER_S;
 pub use link::{Direction, Endpoint, HalfProbe, LinkId, LinkRule, Plane, ProbeResult};
@@ -144,7 +146,7 @@ pub enum BackendError {
 
 impl BackendError {
     /// Returns a function that turns an I/O error into a failure to do `what`.
-    pub(crate) fn os(what: &str) -> impl FnOnce(std::io::Error) -> Self + use<> {
+    pub fn os(what: &str) -> impl FnOnce(std::io::Error) -> Self + use<> {
         let what = what.to_owned();
         move |source| Self::Os { what, source }
     }
@@ -328,7 +330,7 @@ pub trait Backend: Send + Sync {
     ///
     /// # Errors
     /// Fails if the backend cannot shift clocks.
-    fn wall_clocks(&self) -> Result<&clock::WallClocks, BackendError> {
+    fn wall_clocks(&self) -> Result<&dyn clock::WallClocks, BackendError> {
         Err(BackendError::Limit(format!(
             "backend `{}` cannot shift the clocks of nodes",
             self.name()

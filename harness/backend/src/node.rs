@@ -79,7 +79,8 @@ impl Default for StopPolicy {
 
 impl StopPolicy {
     /// Returns the error for a `node` that outlived the timeout after `signal`.
-    pub(crate) fn timed_out(self, node: &str, signal: &str) -> BackendError {
+    #[must_use]
+    pub fn timed_out(self, node: &str, signal: &str) -> BackendError {
         BackendError::TimedOut(format!(
             "node `{node}` was still running {:?} after {signal}; raise `stop_timeout` or set `stop_signal`",
             self.timeout

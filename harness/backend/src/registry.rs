@@ -1,9 +1,28 @@
 //! Registry of backends and their capabilities, so that a plan can be validated without starting one.
 
+use std::sync::LazyLock;
+
+use firedrill_core::registry::{inventory, merge};
+
 use crate::{info::BackendInfo, process};
 
-/// All backends. The first is the default.
-pub const ALL: &[BackendInfo] = &[
+/// The built-in backends, then the registered ones in name order. The first is the default.
+pub static ALL: LazyLock<Vec<BackendInfo>> = LazyLock::new(|| {
+    let registered = inventory::iter::<BackendInfo>.into_iter().copied();
+    merge("backend", BUILT_IN.iter().copied(), registered, |it| it.name)
+});
+
+inventory::collect!(BackendInfo);
+
+/// Registers a constant [`BackendInfo`], so that `--backend` can name it.
+#[macro_export]
+macro_rules! register_backend {
+    ($info:expr) => {
+        $crate::inventory::submit! { $info }
+    };
+}
+
+const BUILT_IN: &[BackendInfo] = &[
     process::INFO,
     #[cfg(feature = "docker")]
     crate::docker::INFO,

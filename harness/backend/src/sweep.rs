@@ -68,7 +68,7 @@ async fn sweep_run(pointer: &Pointer, clock: RunClock) -> SweepReport {
 /// holds the journal's outstanding actions, or `None` if the journal is unreadable.
 pub async fn clean_up_run(run: &str, undone: Option<Vec<JournalAction>>, clock: RunClock) -> CleanupReport {
     let mut all = CleanupReport::default();
-    for backend in registry::ALL {
+    for backend in registry::ALL.iter() {
         let CleanupReport { killed, left } = (backend.clean_up_run)(run.to_owned(), undone.clone(), clock).await;
         all.killed.extend(killed);
         all.left.extend(left);

@@ -72,14 +72,18 @@ impl Count {
         }
     }
 
-    pub(crate) const fn connections(connections: u64) -> Self {
+    /// Returns a count of connections.
+    #[must_use]
+    pub const fn connections(connections: u64) -> Self {
         Self {
             connections,
             ..Self::NONE
         }
     }
 
-    pub(crate) const fn bytes(bytes: usize) -> Self {
+    /// Returns a count of stream bytes.
+    #[must_use]
+    pub const fn bytes(bytes: usize) -> Self {
         Self {
             bytes: bytes as u64,
             ..Self::NONE

@@ -13,6 +13,7 @@ pub mod system;
 pub mod workload;
 
 use firedrill::drill::Builder;
+use firedrill_sim as _;
 
 /// Returns a builder for a drill against the chat service. Defaults to three nodes.
 pub fn cluster() -> Builder {

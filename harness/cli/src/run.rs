@@ -37,8 +37,8 @@ Examples:
   firedrill run leader-kill --seed 7        look up the scenario by name in scenarios/ and override its seed
   firedrill run whatsapp-2014-vlan --system nats
                                             replay the outage's timeline on a NATS cluster
-  firedrill run meta-2021-backbone --profile full
-                                            use the scenario's larger profile, on a machine with more cores
+  firedrill run meta-2021-backbone --backend sim --profile documented
+                                            simulate the outage at its real length of six hours
   firedrill run leader-kill --repeat 5 --out /tmp/five
                                             run five consecutive seeds and summarize each metric
   firedrill run leader-kill --repeat 9 --out /tmp/nine --resume
@@ -52,7 +52,7 @@ Examples:
                                             and add all runs to the job summary
 
 A run directory contains run.json, history.jsonl.zst, scenario.resolved.yaml, report.html, chart.svg, junit.xml,
-series.csv, latency.hlog, trace.otlp.json and the nodes' logs.
+series.csv, latency.hlog, trace.otlp.json and the nodes' logs. The nodes' data is kept unless the run passes.
 
 A batch of runs ends with a table of each recovery metric: minimum, median, p95, maximum and, with six or more seeds,
 the median's confidence interval. The same data is in DIR/summary.json, where DIR is --out or a new runs/batch-N.
@@ -91,6 +91,9 @@ pub(crate) struct Args {
     /// DIR/summary.json, and DIR defaults to a new runs/batch-N
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+    /// Keep the nodes' data directories even if the run passes
+    #[arg(long)]
+    keep_data: bool,
     /// Continue the batch in --out: reuse finished runs of the same plan and run the rest
     #[arg(long, requires = "out", conflicts_with = "controller")]
     resume: bool,
@@ -118,6 +121,7 @@ impl Args {
             seed: Some(seed),
             repeat: Some(1),
             out,
+            keep_data: false,
             resume: false,
             controller: None,
             credentials: grpc::Credentials::default(),
@@ -482,6 +486,7 @@ async fn run_job(
         scenario_path: job.path.clone(),
         seed: Some(job.seed),
         backend: args.backend.clone(),
+        keep_data: args.keep_data,
         out_dir: job
             .dir
             .as_deref()

@@ -1,4 +1,4 @@
-//! Progress display for a run: two live lines on a terminal, plain log lines otherwise.
+//! Progress display for a run: live lines and a bar on a terminal, plain log lines otherwise.
 
 use std::{collections::BTreeMap, fmt::Write as _, io::Write as _};
 
@@ -7,6 +7,9 @@ use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// Interval between load status lines without a terminal, in milliseconds of run time.
 const PLAIN_INTERVAL_MS: u64 = 5_000;
+/// The interval grows so that the steps of a long run take at most this many lines.
+const PLAIN_LINES_MAX: u64 = 100;
+const BAR: &str = "  {bar:40} {percent:>3} % of the steps, about {eta} left";
 /// The phases in order, each with its display name.
 const PHASES: &[(Phase, &str)] = &[
     (Phase::Prepare, "prepare"),
@@ -34,6 +37,8 @@ enum Screen {
         bars: MultiProgress,
         phases: ProgressBar,
         load: ProgressBar,
+        /// Shown while the steps run.
+        steps: Option<ProgressBar>,
     },
     Plain {
         next_ms: u64,
@@ -55,7 +60,12 @@ impl ProgressDisplay {
             };
             let (phases, load) = (line("{spinner:.green} {msg}"), line("  {msg}"));
             phases.enable_steady_tick(std::time::Duration::from_millis(120));
-            Screen::Live { bars, phases, load }
+            Screen::Live {
+                bars,
+                phases,
+                load,
+                steps: None,
+            }
         } else {
             Screen::Plain { next_ms: 0 }
         };
@@ -131,19 +141,37 @@ impl ProgressDisplay {
 
     /// Clears the live lines.
     pub(crate) fn close(&mut self) {
-        if let Screen::Live { phases, load, .. } = &self.screen {
-            phases.finish_and_clear();
-            load.finish_and_clear();
+        if let Screen::Live {
+            phases, load, steps, ..
+        } = &self.screen
+        {
+            [phases, load]
+                .into_iter()
+                .chain(steps)
+                .for_each(ProgressBar::finish_and_clear);
         }
     }
 
     fn on_progress(&mut self, at_ms: u64, progress: &wire::Progress) {
         let line = load_line(progress);
+        let end_ms = progress.steps_end_ms;
         match &mut self.screen {
-            Screen::Live { load, .. } => load.set_message(line),
+            Screen::Live { bars, load, steps, .. } => {
+                load.set_message(line);
+                if at_ms < end_ms {
+                    let style = ProgressStyle::with_template(BAR).unwrap_or_else(|_| ProgressStyle::default_bar());
+                    let bar = steps.get_or_insert_with(|| bars.add(ProgressBar::new(end_ms - at_ms).with_style(style)));
+                    bar.set_position(bar.length().unwrap_or(0).saturating_sub(end_ms - at_ms));
+                } else if let Some(bar) = steps.take() {
+                    bar.finish_and_clear();
+                }
+            }
             Screen::Plain { next_ms } if at_ms >= *next_ms => {
-                *next_ms = at_ms + PLAIN_INTERVAL_MS;
-                let line = format!("{} faults active, {line}", progress.faults_active);
+                *next_ms = at_ms + PLAIN_INTERVAL_MS.max(end_ms / PLAIN_LINES_MAX);
+                let mut line = format!("{} faults active, {line}", progress.faults_active);
+                if at_ms < end_ms {
+                    let _ = write!(line, " | steps end at {:.0} s", seconds(end_ms));
+                }
                 self.log_line(at_ms, &line);
             }
             Screen::Plain { .. } | Screen::Silent => {}
@@ -289,6 +317,7 @@ mod tests {
             p99_ms: None,
         };
         let progress = wire::Progress {
+            steps_end_ms: 0,
             classes: vec![class("send", Some(0.5), 10), class("deliver", None, 0)],
             faults_active: 1,
             backlog: 7,

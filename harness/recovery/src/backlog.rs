@@ -15,10 +15,10 @@ const NEVER: Nanos = Nanos(u64::MAX);
 
 /// Returns the number of pending deliveries after each change, counting those that `member` accepts.
 #[must_use]
-pub fn pending_series(system: &SystemView, member: &dyn Fn(&Delivery) -> bool) -> Vec<(Nanos, i64)> {
+pub fn pending_series(system: &SystemView, member: &dyn Fn(Delivery<'_>) -> bool) -> Vec<(Nanos, i64)> {
     let mut changes: Vec<(Nanos, i64)> = Vec::new();
-    for delivery in system.deliveries.iter().filter(|d| member(d)) {
-        let Some(acked) = delivery.acked else { continue };
+    for delivery in system.deliveries().filter(|d| member(*d)) {
+        let Some(acked) = delivery.item.acked else { continue };
         match delivery.delivered {
             Some(shown) if shown <= acked => {}
             Some(shown) => changes.extend([(acked, 1), (shown, -1)]),
@@ -27,13 +27,11 @@ pub fn pending_series(system: &SystemView, member: &dyn Fn(&Delivery) -> bool) -
     }
     changes.sort_unstable();
     let mut pending = 0;
+    for (_, change) in &mut changes {
+        pending += *change;
+        *change = pending;
+    }
     changes
-        .into_iter()
-        .map(|(at, change)| {
-            pending += change;
-            (at, pending)
-        })
-        .collect()
 }
 
 /// The acknowledged messages of one client group, indexed once for all episodes.
@@ -52,20 +50,8 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     /// Indexes the deliveries that `member` accepts. Returns `None` without a steady phase.
-    pub(crate) fn of(context: &StatusContext<'_>, member: &dyn Fn(&Delivery) -> bool) -> Option<Self> {
+    pub(crate) fn of(context: &StatusContext<'_>, member: &dyn Fn(Delivery<'_>) -> bool) -> Option<Self> {
         let (from, to) = context.history.phases.window(Phase::Steady, context.history.ended)?;
-        let selected = context.system.deliveries.iter().filter(|d| member(d));
-        let mut deliveries: Vec<_> = selected
-            .filter_map(|d| Some((d.acked?, d.delivered.unwrap_or(NEVER))))
-            .collect();
-        deliveries.sort_unstable();
-        let steady = deliveries.iter().filter(|(acked, shown)| *acked >= from && *shown < to);
-        let usual_delay = steady.map(|(acked, shown)| shown.since(*acked)).max();
-        let latest_delivery = deliveries.iter().scan(Nanos(0), |latest, (_, shown)| {
-            *latest = (*latest).max(*shown);
-            Some(*latest)
-        });
-
         let series = pending_series(context.system, member);
         let steady = series.iter().filter(|(at, _)| (from..to).contains(at));
         let usual_level = steady.map(|(_, pending)| *pending).max().unwrap_or(0);
@@ -77,6 +63,18 @@ impl Backlog {
                 excursions.push((since, at, peak));
             }
         }
+        let selected = context.system.deliveries().filter(|d| member(*d));
+        let mut deliveries: Vec<_> = selected
+            .filter_map(|d| Some((d.item.acked?, d.delivered.unwrap_or(NEVER))))
+            .collect();
+        deliveries.sort_unstable();
+        let steady = deliveries.iter().filter(|(acked, shown)| *acked >= from && *shown < to);
+        let usual_delay = steady.map(|(acked, shown)| shown.since(*acked)).max();
+        let latest_delivery = deliveries.iter().scan(Nanos(0), |latest, (_, shown)| {
+            *latest = (*latest).max(*shown);
+            Some(*latest)
+        });
+
         Some(Self {
             latest_delivery: latest_delivery.collect(),
             deliveries,
@@ -110,7 +108,10 @@ pub(crate) fn drained(context: &StatusContext<'_>, episode: &Episode, backlog: O
         .iter()
         .take_while(|(acked, shown)| *acked < episode.horizon && shown.since(*acked) > backlog.usual_delay);
     let last_delivery = backlog.latest_delivery[..before_heal + delayed.count()].last();
-    let last_excursion = backlog.excursions.iter().rfind(|(since, until, peak)| {
+    let begun = backlog
+        .excursions
+        .partition_point(|it| it.0 <= healed.max(episode.horizon));
+    let last_excursion = backlog.excursions[..begun].iter().rfind(|(since, until, peak)| {
         *since <= healed
             || (*since < episode.horizon && until.since(*since) >= BACKLOG_MIN && *peak > 2 * backlog.usual_level)
     });

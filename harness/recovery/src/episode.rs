@@ -35,23 +35,27 @@ pub struct Episode {
     pub horizon: Nanos,
     /// The affected shards. Empty means all.
     pub needs: Vec<String>,
-    /// The start and end of each other fault.
+    /// The start and end of each other fault, sorted by start.
     pub others: Vec<(Nanos, Option<Nanos>)>,
 }
 
 impl Episode {
+    /// Returns the time from which the metrics after the heal count, if they apply and there was a heal.
+    pub(crate) fn heal(&self) -> Option<Nanos> {
+        self.healed.filter(|_| self.heals)
+    }
+
     /// Returns whether `at` is at or after the start of the first fault that follows the heal.
     pub(crate) fn superseded(&self, at: Nanos) -> bool {
-        at >= self.horizon && self.others.iter().any(|(begin, _)| *begin == self.horizon)
+        at >= self.horizon && self.others.binary_search_by_key(&self.horizon, |it| it.0).is_ok()
     }
 
     /// Returns whether a disturbance from `onset` to `end` began and ended with a later fault.
     pub(crate) fn caused_by_later(&self, onset: Nanos, end: Nanos) -> bool {
-        self.others.iter().any(|(begin, ended)| {
-            *begin >= self.effective.plus(SEPARATION)
-                && (*begin..=begin.plus(REACTION)).contains(&onset)
-                && ended.is_none_or(|ended| end <= ended.plus(REACTION))
-        })
+        let earliest = self.effective.plus(SEPARATION).max(onset.minus(REACTION));
+        let later = &self.others[self.others.partition_point(|(begin, _)| *begin < earliest)..];
+        let mut near = later.iter().take_while(|(begin, _)| *begin <= onset);
+        near.any(|(_, ended)| ended.is_none_or(|ended| end <= ended.plus(REACTION)))
     }
 
     /// Widens the bound of a time counted from `origin` by the part that falls after the next fault's start:
@@ -104,20 +108,19 @@ fn same_fault(a: &FaultWindow, b: &FaultWindow) -> bool {
     a.parent.as_deref() == Some(&b.id) || b.parent.as_deref() == Some(&a.id)
 }
 
-fn fault_episode(fault: &FaultWindow, others: Vec<(Nanos, Option<Nanos>)>, load_end: Nanos) -> Episode {
+fn fault_episode(fault: &FaultWindow, mut others: Vec<(Nanos, Option<Nanos>)>, load_end: Nanos) -> Episode {
     let effective = fault.effective.unwrap_or_default();
     let mut ended = fault.ended();
     // Extend the end over all transitively overlapping faults.
-    let mut sorted = others.clone();
-    sorted.sort_by_key(|(effective, _)| *effective);
-    for (begin, end) in &sorted {
+    others.sort_by_key(|(effective, _)| *effective);
+    for (begin, end) in &others {
         let overlaps = ended.is_some_and(|own_end| *begin < own_end) && end.is_none_or(|end| end > effective);
         if overlaps {
             ended = end.and_then(|end| ended.map(|own_end| own_end.max(end)));
         }
     }
     let horizon = ended
-        .and_then(|ended| sorted.iter().map(|(begin, _)| *begin).find(|begin| *begin >= ended))
+        .and_then(|ended| others.iter().map(|(begin, _)| *begin).find(|begin| *begin >= ended))
         .map_or(load_end, |begin| begin.min(load_end));
     Episode {
         fault: fault.id.clone(),

@@ -3,7 +3,12 @@
 //! Recovery is full once operations succeed, sessions are connected and the backlog is drained. This module only
 //! measures when the all-clear came, not whether it was justified.
 
-use firedrill_core::{base::Nanos, history::SystemView};
+use std::time::Duration;
+
+use firedrill_core::{
+    base::Nanos,
+    history::{Custom, CustomEvent, SystemView},
+};
 
 use crate::{episode::Episode, measurement::Measurement};
 
@@ -13,16 +18,35 @@ pub(crate) fn full_recovery(parts: [Measurement; 3]) -> Measurement {
     parts.into_iter().fold(Measurement::None, Measurement::longer)
 }
 
+/// The polls of a system's status page, sorted by their start.
+pub(crate) struct StatusPage<'a> {
+    polls: Vec<&'a Custom<dyn CustomEvent>>,
+    longest_poll: Duration,
+}
+
+impl<'a> StatusPage<'a> {
+    pub(crate) fn of(system: &'a SystemView) -> Self {
+        let polls: Vec<_> = system.custom.iter().filter(|it| it.all_clear().is_some()).collect();
+        let longest_poll = polls
+            .iter()
+            .map(|it| it.at().since(it.began()))
+            .max()
+            .unwrap_or_default();
+        Self { polls, longest_poll }
+    }
+}
+
 /// Returns the time from the heal until the status page reports all clear and keeps doing so until `until`. `None` if
 /// there is no page or it never reported anything else.
-pub(crate) fn all_clear(system: &SystemView, episode: &Episode, heal: Option<Nanos>, until: Nanos) -> Measurement {
+pub(crate) fn all_clear(page: &StatusPage<'_>, episode: &Episode, heal: Option<Nanos>, until: Nanos) -> Measurement {
     if !episode.heals {
         return Measurement::None;
     }
-    let samples: Vec<_> = system
-        .custom
-        .iter()
-        .filter(|it| it.all_clear().is_some() && it.at() >= episode.effective && it.at() < until)
+    let earliest = episode.effective.minus(page.longest_poll);
+    let polls = page.polls[page.polls.partition_point(|it| it.began() < earliest)..].iter();
+    let polls = polls.take_while(|it| it.began() < until);
+    let samples: Vec<_> = polls
+        .filter(|it| (episode.effective..until).contains(&it.at()))
         .collect();
     let Some(last) = samples.iter().rposition(|it| it.all_clear() == Some(false)) else {
         return Measurement::None;
@@ -95,7 +119,9 @@ mod tests {
             ..SystemView::default()
         };
         let episode = episode(1000, Some(2000), 9000);
-        let measure = |reports: &[(u64, Option<bool>)]| all_clear(&system(reports), &episode, episode.healed, at(9000));
+        let measure = |reports: &[(u64, Option<bool>)]| {
+            all_clear(&StatusPage::of(&system(reports)), &episode, episode.healed, at(9000))
+        };
         let (clear, degraded) = (Some(true), Some(false));
         let back = measure(&[
             (900, clear),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use firedrill_core::base::{Nanos, millis};
+use firedrill_core::base::{LookupMap, Nanos, millis};
 use serde::Serialize;
 
 use crate::{
@@ -10,10 +10,14 @@ use crate::{
     harness_lag::{CATCH_UP, HarnessLag},
     measurement::Measurement,
     sample::Sample,
+    sample_index::SampleIndex,
 };
 
 /// A shard that gets no operation for this many of its usual intervals is idle.
 const IDLE_SPACINGS: u32 = 20;
+
+/// Sets of watched shards whose traffic is kept at one time.
+const CACHED_MAX: usize = 16;
 
 /// The distribution of each client's longest latency, from scheduled time to completion, including retries.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -34,7 +38,7 @@ pub struct ClientGaps {
 
 /// Returns whether the operation depended on a shard that the episode affected.
 pub(crate) fn is_affected(episode: &Episode, sample: &Sample<'_>) -> bool {
-    episode.needs.is_empty() || sample.needs.is_empty() || episode.needs.iter().any(|it| it == sample.needs)
+    episode.needs.is_empty() || sample.needs.is_empty() || episode.needs.iter().any(|it| sample.needs == it)
 }
 
 /// Returns whether gaps on the operation's shard count for the episode. All shards count for the whole run.
@@ -44,11 +48,11 @@ fn is_watched(episode: &Episode, sample: &Sample<'_>) -> bool {
 
 /// Returns the distribution of each client's longest latency during the episode, or `None` if there were no operations.
 #[must_use]
-pub(crate) fn client_gaps(episode: &Episode, samples: &[Sample<'_>], late: &HarnessLag) -> Option<ClientGaps> {
+pub(crate) fn client_gaps(episode: &Episode, samples: &SampleIndex<'_>, late: &HarnessLag) -> Option<ClientGaps> {
     // Per session, the latency and the harness's lag.
-    let mut longest: BTreeMap<u64, (Duration, Duration)> = BTreeMap::new();
-    let before_horizon = samples.iter().filter(|s| s.intended < episode.horizon);
-    for sample in before_horizon.filter(|s| s.done >= episode.watched_from && !s.probe && is_watched(episode, s)) {
+    let mut longest: LookupMap<u64, (Duration, Duration)> = LookupMap::default();
+    let during = samples.overlapping(episode.watched_from, episode.horizon);
+    for sample in during.filter(|s| !s.probe && is_watched(episode, s)) {
         let known = longest.entry(sample.session).or_default();
         if sample.latency() >= known.0 {
             let record_lag = Duration::from_nanos(late.at(sample.done)).min(sample.latency());
@@ -72,87 +76,24 @@ pub(crate) fn client_gaps(episode: &Episode, samples: &[Sample<'_>], late: &Harn
     })
 }
 
-/// Returns the longest interval between two probe successes on an affected shard. Without a probe, uses all operations
-/// on each such shard.
-pub(crate) fn worst_gap(episode: &Episode, samples: &[Sample<'_>]) -> Measurement {
-    let probed = samples.iter().any(|s| s.probe);
-    // Group probes by log, because a log can be handed off to another shard mid-run.
-    let mut series: BTreeMap<&str, Vec<&Sample<'_>>> = BTreeMap::new();
-    for sample in samples.iter().filter(|s| s.probe == probed && is_watched(episode, s)) {
-        let name = sample.log.unwrap_or(sample.needs);
-        series.entry(name).or_default().push(sample);
-    }
-    series
-        .values()
-        .flat_map(|all| traffic_intervals(episode, all, samples, probed))
-        .filter_map(|it| longest_gap(episode, &it))
-        .max_by_key(|(gap, _)| *gap)
-        .map_or(Measurement::Unresolved, |(gap, bound)| {
-            Measurement::millis(millis(gap), millis(bound))
-        })
-}
-
-/// A run of consecutive operations, and the interval that they cover.
-struct TrafficInterval<'s, 'a> {
-    samples: &'s [&'a Sample<'a>],
-    from: Nanos,
-    to: Nanos,
-    spacing: Duration,
-}
-
-/// Splits `samples` into intervals with traffic.
-///
-/// A probe sends at a fixed rate regardless of outcome, so a break means that its log was on another shard. Other
-/// clients may have given up, so a break in their traffic is excused only if the last client was served elsewhere
-/// according to `all`.
-fn traffic_intervals<'s, 'a>(
-    episode: &Episode,
-    samples: &'s [&'a Sample<'a>],
-    all: &[Sample<'_>],
+/// Finds the longest gaps of successive episodes. It splits the traffic once for each set of watched shards.
+pub(crate) struct Gaps<'a> {
+    all: &'a [Sample<'a>],
     probed: bool,
-) -> Vec<TrafficInterval<'s, 'a>> {
-    let Some(spacing) = median_spacing(samples) else {
-        return Vec::new();
-    };
-    let (from, to) = (episode.watched_from, episode.horizon);
-    let idle = |from: Nanos, to: Nanos| {
-        let next = all.partition_point(|s| s.intended <= from.plus(spacing * IDLE_SPACINGS));
-        all.get(next).is_some_and(|s| s.intended < to)
-    };
-    let moved = |last: &Sample<'_>, to: Nanos| {
-        let later = all.iter().skip_while(|s| s.intended < last.intended);
-        let mut meanwhile = later.take_while(|s| s.intended < to);
-        idle(last.intended, to) && meanwhile.any(|s| s.ok && s.session == last.session)
-    };
-    samples
-        .chunk_by(|a, b| match probed {
-            true => b.intended.since(a.intended) <= 2 * spacing,
-            false => !moved(a, b.intended),
-        })
-        .filter_map(|chunk| {
-            let (first, last) = (chunk.first()?, chunk.last()?);
-            let end = match probed {
-                true => last.intended.plus(spacing),
-                false if moved(last, to) => last.done,
-                false => to,
-            };
-            Some(TrafficInterval {
-                samples: chunk,
-                from: if probed || idle(from, first.intended) {
-                    from.max(first.intended)
-                } else {
-                    from
-                },
-                to: to.min(end),
-                spacing,
-            })
-        })
-        .filter(|it| it.from < it.to)
-        .collect()
+    traffic: BTreeMap<Vec<String>, Vec<Traffic<'a>>>,
+}
+
+/// Consecutive operations on one log or shard, without a break.
+struct Traffic<'a> {
+    samples: Vec<&'a Sample<'a>>,
+    spacing: Duration,
+    /// Indexes of the successful samples and of the others, each sorted by `done` and latency.
+    served: Vec<u32>,
+    unserved: Vec<u32>,
 }
 
 /// One end of a gap.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy)]
 struct GapEdge {
     at: Nanos,
     /// The latency of the successful operation.
@@ -161,63 +102,169 @@ struct GapEdge {
     operation: Option<usize>,
 }
 
-/// Returns the longest gap in an interval and its error bound. The bound includes one spacing at each end, the latency
-/// of the closing success, and the harness's lag at both ends.
-fn longest_gap(episode: &Episode, interval: &TrafficInterval<'_, '_>) -> Option<(Duration, Duration)> {
-    let TrafficInterval {
-        samples,
-        from,
-        to,
-        spacing,
-    } = *interval;
-    let end = |at, operation| GapEdge {
-        at,
-        latency: Duration::ZERO,
-        operation,
-    };
-    let served = samples.iter().enumerate().filter(|(_, s)| s.ok);
-    let mut done: Vec<GapEdge> = served
-        .map(|(index, s)| GapEdge {
-            at: s.done,
-            latency: s.latency(),
-            operation: Some(index),
-        })
-        .collect();
-    done.sort_unstable();
-    let first = done.partition_point(|end| end.at < from).saturating_sub(1);
-    let mut ends: Vec<GapEdge> = Vec::new();
-    if done.first().is_none_or(|first| first.at >= from) {
-        ends.push(end(from, None));
+impl<'a> Gaps<'a> {
+    pub(crate) fn new(all: &'a [Sample<'a>]) -> Self {
+        Self {
+            all,
+            probed: all.iter().any(|s| s.probe),
+            traffic: BTreeMap::new(),
+        }
     }
-    ends.extend(done[first.min(done.len())..].iter().take_while(|end| end.at < to));
-    // A gap that runs into the next fault counts only up to that fault's start.
-    ends.push(end(to, None));
-    // Likewise, the part of a gap before this fault belongs to an earlier one.
-    let earlier = |(begin, ended): &(Nanos, Option<Nanos>)| {
-        *begin < episode.effective && ended.is_none_or(|ended| ends[0].at <= ended.plus(REACTION))
-    };
-    if episode.others.iter().any(earlier) {
-        ends[0].at = ends[0].at.max(from.minus(spacing));
+
+    /// Returns the longest interval between two probe successes on an affected shard. Without a probe, uses all
+    /// operations on each such shard.
+    pub(crate) fn worst(&mut self, episode: &Episode) -> Measurement {
+        let watched = if episode.fault == RUN {
+            &[]
+        } else {
+            episode.needs.as_slice()
+        };
+        if !self.traffic.contains_key(watched) {
+            if self.traffic.len() == CACHED_MAX {
+                self.traffic.clear();
+            }
+            self.traffic.insert(watched.to_vec(), self.split(episode));
+        }
+        let gaps = self.traffic[watched].iter();
+        let gaps = gaps.filter_map(|traffic| traffic.longest_gap(episode, self.interval(episode, traffic)?));
+        gaps.max_by_key(|(gap, _)| *gap)
+            .map_or(Measurement::Unresolved, |(gap, bound)| {
+                Measurement::millis(millis(gap), millis(bound))
+            })
     }
-    let own = |pair: &&[GapEdge]| !episode.caused_by_later(pair[0].at.plus(2 * spacing), pair[1].at);
-    let longest = ends
-        .windows(2)
-        .filter(own)
-        .max_by_key(|pair| pair[1].at.since(pair[0].at))?;
-    let (begin, end) = (longest[0], longest[1]);
-    let first = begin.operation.and_then(|it| samples.get(it + 1));
-    let late = first.map_or(Duration::ZERO, |s| s.lag) + lag_at(samples, end.at);
-    Some((end.at.since(begin.at), 2 * spacing + end.latency.min(spacing) + late))
+
+    /// Splits the watched operations at breaks.
+    ///
+    /// A probe sends at a fixed rate regardless of outcome, so a break means that its log was on another shard. Other
+    /// clients may have given up, so a break in their traffic is excused only if the last client was served elsewhere.
+    fn split(&self, episode: &Episode) -> Vec<Traffic<'a>> {
+        // Group probes by log, because a log can be handed off to another shard mid-run.
+        let mut series: BTreeMap<&str, Vec<&Sample<'_>>> = BTreeMap::new();
+        for sample in self
+            .all
+            .iter()
+            .filter(|s| s.probe == self.probed && is_watched(episode, s))
+        {
+            series
+                .entry(sample.log.unwrap_or(sample.needs))
+                .or_default()
+                .push(sample);
+        }
+        let mut traffic = Vec::new();
+        for samples in series.into_values() {
+            let Some(spacing) = median_spacing(&samples) else {
+                continue;
+            };
+            let chunks = samples.chunk_by(|a, b| match self.probed {
+                true => b.intended.since(a.intended) <= 2 * spacing,
+                false => !self.has_moved(a, b.intended, spacing),
+            });
+            traffic.extend(chunks.map(|chunk| Traffic::new(chunk.to_vec(), spacing)));
+        }
+        traffic
+    }
+
+    /// Returns whether other shards got operations well after `from` and before `to`.
+    fn is_idle(&self, from: Nanos, to: Nanos, spacing: Duration) -> bool {
+        let after = from.plus(spacing * IDLE_SPACINGS);
+        let next = || self.all.get(self.all.partition_point(|s| s.intended <= after));
+        after < to && next().is_some_and(|s| s.intended < to)
+    }
+
+    /// Returns whether the shard of `last` was idle until `to`, while its client was served.
+    fn has_moved(&self, last: &Sample<'_>, to: Nanos, spacing: Duration) -> bool {
+        self.is_idle(last.intended, to, spacing) && {
+            let later = &self.all[self.all.partition_point(|s| s.intended < last.intended)..];
+            let mut meanwhile = later.iter().take_while(|s| s.intended < to);
+            meanwhile.any(|s| s.ok && s.session == last.session)
+        }
+    }
+
+    /// Returns the part of the episode that `traffic` covers, if any.
+    fn interval(&self, episode: &Episode, traffic: &Traffic<'_>) -> Option<(Nanos, Nanos)> {
+        let (from, to, spacing) = (episode.watched_from, episode.horizon, traffic.spacing);
+        let (first, last) = (traffic.samples.first()?, traffic.samples.last()?);
+        let end = match self.probed {
+            true => last.intended.plus(spacing),
+            false if self.has_moved(last, to, spacing) => last.done,
+            false => to,
+        };
+        let starts_late = self.probed || self.is_idle(from, first.intended, spacing);
+        let from = if starts_late { from.max(first.intended) } else { from };
+        Some((from, to.min(end))).filter(|(from, to)| from < to)
+    }
 }
 
-/// Returns the largest lag among operations that completed together at `at`. After a stall all delayed operations
-/// complete at once, and the first may have the least lag.
-fn lag_at(samples: &[&Sample<'_>], at: Nanos) -> Duration {
-    let until = at.plus(CATCH_UP);
-    let together = samples
-        .iter()
-        .filter(|s| s.intended <= at && s.done >= at && s.done <= until);
-    together.map(|s| s.lag).max().unwrap_or_default()
+impl<'a> Traffic<'a> {
+    fn new(samples: Vec<&'a Sample<'a>>, spacing: Duration) -> Self {
+        let mut order: Vec<u32> = (0..).take(samples.len()).collect();
+        order.sort_by_key(|index| (samples[*index as usize].done, samples[*index as usize].latency()));
+        let (served, unserved) = order.into_iter().partition(|index| samples[*index as usize].ok);
+        Self {
+            samples,
+            spacing,
+            served,
+            unserved,
+        }
+    }
+
+    /// Returns how many of `indexes` completed before `at`.
+    fn done_before(&self, indexes: &[u32], at: Nanos) -> usize {
+        indexes.partition_point(|index| self.samples[*index as usize].done < at)
+    }
+
+    /// Returns the longest gap in an interval and its error bound. The bound includes one spacing at each end, the
+    /// latency of the closing success, and the harness's lag at both ends.
+    fn longest_gap(&self, episode: &Episode, (from, to): (Nanos, Nanos)) -> Option<(Duration, Duration)> {
+        let spacing = self.spacing;
+        let limit = |at| GapEdge {
+            at,
+            latency: Duration::ZERO,
+            operation: None,
+        };
+        let success = |index: &u32| GapEdge {
+            at: self.samples[*index as usize].done,
+            latency: self.samples[*index as usize].latency(),
+            operation: Some(*index as usize),
+        };
+        let (before, within) = self.served.split_at(self.done_before(&self.served, from));
+        let mut previous = before.last().map_or(limit(from), success);
+        // The part of a gap before this fault belongs to an earlier one.
+        let earlier = |(begin, ended): &(Nanos, Option<Nanos>)| {
+            *begin < episode.effective && ended.is_none_or(|ended| previous.at <= ended.plus(REACTION))
+        };
+        if episode.others.iter().any(earlier) {
+            previous.at = previous.at.max(from.minus(spacing));
+        }
+        // Likewise, a gap that runs into the next fault counts only up to that fault's start.
+        let ends = within
+            .iter()
+            .map(success)
+            .take_while(|end| end.at < to)
+            .chain([limit(to)]);
+        let (begin, end) = ends
+            .map(|end| (std::mem::replace(&mut previous, end), end))
+            .filter(|(begin, end)| !episode.caused_by_later(begin.at.plus(2 * spacing), end.at))
+            .max_by_key(|(begin, end)| end.at.since(begin.at))?;
+        let first = begin.operation.and_then(|it| self.samples.get(it + 1));
+        let late = first.map_or(Duration::ZERO, |s| s.lag) + self.lag_at(end.at);
+        Some((end.at.since(begin.at), 2 * spacing + end.latency.min(spacing) + late))
+    }
+
+    /// Returns the largest lag among operations that completed together at `at`. After a stall all delayed operations
+    /// complete at once, and the first may have the least lag.
+    fn lag_at(&self, at: Nanos) -> Duration {
+        let together = [&self.served, &self.unserved].into_iter().flat_map(|indexes| {
+            let later = indexes[self.done_before(indexes, at)..].iter();
+            let later = later.map(|index| self.samples[*index as usize]);
+            later.take_while(|s| s.done <= at.plus(CATCH_UP))
+        });
+        together
+            .filter(|s| s.intended <= at)
+            .map(|s| s.lag)
+            .max()
+            .unwrap_or_default()
+    }
 }
 
 fn median_spacing(samples: &[&Sample<'_>]) -> Option<Duration> {
@@ -239,10 +286,18 @@ mod tests {
     fn sample(at: u64, latency: u64, ok: bool, session: u64, probe: bool, needs: &'static str) -> Sample<'static> {
         Sample {
             session,
-            needs,
+            needs: tests::name(needs),
             probe,
             ..tests::sample(at, latency, ok)
         }
+    }
+
+    fn worst_gap(episode: &Episode, samples: &[Sample<'_>]) -> Measurement {
+        Gaps::new(samples).worst(episode)
+    }
+
+    fn client_gaps(episode: &Episode, samples: &[Sample<'_>], late: &HarnessLag) -> Option<ClientGaps> {
+        super::client_gaps(episode, &SampleIndex::new(samples), late)
     }
 
     fn episode(needs: &[&str]) -> Episode {
@@ -278,7 +333,7 @@ mod tests {
                     "shard:0"
                 };
                 let mut sample = sample(at, 1, !(1700..2000).contains(&at), 0, true, shard);
-                sample.log = Some("c:1");
+                sample.log = Some(tests::name("c:1"));
                 sample
             })
             .collect();

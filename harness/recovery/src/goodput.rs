@@ -8,11 +8,7 @@ use firedrill_core::{
     history::{History, Phase},
 };
 
-use crate::{
-    episode::Episode,
-    measurement::Measurement,
-    sample::{Sample, count},
-};
+use crate::{episode::Episode, measurement::Measurement, sample::count, sample_index::SampleIndex};
 
 /// Minimum number of successes in the steady phase for a meaningful ratio.
 const SUCCESSES_MIN: usize = 20;
@@ -21,7 +17,7 @@ const WINDOW_MIN_S: f64 = 1.0;
 
 /// Returns successes per second from the fault's effect to its heal, divided by the rate in the steady phase.
 #[must_use]
-pub(crate) fn goodput(history: &History, episode: &Episode, samples: &[Sample<'_>]) -> Measurement {
+pub(crate) fn goodput(history: &History, episode: &Episode, samples: &SampleIndex<'_>) -> Measurement {
     let Some(steady) = history.phases.window(Phase::Steady, history.ended) else {
         return Measurement::Unresolved;
     };
@@ -32,13 +28,12 @@ pub(crate) fn goodput(history: &History, episode: &Episode, samples: &[Sample<'_
     goodput_ratio(samples, steady, during)
 }
 
-fn goodput_ratio(samples: &[Sample<'_>], steady: (Nanos, Nanos), during: (Nanos, Nanos)) -> Measurement {
+fn goodput_ratio(samples: &SampleIndex<'_>, steady: (Nanos, Nanos), during: (Nanos, Nanos)) -> Measurement {
     let seconds = |(from, to): (Nanos, Nanos)| to.since(from).as_secs_f64();
     if seconds(steady) < WINDOW_MIN_S || seconds(during) < WINDOW_MIN_S {
         return Measurement::Unresolved;
     }
-    let successes_in =
-        |(from, to): (Nanos, Nanos)| samples.iter().filter(|s| s.ok && s.done >= from && s.done < to).count();
+    let successes_in = |(from, to)| samples.successes_from(from).len() - samples.successes_from(to).len();
     let (before, during_fault) = (successes_in(steady), successes_in(during));
     if before < SUCCESSES_MIN {
         return Measurement::Unresolved;
@@ -46,7 +41,7 @@ fn goodput_ratio(samples: &[Sample<'_>], steady: (Nanos, Nanos), during: (Nanos,
     let of = |successes: f64| (successes / seconds(during)) / (count(before) / seconds(steady));
     let value = of(count(during_fault));
     // Allow one success per window, plus those that crossed an edge because of harness lag.
-    let moved = |(from, to)| 1 + delayed_across(samples, from) + delayed_across(samples, to);
+    let moved = |(from, to)| 1 + samples.delayed_across(from) + samples.delayed_across(to);
     let bound = of(count(moved(during))) + value * count(moved(steady)) / count(before);
     let rounded = |value: f64| (value * 1e4).round() / 1e4;
     Measurement::Value {
@@ -55,15 +50,10 @@ fn goodput_ratio(samples: &[Sample<'_>], steady: (Nanos, Nanos), during: (Nanos,
     }
 }
 
-/// Counts the successes that would have completed before `edge` without harness lag.
-fn delayed_across(samples: &[Sample<'_>], edge: Nanos) -> usize {
-    let crossed = |s: &&Sample<'_>| s.ok && s.done >= edge && s.done.minus(s.lag) < edge;
-    samples.iter().filter(crossed).count()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Sample;
     use crate::tests::{at, sample};
 
     /// Returns one operation every 10 ms. One in every `of` succeeds, and each completes `late` ms after its scheduled
@@ -87,20 +77,26 @@ mod tests {
     fn half_the_successes_give_half_the_goodput() {
         let mut all = samples(0, 5000, 1, 1);
         all.extend(samples(5000, 15_000, 2, 1));
-        assert_near(goodput_ratio(&all, (at(0), at(5000)), (at(5000), at(15_000))), 0.5);
+        assert_near(
+            goodput_ratio(&SampleIndex::new(&all), (at(0), at(5000)), (at(5000), at(15_000))),
+            0.5,
+        );
     }
 
     #[test]
     fn successes_after_heal_do_not_count() {
         let mut all = samples(0, 5000, 1, 1);
         all.extend(samples(5000, 10_000, 1, 6000));
-        assert_near(goodput_ratio(&all, (at(0), at(5000)), (at(5000), at(10_000))), 0.0);
+        assert_near(
+            goodput_ratio(&SampleIndex::new(&all), (at(0), at(5000)), (at(5000), at(10_000))),
+            0.0,
+        );
     }
 
     #[test]
     fn harness_lag_across_edge_widens_bound() {
         let mut all = samples(0, 15_000, 1, 1);
-        let on_time = goodput_ratio(&all, (at(0), at(5000)), (at(5000), at(10_000)));
+        let on_time = goodput_ratio(&SampleIndex::new(&all), (at(0), at(5000)), (at(5000), at(10_000)));
         for sample in all
             .iter_mut()
             .filter(|s| s.intended >= at(9900) && s.intended < at(10_100))
@@ -108,7 +104,7 @@ mod tests {
             sample.lag = at(10_100).since(sample.intended);
             sample.done = at(10_101);
         }
-        let late = goodput_ratio(&all, (at(0), at(5000)), (at(5000), at(10_000)));
+        let late = goodput_ratio(&SampleIndex::new(&all), (at(0), at(5000)), (at(5000), at(10_000)));
         // Ten of 500 successes crossed the edge.
         assert!((late.value().unwrap() - 0.98).abs() < 1e-9, "{late:?}");
         assert!((late.value().unwrap() - 1.0).abs() <= late.bound().unwrap(), "{late:?}");
@@ -119,11 +115,11 @@ mod tests {
     fn unresolved_with_too_little_data() {
         let all = samples(0, 5000, 1, 1);
         assert_eq!(
-            goodput_ratio(&all, (at(0), at(5000)), (at(5000), at(5900))),
+            goodput_ratio(&SampleIndex::new(&all), (at(0), at(5000)), (at(5000), at(5900))),
             Measurement::Unresolved
         );
         assert_eq!(
-            goodput_ratio(&all[..10], (at(0), at(5000)), (at(5000), at(9000))),
+            goodput_ratio(&SampleIndex::new(&all[..10]), (at(0), at(5000)), (at(5000), at(9000))),
             Measurement::Unresolved
         );
     }

@@ -1,7 +1,7 @@
 //! Computes recovery metrics from a history.
 //!
 //! Operations count at their *scheduled* time, so one scheduled during an outage belongs to it however late its retries
-//! succeed. [`Baseline`] defines normal behaviour, [`outages`] finds the intervals outside it, and [`episodes`] gives
+//! succeed. [`Baseline`] defines normal behaviour, an [`Outage`] is an interval outside it, and [`episodes`] gives
 //! the reference times of each fault. [`rows`] produces one row per fault, flap and run, for each class, client group
 //! and system.
 //!
@@ -24,6 +24,7 @@ mod replica_catch_up;
 mod row;
 mod row_builder;
 mod sample;
+mod sample_index;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -33,7 +34,7 @@ pub use baseline::Baseline;
 pub use episode::{Episode, RUN, episodes};
 pub use gaps::ClientGaps;
 pub use measurement::Measurement;
-pub use outage::{OPERATIONS_MIN, Outage, outages};
+pub use outage::{OPERATIONS_MIN, Outage};
 pub use recover::{SystemRecovery, THRESHOLDS, analyze_recovery, rows, rows_of};
 pub use row::Row;
 pub use sample::{ALL_CLIENTS, Sample, classes, groups, samples};

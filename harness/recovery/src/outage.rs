@@ -53,8 +53,8 @@ pub(crate) struct PrefixSums<'a> {
     bad: Vec<bool>,
     /// Whether each operation is bad because of the service rather than harness lag.
     service_bad: Vec<bool>,
-    failed_before: Vec<usize>,
-    slow_before: Vec<usize>,
+    failed_before: Vec<u32>,
+    slow_before: Vec<u32>,
     baseline: Baseline,
     stable_for: Duration,
     load_end: Nanos,
@@ -65,8 +65,8 @@ impl<'a> PrefixSums<'a> {
         let (mut failed_before, mut slow_before) = (vec![0], vec![0]);
         let (mut failed, mut slow) = (0, 0);
         for sample in samples {
-            failed += usize::from(!sample.ok);
-            slow += usize::from(sample.ok && baseline.is_bad(sample));
+            failed += u32::from(!sample.ok);
+            slow += u32::from(sample.ok && baseline.is_bad(sample));
             failed_before.push(failed);
             slow_before.push(slow);
         }
@@ -88,7 +88,11 @@ impl<'a> PrefixSums<'a> {
     /// Returns the index just past the `stable_for` window that starts at operation `at`.
     fn window_end(&self, at: usize) -> usize {
         let end = self.samples[at].intended.plus(self.stable_for);
-        at + self.samples[at..].partition_point(|s| s.intended < end)
+        // Doubling keeps the search near `at`, so its cost does not grow with the history.
+        let later = &self.samples[at..];
+        let mut limits = std::iter::successors(Some(256), |limit| Some(limit * 2));
+        let limit = limits.find(|limit| later.get(*limit).is_none_or(|s: &Sample<'_>| s.intended >= end));
+        at + later[..limit.unwrap_or(usize::MAX).min(later.len())].partition_point(|s| s.intended < end)
     }
 
     /// Returns whether the window starting at `at` is within the baseline, or `None` if it has too few operations.
@@ -98,14 +102,14 @@ impl<'a> PrefixSums<'a> {
         if operations < OPERATIONS_MIN {
             return None;
         }
-        let failed = self.failed_before[end] - self.failed_before[at];
-        let slow = self.slow_before[end] - self.slow_before[at];
+        let failed = (self.failed_before[end] - self.failed_before[at]) as usize;
+        let slow = (self.slow_before[end] - self.slow_before[at]) as usize;
         // A window cut short by the end of the load tolerates as many slow operations as the last complete one.
         // Otherwise a single one would start an outage that has no time left to end. Failures get no such allowance:
         // they may be the start of an outage that outlasts the load.
         let start = self.samples[at].intended.min(self.load_end.minus(self.stable_for));
-        let full = end - self.samples[..at].partition_point(|s| s.intended < start);
-        Some(failed <= tolerated(operations, success_min) && slow <= full / 100)
+        let full = || end - self.samples[..at].partition_point(|s| s.intended < start);
+        Some(failed <= tolerated(operations, success_min) && slow <= full() / 100)
     }
 
     fn whole(&self, at: usize) -> bool {
@@ -211,16 +215,7 @@ fn ratio(part: usize, whole: usize) -> f64 {
     if whole == 0 { 0.0 } else { count(part) / count(whole) }
 }
 
-/// Returns all intervals outside the baseline, in order. `samples` must be sorted by `intended`.
-#[must_use]
-pub fn outages(samples: &[Sample<'_>], baseline: &Baseline, stable_for: Duration, load_end: Nanos) -> Vec<Outage> {
-    find(
-        &PrefixSums::new(samples, baseline, stable_for, load_end),
-        baseline.success_min,
-    )
-}
-
-/// Returns the outages for the success ratio `success_min`, in place of the baseline's.
+/// Returns all intervals outside the baseline, in order, with the success ratio `success_min` in place of its own.
 pub(crate) fn find(sums: &PrefixSums<'_>, success_min: f64) -> Vec<Outage> {
     let (samples, stable_for) = (sums.samples, sums.stable_for);
     let mut found = Vec::new();
@@ -317,6 +312,13 @@ mod tests {
             ..sample(n * gap_ms, 2, !bad(n * gap_ms))
         };
         (0..total_ms / gap_ms).map(sample).collect()
+    }
+
+    fn outages(samples: &[Sample<'_>], baseline: &Baseline, stable_for: Duration, load_end: Nanos) -> Vec<Outage> {
+        find(
+            &PrefixSums::new(samples, baseline, stable_for, load_end),
+            baseline.success_min,
+        )
     }
 
     fn found(samples: &[Sample<'_>], total_ms: u64) -> Vec<(f64, Option<f64>)> {

@@ -1,20 +1,27 @@
 //! Builds the recovery table: one row per fault and one for the run, for each class, client group and system.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use firedrill_core::history::{Class, History, SystemView};
+use firedrill_core::{
+    base::LookupSet,
+    history::{Class, History, SystemView},
+};
 
 use crate::{
     backlog::Backlog,
     baseline::Baseline,
-    episode::{RUN, episodes, start},
+    episode::{Episode, RUN, episodes, start},
+    full_recovery::{StatusPage, all_clear},
+    gaps::Gaps,
     harness_lag::HarnessLag,
     measurement::Measurement,
     outage::{Outage, PrefixSums, find, split},
+    replica_catch_up::{Commits, replica_catch_up},
     row::Row,
-    row_builder::RowBuilder,
+    row_builder::{RowBuilder, SharedMetrics, with_onsets},
     sample::{ALL_CLIENTS, Members, classes, groups, samples_of},
-    status::{StatusContext, elections},
+    sample_index::SampleIndex,
+    status::{Elections, OpenSessions, StatusContext, elections, sessions_back},
 };
 
 /// Additional success ratios for which `time_to_recover` is reported, given enough operations.
@@ -63,17 +70,46 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
         system,
         harness_lag: &lag,
     };
-    // Election times are the same for all classes and groups.
-    let election_times: Vec<(Measurement, Measurement)> =
-        episodes.iter().map(|episode| elections(&context, episode)).collect();
+    let (mut reports, commits, page) = (Elections::of(&context), Commits::of(system), StatusPage::of(system));
+    let of_system = |episode: &Episode| {
+        let (detect, failover) = elections(&context, &mut reports, episode);
+        // The last episode includes the drain, because users are still connected then.
+        let until = match episode.horizon < history.load_end() {
+            true => episode.horizon,
+            false => history.fenced_from(),
+        };
+        SharedMetrics {
+            detect,
+            failover,
+            replica_catch_up: replica_catch_up(system, &commits, episode, episode.heal()),
+            all_clear: all_clear(&page, episode, episode.heal(), until),
+            sessions_back: Measurement::None,
+        }
+    };
+    let mut shared: Vec<SharedMetrics> = episodes.iter().map(of_system).collect();
     let faults = history
         .faults_of(&system.name)
         .filter(|fault| fault.effective.is_some());
     let starts: Vec<_> = faults.map(start).collect();
+    let positions: BTreeMap<&str, usize> = episodes.iter().map(|e| e.fault.as_str()).zip(0..).collect();
+    // The episodes that make up the run, and each flap.
+    let mut parts: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+    for fault in history.faults_of(&system.name).filter(|fault| fault.bursts == 0) {
+        for whole in fault.parent.as_deref().into_iter().chain([RUN]) {
+            parts.entry(whole).or_default().extend(positions.get(fault.id.as_str()));
+        }
+    }
     let classes = classes(history, system);
     for group in groups(system) {
         let members = Members::of(system, &group);
+        let mut sessions = OpenSessions::new(&members);
+        for (episode, shared) in episodes.iter().zip(&mut shared) {
+            shared.sessions_back = sessions_back(&context, &mut sessions, episode, episode.heal());
+        }
         for &class in &classes {
+            // First, because building it takes as much memory as the samples do.
+            let backlog = || Backlog::of(&context, &|delivery| members.contains(delivery.session));
+            let backlog = (class == Class::Deliver).then(backlog).flatten();
             let samples = samples_of(history, system, class, &members, &lag);
             if samples.is_empty() {
                 continue;
@@ -84,11 +120,8 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
             let outages = |success_min| Some(find(sums.as_ref()?, success_min));
             let pieces = |outages: &[Outage]| Some(split(outages, sums.as_ref()?, &starts));
             let whole = baseline.and_then(|it| outages(it.success_min));
-            let mut successes: Vec<_> = samples.iter().filter(|s| s.ok).collect();
-            successes.sort_by_key(|s| s.done);
-            let mut users = BTreeSet::new();
-            users.extend(samples.iter().filter(|s| !s.probe).map(|s| s.session));
-            let backlog = || Backlog::of(&context, &|delivery| members.contains(delivery.session));
+            let with_onsets = |outages: Vec<Outage>| Some(with_onsets(outages, &samples, &baseline?));
+            let users: LookupSet<u64> = samples.iter().filter(|s| !s.probe).map(|s| s.session).collect();
             let builder = RowBuilder {
                 history,
                 system,
@@ -96,13 +129,13 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
                 class,
                 group: &group,
                 members: &members,
-                successes,
+                index: SampleIndex::new(&samples),
                 users: users.len(),
-                backlog: (class == Class::Deliver).then(backlog).flatten(),
-                outages: whole.as_deref().and_then(pieces),
+                backlog,
+                outages: whole.as_deref().and_then(pieces).and_then(with_onsets),
                 outages_by_threshold: THRESHOLDS
                     .iter()
-                    .filter_map(|(name, ratio)| Some((*name, *ratio, pieces(&outages(*ratio)?)?)))
+                    .filter_map(|(name, ratio)| Some((*name, *ratio, with_onsets(pieces(&outages(*ratio)?)?)?)))
                     .collect(),
                 samples: &samples,
                 baseline,
@@ -110,20 +143,22 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
             if group == ALL_CLIENTS {
                 found.baselines.extend(baseline.map(|baseline| (class, baseline)));
                 found.outages.extend(whole.map(|whole| (class, whole)));
-                found
-                    .downtime
-                    .extend(builder.outages.clone().map(|pieces| (class, pieces)));
+                found.downtime.extend(
+                    builder
+                        .outages
+                        .as_ref()
+                        .map(|pieces| (class, pieces.iter().map(|it| it.0).collect())),
+                );
             }
-            let each = episodes.iter().zip(&election_times);
-            let rows: Vec<Row> = each
-                .map(|(episode, election_times)| builder.row(episode, *election_times))
-                .collect();
-            found.rows.extend(rows.iter().map(|row| aggregate(history, row, &rows)));
+            let mut gaps = Gaps::new(&samples);
+            let row = |(episode, shared)| builder.row(episode, shared, gaps.worst(episode));
+            let rows: Vec<Row> = episodes.iter().zip(&shared).map(row).collect();
+            found.rows.extend(rows.iter().map(|row| aggregate(&parts, row, &rows)));
         }
     }
     let order: Vec<&str> = classes.into_iter().map(Class::name).collect();
     found.rows.sort_by_cached_key(|row| {
-        let episode_index = episodes.iter().position(|e| e.fault == row.fault);
+        let episode_index = positions.get(row.fault.as_str());
         let class = order.iter().position(|name| *name == row.class);
         (episode_index, class, row.group != ALL_CLIENTS, row.group.clone())
     });
@@ -132,12 +167,9 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
 
 /// Takes the reaction times of the run, or of a flap, from its single faults. Counted from the first fault, they would
 /// include the wait for a later one and hide every reaction but the first.
-fn aggregate(history: &History, row: &Row, rows: &[Row]) -> Row {
-    let parts: Vec<&Row> = history
-        .faults_of(&row.system)
-        .filter(|fault| fault.bursts == 0 && (row.fault == RUN || fault.parent.as_ref() == Some(&row.fault)))
-        .filter_map(|fault| rows.iter().find(|part| part.fault == fault.id))
-        .collect();
+fn aggregate(parts: &BTreeMap<&str, Vec<usize>>, row: &Row, rows: &[Row]) -> Row {
+    let parts = parts.get(row.fault.as_str()).into_iter().flatten();
+    let parts: Vec<&Row> = parts.map(|index| &rows[*index]).collect();
     let mut row = row.clone();
     if !parts.is_empty() {
         let longest = |metric: fn(&Row) -> Measurement| {

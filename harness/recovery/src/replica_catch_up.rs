@@ -21,15 +21,45 @@ struct Committed {
     upper: u64,
 }
 
+/// The highest commit index of each group, after each sample that raised it.
+pub(crate) struct Commits<'a>(BTreeMap<&'a str, Vec<(Nanos, u64)>>);
+
+impl<'a> Commits<'a> {
+    pub(crate) fn of(system: &'a SystemView) -> Self {
+        let mut groups: BTreeMap<&str, Vec<(Nanos, u64)>> = BTreeMap::new();
+        for observed in &system.observed {
+            for group in observed.groups() {
+                let highest = groups.entry(&group.group).or_default();
+                if highest.last().is_none_or(|(_, commit)| *commit < group.commit) {
+                    highest.push((observed.at, group.commit));
+                }
+            }
+        }
+        Self(groups)
+    }
+
+    fn at(&self, at: Nanos) -> BTreeMap<&'a str, Committed> {
+        let committed = |(group, highest): (&&'a str, &Vec<(Nanos, u64)>)| {
+            let &(_, lower) = highest[..highest.partition_point(|it| it.0 <= at)].last()?;
+            Some((*group, Committed { lower, upper: lower }))
+        };
+        self.0.iter().filter_map(committed).collect()
+    }
+}
+
 /// Returns the time from the heal until each group has as many caught-up replicas as it had before the first fault. A
 /// replica is caught up once it has applied the commit index at the heal.
 ///
 /// Replicas are counted rather than matched by node, because they can move. Status is sampled, so the error bound
 /// reaches back to when a replica was last seen behind, or to the heal. The result is unresolved if no node reported a
 /// group before the first fault.
-pub(crate) fn replica_catch_up(system: &SystemView, episode: &Episode, heal: Option<Nanos>) -> Measurement {
-    let mut statuses = system.observed.iter().filter_map(|it| it.status.as_ref());
-    if !episode.heals || statuses.all(|status| status.groups.is_empty()) {
+pub(crate) fn replica_catch_up(
+    system: &SystemView,
+    commits: &Commits<'_>,
+    episode: &Episode,
+    heal: Option<Nanos>,
+) -> Measurement {
+    if !episode.heals || commits.0.is_empty() {
         return Measurement::None;
     }
     let Some(healed) = heal else { return Measurement::Never };
@@ -37,21 +67,13 @@ pub(crate) fn replica_catch_up(system: &SystemView, episode: &Episode, heal: Opt
     if wanted.is_empty() {
         return Measurement::Unresolved;
     }
-    let mut committed: BTreeMap<&str, Committed> = BTreeMap::new();
+    let mut committed = commits.at(healed);
     let mut last = LatestStatus::new();
     let mut reported: BTreeSet<&str> = BTreeSet::new();
     // When a replica was last known to be behind.
     let mut behind = healed;
-    for observed in &system.observed {
+    for observed in &system.observed[system.observed.partition_point(|it| it.at <= healed)..] {
         let asked = observed.asked.unwrap_or(observed.at);
-        if observed.at <= healed {
-            for group in observed.groups() {
-                let known = committed.entry(&group.group).or_default();
-                known.lower = known.lower.max(group.commit);
-                known.upper = known.lower;
-            }
-            continue;
-        }
         // This sample may predate the heal.
         if asked < healed {
             continue;
@@ -138,7 +160,7 @@ mod tests {
             ..SystemView::default()
         };
         let episode = episode(1000, Some(2000), 6000);
-        replica_catch_up(&system, &episode, episode.healed)
+        replica_catch_up(&system, &Commits::of(&system), &episode, episode.healed)
     }
 
     /// Returns the status of a replica that has applied `applied` entries, in a group that commits 100 per second.

@@ -13,16 +13,16 @@ use crate::{
     baseline::Baseline,
     dip::second_dip,
     episode::Episode,
-    full_recovery::{all_clear, full_recovery},
-    gaps::{client_gaps, is_affected, worst_gap},
+    full_recovery::full_recovery,
+    gaps::{client_gaps, is_affected},
     goodput::goodput,
     lost_work::{OutageStats, lost},
     measurement::Measurement,
     outage::{OPERATIONS_MIN, Outage},
-    replica_catch_up::replica_catch_up,
     row::Row,
     sample::{Members, Sample, count},
-    status::{StatusContext, sessions_back},
+    sample_index::SampleIndex,
+    status::StatusContext,
 };
 
 /// An interruption up to this long can come from the host's scheduling instead of from the fault.
@@ -39,15 +39,45 @@ pub(crate) struct RowBuilder<'a> {
     pub(crate) group: &'a str,
     pub(crate) members: &'a Members,
     pub(crate) samples: &'a [Sample<'a>],
-    /// The successful samples, sorted by `done`.
-    pub(crate) successes: Vec<&'a Sample<'a>>,
+    pub(crate) index: SampleIndex<'a>,
     /// The number of sessions, excluding probes.
     pub(crate) users: usize,
     /// Only deliveries have one.
     pub(crate) backlog: Option<Backlog>,
     pub(crate) baseline: Option<Baseline>,
-    pub(crate) outages: Option<Vec<Outage>>,
-    pub(crate) outages_by_threshold: Vec<(&'static str, f64, Vec<Outage>)>,
+    pub(crate) outages: Option<Vec<(Outage, Option<Nanos>)>>,
+    pub(crate) outages_by_threshold: Vec<(&'static str, f64, Vec<(Outage, Option<Nanos>)>)>,
+}
+
+/// The metrics of an episode that are the same for all classes.
+pub(crate) struct SharedMetrics {
+    pub(crate) detect: Measurement,
+    pub(crate) failover: Measurement,
+    pub(crate) replica_catch_up: Measurement,
+    pub(crate) all_clear: Measurement,
+    pub(crate) sessions_back: Measurement,
+}
+
+/// Pairs each outage with its onset: when one of its operations first became evidence against the system. `None` if
+/// only the harness was late.
+pub(crate) fn with_onsets(
+    outages: Vec<Outage>,
+    samples: &[Sample<'_>],
+    baseline: &Baseline,
+) -> Vec<(Outage, Option<Nanos>)> {
+    let onset = |outage: &Outage| {
+        let later = samples[samples.partition_point(|s| s.intended < outage.from)..].iter();
+        let inside = later.take_while(|s| s.intended < outage.end(Nanos(u64::MAX)));
+        let harmed = inside.filter(|s| baseline.is_bad(s) && !baseline.is_harness_lag(s));
+        harmed.map(|s| baseline.onset(s)).min()
+    };
+    outages.into_iter().map(|outage| (outage, onset(&outage))).collect()
+}
+
+/// Returns the start of the first of the sorted, disjoint `intervals` that ends after `at`.
+fn next_start<T>(intervals: &[T], at: Nanos, edges: fn(&T) -> (Nanos, Option<Nanos>)) -> Option<Nanos> {
+    let ended = intervals.partition_point(|it| edges(it).1.is_some_and(|to| to <= at));
+    intervals.get(ended).map(|it| edges(it).0)
 }
 
 /// The part of an outage that is attributed to an episode.
@@ -62,11 +92,11 @@ struct OutageSlice {
 }
 
 impl RowBuilder<'_> {
-    pub(crate) fn row(&self, episode: &Episode, told: (Measurement, Measurement)) -> Row {
+    pub(crate) fn row(&self, episode: &Episode, shared: &SharedMetrics, worst_gap: Measurement) -> Row {
         let slices = self.outages.as_ref().map(|outages| self.slices(episode, outages));
         let resolved = self.resolved(episode);
         let impact = self.impact(episode, slices.as_deref(), resolved);
-        let heal = episode.healed.filter(|_| episode.heals);
+        let heal = episode.heal();
         let from_effect = |measurement| episode.widen(Some(episode.effective), measurement);
         let from_heal = |measurement| episode.widen(heal, measurement);
         let steady = |origin| match (&slices, resolved) {
@@ -80,8 +110,8 @@ impl RowBuilder<'_> {
             group: self.group.to_owned(),
             heals: episode.heals,
             time_to_impact_ms: impact,
-            detect_ms: told.0,
-            failover_ms: told.1,
+            detect_ms: shared.detect,
+            failover_ms: shared.failover,
             time_to_first_success_ms: from_effect(self.first_ok(
                 episode,
                 slices.as_deref().unwrap_or_default(),
@@ -96,13 +126,11 @@ impl RowBuilder<'_> {
                 None => Measurement::None,
             },
             drained_after_heal_ms: from_heal(self.drained(episode)),
-            sessions_back_after_heal_ms: from_heal(sessions_back(self.context, episode, heal, &|id| {
-                self.members.contains(id)
-            })),
-            replica_catch_up_ms: from_heal(replica_catch_up(self.system, episode, heal)),
+            sessions_back_after_heal_ms: from_heal(shared.sessions_back),
+            replica_catch_up_ms: from_heal(shared.replica_catch_up),
             time_to_full_recovery_ms: Measurement::None,
-            all_clear_after_heal_ms: all_clear(self.system, episode, heal, self.status_page_until(episode)),
-            worst_gap_ms: worst_gap(episode, self.samples),
+            all_clear_after_heal_ms: shared.all_clear,
+            worst_gap_ms: worst_gap,
             downtime_ms: self.downtime(episode, slices.as_deref(), resolved),
             relapses: match (&slices, resolved) {
                 (Some(slices), true) => Measurement::count(count(slices.len().saturating_sub(1))),
@@ -110,13 +138,13 @@ impl RowBuilder<'_> {
             },
             second_dip: self.second_dip(episode, slices.as_deref(), resolved),
             lost_user_seconds: self.lost(episode, slices.as_deref(), resolved),
-            goodput: goodput(self.history, episode, self.samples),
+            goodput: goodput(self.history, episode, &self.index),
             amplification: amplification(self.class, &self.system.operations, self.members, episode),
             bound_ms: 0.0,
             bounds_ms: BTreeMap::new(),
             bounds: BTreeMap::new(),
             time_to_recover_at_ms: self.steady_at(episode),
-            client_gap_ms: client_gaps(episode, self.samples, self.context.harness_lag),
+            client_gap_ms: client_gaps(episode, &self.index, self.context.harness_lag),
         };
         // Only deliveries have a backlog, so full recovery is reported for that class.
         if self.class == Class::Deliver {
@@ -136,15 +164,6 @@ impl RowBuilder<'_> {
         .filter_map(|(name, measurement)| Some((name, measurement.bound()?)))
         .collect();
         row
-    }
-
-    /// Returns the end of the episode's status page window. The last episode includes the drain, because users are
-    /// still connected then.
-    fn status_page_until(&self, episode: &Episode) -> Nanos {
-        if episode.horizon < self.history.load_end() {
-            return episode.horizon;
-        }
-        self.history.fenced_from()
     }
 
     /// Returns whether the average window has enough operations to be evaluated.
@@ -177,20 +196,17 @@ impl RowBuilder<'_> {
         let (Some(baseline), Some(slices)) = (self.baseline, slices) else {
             return Measurement::Unresolved;
         };
-        let inside_outage = |s: &Sample<'_>| {
-            slices
-                .iter()
-                .any(|o| s.intended >= o.from && o.to.is_none_or(|to| s.intended < to))
-        };
+        let covers = |start: Option<Nanos>, s: &Sample<'_>| start.is_some_and(|from| from <= s.intended);
+        let inside_outage = |s: &Sample<'_>| covers(next_start(slices, s.intended, |o| (o.from, o.to)), s);
         let elsewhere = |s: &Sample<'_>| {
-            let mut outages = self.outages.iter().flatten();
+            let outages = self.outages.as_deref().unwrap_or_default();
             episode.caused_by_later(baseline.onset(s), s.done)
-                || outages.any(|o| o.from <= s.intended && o.to.is_none_or(|to| s.intended < to))
+                || covers(next_start(outages, s.intended, |(o, _)| (o.from, o.to)), s)
         };
         let edge = slices.first().map_or(0, |o| o.edge_bound);
-        self.between(Nanos(0), episode.horizon)
-            .iter()
-            .filter(|s| s.done >= episode.effective && baseline.is_bad(s) && !episode.superseded(baseline.onset(s)))
+        self.index
+            .overlapping(episode.effective, episode.horizon)
+            .filter(|s| baseline.is_bad(s) && !episode.superseded(baseline.onset(s)))
             // A slow operation counts only within an outage, but an error also counts outside one.
             .filter(|s| (s.intended >= episode.effective && !s.ok && !elsewhere(s)) || inside_outage(s))
             .map(|s| (baseline.noticed_at(s).max(episode.effective), s))
@@ -245,20 +261,15 @@ impl RowBuilder<'_> {
     }
 
     /// Returns the outages that the episode is responsible for, clipped to start at its effect.
-    fn slices(&self, episode: &Episode, outages: &[Outage]) -> Vec<OutageSlice> {
+    fn slices(&self, episode: &Episode, outages: &[(Outage, Option<Nanos>)]) -> Vec<OutageSlice> {
         let mut slices = Vec::new();
-        let Some(baseline) = self.baseline else { return slices };
-        for outage in outages {
+        for (outage, onset) in outages {
             let end = outage.end(Nanos(u64::MAX));
             if outage.from >= episode.horizon || end <= episode.effective {
                 continue;
             }
             // Operations in flight when a fault starts were intended before it, so the onset decides.
-            let harmed = self
-                .between(outage.from, end)
-                .iter()
-                .filter(|s| baseline.is_bad(s) && !baseline.is_harness_lag(s));
-            let own = match harmed.map(|s| baseline.onset(s)).min() {
+            let own = match *onset {
                 Some(onset) => !episode.superseded(onset) && !episode.caused_by_later(onset, end),
                 // Only the harness was late. That can hide a fault's first effect, but is not a relapse.
                 None => self
@@ -291,12 +302,15 @@ impl RowBuilder<'_> {
         let Some(baseline) = self.baseline.filter(|_| *impact != Measurement::Unresolved) else {
             return Measurement::Unresolved;
         };
-        let affected = || self.samples.iter().filter(|s| is_affected(episode, s));
-        let direct = |s: &Sample<'_>| s.intended <= episode.effective.plus(BLIP_MAX);
-        let in_outage = |s: &Sample<'_>| {
-            let mut slices = slices.iter();
-            slices.any(|slice| s.done >= slice.from && slice.to.is_none_or(|to| s.intended < to))
+        // Operations outside this range ended before the fault, or belong to the next one.
+        let end = match episode.superseded(episode.horizon) {
+            true => self.index.count_before(episode.horizon),
+            false => self.samples.len(),
         };
+        let candidates = &self.samples[self.index.first_open(episode.effective).min(end)..end];
+        let direct = |s: &Sample<'_>| s.intended <= episode.effective.plus(BLIP_MAX);
+        let in_outage =
+            |s: &Sample<'_>| next_start(slices, s.intended, |o| (o.from, o.to)).is_some_and(|from| from <= s.done);
         // An error within the baseline's tolerance is the fault's only if it directly follows it.
         let harmed = |s: &Sample<'_>| {
             let blamed = (!s.ok && direct(s)) || in_outage(s);
@@ -308,7 +322,7 @@ impl RowBuilder<'_> {
         let mut successes = self.successes_from(episode, episode.effective).peekable();
         let mut interruption: Option<(Duration, Option<&Sample<'_>>)> = None;
         let (mut good_in_a_row, mut recovered) = (0, false);
-        for sample in affected() {
+        for sample in candidates.iter().filter(|s| is_affected(episode, s)) {
             good_in_a_row = if baseline.is_bad(sample) { 0 } else { good_in_a_row + 1 };
             recovered |= good_in_a_row >= OPERATIONS_MIN;
             if !baseline.is_bad(sample) || !harmed(sample) {
@@ -358,20 +372,14 @@ impl RowBuilder<'_> {
 
     /// Returns the successes on the episode's shards that completed at or after `from`, in that order.
     fn successes_from(&self, episode: &Episode, from: Nanos) -> impl Iterator<Item = &Sample<'_>> {
-        let later = &self.successes[self.successes.partition_point(|s| s.done < from)..];
-        later.iter().copied().filter(move |s| is_affected(episode, s))
+        self.index.successes_from(from).filter(move |s| is_affected(episode, s))
     }
 
     /// Returns the error bound of a first success. The shard may have recovered at any time since the previous attempt
     /// was sent.
     fn success_bound(&self, episode: &Episode, ok: &Sample<'_>) -> u64 {
-        let before = self
-            .samples
-            .iter()
-            .filter(|s| is_affected(episode, s) && s.sent < ok.sent)
-            .map(|s| s.sent)
-            .max();
-        let gap = before.map_or(0, |before| ok.sent.0 - before.0);
+        let before = self.index.sent_before(ok.sent).find(|s| is_affected(episode, s));
+        let gap = before.map_or(0, |before| ok.sent.0 - before.sent.0);
         // Had the shard worked earlier, an operation sent then would have succeeded within the normal latency.
         let normal = self
             .baseline
@@ -461,7 +469,7 @@ impl RowBuilder<'_> {
         let window = self
             .between(episode.effective, episode.effective.plus(stable_for))
             .len();
-        let told = |ratio: f64, found: &[Outage]| {
+        let told = |ratio: f64, found: &[(Outage, Option<Nanos>)]| {
             if count(window) + 0.5 < 1.0 / (1.0 - ratio) {
                 return Measurement::Unresolved;
             }

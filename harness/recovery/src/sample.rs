@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use firedrill_core::{
-    base::Nanos,
-    history::{Class, CommitStatus, History, LogicalOp, SystemView, Trigger},
+    base::{LookupSet, Nanos},
+    history::{Class, CommitStatus, History, LogicalOp, Name, SystemView, Trigger},
 };
 
 use crate::harness_lag::{HarnessLag, lag};
@@ -26,11 +26,11 @@ pub struct Sample<'a> {
     /// Its session.
     pub session: u64,
     /// The shard that it depended on.
-    pub needs: &'a str,
+    pub needs: &'a Name,
     /// Whether the probe sent it.
     pub probe: bool,
     /// For a probe, the log that it writes to. This stays the same across a handoff to another shard.
-    pub log: Option<&'a str>,
+    pub log: Option<&'a Name>,
     /// When its client first saw an error, even if a retry succeeded.
     pub first_error: Option<Nanos>,
     /// The harness's lag in sending the first attempt or in recording the outcome.
@@ -64,9 +64,8 @@ pub fn classes(history: &History, system: &SystemView) -> Vec<Class> {
         .map(|o| o.class)
         .collect();
     if system
-        .deliveries
-        .iter()
-        .any(|d| d.intended >= from && d.intended < load_end)
+        .deliveries()
+        .any(|d| d.item.intended >= from && d.item.intended < load_end)
     {
         classes.insert(Class::Deliver);
     }
@@ -82,8 +81,8 @@ pub fn groups(system: &SystemView) -> Vec<String> {
         .collect()
 }
 
-/// The sessions of one client group, sorted. `None` stands for all sessions.
-pub(crate) struct Members(Option<Vec<u64>>);
+/// The sessions of one client group. `None` stands for all sessions.
+pub(crate) struct Members(Option<LookupSet<u64>>);
 
 impl Members {
     pub(crate) fn of(system: &SystemView, group: &str) -> Self {
@@ -95,9 +94,7 @@ impl Members {
     }
 
     pub(crate) fn contains(&self, session: u64) -> bool {
-        self.0
-            .as_ref()
-            .is_none_or(|sessions| sessions.binary_search(&session).is_ok())
+        self.0.as_ref().is_none_or(|sessions| sessions.contains(&session))
     }
 }
 
@@ -136,7 +133,7 @@ pub(crate) fn samples_of<'a>(
     let member = |session: u64| members.contains(session);
     let log = |o: &LogicalOp| {
         let item = o.probe.then(|| system.items.get(&o.id)).flatten();
-        item.map(|item| item.log.as_str())
+        item.map(|item| &item.log)
     };
     if class == Class::Deliver {
         return deliveries(history, system, harness_lag, &in_window, &member);
@@ -171,31 +168,26 @@ fn deliveries<'a>(
     member: &dyn Fn(u64) -> bool,
 ) -> Vec<Sample<'a>> {
     system
-        .deliveries
-        .iter()
-        .filter(|d| in_window(d.intended) && member(d.session))
+        .deliveries()
+        .filter(|d| in_window(d.item.intended) && member(d.session))
         .map(|d| {
-            let done = match (d.delivered, d.commit_status) {
+            let done = match (d.delivered, d.item.commit_status) {
                 (Some(shown), _) => shown,
                 (None, CommitStatus::Committed) => history.ended,
-                (None, CommitStatus::Indeterminate | CommitStatus::Failed) => d.finished,
+                (None, CommitStatus::Indeterminate | CommitStatus::Failed) => d.item.finished,
             };
-            let record_lag = harness_lag.known_lag_at(done).min(done.since(d.intended));
+            let record_lag = harness_lag.known_lag_at(done).min(done.since(d.item.intended));
             Sample {
-                intended: d.intended,
-                sent: d.intended,
+                intended: d.item.intended,
+                sent: d.item.intended,
                 done,
                 ok: d.delivered.is_some(),
                 session: d.session,
-                needs: &d.needs,
-                probe: d.probe,
-                log: d
-                    .probe
-                    .then(|| system.items.get(&d.item))
-                    .flatten()
-                    .map(|item| item.log.as_str()),
+                needs: &d.item.needs,
+                probe: d.item.probe,
+                log: d.probed_log(),
                 first_error: None,
-                lag: record_lag.max(d.sent.since(d.intended)),
+                lag: record_lag.max(d.item.sent.since(d.item.intended)),
             }
         })
         .collect()

@@ -6,7 +6,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::Nanos,
+    base::{LookupSet, Nanos},
     history::{
         FaultWindow, GroupStatus, History, Observed, STATUS_DELAY_GAUGE, SessionChange, SystemView,
         min_recovered_sessions,
@@ -17,6 +17,7 @@ use crate::{
     episode::{Episode, REACTION, RUN, start},
     harness_lag::HarnessLag,
     measurement::Measurement,
+    sample::Members,
 };
 
 /// A node's status is recorded at least this often.
@@ -31,30 +32,57 @@ struct GroupState {
     led_at: Nanos,
 }
 
-fn group_reports(system: &SystemView) -> impl Iterator<Item = (&Observed, &GroupStatus)> {
-    system
-        .observed
-        .iter()
-        .flat_map(|o| o.status.iter().flat_map(move |s| s.groups.iter().map(move |g| (o, g))))
+/// The reports on each replica group, for finding the elections of successive episodes.
+pub(crate) struct Elections<'a>(BTreeMap<&'a str, GroupReports<'a>>);
+
+#[derive(Default)]
+struct GroupReports<'a> {
+    /// In time order.
+    reports: Vec<(&'a Observed, &'a GroupStatus)>,
+    /// When a leader last reported each term under load.
+    last_led: BTreeMap<u64, Nanos>,
+    /// The state after the first `applied` reports. Episodes come in time order, so it usually only moves forward.
+    state: GroupState,
+    applied: usize,
 }
 
-/// Returns the state of each group just before `at`.
-fn before(system: &SystemView, at: Nanos) -> BTreeMap<&str, GroupState> {
-    let mut groups: BTreeMap<&str, GroupState> = BTreeMap::new();
-    for (observed, group) in group_reports(system).filter(|(o, _)| o.at < at) {
-        let known = groups.entry(&group.group).or_default();
-        if group.term > known.term {
-            *known = GroupState {
-                term: group.term,
-                ..GroupState::default()
-            };
+impl<'a> Elections<'a> {
+    pub(crate) fn of(context: &StatusContext<'a>) -> Self {
+        let mut groups: BTreeMap<&str, GroupReports<'_>> = BTreeMap::new();
+        for observed in &context.system.observed {
+            for group in observed.groups() {
+                let known = groups.entry(&group.group).or_default();
+                known.reports.push((observed, group));
+                if group.leader && observed.at < context.history.load_end() {
+                    known.last_led.insert(group.term, observed.at);
+                }
+            }
         }
-        if group.term == known.term && group.leader {
-            known.leaders.insert(observed.node.clone());
-            known.led_at = observed.asked.unwrap_or(observed.at);
+        Self(groups)
+    }
+}
+
+impl GroupReports<'_> {
+    /// Sets `state` to that just before `at`.
+    fn seek(&mut self, at: Nanos) {
+        let end = self.reports.partition_point(|(observed, _)| observed.at < at);
+        if end < self.applied {
+            (self.state, self.applied) = Default::default();
+        }
+        for (observed, group) in &self.reports[std::mem::replace(&mut self.applied, end)..end] {
+            let known = &mut self.state;
+            if group.term > known.term {
+                *known = GroupState {
+                    term: group.term,
+                    ..GroupState::default()
+                };
+            }
+            if group.term == known.term && group.leader {
+                known.leaders.insert(observed.node.clone());
+                known.led_at = observed.asked.unwrap_or(observed.at);
+            }
         }
     }
-    groups
 }
 
 /// A system's history together with the harness's lag, for computing the error bounds of status changes.
@@ -127,28 +155,36 @@ fn caused_by_other(context: &StatusContext<'_>, episode: &Episode, known: &Group
 /// Returns the times from the effect to the first new term or leader (`detect`), and until every group that lost its
 /// leader has a new one (`failover`). Both are `None` without an election. Failover is `Never` if a group stays
 /// leaderless, and `Unresolved` if no node reports on a group any more.
-pub(crate) fn elections(context: &StatusContext<'_>, episode: &Episode) -> (Measurement, Measurement) {
+pub(crate) fn elections(
+    context: &StatusContext<'_>,
+    groups: &mut Elections<'_>,
+    episode: &Episode,
+) -> (Measurement, Measurement) {
     let time = |sample: &Observed| Measurement::between(episode.effective, sample.at, context.change_bound(sample));
     let (mut reactions, mut failover) = (Vec::new(), Measurement::None);
     let load_end = context.history.load_end();
-    for (name, known) in before(context.system, episode.effective) {
+    for (name, group) in &mut groups.0 {
+        group.seek(episode.effective);
+        let known = &group.state;
         // Without a leader, the election was already under way.
         if !in_scope(episode, name) || known.leaders.is_empty() {
             continue;
         }
-        let after: Vec<_> = group_reports(context.system)
-            .filter(|(o, g)| g.group == name && o.at >= episode.effective && o.at < load_end)
-            .collect();
-        let own = || after.iter().filter(|(o, _)| o.at < episode.horizon);
+        let after = &group.reports[group.applied..];
+        let after = &after[..after.partition_point(|(o, _)| o.at < load_end)];
+        let own = || after.iter().take_while(|(o, _)| o.at < episode.horizon);
         let reaction = own().find(|(o, g)| {
             g.term > known.term || (g.leader && g.term == known.term && !known.leaders.contains(&o.node))
         });
-        if reaction.is_some_and(|(o, _)| caused_by_other(context, episode, &known, o.at)) {
+        if reaction.is_some_and(|(o, _)| caused_by_other(context, episode, known, o.at)) {
             continue;
         }
         // An inferred term changes only with the leader, so it does not show when the failure was detected.
         reactions.extend(reaction.filter(|(_, g)| !g.term_inferred).map(|(o, _)| *o));
-        let still_led = after.iter().any(|(_, g)| g.leader && g.term == known.term);
+        let still_led = group
+            .last_led
+            .get(&known.term)
+            .is_some_and(|at| *at >= episode.effective);
         if own().next().is_none() {
             failover = failover.longer(Measurement::Unresolved);
         } else if own().any(|(_, g)| g.term > known.term) || (!still_led && !episode.needs.is_empty()) {
@@ -182,28 +218,56 @@ pub fn sessions_series(system: &SystemView, member: &dyn Fn(u64) -> bool) -> Vec
         .collect()
 }
 
+/// The open sessions of one client group after the first `applied` session events.
+pub(crate) struct OpenSessions<'a> {
+    members: &'a Members,
+    open: LookupSet<u64>,
+    applied: usize,
+}
+
+impl<'a> OpenSessions<'a> {
+    pub(crate) fn new(members: &'a Members) -> Self {
+        Self {
+            members,
+            open: LookupSet::default(),
+            applied: 0,
+        }
+    }
+
+    /// Moves to just before `at`.
+    fn seek(&mut self, system: &SystemView, at: Nanos) {
+        let end = system.sessions.partition_point(|e| e.at < at);
+        if end < self.applied {
+            *self = Self::new(self.members);
+        }
+        let events = &system.sessions[std::mem::replace(&mut self.applied, end)..end];
+        for event in events.iter().filter(|e| self.members.contains(e.session)) {
+            match event.change {
+                SessionChange::Connected { .. } => self.open.insert(event.session),
+                SessionChange::Lost { .. } | SessionChange::Fenced => self.open.remove(&event.session),
+                SessionChange::Current { .. } | SessionChange::Paused | SessionChange::Resumed => false,
+            };
+        }
+    }
+}
+
 /// Returns the time from the heal until 99% of the sessions open before the fault have reconnected and stay connected.
 /// Zero if they stayed open, `None` if there were none.
 pub(crate) fn sessions_back(
     context: &StatusContext<'_>,
+    sessions: &mut OpenSessions<'_>,
     episode: &Episode,
     heal: Option<Nanos>,
-    member: &dyn Fn(u64) -> bool,
 ) -> Measurement {
-    let system = context.system;
     if !episode.heals {
         return Measurement::None;
     }
-    let mut open: BTreeSet<u64> = BTreeSet::new();
-    let mut events = system.sessions.iter().filter(|e| member(e.session)).peekable();
-    while let Some(event) = events.next_if(|e| e.at < episode.effective) {
-        match event.change {
-            SessionChange::Connected { .. } => open.insert(event.session),
-            SessionChange::Lost { .. } | SessionChange::Fenced => open.remove(&event.session),
-            SessionChange::Current { .. } | SessionChange::Paused | SessionChange::Resumed => false,
-        };
-    }
-    let (before, wanted) = (open.clone(), min_recovered_sessions(open.len()));
+    sessions.seek(context.system, episode.effective);
+    let (events, mut open) = (
+        context.system.sessions[sessions.applied..].iter(),
+        sessions.open.clone(),
+    );
+    let (before, wanted) = (&sessions.open, min_recovered_sessions(open.len()));
     if before.is_empty() {
         return Measurement::None;
     }

@@ -20,6 +20,10 @@ pub(crate) const fn at(ms: u64) -> Nanos {
     Nanos::from_millis(ms)
 }
 
+pub(crate) fn name(text: &str) -> &'static firedrill_core::history::Name {
+    Box::leak(Box::new(text.into()))
+}
+
 /// Returns an operation that was sent on time at `ms` and completed `latency_ms` later.
 pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample<'static> {
     Sample {
@@ -28,7 +32,7 @@ pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample<'static> {
         done: at(ms + latency_ms),
         ok,
         session: 1,
-        needs: "",
+        needs: name(""),
         probe: false,
         log: None,
         first_error: None,

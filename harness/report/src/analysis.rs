@@ -9,7 +9,7 @@ use firedrill_check as check;
 use firedrill_check::{Finding, Verdict};
 use firedrill_core::{
     base::Exit,
-    history::{Event, FILE_NAME, HarnessKind, Header, History, HistoryError},
+    history::{Event, FILE_NAME, HarnessKind, Header, History, HistoryBuilder, HistoryError, SystemView, read_each},
 };
 use firedrill_recovery as recovery;
 use firedrill_recovery::{Row, SystemRecovery};
@@ -23,6 +23,8 @@ use crate::{
 
 /// The host counts as saturated when fewer processors than this were idle on average.
 const SATURATED_BELOW: f64 = 0.1;
+
+const SIMULATED: &str = "this run was simulated: its times exclude CPU, disk and TCP costs";
 
 /// A run's history with its check results, metrics and verdict.
 #[derive(Clone, Debug)]
@@ -56,7 +58,8 @@ impl RunAnalysis {
             .iter()
             .filter(|it| it.verdict == Verdict::NotExercised && it.violated > 0);
         let allowed = allowed.filter_map(|finding| finding.reason.as_deref());
-        texts.into_iter().chain(allowed)
+        let simulated = (self.history.facts.backend == "sim").then_some(SIMULATED);
+        simulated.into_iter().chain(texts).chain(allowed)
     }
 
     /// Returns the run's exit code.
@@ -115,18 +118,20 @@ impl RunAnalysis {
 /// # Errors
 /// Fails if the history cannot be read.
 pub fn analyze(dir: &Path) -> Result<RunAnalysis, HistoryError> {
-    let recorded = firedrill_core::history::read(&dir.join(FILE_NAME))?;
-    Ok(analyze_events(
-        recorded.header,
-        recorded.events,
-        recorded.torn.as_deref(),
-    ))
+    let mut builder = HistoryBuilder::default();
+    let (header, torn) = read_each(&dir.join(FILE_NAME), &mut |event| builder.add(event))?;
+    Ok(analyze_history(builder.build(header), torn.as_deref()))
 }
 
 /// Analyzes an in-memory history. `torn` describes where its file was truncated, if it was.
 #[must_use]
 pub fn analyze_events(header: Header, events: Vec<Event>, torn: Option<&str>) -> RunAnalysis {
-    let history = History::new(header, events);
+    analyze_history(History::new(header, events), torn)
+}
+
+/// Like [`analyze_events`], for a history that is already indexed.
+#[must_use]
+pub fn analyze_history(history: History, torn: Option<&str>) -> RunAnalysis {
     let wanted = history.facts.checks.clone();
     let checkers: Vec<_> = check::all()
         .iter()
@@ -137,12 +142,15 @@ pub fn analyze_events(header: Header, events: Vec<Event>, torn: Option<&str>) ->
                 .is_none_or(|names| names.iter().any(|n| n == p.name()) || is_mandatory(p.name()))
         })
         .collect();
-    let mut findings = check::evaluate(&history, &checkers);
-    let recovery: BTreeMap<String, SystemRecovery> = history
-        .systems
-        .values()
-        .map(|system| (system.name.clone(), recovery::analyze_recovery(&history, system)))
-        .collect();
+    let (mut findings, recovery) = std::thread::scope(|scope| {
+        let findings = scope.spawn(|| check::evaluate(&history, &checkers));
+        let recover = |system: &SystemView| (system.name.clone(), recovery::analyze_recovery(&history, system));
+        let recovery: BTreeMap<String, SystemRecovery> = history.systems.values().map(recover).collect();
+        (
+            findings.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            recovery,
+        )
+    });
     for finding in findings.iter_mut().filter(|it| it.verdict == Verdict::Fail) {
         // Availability checks can fail for reasons other than the fault. A safety violation always stands.
         let problem = match finding.name {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
-    history::{Operation, Outcome},
+    history::{Attempt, Outcome},
 };
 
 /// An interval without a successful operation.
@@ -20,8 +20,8 @@ pub(crate) struct Gap {
 
 /// Returns the longest gap of any shard that overlaps a cut-over window in which the shard had requests, or `None` if
 /// there were no such requests. Shards are measured separately, so that a healthy one cannot hide another's gap.
-pub(crate) fn longest_gap(requests: &[&Operation], windows: &[(Nanos, Nanos)], load_end: Nanos) -> Option<Gap> {
-    let mut by_shard: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
+pub(crate) fn longest_gap(requests: &[&Attempt], windows: &[(Nanos, Nanos)], load_end: Nanos) -> Option<Gap> {
+    let mut by_shard: BTreeMap<&str, Vec<&Attempt>> = BTreeMap::new();
     for op in requests {
         by_shard.entry(&op.needs).or_default().push(op);
     }
@@ -30,7 +30,7 @@ pub(crate) fn longest_gap(requests: &[&Operation], windows: &[(Nanos, Nanos)], l
 }
 
 /// Like [`longest_gap`], but treats all of `ops` as one group.
-pub(crate) fn gap_among(ops: &[&Operation], windows: &[(Nanos, Nanos)], load_end: Nanos) -> Option<Gap> {
+pub(crate) fn gap_among(ops: &[&Attempt], windows: &[(Nanos, Nanos)], load_end: Nanos) -> Option<Gap> {
     let successes = successes(ops, load_end);
     let spacing = spacing(ops);
     let has_traffic = |(from, to): &&(Nanos, Nanos)| ops.iter().any(|op| op.intended >= *from && op.intended < *to);
@@ -49,7 +49,7 @@ pub(crate) fn gap_among(ops: &[&Operation], windows: &[(Nanos, Nanos)], load_end
 
 /// Returns the operations on conversations that changed shard during the interval, as seen by comparing the last
 /// operation before it with the first one after it.
-pub(crate) fn on_moved_conversations<'a>(requests: &[&'a Operation], (from, to): (Nanos, Nanos)) -> Vec<&'a Operation> {
+pub(crate) fn on_moved_conversations<'a>(requests: &[&'a Attempt], (from, to): (Nanos, Nanos)) -> Vec<&'a Attempt> {
     type ShardAt<'w> = Option<(Nanos, &'w str)>;
     let mut shards: BTreeMap<&str, (ShardAt<'_>, ShardAt<'_>)> = BTreeMap::new();
     for op in requests {
@@ -80,7 +80,7 @@ struct Success {
 }
 
 /// Returns the successes in time order, bounded by the first scheduled operation and the end of the load.
-fn successes(ops: &[&Operation], load_end: Nanos) -> Vec<Success> {
+fn successes(ops: &[&Attempt], load_end: Nanos) -> Vec<Success> {
     let edge = |at| Success {
         at,
         latency: Duration::ZERO,
@@ -107,7 +107,7 @@ fn successes(ops: &[&Operation], load_end: Nanos) -> Vec<Success> {
 }
 
 /// Returns the median interval between consecutively scheduled operations.
-fn spacing(ops: &[&Operation]) -> Duration {
+fn spacing(ops: &[&Attempt]) -> Duration {
     let mut intended: Vec<Nanos> = ops.iter().map(|op| op.intended).collect();
     intended.sort_unstable();
     let mut distances: Vec<Duration> = intended.windows(2).map(|pair| pair[1].since(pair[0])).collect();

@@ -1,10 +1,7 @@
 //! Generates latency.hlog, an HdrHistogram interval log with one histogram per second and class. Latencies are in
 //! microseconds from the scheduled time.
 
-use std::{
-    collections::{BTreeMap, btree_map::Entry},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
@@ -47,7 +44,13 @@ impl Output for LatencyLog {
             .with_base_time(std::time::UNIX_EPOCH)
             .with_max_value_divisor(1000.0)
             .begin_log_with(&mut log, &mut serializer)?;
-        for ((second, class), histogram) in histograms(&analysis.history)? {
+        // One histogram is reused, because each takes 188 kB.
+        let mut histogram = Histogram::<u64>::new_with_bounds(1, HIGHEST_US, 3)?;
+        for ((second, class), latencies) in latencies_us(&analysis.history) {
+            histogram.reset();
+            latencies
+                .into_iter()
+                .for_each(|us| histogram.saturating_record(us.into()));
             writer
                 .write_histogram(
                     &histogram,
@@ -61,27 +64,23 @@ impl Output for LatencyLog {
     }
 }
 
-fn histograms(history: &History) -> Result<BTreeMap<(u64, Class), Histogram<u64>>, RenderError> {
-    let mut histograms = BTreeMap::new();
-    let mut record = |class: Class, intended: Nanos, done: Nanos| -> Result<(), RenderError> {
+/// Returns the latencies by second and class.
+fn latencies_us(history: &History) -> BTreeMap<(u64, Class), Vec<u32>> {
+    let mut latencies: BTreeMap<_, Vec<u32>> = BTreeMap::new();
+    let mut record = |class: Class, intended: Nanos, done: Nanos| {
         let second = intended.since(Nanos(0)).as_secs().min(SECONDS_MAX);
-        let known = match histograms.entry((second, class)) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(Histogram::<u64>::new_with_bounds(1, HIGHEST_US, 3)?),
-        };
-        let us = u64::try_from(done.since(intended).as_micros()).unwrap_or(u64::MAX);
-        known.saturating_record(us.max(1));
-        Ok(())
+        let us = u32::try_from(done.since(intended).as_micros()).unwrap_or(u32::MAX);
+        latencies.entry((second, class)).or_default().push(us.max(1));
     };
     for system in history.systems.values() {
         for operation in system.operations.iter().filter(|o| o.outcome == Outcome::Ok) {
-            record(operation.class, operation.intended, operation.done)?;
+            record(operation.class, operation.intended, operation.done);
         }
-        for delivery in &system.deliveries {
+        for delivery in system.deliveries() {
             if let Some(shown) = delivery.delivered {
-                record(Class::Deliver, delivery.intended, shown)?;
+                record(Class::Deliver, delivery.item.intended, shown);
             }
         }
     }
-    Ok(histograms)
+    latencies
 }

@@ -40,7 +40,7 @@ mod timeline;
 pub mod trace;
 mod validity;
 
-pub use analysis::{RunAnalysis, analyze, analyze_events};
+pub use analysis::{RunAnalysis, analyze, analyze_events, analyze_history};
 pub use budget::{BudgetResult, BudgetVerdict};
 pub use compare::{Change, Comparison, MetricComparison, compare};
 pub use extension::{Registered, ReportExtension, Section};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use firedrill_core::{
     base::{Nanos, millis},
     history::{
-        Class, FaultWindow, History, Migration, MigrationMove, MigrationPhase, Operation, Outcome, Phase,
-        ProgressCounts, SystemView,
+        Attempt, Class, FaultWindow, History, Migration, MigrationMove, MigrationPhase, Outcome, Phase, ProgressCounts,
+        SystemView,
     },
 };
 use firedrill_recovery::Measurement;
@@ -163,7 +163,7 @@ fn compute_metrics(history: &History, system: &SystemView, it: &Migration) -> Op
     // If no end was observed, the operation lasts until the load ends.
     let ended = observed_end.unwrap_or_else(|| history.load_end()).max(began);
     let needs = fault.map(|fault| fault.needs.clone()).unwrap_or_default();
-    let requests: Vec<&Operation> = system
+    let requests: Vec<&Attempt> = system
         .attempts
         .iter()
         .filter(|op| op.last && is_affected(op, &needs))
@@ -258,7 +258,7 @@ fn compute_metrics(history: &History, system: &SystemView, it: &Migration) -> Op
 }
 
 /// Returns the phases of one move and its impact on the shard's clients.
-fn move_metrics(history: &History, requests: &[&Operation], one: &MigrationMove, ended: Nanos) -> MoveMetrics {
+fn move_metrics(history: &History, requests: &[&Attempt], one: &MigrationMove, ended: Nanos) -> MoveMetrics {
     let gap = gap_of(history, requests, one, ended);
     let own = for_shard(requests, &one.group);
     let cut_overs = phase_windows(&one.phases, CUTTING_OVER, ended, CUT_OVER_TAIL);
@@ -286,12 +286,12 @@ fn move_metrics(history: &History, requests: &[&Operation], one: &MigrationMove,
     }
 }
 
-fn gap_of(history: &History, requests: &[&Operation], one: &MigrationMove, ended: Nanos) -> Option<Gap> {
+fn gap_of(history: &History, requests: &[&Attempt], one: &MigrationMove, ended: Nanos) -> Option<Gap> {
     let cut_overs = phase_windows(&one.phases, CUTTING_OVER, ended, CUT_OVER_TAIL);
     longest_gap(&for_shard(requests, &one.group), &cut_overs, history.load_end())
 }
 
-fn for_shard<'a>(requests: &[&'a Operation], part: &str) -> Vec<&'a Operation> {
+fn for_shard<'a>(requests: &[&'a Attempt], part: &str) -> Vec<&'a Attempt> {
     requests.iter().copied().filter(|op| op.needs == part).collect()
 }
 
@@ -303,9 +303,9 @@ fn fault_of<'a>(history: &'a History, it: &Migration) -> Option<&'a FaultWindow>
 }
 
 /// Returns whether `op` is a user-facing operation on one of the affected shards.
-fn is_affected(op: &Operation, needs: &[String]) -> bool {
+fn is_affected(op: &Attempt, needs: &[String]) -> bool {
     let waited_for = matches!(op.class, Class::Send | Class::Put | Class::Request);
-    waited_for && op.outcome != Outcome::Shed && (needs.is_empty() || needs.contains(&op.needs))
+    waited_for && op.outcome != Outcome::Shed && (needs.is_empty() || needs.iter().any(|it| op.needs == *it))
 }
 
 /// Returns whether `phase` is one of `names`. A phase's name is its first word, or its last word during a rollback.
@@ -325,10 +325,10 @@ fn phase_windows(phases: &[MigrationPhase], names: &[&str], ended: Nanos, extens
 
 /// Returns the operations scheduled within the windows.
 fn scheduled_in<'a>(
-    requests: &'a [&'a Operation],
+    requests: &'a [&'a Attempt],
     phase_windows: &'a [(Nanos, Nanos)],
-) -> impl Iterator<Item = &'a Operation> {
-    let in_window = move |op: &&Operation| {
+) -> impl Iterator<Item = &'a Attempt> {
+    let in_window = move |op: &&Attempt| {
         phase_windows
             .iter()
             .any(|(from, to)| op.intended >= *from && op.intended < *to)
@@ -337,7 +337,7 @@ fn scheduled_in<'a>(
 }
 
 /// Returns the sorted latencies, in milliseconds, of the successful operations scheduled within the windows.
-fn latencies(requests: &[&Operation], phase_windows: &[(Nanos, Nanos)]) -> Vec<f64> {
+fn latencies(requests: &[&Attempt], phase_windows: &[(Nanos, Nanos)]) -> Vec<f64> {
     let ok = scheduled_in(requests, phase_windows).filter(|op| op.outcome == Outcome::Ok);
     let mut times: Vec<f64> = ok.map(|op| millis(op.done.since(op.intended))).collect();
     times.sort_by(f64::total_cmp);
@@ -346,9 +346,9 @@ fn latencies(requests: &[&Operation], phase_windows: &[(Nanos, Nanos)]) -> Vec<f
 
 /// Returns the p99 latency of the operations scheduled within the windows. Failures count as infinitely slow, except
 /// failed probes: they do not retry as users do, and the gap already accounts for them.
-fn p99(requests: &[&Operation], phase_windows: &[(Nanos, Nanos)]) -> Measurement {
+fn p99(requests: &[&Attempt], phase_windows: &[(Nanos, Nanos)]) -> Measurement {
     let mut times = latencies(requests, phase_windows);
-    let counts = |op: &&Operation| !op.probe || op.outcome != Outcome::Failed;
+    let counts = |op: &&Attempt| !op.probe || op.outcome != Outcome::Failed;
     times.resize(
         scheduled_in(requests, phase_windows).filter(counts).count(),
         f64::INFINITY,

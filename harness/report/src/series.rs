@@ -74,9 +74,9 @@ pub fn series(history: &History, system: &SystemView) -> Series {
     for operation in &system.operations {
         record(operation.class, operation.intended, operation.done, operation.outcome);
     }
-    for delivery in &system.deliveries {
+    for delivery in system.deliveries() {
         let (done, outcome) = outcome_of(delivery);
-        record(Class::Deliver, delivery.intended, done, outcome);
+        record(Class::Deliver, delivery.item.intended, done, outcome);
     }
     Series {
         width,
@@ -101,13 +101,13 @@ pub fn series(history: &History, system: &SystemView) -> Series {
     }
 }
 
-fn outcome_of(delivery: &Delivery) -> (Nanos, Outcome) {
+fn outcome_of(delivery: Delivery<'_>) -> (Nanos, Outcome) {
     use firedrill_core::history::CommitStatus;
-    match (delivery.delivered, delivery.commit_status) {
+    match (delivery.delivered, delivery.item.commit_status) {
         (Some(shown), _) => (shown, Outcome::Ok),
-        _ if delivery.shed => (delivery.finished, Outcome::Shed),
-        (None, CommitStatus::Failed) => (delivery.finished, Outcome::Failed),
-        (None, CommitStatus::Indeterminate | CommitStatus::Committed) => (delivery.finished, Outcome::Unknown),
+        _ if delivery.item.shed => (delivery.item.finished, Outcome::Shed),
+        (None, CommitStatus::Failed) => (delivery.item.finished, Outcome::Failed),
+        (None, CommitStatus::Indeterminate | CommitStatus::Committed) => (delivery.item.finished, Outcome::Unknown),
     }
 }
 

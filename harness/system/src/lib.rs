@@ -213,11 +213,12 @@ pub trait System: Any + Send + Sync {
     }
 
     /// Spawns tasks that record the system's own events, such as samples of its metrics, until `stop` is set. Called
-    /// once, when all its processes are healthy.
+    /// once, when all its processes are healthy. `interval` is the scenario's `status_interval`.
     fn spawn_samplers(
         self: std::sync::Arc<Self>,
         _recorder: &Recorder,
         _clock: RunClock,
+        _interval: std::time::Duration,
         _stop: &tokio::sync::watch::Receiver<bool>,
         _tasks: &mut tokio::task::JoinSet<()>,
     ) {

@@ -8,7 +8,7 @@ use std::{
 
 use firedrill_core::{
     base::{RunClock, lock},
-    history::{Event, Header, RecordedHistory, Recorder},
+    history::{Event, Header, RecordedHistory, Recorder, Subscription},
 };
 use firedrill_otlp::{Health, SetupError, Signal};
 use firedrill_report::{
@@ -26,8 +26,6 @@ use crate::{
 
 /// How often new events are read. Waking for each event would slow the load generator.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Number of events read at once. The recorder is locked meanwhile.
-const EVENTS_PER_READ: usize = 1024;
 /// How long spans are gathered before they are sent.
 const SPAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Capacity of the queue of spans to send. Further ones are dropped.
@@ -191,8 +189,8 @@ impl LiveExport {
         let (analysis, analyzed) = oneshot::channel();
         let (finished, done) = oneshot::channel();
         let problems = Arc::new(Problems::default());
-        let follower = Follower {
-            recorder: recorder.clone(),
+        let mut follower = Follower {
+            events: recorder.subscribe(0),
             clients: Box::new(clients),
             problems: Arc::clone(&problems),
         };
@@ -230,14 +228,14 @@ impl LiveExport {
 
 /// The thread's side of a [`LiveExport`].
 struct Follower {
-    recorder: Recorder,
+    events: Subscription,
     clients: Box<dyn Fn() -> ClientState + Send>,
     problems: Arc<Problems>,
 }
 
 impl Follower {
-    async fn run(&self, header: &Header, analyzed: oneshot::Receiver<Option<RunAnalysis>>) {
-        let problems = &self.problems;
+    async fn run(&mut self, header: &Header, analyzed: oneshot::Receiver<Option<RunAnalysis>>) {
+        let problems = &Arc::clone(&self.problems);
         let Some(origin) = problems.note(origin(header).map_err(Into::into)) else {
             return;
         };
@@ -275,20 +273,15 @@ impl Follower {
 
     /// Processes events until the analysis arrives, and returns it.
     async fn follow(
-        &self,
+        &mut self,
         signals: &mut Signals,
         queue: mpsc::Sender<Span>,
         mut analyzed: oneshot::Receiver<Option<RunAnalysis>>,
     ) -> Option<RunAnalysis> {
-        let (mut next, mut dropped) = (0, 0);
+        let mut dropped = 0;
         loop {
             let analysis = tokio::time::timeout(POLL_INTERVAL, &mut analyzed).await;
-            let length = self.recorder.len();
-            while next < length {
-                let events = self.recorder.slice(next, EVENTS_PER_READ);
-                next += events.len();
-                events.iter().for_each(|event| signals.on_event(event));
-            }
+            self.events.drain(|event| signals.on_event(event));
             signals.metrics.on_clients((self.clients)());
             for span in signals.output.spans.drain(..) {
                 dropped += u64::from(matches!(queue.try_send(span), Err(mpsc::error::TrySendError::Full(_))));

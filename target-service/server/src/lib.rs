@@ -8,6 +8,7 @@ pub mod client;
 pub mod discovery;
 pub mod edge;
 pub mod grpc;
+pub mod host;
 pub mod process;
 pub mod registry;
 pub mod statuspage;

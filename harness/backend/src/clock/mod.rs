@@ -26,8 +26,46 @@ use crate::{BackendError, NodeSpec};
 const LIBRARY: &str = "libfaketime.so";
 
 /// The wall clocks of a backend's nodes.
+pub trait WallClocks: Send + Sync {
+    /// Names what shifts the clocks, for evidence.
+    fn mechanism(&self) -> &'static str;
+
+    /// Gives each node that starts from now on its own clock. `dir` is created and must be private to this backend.
+    ///
+    /// # Errors
+    /// Fails if a required library is not installed or `dir` is unusable.
+    fn enable(&self, dir: &Path) -> Result<(), BackendError>;
+
+    /// Sets the offset that fault `id` adds to the clock of `node`, in milliseconds. It persists across restarts.
+    ///
+    /// # Errors
+    /// Fails if the node has no clock of its own or its offset file cannot be written.
+    fn set(&self, node: &str, id: &str, offset_ms: i64) -> Result<(), BackendError>;
+
+    /// Removes the offset of fault `id` from the clock of `node`, if it has one.
+    ///
+    /// # Errors
+    /// Fails if the offset file cannot be written.
+    fn clear(&self, node: &str, id: &str) -> Result<(), BackendError>;
+
+    /// Returns whether a server among `pids`, the processes of `node`, has read its wall clock since an earlier call with
+    /// this `watch` found it. A server is a process with a socket on one of the node's ports, so a wrapper script or a
+    /// helper does not count. Blocks briefly.
+    ///
+    /// # Errors
+    /// Fails if the node has no clock of its own or a server's memory may not be read.
+    fn was_read(&self, node: &str, pids: &[u32], watch: &mut ClockWatch) -> Result<bool, BackendError>;
+
+    /// Describes the first of `pids`, the processes of `node`, that cannot see its clock offset. Blocks briefly.
+    ///
+    /// # Errors
+    /// Fails if the node has no clock of its own.
+    fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError>;
+}
+
+/// Wall clocks that libfaketime shifts.
 #[derive(Debug, Default)]
-pub struct WallClocks {
+pub(crate) struct FakeTime {
     /// Holds the library and the offset files. Unset unless clock faults are enabled.
     dir: OnceLock<PathBuf>,
     nodes: Mutex<BTreeMap<String, NodeClock>>,
@@ -51,12 +89,12 @@ pub struct ClockWatch {
     servers: BTreeMap<u32, u32>,
 }
 
-impl WallClocks {
-    /// Preloads libfaketime into all nodes that start from now on. `dir` is created and must be private to this backend.
-    ///
-    /// # Errors
-    /// Fails if the library is not installed or `dir` is unusable.
-    pub fn enable(&self, dir: &Path) -> Result<(), BackendError> {
+impl WallClocks for FakeTime {
+    fn mechanism(&self) -> &'static str {
+        "libfaketime"
+    }
+
+    fn enable(&self, dir: &Path) -> Result<(), BackendError> {
         let install = || {
             fs::create_dir_all(dir)?;
             // The kernel reports mapped files by their canonical path.
@@ -68,6 +106,53 @@ impl WallClocks {
         Ok(())
     }
 
+    fn set(&self, node: &str, id: &str, offset_ms: i64) -> Result<(), BackendError> {
+        self.with(node, |clock| {
+            clock.offsets.insert(id.to_owned(), offset_ms);
+            clock.write()
+        })
+    }
+
+    fn clear(&self, node: &str, id: &str) -> Result<(), BackendError> {
+        let mut nodes = lock(&self.nodes);
+        let Some(clock) = nodes.get_mut(node) else {
+            return Ok(());
+        };
+        clock.offsets.remove(id);
+        clock
+            .write()
+            .map_err(BackendError::os(&format!("correct the clock of node `{node}`")))
+    }
+
+    fn was_read(&self, node: &str, pids: &[u32], watch: &mut ClockWatch) -> Result<bool, BackendError> {
+        let ports = self.with(node, |clock| Ok(clock.ports.clone()))?;
+        watch.servers.retain(|pid, _| pids.contains(pid));
+        for (pid, first) in &watch.servers {
+            let version = readers::version_read(*pid, &self.library());
+            if version.map_err(BackendError::os(&format!("inspect the clock of node `{node}`")))? >= Some(*first) {
+                return Ok(true);
+            }
+        }
+        let new = pids.iter().copied().filter(|pid| !watch.servers.contains_key(pid));
+        let new: Vec<u32> = new.filter(|pid| readers::serves(*pid, &ports)).collect();
+        if !new.is_empty() {
+            // The library also reads the file when a program starts, so only a later version counts.
+            let version = self.with(node, |clock| clock.write().map(|()| clock.version))?;
+            watch.servers.extend(new.into_iter().map(|pid| (pid, version)));
+        }
+        Ok(false)
+    }
+
+    fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {
+        let disk = self.with(node, |clock| Ok(clock.disk.clone()))?;
+        let library = self.library();
+        Ok(pids
+            .iter()
+            .find_map(|pid| program::unaffected(*pid, &library, disk.as_deref())))
+    }
+}
+
+impl FakeTime {
     /// Returns `node` with the environment that gives it its own clock, if clock faults are enabled.
     pub(crate) fn preload(&self, node: &NodeSpec) -> Result<NodeSpec, BackendError> {
         let mut node = node.clone();
@@ -97,69 +182,6 @@ impl WallClocks {
         node.env
             .extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
         Ok(node)
-    }
-
-    /// Sets the offset that fault `id` adds to the clock of `node`, in milliseconds. It persists across restarts.
-    ///
-    /// # Errors
-    /// Fails if the node was started without libfaketime or its offset file cannot be written.
-    pub fn set(&self, node: &str, id: &str, offset_ms: i64) -> Result<(), BackendError> {
-        self.with(node, |clock| {
-            clock.offsets.insert(id.to_owned(), offset_ms);
-            clock.write()
-        })
-    }
-
-    /// Removes the offset of fault `id` from the clock of `node`, if it has one.
-    ///
-    /// # Errors
-    /// Fails if the offset file cannot be written.
-    pub fn clear(&self, node: &str, id: &str) -> Result<(), BackendError> {
-        let mut nodes = lock(&self.nodes);
-        let Some(clock) = nodes.get_mut(node) else {
-            return Ok(());
-        };
-        clock.offsets.remove(id);
-        clock
-            .write()
-            .map_err(BackendError::os(&format!("correct the clock of node `{node}`")))
-    }
-
-    /// Returns whether a server among `pids`, the processes of `node`, has read its wall clock since an earlier call with
-    /// this `watch` found it. A server is a process with a socket on one of the node's ports, so a wrapper script or a
-    /// helper does not count. Blocks briefly.
-    ///
-    /// # Errors
-    /// Fails if the node was started without libfaketime or a server's memory may not be read.
-    pub fn was_read(&self, node: &str, pids: &[u32], watch: &mut ClockWatch) -> Result<bool, BackendError> {
-        let ports = self.with(node, |clock| Ok(clock.ports.clone()))?;
-        watch.servers.retain(|pid, _| pids.contains(pid));
-        for (pid, first) in &watch.servers {
-            let version = readers::version_read(*pid, &self.library());
-            if version.map_err(BackendError::os(&format!("inspect the clock of node `{node}`")))? >= Some(*first) {
-                return Ok(true);
-            }
-        }
-        let new = pids.iter().copied().filter(|pid| !watch.servers.contains_key(pid));
-        let new: Vec<u32> = new.filter(|pid| readers::serves(*pid, &ports)).collect();
-        if !new.is_empty() {
-            // The library also reads the file when a program starts, so only a later version counts.
-            let version = self.with(node, |clock| clock.write().map(|()| clock.version))?;
-            watch.servers.extend(new.into_iter().map(|pid| (pid, version)));
-        }
-        Ok(false)
-    }
-
-    /// Describes the first of `pids`, the processes of `node`, that cannot see its clock offset. Blocks briefly.
-    ///
-    /// # Errors
-    /// Fails if the node was started without libfaketime.
-    pub fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {
-        let disk = self.with(node, |clock| Ok(clock.disk.clone()))?;
-        let library = self.library();
-        Ok(pids
-            .iter()
-            .find_map(|pid| program::unaffected(*pid, &library, disk.as_deref())))
     }
 
     fn library(&self) -> PathBuf {

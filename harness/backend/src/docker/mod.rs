@@ -82,6 +82,7 @@ pub(crate) const INFO: BackendInfo = BackendInfo {
     disks: false,
     images: true,
     existing: false,
+    simulates: &[],
     clean_up_run: |run, undone, clock| {
         Box::pin(async move {
             let uses_containers =
@@ -130,5 +131,6 @@ pub(crate) const EXISTING: BackendInfo = BackendInfo {
     disks: false,
     images: false,
     existing: true,
+    simulates: &[],
     clean_up_run: |_, undone, clock| Box::pin(existing::undo(undone.unwrap_or_default(), clock)),
 };

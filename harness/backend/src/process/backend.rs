@@ -30,7 +30,7 @@ use super::{
 use crate::{
     Backend, BackendConfig, BackendError, Capability, Direction, IsolationSpec, LinkId, LinkRule, NodeSignal, NodeSpec,
     Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
-    clock::WallClocks,
+    clock::{FakeTime, WallClocks},
     disk::DiskFaults,
     exec::{ExecSpec, empty_directory},
     journal::{Journal, JournalError},
@@ -63,7 +63,7 @@ pub struct ProcessBackend {
     pub(super) nodes: Arc<Mutex<BTreeMap<String, Node>>>,
     pub(super) commands: Commands,
     pub(super) disks: Arc<Disks>,
-    clocks: WallClocks,
+    clocks: FakeTime,
     pub(super) events: broadcast::Sender<ProcessEvent>,
     pub(super) closed: AtomicBool,
 }
@@ -95,7 +95,7 @@ impl ProcessBackend {
             nodes: Arc::default(),
             commands: Arc::default(),
             disks: Arc::default(),
-            clocks: WallClocks::default(),
+            clocks: FakeTime::default(),
             events: broadcast::Sender::new(EVENTS),
             closed: AtomicBool::new(false),
             config,
@@ -426,7 +426,7 @@ impl Backend for ProcessBackend {
         self.disks.faults(node)
     }
 
-    fn wall_clocks(&self) -> Result<&WallClocks, BackendError> {
+    fn wall_clocks(&self) -> Result<&dyn WallClocks, BackendError> {
         Ok(&self.clocks)
     }
 

@@ -46,6 +46,7 @@ pub(crate) const INFO: BackendInfo = BackendInfo {
     disks: true,
     images: false,
     existing: false,
+    simulates: &[],
     clean_up_run: |run, _, clock| {
         Box::pin(async move {
             let (killed, left) = sweep::clean_up_run(&run, None, clock).await;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
 use firedrill_core::{
     base::Nanos,
-    history::{Class, History, Outcome, Phase, Subject, SystemView},
+    history::{Class, History, Outcome, Phase, SystemView},
 };
 
 use crate::{history::ChatSubject, workload::class};
@@ -93,10 +93,10 @@ impl Checker for Account {
             });
         }
         for attempt in system.attempts.iter().filter(|a| a.class == Class::LogIn) {
-            let (Subject::Device { user, .. }, Some(error)) = (&attempt.subject, &attempt.error) else {
+            let (Some((user, _)), Some(error)) = (attempt.subject.device(), &attempt.error) else {
                 continue;
             };
-            let Some((phone, since)) = by_user.get(user).filter(|(_, since)| *since < attempt.sent) else {
+            let Some((phone, since)) = by_user.get(&user).filter(|(_, since)| *since < attempt.sent) else {
                 continue;
             };
             // The service's error codes for an unknown account.

@@ -54,7 +54,7 @@ impl Checker for CrossUserLeak {
 /// Returns whether `user` is a participant in the item's conversation, or `None` if the participants are unknown.
 fn is_participant(memberships: &Memberships, item: &Item, user: u64) -> Option<bool> {
     if item.group {
-        return Some(memberships.get(&item.log)?.was_member(user));
+        return Some(memberships.get(item.log.as_str())?.was_member(user));
     }
     (!item.recipients.is_empty()).then(|| item.recipients.contains(&user) || item.author == user)
 }
@@ -68,7 +68,7 @@ fn check_notifications(system: &SystemView, memberships: &Memberships, tally: &m
     {
         let pair = pairs.entry(&item.log).or_default();
         pair.insert(item.author);
-        pair.extend(&item.recipients);
+        pair.extend(item.recipients.iter());
     }
     for notification in &system.notifications {
         let Some(Notice::Change { log, .. } | Notice::Receipt { log, .. }) = notification.notice.get() else {

@@ -1,7 +1,7 @@
 //! Checks that a receipt never covers a message that did not exist yet, or that the user had not marked as read (RFC
 //! 8098: delivery and read receipts attest to what has happened).
 
-use std::collections::BTreeMap;
+use std::{cell::LazyCell, collections::BTreeMap};
 
 use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
 use firedrill_core::{
@@ -38,7 +38,7 @@ impl Checker for EarlyReceipt {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no receipt was observed");
-        let final_logs = FinalLog::of(system);
+        let final_logs = LazyCell::new(|| FinalLog::of(system));
         let mut requested: BTreeMap<(&str, u64), Vec<(Nanos, u64)>> = BTreeMap::new();
         for it in receipt_attempts(system) {
             requested

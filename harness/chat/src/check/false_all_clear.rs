@@ -57,8 +57,10 @@ impl Checker for FalseAllClear {
         );
         for interval in &unhealthy {
             let due = interval.from.plus(DETECTION_GRACE);
-            let sample = samples.iter().copied();
-            let sample = sample.filter(|sample| sample.asked >= due && sample.at <= interval.to);
+            let asked_by = |at| samples.partition_point(|sample| sample.asked < at);
+            let sample = samples[asked_by(due)..].iter().copied();
+            let sample = sample.take_while(|sample| sample.asked <= interval.to);
+            let sample = sample.filter(|sample| sample.at <= interval.to);
             let mut silent: Option<&StatusPageSample> = None;
             for sample in sample {
                 tally.add_assertions(1);
@@ -186,8 +188,8 @@ fn sessions_missing(system: &SystemView, until: Nanos) -> Vec<UnhealthyInterval>
 /// Returns the intervals in which the backlog of acknowledged messages was above its normal level.
 fn undelivered(history: &History, system: &SystemView, until: Nanos) -> Vec<UnhealthyInterval> {
     let mut changes = Vec::new();
-    for delivery in &system.deliveries {
-        let Some(acked) = delivery.acked else { continue };
+    for delivery in system.deliveries() {
+        let Some(acked) = delivery.item.acked else { continue };
         changes.push((acked, 1));
         if let Some(shown) = delivery.delivered {
             changes.push((shown.max(acked), -1));

@@ -36,8 +36,8 @@ impl Checker for GhostOnline {
         if paused.is_empty() {
             return;
         }
-        let mut deliveries: BTreeMap<(u64, u32), Vec<&Delivery>> = BTreeMap::new();
-        for delivery in &system.deliveries {
+        let mut deliveries: BTreeMap<(u64, u32), Vec<Delivery<'_>>> = BTreeMap::new();
+        for delivery in system.deliveries() {
             let key = (delivery.user, delivery.device);
             if paused.contains_key(&key) {
                 deliveries.entry(key).or_default().push(delivery);
@@ -62,14 +62,14 @@ impl Checker for GhostOnline {
                 tally.violated(query.ended, || {
                     let list = deliveries.get(&key).map_or(&[][..], Vec::as_slice);
                     let undelivered = list.iter().find(|delivery| {
-                        let due = delivery.acked.is_some_and(|acked| acked > *from && acked < query.began);
+                        let due = delivery
+                            .item
+                            .acked
+                            .is_some_and(|acked| acked > *from && acked < query.began);
                         due && delivery.delivered.is_none_or(|shown| shown > query.ended)
                     });
                     let lost = undelivered.map_or_else(String::new, |delivery| {
-                        format!(
-                            ", while {} was undelivered",
-                            describe::message_by_id(system, delivery.item)
-                        )
+                        format!(", while {} was undelivered", describe::message(delivery.item))
                     });
                     format!(
                         "{} was reported online at {}, but had been unresponsive since {}{lost}",

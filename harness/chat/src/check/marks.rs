@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use firedrill_core::{
     base::Nanos,
-    history::{Operation, Outcome, SystemView},
+    history::{Attempt, Outcome, SystemView},
 };
 
 use crate::history::{ChatSubject, Marks, group_changes};
 
 /// An attempt to send a receipt.
 pub(crate) struct ReceiptAttempt<'a> {
-    pub(crate) attempt: &'a Operation,
+    pub(crate) attempt: &'a Attempt,
     pub(crate) log: &'a str,
     pub(crate) user: u64,
     /// The position that the user claims to have read.

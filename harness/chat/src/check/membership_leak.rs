@@ -36,7 +36,7 @@ fn check_messages(system: &SystemView, memberships: &Memberships, tally: &mut Ch
         let Some(item) = item.filter(|item| item.group) else {
             continue;
         };
-        let Some(group) = memberships.get(&item.log) else {
+        let Some(group) = memberships.get(item.log.as_str()) else {
             tally.inconclusive(|| {
                 format!(
                     "the membership of {} is unknown: it has no complete final read",

@@ -35,15 +35,14 @@ impl Checker for MissedAfterJoin {
         for positions in message_positions.values_mut() {
             positions.sort_unstable();
         }
+        if message_positions.is_empty() {
+            return;
+        }
         let memberships = memberships(system);
         let index = DeliveryIndex::of(history, system);
-        for delivery in system
-            .deliveries
-            .iter()
-            .filter(|it| it.commit_status == CommitStatus::Committed)
-        {
-            let item = system.items.get(&delivery.item).filter(|item| item.group);
-            let (Some(item), Some(group)) = (item, item.and_then(|item| memberships.get(&item.log))) else {
+        for delivery in system.deliveries().filter(|it| it.is_due()) {
+            let item = delivery.item;
+            let Some(group) = item.group.then(|| memberships.get(item.log.as_str())).flatten() else {
                 continue;
             };
             let Some(position) = item.position else { continue };
@@ -56,7 +55,7 @@ impl Checker for MissedAfterJoin {
                 continue;
             }
             tally.add_assertions(1);
-            let status = index.status(delivery, item);
+            let status = index.status(delivery);
             let summary = || {
                 format!(
                     "{} at position {position}, the first after user {} joined (group membership: {}), was \

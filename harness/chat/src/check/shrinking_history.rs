@@ -35,14 +35,17 @@ impl Checker for ShrinkingHistory {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no session queried anything that it had seen before");
-        let mut shown: BTreeMap<Session, SeenPositions<'_>> = BTreeMap::new();
-        for it in system.delivered.iter().filter(|it| !it.repeated_on_wire) {
-            let seen = shown.entry((it.session, it.user, it.device)).or_default();
-            seen.entry(&it.log).or_default().push((it.at, it.position));
-        }
         let mut told: BTreeMap<Session, Vec<&QueryResult>> = BTreeMap::new();
         for it in system.events::<QueryResult>() {
             told.entry((it.session, it.user, it.device)).or_default().push(it);
+        }
+        let mut shown: BTreeMap<Session, SeenPositions<'_>> = BTreeMap::new();
+        for it in system.delivered.iter().filter(|it| !it.repeated_on_wire) {
+            if !told.contains_key(&(it.session, it.user, it.device)) {
+                continue;
+            }
+            let seen = shown.entry((it.session, it.user, it.device)).or_default();
+            seen.entry(&it.log).or_default().push((it.at, it.position));
         }
         let groups = group_logs(system);
         let memberships = memberships(system);

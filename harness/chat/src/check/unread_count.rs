@@ -30,6 +30,9 @@ impl Checker for UnreadCount {
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no unread count was reported for a conversation with a complete final read");
+        if system.events::<QueryResult>().next().is_none() {
+            return;
+        }
         let final_logs = FinalLog::of(system);
         let idle_since = (!history.has_event(HarnessKind::NotDrained)).then(|| {
             let shown = system.delivered.last().map(|it| it.at);
@@ -84,7 +87,7 @@ fn last_expected_positions(system: &SystemView) -> BTreeMap<u64, BTreeMap<&str, 
         .filter(|item| item.commit_status == CommitStatus::Committed)
     {
         let Some(position) = item.position else { continue };
-        for user in &item.recipients {
+        for user in item.recipients.iter() {
             let known = last.entry(*user).or_default().entry(&item.log).or_default();
             *known = (*known).max(position);
         }

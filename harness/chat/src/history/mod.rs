@@ -33,7 +33,7 @@ impl HistoryExtension for ChatHistory {
         // The recipients of a group message are the members at its position.
         let groups = memberships(system);
         for item in system.items.values_mut().filter(|item| item.group) {
-            if let (Some(group), Some(position)) = (groups.get(&item.log), item.position) {
+            if let (Some(group), Some(position)) = (groups.get(item.log.as_str()), item.position) {
                 item.recipients = group.members_at(position).collect();
             }
         }

@@ -12,6 +12,7 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill_backend::BoxError;
+use firedrill_core::base::virtual_time;
 use firedrill_core::{
     history::ProgressCounts,
     target::{NodeName, group_of},
@@ -20,7 +21,8 @@ use firedrill_proto::chat::v1::{BackupAction, BackupPhase, BackupPoint, BackupRe
 use target_service::{
     backup::{self, Manifest},
     client::{Client, backup_covers, backup_points},
-    env::{Clock, Disk, RealDisk},
+    env::{Disk, RealDisk},
+    host,
     node::{Progress, restore},
 };
 
@@ -154,7 +156,7 @@ impl BackupApi for MessagingBackups {
 
     async fn find(&self, id: Option<&str>) -> Result<Backup, SystemError> {
         let (dirs, id) = (self.dirs.clone(), id.map(str::to_owned));
-        let found = tokio::task::spawn_blocking(move || latest(&dirs, id.as_deref()));
+        let found = virtual_time::blocking(move || latest(&dirs, id.as_deref()));
         found.await.map_err(SystemError::other)?
     }
 
@@ -165,14 +167,19 @@ impl BackupApi for MessagingBackups {
             .ok_or_else(|| SystemError::Invalid(format!("unknown node {node}")))?
             .clone();
         let (shares, rate) = (self.shares(backup)?, backup.bytes_per_second);
+        let restoring = Box::pin(async move { restore_node(&file, &shares, rate, &read).await });
+        if virtual_time::is_active() {
+            return restoring.await;
+        }
         // Replaying entries is slow, so use a blocking thread.
-        let done = tokio::task::spawn_blocking(move || restore_node(&file, &shares, rate, &read));
+        let runtime = tokio::runtime::Handle::current();
+        let done = tokio::task::spawn_blocking(move || runtime.block_on(restoring));
         done.await.map_err(SystemError::other)?
     }
 
     async fn verify(&self, backup: &Backup) -> Result<VerifiedBackup, SystemError> {
         let dirs = self.shares(backup)?;
-        let read = tokio::task::spawn_blocking(move || {
+        let read = virtual_time::blocking(move || {
             let mut disks = Vec::new();
             for dir in &dirs {
                 disks.push(RealDisk::existing(dir).map_err(SystemError::other)?);
@@ -229,7 +236,7 @@ fn latest(dirs: &BTreeMap<NodeName, PathBuf>, id: Option<&str>) -> Result<Backup
 }
 
 /// Wipes a node's data directory and restores it from the writers' directories.
-fn restore_node(
+async fn restore_node(
     file: &Path,
     shares: &[PathBuf],
     rate: Option<u64>,
@@ -259,18 +266,13 @@ fn restore_node(
         return Ok(RestoreSummary::default());
     }
     let disk = RealDisk::open(&config.data_dir).map_err(SystemError::other)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| failed_to("create a runtime for", error.into()))?;
     let mut bytes = 0;
     let mut on_progress = |progress: Progress| {
         bytes = progress.bytes;
         read.store(progress.bytes, Ordering::Relaxed);
     };
     let rate = rate.unwrap_or(config.backup_bytes_per_second);
-    let done = runtime.block_on(async {
-        let clock = Clock::system();
-        restore(&from, &config, Arc::new(disk), &clock, rate, &mut on_progress).await
-    });
+    let done = restore(&from, &config, Arc::new(disk), &host::clock(), rate, &mut on_progress).await;
     let done = done.map_err(SystemError::other)?;
     Ok(RestoreSummary {
         ends: done.ends.iter().map(|(shard, end)| (group_of(*shard), *end)).collect(),

@@ -8,7 +8,10 @@ use std::{
 };
 
 use async_trait::async_trait;
-use firedrill_core::{base::lock, target::group_of};
+use firedrill_core::{
+    base::{lock, virtual_time},
+    target::group_of,
+};
 use firedrill_proto::chat::v1::{
     AcknowledgeRequest, HistoryRequest, SendRequest, SubscribeRequest, subscribe_event::Event,
 };
@@ -205,7 +208,10 @@ impl ChatOverGrpc {
 
 /// Returns the `traceparent` of the current attempt, if there is one.
 fn attempt_traceparent() -> Option<String> {
-    trace_context::current().map(|attempt| attempt.to_string())
+    // Trace ids differ between runs, and so would the size of the requests that carry them.
+    trace_context::current()
+        .filter(|_| !virtual_time::is_active())
+        .map(|attempt| attempt.to_string())
 }
 
 /// Makes the calls of `client` part of an attempt's trace. Outside of an attempt they are not traced.

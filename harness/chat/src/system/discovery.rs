@@ -57,7 +57,7 @@ pub(super) async fn verify(
     discovery: &DiscoveryServiceClient,
     response_override: Option<&DiscoveryOverride>,
 ) -> Result<String, SystemError> {
-    let clock = RunClock::start();
+    let clock = RunClock::start_virtual();
     let deadline = clock.now().plus(VERIFY_TIMEOUT);
     loop {
         let observed = match (discovery.resolve().await, discovery.status().await) {

@@ -17,7 +17,7 @@ use target_service::{
     client::{ChannelOptions, DiscoveryServiceClient, GatewayPool},
     discovery::ResolverOptions,
     edge::{ConfigError, DiscoveryConfig, GatewayConfig},
-    env::Clock,
+    host,
 };
 
 use super::settings::{GatewaysSpec, MessagingSpec, gateway_names};
@@ -62,7 +62,7 @@ impl EdgeLayout {
         let (directory, addresses) = self.client_links.get(group)?;
         let directory = DiscoveryServiceClient::new(directory, DISCOVERY_TIMEOUT).for_service(&self.service);
         let (resolver_options, options) = (ResolverOptions::default(), ChannelOptions::default());
-        let gateway_pool = GatewayPool::new(directory, group, resolver_options, options, Clock::system());
+        let gateway_pool = GatewayPool::new(directory, group, resolver_options, options, host::clock());
         Some(gateway_pool.with_address_map(addresses.clone()))
     }
 }

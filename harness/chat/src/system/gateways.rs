@@ -4,9 +4,10 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use firedrill_core::target::NodeName;
 use firedrill_proto::chat::v1::{GatewayStatusRequest, gateway_client::GatewayClient};
+use target_service::grpc::Connector;
 use tonic::transport::{Channel, Endpoint};
 
-use super::{OBSERVE_TIMEOUT, SystemError};
+use super::OBSERVE_TIMEOUT;
 use crate::history::GatewayStats;
 
 /// Queries the status of gateways.
@@ -15,18 +16,13 @@ pub(super) struct GatewayStatusClient(BTreeMap<NodeName, GatewayClient<Channel>>
 
 impl GatewayStatusClient {
     /// Creates lazy connections that reconnect after a failure. Must be called within a runtime.
-    pub(super) fn new(addresses: &BTreeMap<NodeName, SocketAddr>) -> Result<Self, SystemError> {
+    pub(super) fn new(addresses: &BTreeMap<NodeName, SocketAddr>) -> Self {
         let client = |(name, address): (&NodeName, &SocketAddr)| {
-            let endpoint = Endpoint::from_shared(format!("http://{address}"));
-            let endpoint =
-                endpoint.map_err(|e| SystemError::context(format!("invalid address {address} of {name}"), e))?;
-            let channel = endpoint
-                .connect_timeout(OBSERVE_TIMEOUT)
-                .tcp_nodelay(true)
-                .connect_lazy();
-            Ok((name.clone(), GatewayClient::new(channel)))
+            let connector = Connector::new(&address.to_string(), OBSERVE_TIMEOUT);
+            let channel = Endpoint::from_static("http://gateway").connect_with_connector_lazy(connector);
+            (name.clone(), GatewayClient::new(channel))
         };
-        addresses.iter().map(client).collect::<Result<_, _>>().map(Self)
+        Self(addresses.iter().map(client).collect())
     }
 
     /// Returns a gateway's status, or `None` if it is unknown or does not respond in time.

@@ -44,7 +44,7 @@ pub(super) async fn set(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>) -
 
 /// Polls node status until every running node reports the requested limit.
 pub(super) async fn verify(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>) -> Result<String, SystemError> {
-    let clock = RunClock::start();
+    let clock = RunClock::start_virtual();
     let direct = direct.with_timeout(REQUEST_TIMEOUT);
     let deadline = clock.now().plus(VERIFY_TIMEOUT);
     let wanted = request(nodes, ramp);

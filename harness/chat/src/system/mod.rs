@@ -394,10 +394,10 @@ impl System for Messaging {
         if let Some(edge) = &layout_state.edge {
             let discovery = DiscoveryServiceClient::new(&edge.directory.to_string(), discovery::REQUEST_TIMEOUT);
             self.discovery = Some(discovery.for_service(&edge.service));
-            self.gateway_status = GatewayStatusClient::new(&edge.gateways)?;
+            self.gateway_status = GatewayStatusClient::new(&edge.gateways);
         }
         let status_page = layout_state.edge.as_ref().and_then(|edge| edge.page);
-        self.status_page = status_page.map(StatusPagePoller::new).transpose()?;
+        self.status_page = status_page.map(StatusPagePoller::new);
         let first = layout::client_groups(&self.spec).into_iter().next();
         self.tools = first.and_then(|group| InBandTools::for_group(&layout_state, &group));
         self.layout_state = Some(layout_state);
@@ -548,10 +548,11 @@ impl System for Messaging {
         self: Arc<Self>,
         recorder: &firedrill_core::history::Recorder,
         clock: RunClock,
+        interval: Duration,
         stop: &tokio::sync::watch::Receiver<bool>,
         tasks: &mut tokio::task::JoinSet<()>,
     ) {
-        samplers::spawn(&self, recorder, clock, stop, tasks);
+        samplers::spawn(&self, recorder, (clock, interval), stop, tasks);
     }
 
     async fn record_final_state(&self, recorder: &firedrill_core::history::Recorder, clock: RunClock) {

@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Tries the nodes in turn until the placement leader accepts the operation. Repeating the request while it is in
 /// progress returns the same operation.
 pub(super) async fn start(direct: &Client, admin_operation: &AdminOperation) -> Result<AcceptedOperation, SystemError> {
-    let clock = RunClock::start();
+    let clock = RunClock::start_virtual();
     let deadline = clock.now().plus(ACCEPT_TIMEOUT);
     let direct = direct.with_timeout(Duration::from_secs(2));
     let nodes: BTreeSet<u64> = direct.channels().nodes().collect();
@@ -54,7 +54,7 @@ pub(super) async fn start(direct: &Client, admin_operation: &AdminOperation) -> 
 
 /// Tries the nodes in turn until the placement leader accepts or rejects the abort.
 pub(super) async fn abort(direct: &Client, operation: u64) -> Result<String, SystemError> {
-    let clock = RunClock::start();
+    let clock = RunClock::start_virtual();
     let deadline = clock.now().plus(ACCEPT_TIMEOUT);
     let direct = direct.with_timeout(Duration::from_secs(2));
     let nodes: BTreeSet<u64> = direct.channels().nodes().collect();

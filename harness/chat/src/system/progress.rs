@@ -67,7 +67,7 @@ pub(super) async fn operation_progress(
 
 /// Collects the nodes' status reports, skipping slow nodes.
 async fn node_reports(direct: &Client) -> Vec<NodeReport> {
-    let clock = RunClock::start();
+    let clock = RunClock::start_virtual();
     let mut requests = JoinSet::new();
     for node in direct.channels().nodes() {
         let direct = direct.clone();

@@ -12,19 +12,26 @@ use tokio::{sync::watch, task::JoinSet};
 use super::Messaging;
 use crate::history::{DiscoverySample, GatewaySample, StatusPageSample};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The edge is polled at most this often.
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 /// Spawns one polling task per gateway, and one each for the status page and the discovery service if they
 /// exist. They run until `stop` is set.
 pub(super) fn spawn(
     system: &Arc<Messaging>,
     recorder: &Recorder,
-    clock: RunClock,
+    (clock, interval): (RunClock, Duration),
     stop: &watch::Receiver<bool>,
     tasks: &mut JoinSet<()>,
 ) {
+    let interval = interval.max(INTERVAL_MIN);
     if system.status_page.is_some() {
-        tasks.spawn(poll_status_page(system.clone(), recorder.clone(), clock, stop.clone()));
+        tasks.spawn(poll_status_page(
+            system.clone(),
+            recorder.clone(),
+            (clock, interval),
+            stop.clone(),
+        ));
     }
     for gateway in &system.topology().gateways {
         let (system, recorder, mut stop) = (Arc::clone(system), recorder.clone(), stop.clone());
@@ -41,14 +48,19 @@ pub(super) fn spawn(
                     gateway: gateway.clone(),
                     words: status,
                 }));
-                if !wait_for_next_poll(clock, asked, &mut stop).await {
+                if !wait_for_next_poll(clock, asked.plus(interval), &mut stop).await {
                     return;
                 }
             }
         });
     }
     if system.discovery.is_some() {
-        tasks.spawn(poll_discovery(system.clone(), recorder.clone(), clock, stop.clone()));
+        tasks.spawn(poll_discovery(
+            system.clone(),
+            recorder.clone(),
+            (clock, interval),
+            stop.clone(),
+        ));
     }
 }
 
@@ -56,7 +68,7 @@ pub(super) fn spawn(
 async fn poll_status_page(
     system: Arc<Messaging>,
     recorder: Recorder,
-    clock: RunClock,
+    (clock, interval): (RunClock, Duration),
     mut stop: watch::Receiver<bool>,
 ) {
     let mut due = clock.now();
@@ -76,7 +88,7 @@ async fn poll_status_page(
             }));
         });
         while polls.try_join_next().is_some() {}
-        due = due.plus(POLL_INTERVAL);
+        due = due.plus(interval);
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return,
@@ -85,7 +97,12 @@ async fn poll_status_page(
     }
 }
 
-async fn poll_discovery(system: Arc<Messaging>, recorder: Recorder, clock: RunClock, mut stop: watch::Receiver<bool>) {
+async fn poll_discovery(
+    system: Arc<Messaging>,
+    recorder: Recorder,
+    (clock, interval): (RunClock, Duration),
+    mut stop: watch::Receiver<bool>,
+) {
     let Some(discovery) = &system.discovery else { return };
     loop {
         let asked = clock.now();
@@ -97,17 +114,17 @@ async fn poll_discovery(system: Arc<Messaging>, recorder: Recorder, clock: RunCl
                 answers: status.asked,
             }));
         }
-        if !wait_for_next_poll(clock, asked, &mut stop).await {
+        if !wait_for_next_poll(clock, asked.plus(interval), &mut stop).await {
             return;
         }
     }
 }
 
-/// Sleeps until the poll after the one at `asked` is due. Returns `false` if polling should stop.
-async fn wait_for_next_poll(clock: RunClock, asked: Nanos, stop: &mut watch::Receiver<bool>) -> bool {
+/// Sleeps until the next poll is `due`. Returns `false` if polling should stop.
+async fn wait_for_next_poll(clock: RunClock, due: Nanos, stop: &mut watch::Receiver<bool>) -> bool {
     tokio::select! {
         biased;
         _ = stop.wait_for(|stop| *stop) => false,
-        () = clock.sleep_until(asked.plus(POLL_INTERVAL)) => true,
+        () = clock.sleep_until(due) => true,
     }
 }

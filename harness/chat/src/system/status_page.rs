@@ -4,7 +4,10 @@
 use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr, path::PathBuf, time::Duration};
 
 use firedrill_proto::chat::v1::{Said, SayRequest, status_page_client::StatusPageClient};
-use target_service::edge::{PAGE_INJECTED_BUG, PageConfig};
+use target_service::{
+    edge::{PAGE_INJECTED_BUG, PageConfig},
+    grpc::Connector,
+};
 use tonic::transport::{Channel, Endpoint};
 
 use super::settings::StatusPageSpec;
@@ -64,15 +67,10 @@ pub(super) struct StatusPagePoller(StatusPageClient<Channel>);
 
 impl StatusPagePoller {
     /// Creates a lazy connection that reconnects after a failure. Must be called within a runtime.
-    pub(super) fn new(address: SocketAddr) -> Result<Self, SystemError> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"));
-        let endpoint =
-            endpoint.map_err(|e| SystemError::context(format!("invalid status page address {address}"), e))?;
-        let channel = endpoint
-            .connect_timeout(REQUEST_TIMEOUT)
-            .tcp_nodelay(true)
-            .connect_lazy();
-        Ok(Self(StatusPageClient::new(channel)))
+    pub(super) fn new(address: SocketAddr) -> Self {
+        let connector = Connector::new(&address.to_string(), REQUEST_TIMEOUT);
+        let channel = Endpoint::from_static("http://status-page").connect_with_connector_lazy(connector);
+        Self(StatusPageClient::new(channel))
     }
 
     /// Returns the page's report, or `None` if it does not respond in time.

@@ -43,7 +43,7 @@ pub(super) async fn set(direct: &Client, settings: ProviderSettings) -> Result<S
 
 /// Requests codes as a new user would, until the response matches `settings`.
 pub(super) async fn verify(direct: &Client, settings: ProviderSettings) -> Result<String, SystemError> {
-    let clock = RunClock::start();
+    let clock = RunClock::start_virtual();
     let direct = direct.with_timeout(settings.delay.saturating_add(VERIFY_TIMEOUT));
     let deadline = clock.now().plus(settings.delay.saturating_add(VERIFY_TIMEOUT));
     loop {

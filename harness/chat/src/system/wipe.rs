@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use firedrill_core::base::virtual_time;
 use firedrill_proto::chat::v1::StatusResponse;
 use target_service::{
     client::Client,
@@ -19,7 +20,7 @@ use firedrill_system::{SystemError, WipeOutcome};
 /// respond count as lost.
 pub(super) async fn wipe(direct: &Client, config: PathBuf) -> Result<WipeOutcome, SystemError> {
     let others = statuses(direct).await;
-    let done = tokio::task::spawn_blocking(move || wipe_data_dir(&config, &others));
+    let done = virtual_time::blocking(move || wipe_data_dir(&config, &others));
     done.await.map_err(SystemError::other)?
 }
 

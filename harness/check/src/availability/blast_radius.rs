@@ -89,7 +89,7 @@ impl Checker for BlastRadius {
             let mut groups = groups.into_iter().flatten();
             let unknown = operation.needs.is_empty() && !affected.shards.is_empty();
             if unknown
-                || affected.shards.contains(&operation.needs)
+                || affected.shards.contains(operation.needs.as_str())
                 || groups.clone().any(|it| affected.clients.contains(it))
             {
                 continue;
@@ -182,9 +182,11 @@ fn holds_replicas(system: &SystemView, node: &str) -> bool {
 /// Returns the shards that the fault's targets may have led when it took effect.
 fn led_shards<'a>(system: &'a SystemView, fault: &'a FaultWindow) -> impl Iterator<Item = String> + 'a {
     let hit = fault.effective.or(fault.requested).unwrap_or_default();
-    let samples = system.observed.iter().filter(move |it| {
-        fault.targets.contains(&it.node) && it.at <= hit && hit.since(it.at) <= LEADER_REPORT_MAX_AGE
-    });
+    let before = system.observed[..system.observed.partition_point(|it| it.at <= hit)]
+        .iter()
+        .rev();
+    let recent = before.take_while(move |it| hit.since(it.at) <= LEADER_REPORT_MAX_AGE);
+    let samples = recent.filter(|it| fault.targets.contains(&it.node));
     let groups = samples.flat_map(Observed::groups);
     groups.filter(|group| group.leader).map(|group| group.group.clone())
 }

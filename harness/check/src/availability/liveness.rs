@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, CommitStatus, DeviceEvent, HarnessKind, History, Outcome, Phase, SessionChange, SystemView},
+    history::{Class, DeviceEvent, HarnessKind, History, Outcome, Phase, SessionChange, SystemView},
 };
 
 use crate::{CheckAccumulator, Checker, describe};
@@ -73,10 +73,7 @@ fn last_heal(history: &History, system: &SystemView, disturbed: Nanos) -> Option
 
 fn check_drained(history: &History, system: &SystemView, healed: Nanos, tally: &mut CheckAccumulator) {
     let timeout = history.harness.iter().find(|e| e.kind == HarnessKind::NotDrained);
-    let pending = system
-        .deliveries
-        .iter()
-        .filter(|d| d.commit_status == CommitStatus::Committed && d.delivered.is_none());
+    let pending = system.deliveries().filter(|d| d.is_due() && d.delivered.is_none());
     let Some(timeout) = timeout else { return };
     tally.add_assertions(1);
     let missing = pending.count();
@@ -113,7 +110,7 @@ fn not_current(system: &SystemView, at: Nanos) -> usize {
                     shown = system.entry(*event).map_or(0, |entry| entry.sequence).max(shown);
                 }
                 DeviceEvent::Session(index) => {
-                    current_sequence = match system.sessions[*index].change {
+                    current_sequence = match system.sessions[*index as usize].change {
                         SessionChange::Current { sequence, .. } => Some(sequence),
                         _ => None,
                     }

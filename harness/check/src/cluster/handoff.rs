@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
     base::Nanos,
-    history::{History, Migration, MigrationEnd, Operation, Outcome, SystemView},
+    history::{Attempt, History, Migration, MigrationEnd, Outcome, SystemView},
 };
 
 use crate::{
@@ -120,7 +120,7 @@ pub(crate) fn check_available(history: &History, system: &SystemView, tally: &mu
         let later = all.iter().filter_map(|other| other.it.began());
         let next = later.filter(|began| *began > handoff.ended).min();
         let until = next.unwrap_or(Nanos(u64::MAX)).min(history.load_end());
-        let writes = |op: &&Operation| op.subject.log().is_some();
+        let writes = |op: &&Attempt| op.subject.log().is_some();
         let before = system.attempts.iter().filter(writes);
         let before =
             before.filter(|op| op.needs == handoff.from && handoff.it.began().is_some_and(|at| op.intended < at));
@@ -142,7 +142,7 @@ pub(crate) fn check_available(history: &History, system: &SystemView, tally: &mu
 
 impl Handoff<'_> {
     /// Returns whether the operation overlapped this handoff and used its source or destination shard.
-    fn overlaps(&self, op: &Operation) -> bool {
+    fn overlaps(&self, op: &Attempt) -> bool {
         let concerned = [self.from, self.to].contains(&op.needs.as_str());
         let began = self.it.began().unwrap_or_default();
         concerned && op.intended <= self.ended && op.done >= began
@@ -198,8 +198,8 @@ fn term_reports(system: &SystemView) -> (TermReports<'_>, Leaders<'_>) {
 }
 
 /// Returns the node's term if it was the same before the operation was sent and after it completed.
-fn term_throughout(term_reports: &[TermReport], op: &Operation) -> Option<u64> {
-    let before = term_reports.iter().rev().find(|report| report.answered <= op.sent)?;
-    let after = term_reports.iter().find(|report| report.asked >= op.done)?;
+fn term_throughout(term_reports: &[TermReport], op: &Attempt) -> Option<u64> {
+    let (earlier, later) = term_reports.split_at(term_reports.partition_point(|report| report.answered <= op.sent));
+    let (before, after) = (earlier.last()?, later.iter().find(|report| report.asked >= op.done)?);
     (before.term == after.term).then_some(before.term)
 }

@@ -253,7 +253,7 @@ fn check_old_owner_stops_serving(system: &SystemView, moved: &CompletedMove<'_>,
     });
     for attempt in asked {
         tally.add_assertions(1);
-        if attempt.answered_by.as_ref() == Some(&moved.it.from) {
+        if attempt.answered_by.as_deref() == Some(&moved.it.from) {
             tally.violated(attempt.done, || {
                 format!(
                     "{} answered a {} of {} sent at {}, although {}",

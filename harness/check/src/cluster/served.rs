@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use firedrill_core::{
     base::Nanos,
-    history::{FaultWindow, History, Migration, Operation, Outcome, SystemView},
+    history::{Attempt, FaultWindow, History, Migration, Outcome, SystemView},
 };
 
 use crate::{CheckAccumulator, describe};
@@ -17,7 +17,7 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) fn check_any_served<'a>(
     history: &History,
     system: &SystemView,
-    asked: impl Iterator<Item = &'a Operation>,
+    asked: impl Iterator<Item = &'a Attempt>,
     (moved, until): (Nanos, Nanos),
     tally: &mut CheckAccumulator,
     describe: impl FnOnce() -> (String, String),

@@ -22,7 +22,7 @@ impl Checker for BadResume {
             let mut incarnation = None;
             for (at, event) in &known.timeline {
                 match event {
-                    DeviceEvent::Session(index) => match &system.sessions[*index].change {
+                    DeviceEvent::Session(index) => match &system.sessions[*index as usize].change {
                         SessionChange::Connected { after, connection } if *connection > 1 => cursor = Some(*after),
                         SessionChange::Current { .. } => {}
                         // The device discarded the first entry because it was not the next in sequence.

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::{
-    base::Nanos,
-    history::{DeviceEvent, History, SessionChange, SystemView},
+    base::{LookupMap, Nanos},
+    history::{Delivery, DeviceEvent, History, SessionChange, SystemView},
 };
 
 use crate::{CheckAccumulator, Checker, describe};
@@ -29,28 +29,29 @@ impl Checker for FalseCurrent {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no device was reported up to date");
-        let mut expected: BTreeMap<(u64, u32), Vec<AccountDelivery>> = BTreeMap::new();
-        let mut elsewhere: BTreeMap<(u64, u64), Nanos> = BTreeMap::new();
-        for delivery in &system.deliveries {
-            if let Some(shown) = delivery.delivered {
-                let first = elsewhere.entry((delivery.item, delivery.user)).or_insert(shown);
-                *first = (*first).min(shown);
-            }
-        }
-        for delivery in &system.deliveries {
-            if let Some(known) = elsewhere.get(&(delivery.item, delivery.user)) {
+        let mut expected: LookupMap<(u64, u32), Vec<AccountDelivery>> = LookupMap::default();
+        let mut deliveries = system.deliveries().peekable();
+        let mut account = Vec::new();
+        while let Some(first) = deliveries.next() {
+            account.clear();
+            account.push(first);
+            let same_account = |it: &Delivery<'_>| (it.item.item, it.user) == (first.item.item, first.user);
+            account.extend(std::iter::from_fn(|| deliveries.next_if(same_account)));
+            let Some(known) = account.iter().filter_map(|it| it.delivered).min() else {
+                continue;
+            };
+            // Only a device that got the message later than another can be behind.
+            for delivery in account.iter().filter(|it| it.delivered != Some(known)) {
                 let own = expected.entry((delivery.user, delivery.device)).or_default();
-                own.push((*known, delivery.item, delivery.delivered));
+                own.push((known, delivery.item.item, delivery.delivered));
             }
-        }
-        for list in expected.values_mut() {
-            list.sort_unstable();
         }
         for ((user, device), known) in &system.devices {
             // A new connection is requested no earlier than the loss of the previous one.
             let mut disconnected_at = Nanos(0);
             let mut furthest: BTreeMap<u64, u64> = BTreeMap::new();
-            let list = expected.get(&(*user, *device)).map_or(&[][..], Vec::as_slice);
+            let mut list = expected.remove(&(*user, *device)).unwrap_or_default();
+            list.sort_unstable();
             // Length of the prefix of `list` known to be delivered here, so that each entry is examined once.
             let mut settled = 0;
             for (at, event) in &known.timeline {
@@ -61,7 +62,7 @@ impl Checker for FalseCurrent {
                         *known = (*known).max(entry.sequence);
                         continue;
                     }
-                    DeviceEvent::Session(index) => &system.sessions[*index].change,
+                    DeviceEvent::Session(index) => &system.sessions[*index as usize].change,
                 };
                 match change {
                     SessionChange::Current { sequence, incarnation } => {

@@ -1,7 +1,7 @@
 //! Checks that a message also reaches its sender's other devices, so that all devices of an account show the same
 //! history.
 
-use firedrill_core::history::{CommitStatus, History, SystemView};
+use firedrill_core::history::{History, SystemView};
 
 use crate::{
     CheckAccumulator, Checker, describe,
@@ -22,18 +22,14 @@ impl Checker for OwnDeviceStaleness {
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no sender has a second device");
         let index = DeliveryIndex::of(history, system);
-        for delivery in system
-            .deliveries
-            .iter()
-            .filter(|it| it.commit_status == CommitStatus::Committed)
-        {
-            let item = system.items.get(&delivery.item);
+        for delivery in system.deliveries().filter(|it| it.is_due()) {
+            let item = delivery.item;
             // The sending device already has the message.
-            let Some(item) = item.filter(|it| it.author == delivery.user && it.session != delivery.session) else {
+            if item.author != delivery.user || item.session == delivery.session {
                 continue;
-            };
+            }
             tally.add_assertions(1);
-            let status = index.status(delivery, item);
+            let status = index.status(delivery);
             let summary = || {
                 format!(
                     "{} was never delivered to {}, which belongs to the sender",

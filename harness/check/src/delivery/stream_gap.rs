@@ -26,7 +26,7 @@ impl Checker for StreamGap {
             let mut incarnation = None;
             for (at, event) in &known.timeline {
                 match event {
-                    DeviceEvent::Session(index) => match &system.sessions[*index].change {
+                    DeviceEvent::Session(index) => match &system.sessions[*index as usize].change {
                         // The first connection's cursor is where this device's stream starts.
                         SessionChange::Connected { after, .. } => last = last.or(Some(*after)),
                         SessionChange::Lost { reason } if reason == LOST_REASON_GAP => {

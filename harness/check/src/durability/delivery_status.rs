@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::{
-    base::Nanos,
-    history::{ConsumerDrained, Delivery, History, Item, NodeStatus, SystemView},
+    base::{LookupMap, Nanos},
+    history::{ConsumerDrained, Delivery, History, NodeStatus, SystemView},
 };
 
 /// The status of one message on one device.
@@ -55,7 +55,7 @@ impl DeliveryStatus {
 /// An index of what devices received, for classifying many deliveries.
 pub struct DeliveryIndex<'a> {
     /// The highest delivered position per user, device and log.
-    furthest: BTreeMap<(u64, u32, &'a str), u64>,
+    furthest: LookupMap<(u64, u32, &'a str), u64>,
     backlog_empty: bool,
     /// When the broker last reported that it had nothing left for the consumer.
     drained: Option<Nanos>,
@@ -64,7 +64,7 @@ pub struct DeliveryIndex<'a> {
 impl<'a> DeliveryIndex<'a> {
     /// Indexes the deliveries of `system`.
     pub fn of(history: &History, system: &'a SystemView) -> Self {
-        let mut furthest: BTreeMap<(u64, u32, &str), u64> = BTreeMap::new();
+        let mut furthest: LookupMap<(u64, u32, &str), u64> = LookupMap::default();
         let has_devices = !system.has_consumer();
         for shown in system.delivered.iter().filter(|s| has_devices && !s.repeated_on_wire) {
             let known = furthest.entry((shown.user, shown.device, &shown.log)).or_default();
@@ -77,8 +77,9 @@ impl<'a> DeliveryIndex<'a> {
         }
     }
 
-    /// Returns the status of `delivery`, whose message is `item`.
-    pub fn status(&self, delivery: &Delivery, item: &'a Item) -> DeliveryStatus {
+    /// Returns the status of `delivery`.
+    pub fn status(&self, delivery: Delivery<'a>) -> DeliveryStatus {
+        let item = delivery.item;
         if delivery.delivered.is_some() {
             return DeliveryStatus::Delivered;
         }

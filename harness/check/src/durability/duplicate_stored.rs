@@ -1,9 +1,10 @@
 //! Checks that no item is stored at two positions (exactly-once storage by client id: Ongaro, Raft thesis, 6.3).
 //! [`RetryDuplicate`] covers items that were retried after an attempt with an unknown outcome.
 
-use std::collections::BTreeMap;
-
-use firedrill_core::history::{History, Item, SystemView};
+use firedrill_core::{
+    base::LookupMap,
+    history::{History, Item, SystemView},
+};
 
 use crate::{CheckAccumulator, Checker, describe};
 
@@ -41,7 +42,7 @@ impl Checker for RetryDuplicate {
 }
 
 fn evaluate(system: &SystemView, tally: &mut CheckAccumulator, in_scope: impl Fn(Option<&Item>) -> bool) {
-    let mut positions: BTreeMap<u64, (&str, u64)> = BTreeMap::new();
+    let mut positions: LookupMap<u64, (&str, u64)> = LookupMap::default();
     let answered = system.items.values().flat_map(|i| {
         i.positions
             .iter()

@@ -12,8 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
-    base::Nanos,
-    history::{CommitStatus, Delivery, History, Item, ReadBack, SystemView},
+    base::{LookupSet, Nanos},
+    history::{CommitStatus, History, Item, ReadBack, SystemView},
 };
 
 use crate::{
@@ -67,14 +67,11 @@ impl DataLoss {
         let mut loss = Self::default();
         for system in history.systems.values() {
             let reads = system.final_reads();
-            let stored: BTreeSet<(&str, u64)> = reads
-                .iter()
-                .flat_map(|(log, read)| read.items.iter().filter_map(|found| Some((*log, found.item?))))
-                .collect();
+            let stored = stored_items(system);
             let consumed = consumer_statuses(history, system);
             for item in system.items.values().filter(|item| item.acked.is_some()) {
                 let is_stored = match reads.get(item.log.as_str()) {
-                    Some(read) => Some(stored.contains(&(&item.log, item.item)) || overwritten(system, item, read)),
+                    Some(read) => Some(stored.contains(&item.item) || overwritten(system, item, read)),
                     None => is_consumed_only(system).then_some(true),
                 };
                 let delivery = consumed.get(&item.item).copied().unwrap_or(DeliveryStatus::Delivered);
@@ -96,17 +93,19 @@ fn consumer_statuses(history: &History, system: &SystemView) -> BTreeMap<u64, De
         return BTreeMap::new();
     }
     let index = DeliveryIndex::of(history, system);
-    let status = |delivery: &Delivery| Some((delivery.item, index.status(delivery, system.items.get(&delivery.item)?)));
-    system.deliveries.iter().filter_map(status).collect()
+    system.deliveries().map(|it| (it.item.item, index.status(it))).collect()
+}
+
+/// Returns the items that are in the final read of their own log.
+fn stored_items(system: &SystemView) -> LookupSet<u64> {
+    let reads = system.final_reads().into_iter();
+    let found = reads.flat_map(|(log, read)| read.items.iter().filter_map(move |it| Some((log, it.item?))));
+    let in_own_log = found.filter(|(log, item)| system.items.get(item).is_some_and(|it| it.log == *log));
+    in_own_log.map(|(_, item)| item).collect()
 }
 
 fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-    let shards: BTreeMap<u64, &str> = system.operations.iter().map(|o| (o.id, o.needs.as_str())).collect();
-    let reads = system.final_reads();
-    let stored: BTreeMap<&str, BTreeSet<u64>> = reads
-        .iter()
-        .map(|(log, read)| (*log, read.items.iter().filter_map(|i| i.item).collect()))
-        .collect();
+    let (reads, stored) = (system.final_reads(), stored_items(system));
     let mut replicas: BTreeMap<&str, String> = BTreeMap::new();
     let mut unread = BTreeSet::new();
     for item in system
@@ -114,7 +113,7 @@ fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAc
         .values()
         .filter(|i| i.commit_status == CommitStatus::Committed)
     {
-        let (Some(read), Some(stored)) = (reads.get(item.log.as_str()), stored.get(item.log.as_str())) else {
+        let Some(read) = reads.get(item.log.as_str()) else {
             unread.insert(item.log.as_str());
             continue;
         };
@@ -126,7 +125,7 @@ fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAc
         if !stored.contains(&item.item) && !overwritten(system, item, read) {
             tally.violated(item.known_committed_at(), || {
                 let location = location(item, read);
-                let shard = shards.get(&item.operation).copied().unwrap_or_default();
+                let shard = item.needs.as_str();
                 let describe_replicas = || ReplicaAgreement::of(history, system, shard).report();
                 let replicas = replicas.entry(shard).or_insert_with(describe_replicas);
                 let read_at = describe::timestamp(read.began);
@@ -194,16 +193,9 @@ fn check_deliveries(history: &History, system: &SystemView, tally: &mut CheckAcc
     let index = DeliveryIndex::of(history, system);
     let mut unknown = 0;
     let mut example = None;
-    for delivery in system
-        .deliveries
-        .iter()
-        .filter(|d| d.commit_status == CommitStatus::Committed)
-    {
+    for delivery in system.deliveries().filter(|d| d.is_due()) {
         tally.add_assertions(1);
-        let Some(item) = system.items.get(&delivery.item) else {
-            continue;
-        };
-        let status = index.status(delivery, item);
+        let (item, status) = (delivery.item, index.status(delivery));
         let device = || describe::device(delivery.user, delivery.device);
         if status.is_missing() {
             tally.violated(item.known_committed_at(), || {

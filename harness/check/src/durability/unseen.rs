@@ -1,7 +1,7 @@
 //! Checks that every acknowledged or observed message was delivered by the end of the run. A pending delivery is not
 //! necessarily lost, so it makes the check inconclusive instead of failing it.
 
-use firedrill_core::history::{CommitStatus, History, SystemView};
+use firedrill_core::history::{History, SystemView};
 
 use crate::{CheckAccumulator, Checker, describe};
 
@@ -20,11 +20,7 @@ impl Checker for Unseen {
         tally.if_not_exercised("no acknowledged message had a recipient device");
         let mut missing = 0;
         let mut example = None;
-        for delivery in system
-            .deliveries
-            .iter()
-            .filter(|d| d.commit_status == CommitStatus::Committed)
-        {
+        for delivery in system.deliveries().filter(|d| d.is_due()) {
             tally.add_assertions(1);
             if delivery.delivered.is_none() {
                 missing += 1;
@@ -33,7 +29,7 @@ impl Checker for Unseen {
         }
         if let Some(delivery) = example {
             let device = describe::device(delivery.user, delivery.device);
-            let message = describe::message_by_id(system, delivery.item);
+            let message = describe::message(delivery.item);
             tally.inconclusive(|| {
                 format!("{missing} deliveries were still pending at the end, such as {message} to {device}")
             });

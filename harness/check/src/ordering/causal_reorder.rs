@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::{
-    base::Nanos,
+    base::{LookupMap, Nanos},
     history::{History, SystemView},
 };
 
@@ -23,7 +23,7 @@ impl Checker for CausalReorder {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no observer saw both a message and a later reply from one of its recipients");
-        let mut shown_to: BTreeMap<(u64, &str), Vec<(Nanos, u64)>> = BTreeMap::new();
+        let mut shown_to: LookupMap<(u64, &str), Vec<(Nanos, u64)>> = LookupMap::default();
         for shown in system.delivered.iter().filter(|s| !s.repeated_on_wire) {
             if let Some(item) = shown.item {
                 shown_to
@@ -33,7 +33,7 @@ impl Checker for CausalReorder {
             }
         }
         for order in order::all(system) {
-            let indexes: BTreeMap<u64, usize> = order.items.iter().zip(0..).map(|((item, _), n)| (*item, n)).collect();
+            let indexes: LookupMap<u64, usize> = order.items.iter().zip(0..).map(|((item, _), n)| (*item, n)).collect();
             // Per sender: after each delivery, the highest index in this order of any message received so far.
             let mut furthest: BTreeMap<u64, Vec<(Nanos, usize, u64)>> = BTreeMap::new();
             for (index, (number, at)) in order.items.iter().enumerate() {
@@ -67,7 +67,7 @@ impl Checker for CausalReorder {
 
 /// Returns the deliveries in time order, each with the highest index so far in the observer's order and the item at
 /// that index.
-fn running_max_index(deliveries: &[(Nanos, u64)], indexes: &BTreeMap<u64, usize>) -> Vec<(Nanos, usize, u64)> {
+fn running_max_index(deliveries: &[(Nanos, u64)], indexes: &LookupMap<u64, usize>) -> Vec<(Nanos, usize, u64)> {
     let mut furthest: Option<(usize, u64)> = None;
     let mut running = Vec::new();
     for (at, item) in deliveries {

@@ -4,7 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::history::{History, SystemView};
+use firedrill_core::{
+    base::LookupMap,
+    history::{History, SystemView},
+};
 
 use crate::{
     CheckAccumulator, Checker, describe,
@@ -48,7 +51,7 @@ impl Checker for DivergentOrder {
                 );
             }
         }
-        let indexes: BTreeMap<&str, BTreeMap<u64, usize>> = references
+        let indexes: BTreeMap<&str, LookupMap<u64, usize>> = references
             .iter()
             .map(|(log, order)| {
                 (

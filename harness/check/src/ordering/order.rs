@@ -1,9 +1,9 @@
 //! The order in which each observer saw a log, for the ordering checkers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use firedrill_core::{
-    base::Nanos,
+    base::{LookupSet, Nanos},
     history::{ID_SET, ReadBack, SystemView},
 };
 
@@ -18,34 +18,31 @@ pub(crate) struct Order<'a> {
     pub(crate) items: Vec<(u64, Nanos)>,
 }
 
-/// The set of items seen so far, and their first sightings in order.
-type Sightings = (BTreeSet<u64>, Vec<(u64, Nanos)>);
-
-/// Returns the delivery order of each log on each device.
+/// Returns the delivery order of each log on each device, sorted by log and device.
 pub(crate) fn on_devices(system: &SystemView) -> Vec<Order<'_>> {
-    let mut orders: BTreeMap<(&str, u64, u32), Sightings> = BTreeMap::new();
+    let (mut orders, mut seen) = (Vec::new(), LookupSet::default());
     for ((user, device), known) in &system.devices {
+        let mut by_log: BTreeMap<&str, Vec<(u64, Nanos)>> = BTreeMap::new();
         for shown in system.delivered_to(known) {
-            let Some(item) = shown.item else { continue };
-            let (seen, items) = orders.entry((&shown.log, *user, *device)).or_default();
-            if seen.insert(item) {
-                items.push((item, shown.at));
-            }
+            by_log
+                .entry(&shown.log)
+                .or_default()
+                .extend(shown.item.map(|item| (item, shown.at)));
+        }
+        for (log, mut items) in by_log.into_iter().filter(|(_, items)| !items.is_empty()) {
+            seen.clear();
+            items.retain(|(item, _)| seen.insert(*item));
+            let observer = describe::device(*user, *device);
+            orders.push(Order { log, observer, items });
         }
     }
+    orders.sort_by_key(|order| order.log);
     orders
-        .into_iter()
-        .map(|((log, user, device), (_, items))| Order {
-            log,
-            observer: describe::device(user, device),
-            items,
-        })
-        .collect()
 }
 
 /// Returns the order of a complete read.
 pub(crate) fn of_read<'a>(log: &'a str, read: &ReadBack) -> Order<'a> {
-    let mut seen = BTreeSet::new();
+    let mut seen = LookupSet::default();
     Order {
         log,
         observer: format!("the read at {}", describe::timestamp(read.began)),

@@ -7,10 +7,10 @@
 //!
 //! Sends of one session may overlap: sender order is checked only if one was acknowledged before the other began.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use firedrill_core::{
-    base::Nanos,
+    base::{LookupMap, Nanos},
     history::{Class, History, Phase, SessionChange, SystemView},
 };
 
@@ -92,7 +92,7 @@ fn empty_at_start(system: &SystemView, tally: &mut CheckAccumulator) {
 
 /// Checks that the attempts of an operation do not overlap.
 fn one_attempt_at_a_time(system: &SystemView, tally: &mut CheckAccumulator) {
-    let mut ended: BTreeMap<(Class, u64), (u32, Nanos)> = BTreeMap::new();
+    let mut ended: LookupMap<(Class, u64), (u32, Nanos)> = LookupMap::default();
     let mut attempts: Vec<_> = system.attempts.iter().collect();
     attempts.sort_by_key(|it| (it.sent, it.attempt));
     for attempt in attempts {
@@ -116,7 +116,7 @@ fn one_attempt_at_a_time(system: &SystemView, tally: &mut CheckAccumulator) {
 
 /// Checks that a device opens a stream only after losing the previous one.
 fn one_stream_at_a_time(system: &SystemView, tally: &mut CheckAccumulator) {
-    let mut open: BTreeMap<(u64, u32), u32> = BTreeMap::new();
+    let mut open: LookupMap<(u64, u32), u32> = LookupMap::default();
     for event in &system.sessions {
         let device = (event.user, event.device);
         match event.change {

@@ -163,6 +163,7 @@ fn progress(tick: &Tick) -> wire::Progress {
         backlog: tick.progress.pending,
         sessions_connected: tick.progress.sessions_connected,
         sessions: tick.progress.sessions_total,
+        steps_end_ms: tick.steps_end.map_or(0, |at| at.0 / 1_000_000),
     }
 }
 

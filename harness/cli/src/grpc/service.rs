@@ -73,6 +73,7 @@ fn start_request<T>(method: &'static str, request: &Request<T>, it: wire::StartR
         path: it.scenario_path,
         seed: it.seed,
         backend: it.backend,
+        keep_data: it.keep_data,
         dir: (!it.out_dir.is_empty()).then(|| PathBuf::from(it.out_dir)),
     };
     (call(method, request, |_| described), start)

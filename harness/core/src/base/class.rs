@@ -13,7 +13,7 @@ use crate::registry::merge;
 pub struct Class(&'static ClassInfo);
 
 /// The definition of a class. Start from [`ClassInfo::DEFAULT`].
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct ClassInfo {
     /// The position in reports, lowest first. Ties are ordered by name.
     pub rank: u16,
@@ -29,6 +29,12 @@ pub struct ClassInfo {
     pub headline: bool,
     /// The class of most operations in a load of this class, if that is another one. Such a load is measured by it.
     pub mostly: Option<Class>,
+}
+
+impl std::hash::Hash for ClassInfo {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        self.name.hash(state);
+    }
 }
 
 impl ClassInfo {

@@ -118,7 +118,7 @@ impl RunClock {
     pub fn now(&self) -> Nanos {
         match self.source {
             Source::Monotonic { origin_ns } => Nanos(monotonic_ns().saturating_sub(origin_ns)),
-            Source::Virtual { origin } => Nanos::from_duration(origin.elapsed()),
+            Source::Virtual { origin } => Nanos::from_duration(super::virtual_time::now() - origin),
         }
     }
 

@@ -8,6 +8,7 @@ mod duration;
 mod exit;
 pub mod expr;
 mod lock;
+mod lookup;
 mod metrics;
 mod priority;
 mod rate;
@@ -22,6 +23,7 @@ mod task;
 mod template;
 mod text_value;
 pub mod v1_names;
+pub mod virtual_time;
 
 #[doc(hidden)]
 pub use crate::text_value;
@@ -31,6 +33,7 @@ pub use duration::{DURATION_MAX, HumanDuration, format_outage_offset};
 pub use exit::Exit;
 pub use expr::Expr;
 pub use lock::lock;
+pub use lookup::{LookupMap, LookupSet};
 pub use priority::{lower_priority, set_realtime_priority};
 pub use rate::{RATE_MAX, Rate};
 pub use rate_limit::RateLimit;

@@ -186,7 +186,7 @@ macro_rules! open_enum {
     };
 }
 
-open_enum!(Event, CustomEvent, "op" => Op, "shown" => Delivered, "observed" => Observed, "read" => Read);
+open_enum!(Event, CustomEvent, "op" => Op, "shown" => Delivered, "session" => Session, "observed" => Observed, "read" => Read);
 open_enum!(Subject, CustomSubject);
 
 /// The phases of a run, in order.

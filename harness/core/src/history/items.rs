@@ -1,7 +1,11 @@
 //! Merges attempts into logical operations and items.
 
-use super::{Class, Operation, Outcome, Subject, is_application_error};
-use crate::base::Nanos;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::{Attempt, Class, Name, Outcome, Subject, is_application_error};
+use crate::base::{LookupMap, Nanos};
 
 /// An operation with all its attempts merged.
 #[derive(Clone, Debug, PartialEq)]
@@ -13,7 +17,7 @@ pub struct LogicalOp {
     /// The session that sent it.
     pub session: u64,
     /// The shard that it depends on.
-    pub needs: String,
+    pub needs: Name,
     /// Whether the probe sent it.
     pub probe: bool,
     /// The scheduled send time.
@@ -29,7 +33,7 @@ pub struct LogicalOp {
     /// The number of attempts.
     pub attempts: u32,
     /// The error of the deciding attempt.
-    pub error: Option<String>,
+    pub error: Option<Name>,
     /// When the first unserved attempt ended, even if a later one succeeded.
     pub first_error: Option<Nanos>,
 }
@@ -53,11 +57,11 @@ pub struct Item {
     /// The id of the operation that wrote it.
     pub operation: u64,
     /// The log.
-    pub log: String,
+    pub log: Name,
     /// The sender's account.
     pub author: u64,
     /// The recipient accounts. For a group, the members at the item's position, if known.
-    pub recipients: Vec<u64>,
+    pub recipients: Arc<[u64]>,
     /// Whether it was sent to a group.
     pub group: bool,
     /// Hash of its body.
@@ -66,6 +70,14 @@ pub struct Item {
     pub session: u64,
     /// The client-assigned id.
     pub client_id: u64,
+    /// The shard that it was sent to. Empty if unknown.
+    pub needs: Name,
+    /// Whether the probe sent it.
+    pub probe: bool,
+    /// Whether the generator never sent it.
+    pub shed: bool,
+    /// The scheduled send time.
+    pub intended: Nanos,
     /// When its first attempt was sent.
     pub sent: Nanos,
     /// When its last attempt ended.
@@ -73,9 +85,9 @@ pub struct Item {
     /// When it was first acknowledged.
     pub acked: Option<Nanos>,
     /// The node that acknowledged it first.
-    pub acked_by: Option<String>,
+    pub acked_by: Option<Name>,
     /// Every position that a response reported, with the time of that response.
-    pub positions: Vec<(u64, Nanos)>,
+    pub positions: SmallVec<[(u64, Nanos); 1]>,
     /// When it was first observed, on a device or in a read.
     pub first_seen: Option<Nanos>,
     /// Its position according to the final read, or else a response or sighting.
@@ -93,7 +105,7 @@ fn served(outcome: Outcome, error: Option<&str>) -> bool {
 }
 
 impl LogicalOp {
-    pub(super) fn new(attempt: &Operation) -> Self {
+    pub(super) fn new(attempt: &Attempt) -> Self {
         Self {
             id: attempt.id,
             class: attempt.class,
@@ -112,7 +124,7 @@ impl LogicalOp {
     }
 
     /// Merges another attempt. Attempts must arrive in completion order.
-    pub(super) fn merge(&mut self, attempt: &Operation) {
+    pub(super) fn merge(&mut self, attempt: &Attempt) {
         self.attempts += 1;
         self.sent = self.sent.min(attempt.sent);
         self.intended = self.intended.min(attempt.intended);
@@ -154,71 +166,124 @@ impl Item {
         self.acked.or(self.first_seen).unwrap_or(self.finished)
     }
 
-    pub(super) fn new(attempt: &Operation) -> Option<Self> {
-        let Subject::Item {
+    /// Returns the item as one attempt shows it, with the attempt's number in `attempts`.
+    pub(super) fn new(attempt: &Attempt, subject: &Subject, log: Name, recipients: Arc<[u64]>) -> Option<Self> {
+        let &Subject::Item {
             item,
+            author,
+            group,
+            client_id,
+            hash,
+            position,
+            ..
+        } = subject
+        else {
+            return None;
+        };
+        let is_ok = attempt.outcome == Outcome::Ok;
+        Some(Self {
+            item,
+            operation: attempt.id,
             log,
             author,
             recipients,
             group,
-            client_id,
             hash,
-            ..
-        } = &attempt.subject
-        else {
-            return None;
-        };
-        let mut new = Self {
-            item: *item,
-            operation: attempt.id,
-            log: log.clone(),
-            author: *author,
-            recipients: recipients.clone(),
-            group: *group,
-            hash: *hash,
             session: attempt.session,
-            client_id: *client_id,
+            client_id,
+            needs: attempt.needs.clone(),
+            probe: attempt.probe,
+            shed: attempt.outcome == Outcome::Shed,
+            intended: attempt.intended,
             sent: attempt.sent,
             finished: attempt.done,
-            acked: None,
-            acked_by: None,
-            positions: Vec::new(),
+            acked: is_ok.then_some(attempt.done),
+            acked_by: attempt.answered_by.clone().filter(|_| is_ok),
+            positions: position.map(|position| (position, attempt.done)).into_iter().collect(),
             first_seen: None,
             position: None,
-            commit_status: CommitStatus::Failed,
-            attempts: 0,
+            commit_status: match attempt.outcome {
+                Outcome::Ok => CommitStatus::Committed,
+                Outcome::Unknown => CommitStatus::Indeterminate,
+                Outcome::Failed | Outcome::Shed => CommitStatus::Failed,
+            },
+            attempts: attempt.attempt,
             retried_after_unknown: false,
-        };
-        new.merge(attempt);
-        Some(new)
+        })
     }
 
-    pub(super) fn merge(&mut self, attempt: &Operation) {
-        if self.attempts > 0 && self.commit_status == CommitStatus::Indeterminate {
-            self.retried_after_unknown = true;
-        }
+    /// Merges the attempt that ended next.
+    fn merge(&mut self, next: &Self) {
+        self.retried_after_unknown |= self.commit_status == CommitStatus::Indeterminate;
         self.attempts += 1;
-        self.sent = self.sent.min(attempt.sent);
-        self.finished = self.finished.max(attempt.done);
-        match attempt.outcome {
-            Outcome::Ok => {
-                self.commit_status = CommitStatus::Committed;
-                if self.acked.is_none() {
-                    self.acked = Some(attempt.done);
-                    self.acked_by.clone_from(&attempt.answered_by);
-                }
-            }
-            Outcome::Unknown if self.commit_status == CommitStatus::Failed => {
-                self.commit_status = CommitStatus::Indeterminate
-            }
-            Outcome::Unknown | Outcome::Failed | Outcome::Shed => {}
+        self.shed &= next.shed;
+        self.intended = self.intended.min(next.intended);
+        self.sent = self.sent.min(next.sent);
+        self.finished = next.finished;
+        if self.acked.is_none() {
+            (self.acked, self.acked_by) = (next.acked, next.acked_by.clone());
         }
-        if let Subject::Item {
-            position: Some(position),
-            ..
-        } = attempt.subject
-        {
-            self.positions.push((position, attempt.done));
+        if next.commit_status == CommitStatus::Committed || self.commit_status == CommitStatus::Failed {
+            self.commit_status = next.commit_status;
         }
+        self.positions.extend_from_slice(&next.positions);
+    }
+}
+
+/// The items of a system, by id.
+#[derive(Clone, Debug, Default)]
+pub struct Items {
+    sorted: Vec<Item>,
+    indexes: LookupMap<u64, u32>,
+}
+
+impl Items {
+    /// Merges one entry per attempt, as [`Item::new`] returns them. Also returns the ids that several operations use.
+    pub(super) fn merge(mut sorted: Vec<Item>) -> (Self, Vec<u64>) {
+        sorted.sort_unstable_by_key(|it| (it.item, it.finished, it.operation, it.attempts));
+        sorted.iter_mut().for_each(|it| it.attempts = 1);
+        let mut conflicts = Vec::new();
+        sorted.dedup_by(|next, kept| {
+            match (next.item == kept.item, next.operation == kept.operation) {
+                (true, true) => kept.merge(next),
+                (true, false) => conflicts.push(next.item),
+                (false, _) => {}
+            }
+            next.item == kept.item
+        });
+        sorted.shrink_to_fit();
+        conflicts.dedup();
+        let indexes = sorted.iter().map(|it| it.item).zip(0..).collect();
+        (Self { sorted, indexes }, conflicts)
+    }
+
+    /// Returns the item with this id.
+    #[must_use]
+    pub fn get(&self, id: &u64) -> Option<&Item> {
+        self.index_of(*id).map(|index| self.at(index))
+    }
+
+    /// Returns whether there is an item with this id.
+    #[must_use]
+    pub fn contains_key(&self, id: &u64) -> bool {
+        self.indexes.contains_key(id)
+    }
+
+    /// Returns the items in the order of their ids.
+    pub fn values(&self) -> std::slice::Iter<'_, Item> {
+        self.sorted.iter()
+    }
+
+    /// Returns the items for modification. Their ids must not change.
+    pub fn values_mut(&mut self) -> std::slice::IterMut<'_, Item> {
+        self.sorted.iter_mut()
+    }
+
+    pub(super) fn index_of(&self, id: u64) -> Option<u32> {
+        self.indexes.get(&id).copied()
+    }
+
+    pub(super) fn at(&self, index: u32) -> &Item {
+        &self.sorted[index as usize]
     }
 }

@@ -9,7 +9,9 @@
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod build;
+mod builder;
 mod custom;
+mod deliveries;
 mod driver;
 mod event;
 mod extension;
@@ -20,11 +22,13 @@ pub mod fixture;
 mod index;
 mod items;
 mod migration;
+mod name;
 mod nodes;
 mod open_enum;
 mod placement;
 mod reader;
 mod recorder;
+mod rows;
 mod stream;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
@@ -38,25 +42,31 @@ mod windows;
 mod writer;
 
 pub use crate::base::{Class, ClassInfo, Trigger};
+pub use builder::HistoryBuilder;
 pub use custom::{
     ClientRead, Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, Payload, PayloadType,
 };
+pub use deliveries::{Deliveries, Delivery};
 pub use driver::{CONSUMER, ConsumerDrained, DriverDelay, Guarantee};
 pub use event::*;
 pub use extension::{HistoryExtension, RegisteredExtension, is_application_error};
 pub use facts::{HOLD, LAG_P99_MS_MAX, LoadFacts, PHASE_OPERATIONS_MIN, RunFacts, SHED_RATIO_MAX};
-pub use items::{CommitStatus, Item, LogicalOp};
+pub use items::{CommitStatus, Item, Items, LogicalOp};
 pub use migration::{
     Migration, MigrationChange, MigrationEnd, MigrationEvent, MigrationMove, MigrationPhase, ProgressCounts, migrations,
 };
+pub use name::Name;
 pub use nodes::{NodeResult, NodeState, RequestCounts, node_results};
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
-pub use reader::{FormatError, HistoryError, ReadLimits, RecordedHistory, fuzz_read, read, read_from, read_header};
+pub use reader::{
+    FormatError, HistoryError, ReadLimits, RecordedHistory, fuzz_read, read, read_each, read_from, read_header,
+};
 pub use recorder::{Recorder, RecorderLimits, Subscription};
+pub use rows::{Arrival, Attempt, AttemptLabels, AttemptSubject, SessionUpdate};
 pub use stream::Entry;
 pub use thresholds::{min_recovered_sessions, p99_max_ms};
 pub use trace_context::{TraceContext, TraceIds};
-pub use view::{Delivery, Device, DeviceEvent, History, SystemView};
+pub use view::{Device, DeviceEvent, History, SystemView};
 pub use windows::{FaultOutcome, FaultWindow, Phases, fault_windows};
 
 pub use crate::{register_history_extension, register_payload};

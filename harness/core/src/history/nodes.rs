@@ -120,7 +120,9 @@ fn still_down_at(history: &History, system: &SystemView, requests: &[Request<'_>
             .max()
             .filter(|at| at.plus(history.facts.stable_for) <= start)?;
         // Requests in flight when the fault begins may fail because of it.
-        let before = requests.iter().rev().filter(|it| it.sent >= heal && it.done < start);
+        let sent_before = |at| requests.partition_point(|it| it.sent < at);
+        let before = requests[sent_before(heal)..sent_before(start)].iter().rev();
+        let before = before.filter(|it| it.done < start);
         (before.take_while(|it| it.error.is_some()).count() >= FAILURES_MIN).then_some(fault)
     });
     found.map(|fault| fault.id.clone())
@@ -242,9 +244,9 @@ impl History {
 
 fn requests_by_node(system: &SystemView) -> BTreeMap<&str, Vec<Request<'_>>> {
     let attempts = system.attempts.iter();
-    let attempts = attempts.filter_map(|it| Some((it.node.as_ref()?, it.sent, it.done, it.error.as_deref(), false)));
+    let attempts = attempts.filter_map(|it| Some((it.node.as_deref()?, it.sent, it.done, it.error.as_deref(), false)));
     let checks = system.health_checks.iter();
-    let checks = checks.map(|it| (&it.node, it.sent, it.done, it.error.as_deref(), true));
+    let checks = checks.map(|it| (it.node.as_str(), it.sent, it.done, it.error.as_deref(), true));
     let mut nodes: BTreeMap<&str, Vec<Request<'_>>> = BTreeMap::new();
     for (node, sent, done, error, health_check) in attempts.chain(checks) {
         nodes.entry(node).or_default().push(Request {

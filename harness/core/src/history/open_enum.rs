@@ -40,21 +40,51 @@ impl<'de, T: OpenEnum> de::Visitor<'de> for TagVisitor<T> {
             let tag = tag?.as_str()?;
             T::Family::BUILT_IN.iter().copied().find(|known| *known == tag)
         };
-        let Some((key, first)) = map.next_entry::<String, Value>()? else {
+        let Some(key) = map.next_key_seed(Known(&[T::Family::TAG]))? else {
             return Err(de::Error::missing_field(T::Family::TAG));
         };
         // The writer puts the tag first, so the common case needs no buffer.
-        if key == T::Family::TAG
-            && let Some(tag) = built_in(Some(&first))
-        {
-            return T::from_tagged(tag, map);
-        }
+        let (key, first) = match key {
+            Err(other) => (other, map.next_value()?),
+            Ok(key) => match map.next_value_seed(Known(T::Family::BUILT_IN))? {
+                Ok(tag) => return T::from_tagged(tag, map),
+                Err(custom) => (key.to_owned(), Value::String(custom)),
+            },
+        };
         let mut fields = Map::deserialize(value::MapAccessDeserializer::new(map))?;
         fields.insert(key, first);
         if built_in(fields.get(T::Family::TAG)).is_some() {
             return T::from_built_in(Value::Object(fields)).map_err(de::Error::custom);
         }
         Custom::decode(fields).map(T::from_custom)
+    }
+}
+
+/// Reads a string, and allocates it only if it is not one of these.
+struct Known<'a>(&'a [&'static str]);
+
+impl<'de> DeserializeSeed<'de> for Known<'_> {
+    type Value = Result<&'static str, String>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_str(self)
+    }
+}
+
+impl de::Visitor<'_> for Known<'_> {
+    type Value = Result<&'static str, String>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a string")
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Self::Value, E> {
+        Ok(self
+            .0
+            .iter()
+            .copied()
+            .find(|it| *it == text)
+            .ok_or_else(|| text.to_owned()))
     }
 }
 

@@ -3,10 +3,18 @@
 use std::{
     fs::File,
     io::{self, BufRead as _, BufReader, Read},
+    num::NonZero,
     path::{Path, PathBuf},
+    sync::mpsc,
+    thread,
 };
 
 use super::event::{Event, FORMAT, Header};
+
+/// Records are parsed in blocks of about this many bytes.
+const BLOCK_BYTES: usize = 64 << 10;
+/// More threads than this would wait for the one that decompresses.
+const PARSERS_MAX: usize = 4;
 
 /// Size limits that keep a file from exhausting memory.
 #[derive(Clone, Copy, Debug)]
@@ -23,8 +31,8 @@ impl Default for ReadLimits {
     fn default() -> Self {
         Self {
             record_bytes: 64 << 20,
-            total_bytes: 8 << 30,
-            events: 20_000_000,
+            total_bytes: 64 << 30,
+            events: 100_000_000,
         }
     }
 }
@@ -95,6 +103,15 @@ pub fn read(path: &Path) -> Result<RecordedHistory, HistoryError> {
     read_file(path, |file| read_from(file, ReadLimits::default()))
 }
 
+/// Passes each event of the history at `path` to `each`, in order. Returns the header, and where the file was
+/// truncated if it was.
+///
+/// # Errors
+/// Same as [`read`]. The events before the error have been passed on.
+pub fn read_each(path: &Path, each: &mut dyn FnMut(Event)) -> Result<(Header, Option<String>), HistoryError> {
+    read_file(path, |file| stream(file, ReadLimits::default(), each))
+}
+
 /// Reads only the header of the history at `path`.
 ///
 /// # Errors
@@ -103,7 +120,7 @@ pub fn read_header(path: &Path) -> Result<Header, HistoryError> {
     read_file(path, |file| Lines::open(file, ReadLimits::default())?.header())
 }
 
-fn read_file<T>(path: &Path, parse: fn(File) -> Result<T, FormatError>) -> Result<T, HistoryError> {
+fn read_file<T>(path: &Path, parse: impl FnOnce(File) -> Result<T, FormatError>) -> Result<T, HistoryError> {
     let path = path.to_owned();
     match File::open(&path) {
         Ok(file) => parse(file).map_err(|problem| HistoryError::Malformed { path, problem }),
@@ -116,28 +133,75 @@ fn read_file<T>(path: &Path, parse: fn(File) -> Result<T, FormatError>) -> Resul
 /// # Errors
 /// Fails in the same cases as [`read`].
 pub fn read_from(compressed: impl Read, limits: ReadLimits) -> Result<RecordedHistory, FormatError> {
+    let mut events = Vec::new();
+    let (header, torn) = stream(compressed, limits, &mut |event| events.push(event))?;
+    Ok(RecordedHistory { header, events, torn })
+}
+
+/// Consecutive records, each with its newline.
+#[derive(Default)]
+struct Block {
+    /// The number of the first record.
+    first: u64,
+    text: Vec<u8>,
+    /// The end of each record in `text`.
+    ends: Vec<usize>,
+}
+
+impl Block {
+    /// Returns the events up to the first invalid record, and that record's error.
+    fn parse(&self) -> (Vec<Event>, Option<FormatError>) {
+        let (mut events, mut start) = (Vec::with_capacity(self.ends.len()), 0);
+        // Validating the block at once is faster than validating each string in it.
+        let text = std::str::from_utf8(&self.text);
+        for (number, &end) in (self.first..).zip(&self.ends) {
+            let event = match text {
+                Ok(text) => serde_json::from_str(&text[start..end]),
+                Err(_) => serde_json::from_slice(&self.text[start..end]),
+            };
+            match event {
+                Ok(event) => events.push(event),
+                Err(error) => return (events, Some(FormatError::Event(number, error))),
+            }
+            start = end;
+        }
+        (events, None)
+    }
+}
+
+/// Decompresses on this thread, and deals the blocks out to parser threads in turn.
+fn stream(
+    compressed: impl Read,
+    limits: ReadLimits,
+    each: &mut dyn FnMut(Event),
+) -> Result<(Header, Option<String>), FormatError> {
     let mut lines = Lines::open(compressed, limits)?;
     let header = lines.header()?;
-    let mut events = Vec::new();
-    let torn = loop {
-        match lines.next()? {
-            Line::Complete if events.len() >= limits.events => {
-                return Err(FormatError::TooManyEvents(limits.events));
+    let parsers = thread::available_parallelism().map_or(1, NonZero::get).min(PARSERS_MAX);
+    thread::scope(|scope| {
+        let spawn = |_| {
+            let ((blocks, inbox), (outbox, parsed)) = (mpsc::channel::<Block>(), mpsc::channel());
+            scope.spawn(move || inbox.iter().try_for_each(|block| outbox.send(block.parse()).ok()));
+            (blocks, parsed)
+        };
+        let channels: Vec<_> = (0..parsers).map(spawn).collect();
+        let (mut sent, mut received, mut end) = (0, 0, None);
+        loop {
+            while end.is_none() && sent < received + 2 * parsers {
+                let mut block = Block::default();
+                end = lines.fill(&mut block);
+                let _ = channels[sent % parsers].0.send(block);
+                sent += 1;
             }
-            Line::Complete => {
-                events.push(serde_json::from_slice(&lines.line).map_err(|e| FormatError::Event(lines.number, e))?)
+            if let Some(end) = end.take_if(|_| received == sent) {
+                return Ok((header, end?));
             }
-            Line::End => break None,
-            Line::Torn(reason) => {
-                break Some(format!(
-                    "truncated after record {} ({reason}); the {} events before it are intact",
-                    lines.number,
-                    events.len()
-                ));
-            }
+            let (events, error) = channels[received % parsers].1.recv().expect("a parser panicked");
+            received += 1;
+            events.into_iter().for_each(&mut *each);
+            error.map_or(Ok(()), Err)?;
         }
-    };
-    Ok(RecordedHistory { header, events, torn })
+    })
 }
 
 fn parse_header(line: &[u8]) -> Result<Header, FormatError> {
@@ -189,6 +253,32 @@ impl<R: io::Read> Lines<R> {
             Line::End => Err(FormatError::Empty),
             Line::Torn(reason) => Err(FormatError::TornHeader(reason)),
         }
+    }
+
+    /// Reads the next block. At the end of the history, returns where it was truncated, or the error.
+    fn fill(&mut self, block: &mut Block) -> Option<Result<Option<String>, FormatError>> {
+        (block.first, block.text) = (self.number + 1, Vec::with_capacity(BLOCK_BYTES + 1024));
+        while block.text.len() < BLOCK_BYTES {
+            let events = self.number - 1;
+            match self.next() {
+                Ok(Line::Complete) if events >= self.limits.events as u64 => {
+                    return Some(Err(FormatError::TooManyEvents(self.limits.events)));
+                }
+                Ok(Line::Complete) => {
+                    block.text.extend_from_slice(&self.line);
+                    block.ends.push(block.text.len());
+                }
+                Ok(Line::End) => return Some(Ok(None)),
+                Ok(Line::Torn(reason)) => {
+                    let number = self.number;
+                    let text =
+                        format!("truncated after record {number} ({reason}); the {events} events before it are intact");
+                    return Some(Ok(Some(text)));
+                }
+                Err(error) => return Some(Err(error)),
+            }
+        }
+        None
     }
 
     /// Reads the next line into `self.line`.

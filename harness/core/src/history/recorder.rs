@@ -1,12 +1,17 @@
 //! Records the events of a run.
 //!
 //! [`Recorder::record`] appends to an in-memory log, and a dedicated thread writes that log to disk. Subscribers follow
-//! the same log with a cursor, so all readers see one order and no caller waits for the disk.
+//! the same log with a cursor, so all readers see one order and no caller waits for the disk. After
+//! [`Recorder::release_written`], the log keeps only the events that the file or a subscriber still lacks.
 
 use std::{
+    collections::VecDeque,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{
+        Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
     thread::JoinHandle,
     time::Duration,
 };
@@ -15,7 +20,7 @@ use tokio::sync::watch;
 
 use super::{
     event::{Event, HarnessEvent, HarnessKind, Header},
-    reader::{HistoryError, RecordedHistory},
+    reader::{HistoryError, RecordedHistory, read_each},
     writer::Writer,
 };
 use crate::base::lock;
@@ -24,8 +29,6 @@ use crate::base::lock;
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
 /// The number of events written or returned per batch.
 const BATCH: usize = 1024;
-/// The number of events per chunk of the in-memory log. Chunks avoid copying the log as it grows.
-const CHUNK: usize = 4096;
 
 /// Memory limits for a recorder.
 #[derive(Clone, Copy, Debug)]
@@ -55,11 +58,19 @@ struct Shared {
     state: Mutex<State>,
     wake_writer: Condvar,
     length_watch: watch::Sender<usize>,
+    timeline_watch: watch::Sender<usize>,
 }
 
 #[derive(Default)]
 struct State {
-    chunks: Vec<Vec<Arc<Event>>>,
+    /// The events from index `released` on.
+    events: VecDeque<Arc<Event>>,
+    released: usize,
+    may_release: bool,
+    /// The index of the next event of each subscription.
+    cursors: Vec<Weak<AtomicUsize>>,
+    /// All events of the run's timeline. They are few, and never released.
+    timeline: Vec<Arc<Event>>,
     length: usize,
     bytes: usize,
     dropped: u64,
@@ -141,6 +152,7 @@ impl Recorder {
                 state: Mutex::default(),
                 wake_writer: Condvar::new(),
                 length_watch: watch::Sender::new(0),
+                timeline_watch: watch::Sender::new(0),
             }),
         }
     }
@@ -148,7 +160,7 @@ impl Recorder {
     /// Appends an event without waiting for the disk. Does nothing after [`Recorder::finish`].
     pub fn record(&self, event: Event) {
         let bytes = estimate(&event);
-        let length = {
+        let (length, timeline) = {
             let mut state = self.shared.lock();
             if state.closed {
                 return;
@@ -171,13 +183,37 @@ impl Recorder {
                 state.bytes += bytes;
                 state.push(event);
             }
-            state.length
+            (state.length, state.timeline.len())
         };
         // The writer wakes on a timer, so notify it only when a full batch is ready.
         if length.is_multiple_of(BATCH) {
             self.shared.wake_writer.notify_one();
         }
         self.shared.length_watch.send_replace(length);
+        let changed = |known: &mut usize| std::mem::replace(known, timeline) != timeline;
+        self.shared.timeline_watch.send_if_modified(changed);
+    }
+
+    /// Frees the memory of events from now on, once they are in the file and every subscription has passed them.
+    pub fn release_written(&self) {
+        self.shared.lock().may_release = true;
+    }
+
+    /// Returns the phase, fault, migration and harness events, starting at index `from` among those.
+    #[must_use]
+    pub fn timeline(&self, from: usize) -> Vec<Arc<Event>> {
+        self.shared.lock().timeline.get(from..).unwrap_or_default().to_vec()
+    }
+
+    /// Returns a cursor that follows the [`Recorder::timeline`] from its start. It does not hold back any memory.
+    #[must_use]
+    pub fn follow_timeline(&self) -> Subscription {
+        Subscription {
+            changes: self.shared.timeline_watch.subscribe(),
+            next: Arc::default(),
+            is_timeline: true,
+            recorder: self.clone(),
+        }
     }
 
     /// Returns the number of events.
@@ -192,18 +228,22 @@ impl Recorder {
         self.len() == 0
     }
 
-    /// Returns up to `max` events starting at index `from`.
+    /// Returns up to `max` events starting at index `from`, or none if that one was released.
     #[must_use]
     pub fn slice(&self, from: usize, max: usize) -> Vec<Arc<Event>> {
         self.shared.lock().slice(from, max)
     }
 
-    /// Returns a cursor that follows the log starting at index `from`.
+    /// Returns a cursor that follows the log starting at index `from`, or at the first event that was not released.
     #[must_use]
     pub fn subscribe(&self, from: usize) -> Subscription {
+        let mut state = self.shared.lock();
+        let next = Arc::new(AtomicUsize::new(from.max(state.released)));
+        state.cursors.push(Arc::downgrade(&next));
         Subscription {
-            length_watch: self.shared.length_watch.subscribe(),
-            next: from,
+            changes: self.shared.length_watch.subscribe(),
+            next,
+            is_timeline: false,
             recorder: self.clone(),
         }
     }
@@ -230,6 +270,7 @@ impl Recorder {
         };
         self.shared.wake_writer.notify_all();
         self.shared.length_watch.send_modify(|_| {});
+        self.shared.timeline_watch.send_modify(|_| {});
         let joined = thread.is_none_or(|thread| thread.join().is_ok());
         let failed = self.shared.lock().failed.take();
         match (failed, &self.shared.path) {
@@ -245,13 +286,39 @@ impl Recorder {
         }
     }
 
+    /// Passes everything recorded so far to `each`, in order. Released events are read from the file. If some are
+    /// missing there, a [`HarnessKind::Failure`] takes their place.
+    pub fn replay(&self, each: &mut dyn FnMut(Event)) {
+        let mut retained = self.subscribe(0);
+        let mut missing = retained.next.load(Ordering::Relaxed);
+        if let Some(path) = self.shared.path.as_ref().filter(|_| missing > 0) {
+            let read = read_each(path, &mut |event| {
+                if missing > 0 {
+                    missing -= 1;
+                    each(event);
+                }
+            });
+            let problem = match read {
+                Err(error) => Some(error.to_string()),
+                Ok(_) => (missing > 0).then(|| format!("{} lacks {missing} events", path.display())),
+            };
+            if let Some(problem) = problem {
+                let (at, kind) = (Default::default(), HarnessKind::Failure);
+                let text = format!("the history could not be read back: {problem}");
+                each(Event::Harness(HarnessEvent { at, kind, text }));
+            }
+        }
+        retained.drain(|event| each(event.clone()));
+    }
+
     /// Returns a copy of everything recorded so far. The header is empty before [`Recorder::begin`].
     #[must_use]
     pub fn recorded(&self) -> RecordedHistory {
-        let events = self.slice(0, usize::MAX);
+        let mut events = Vec::new();
+        self.replay(&mut |event| events.push(event));
         RecordedHistory {
             header: self.shared.header.get().cloned().unwrap_or_default(),
-            events: events.iter().map(|event| Event::clone(event)).collect(),
+            events,
             torn: None,
         }
     }
@@ -270,27 +337,47 @@ impl std::fmt::Debug for Recorder {
 #[derive(Debug)]
 pub struct Subscription {
     recorder: Recorder,
-    length_watch: watch::Receiver<usize>,
-    next: usize,
+    changes: watch::Receiver<usize>,
+    next: Arc<AtomicUsize>,
+    is_timeline: bool,
 }
 
 impl Subscription {
     /// Waits for new events and returns up to 1024 of them, or `None` once the history has ended.
     pub async fn next(&mut self) -> Option<Vec<Arc<Event>>> {
         loop {
-            self.length_watch.mark_unchanged();
-            let (events, closed) = {
-                let state = self.recorder.shared.lock();
-                (state.slice(self.next, BATCH), state.closed)
-            };
+            self.changes.mark_unchanged();
+            let (events, closed) = self.take();
             if !events.is_empty() {
-                self.next += events.len();
                 return Some(events);
             }
-            if closed || self.length_watch.changed().await.is_err() {
+            if closed || self.changes.changed().await.is_err() {
                 return None;
             }
         }
+    }
+
+    /// Passes the events that were recorded before this call to `each`, and possibly some later ones.
+    pub fn drain(&mut self, mut each: impl FnMut(&Event)) {
+        let end = self.recorder.len();
+        loop {
+            let (events, _) = self.take();
+            events.iter().for_each(|event| each(event));
+            if events.is_empty() || self.next.load(Ordering::Relaxed) >= end {
+                return;
+            }
+        }
+    }
+
+    /// Returns the next events, and whether the history has ended.
+    fn take(&self) -> (Vec<Arc<Event>>, bool) {
+        let (state, next) = (self.recorder.shared.lock(), self.next.load(Ordering::Relaxed));
+        let events: Vec<_> = match self.is_timeline {
+            true => state.timeline.iter().skip(next).take(BATCH).cloned().collect(),
+            false => state.slice(next, BATCH),
+        };
+        self.next.store(next + events.len(), Ordering::Relaxed);
+        (events, state.closed)
     }
 }
 
@@ -304,20 +391,33 @@ impl Shared {
 impl State {
     fn push(&mut self, event: Event) {
         let event = Arc::new(event);
-        match self.chunks.last_mut() {
-            Some(chunk) if chunk.len() < CHUNK => chunk.push(event),
-            _ => {
-                let mut chunk = Vec::with_capacity(CHUNK);
-                chunk.push(event);
-                self.chunks.push(chunk);
-            }
+        if matches!(
+            *event,
+            Event::Phase(_) | Event::Fault(_) | Event::Migration(_) | Event::Harness(_)
+        ) {
+            self.timeline.push(Arc::clone(&event));
         }
+        self.events.push_back(event);
         self.length += 1;
     }
 
     fn slice(&self, from: usize, max: usize) -> Vec<Arc<Event>> {
-        let chunks = self.chunks.iter().skip(from / CHUNK);
-        chunks.flatten().skip(from % CHUNK).take(max).cloned().collect()
+        let from = from.checked_sub(self.released).unwrap_or(usize::MAX);
+        self.events.iter().skip(from).take(max).cloned().collect()
+    }
+
+    /// Removes the first `written` events, except those that a subscription has yet to see, and returns them.
+    fn release(&mut self, written: usize) -> Vec<Arc<Event>> {
+        self.cursors.retain(|cursor| cursor.strong_count() > 0);
+        let cursors = self.cursors.iter().filter_map(Weak::upgrade);
+        let until = cursors.map(|it| it.load(Ordering::Relaxed)).fold(written, usize::min);
+        let count = if self.may_release { until - self.released } else { 0 };
+        let released: Vec<_> = self.events.drain(..count).collect();
+        self.released += count;
+        self.bytes = self
+            .bytes
+            .saturating_sub(released.iter().map(|event| estimate(event)).sum());
+        released
     }
 }
 
@@ -336,7 +436,7 @@ fn write_all(shared: &Shared, mut writer: Writer) {
     }
 }
 
-/// Writes all pending events, then waits up to [`FLUSH_EVERY`] for more. Returns `true` once the history is closed and
+/// Writes a batch of pending events, then waits up to [`FLUSH_EVERY`] for more. Returns `true` once the history is closed and
 /// fully written.
 fn write_once(shared: &Shared, writer: &mut Writer) -> io::Result<bool> {
     loop {
@@ -353,10 +453,17 @@ fn write_once(shared: &Shared, writer: &mut Writer) -> io::Result<bool> {
         for event in &events {
             writer.append(event)?;
         }
+        // A simulation can record faster than this thread wakes, and would then never let it flush and release.
+        if !closed {
+            break;
+        }
     }
     writer.flush()?;
-    let state = shared.lock();
     let seen = writer.written();
+    // The events are freed outside the lock.
+    let released = shared.lock().release(seen);
+    drop(released);
+    let state = shared.lock();
     let _waited = shared
         .wake_writer
         .wait_timeout_while(state, FLUSH_EVERY, |state| !state.closed && state.length < seen + BATCH)

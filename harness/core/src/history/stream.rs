@@ -23,7 +23,7 @@ impl SystemView {
     pub fn entry(&self, event: DeviceEvent) -> Option<Entry> {
         match event {
             DeviceEvent::Delivered(index) => {
-                let shown = &self.delivered[index];
+                let shown = &self.delivered[index as usize];
                 Some(Entry {
                     connection: shown.connection,
                     incarnation: shown.incarnation,
@@ -33,7 +33,7 @@ impl SystemView {
                 })
             }
             DeviceEvent::Notification(index) => {
-                let notification = &self.notifications[index];
+                let notification = &self.notifications[index as usize];
                 Some(Entry {
                     connection: notification.connection,
                     incarnation: notification.incarnation,

@@ -3,11 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Custom, CustomEvent, Delivered, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind, Header, HealthCheck,
-    Migration, Notification, Observed, Operation, Phase, Phases, ProcessEvent, ReadBack, RunFacts, SessionEvent,
-    TraceIds, fault_windows,
-    items::{CommitStatus, Item, LogicalOp},
-    migrations,
+    Arrival, Attempt, Custom, CustomEvent, Deliveries, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind,
+    Header, HealthCheck, HistoryBuilder, Items, LogicalOp, Migration, Notification, Observed, Phase, Phases,
+    ProcessEvent, ReadBack, RunFacts, SessionUpdate, TraceIds,
 };
 use crate::base::Nanos;
 
@@ -46,17 +44,17 @@ pub struct SystemView {
     /// What it guarantees, if it is tested through a driver.
     pub guarantee: Option<Guarantee>,
     /// All attempts, sorted by `done`.
-    pub attempts: Vec<Operation>,
+    pub attempts: Vec<Attempt>,
     /// Health checks of its nodes, as recorded.
     pub health_checks: Vec<HealthCheck>,
     /// All operations with their attempts merged, sorted by `intended`.
     pub operations: Vec<LogicalOp>,
     /// The items written to logs, by id.
-    pub items: BTreeMap<u64, Item>,
+    pub items: Items,
     /// Item ids used by more than one operation, which indicates a generator bug.
     pub item_conflicts: Vec<u64>,
     /// Delivered messages, in time order.
-    pub delivered: Vec<Delivered>,
+    pub delivered: Vec<Arrival>,
     /// Notifications, in time order.
     pub notifications: Vec<Notification>,
     /// The events that extensions define, sorted by start time.
@@ -65,14 +63,14 @@ pub struct SystemView {
     pub devices: BTreeMap<(u64, u32), Device>,
     /// Incremental and final reads, sorted by start time.
     pub reads: Vec<ReadBack>,
-    /// Node status samples, in time order.
+    /// Node status samples, in time order. Of their gauges, only [`super::STATUS_DELAY_GAUGE`] is kept.
     pub observed: Vec<Observed>,
     /// Process events, in time order.
     pub processes: Vec<ProcessEvent>,
     /// Session changes, in time order.
-    pub sessions: Vec<SessionEvent>,
-    /// Expected deliveries, one per message and device, sorted by `intended`.
-    pub deliveries: Vec<Delivery>,
+    pub sessions: Vec<SessionUpdate>,
+    /// Read it through [`SystemView::deliveries`].
+    pub expected: Deliveries,
     /// The client groups of each session, such as `zone:europe`.
     pub session_groups: BTreeMap<u64, BTreeSet<String>>,
 }
@@ -92,42 +90,11 @@ pub struct Device {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeviceEvent {
     /// An index into [`SystemView::delivered`].
-    Delivered(usize),
+    Delivered(u32),
     /// An index into [`SystemView::notifications`].
-    Notification(usize),
+    Notification(u32),
     /// An index into [`SystemView::sessions`].
-    Session(usize),
-}
-
-/// The expected delivery of one message to one device.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Delivery {
-    /// The item.
-    pub item: u64,
-    /// The recipient.
-    pub user: u64,
-    /// The recipient's device.
-    pub device: u32,
-    /// The device's session in the generator.
-    pub session: u64,
-    /// The message's scheduled send time.
-    pub intended: Nanos,
-    /// When it was first sent.
-    pub sent: Nanos,
-    /// When it was acknowledged.
-    pub acked: Option<Nanos>,
-    /// When it was first delivered to the device.
-    pub delivered: Option<Nanos>,
-    /// Whether the message was committed.
-    pub commit_status: CommitStatus,
-    /// When the last send attempt ended.
-    pub finished: Nanos,
-    /// The shard that the send depended on.
-    pub needs: String,
-    /// Whether the probe sent it.
-    pub probe: bool,
-    /// Whether the send was shed.
-    pub shed: bool,
+    Session(u32),
 }
 
 impl History {
@@ -145,52 +112,9 @@ impl History {
     /// Builds the indexes. Events may be in any order.
     #[must_use]
     pub fn new(header: Header, events: Vec<Event>) -> Self {
-        let facts = RunFacts::from_plan(&header.plan);
-        let mut systems: BTreeMap<String, SystemView> = BTreeMap::new();
-        for (name, kind) in &facts.systems {
-            view(&mut systems, name).kind.clone_from(kind);
-        }
-        for (name, guarantee) in &facts.guarantees {
-            view(&mut systems, name).guarantee = Some(*guarantee);
-        }
-        let ended = events.iter().map(Event::at).max().unwrap_or_default();
-        let trace_ids = TraceIds::of(&header);
-        let (mut phases, mut faults, mut harness, mut migration_events) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        for event in events {
-            match event {
-                Event::Phase(e) => phases.push(e),
-                Event::Fault(e) => faults.push(e),
-                Event::Migration(e) => migration_events.push(e),
-                Event::Harness(e) => harness.push(e),
-                Event::Op(e) => view(&mut systems, &e.system.clone()).attempts.push(e),
-                Event::HealthCheck(e) => view(&mut systems, &e.system.clone()).health_checks.push(e),
-                Event::Delivered(e) => view(&mut systems, &e.system.clone()).delivered.push(e),
-                Event::Notification(e) => view(&mut systems, &e.system.clone()).notifications.push(e),
-                Event::Custom(e) => view(&mut systems, e.system()).custom.push(e),
-                Event::Session(e) => view(&mut systems, &e.system.clone()).sessions.push(e),
-                Event::Observed(e) => view(&mut systems, &e.system.clone()).observed.push(e),
-                Event::Read(e) => view(&mut systems, &e.system.clone()).reads.push(e),
-                Event::Process(e) => view(&mut systems, &e.system.clone()).processes.push(e),
-            }
-        }
-        faults.sort_by_key(|e| e.at);
-        migration_events.sort_by_key(|e| e.at);
-        harness.sort_by_key(|e| e.at);
-        for system in systems.values_mut() {
-            system.index();
-        }
-        Self {
-            header,
-            facts,
-            phases: Phases::new(&phases),
-            faults: fault_windows(&faults),
-            migrations: migrations(&migration_events),
-            harness,
-            systems,
-            ended,
-            trace_ids,
-        }
+        let mut builder = HistoryBuilder::default();
+        events.into_iter().for_each(|event| builder.add(event));
+        builder.build(header)
     }
 
     /// Returns the faults of one system, including both flaps and their bursts.
@@ -226,18 +150,6 @@ impl History {
     }
 }
 
-fn view<'a>(systems: &'a mut BTreeMap<String, SystemView>, name: &str) -> &'a mut SystemView {
-    if !systems.contains_key(name) {
-        let new = SystemView {
-            name: name.to_owned(),
-            kind: "unknown".to_owned(),
-            ..SystemView::default()
-        };
-        systems.insert(name.to_owned(), new);
-    }
-    systems.get_mut(name).expect("inserted above")
-}
-
 impl SystemView {
     /// Returns the custom events of type `T`, sorted by start time.
     pub fn events<T: CustomEvent>(&self) -> impl Iterator<Item = &T> {
@@ -248,13 +160,13 @@ impl SystemView {
     #[must_use]
     pub fn has_consumer(&self) -> bool {
         let item = self.items.values().next();
-        self.guarantee.is_some() && item.is_some_and(|item| item.recipients == [super::CONSUMER])
+        self.guarantee.is_some() && item.is_some_and(|item| *item.recipients == [super::CONSUMER])
     }
 
     /// Returns the messages delivered to `device` in order, excluding discarded retransmissions.
-    pub fn delivered_to<'a>(&'a self, device: &'a Device) -> impl Iterator<Item = &'a Delivered> {
+    pub fn delivered_to<'a>(&'a self, device: &'a Device) -> impl Iterator<Item = &'a Arrival> {
         device.timeline.iter().filter_map(|(_, event)| match event {
-            DeviceEvent::Delivered(index) => Some(&self.delivered[*index]).filter(|s| !s.repeated_on_wire),
+            DeviceEvent::Delivered(index) => Some(&self.delivered[*index as usize]).filter(|s| !s.repeated_on_wire),
             DeviceEvent::Notification(_) | DeviceEvent::Session(_) => None,
         })
     }

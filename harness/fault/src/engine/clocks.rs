@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use firedrill_backend::{Backend, BackendError, BoxError, clock::ClockWatch};
 use firedrill_core::{
-    base::{RunClock, lock},
+    base::{RunClock, lock, virtual_time},
     target::NodeName,
 };
 use tokio::{sync::oneshot, task::JoinHandle};
@@ -102,7 +102,11 @@ impl Shared {
             clocks.set(node, &fault.id, offset.as_millis())?;
         }
         self.inspect(nodes).await?;
-        let text = format!("{offset} on {}, whose processes all use libfaketime", nodes.join(", "));
+        let text = format!(
+            "{offset} on {}, whose processes all use {}",
+            nodes.join(", "),
+            clocks.mechanism()
+        );
         Ok(Evidence { at, text })
     }
 
@@ -112,7 +116,7 @@ impl Shared {
             for remaining in (0..INSPECTIONS).rev() {
                 let (backend, name) = (Arc::clone(&self.nodes.backend), node.clone());
                 let inspect = move || backend.wall_clocks()?.unaffected(&name, &backend.pids(&name)?);
-                match tokio::task::spawn_blocking(inspect).await? {
+                match virtual_time::blocking(inspect).await? {
                     Ok(None) | Err(BackendError::NotRunning { .. }) => break,
                     Ok(Some(_)) if remaining > 0 => self.clock.sleep(POLL_INTERVAL).await,
                     Ok(Some(reason)) => return Err(format!("the clock of {node} cannot be shifted: {reason}").into()),
@@ -172,7 +176,7 @@ async fn was_read(backend: &Arc<dyn Backend>, node: &str, watch: &mut ClockWatch
         Ok::<_, BackendError>((backend.wall_clocks()?.was_read(&node, &pids, &mut moved)?, moved))
     };
     let read;
-    (read, *watch) = tokio::task::spawn_blocking(check)
+    (read, *watch) = virtual_time::blocking(check)
         .await
         .map_err(|_| BackendError::Closed)??;
     Ok(read)

@@ -7,7 +7,7 @@ use std::{
 
 use firedrill_backend::journal::{JournalAction, Undo};
 use firedrill_core::{
-    base::{Nanos, lock},
+    base::{Nanos, lock, virtual_time},
     history::FaultChange,
 };
 use tokio::sync::watch;
@@ -56,7 +56,7 @@ impl Shared {
             },
         };
         let journal = self.journal.clone();
-        let seq = tokio::task::spawn_blocking(move || journal.begin(act)).await??;
+        let seq = virtual_time::blocking(move || journal.begin(act)).await??;
         let tracked = Arc::new(ActiveFault {
             id: id.clone(),
             kind,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use firedrill_backend::journal::{Journal, JournalAction, JournalError};
+use firedrill_core::base::virtual_time;
 use firedrill_core::target::NodeName;
 use firedrill_system::AdminOperation;
 use serde::{Deserialize, Serialize};
@@ -71,7 +72,7 @@ impl CheckpointStore {
         };
         let journal = self.journal.clone();
         let mut last = Arc::clone(&self.last).lock_owned().await;
-        let written = tokio::task::spawn_blocking(move || {
+        let written = virtual_time::blocking(move || {
             let seq = journal.begin(act)?;
             if let Some(before) = last.replace(seq) {
                 // If this write is lost, two checkpoints remain and the later one wins.
@@ -89,7 +90,7 @@ impl CheckpointStore {
     pub(super) async fn read(&self) -> Result<Checkpoint, CheckpointError> {
         let _written = self.last.lock().await;
         let journal = self.journal.clone();
-        let replay = tokio::task::spawn_blocking(move || journal.on_disk()).await??;
+        let replay = virtual_time::blocking(move || journal.on_disk()).await??;
         let own = replay.outstanding.into_iter().rev().find_map(|act| match act {
             JournalAction::Operation { id, note: checkpoint } if id == self.id => Some(checkpoint),
             _ => None,

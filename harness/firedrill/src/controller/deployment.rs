@@ -28,7 +28,7 @@ use tokio::{
 
 use super::{
     error::Halt,
-    observer::{StatusCache, observe},
+    observer::{POLL_INTERVAL, StatusCache, observe},
 };
 use crate::plan::Plan;
 
@@ -66,6 +66,7 @@ pub(super) struct Deployment {
     pub(super) engine: Engine,
     pub(super) workload: Box<dyn Workload>,
     number: u16,
+    status_interval: Duration,
     context: RunContext,
     pub(super) statuses: StatusCache,
     /// Node starts in progress.
@@ -99,7 +100,7 @@ impl Deployment {
     ) -> Result<Self, Halt> {
         let number =
             u16::try_from(earlier.len()).map_err(|_| Halt::Failed("a run has at most 65536 systems".to_owned()))?;
-        let dir = context.dir.join("systems").join(&spec.name);
+        let dir = context.dir.join(super::run_dir::NODE_DATA).join(&spec.name);
         let logs = context.dir.join("logs").join(&spec.name);
         for path in [&dir, &logs] {
             std::fs::create_dir_all(path)
@@ -145,6 +146,7 @@ impl Deployment {
             engine,
             workload: Box::new(NoopWorkload(context.clock)),
             number,
+            status_interval: plan.status_interval_ms.map_or(POLL_INTERVAL, Duration::from_millis),
             context,
             statuses: StatusCache::default(),
             starting: JoinSet::new(),
@@ -251,8 +253,8 @@ impl Deployment {
         }
         let RunContext { recorder, clock, .. } = &self.context;
         let stop = self.stop_observing.subscribe();
-        (self.statuses, self.observers) = observe(&self.system, recorder, *clock, &stop);
-        Arc::clone(&self.system).spawn_samplers(recorder, *clock, &stop, &mut self.observers);
+        (self.statuses, self.observers) = observe(&self.system, recorder, (*clock, self.status_interval), &stop);
+        Arc::clone(&self.system).spawn_samplers(recorder, *clock, self.status_interval, &stop, &mut self.observers);
         Ok(())
     }
 

@@ -48,6 +48,17 @@ pub struct RunHandle {
     controls: RunControls,
 }
 
+/// Virtual time would race ahead while the run waits for its caller.
+pub(super) fn check_real_time(plan: &Plan) -> Result<(), RunError> {
+    match plan.is_virtual() {
+        false => Ok(()),
+        true => Err(RunError::CapabilityMissing(format!(
+            "the backend `{}` runs only whole scenarios; put the faults in `steps`, or use the backend `process`",
+            plan.backend
+        ))),
+    }
+}
+
 impl RunHandle {
     /// Starts a run on the current tokio runtime. The run starts its nodes and then waits for further calls.
     ///
@@ -55,6 +66,7 @@ impl RunHandle {
     /// Fails if this machine lacks a required capability or the run directory is unusable.
     pub fn start(request: ManualRunRequest) -> Result<Self, RunError> {
         let ManualRunRequest { plan, dir, program } = request;
+        check_real_time(&plan)?;
         if let Some(missing) = plan::missing(&plan) {
             return Err(RunError::CapabilityMissing(missing));
         }

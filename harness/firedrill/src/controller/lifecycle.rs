@@ -14,8 +14,8 @@ use firedrill_backend::{
     sweep,
 };
 use firedrill_core::{
-    base::{Exit, Nanos, RunClock, boxed},
-    history::{self, Event, HarnessEvent, HarnessKind, Header, Phase, Recorder, RecorderLimits},
+    base::{Exit, Nanos, RunClock, boxed, virtual_time},
+    history::{self, Event, HarnessEvent, HarnessKind, Header, HistoryBuilder, Phase, Recorder, RecorderLimits},
 };
 use firedrill_report::{self as report, RunAnalysis};
 use firedrill_workload::StallWatch;
@@ -28,12 +28,16 @@ use super::{
     live::{RunOutcome, RunResults},
     manual::manual_sequence,
     run::{Launch, Run, RunChannels},
+    run_dir,
     sequence::sequence,
 };
 use crate::{
     plan::{Plan, YamlError},
     scenario::LoadKind,
 };
+
+/// As much as a main thread gets, since the nodes' storage runs on it too.
+const SIMULATION_STACK_BYTES: usize = 8 << 20;
 
 /// The body of a run, executed between setup and cleanup.
 type RunBody = for<'a> fn(&'a mut Run, &'a RunContext) -> RunFuture<'a>;
@@ -70,9 +74,9 @@ pub(super) fn spawn(launch: Launch) {
 }
 
 pub(super) fn spawn_with(launch: Launch, execute: RunBody) {
-    let ended = launch.ended.clone();
-    tokio::spawn(boxed(async move {
-        let dir = launch.dir.clone();
+    let (ended, seed, is_virtual) = (launch.ended.clone(), launch.plan.seed, launch.plan.is_virtual());
+    let run = boxed(async move {
+        let (dir, ended) = (launch.dir.clone(), launch.ended.clone());
         let outcome = catch_panic(run_to_completion(launch, execute))
             .await
             .unwrap_or_else(|panic| {
@@ -80,7 +84,18 @@ pub(super) fn spawn_with(launch: Launch, execute: RunBody) {
                 failed(Exit::Internal, reason)
             });
         ended.send_replace(Some(outcome));
-    }));
+    });
+    if !is_virtual {
+        return drop(tokio::spawn(run));
+    }
+    let fail = move |error: io::Error| {
+        let reason = format!("failed to start the simulation: {error}");
+        ended.send_replace(Some(failed(Exit::Internal, reason)));
+    };
+    let (thread, fail_in_thread) = (std::thread::Builder::new().name("simulation".to_owned()), fail.clone());
+    let thread = thread.stack_size(SIMULATION_STACK_BYTES);
+    let spawned = thread.spawn(move || virtual_time::run(seed, || run).unwrap_or_else(fail_in_thread));
+    spawned.map_or_else(fail, drop);
 }
 
 fn failed(exit: Exit, reason: String) -> RunOutcome {
@@ -104,9 +119,14 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         commands,
         driver,
         parent,
+        keep_data,
         ..
     } = launch;
-    let (clock, origin) = (RunClock::start(), wall_clock());
+    let clock = match plan.is_virtual() {
+        true => RunClock::start_virtual(),
+        false => RunClock::start(),
+    };
+    let origin = wall_clock();
     let opened = open(&dir, &plan, &state).await;
     let (recorder, journal, swept) = match opened {
         Ok(opened) => opened,
@@ -128,6 +148,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         stopped,
         commands,
         last_published: Nanos(0),
+        steps_end: None,
         injected: Vec::new(),
         faults_refused: None,
         running_commands: JoinSet::new(),
@@ -152,8 +173,13 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
     for text in swept {
         run.note(HarnessKind::Note, text);
     }
-    let watch = StallWatch::start(recorder.clone(), clock);
-    if let Err(error) = &watch {
+    if clock.is_virtual() && !virtual_time::IS_REPEATABLE {
+        let text =
+            "this build cannot repeat a simulated run exactly; build it with `--cfg tokio_unstable` in RUSTFLAGS";
+        run.note(HarnessKind::Note, text);
+    }
+    let watch = (!clock.is_virtual()).then(|| StallWatch::start(recorder.clone(), clock));
+    if let Some(Err(error)) = &watch {
         run.note(
             HarnessKind::Failure,
             format!("failed to start the harness stall detector: {error}"),
@@ -180,6 +206,12 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         Err(reason) => (failed(Exit::Internal, reason), None),
     };
     ended.interrupted = interrupted;
+    if ended.exit_code == 0
+        && !keep_data
+        && let Err(error) = run_dir::remove_node_data(&dir)
+    {
+        tracing::warn!("the node data in {} was kept: {error}", dir.display());
+    }
     // The history is on disk now. Release it, or a long-lived controller would keep every history in memory.
     publish.send_replace(None);
     ended.at = clock.now();
@@ -200,7 +232,12 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
 /// Cleans up after earlier runs and creates the history and journal files. Also returns a message for each run cleaned
 /// up.
 async fn open(dir: &Path, plan: &Plan, state: &StateDir) -> Result<(Recorder, Journal, Vec<String>), (Exit, String)> {
-    let swept = sweep(state, RunClock::start()).await.map_err(|error| {
+    // What earlier runs left cannot disturb a simulation, which has no sockets to clean it up with either.
+    let swept = match plan.is_virtual() {
+        true => Ok(Vec::new()),
+        false => sweep(state, RunClock::start()).await,
+    };
+    let swept = swept.map_err(|error| {
         (
             Exit::HealFailed,
             format!("failed to clean up after earlier runs: {error}"),
@@ -258,8 +295,9 @@ impl Run {
             traceparent: self.parent.map(|parent| parent.to_string()),
             ..header(&self.plan, context.origin)?
         })?;
+        // The spans of a simulated run would lie in the future.
         #[cfg(feature = "otlp")]
-        {
+        if !self.clock.is_virtual() {
             let progress = self.channels.progress.subscribe();
             self.exporter = firedrill_telemetry::LiveExport::start(&self.recorder, move || {
                 let now = &progress.borrow().progress;
@@ -270,6 +308,7 @@ impl Run {
                 }
             });
         }
+        self.recorder.release_written();
         Ok(())
     }
 
@@ -357,18 +396,19 @@ async fn analyze(dir: &Path, recorder: &Recorder) -> Result<(RunOutcome, RunAnal
 
 fn conclude(recorder: &Recorder, dir: &Path) -> Result<(RunOutcome, RunAnalysis), RunFileError> {
     let unfinished = recorder.finish().err();
-    let mut recorded = recorder.recorded();
-    // The history is still in memory. Analyze it, and record that the file is incomplete.
+    let mut history = HistoryBuilder::default();
+    recorder.replay(&mut |event| history.add(event));
+    // The unwritten events are still in memory. Analyze them, and record that the file is incomplete.
     if let Some(error) = unfinished {
-        recorded.events.push(Event::Harness(HarnessEvent {
-            at: recorded.events.last().map(Event::at).unwrap_or_default(),
+        history.add(Event::Harness(HarnessEvent {
+            at: history.ended(),
             kind: HarnessKind::Failure,
             text: format!(
                 "failed to finish the history file, so `firedrill check` will give a different result: {error}"
             ),
         }));
     }
-    let analysis = report::analyze_events(recorded.header, recorded.events, None);
+    let analysis = report::analyze_history(history.build(recorder.header().cloned().unwrap_or_default()), None);
     report::write_all(&analysis, dir)?;
     let document = report::document(&analysis);
     let outcome = RunOutcome {

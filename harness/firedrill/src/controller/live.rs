@@ -64,6 +64,8 @@ pub struct Tick {
     pub progress: Progress,
     /// Number of active faults.
     pub faults_active: u32,
+    /// When the last step is planned to end. `None` before the steps begin, and in a run without a timeline.
+    pub steps_end: Option<Nanos>,
 }
 
 /// The outcome of a run.
@@ -147,7 +149,7 @@ impl Feed {
 
     async fn run(mut self, events: &mpsc::Sender<LiveEvent>) -> Result<(), mpsc::error::SendError<LiveEvent>> {
         if let Some(recorder) = self.recorder().await {
-            let mut history = recorder.subscribe(0);
+            let mut history = recorder.follow_timeline();
             let mut mapper = EventMapper::default();
             let mut ticking = true;
             loop {
@@ -197,13 +199,9 @@ impl Feed {
             if !path.exists() {
                 return Ok(Vec::new());
             }
-            let recorded = history::read(&path).map_err(|error| error.to_string())?;
-            let mut mapper = EventMapper::default();
-            Ok(recorded
-                .events
-                .iter()
-                .filter_map(|event| mapper.convert(event))
-                .collect())
+            let (mut mapper, mut events) = (EventMapper::default(), Vec::new());
+            let read = history::read_each(&path, &mut |event| events.extend(mapper.convert(&event)));
+            read.map(|_| events).map_err(|error| error.to_string())
         });
         let read = read.await.unwrap_or_else(|error| Err(error.to_string()));
         read.unwrap_or_else(|error: String| {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::{Expr, Nanos, RunClock, boxed},
-    history::{HarnessKind, History, Phase, Recorder},
+    history::{HarnessKind, HistoryBuilder, Phase, Recorder},
 };
 use firedrill_recovery as recovery;
 use firedrill_recovery::{Measurement, Row};
@@ -269,8 +269,9 @@ impl RecoveryWatch {
 
 /// Computes a fault's metrics from the history so far, as the final analysis would if the workload stopped now.
 fn recovery_so_far(recorder: &Recorder, fault: &str) -> RecoveryStatus {
-    let recorded = recorder.recorded();
-    let history = History::new(recorded.header, recorded.events);
+    let mut history = HistoryBuilder::default();
+    recorder.replay(&mut |event| history.add(event));
+    let history = history.build(recorder.header().cloned().unwrap_or_default());
     let rows = recovery::rows_of(&history, fault, recovery::rows(&history));
     let recovered = |row: &Row| matches!(row.time_to_recover_ms, Measurement::Value { .. } | Measurement::None);
     RecoveryStatus {

@@ -14,7 +14,7 @@ use firedrill_core::{
 use firedrill_system::System;
 use tokio::{sync::watch, task::JoinSet};
 
-/// Pause between two polls of a node. It bounds the error of times derived from the samples.
+/// Default pause between two polls of a node. It bounds the error of times derived from the samples.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Recording interval for samples that show no role change.
 const RECORD_INTERVAL: Duration = Duration::from_millis(200);
@@ -59,7 +59,7 @@ impl StatusCache {
 pub(super) fn observe(
     system: &Arc<dyn System>,
     recorder: &Recorder,
-    clock: RunClock,
+    (clock, interval): (RunClock, Duration),
     stop: &watch::Receiver<bool>,
 ) -> (StatusCache, JoinSet<()>) {
     let statuses = StatusCache::default();
@@ -70,6 +70,7 @@ pub(super) fn observe(
             node: node.name.clone(),
             recorder: recorder.clone(),
             clock,
+            interval,
             statuses: statuses.clone(),
             last_recorded: None,
         };
@@ -83,6 +84,7 @@ struct NodePoller {
     node: String,
     recorder: Recorder,
     clock: RunClock,
+    interval: Duration,
     statuses: StatusCache,
     last_recorded: Option<(Nanos, Option<NodeStatus>)>,
 }
@@ -116,7 +118,7 @@ impl NodePoller {
                 status,
             }));
         }
-        self.clock.sleep(POLL_INTERVAL).await;
+        self.clock.sleep(self.interval).await;
     }
 }
 

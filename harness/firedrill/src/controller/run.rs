@@ -48,6 +48,8 @@ pub(super) struct Launch {
     pub(super) driver: Option<ManualDriver>,
     /// The span that started the run.
     pub(super) parent: Option<TraceContext>,
+    /// Whether the nodes' directories are kept even if the run passes.
+    pub(super) keep_data: bool,
 }
 
 /// The channels through which a run's owner watches, commands and stops it.
@@ -78,6 +80,7 @@ impl Launch {
             stopped,
             commands: inbox,
             driver: None,
+            keep_data: false,
             parent: std::env::var("TRACEPARENT")
                 .ok()
                 .and_then(|it| TraceContext::parse(&it)),
@@ -120,6 +123,8 @@ pub(super) struct RunChannels {
     pub(super) stopped: watch::Receiver<bool>,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) last_published: Nanos,
+    /// When the last step is planned to end, once the steps have begun.
+    pub(super) steps_end: Option<Nanos>,
     /// IDs of the faults injected manually so far.
     pub(super) injected: Vec<String>,
     /// Why no fault may be injected now, if none may.
@@ -130,11 +135,12 @@ pub(super) struct RunChannels {
 
 impl Run {
     pub(super) fn enter(&self, phase: Phase) {
+        let is_real = !self.clock.is_virtual();
         self.recorder.record(Event::Phase(PhaseEvent {
             at: self.clock.now(),
             phase,
-            processor_ms: processor_ms(),
-            host_idle_ms: host_idle_ms(),
+            processor_ms: is_real.then(processor_ms).flatten(),
+            host_idle_ms: is_real.then(host_idle_ms).flatten(),
         }));
         self.channels.phase.send_replace(Some(phase));
     }
@@ -223,6 +229,7 @@ impl Run {
             at,
             progress: self.progress(),
             faults_active,
+            steps_end: self.channels.steps_end,
         });
     }
 }
@@ -387,12 +394,11 @@ async fn inject(
         clock.sleep(lease).await;
         let _ = lease_engine.heal(&lease_id).await;
     }));
-    let first_event = recorder.len();
     let injection = engine
         .inject(&id, spec)
         .await
         .map_err(|error| RunError::Failure(error.to_string()))?;
-    let events = recorder.slice(first_event, usize::MAX);
+    let events = recorder.timeline(0);
     let migration = events.iter().rev().find_map(|event| match &**event {
         Event::Migration(it) if it.id == id => match it.change {
             MigrationChange::Ended { how, .. } => Some(how),

@@ -7,6 +7,8 @@ use std::{
 
 /// The default parent of run directories, relative to the working directory.
 pub const RUNS_DIR: &str = "runs";
+/// The subdirectory of a run that holds the nodes' own directories.
+pub(super) const NODE_DATA: &str = "systems";
 /// Maximum number of directories for one scenario and seed.
 const NUMBERS_MAX: u32 = 10_000;
 /// Maximum number of run directories kept for one test.
@@ -62,6 +64,31 @@ pub(super) fn create(requested: Option<PathBuf>, scenario: &str, seed: u64) -> R
     Err(RunDirError::Full(parent))
 }
 
+/// Removes the nodes' directories from the run directory `dir`, which must be canonical. Symbolic links are not
+/// followed.
+///
+/// # Errors
+/// Fails without removing anything if something is mounted below them, because the run may not have created that.
+pub(super) fn remove_node_data(dir: &Path) -> io::Result<()> {
+    let data = dir.join(NODE_DATA);
+    let mounts = fs::read("/proc/self/mounts").unwrap_or_default();
+    match is_mounted_below(&String::from_utf8_lossy(&mounts), &data) {
+        true => Err(io::Error::other("a file system is mounted there")),
+        false => fs::remove_dir_all(data),
+    }
+}
+
+/// `mounts` has the format of fstab(5), which writes white space and backslashes in octal.
+fn is_mounted_below(mounts: &str, dir: &Path) -> bool {
+    let escape = |c| match c {
+        ' ' | '\t' | '\n' | '\\' => format!("\\{:03o}", u32::from(c)),
+        _ => c.to_string(),
+    };
+    let dir: String = dir.to_string_lossy().chars().map(escape).collect();
+    let mut points = mounts.lines().filter_map(|line| line.split(' ').nth(1));
+    points.any(|point| Path::new(point).starts_with(&dir))
+}
+
 /// Creates a directory for a test run under `firedrill/<name>` in Cargo's target directory, or next to the executable
 /// if it is not in one.
 ///
@@ -90,6 +117,13 @@ pub fn create_test_run_dir(name: &str) -> io::Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finds_mounts_below_the_node_data_only() {
+        let mounts = "tmpfs /a\\040run/systems/main/n1 tmpfs rw 0 0\ntmpfs /other/systems-2 tmpfs rw 0 0\n";
+        assert!(is_mounted_below(mounts, Path::new("/a run/systems")));
+        assert!(!is_mounted_below(mounts, Path::new("/other/systems")));
+    }
 
     #[test]
     fn non_empty_directory_is_rejected() {

@@ -20,7 +20,7 @@ use super::{
     artifacts,
     cluster::{Cluster, ClusterGuard},
     error::RunError,
-    handle::RunHandle,
+    handle::{self, RunHandle},
     lifecycle,
     live::{Feed, RunOutcome},
     policy::Policy,
@@ -50,6 +50,8 @@ pub struct StartRequest {
     pub dir: Option<PathBuf>,
     /// The span of which the run's trace becomes a child. Defaults to the `TRACEPARENT` variable.
     pub parent: Option<TraceContext>,
+    /// Whether to keep the nodes' directories even if the run passes.
+    pub keep_data: bool,
 }
 
 /// The status of a run.
@@ -138,6 +140,7 @@ impl Controller {
     /// Same as [`Controller::start`].
     pub fn start_cluster(&self, request: StartRequest, lease: Duration) -> Result<RunInfo, RunError> {
         let mut plan = self.plan(&request, Driver::Caller)?;
+        handle::check_real_time(&plan)?;
         // The scenario alone does not reproduce the run.
         plan.command = Some(format!("run the test `{}` again", plan.scenario));
         self.launch(plan, request, |launch, controls| {
@@ -203,6 +206,7 @@ impl Controller {
         let scenario = plan.scenario.clone();
         let (mut launch, controls) = Launch::prepare(plan, request.dir)?;
         launch.parent = request.parent.or(launch.parent);
+        launch.keep_data = request.keep_data;
         let entry = Entry {
             scenario,
             cluster: spawn(launch, &controls),

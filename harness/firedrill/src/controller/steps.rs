@@ -63,6 +63,7 @@ impl<'a> StepRunner<'a> {
         let began = run.clock.now();
         let pending = run.plan.steps.iter().cloned().collect();
         let terms = run.terms();
+        run.channels.steps_end = Some(began.plus(Duration::from_millis(run.plan.steps_end_ms())));
         Self {
             run,
             began,

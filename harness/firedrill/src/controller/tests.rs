@@ -49,6 +49,7 @@ async fn ended(dir: &Path, body: for<'a> fn(&'a mut Run, &'a RunContext) -> RunF
     let (_stop, stopped) = watch::channel(false);
     let (_commands, inbox) = mpsc::channel(1);
     let launch = Launch {
+        keep_data: false,
         plan: plan(SCENARIO),
         dir: run,
         state: StateDir::at(&dir.join("state")),

@@ -50,6 +50,9 @@ pub struct Plan {
     /// How long to wait for pending deliveries after the workload stops.
     #[serde(rename = "drain_within_ms")]
     pub drain_timeout_ms: u64,
+    /// The pause between two status polls of a node, if the scenario sets it.
+    #[serde(default, rename = "observe_ms", skip_serializing_if = "Option::is_none")]
+    pub status_interval_ms: Option<u64>,
     /// The checks and budgets.
     pub expect: ExpectPlan,
     /// Load-generator thresholds beyond which the run is inconclusive.
@@ -274,6 +277,12 @@ pub struct ProvenancePlan {
 pub struct YamlError(#[source] serde_saphyr::SerializeError);
 
 impl Plan {
+    /// Returns whether the run takes place in virtual time.
+    #[must_use]
+    pub fn is_virtual(&self) -> bool {
+        firedrill_backend::find(&self.backend).is_some_and(firedrill_backend::BackendInfo::is_virtual)
+    }
+
     /// Returns the run's random number streams.
     #[must_use]
     pub const fn streams(&self) -> RngStreams {

@@ -44,6 +44,7 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
         let names = backend::ALL.iter().map(|backend| backend.name);
         PlanError::Invalid(format!("unknown backend `{backend}`; {}", did_you_mean(backend, names)))
     })?;
+    check_simulated(scenario, backend)?;
     let systems = systems(scenario, &loaded.path)?;
     let capabilities = capabilities(&systems)?;
     let seed = seed.or(scenario.seed).unwrap_or(1);
@@ -90,6 +91,7 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
             timeout_ms: scenario.settle.timeout.as_millis(),
         },
         drain_timeout_ms: scenario.drain_timeout.as_millis(),
+        status_interval_ms: scenario.status_interval.map(|it| it.as_millis()),
         expect: ExpectPlan {
             recovery: scenario.expect.recovery.clone(),
             slo: scenario.expect.slo.clone(),
@@ -116,6 +118,24 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
         provenance: provenance(scenario),
         command: None,
     })
+}
+
+/// Rejects systems that a backend in virtual time cannot run.
+fn check_simulated(scenario: &Scenario, backend: &backend::BackendInfo) -> Result<(), PlanError> {
+    let mut systems = scenario.systems().into_iter().filter(|_| backend.is_virtual());
+    let Some((name, system)) = systems.find(|(_, it)| !backend.simulates.contains(&it.kind.name())) else {
+        return Ok(());
+    };
+    let program = system.command.iter().flatten().next().or(system.image.as_ref());
+    let what = program.map_or_else(
+        || format!("is of kind {}", system.kind.name()),
+        |program| format!("runs the external program `{program}`"),
+    );
+    Err(PlanError::Capability(format!(
+        "system `{name}` {what}, but the backend `{}` runs only systems of kind {} in virtual time; omit `--backend`",
+        backend.name,
+        backend.simulates.join(" or ")
+    )))
 }
 
 /// Returns the capabilities of each system by name. Building a system starts nothing.
@@ -212,6 +232,7 @@ pub(crate) fn check_manual_fault(fault: &FaultSpec, backend: &str, system: &dyn 
 fn backend_with(missing: &[Capability], system: &SystemEntry) -> Option<&'static backend::BackendInfo> {
     backend::ALL.iter().find(|backend| {
         system.kind != Kind::Scripted
+            && !backend.is_virtual()
             && backend.existing == (system.attach.is_some() || system.project.is_some())
             && (backend.disks || system.disk.is_none())
             && missing

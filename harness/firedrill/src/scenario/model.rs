@@ -59,6 +59,10 @@ pub struct Scenario {
     /// How long to wait for pending deliveries after the load ends. Defaults to 30s.
     #[serde(default = "drain")]
     pub drain_timeout: HumanDuration,
+    /// Pause between two status polls of a node, from 25ms (the default) to 1s. A longer one widens the error bounds of
+    /// `detect` and `failover`, and makes long simulated runs faster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status_interval: Option<HumanDuration>,
     /// The checks and thresholds that the system must pass.
     #[serde(default)]
     pub expect: ExpectEntry,

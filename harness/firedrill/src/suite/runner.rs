@@ -46,7 +46,7 @@ pub(super) fn run_scenario(name: &str, file: &Path, backend: &str, tries: u32) -
                 seed: Some(plan.seed.wrapping_add(offset)),
                 backend: backend.to_owned(),
                 dir: Some(dir.clone()),
-                parent: None,
+                ..StartRequest::default()
             };
             let ended = runtime.block_on(run(request))?;
             Ok(Run { ended, dir })

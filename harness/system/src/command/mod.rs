@@ -275,6 +275,7 @@ impl System for Command {
         self: Arc<Self>,
         recorder: &Recorder,
         clock: RunClock,
+        _interval: std::time::Duration,
         stop: &tokio::sync::watch::Receiver<bool>,
         tasks: &mut tokio::task::JoinSet<()>,
     ) {

@@ -9,7 +9,10 @@ use std::{
 use firedrill_proto::chat::v1::NodeAddress;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::grpc::Connector;
+use crate::{
+    grpc::Connector,
+    host::{self, Host},
+};
 
 /// Connection and keep-alive settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +53,7 @@ impl Default for ChannelOptions {
 pub struct Channels {
     addresses: Arc<Mutex<BTreeMap<u64, String>>>,
     options: ChannelOptions,
+    host: Option<Arc<dyn Host>>,
     open: Arc<Mutex<BTreeMap<(u64, usize), Channel>>>,
 }
 
@@ -60,6 +64,7 @@ impl Channels {
         Self {
             addresses: Arc::new(Mutex::new(addresses)),
             options,
+            host: host::current(),
             open: Arc::default(),
         }
     }
@@ -106,6 +111,6 @@ impl Channels {
             .http2_keep_alive_interval(self.options.keepalive_interval)
             .keep_alive_timeout(self.options.keepalive_timeout)
             .keep_alive_while_idle(true)
-            .connect_with_connector_lazy(Connector::new(address, self.options.connect_timeout))
+            .connect_with_connector_lazy(Connector::on(self.host.clone(), address, self.options.connect_timeout))
     }
 }

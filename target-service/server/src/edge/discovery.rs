@@ -8,7 +8,7 @@ use firedrill_proto::chat::v1::{
     PublishRequest, PublishResponse, ResolveRequest, ResolveResponse, WithdrawRequest, WithdrawResponse,
     discovery_server::{Discovery, DiscoveryServer, SERVICE_NAME},
 };
-use tokio::{net::TcpListener, sync::watch};
+use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::Routes, transport::Server};
 use tonic_health::ServingStatus;
 
@@ -16,6 +16,7 @@ use super::{DiscoveryConfig, lock, signalled};
 use crate::{
     discovery::{DiscoveryTable, Distortion, GatewayEndpoint, Publication, PublishError, QueryQueue},
     grpc::{ServeError, ServerCall, listen},
+    host::Listener,
 };
 
 /// Maximum duration of a distortion, which bounds how long a fault can outlive its injector.
@@ -30,7 +31,7 @@ const STREAMS_MAX: u32 = 1024;
 /// # Errors
 /// Fails if the listener fails.
 pub async fn serve_discovery(
-    listener: TcpListener,
+    listener: Listener,
     config: &DiscoveryConfig,
     clock: Clock,
     stop: watch::Receiver<bool>,

@@ -16,7 +16,7 @@ use firedrill_proto::chat::v1::{
     gateway_server::{Gateway, GatewayServer},
     registry_server::{Registry as RegistryService, RegistryServer},
 };
-use tokio::{net::TcpListener, sync::watch};
+use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::Routes, transport::Server};
 
 use super::{
@@ -31,6 +31,7 @@ use crate::{
     client::{ChannelOptions, Channels, Client, DiscoveryServiceClient},
     discovery::{Publication, Publisher, Readmission},
     grpc::{ClientPlaneOptions, ServeError, listen, serve_clients},
+    host::{self, Listener},
 };
 
 /// Timeout of a call to the discovery service.
@@ -46,8 +47,8 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// # Errors
 /// Fails if a listener fails.
 pub async fn serve_gateway(
-    clients: TcpListener,
-    peers: TcpListener,
+    clients: Listener,
+    peers: Listener,
     config: &GatewayConfig,
     clock: Clock,
     stop: watch::Receiver<bool>,
@@ -76,7 +77,7 @@ pub async fn serve_gateway(
         lease: Duration::from_millis(config.lease_ms),
         healthy: true,
     };
-    let publishing = tokio::spawn(keep_published(
+    let publishing = tokio::spawn(host::task(keep_published(
         store.clone(),
         discovery.clone(),
         Publisher::new(&config.name, config.publisher_options()),
@@ -84,7 +85,7 @@ pub async fn serve_gateway(
         Duration::from_millis(config.probe_ms),
         clock.clone(),
         (registration.clone(), readmission.clone()),
-    ));
+    )));
 
     let (close, closing) = watch::channel(false);
     let front = Arc::new(Forwarder {
@@ -132,7 +133,7 @@ pub async fn serve_gateway(
 }
 
 async fn serve_peer_plane(
-    listener: TcpListener,
+    listener: Listener,
     peer_services: Arc<PeerServices>,
     options: ClientPlaneOptions,
     closing: watch::Receiver<bool>,

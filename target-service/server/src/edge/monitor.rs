@@ -151,7 +151,7 @@ impl Monitor {
     /// Persists the session baseline on a blocking thread.
     async fn save_baseline(&mut self) {
         let (mut baseline, before) = (self.baseline.clone(), lock(&self.board).sessions_before());
-        let saved = tokio::task::spawn_blocking(move || {
+        let saved = crate::host::blocking(move || {
             baseline.save(before);
             baseline
         });

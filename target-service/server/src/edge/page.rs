@@ -11,13 +11,14 @@ use firedrill_proto::chat::v1::{
     RebaseRequest, RebaseResponse, Said as WireStatus, SayRequest, SayResponse,
     status_page_server::{SERVICE_NAME, StatusPage, StatusPageServer},
 };
-use tokio::{net::TcpListener, sync::watch};
+use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::Routes, transport::Server};
 use tonic_health::ServingStatus;
 
 use super::{PageConfig, baseline::Baseline, lock, monitor::Monitor, signalled};
 use crate::{
     grpc::{ServeError, ServerCall, listen},
+    host::{self, Listener},
     statuspage::{ServiceStatus, StatusBoard},
 };
 
@@ -27,7 +28,7 @@ use crate::{
 /// # Errors
 /// Fails if the listener fails.
 pub async fn serve_page(
-    listener: TcpListener,
+    listener: Listener,
     config: &PageConfig,
     disk: Option<Arc<dyn Disk>>,
     clock: Clock,
@@ -39,7 +40,7 @@ pub async fn serve_page(
     let mut board = Monitor::board(config);
     board.restore_baseline(baseline.read());
     let board = Arc::new(Mutex::new(board));
-    let monitor_task = tokio::spawn(Monitor::new(config, board.clone(), baseline, &clock).run());
+    let monitor_task = tokio::spawn(host::task(Monitor::new(config, board.clone(), baseline, &clock).run()));
     let server = Server::builder()
         .http2_keepalive_interval(Some(Duration::from_secs(2)))
         .http2_keepalive_timeout(Some(Duration::from_secs(4)));

@@ -154,7 +154,7 @@ impl Registry {
                 blackout_until: registry.blackout_until.subscribe(),
                 batch_max: (config.registry.queue / 4).clamp(1, BATCH_MAX),
             };
-            tokio::spawn(sender.run(outbound));
+            tokio::spawn(crate::host::task(sender.run(outbound)));
         }
         let peers = (0..gateway_names.len())
             .map(|gateway_index| (gateway_index, config.members_of(gateway_index)))
@@ -172,7 +172,12 @@ impl Registry {
             copies_left: 0,
         };
         let round = Duration::from_millis(config.registry.round_ms);
-        tokio::spawn(event_loop.run(command_receiver, ended, round, clock.clone()));
+        tokio::spawn(crate::host::task(event_loop.run(
+            command_receiver,
+            ended,
+            round,
+            clock.clone(),
+        )));
         registry
     }
 

@@ -25,7 +25,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
-use super::{listen::BoxFuture, status::to_status, trace::ServerCall};
+use super::{status::to_status, trace::ServerCall};
+use crate::host::BoxFuture;
 
 /// Retry delay at the concurrency limit. Most in-flight calls finish within milliseconds.
 const RETRY_FULL: Duration = Duration::from_millis(100);

@@ -18,6 +18,8 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::codegen::{Service, http::Uri};
 
+use crate::host::{self, Connection, Host};
+
 /// Why a dial failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -34,8 +36,16 @@ pub enum DialError {
 ///
 /// # Errors
 /// Returns a [`DialError`], which distinguishes a dead peer from a silent one.
-pub async fn dial(address: &str, timeout: Duration) -> Result<TcpStream, DialError> {
+pub async fn dial(address: &str, timeout: Duration) -> Result<Connection, DialError> {
+    dial_from(host::current(), address, timeout).await
+}
+
+async fn dial_from(host: Option<Arc<dyn Host>>, address: &str, timeout: Duration) -> Result<Connection, DialError> {
     let attempt = async {
+        if let Some(host) = host {
+            let address = address.parse().map_err(io::Error::other)?;
+            return host.connect(address).await.map(Connection);
+        }
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let mut first = [0_u8; 1];
@@ -44,7 +54,7 @@ pub async fn dial(address: &str, timeout: Duration) -> Result<TcpStream, DialErr
                 io::ErrorKind::ConnectionReset,
                 "closed before the server sent anything",
             )),
-            _ => Ok(stream),
+            _ => Ok(Connection(Box::new(stream))),
         }
     };
     match tokio::time::timeout(timeout, attempt).await {
@@ -74,14 +84,23 @@ fn classify(address: &str, error: &io::Error) -> DialError {
 
 /// A tonic connector that uses [`dial`]. The address is fixed; the URI only sets the authority.
 #[derive(Clone, Debug)]
-pub(crate) struct Connector {
+pub struct Connector {
+    /// Connections are made by the HTTP stack's own tasks, which belong to no simulated process.
+    host: Option<Arc<dyn Host>>,
     address: Arc<str>,
     timeout: Duration,
 }
 
 impl Connector {
-    pub(crate) fn new(address: &str, timeout: Duration) -> Self {
+    /// Creates a connector of the current process for `address` (`host:port`).
+    #[must_use]
+    pub fn new(address: &str, timeout: Duration) -> Self {
+        Self::on(host::current(), address, timeout)
+    }
+
+    pub(crate) fn on(host: Option<Arc<dyn Host>>, address: &str, timeout: Duration) -> Self {
         Self {
+            host,
             address: address.into(),
             timeout,
         }
@@ -89,7 +108,7 @@ impl Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<TcpStream>;
+    type Response = TokioIo<Connection>;
     type Error = DialError;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
@@ -98,17 +117,17 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let Self { address, timeout } = self.clone();
-        Box::pin(async move { dial(&address, timeout).await.map(TokioIo::new) })
+        let Self { host, address, timeout } = self.clone();
+        Box::pin(async move { dial_from(host, &address, timeout).await.map(TokioIo::new) })
     }
 }
 
 /// A tonic connector that yields one established connection, once.
 #[derive(Debug)]
-pub(crate) struct Ready(pub(crate) Option<TcpStream>);
+pub(crate) struct Ready(pub(crate) Option<Connection>);
 
 impl Service<Uri> for Ready {
-    type Response = TokioIo<TcpStream>;
+    type Response = TokioIo<Connection>;
     type Error = DialError;
     type Future = std::future::Ready<Result<Self::Response, Self::Error>>;
 

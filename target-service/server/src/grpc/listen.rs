@@ -3,18 +3,15 @@
 //! tonic compiles a whole HTTP stack for each combination of layer and shutdown types, so every server goes through
 //! the non-generic [`listen`].
 
-use std::pin::Pin;
-
-use tokio::net::TcpListener;
 use tonic::{
     body::Body,
-    codegen::http::Response,
+    codegen::http::{HeaderValue, Response, header::DATE},
     service::Routes,
-    transport::{Error, Server, server::TcpIncoming},
+    transport::{Error, Server},
 };
 use tower::util::MapResponseLayer;
 
-pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+use crate::host::{BoxFuture, Listener};
 
 /// Serves `routes` on `listener` until `shutdown` completes and in-flight calls have ended. Every response passes
 /// through `map_response`.
@@ -22,10 +19,19 @@ pub(crate) fn listen(
     server: Server,
     routes: Routes,
     map_response: fn(Response<Body>) -> Response<Body>,
-    listener: TcpListener,
+    listener: Listener,
     shutdown: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, Result<(), Error>> {
-    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+    let is_simulated = matches!(listener, Listener::Simulated(..));
+    let map_response = move |response| {
+        let mut response = map_response(response);
+        // The real date would change the size of responses, and with it the timing under a bandwidth limit.
+        if is_simulated {
+            let date = HeaderValue::from_static("Thu, 01 Jan 1970 00:00:00 GMT");
+            response.headers_mut().insert(DATE, date);
+        }
+        response
+    };
     let router = server.layer(MapResponseLayer::new(map_response)).add_routes(routes);
-    Box::pin(router.serve_with_incoming_shutdown(incoming, shutdown))
+    Box::pin(router.serve_with_incoming_shutdown(listener, shutdown))
 }

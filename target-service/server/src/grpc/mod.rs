@@ -19,8 +19,7 @@ mod serve;
 mod status;
 mod trace;
 
-pub(crate) use dial::Connector;
-pub use dial::{DialError, dial};
+pub use dial::{Connector, DialError, dial};
 pub(crate) use listen::listen;
 pub use peer_plane::serve_peers;
 pub use peer_transport::{FRAME_BYTES_MAX, PeerCounts, PeerOptions, PeerSink, PeerTransport};

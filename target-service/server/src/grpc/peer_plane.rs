@@ -7,7 +7,6 @@ use firedrill_proto::chat::v1::{
     DeliverSummary, PeerFrame,
     replication_server::{Replication, ReplicationServer},
 };
-use tokio::net::TcpListener;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap, service::Routes, transport::Server};
 
 use super::{
@@ -17,6 +16,7 @@ use super::{
         PeerTransport, WINDOW_BYTES,
     },
 };
+use crate::host::Listener;
 
 /// Maximum concurrent streams per peer: the current one and a few that are being abandoned.
 const STREAMS_MAX: u32 = 8;
@@ -26,7 +26,7 @@ const STREAMS_MAX: u32 = 8;
 /// # Errors
 /// Fails if the listener fails.
 pub async fn serve_peers<S: PeerSink>(
-    listener: TcpListener,
+    listener: Listener,
     transport: PeerTransport,
     options: PeerOptions,
     sink: S,

@@ -30,7 +30,7 @@ use firedrill_proto::chat::v1::{PeerMessage, replication_client::ReplicationClie
 use prost::Message as _;
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
-use tokio::{net::TcpStream, sync::Notify, task::JoinSet};
+use tokio::{sync::Notify, task::JoinSet};
 use tonic::{Code, Request, transport::Endpoint};
 
 use super::{
@@ -38,6 +38,7 @@ use super::{
     peer_queue::PeerQueue,
     peer_validator::PeerValidator,
 };
+use crate::host::{self, Connection};
 
 /// Maximum frame size in bytes, enough for any single entry. Snapshots are sent in chunks, except to peers on protocol
 /// version 1.
@@ -179,7 +180,7 @@ impl PeerTransport {
                 seen_alive: false,
                 sink: sink.clone(),
             };
-            tasks.spawn(dialler.run());
+            tasks.spawn(host::task(dialler.run()));
         }
         while tasks.join_next().await.is_some() {}
     }
@@ -363,7 +364,7 @@ impl<S: PeerSink> Dialler<S> {
     }
 
     /// Sends queued messages over `stream` until the connection ends.
-    async fn serve(&self, entry: &Peer, stream: TcpStream) -> ConnectionEnd {
+    async fn serve(&self, entry: &Peer, stream: Connection) -> ConnectionEnd {
         let mut client = match self.client(stream).await {
             Ok(client) => client,
             Err(why) => {
@@ -421,7 +422,7 @@ impl<S: PeerSink> Dialler<S> {
 
     async fn client(
         &self,
-        stream: TcpStream,
+        stream: Connection,
     ) -> Result<ReplicationClient<tonic::transport::Channel>, tonic::transport::Error> {
         let endpoint = Endpoint::from_static("http://peer")
             .initial_stream_window_size(WINDOW_BYTES)

@@ -194,7 +194,7 @@ impl PeerValidator {
             .map(|(node, incarnation)| format!("{node} {incarnation}\n"));
         let (text, disk) = (lines.collect::<String>(), Arc::clone(&self.disk));
         let failed = |source| PeerRejection::Persist { peer, source };
-        let written = tokio::task::spawn_blocking(move || replace(&*disk, FILE, text.as_bytes()));
+        let written = crate::host::blocking(move || replace(&*disk, FILE, text.as_bytes()));
         let written = written.await.map_err(|error| failed(error.into()))?;
         written.map_err(|error| failed(error.into()))?;
         *self.known() = updated;

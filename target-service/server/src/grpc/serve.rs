@@ -7,11 +7,11 @@ use firedrill_proto::chat::v1::{
     admin_server::{AdminServer, SERVICE_NAME as ADMIN},
     messaging_server::{MessagingServer, SERVICE_NAME as MESSAGING},
 };
-use tokio::net::TcpListener;
 use tonic::{service::Routes, transport::Server};
 use tonic_health::ServingStatus;
 
 use super::{admin_plane::AdminPlane, client_plane::ClientFrontend, decode_errors::map_decode_error, listen};
+use crate::host::Listener;
 
 /// Limits of the client plane.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +57,7 @@ pub type ServeError = Box<dyn std::error::Error + Send + Sync>;
 /// # Errors
 /// Fails if the listener fails.
 pub async fn serve_clients(
-    listener: TcpListener,
+    listener: Listener,
     api: Arc<dyn ClientApi>,
     options: ClientPlaneOptions,
     shutdown: impl Future<Output = ()> + Send,

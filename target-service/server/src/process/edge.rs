@@ -2,15 +2,14 @@
 
 use std::{
     io::{self, Write as _},
-    net::{SocketAddr, TcpListener as StdListener},
+    net::SocketAddr,
     path::PathBuf,
     process::ExitCode,
     sync::Arc,
 };
 
-use chat_state::env::{Clock, Disk, RealDisk};
+use chat_state::env::{Disk, RealDisk};
 use tokio::{
-    net::TcpListener,
     signal::unix::{SignalKind, signal},
     sync::watch,
 };
@@ -26,6 +25,7 @@ use super::{
 use crate::{
     edge::{DiscoveryConfig, GatewayConfig, PageConfig, serve_discovery, serve_gateway, serve_page},
     grpc::ServeError,
+    host::{self, BoxFuture, Listener},
 };
 
 /// Exit code for a listener that failed while serving.
@@ -54,10 +54,10 @@ pub enum Edge {
 }
 
 /// A parsed configuration with its bound listeners.
-enum Prepared {
-    Gateway(Box<GatewayConfig>, [StdListener; 2]),
-    Directory(DiscoveryConfig, StdListener),
-    Page(Box<PageConfig>, Option<Arc<dyn Disk>>, StdListener),
+pub(super) enum Prepared {
+    Gateway(Box<GatewayConfig>, [Listener; 2]),
+    Directory(DiscoveryConfig, Listener),
+    Page(Box<PageConfig>, Option<Arc<dyn Disk>>, Listener),
 }
 
 impl Prepared {
@@ -88,9 +88,9 @@ fn start(edge: &Edge) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
         die_with(parent).map_err(usage)?;
     }
-    let prepared = prepare(edge, args).map_err(usage)?;
-    logs::start().map_err(usage)?;
     let runtime = grpc_runtime().map_err(usage)?;
+    let prepared = runtime.block_on(async { prepare(edge) }).map_err(usage)?;
+    logs::start().map_err(usage)?;
     let telemetry = runtime.block_on(async { Telemetry::start(prepared.instance()) });
     let result = runtime.block_on(serve(prepared));
     telemetry.shutdown();
@@ -98,44 +98,43 @@ fn start(edge: &Edge) -> Result<(), Failure> {
     result
 }
 
-fn prepare(edge: &Edge, args: &EdgeArgs) -> Result<Prepared, SetupError> {
+/// Must be called within a runtime.
+pub(super) fn prepare(edge: &Edge) -> Result<Prepared, SetupError> {
     Ok(match edge {
-        Edge::Gateway(_) => {
+        Edge::Gateway(args) => {
             let config = load_config(&args.config, GatewayConfig::parse)?;
             let clients = listen("client_listen", config.client_listen)?;
             let peers = listen("peer_listen", config.peer_listen)?;
             Prepared::Gateway(Box::new(config), [clients, peers])
         }
-        Edge::Directory(_) => {
+        Edge::Directory(args) => {
             let config = load_config(&args.config, DiscoveryConfig::parse)?;
             let listener = listen("listen", config.listen)?;
             Prepared::Directory(config, listener)
         }
-        Edge::StatusPage(_) => {
+        Edge::StatusPage(args) => {
             let config = load_config(&args.config, PageConfig::parse)?;
             let disk = config.data_dir.as_ref().map(|dir| {
                 let disk = RealDisk::open(dir).map_err(|error| SetupError::DataDir(dir.clone(), error.into()));
                 disk.map_err(|error| SetupError::Config(args.config.clone(), error.into()))
             });
-            let disk = disk.transpose()?.map(|disk| Arc::new(disk) as Arc<dyn Disk>);
+            let disk = disk.transpose()?.map(host::fenced);
             let listener = listen("listen", config.listen)?;
             Prepared::Page(Box::new(config), disk, listener)
         }
     })
 }
 
-fn listen(key: &'static str, address: SocketAddr) -> Result<StdListener, SetupError> {
-    let listen_error = |error| SetupError::Listen(key, address, error);
-    let listener = StdListener::bind(address).map_err(listen_error)?;
-    listener.set_nonblocking(true).map_err(listen_error)?;
-    Ok(listener)
+fn listen(key: &'static str, address: SocketAddr) -> Result<Listener, SetupError> {
+    Listener::bind(address).map_err(|error| SetupError::Listen(key, address, error))
 }
 
 async fn serve(prepared: Prepared) -> Result<(), Failure> {
     let (stop_sender, stop) = watch::channel(false);
     let mut terminate = signal(SignalKind::terminate()).map_err(usage)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(usage)?;
-    let served = start_serving(prepared, stop).map_err(usage)?;
+    let (ready, served) = start_serving(prepared, stop).map_err(usage)?;
+    print_ready(&ready);
     let on_signal = async {
         tokio::select! {
             biased;
@@ -146,36 +145,38 @@ async fn serve(prepared: Prepared) -> Result<(), Failure> {
         stop_sender.send_replace(true);
         std::future::pending::<()>().await;
     };
-    let result = tokio::select! {
+    tokio::select! {
         biased;
         result = served => result,
         () = on_signal => Ok(()),
-    };
-    result.map_err(|error| (LISTENER_FAILED, format!("a listener failed: {error}")))
+    }
 }
 
-type Serving = std::pin::Pin<Box<dyn Future<Output = Result<(), ServeError>>>>;
-
-fn start_serving(prepared: Prepared, stop: watch::Receiver<bool>) -> io::Result<Serving> {
-    let clock = Clock::system();
-    Ok(match prepared {
+/// Returns the ready line, and a future that serves until `stop` is set.
+pub(super) fn start_serving(
+    prepared: Prepared,
+    stop: watch::Receiver<bool>,
+) -> io::Result<(String, impl Future<Output = Result<(), Failure>> + Send)> {
+    let clock = host::clock();
+    let (ready, served): (_, BoxFuture<'static, Result<(), ServeError>>) = match prepared {
         Prepared::Gateway(config, [clients, peers]) => {
-            let (clients, peers) = (TcpListener::from_std(clients)?, TcpListener::from_std(peers)?);
             let (client, peer) = (clients.local_addr()?, peers.local_addr()?);
-            print_ready(&format!("ready client={client} peer={peer} name={}", config.name));
-            Box::pin(async move { serve_gateway(clients, peers, &config, clock, stop).await })
+            (
+                format!("ready client={client} peer={peer} name={}", config.name),
+                Box::pin(async move { serve_gateway(clients, peers, &config, clock, stop).await }),
+            )
         }
-        Prepared::Directory(config, listener) => {
-            let listener = TcpListener::from_std(listener)?;
-            print_ready(&format!("ready listen={}", listener.local_addr()?));
-            Box::pin(async move { serve_discovery(listener, &config, clock, stop).await })
-        }
-        Prepared::Page(config, disk, listener) => {
-            let listener = TcpListener::from_std(listener)?;
-            print_ready(&format!("ready listen={}", listener.local_addr()?));
-            Box::pin(async move { serve_page(listener, &config, disk, clock, stop).await })
-        }
-    })
+        Prepared::Directory(config, listener) => (
+            format!("ready listen={}", listener.local_addr()?),
+            Box::pin(async move { serve_discovery(listener, &config, clock, stop).await }),
+        ),
+        Prepared::Page(config, disk, listener) => (
+            format!("ready listen={}", listener.local_addr()?),
+            Box::pin(async move { serve_page(listener, &config, disk, clock, stop).await }),
+        ),
+    };
+    let failure = |error| (LISTENER_FAILED, format!("a listener failed: {error}"));
+    Ok((ready, async move { served.await.map_err(failure) }))
 }
 
 /// Prints the ready line, ignoring a closed standard output. Connections that arrive before the server runs wait in the

@@ -10,7 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     args::Args,
-    exit::{USAGE, fail},
+    exit::{Failure, USAGE, fail},
     logs,
     running::{Ended, RunningNode, StartError, grpc_runtime},
     setup::SetupError,
@@ -92,10 +92,15 @@ pub fn run(args: &Args) -> ExitCode {
 }
 
 fn finish(ended: &Ended) -> ExitCode {
+    failure(ended).map_or(ExitCode::SUCCESS, |(code, why)| fail(code, &why))
+}
+
+/// Returns the exit code and message, unless the node stopped on request.
+pub(super) fn failure(ended: &Ended) -> Option<Failure> {
     match ended {
-        Ended::Stopped => ExitCode::SUCCESS,
-        Ended::Failed(_) => fail(STORAGE, ended),
-        Ended::Panicked(_) => fail(PANIC, ended),
+        Ended::Stopped => None,
+        Ended::Failed(_) => Some((STORAGE, ended.to_string())),
+        Ended::Panicked(_) => Some((PANIC, ended.to_string())),
     }
 }
 

@@ -16,7 +16,6 @@ use chat_node::{BackupDirError, Call, ClientApi as _, Identity, NodeConfig, Node
 use chat_state::env::{Clock, Disk, DiskError, RealDisk, Streams, VolatileDisk};
 use firedrill_proto::chat::v1::StatusRequest;
 use tokio::{
-    net::TcpListener,
     runtime::{Builder, Runtime},
     sync::{oneshot, watch},
     task::JoinHandle,
@@ -25,6 +24,7 @@ use tokio::{
 use crate::{
     edge::signalled,
     grpc::{ClientPlaneOptions, PeerFileError, PeerOptions, PeerTransport, PeerValidator, serve_clients, serve_peers},
+    host::{self, BoxFuture, Listener},
 };
 
 /// Number of gRPC worker threads.
@@ -81,8 +81,6 @@ pub enum StartError {
 #[derive(Debug, thiserror::Error)]
 enum LoopError {
     #[error(transparent)]
-    Runtime(io::Error),
-    #[error(transparent)]
     Disk(#[from] DiskError),
     #[error(transparent)]
     Identity(#[from] node::IdentityError),
@@ -104,19 +102,171 @@ enum LoopError {
 /// immediately.
 #[derive(Debug)]
 pub struct RunningNode {
-    handle: NodeHandle,
-    transport: PeerTransport,
+    serving: Serving,
     client_address: SocketAddr,
     peer_address: SocketAddr,
-    ended: watch::Receiver<Option<Ended>>,
     /// Dropping this stops the loop immediately.
     kill_switch: Option<oneshot::Sender<()>>,
     thread: Option<thread::JoinHandle<()>>,
-    shutdown: watch::Sender<bool>,
-    peers_done: Option<JoinHandle<()>>,
-    clients_done: Option<JoinHandle<()>>,
-    stop_timeout: Duration,
     grpc: Option<Runtime>,
+}
+
+type OpenDisk = Box<dyn FnOnce() -> Result<Arc<dyn Disk>, DiskError> + Send>;
+
+/// What a node's servers share with its event loop.
+pub(super) struct NodeParts {
+    config: NodeConfig,
+    clock: Clock,
+    handle: NodeHandle,
+    transport: PeerTransport,
+}
+
+impl NodeParts {
+    /// Also returns the event loop, which opens the disk and runs until the node stops.
+    pub(super) fn new(config: NodeConfig, clock: Clock, disk: OpenDisk) -> (Self, BoxFuture<'static, Ended>) {
+        let addresses = config.peers.iter().map(|(id, at)| (*id, at.to_string())).collect();
+        let transport = PeerTransport::new(config.node, &addresses);
+        let (handle, inbox) = node::channel(&config, clock.clone());
+        let run = event_loop(config.clone(), clock.clone(), transport.clone(), disk, inbox);
+        let run = async {
+            run.await
+                .map_or_else(|error| Ended::Failed(error.to_string()), |()| Ended::Stopped)
+        };
+        let parts = Self {
+            config,
+            clock,
+            handle,
+            transport,
+        };
+        (parts, Box::pin(run))
+    }
+}
+
+async fn event_loop(
+    mut config: NodeConfig,
+    clock: Clock,
+    transport: PeerTransport,
+    disk: OpenDisk,
+    inbox: node::Inbox,
+) -> Result<(), LoopError> {
+    let disk = disk()?;
+    config.bootstrap |= has_bootstrap_permit(&config)?;
+    let own = Identity::open(&config, &*disk, &clock)?;
+    consume_permit(&config)?;
+    let mut agreed = config.cluster_wide_settings();
+    if !own.origin.is_empty() {
+        // Restored and empty initial members must not form one cluster.
+        agreed.insert("origin".to_owned(), own.origin.clone());
+    }
+    let backups = backup_disk(&config);
+    transport.set_validator(PeerValidator::open(
+        own,
+        agreed,
+        config.versions.speaks(),
+        Arc::clone(&disk),
+    )?);
+    let deps = NodeDeps {
+        clock,
+        disk,
+        backups,
+        transport: Arc::new(transport),
+        observer: None,
+        ack_before_sync: false,
+    };
+    node::run(config, deps, inbox).await.map_err(LoopError::Node)
+}
+
+/// The servers and the peer transport of a node whose event loop runs.
+#[derive(Debug)]
+pub(super) struct Serving {
+    handle: NodeHandle,
+    transport: PeerTransport,
+    ended: watch::Receiver<Option<Ended>>,
+    shutdown: watch::Sender<bool>,
+    peers_done: JoinHandle<()>,
+    clients_done: JoinHandle<()>,
+    stop_timeout: Duration,
+}
+
+impl Serving {
+    /// Waits until the loop responds, then starts both planes. `ended` is set when the loop ends.
+    pub(super) async fn start(
+        parts: NodeParts,
+        ended: watch::Receiver<Option<Ended>>,
+        clients: Listener,
+        peers: Listener,
+    ) -> Result<Self, StartError> {
+        let NodeParts {
+            config,
+            clock,
+            handle,
+            transport,
+        } = parts;
+        tokio::select! {
+            biased;
+            outcome = wait_for_end(ended.clone()) => return Err(StartError::Ended(outcome)),
+            _ = handle.status(StatusRequest {}, Call::default()) => {}
+        }
+        let (shutdown, flag) = watch::channel(false);
+        let options = PeerOptions::default();
+        let dialling = transport
+            .clone()
+            .run(options, Streams::new(config.seed), clock, handle.clone());
+        let peers_done = tokio::spawn(host::task(dialling));
+        let served = serve_peers(
+            peers,
+            transport.clone(),
+            options,
+            handle.clone(),
+            signalled(flag.clone()),
+        );
+        tokio::spawn(host::task(async move {
+            if let Err(error) = served.await {
+                tracing::error!(%error, "the peer plane's listener failed");
+            }
+        }));
+        let served = serve_clients(
+            clients,
+            Arc::new(handle.clone()),
+            ClientPlaneOptions::default(),
+            signalled(flag),
+        );
+        let clients_done = tokio::spawn(host::task(async move {
+            if let Err(error) = served.await {
+                tracing::error!(%error, "the client plane's listener failed");
+            }
+        }));
+        Ok(Self {
+            handle,
+            transport,
+            ended,
+            shutdown,
+            peers_done,
+            clients_done,
+            stop_timeout: Duration::from_millis(config.timing.stop_ms_max) + STOP_SLACK,
+        })
+    }
+
+    pub(super) fn ended(&self) -> impl Future<Output = Ended> + Send + use<> {
+        wait_for_end(self.ended.clone())
+    }
+
+    /// Stops the node gracefully. Call it once.
+    pub(super) async fn stop(&mut self) -> Ended {
+        let stopped = tokio::time::timeout(self.stop_timeout, async {
+            self.handle.stop().await;
+            self.ended().await
+        });
+        let ended = stopped.await.unwrap_or_else(|_| {
+            let waited = self.stop_timeout.as_millis();
+            Ended::Failed(format!("the node's loop did not stop within {waited} ms"))
+        });
+        self.transport.close();
+        let _ = tokio::time::timeout(SHUTDOWN_GRACE, &mut self.peers_done).await;
+        self.shutdown.send_replace(true);
+        let _ = tokio::time::timeout(SHUTDOWN_GRACE, &mut self.clients_done).await;
+        ended
+    }
 }
 
 /// Creates the gRPC runtime.
@@ -130,10 +280,10 @@ pub(super) fn grpc_runtime() -> Result<Runtime, StartError> {
 }
 
 /// Returns a function that opens the data directory, behind a volatile write cache if one is configured.
-fn real_disk(config: &NodeConfig) -> impl FnOnce() -> Result<Arc<dyn Disk>, DiskError> + Send + use<> {
+pub(super) fn open_disk(config: &NodeConfig) -> impl FnOnce() -> Result<Arc<dyn Disk>, DiskError> + Send + use<> {
     let (data_dir, volatile) = (config.data_dir.clone(), config.volatile_write_cache);
     move || {
-        let disk = Arc::new(RealDisk::open(data_dir)?);
+        let disk = host::fenced(RealDisk::open(data_dir)?);
         if !volatile {
             return Ok(disk);
         }
@@ -152,7 +302,7 @@ fn backup_disk(config: &NodeConfig) -> Result<Option<Arc<dyn Disk>>, BackupDirEr
         tracing::warn!(%why, "backups are disabled on this node");
         why
     })?;
-    Ok(Some(Arc::new(disk)))
+    Ok(Some(host::fenced(disk)))
 }
 
 impl RunningNode {
@@ -172,7 +322,7 @@ impl RunningNode {
         };
         let clients = listen("client_listen", config.client_listen)?;
         let peers = listen("peer_listen", config.peer_listen)?;
-        let disk = real_disk(&config);
+        let disk = open_disk(&config);
         Self::start_with(config, clients, peers, Box::new(disk), grpc)
     }
 
@@ -193,138 +343,47 @@ impl RunningNode {
         config: NodeConfig,
         clients: StdListener,
         peers: StdListener,
-        disk: Box<dyn FnOnce() -> Result<Arc<dyn Disk>, DiskError> + Send>,
+        disk: OpenDisk,
         grpc: Runtime,
     ) -> Result<Self, StartError> {
         let (clients, client_address) = listener(&grpc, clients, "client_listen", config.client_listen)?;
         let (peers, peer_address) = listener(&grpc, peers, "peer_listen", config.peer_listen)?;
         let clock = grpc.block_on(async { Clock::system() });
-        let addresses = config.peers.iter().map(|(id, at)| (*id, at.to_string())).collect();
-        let transport = PeerTransport::new(config.node, &addresses);
-        let (handle, inbox) = node::channel(&config, clock.clone());
-        let stop_timeout = Duration::from_millis(config.timing.stop_ms_max) + STOP_SLACK;
-
+        let name = format!("node-{}", config.node);
+        let (parts, event_loop) = NodeParts::new(config, clock, disk);
+        let runtime = Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(StartError::Runtime)?;
         let (kill_switch, killed) = oneshot::channel::<()>();
         let (exit_sender, ended) = watch::channel(None);
-        let run_loop = {
-            let (config, clock, transport) = (config.clone(), clock.clone(), transport.clone());
-            move || {
-                let runtime = Builder::new_current_thread()
-                    .enable_all()
-                    .build()
-                    .map_err(LoopError::Runtime)?;
-                runtime.block_on(async move {
-                    let disk = disk()?;
-                    let mut config = config;
-                    config.bootstrap |= has_bootstrap_permit(&config)?;
-                    let own = Identity::open(&config, &*disk, &clock)?;
-                    consume_permit(&config)?;
-                    let mut agreed = config.cluster_wide_settings();
-                    if !own.origin.is_empty() {
-                        // Restored and empty initial members must not form one cluster.
-                        agreed.insert("origin".to_owned(), own.origin.clone());
-                    }
-                    let backups = backup_disk(&config);
-                    let validator = PeerValidator::open(own, agreed, config.versions.speaks(), Arc::clone(&disk))?;
-                    transport.set_validator(validator);
-                    let parts = NodeDeps {
-                        clock,
-                        disk,
-                        backups,
-                        transport: Arc::new(transport),
-                        observer: None,
-                        ack_before_sync: false,
-                    };
-                    let run = node::run(config, parts, inbox);
-                    tokio::select! {
-                        biased;
-                        _ = killed => Ok(()),
-                        outcome = run => outcome.map_err(LoopError::Node),
-                    }
-                })
-            }
-        };
-        let thread = thread::Builder::new()
-            .name(format!("node-{}", config.node))
-            .spawn(move || {
-                let outcome = match catch_unwind(AssertUnwindSafe(run_loop)) {
-                    Ok(Ok(())) => Ended::Stopped,
-                    Ok(Err(error)) => Ended::Failed(error.to_string()),
-                    Err(panic) => Ended::Panicked(panic_message(panic.as_ref())),
-                };
-                exit_sender.send_replace(Some(outcome));
+        let run_loop = move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    _ = killed => Ended::Stopped,
+                    ended = event_loop => ended,
+                }
             })
-            .map_err(StartError::Runtime)?;
-
-        let (shutdown, shutdown_flag) = watch::channel(false);
-        let mut running = Self {
-            handle,
-            transport,
+        };
+        let thread = thread::Builder::new().name(name).spawn(move || {
+            let outcome = catch_unwind(AssertUnwindSafe(run_loop));
+            let outcome = outcome.unwrap_or_else(|panic| Ended::Panicked(panic_message(panic.as_ref())));
+            exit_sender.send_replace(Some(outcome));
+        });
+        let thread = thread.map_err(StartError::Runtime)?;
+        Ok(Self {
+            serving: grpc.block_on(Serving::start(parts, ended, clients, peers))?,
             client_address,
             peer_address,
-            ended,
             kill_switch: Some(kill_switch),
             thread: Some(thread),
-            shutdown,
-            peers_done: None,
-            clients_done: None,
-            stop_timeout,
             grpc: Some(grpc),
-        };
-        running.serve(&config, clock, clients, peers, shutdown_flag)?;
-        Ok(running)
-    }
-
-    /// Waits until the loop responds, then starts both planes.
-    fn serve(
-        &mut self,
-        config: &NodeConfig,
-        clock: Clock,
-        clients: TcpListener,
-        peers: TcpListener,
-        shutdown_flag: watch::Receiver<bool>,
-    ) -> Result<(), StartError> {
-        let Some(grpc) = &self.grpc else {
-            return Ok(());
-        };
-        let (handle, ended) = (&self.handle, self.ended.clone());
-        grpc.block_on(async {
-            tokio::select! {
-                biased;
-                outcome = wait_for_end(ended) => Err(StartError::Ended(outcome)),
-                _ = handle.status(StatusRequest {}, Call::default()) => Ok(()),
-            }
-        })?;
-        let options = PeerOptions::default();
-        let streams = Streams::new(config.seed);
-        let transport = self.transport.clone();
-        self.peers_done = Some(grpc.spawn(transport.run(options, streams, clock, self.handle.clone())));
-        let served = serve_peers(
-            peers,
-            self.transport.clone(),
-            options,
-            self.handle.clone(),
-            signalled(shutdown_flag.clone()),
-        );
-        grpc.spawn(async move {
-            if let Err(error) = served.await {
-                tracing::error!(%error, "the peer plane's listener failed");
-            }
-        });
-        let api = Arc::new(self.handle.clone());
-        let served = serve_clients(clients, api, ClientPlaneOptions::default(), signalled(shutdown_flag));
-        self.clients_done = Some(grpc.spawn(async move {
-            if let Err(error) = served.await {
-                tracing::error!(%error, "the client plane's listener failed");
-            }
-        }));
-        Ok(())
+        })
     }
 
     /// Returns the handle to the node.
     #[must_use]
     pub const fn handle(&self) -> &NodeHandle {
-        &self.handle
+        &self.serving.handle
     }
 
     /// Returns the client listen address.
@@ -341,7 +400,7 @@ impl RunningNode {
 
     /// Waits for the event loop to end and returns the reason.
     pub fn ended(&self) -> impl Future<Output = Ended> + Send + use<> {
-        wait_for_end(self.ended.clone())
+        self.serving.ended()
     }
 
     /// Stops gracefully within a bounded time: transfers leaderships, notifies peers, persists all state and finishes
@@ -360,26 +419,7 @@ impl RunningNode {
         let Some(grpc) = self.grpc.take() else {
             return (Ended::Stopped, None);
         };
-        let (peers_done, clients_done) = (self.peers_done.take(), self.clients_done.take());
-        let ended = grpc.block_on(async {
-            let stopped = tokio::time::timeout(self.stop_timeout, async {
-                self.handle.stop().await;
-                wait_for_end(self.ended.clone()).await
-            });
-            let ended = stopped.await.unwrap_or_else(|_| {
-                let waited = self.stop_timeout.as_millis();
-                Ended::Failed(format!("the node's loop did not stop within {waited} ms"))
-            });
-            self.transport.close();
-            if let Some(done) = peers_done {
-                let _ = tokio::time::timeout(SHUTDOWN_GRACE, done).await;
-            }
-            self.shutdown.send_replace(true);
-            if let Some(done) = clients_done {
-                let _ = tokio::time::timeout(SHUTDOWN_GRACE, done).await;
-            }
-            ended
-        });
+        let ended = grpc.block_on(self.serving.stop());
         (ended, Some(grpc))
     }
 }
@@ -428,12 +468,11 @@ fn listener(
     listener: StdListener,
     key: &'static str,
     address: SocketAddr,
-) -> Result<(TcpListener, SocketAddr), StartError> {
+) -> Result<(Listener, SocketAddr), StartError> {
     let _guard = grpc.enter();
     let adopt = || {
         let at = listener.local_addr()?;
-        listener.set_nonblocking(true)?;
-        Ok((TcpListener::from_std(listener)?, at))
+        Ok((Listener::from_std(listener)?, at))
     };
     adopt().map_err(|source| StartError::Listen { key, address, source })
 }
@@ -441,7 +480,7 @@ fn listener(
 async fn wait_for_end(mut ended: watch::Receiver<Option<Ended>>) -> Ended {
     match ended.wait_for(Option::is_some).await {
         Ok(outcome) => outcome.clone().unwrap_or(Ended::Stopped),
-        Err(_) => Ended::Panicked("its thread vanished".to_owned()),
+        Err(_) => Ended::Panicked("it ended without a result".to_owned()),
     }
 }
 

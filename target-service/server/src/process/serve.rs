@@ -32,11 +32,11 @@ Admin commands, each with its own --help:
     arg_required_else_help = true,
     after_help = ADMIN_HELP
 )]
-struct Command {
+pub(super) struct Command {
     #[command(flatten)]
-    args: Option<Args>,
+    pub(super) args: Option<Args>,
     #[command(subcommand)]
-    edge: Option<Edge>,
+    pub(super) edge: Option<Edge>,
 }
 
 /// Runs a node, or the edge process that `args` select, until it stops or fails. `args` starts with the program name.

@@ -124,7 +124,11 @@ impl Rig {
         let (stop_directory, stop) = watch::channel(false);
         let text = format!("listen = \"{directory_at}\"\nttl_ms = 200\nnegative_ttl_ms = 200\n");
         let (config, task_clock) = (DiscoveryConfig::parse(&text).unwrap(), clock.clone());
-        tokio::spawn(async move { serve_discovery(server_socket, &config, task_clock, stop).await.unwrap() });
+        tokio::spawn(async move {
+            serve_discovery(server_socket.into(), &config, task_clock, stop)
+                .await
+                .unwrap()
+        });
 
         let mut fronts = BTreeMap::new();
         for zone in ["a", "b"] {
@@ -147,7 +151,7 @@ impl Rig {
             let (config, task_clock) = (GatewayConfig::parse(&text).unwrap(), clock.clone());
             let (stop, stops) = watch::channel(false);
             let ended = tokio::spawn(async move {
-                serve_gateway(clients, peer_listener, &config, task_clock, stops)
+                serve_gateway(clients.into(), peer_listener.into(), &config, task_clock, stops)
                     .await
                     .unwrap();
             });
@@ -162,7 +166,7 @@ impl Rig {
         let (config, task_clock) = (PageConfig::parse(&text).unwrap(), clock.clone());
         let (never, stop) = watch::channel(false);
         tokio::spawn(async move {
-            serve_page(server_socket, &config, None, task_clock, stop)
+            serve_page(server_socket.into(), &config, None, task_clock, stop)
                 .await
                 .unwrap();
             drop(never);
@@ -522,7 +526,7 @@ fn discovery_services_share_only_the_queue() {
             .to_string();
         assert!(invalid.contains("guests.shop.ttl_ms is 0"), "{invalid}");
         tokio::spawn(async move {
-            serve_discovery(server_socket, &config, Clock::system(), stop)
+            serve_discovery(server_socket.into(), &config, Clock::system(), stop)
                 .await
                 .unwrap()
         });

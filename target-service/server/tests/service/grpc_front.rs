@@ -226,7 +226,7 @@ impl StubServer {
         let api = node.clone();
         runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).unwrap();
-            serve_clients(listener, api, options, std::future::pending())
+            serve_clients(listener.into(), api, options, std::future::pending())
                 .await
                 .unwrap();
         });
@@ -353,7 +353,7 @@ async fn gateway_propagates_deadline() {
     let config = GatewayConfig::parse(&text).unwrap();
     let (_stop, stops) = watch::channel(false);
     tokio::spawn(async move {
-        let ended = serve_gateway(clients, peers, &config, Clock::system(), stops).await;
+        let ended = serve_gateway(clients.into(), peers.into(), &config, Clock::system(), stops).await;
         ended.unwrap();
     });
     let client = client_of(client).with_timeout(CALLER_TIMEOUT);

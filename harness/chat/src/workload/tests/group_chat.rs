@@ -267,10 +267,7 @@ async fn group_load_covers_all_changes_and_reaches_members() {
         posted.iter().all(|item| item.recipients.contains(&item.author)),
         "its author is a member"
     );
-    let required = system
-        .deliveries
-        .iter()
-        .filter(|it| it.commit_status == firedrill_core::history::CommitStatus::Committed);
+    let required = system.deliveries().filter(|it| it.is_due());
     assert!(required.clone().count() > 1000);
     assert!(
         required.clone().all(|it| it.delivered.is_some()),

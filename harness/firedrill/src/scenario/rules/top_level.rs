@@ -74,6 +74,11 @@ impl Validate for Scenario {
                 format!("`{percent}` is not a percentage; use 0 to 100"),
             );
         }
+        if let Some(interval) = self.status_interval {
+            findings.check((25..=1000).contains(&interval.as_millis()), "status_interval", || {
+                format!("`status_interval: {interval}` is out of range; use 25ms to 1s")
+            });
+        }
         let shed = self.validity.shed_percent;
         findings.check((0.0..=100.0).contains(&shed), "validity.shed_percent", || {
             format!("`{shed}` is not a percentage; use 0 to 100")

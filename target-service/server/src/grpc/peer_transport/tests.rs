@@ -75,7 +75,7 @@ impl TestNode {
         listener.set_nonblocking(true).unwrap();
         let listener = TcpListener::from_std(listener).unwrap();
         let served = serve_peers(
-            listener,
+            listener.into(),
             transport.clone(),
             options,
             ChannelSink(sender.clone()),
