@@ -7,7 +7,7 @@ system: { kind: messaging, nodes: 3, zones: [a, b, c], shards: 2, login_limit: 4
 load:
   # One device per user. It sends again after its previous send is acknowledged, and before a held-back delivery is
   # released.
-  - send: { users: 20, devices: 1, size: 256B }
+  - send: { users: 4, devices: 1, size: 256B }
     rate: 50/s
     retry: { attempts: 5, base: 20ms, cap: 1s }
     timeout: 2s

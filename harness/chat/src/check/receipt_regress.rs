@@ -1,5 +1,5 @@
-//! Checks that delivery and read marks never decrease, either within one device's stream or from one response to a
-//! later request.
+//! Checks that delivery and read marks never decrease: within one device's stream, from one response to a later request,
+//! or from a notification to the final read.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +29,7 @@ impl Checker for ReceiptRegress {
         tally.if_not_exercised("no user's marks were reported twice");
         check_streams(system, tally);
         check_responses(system, tally);
+        check_stored(system, tally);
     }
 }
 
@@ -69,6 +70,42 @@ fn check_streams(system: &SystemView, tally: &mut CheckAccumulator) {
                     describe::timestamp(notification.at),
                     before.0,
                     before.1
+                )
+            });
+        }
+    }
+}
+
+/// Checks that a conversation's shard still has the marks that it announced.
+fn check_stored(system: &SystemView, tally: &mut CheckAccumulator) {
+    let stored = system.events::<QueryResult>().filter_map(|it| match &it.answer {
+        Answer::StoredMarks { log, members } => Some((log, (it.began, members))),
+        _ => None,
+    });
+    let stored: BTreeMap<_, _> = stored.collect();
+    for notification in &system.notifications {
+        let Some(Notice::Receipt {
+            log,
+            user,
+            delivered,
+            read,
+            ..
+        }) = notification.notice.get()
+        else {
+            continue;
+        };
+        let Some((began, members)) = stored.get(log).filter(|(began, _)| notification.at < *began) else {
+            continue;
+        };
+        let own = members.iter().find(|(member, _)| member == user);
+        let (now_delivered, now_read) = own.map_or((0, 0), |(_, marks)| (marks.delivered, marks.read));
+        tally.add_assertions(1);
+        if now_delivered < *delivered || now_read < *read {
+            tally.violated(*began, || {
+                format!(
+                    "the final read of {log} has the delivery mark {now_delivered} and read mark {now_read} for user \
+                     {user}, down from {delivered} and {read} in a notification at {}",
+                    describe::timestamp(notification.at)
                 )
             });
         }

@@ -157,6 +157,7 @@ impl CustomEvent for QueryResult {
             }
             Answer::Contacts { contacts } => contacts.len() * 48,
             Answer::Threads { threads, .. } => threads.len() * 128,
+            Answer::StoredMarks { members, .. } => members.len() * 24,
             Answer::Presence { devices, .. } => devices.len() * 24,
         };
         size_of::<Self>() + answer
@@ -206,6 +207,13 @@ pub enum Answer {
         more: bool,
         /// The conversations.
         threads: Vec<Thread>,
+    },
+    /// The marks that a direct conversation's shard stores, from its final read. No user asked for them.
+    StoredMarks {
+        /// The log.
+        log: String,
+        /// The marks by user. Those of a missing user are zero.
+        members: Vec<(u64, super::Marks)>,
     },
     /// The presence of a user's devices.
     Presence {

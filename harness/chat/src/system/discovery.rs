@@ -15,8 +15,8 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval between verification attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The discovery service ends the fault by itself after this long, which is longer than any fault lasts.
-const FAULT_DURATION_MAX: Duration = Duration::from_secs(3600);
+/// The discovery service ends the fault by itself after this long, in case the harness dies.
+const FAULT_DURATION_MAX: Duration = Duration::from_secs(24 * 3600);
 /// An address where nothing listens.
 const DEAD_ADDRESS: &str = "127.0.0.1:1";
 
@@ -69,6 +69,29 @@ pub(super) async fn verify(
                 description
             }
             (Err(error), _) | (_, Err(error)) => format!("the discovery service did not respond: {error}"),
+        };
+        if clock.now() >= deadline {
+            return Err(SystemError::Rejected(observed));
+        }
+        clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until `count` gateways are listed. A client that asked earlier would cache an incomplete answer for a whole TTL.
+pub(super) async fn wait_until_listed(
+    discovery: &DiscoveryServiceClient,
+    count: usize,
+    clock: RunClock,
+) -> Result<(), SystemError> {
+    let deadline = clock.now().plus(VERIFY_TIMEOUT);
+    loop {
+        let observed = match discovery.resolve().await {
+            Ok(answer) if answer.endpoints.len() >= count => return Ok(()),
+            Ok(answer) => format!(
+                "expected {count} gateways in discovery, but found {}",
+                describe(&answer)
+            ),
+            Err(error) => format!("the discovery service did not respond: {error}"),
         };
         if clock.now() >= deadline {
             return Err(SystemError::Rejected(observed));

@@ -11,7 +11,7 @@ use super::{
     client::{ChatOverGrpc, PAGE},
     wire::{lane_of, page, wire_caller, wire_kind},
 };
-use crate::history::ChangeKind;
+use crate::history::{ChangeKind, Marks};
 use crate::workload::client::{Caller, GroupChatClient, MembershipRequest, MembershipResult, Page};
 
 #[async_trait]
@@ -74,7 +74,21 @@ impl GroupChatClient for ChatOverGrpc {
             epoch: 0,
         };
         self.attempt_result(&entry, entry.client.audit(request).await, |response| {
-            page(&response.messages, response.last_position)
+            let members = response.members.iter();
+            let marks = members.map(|it| {
+                (
+                    it.user,
+                    Marks {
+                        delivered: it.delivered,
+                        read: it.read,
+                        unread: 0,
+                    },
+                )
+            });
+            Page {
+                marks: Some(marks.collect()),
+                ..page(&response.messages, response.last_position)
+            }
         })
     }
 }

@@ -438,6 +438,9 @@ impl System for Messaging {
     }
 
     async fn apply_initial_placement(&self, clock: RunClock) -> Result<(), SystemError> {
+        if let Some(discovery) = &self.discovery {
+            discovery::wait_until_listed(discovery, self.topology.gateways.len(), clock).await?;
+        }
         if !self.spec.zone_affinity {
             return Ok(());
         }

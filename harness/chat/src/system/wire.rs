@@ -73,6 +73,7 @@ pub(super) fn page(stored: &[StoredMessage], last_position: u64) -> Page {
         items: messages.map(read_item).collect(),
         changes: changes.collect(),
         last_position,
+        marks: None,
     }
 }
 

@@ -45,6 +45,7 @@ pub struct Device {
     acknowledged: u64,
     /// When the oldest unacknowledged message was delivered.
     unacknowledged_since: Option<Nanos>,
+    acknowledge_has_failed: bool,
     /// The sequence and incarnation at which the server last reported the device up to date.
     current: Option<(u64, u64)>,
     last_event_at: Nanos,
@@ -63,6 +64,7 @@ impl Device {
             connection: 0,
             acknowledged: cursor,
             unacknowledged_since: None,
+            acknowledge_has_failed: false,
             current: None,
             last_event_at: Nanos(0),
             behind_since: None,
@@ -180,19 +182,29 @@ impl Device {
     pub fn acknowledge_due(&self, now: Nanos, all: bool) -> Option<u64> {
         let waiting = self.cursor.saturating_sub(self.acknowledged);
         let since = self.unacknowledged_since?;
-        let due = all || waiting >= ACKNOWLEDGE_COUNT || now.since(since) >= ACKNOWLEDGE_AFTER;
+        // An attempt can fail without any wait, so retrying at once would be a busy loop.
+        let early = !self.acknowledge_has_failed && (all || waiting >= ACKNOWLEDGE_COUNT);
+        let due = early || now.since(since) >= ACKNOWLEDGE_AFTER;
         (waiting > 0 && due).then_some(self.cursor)
+    }
+
+    /// Returns whether an entry still has to be acknowledged.
+    #[must_use]
+    pub const fn has_unacknowledged(&self) -> bool {
+        self.unacknowledged_since.is_some() && self.cursor > self.acknowledged
     }
 
     /// Records that the server accepted an acknowledgement up to `sequence`.
     pub fn acknowledged(&mut self, sequence: u64, now: Nanos) {
         self.acknowledged = self.acknowledged.max(sequence.min(self.cursor));
         self.unacknowledged_since = (self.acknowledged < self.cursor).then_some(now);
+        self.acknowledge_has_failed = false;
     }
 
     /// Records a failed acknowledgement, to be retried after a delay.
     pub const fn acknowledge_failed(&mut self, now: Nanos) {
         self.unacknowledged_since = Some(now);
+        self.acknowledge_has_failed = true;
     }
 
     /// Returns the next timer deadline. While an acknowledgement is in flight, only the idle timeout counts.
@@ -349,6 +361,9 @@ mod tests {
             device.on_event(&delivery(sequence), ms(11));
         }
         assert_eq!(device.acknowledge_due(ms(12), false), Some(16));
+        device.acknowledge_failed(ms(12));
+        assert_eq!(device.acknowledge_due(ms(511), true), None, "a retry waits");
+        assert_eq!(device.acknowledge_due(ms(512), false), Some(16));
         device.acknowledged(16, ms(13));
         assert_eq!(device.acknowledge_due(ms(1000), true), None);
     }

@@ -23,8 +23,7 @@ use super::{
     contacts, open_app,
     population::Population,
 };
-use crate::history::Membership;
-use crate::history::group_changes;
+use crate::history::{Answer, Membership, QueryResult, group_changes};
 
 /// Sessions per fence call.
 const FENCE_BATCH: usize = 4096;
@@ -261,12 +260,13 @@ async fn read_log(chat: &ChatState, id: u64, deadline: Nanos) -> ReadBack {
     let client = &chat.plan.groups[0].client;
     let began = clock.now();
     let (mut items, mut changes) = (Vec::new(), Vec::new());
-    let mut after = 0;
+    let (mut after, mut marks) = (0, None);
     let complete = loop {
         let call = || client.audit(id, after, CALL_TIMEOUT);
         let Ok(page) = chat.retry_until(&format!("read {id}"), deadline, call).await else {
             break false;
         };
+        marks.clone_from(&page.marks);
         let Some(last) = page.end() else {
             // An empty page ends the log. The read is incomplete if the service reports a later position.
             break after >= page.last_position;
@@ -281,6 +281,21 @@ async fn read_log(chat: &ChatState, id: u64, deadline: Nanos) -> ReadBack {
             break true;
         }
     };
+    // A group forgets the marks of a member who leaves.
+    if let Some(members) = marks.filter(|_| changes.is_empty() && chat.delivered_positions.is_enabled()) {
+        chat.plan.engine.recorder.record(Event::custom(QueryResult {
+            began,
+            ended: clock.now(),
+            system: chat.plan.engine.system.clone(),
+            session: 0,
+            user: 0,
+            device: 0,
+            answer: Answer::StoredMarks {
+                log: format!("c:{id}"),
+                members,
+            },
+        }));
+    }
     ReadBack {
         began,
         ended: clock.now(),

@@ -572,7 +572,7 @@ impl Listener {
 
     /// Updates the count of devices that are up to date and fully acknowledged.
     fn update_settled(&mut self) {
-        let unacknowledged = self.device.acknowledge_due(self.now(), true).is_some();
+        let unacknowledged = self.device.has_unacknowledged();
         let settled = self.connected && self.device.is_current() && !unacknowledged;
         if settled != self.settled {
             self.settled = settled;

@@ -42,6 +42,10 @@ impl DeliveredPositions {
         Self(has_receipt_load.then(Mutex::default))
     }
 
+    pub(super) const fn is_enabled(&self) -> bool {
+        self.0.is_some()
+    }
+
     pub(super) fn record(&self, person: usize, conversation: u64, position: u64) {
         let Some(positions) = &self.0 else { return };
         let mut positions = lock(positions);

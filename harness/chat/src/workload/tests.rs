@@ -327,6 +327,7 @@ impl ChatClient for Client {
             last_position: all.len() as u64,
             items: all.into_iter().filter(|item| item.position > after).take(7).collect(),
             changes: Vec::new(),
+            marks: None,
         };
         AttemptResult::ok(page, None)
     }

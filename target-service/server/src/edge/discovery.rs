@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Maximum duration of a distortion, which bounds how long a fault can outlive its injector.
-const DISTORTION_MAX: Duration = Duration::from_secs(3600);
+const DISTORTION_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Maximum request size, in bytes.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of HTTP/2 streams per connection.

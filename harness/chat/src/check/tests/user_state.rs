@@ -215,6 +215,26 @@ fn every_violation_has_a_counterexample() {
 }
 
 #[test]
+fn stored_marks_must_cover_the_announced_ones() {
+    let verdict = |members: Vec<(u64, Marks)>| {
+        let mut chat = ChatFixture::of(2);
+        chat.send_direct(1, 2);
+        mark_read(&mut chat, 2, 1);
+        let log = DIRECT_LOG.to_owned();
+        chat.record_query(
+            0,
+            Nanos::from_millis(LOAD_END + 50),
+            Answer::StoredMarks { log, members },
+        );
+        run_checks(chat.finish())["receipt-regress"].verdict
+    };
+    let marks = |read| thread(DIRECT_LOG, read, 0).marks;
+    assert_eq!(verdict(vec![(2, marks(1))]), Verdict::Pass);
+    assert_eq!(verdict(vec![(2, marks(0))]), Verdict::Fail);
+    assert_eq!(verdict(vec![(1, marks(1))]), Verdict::Fail);
+}
+
+#[test]
 fn non_current_list_may_be_stale_but_must_be_consistent() {
     let mut events = valid_events();
     let told = told(&mut events, |it| matches!(it, Answer::Threads { .. }), 1);

@@ -48,7 +48,8 @@ pub struct MessagingEntry {
     /// messaging: overload protections to disable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disable_protections: Option<Vec<Protection>>,
-    /// messaging: minimum election timeout. Each node waits between one and two times this value. Defaults to 300ms.
+    /// messaging: minimum election timeout. Each node waits between one and two times this value, and a leader sends
+    /// six heartbeats in it. Defaults to 300ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub election_timeout: Option<HumanDuration>,
     /// messaging: whether a shard switches irreversibly to protocol version 2 once all its nodes support it. Defaults

@@ -73,10 +73,13 @@ pub(super) fn spec(system: &MessagingEntry, common: &SystemEntry, name: &str, sc
     let mut settings = BTreeMap::new();
     if let Some(timeout) = system.election_timeout {
         let min = timeout.as_millis();
-        settings.insert(
-            "timing".to_owned(),
-            json!({ "election_ms_min": min, "election_ms_max": min * 2 }),
-        );
+        let timing = json!({
+            "tick_ms": (min / 30).clamp(1, 1000),
+            "heartbeat_ms": min / 6,
+            "election_ms_min": min,
+            "election_ms_max": min * 2,
+        });
+        settings.insert("timing".to_owned(), timing);
     }
     if let Some(capacity) = system.capacity {
         settings.insert("capacity.per_second".to_owned(), truncate_rate(capacity.per_s()).into());

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use firedrill_core::history::ReadItem;
 use firedrill_workload::client::CallFailure;
 
-use crate::history::{GroupChange, Notice};
+use crate::history::{GroupChange, Marks, Notice};
 
 /// The result of a sign-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +120,8 @@ pub struct Page {
     pub changes: Vec<GroupChange>,
     /// The conversation's last position at the time of the read.
     pub last_position: u64,
+    /// Each member's marks as the conversation's shard stores them, if the response has them.
+    pub marks: Option<Vec<(u64, Marks)>>,
 }
 
 impl Page {

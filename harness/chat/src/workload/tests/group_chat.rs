@@ -62,6 +62,7 @@ impl State {
             items: items.filter(|it| it.position > after).cloned().collect(),
             changes: changes.iter().filter(|it| it.position > after).cloned().collect(),
             last_position: self.next_position(conversation) - 1,
+            marks: None,
         }
     }
 
