@@ -9,11 +9,8 @@ use std::{
 };
 
 use chat_node as node;
-use chat_node::{
-    Bounds, ClientApi as _, NodeConfig, NodeDeps, NodeError, PLACEMENT, Retention, Verification, Versions,
-};
+use chat_node::{ClientApi as _, NodeConfig, NodeDeps, NodeError, PLACEMENT, Retention, Versions};
 use chat_state::{
-    chat::Settings,
     env::{Clock, Disk, SimDisk, Streams, WallClock},
     placement,
     storage::log::{Log, LogOptions},
@@ -29,7 +26,6 @@ use tokio::{
 use crate::{
     SimOptions,
     client::World,
-    matrix_cell,
     nemesis::{Action, Victim},
     raft_safety,
 };
@@ -66,7 +62,7 @@ pub(crate) fn clock(start: Instant, offset_ms: u64) -> Clock {
 
 /// Returns the initial placement map, as the nodes compute it.
 pub(crate) fn initial_map(options: &SimOptions) -> PlacementMap {
-    let nodes: Vec<u64> = initial_members(options).collect();
+    let nodes: Vec<u64> = (1..=options.nodes).collect();
     let members = (0..options.shards as usize).map(|shard| {
         let held = if options.spread { 3 } else { nodes.len() };
         let mut members: Vec<u64> = (0..held).map(|i| nodes[(shard + i) % nodes.len()]).collect();
@@ -74,14 +70,6 @@ pub(crate) fn initial_map(options: &SimOptions) -> PlacementMap {
         members
     });
     placement::initial_map(1, &nodes, members)
-}
-
-/// Returns the initial members: all nodes except the spare of a matrix run.
-fn initial_members(options: &SimOptions) -> impl Iterator<Item = u64> + use<> {
-    match options.cell {
-        Some(_) => 1..=matrix_cell::INITIAL_MEMBERS,
-        None => 1..=options.nodes,
-    }
 }
 
 /// All nodes of a simulation. Clones share the same state.
@@ -104,8 +92,6 @@ struct Inner {
     restart_on_exit: bool,
     /// Whether nodes still start with mixed protocol versions.
     mixed_versions: bool,
-    /// Protocol version that a rollout installed on each node.
-    installed: BTreeMap<u64, u32>,
     /// Number of starts with protocol version 1 and with version 2.
     versions: (u64, u64),
     /// How many faults of each kind took effect.
@@ -120,11 +106,10 @@ struct Running {
 impl Inner {
     /// Chooses the protocol version for a node's next start. Finalization stays off while versions are mixed, because
     /// any node may be downgraded.
-    fn choose_version(&mut self, id: u64) -> Versions {
-        let protocol = match (self.mixed_versions, self.installed.get(&id).copied()) {
-            (true, Some(installed)) => installed,
-            (true, None) => self.rng.random_range(1..=2),
-            (false, _) => 2,
+    fn choose_version(&mut self) -> Versions {
+        let protocol = match self.mixed_versions {
+            true => self.rng.random_range(1..=2),
+            false => 2,
         };
         self.versions.0 += u64::from(protocol == 1);
         self.versions.1 += u64::from(protocol == 2);
@@ -139,8 +124,6 @@ impl Inner {
 impl Cluster {
     pub(crate) fn new(world: World, start: Instant, options: &SimOptions, streams: Streams) -> Self {
         let disks = (1..=options.nodes).map(|id| (id, SimDisk::new()));
-        let before = options.cell.and_then(|cell| cell.kind.versions());
-        let installed = (1..=options.nodes).filter_map(|id| before.map(|(version, _)| (id, version)));
         let inner = Inner {
             rng: streams.stream("cluster"),
             disks: disks.collect(),
@@ -149,7 +132,6 @@ impl Cluster {
             expected_error: BTreeMap::new(),
             restart_on_exit: false,
             mixed_versions: options.mixed_versions,
-            installed: installed.collect(),
             versions: (0, 0),
             fault_counts: BTreeMap::new(),
         };
@@ -182,7 +164,7 @@ impl Cluster {
         let disk: Arc<dyn Disk> = Arc::new(inner.disks[&id].attach());
         let clock = clock(self.start, inner.rng.random_range(0..100));
         let mut config = self.config(id, boot);
-        config.versions = inner.choose_version(id);
+        config.versions = inner.choose_version();
         let (handle, inbox) = node::channel(&config, clock.clone());
         self.world.net.up(id, handle);
         let parts = NodeDeps {
@@ -211,20 +193,13 @@ impl Cluster {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let peers = (1..=self.options.nodes).map(|id| (id, address)).collect();
         NodeConfig {
-            zone: match self.options.cell {
-                Some(_) => matrix_cell::zone(id).to_owned(),
-                None => format!("zone-{id}"),
-            },
-            initial_members: initial_members(&self.options).collect(),
+            zone: format!("zone-{id}"),
+            initial_members: (1..=self.options.nodes).collect(),
             bootstrap: true,
             everywhere_up_to: if self.options.spread { 0 } else { 5 },
             // Each boot gets different random timeouts.
             seed: self.options.seed ^ boot.rotate_left(32),
             inject_bug: self.options.injected_bug.into(),
-            bounds: Bounds {
-                group_members: self.options.group_max,
-                ..Bounds::default()
-            },
             // Small limits, so that checkpoints, rotation, purging and snapshots all happen within seconds.
             retention: Retention {
                 checkpoint_every: 25,
@@ -232,19 +207,6 @@ impl Cluster {
                 segment_bytes: 8 << 10,
                 chunk_bytes: 2 << 10,
                 ..Retention::default()
-            },
-            state: match self.options.small_limits {
-                true => Settings {
-                    outbox_max: 6,
-                    stream_max: 16,
-                    pending_max: 4,
-                    ..Settings::default()
-                },
-                false => Settings::default(),
-            },
-            verification: Verification {
-                required: self.options.small_limits,
-                ..Verification::default()
             },
             ..NodeConfig::new(id, peers, [address; 2], "/".into(), self.options.shards)
         }
@@ -504,11 +466,6 @@ impl Cluster {
     /// Returns the number of node starts with protocol version 1 and with version 2.
     pub(crate) fn boots(&self) -> (u64, u64) {
         self.inner.borrow().versions
-    }
-
-    /// Sets the protocol version that a node uses from its next start.
-    pub(crate) fn install(&self, id: u64, protocol: u32) {
-        self.inner.borrow_mut().installed.insert(id, protocol);
     }
 
     /// Stops a node gracefully without restarting it.

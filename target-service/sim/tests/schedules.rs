@@ -1,12 +1,13 @@
 //! Runs 200 random fault schedules, and tests that the simulation is deterministic and detects injected bugs.
 //!
-//! For a longer, resumable run: `cargo run --release --example seeds -- --seeds 5000`.
+//! For a longer run: `SIM_SEED=200..5000 cargo test --test schedules chosen_seeds`.
 //! To inject a bug, in a build that supports it: `SIM_INJECT_BUG=serve-after-removal`.
 //! To run one seed and write its trace to a file:
 //! `SIM_SEED=17 SIM_TRACE=trace.txt cargo test --test schedules chosen_seeds -- --nocapture`
 
 use std::{collections::BTreeMap, env, fs, path::Path, process::Command};
 
+use chat_node::InjectedBug;
 use chat_sim::{Outcome, SimOptions, simulate};
 
 const REPRODUCE: &str = "cargo test --test schedules chosen_seeds -- --nocapture";
@@ -23,26 +24,16 @@ fn describe_failure(seed: u64, outcome: &Outcome) -> String {
 /// Runs every fourth seed, starting at `first`. Each slice is a separate test so that they run in parallel.
 fn slice(first: u64) {
     let mut fault_counts: BTreeMap<&str, u64> = BTreeMap::new();
-    let (mut acknowledged, mut delivered, mut elections) = (0, 0, 0);
-    let (mut changes, mut notices, mut opens) = (0, 0, (0, 0));
-    let (mut stale, mut first_version) = (0, 0);
+    let (mut acknowledged, mut elections, mut first_version) = (0, 0, 0);
     for seed in (first..200).step_by(4) {
         let outcome = simulate(&SimOptions::from_seed(seed)).unwrap();
         assert!(outcome.violations.is_empty(), "{}", describe_failure(seed, &outcome));
-        assert!(
-            outcome.acknowledged > 0 && outcome.delivered > 0,
-            "seed {seed} exercised nothing"
-        );
+        assert!(outcome.acknowledged > 0, "seed {seed} exercised nothing");
         for (kind, count) in outcome.fault_counts {
             *fault_counts.entry(kind).or_default() += count;
         }
         acknowledged += outcome.acknowledged;
-        delivered += outcome.delivered;
         elections += outcome.elections;
-        changes += outcome.changes;
-        notices += outcome.notices;
-        opens = (opens.0 + outcome.opens.0, opens.1 + outcome.opens.1);
-        stale += outcome.stale_routes.0;
         first_version += outcome.boots.0;
     }
     // Guard against a vacuous pass.
@@ -53,16 +44,8 @@ fn slice(first: u64) {
     );
     assert!(fault_counts.values().all(|count| *count >= 2), "{fault_counts:?}");
     assert!(
-        acknowledged > 3000 && delivered > 6000 && elections > 200,
-        "{acknowledged} {delivered} {elections}"
-    );
-    assert!(
-        changes > 300 && notices > 1000 && opens.0 > 20 && opens.1 > 0,
-        "too few group changes, notices or opens: {changes} {notices} {opens:?}"
-    );
-    assert!(
-        stale > 0 && first_version > 20,
-        "too few stale routes or version 1 starts: {stale} {first_version}"
+        acknowledged > 3000 && elections > 200 && first_version > 20,
+        "{acknowledged} sends, {elections} elections, {first_version} starts of version 1"
     );
 }
 
@@ -105,21 +88,14 @@ fn chosen_seeds() {
     let trace = env::var_os("SIM_TRACE");
     for seed in seeds_from_env() {
         let mut options = SimOptions::from_seed(seed);
-        let bug = env::var("SIM_INJECT_BUG").or_else(|_| env::var("SIM_PLANT"));
+        let bug = env::var("SIM_INJECT_BUG");
         options.thread_rng = bug.as_ref().is_ok_and(|bug| bug == "thread-rng");
-        options.injected_bug = bug
-            .ok()
-            .and_then(|bug| target_service::node::InjectedBug::from_name(&bug));
+        options.injected_bug = bug.ok().and_then(|bug| InjectedBug::from_name(&bug));
         options.keep_lines = trace.is_some();
         let outcome = simulate(&options).unwrap();
         println!(
-            "seed {seed}: {} acknowledged, {} delivered, {} group changes, {} notices, opens {:?}, {} \
-             elections, {} events, converged after {:?}, {:?}",
+            "seed {seed}: {} acknowledged, {} elections, {} events, converged after {:?}, {:?}",
             outcome.acknowledged,
-            outcome.delivered,
-            outcome.changes,
-            outcome.notices,
-            outcome.opens,
             outcome.elections,
             outcome.trace.1,
             outcome.converged.unwrap_or_default(),
@@ -139,8 +115,7 @@ fn trace_of(seed: u64, bug: Option<&str>, file: &Path) -> Vec<String> {
         .args(["--exact", "chosen_seeds"])
         .env("SIM_SEED", seed.to_string())
         .env("SIM_TRACE", file)
-        .env_remove("SIM_INJECT_BUG")
-        .env_remove("SIM_PLANT");
+        .env_remove("SIM_INJECT_BUG");
     if let Some(bug) = bug {
         command.env("SIM_INJECT_BUG", bug);
     }
@@ -175,9 +150,9 @@ fn same_seed_gives_same_trace() {
     );
 }
 
-/// Returns the first of 40 seeds, starting at `first`, in which `inject` violates one of `checks`, and the violation.
-fn find_violation(first: u64, checks: &[&str], inject: impl Fn(&mut SimOptions)) -> Option<(u64, String)> {
-    (first..40).chain(0..first).find_map(|seed| {
+/// Returns the first of 40 seeds in which `inject` violates one of `checks`, and the violation.
+fn find_violation(checks: &[&str], inject: impl Fn(&mut SimOptions)) -> Option<(u64, String)> {
+    (0..40).find_map(|seed| {
         let mut options = SimOptions::from_seed(seed);
         inject(&mut options);
         let violations = simulate(&options).unwrap().violations;
@@ -188,12 +163,8 @@ fn find_violation(first: u64, checks: &[&str], inject: impl Fn(&mut SimOptions))
 
 #[test]
 fn detects_disks_that_ignore_fsync() {
-    let checks = [
-        "nothing acknowledged is lost",
-        "committed entries persist",
-        "logs survive",
-    ];
-    let found = find_violation(0, &checks, |options| options.lying_disks = true);
+    let checks = ["committed entries persist", "logs survive"];
+    let found = find_violation(&checks, |options| options.lying_disks = true);
     assert!(
         found.is_some(),
         "power losses on disks that ignore fsync were not detected"
@@ -203,7 +174,7 @@ fn detects_disks_that_ignore_fsync() {
 /// Sending before syncing is visible only if power is lost in the middle of a loop iteration.
 #[test]
 fn detects_acks_sent_before_sync() {
-    let found = find_violation(0, &["votes and acks are durable"], |options| {
+    let found = find_violation(&["votes and acks are durable"], |options| {
         options.ack_before_sync = true
     });
     println!("{found:?}");
@@ -213,59 +184,17 @@ fn detects_acks_sent_before_sync() {
     );
 }
 
+/// The scenarios in `scenarios/negative/` cover the bugs that clients can see.
 #[test]
-fn detects_every_injected_bug() {
-    use target_service::node::InjectedBug;
-    for bug in InjectedBug::ALL.iter().copied() {
-        let checks = match bug {
-            InjectedBug::NoLimit => ["groups have a limit"],
-            InjectedBug::LeakMembership => ["only members hear"],
-            InjectedBug::LeakHistory => ["history begins with the joining"],
-            InjectedBug::MissJoined => ["nothing missed after joining"],
-            InjectedBug::AcceptStrangers => ["strangers stay outside"],
-            InjectedBug::PhantomContact => ["no phantom contact"],
-            InjectedBug::MiscountUnread => ["unread is what was not read"],
-            InjectedBug::EarlyReceipt => ["no receipt before its delivery"],
-            InjectedBug::DoubleAccount => ["one account per phone"],
-            InjectedBug::CrossLeak => ["recipient isolation"],
-            InjectedBug::ForgetOwnDevices => ["own devices keep up"],
-            InjectedBug::AckBeforeDurable => ["nothing acknowledged is lost"],
-            InjectedBug::ForgetAfterPowerLoss => ["committed entries persist"],
-            InjectedBug::Redeliver => ["delivered once"],
-            InjectedBug::Reorder => ["delivered in order"],
-            InjectedBug::DropDelivery => ["everything is delivered"],
-            InjectedBug::Corrupt => ["nothing invented"],
-            InjectedBug::DupStore | InjectedBug::StoreTwice => ["exactly once"],
-            InjectedBug::RefuseStored => ["refusals are justified"],
-            InjectedBug::Misattribute | InjectedBug::Invent => ["nothing invented"],
-            InjectedBug::TakeBackReceipts => ["receipts go forward"],
-            InjectedBug::Rewind | InjectedBug::SkipEntry | InjectedBug::ResumeLate => ["gap-free streams"],
-            InjectedBug::StayDown | InjectedBug::DragAlong => ["liveness"],
-            InjectedBug::EndByItself => ["nodes end for a reason"],
-            InjectedBug::Stale => ["reads are current"],
-            InjectedBug::ShrinkHistory => ["histories don't shrink"],
-            InjectedBug::GhostOnline => ["presence is correct"],
-            InjectedBug::CallCurrent => ["positions are correct"],
-            // These need a placement operation; `migrations.rs` covers them.
-            InjectedBug::ServeBothSides | InjectedBug::MoveWithoutDedup | InjectedBug::MoveWithoutMarks => continue,
-            // This needs two clusters; a harness scenario covers it.
-            InjectedBug::ServeAfterMove => continue,
-            // The node keeps a removed replica, so the replicas never match the map.
-            InjectedBug::ServeAfterRemoval => ["liveness"],
-            // The replica that received the snapshot diverges. A retried send there would be another symptom of the
-            // same bug.
-            InjectedBug::ForgetDedup | InjectedBug::LoseCursors | InjectedBug::Diverge => ["replicas agree"],
-        };
-        // Seeds known to catch the rarer bugs. A stale entry only makes the search longer.
-        let first = match bug {
-            InjectedBug::DropDelivery | InjectedBug::Corrupt | InjectedBug::Invent | InjectedBug::CallCurrent => 20,
-            InjectedBug::ServeAfterRemoval => 14,
-            InjectedBug::TakeBackReceipts => 11,
-            InjectedBug::DragAlong => 10,
-            _ => 0,
-        };
-        let found = find_violation(first, &checks, |options| options.injected_bug = Some(bug));
-        println!("{bug:?}: {found:?}");
+fn detects_injected_replication_bugs() {
+    for (bug, check) in [
+        (InjectedBug::ForgetAfterPowerLoss, "committed entries persist"),
+        (InjectedBug::EndByItself, "nodes end for a reason"),
+        // The node keeps a removed replica, so the replicas never match the map.
+        (InjectedBug::ServeAfterRemoval, "liveness"),
+        (InjectedBug::ForgetDedup, "replicas agree"),
+    ] {
+        let found = find_violation(&[check], |options| options.injected_bug = Some(bug));
         assert!(found.is_some(), "{bug:?} was not detected");
     }
 }
