@@ -58,7 +58,10 @@ struct Delays {
 }
 
 async fn measure(bench: &Bench) -> Result<()> {
-    for info in backend::ALL.iter().filter(|info| !info.existing) {
+    for info in backend::ALL
+        .iter()
+        .filter(|info| !info.existing && info.simulates.is_empty())
+    {
         match (info.missing)(&[]) {
             Some(why) => println!("skipping {}: {why}\n", info.name),
             None => measure_on(info, bench).await?,

@@ -14,6 +14,7 @@ mod doctor;
 mod driver;
 mod error;
 mod explain;
+mod explore;
 mod export;
 mod github;
 mod grpc;
@@ -79,6 +80,8 @@ enum Command {
     Run(run::Args),
     /// Interrupt every admin operation in each of its phases, under load
     Matrix(matrix::Args),
+    /// Search random fault schedules in virtual time, and shrink a failure to a minimal scenario
+    Explore(explore::Args),
     /// Check that an earlier run's scenario still resolves to the same plan, and optionally rerun it
     Replay(replay::Args),
     /// Serve the controller over gRPC on loopback
@@ -155,6 +158,7 @@ fn dispatch(command: Command) -> Exit {
     match command {
         Command::Run(args) => run::main(&args),
         Command::Matrix(args) => matrix::main(&args),
+        Command::Explore(args) => explore::main(&args),
         Command::Replay(args) => replay::main(&args),
         Command::Serve(args) => serve::main(&args),
         Command::Validate(args) => validate::main(&args),

@@ -29,6 +29,7 @@ const EXAMPLES: &str = "\
 Examples:
   firedrill matrix --list                        list all cells
   firedrill matrix --cells 20                    run a sample that covers every operation and every interrupt
+  firedrill matrix --backend sim                 run all cells in virtual time, without retries
   firedrill matrix --state matrix.state          run all cells; repeat the command to continue after Ctrl-C
   firedrill matrix --only drain --only catch-up  run the cells whose names contain both words
   firedrill matrix --only drain-node-catch-up-kill-source --keep
@@ -234,6 +235,10 @@ impl Matrix<'_> {
         let file = self.output_dir.join(format!("{name}.yaml"));
         let failed = |what, path: &Path, error| (Exit::Internal, FileError::of(what, path)(error).to_string());
         fs::write(&file, yaml(cell, self.args.seed)).map_err(|error| failed("write", &file, error))?;
+        // A busy machine cannot disturb a run in virtual time.
+        let mut backends = firedrill_backend::ALL.iter();
+        let is_virtual = backends.any(|it| it.name == self.args.backend && !it.simulates.is_empty());
+        let attempts_max = if is_virtual { 1 } else { ATTEMPTS_MAX };
         let mut tries = 0;
         let mut outcome = loop {
             let seed = self.args.seed.wrapping_add(u64::from(tries));
@@ -257,7 +262,7 @@ impl Matrix<'_> {
             if exit == Exit::HealFailed {
                 return Err((exit, format!("{name}: {}", outcome.reasons.join("; "))));
             }
-            if outcome.is_conclusive() || tries >= ATTEMPTS_MAX {
+            if outcome.is_conclusive() || tries >= attempts_max {
                 break outcome;
             }
         };

@@ -50,8 +50,9 @@ impl SystemView {
     /// Marks observed items with an unknown outcome as committed. A failed item stays failed, because observing it is a
     /// separate violation. The final read is authoritative for positions.
     fn index_sightings(&mut self) {
-        // By item index: the first sighting's time and position, and the position in the final read.
-        let mut seen: Vec<(Option<(Nanos, u64)>, Option<u64>)> = vec![(None, None); self.items.values().len()];
+        /// The first sighting's time and position, and the position in the final read.
+        type Seen = (Option<(Nanos, u64)>, Option<u64>);
+        let mut seen: Vec<Seen> = vec![(None, None); self.items.values().len()];
         // A sighting in the wrong log does not count for the item's own log.
         let in_own_log = |item, log: &str| self.items.index_of(item).filter(|it| self.items.at(*it).log == log);
         let shown = self

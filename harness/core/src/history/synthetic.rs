@@ -1,6 +1,12 @@
 //! Generates synthetic histories for tests: a correct service and harness, with outages at exactly known times.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, BufWriter, Write as _},
+    path::Path,
+    time::Duration,
+};
 
 use rand::Rng as _;
 use serde_json::json;
@@ -145,10 +151,8 @@ impl Script {
 
     /// Returns the history's events.
     pub fn events(&self) -> Vec<Event> {
-        let mut events = self.setup_events();
-        let sends = self.sends();
-        let mut attempts = self.attempts(&sends);
-        self.commit(&sends, &mut attempts, &mut events);
+        let mut events = Vec::new();
+        self.each_event(&mut |event| events.push(event));
         if !self.zones {
             for event in &mut events {
                 if let Event::Op(operation) = event {
@@ -158,6 +162,28 @@ impl Script {
         }
         events.sort_by_key(Event::at);
         events
+    }
+
+    /// Writes the history file, without holding its events in memory. Returns their number.
+    pub fn write(&self, path: &Path) -> io::Result<u64> {
+        let mut file = BufWriter::new(zstd::Encoder::new(File::create(path)?, 1)?);
+        serde_json::to_writer(&mut file, &self.header())?;
+        let (mut count, mut written) = (0, file.write_all(b"\n"));
+        self.each_event(&mut |event| {
+            count += 1;
+            if written.is_ok() {
+                let record = serde_json::to_writer(&mut file, &event).map_err(io::Error::from);
+                written = record.and_then(|()| file.write_all(b"\n"));
+            }
+        });
+        written?;
+        file.into_inner()?.finish().map(|_| count)
+    }
+
+    fn each_event(&self, push: &mut dyn FnMut(Event)) {
+        self.setup_events().into_iter().for_each(&mut *push);
+        let sends = self.sends();
+        self.commit(&sends, &mut self.attempts(&sends), push);
     }
 
     fn active_at(&self, at: Nanos) -> Option<(Effect, Nanos)> {
@@ -316,7 +342,7 @@ impl Script {
     }
 
     /// Applies committed attempts to the logs and device streams in commit order, and records the resulting events.
-    fn commit(&self, sends: &[ScheduledSend], attempts: &mut [Attempt], events: &mut Vec<Event>) {
+    fn commit(&self, sends: &[ScheduledSend], attempts: &mut [Attempt], push: &mut dyn FnMut(Event)) {
         attempts.sort_by_key(|a| (a.commit.unwrap_or(a.done), a.send, a.number));
         let mut stored: BTreeMap<usize, u64> = BTreeMap::new();
         let mut logs: BTreeMap<u64, Vec<ReadItem>> = BTreeMap::new();
@@ -342,7 +368,7 @@ impl Script {
                         at = end.plus(Duration::from_micros(500));
                     }
                     *stream = (stream.0 + 1, at.max(stream.1.plus(Duration::from_micros(1))));
-                    events.push(Event::Delivered(Delivered {
+                    push(Event::Delivered(Delivered {
                         at: stream.1,
                         system: "main".to_owned(),
                         session: send.to * 10 + u64::from(device),
@@ -388,11 +414,11 @@ impl Script {
             if send.probe {
                 operation.session = 999_999;
             }
-            events.push(Event::Op(operation));
+            push(Event::Op(operation));
         }
         let began = self.load_end.plus(Duration::from_millis(3200));
         for (conversation, items) in logs {
-            events.push(Event::Read(ReadBack {
+            push(Event::Read(ReadBack {
                 began,
                 ended: began.plus(Duration::from_millis(5)),
                 system: "main".to_owned(),

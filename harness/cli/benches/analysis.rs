@@ -1,0 +1,84 @@
+//! Measures how the cost of `firedrill report` grows with the events and faults of a synthetic one-hour history. The
+//! command reads the history, runs all checks and metrics, and writes the reports. `FIREDRILL_PROGRAM` selects another
+//! build.
+
+#[expect(dead_code, reason = "this benchmark needs only part of it")]
+mod common;
+
+use std::{
+    fs,
+    process::{Command, ExitCode, Stdio},
+    time::Duration,
+};
+
+use common::{About, Bench, Result, Table};
+use firedrill_core::{
+    base::Nanos,
+    history::synthetic::{Effect, OutageSpec, Script},
+};
+
+const ABOUT: About = About {
+    name: "analysis",
+    measures: "time and memory to analyze a history and write its reports",
+};
+const LENGTH_MS: u64 = 3_600_000;
+/// Millions of events, and faults.
+const ROWS: &[(u32, u64)] = &[(1, 1), (1, 1000), (10, 1), (10, 1000)];
+
+fn main() -> ExitCode {
+    common::main(&ABOUT, measure)
+}
+
+fn script(millions: u32, faults: u64) -> Script {
+    let starts = (0..faults).map(|number| 60_000 + number * 3500);
+    Script {
+        users: 100,
+        // A send is three events: the attempt and two deliveries.
+        gap: Duration::from_millis(LENGTH_MS) * 3 / (millions * 1_000_000),
+        probe_gap: Duration::from_secs(1),
+        outages: starts.map(|at| OutageSpec::ms(at, at + 300, Effect::Stall)).collect(),
+        disturb: Nanos::from_millis(59_000),
+        load_end: Nanos::from_millis(LENGTH_MS),
+        ..Script::default()
+    }
+}
+
+async fn measure(bench: &Bench) -> Result<()> {
+    let program = std::env::var("FIREDRILL_PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_firedrill").to_owned());
+    let head = ["History", "Seconds", "µs per event", "Peak MiB", "report.html, MB"];
+    let mut table = Table::new("firedrill report", &head);
+    for &(millions, faults) in &ROWS[..if bench.args.quick { 1 } else { ROWS.len() }] {
+        let name = format!("{millions} M events, faults: {faults}");
+        if !bench.args.wants(&name) {
+            continue;
+        }
+        let dir = tempfile::tempdir_in(bench.dir.path())?;
+        let events = script(millions, faults).write(&dir.path().join("history.jsonl.zst"))?;
+        let began = bench.clock.now();
+        let mut command = Command::new(&program);
+        let mut child = command.arg("report").arg(dir.path()).stdout(Stdio::null()).spawn()?;
+        // getrusage would include this process's own peak, which a child inherits.
+        let mut peak_kib = 0;
+        while child.try_wait()?.is_none() {
+            peak_kib = peak_kib_of(child.id()).unwrap_or(peak_kib);
+            bench.clock.sleep(Duration::from_millis(10)).await;
+        }
+        let seconds = (bench.clock.now().as_millis_f64() - began.as_millis_f64()) / 1e3;
+        let report = fs::metadata(dir.path().join("report.html"))?.len();
+        let cells = [
+            format!("{seconds:.1}"),
+            format!("{:.1}", seconds * 1e6 / events as f64),
+            (peak_kib / 1024).to_string(),
+            format!("{:.1}", report as f64 / 1e6),
+        ];
+        table.row(name, cells);
+    }
+    bench.print(&table);
+    Ok(())
+}
+
+fn peak_kib_of(pid: u32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+    line.split_whitespace().next()?.parse().ok()
+}
