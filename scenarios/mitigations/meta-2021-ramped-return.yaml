@@ -62,8 +62,8 @@ validity: { lag_p99: 5ms }
 expect:
   recovery:
     - send.worst_gap > 25s
-    # No user is admitted ahead of the ramp.
-    - send[fault:1-until_repaired].time_to_recover > 38s
+    # The last users are admitted at the end of the ramp.
+    - send[fault:1-until_repaired].sessions_back > 11s
     # All users have been back for seconds when they log in again. Without the low limit, the dip exceeds 10 %.
     - send.second_dip < 1%
     - deliver.drained < 5s

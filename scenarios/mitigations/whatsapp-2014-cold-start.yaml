@@ -168,29 +168,3 @@ provenance:
   - of: [settle.stable_for, settle.timeout, drain_timeout]
     confidence: assumed
     note: Longer than a client keeps trying.
-  - of: [profiles]
-    confidence: derived
-    source: "4.0"
-    note: >-
-      The time scale is 60 (see docs/outages.md), with user counts that preserve the ratios. The budgets are assumed.
-profiles:
-  full:
-    description: >-
-      Full size, with one hour per minute (k = 60); see docs/outages.md for scaling and sources. Needs eight cores or
-      more.
-    set:
-      incident.time_scale: 60
-      system.login_limit: 393/s
-      "load[0].send.users": 2100
-      steady_state.timeout: 60s
-      "steps[1].at": 204s
-      "steps[2].at": 222s
-      settle.timeout: 60s
-      drain_timeout: 60s
-      expect.recovery:
-        - send.worst_gap > 190s
-        - send[fault:2-stop_all].time_to_first_success_after_heal < 15s
-        - send.time_to_recover_after_heal < 40s
-        - send[fault:3-restart_clients].sessions_back < 40s
-        - deliver.drained < 50s
-        - deliver.time_to_full_recovery < 60s

@@ -235,11 +235,10 @@ provenance:
     confidence: assumed
     source: "2.3"
     note: A slow, careful recovery is documented; its duration and rate are not.
-  - of: [profiles]
+  - of: [profiles.documented]
     confidence: derived
     source: "4.0"
-    note: >-
-      The time scale is 60 (see docs/outages.md), with user counts that preserve the ratios. The budgets are assumed.
+    note: Durations are those of the incident. The population and its rates are assumed, and the budgets are measured.
 profiles:
   ramped:
     description: Admits users gradually after the repair, as in the mitigation meta-2021-ramped-return.
@@ -248,37 +247,37 @@ profiles:
       system.discovery: { ttl: 830ms, negative_ttl: 830ms, health_rule: "on", admit_over: 12s }
       expect.recovery:
         - send.worst_gap > 25s
-        - send[fault:1-until_repaired].time_to_recover > 38s
+        - send[fault:1-until_repaired].sessions_back > 11s
         - send.second_dip < 1%
         - deliver.drained < 5s
-  full:
+  documented:
     description: >-
-      Full size, with one hour per minute (k = 60); see docs/outages.md for scaling and sources. Needs eight cores or
-      more.
+      The real six hours and ten-minute TTLs, with 100 users who send 10 messages per second. Use `--backend sim`.
     set:
-      incident.time_scale: 60
-      system.capacity: 800/s
-      system.login_limit: 3000/s
-      system.discovery.ttl: 10s
-      system.discovery.negative_ttl: 10s
-      "load[0].send.users": 1200
-      "load[0].rate": 390/s
-      steady_state.timeout: 60s
-      "steps[0].until_repaired.on_site_after": 360s
-      "steps[1].at": 96s
-      "steps[2].at": 192s
-      "steps[3].at": 288s
-      "steps[4].at": 400s
-      "steps[5].at": 420s
-      settle.timeout: 60s
-      drain_timeout: 60s
+      incident.time_scale: 1
+      status_interval: 1s
+      steady_state.for: 1m
+      steady_state.timeout: 10m
+      system.discovery.ttl: 10m
+      system.discovery.negative_ttl: 10m
+      "load[0].send.users": 100
+      "load[0].rate": 10/s
+      "load[0].probe": 1/s
+      "load[0].retry": { attempts: 2, base: 1s, cap: 60s, budget: false }
+      "steps[0].until_repaired.noticed_after": 1m
+      "steps[0].until_repaired.try_every": 1m
+      "steps[0].until_repaired.on_site_after": 6h
+      "steps[1].at": 96m
+      "steps[2].at": 192m
+      "steps[3].at": 288m
+      "steps[4].at": 372m
+      "steps[5].at": 374m
+      settle.timeout: 15m
+      drain_timeout: 2m
       expect.recovery:
-        - send.worst_gap > 340s
-        - send[fault:1-until_repaired].time_to_first_success_after_heal < 25s
-        - send[fault:1-until_repaired].time_to_recover_after_heal < 30s
-        - send.second_dip > 10%
-        - send.relapses >= 1
-        - send.time_to_recover_after_heal < 30s
-        - deliver.drained < 50s
-      ratios.fault_to_election.waived.value: 600 to 1200
+        - send.worst_gap > 6h
+        # Clients may have cached the absence of a gateway just before the repair.
+        - send[fault:1-until_repaired].time_to_recover_after_heal < 12m
+        - deliver.drained < 2m
+      ratios.fault_to_election.waived.value: 36000 to 72000
       ratios.outage_to_ttl.kept.value: "36"

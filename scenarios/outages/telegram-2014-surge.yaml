@@ -228,24 +228,31 @@ provenance:
   - of: [settle.stable_for, settle.timeout, drain_timeout]
     confidence: assumed
     note: Longer than the maximum back-off.
-  - of: [profiles]
+  - of: [profiles.documented]
     confidence: derived
     source: "4.0"
-    note: >-
-      The time scale is 60 (see docs/outages.md), with user counts that preserve the ratios. The budgets are assumed.
+    note: Durations are those of the incident. The population and its rates are assumed, and the budgets are measured.
 profiles:
-  full:
+  documented:
     description: >-
-      Full size, with one hour per minute (k = 60); see docs/outages.md for scaling and sources. Needs eight cores or
-      more.
+      The real five hours, with 150 sessions and a tenth of the real sign-up rate, which peaks at 10 per second. Use
+      `--backend sim`.
     set:
-      incident.time_scale: 60
-      "steps[0].heal_after": 300s
-      "steps[1].at": 120s
-      "steps[2].at": 140s
-      settle.timeout: 30s
-      drain_timeout: 30s
+      incident.time_scale: 1
+      status_interval: 1s
+      steady_state.timeout: 10m
+      system.capacity: 20/s
+      system.capacity_by_zone.europe: 5/s
+      "load[0].rate": 0.58/s
+      "load[1].rate": 0.1/s
+      "load[1].probe": 1/s
+      "load[2].rate": 0.125/s
+      steady_state.for: 2m
+      "steps[0].heal_after": 5h
+      "steps[1].at": 2h
+      "steps[2].at": 125m
+      settle.timeout: 5m
+      drain_timeout: 2m
       expect.recovery:
-        - sign_up[fault:1-load].time_to_recover < 200s
-        - send.worst_gap < 5s
-        - deliver.drained < 20s
+        - sign_up[fault:1-load].time_to_recover < 130m
+        - deliver.drained < 1m

@@ -227,31 +227,37 @@ provenance:
   - of: [settle.stable_for, settle.timeout, drain_timeout]
     confidence: assumed
     note: Longer than the maximum back-off.
-  - of: [profiles]
+  - of: [profiles.documented]
     confidence: derived
     source: "4.0"
-    note: >-
-      The time scale is 60 (see docs/outages.md), with user counts that preserve the ratios. The budgets are assumed.
+    note: Durations are those of the incident. The population and its rates are assumed, and the budgets are measured.
 profiles:
-  full:
+  documented:
     description: >-
-      Full size, with one hour per minute (k = 60); see docs/outages.md for scaling and sources. Needs eight cores or
-      more.
+      The real six hours. 500 users of the failed service move to one whose 100 users send 5 messages per second. Use
+      `--backend sim`.
     set:
-      incident.time_scale: 60
-      "load[0].send.users": 12500
-      "load[0].rate": 94/s
-      "load[1].rate": 3.1/s
-      steady_state.timeout: 60s
-      "steps[0].heal_after": 360s
-      "steps[1].at": 96s
-      "steps[1].heal_after": 240s
-      "steps[2].at": 192s
-      settle.timeout: 30s
-      drain_timeout: 60s
+      incident.time_scale: 1
+      status_interval: 1s
+      steady_state.timeout: 90m
+      "load[0].rate": 0.0625/s
+      "load[0].probe": 1/s
+      "load[0].retry": { attempts: 2, base: 1s, cap: 60s, budget: false }
+      "load[1].rate": 0.002/s
+      "load[2].send.users": 100
+      "load[2].rate": 5/s
+      "load[2].probe": 1/s
+      "steps[0].heal_after": 6h
+      "steps[1].at": 96m
+      "steps[1].heal_after": 4h
+      "steps[2].at": 192m
+      steady_state.for: 30m
+      validity.min_operations: 3
+      settle.timeout: 5m
+      drain_timeout: 2m
       expect.recovery:
-        - send[system:w].worst_gap > 340s
-        - send[system:w].time_to_recover_after_heal < 20s
+        - send[system:w].worst_gap > 359m
+        - send[system:w].time_to_recover_after_heal < 2m
         - send[system:t].worst_gap < 5s
-        - send[system:t,fault:3-kill].time_to_recover < 10s
-        - deliver.drained < 50s
+        - deliver.drained < 2m
+      ratios.surge.kept.value: "11.8"

@@ -175,7 +175,7 @@ provenance:
   - of: [steady_state.for, steady_state.timeout]
     confidence: assumed
     note: Long enough for a tight baseline, while the whole run stays within two minutes.
-  - of: ["steps[0].at", "steps[0].migrate.timeout", "steps[1].when.timeout", "steps[1].move_replica.timeout", "steps[2].when.timeout", "steps[2].migrate.timeout"]
+  - of: ["steps[0].at", "steps[0].migrate.timeout", "steps[1]", "steps[2]"]
     confidence: assumed
     note: The steps run in sequence, within two minutes in total.
   - of: ["steps[0].migrate.shards", "steps[1].move_replica.shard", "steps[2].migrate.shards"]
@@ -197,24 +197,40 @@ provenance:
   - of: [settle.stable_for, settle.timeout, drain_timeout]
     confidence: assumed
     note: "`stable_for` is longer than any protocol timeout."
-  - of: [profiles]
+  - of: [profiles.documented]
     confidence: derived
     source: "4.0"
-    note: >-
-      The time scale is 60 (see docs/outages.md), with user counts that preserve the ratios. The budgets are assumed.
+    note: Durations are those of the incident. The population and its rates are assumed, and the budgets are measured.
 profiles:
-  full:
-    description: More users, and enough messages to make the moves take longer. Needs eight cores or more.
+  documented:
+    description: >-
+      The moves are spread over the real 210 minutes, with 50 users on two devices each, who send 10 messages per
+      second. Use `--backend sim`.
     set:
-      incident.time_scale: 60
-      "load[0].send.users": 1050
-      "load[0].rate": 200/s
-      steady_state.timeout: 60s
-      "steps[0].migrate.timeout": 60s
-      "steps[1].when.timeout": 60s
-      "steps[1].move_replica.timeout": 60s
-      "steps[2].when.timeout": 60s
-      "steps[2].migrate.timeout": 60s
-      settle.timeout: 30s
-      drain_timeout: 30s
-      ratios.login_capacity.kept.value: 5.1 %
+      incident.time_scale: 1
+      status_interval: 1s
+      steady_state.for: 1m
+      steady_state.timeout: 10m
+      "load[0].send.users": 50
+      "load[0].rate": 10/s
+      "load[0].probe": 1/s
+      "steps[0].migrate.timeout": 10m
+      "steps[1]":
+        at: 105m
+        move_replica:
+          shard: 1
+          from: { nodes: [n1, n2, n3] }
+          to: { nodes: [n4, n5, n6] }
+          interrupt: { at: enter_joint, with: { kill: controller } }
+          expect_outcome: completed
+          timeout: 10m
+      "steps[2]":
+        at: 210m
+        migrate: { shards: [1], to: { nodes: [n4, n5, n6] }, throttle: { bytes_per_second: 262144 }, timeout: 10m }
+      expect.recovery:
+        - send.worst_gap < 3s
+        - send.time_to_recover_after_heal < 10s
+        - deliver.drained < 3s
+      ratios.login_capacity:
+        waived:
+          why: With so few sessions, the documented ratio would need a limit of less than one login per second.

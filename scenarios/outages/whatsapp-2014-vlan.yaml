@@ -161,31 +161,33 @@ provenance:
   - of: [settle.stable_for, settle.timeout, drain_timeout]
     confidence: assumed
     note: "`stable_for` is shorter than the gap between two partitions."
-  - of: [profiles]
+  - of: [profiles.documented]
     confidence: derived
     source: "4.0"
-    note: >-
-      The time scale is 60 (see docs/outages.md), with user counts that preserve the ratios. The budgets are assumed.
+    note: Durations are those of the incident. The population and its rates are assumed, and the budgets are measured.
 profiles:
-  full:
+  documented:
     description: >-
-      Full size, with one hour per minute (k = 60); see docs/outages.md for scaling and sources. Needs eight cores or
-      more.
+      The real 210 minutes, with 50 users on two devices each, who send 10 messages per second. Use `--backend sim`.
     set:
-      incident.time_scale: 60
-      system.login_limit: 1380/s
-      "load[0].send.users": 7350
-      steady_state.timeout: 90s
-      "steps[0].flap.on": 14s
-      "steps[0].flap.off": 10500ms
-      settle.timeout: 60s
-      drain_timeout: 60s
+      incident.time_scale: 1
+      status_interval: 1s
+      steady_state.for: 1m
+      steady_state.timeout: 10m
+      "load[0].send.users": 50
+      "load[0].rate": 10/s
+      "load[0].probe": 1/s
+      "load[0].retry": { attempts: 2, base: 1s, cap: 30s }
+      "steps[0].flap.on": 14m
+      "steps[0].flap.off": 630s
+      settle.timeout: 5m
+      drain_timeout: 2m
       expect.recovery:
-        - send.time_to_first_success_after_heal < 10s
-        - send.time_to_recover_after_heal < 40s
-        - send.worst_gap < 50s
-        - deliver.drained < 50s
-        - deliver.time_to_full_recovery < 60s
+        - send.time_to_recover_after_heal < 1m
+        - send.worst_gap < 15m
+        - deliver.drained < 1m
         - send.relapses < 10
-      ratios.login_capacity.kept.value: 5.05 %
-      ratios.fault_to_election.kept.value: 23.3 to 46.7
+      ratios.fault_to_election.kept.value: 1400 to 2800
+      ratios.login_capacity:
+        waived:
+          why: With so few sessions, the documented ratio would need a limit of less than one login per second.

@@ -169,33 +169,35 @@ provenance:
   - of: [settle.stable_for, settle.timeout, drain_timeout]
     confidence: assumed
     note: Longer than the maximum back-off.
-  - of: [profiles]
+  - of: [profiles.documented]
     confidence: derived
     source: "4.0"
-    note: >-
-      The time scale is 60 (see docs/outages.md), with user counts that preserve the ratios. The budgets are assumed.
+    note: Durations are those of the incident. The population and its rates are assumed, and the budgets are measured.
 profiles:
-  full:
+  documented:
     description: >-
-      Full size, with one hour per minute (k = 60); see docs/outages.md for scaling and sources. Needs eight cores or
-      more.
+      The real two hours, with 100 users who send 2 messages and open the app 8 times per second. Use `--backend sim`.
     set:
-      incident.time_scale: 60
-      system.login_limit: 195/s
-      "load[0].send.users": 1188
-      "load[0].rate": 150/s
-      "load[0].retry.attempts": 40
-      "load[1].rate": 100/s
-      steady_state.timeout: 60s
-      "steps[1].at": 48s
-      "steps[2].at": 72s
-      "steps[3].at": 96s
-      "steps[4].at": 120s
-      settle.timeout: 60s
-      drain_timeout: 60s
+      incident.time_scale: 1
+      status_interval: 1s
+      steady_state.for: 1m
+      steady_state.timeout: 10m
+      "load[0].send.users": 100
+      "load[0].rate": 2/s
+      "load[0].probe": 1/s
+      "load[0].retry": { attempts: 5, base: 1s, cap: 10s, budget: false }
+      "load[1].rate": 8/s
+      "steps[1].at": 48m
+      "steps[2].at": 72m
+      "steps[3].at": 96m
+      "steps[4].at": 2h
+      settle.timeout: 5m
+      drain_timeout: 2m
       expect.recovery:
-        - send[cohort:latest].downtime > 110s
-        - send[fault:5-rollback].time_to_recover < 40s
-        - deliver.drained < 50s
-      ratios.login_capacity.kept.value: 5.03 %
-      ratios.fault_to_election.waived.value: 200 to 400
+        - send[cohort:latest].downtime > 119m
+        - send[fault:5-rollback].time_to_recover < 1m
+        - deliver.drained < 1m
+      ratios.fault_to_election.waived.value: 12000 to 24000
+      ratios.login_capacity:
+        waived:
+          why: With so few sessions, the documented ratio would need a limit of less than one login per second.

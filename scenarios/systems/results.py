@@ -124,7 +124,7 @@ def run(args, cell, seed):
         # SIGINT first, so that a run that is too slow still cleans up.
         limit = ["timeout", "--foreground", "--signal=INT", "--kill-after=30", str(RUN_TIMEOUT_S)]
         with directory.with_suffix(".log").open("w") as log:
-            command = [*limit, args.firedrill, "run", *scenario, "--seed", str(seed), "--out", directory]
+            command = [*limit, args.firedrill, "run", *scenario, "--seed", str(seed), "--keep-data", "--out", directory]
             code = subprocess.call(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         if code in VERDICTS:
             version = re.search(r"\d+(\.\d+)+", subprocess.getoutput(SYSTEMS[cell.system][0]))

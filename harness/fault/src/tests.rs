@@ -110,10 +110,6 @@ fn invalid_faults_are_rejected_with_a_remedy() {
             "must be less than",
         ),
         (
-            "until_repaired: { partition: { all_nodes: true }, tools: out_of_band, noticed_after: 5s, on_site_after: 2h }",
-            "at most 1h",
-        ),
-        (
             "until_repaired: { partition: {}, tools: out_of_band, noticed_after: 1s, on_site_after: 5s }",
             "exactly one of",
         ),

@@ -18,8 +18,6 @@ use crate::{
     spec_error::SpecError,
 };
 
-/// Maximum for `on_site_after`.
-const ON_SITE_MAX: HumanDuration = HumanDuration::from_secs(3600);
 /// Minimum for `try_every`, which is also the timeout of one attempt.
 const TRY_INTERVAL_MIN: HumanDuration = HumanDuration::from_millis(100);
 
@@ -64,9 +62,9 @@ impl FaultKind for UntilRepaired {
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         self.partition.check(topology)?;
-        if self.on_site_after > ON_SITE_MAX || self.noticed_after >= self.on_site_after {
+        if self.noticed_after >= self.on_site_after {
             return Err(SpecError::Invalid(format!(
-                "`noticed_after: {}` must be less than `on_site_after: {}`, which must be at most {ON_SITE_MAX}",
+                "`noticed_after: {}` must be less than `on_site_after: {}`",
                 self.noticed_after, self.on_site_after
             )));
         }

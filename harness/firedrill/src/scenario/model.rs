@@ -82,7 +82,7 @@ pub struct Scenario {
     /// The ratios of the real incident that a scaled-down run must preserve or explicitly waive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ratios: Option<Ratios>,
-    /// Variants at other scales, by name, selected with `--profile full`. The file as written is the `scaled` profile.
+    /// Variants at other scales, by name, selected with `--profile NAME`. The file as written is the `scaled` profile.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub profiles: BTreeMap<String, ProfileEntry>,
     /// The applied profile. `--profile` sets it; do not set it in a file.

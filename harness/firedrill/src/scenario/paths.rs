@@ -40,10 +40,10 @@ pub(super) fn value_at<'a>(root: &'a Value, path: &str) -> Option<&'a Value> {
     })
 }
 
-/// Returns a mutable reference to the value at `path`, if any.
-pub(super) fn value_at_mut<'a>(root: &'a mut Value, path: &str) -> Option<&'a mut Value> {
+/// Returns the place for a value at `path`, if any. A missing last key is added to its map, as null.
+pub(super) fn place_at<'a>(root: &'a mut Value, path: &str) -> Option<&'a mut Value> {
     segments(path)?.iter().try_fold(root, |value, segment| match segment {
-        Segment::Key(key) => value.get_mut(key),
+        Segment::Key(key) => Some(value.as_object_mut()?.entry(key).or_insert(Value::Null)),
         Segment::Index(index) => value.get_mut(index),
     })
 }

@@ -8,7 +8,7 @@ use firedrill_core::base::did_you_mean;
 use super::{
     error::ScenarioError,
     model::SCALED,
-    paths::value_at_mut,
+    paths::place_at,
     reader::{LoadedScenario, read, untyped},
 };
 
@@ -29,7 +29,7 @@ impl LoadedScenario {
         };
         let mut value = untyped(&self.path, &self.text)?;
         for (path, set) in &profile.set {
-            let place = value_at_mut(&mut value, path).ok_or_else(|| {
+            let place = place_at(&mut value, path).ok_or_else(|| {
                 let message = format!("profile `{name}` sets `{path}`, which is not in the file");
                 ScenarioError::for_file(&self.path, message, "use a path such as load[0].rate")
             })?;

@@ -4,7 +4,7 @@ use firedrill_core::base::did_you_mean;
 use serde_json::Value;
 
 use super::findings::Findings;
-use crate::scenario::{Name, SCALED, model::Scenario, paths::value_at};
+use crate::scenario::{Name, SCALED, model::Scenario, paths::place_at};
 
 /// Validates the profile definitions in `file`. The scenario that a profile produces is validated when it is applied.
 pub(super) fn profiles(scenario: &Scenario, file: &Value, findings: &mut Findings<'_>) {
@@ -27,7 +27,7 @@ pub(super) fn profiles(scenario: &Scenario, file: &Value, findings: &mut Finding
             "the profile sets nothing; add a path and a value, such as load[0].rate: 300/s".to_owned()
         });
         for value_path in profile.set.keys() {
-            findings.check(value_at(file, value_path).is_some(), &set, || {
+            findings.check(place_at(&mut file.clone(), value_path).is_some(), &set, || {
                 format!("`{value_path}` does not exist in this file; use a path such as load[0].rate")
             });
         }
