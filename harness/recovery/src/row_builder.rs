@@ -45,9 +45,11 @@ pub(crate) struct RowBuilder<'a> {
     /// Only deliveries have one.
     pub(crate) backlog: Option<Backlog>,
     pub(crate) baseline: Option<Baseline>,
-    pub(crate) outages: Option<Vec<(Outage, Option<Nanos>)>>,
-    pub(crate) outages_by_threshold: Vec<(&'static str, f64, Vec<(Outage, Option<Nanos>)>)>,
+    pub(crate) outages: Option<Outages>,
+    pub(crate) outages_by_threshold: Vec<(&'static str, f64, Outages)>,
 }
+
+type Outages = Vec<(Outage, Option<Nanos>)>;
 
 /// The metrics of an episode that are the same for all classes.
 pub(crate) struct SharedMetrics {

@@ -33,7 +33,7 @@ const RETRANSMITS_MAX: u32 = 4;
 /// Ports below this are never given out, so a scenario can rely on nothing listening there.
 const FIRST_PORT: u16 = 1024;
 
-type Listener = (Weak<Process>, mpsc::Sender<Box<dyn Socket>>);
+type AcceptQueue = mpsc::Sender<Box<dyn Socket>>;
 
 /// The simulated network.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ pub(crate) struct Network(Mutex<State>);
 struct State {
     ports_used: u16,
     last_id: u64,
-    listeners: BTreeMap<SocketAddr, Listener>,
+    listeners: BTreeMap<SocketAddr, (Weak<Process>, AcceptQueue)>,
     /// The link that each address leads through, and the address at its far end.
     links: BTreeMap<SocketAddr, (Arc<Link>, SocketAddr)>,
 }
@@ -86,7 +86,7 @@ impl Network {
     }
 
     /// Returns the process that listens on `address`, and its accept queue.
-    pub(crate) fn listener(&self, address: SocketAddr) -> Option<(Arc<Process>, mpsc::Sender<Box<dyn Socket>>)> {
+    pub(crate) fn listener(&self, address: SocketAddr) -> Option<(Arc<Process>, AcceptQueue)> {
         let (process, accept) = lock(&self.0).listeners.get(&address)?.clone();
         Some((process.upgrade().filter(|it| it.is_alive())?, accept)).filter(|(_, accept)| !accept.is_closed())
     }

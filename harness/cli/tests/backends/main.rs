@@ -105,8 +105,11 @@ fn main() -> ExitCode {
     }
     let mut trials = host_trials();
     trials.extend(isolation::trials());
-    // The `existing` backend has its own tests.
-    for info in backend::ALL.iter().filter(|info| !info.existing) {
+    // The `existing` and `sim` backends start no programs, and have their own tests.
+    for info in backend::ALL
+        .iter()
+        .filter(|info| !info.existing && info.simulates.is_empty())
+    {
         let missing = (info.missing)(&[]);
         let limits = info.capabilities.contains(&Capability::Limits);
         for (name, body) in BODIES.iter().chain(if limits { LIMITED } else { &[] }) {

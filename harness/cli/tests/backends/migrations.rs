@@ -90,7 +90,8 @@ pub(super) async fn commands_report_failure_and_leave_no_process(bench: &crate::
     let dial = format!("exec 3<>/dev/tcp/{}/{}", address.ip(), address.port());
     let script = format!("{daemon} {dial} && echo ping >&3 && head -1 <&3 | tee data");
     assert_eq!(exec(script, crate::TIMEOUT).await.unwrap(), "ping\n");
-    let failed = exec("seq 50; echo sorry >&2; exit 7".to_owned(), crate::TIMEOUT).await;
+    // Docker does not keep the order between a container's two output streams.
+    let failed = exec("seq 50 >&2; echo sorry >&2; exit 7".to_owned(), crate::TIMEOUT).await;
     let failed = failed.unwrap_err().to_string();
     assert!(
         failed.contains("exit 7") && failed.contains("sorry") && !failed.contains("\n1\n"),

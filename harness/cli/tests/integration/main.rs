@@ -22,6 +22,7 @@ mod repeated_steps;
 mod replay;
 mod scenarios;
 mod serve;
+mod simulation;
 mod telemetry;
 mod termination;
 mod two_systems;

@@ -188,8 +188,8 @@ fn every_outage_number_has_a_source() {
             "{path} needs a `background` of at most {STORY_LINES_MAX} lines"
         );
         assert!(
-            scenario.profiles.contains_key("full"),
-            "{path} needs a `full` profile at the documented size"
+            scenario.profiles.contains_key("documented") || !path.starts_with("outages/"),
+            "{path} needs a `documented` profile with the real duration"
         );
         assert!(
             scenario.scope.as_ref().is_some_and(|claims| !claims.covered.is_empty()),

@@ -68,10 +68,8 @@ fn fault_is_attributed_to_its_system_and_users_spill_over() {
         assert_eq!(budget["verdict"], "pass", "{budget}");
     }
     for system in ["t", "w"] {
-        for subdir in ["systems", "logs"] {
-            let of = bench.path("out").join(subdir).join(system);
-            assert!(of.is_dir(), "{}", of.display());
-        }
+        let logs = bench.path("out/logs").join(system);
+        assert!(logs.is_dir(), "{}", logs.display());
     }
     let summary = text(&output);
     for name in ["t.send", "w.send", "t.run", "w.run"] {
@@ -85,7 +83,7 @@ fn bystander_survives_30x_load_on_shared_discovery() {
     let scenario = include_str!("../../../../scenarios/overload/shared-directory.yaml");
     let (bench, output) = conclusive(|bench| bench.run(&format!("{scenario}validity: {{ lag_p99: 250ms }}\n")));
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
-    let has_discovery = |system| bench.path("out/systems").join(system).join("directory").is_dir();
+    let has_discovery = |system| bench.path("out/logs").join(system).join("directory.log").is_file();
     assert_eq!((has_discovery("gone"), has_discovery("bystander")), (true, false));
     let run = bench.run_json();
     let peak_ratio = |system: &str| {

@@ -119,6 +119,8 @@ fn scaling_problems(documented: &[Incident], loaded: &LoadedScenario) -> Vec<Str
         ));
     }
     if let (Some(per_s), Some(peak)) = (event.sign_ups_per_s, peak_sign_ups_per_s(loaded))
+        // In real time, a smaller population lowers the rate.
+        && k > 1.0
         && !near(peak, per_s, ROUNDING_TOLERANCE)
     {
         found.push(format!("the peak sign-up rate is {peak}/s, expected {per_s}/s"));

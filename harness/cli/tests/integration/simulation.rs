@@ -1,0 +1,108 @@
+//! The `sim` backend and `firedrill explore`.
+
+use std::fs;
+
+use serde_json::Value;
+
+use crate::common::{Bench, assert_output, small};
+
+const STEPS: &str = "  - { at: 0s, kill: { leader_of: { shard: 0 } }, heal_after: 1s }
+  - { at: 2s, partition: { all_nodes: true, plane: peer }, heal_after: 1s }
+  - { at: 4s, freeze: any_follower, heal_after: 500ms }";
+
+/// Returns the records of a passing run, without the header, which holds the date and the run's id.
+fn events(seed: &str) -> Vec<String> {
+    let bench = Bench::new();
+    bench.scenario(&small(STEPS));
+    let output = bench.output(&[
+        "run",
+        "scenario.yaml",
+        "--backend",
+        "sim",
+        "--seed",
+        seed,
+        "--out",
+        "out",
+    ]);
+    assert_output(&output, 0, &["PASS", "CPU", "TCP"]);
+    let history = fs::File::open(bench.path("out/history.jsonl.zst")).unwrap();
+    let text = String::from_utf8(zstd::decode_all(history).unwrap()).unwrap();
+    text.lines().skip(1).map(str::to_owned).collect()
+}
+
+#[test]
+fn one_seed_gives_the_same_events() {
+    let (first, again) = (events("5"), events("5"));
+    assert!(first.len() > 1000, "{}", first.len());
+    assert_eq!(first.iter().zip(&again).find(|(a, b)| a != b), None);
+    assert_eq!(first.len(), again.len());
+    assert!(first != events("6"), "the seed has no effect");
+}
+
+#[test]
+fn external_programs_are_refused_by_name() {
+    let bench = Bench::new();
+    let output = bench.output(&["run", "etcd-leader-kill", "--backend", "sim", "--out", "out"]);
+    assert_output(&output, 4, &["etcd", "sim"]);
+}
+
+#[test]
+fn node_data_is_removed_only_after_a_pass() {
+    let passing = small("  - { at: 0s, kill: any_follower, heal_after: 200ms }");
+    let failing = passing.replace("checks: all", "checks: all, recovery: [send.worst_gap > 1h]");
+    for (yaml, flags, code, is_kept) in [
+        (&passing, &[][..], 0, false),
+        (&passing, &["--keep-data"], 0, true),
+        (&failing, &[], 6, true),
+    ] {
+        let (bench, output) = crate::common::conclusive(|bench| {
+            bench.scenario(yaml);
+            bench.output(&[&["run", "scenario.yaml", "--out", "out"], flags].concat())
+        });
+        assert_output(&output, code, &[]);
+        assert_eq!(
+            bench.path("out/systems").exists(),
+            is_kept,
+            "exit {code} with {flags:?}"
+        );
+        assert!(bench.path("out/logs/main").is_dir());
+    }
+}
+
+/// Explores a scenario whose own step is harmless, so that only a random fault can expose `inject_bug`.
+fn explore(bench: &Bench, inject_bug: &str, runs: &str, code: i32) -> Value {
+    let yaml = small("  - { at: 0s, freeze: any_follower, heal_after: 200ms }");
+    let yaml = yaml.replace("shards: 2", &format!("shards: 1{inject_bug}"));
+    let yaml = yaml.replace("{ for: 1s", "{ for: 2s");
+    bench.scenario(&yaml.replace("users: 20", "users: 4").replace("60/s", "19/s"));
+    let output = bench.output(&[
+        "explore",
+        "scenario.yaml",
+        "--runs",
+        runs,
+        "--faults",
+        "2",
+        "--format",
+        "json",
+    ]);
+    assert_output(&output, code, &[]);
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+#[test]
+fn explore_shrinks_a_violation_to_a_scenario_that_fails() {
+    let bench = Bench::new();
+    let found = &explore(&bench, ", inject_bug: ack-before-durable", "20", 7)["violation"];
+    assert_eq!(
+        (&found["steps_found"], &found["steps"]),
+        (&3.into(), &1.into()),
+        "{found}"
+    );
+    let rerun = bench.output(&["run", found["file"].as_str().unwrap(), "--backend", "sim"]);
+    assert_output(&rerun, 7, &[found["check"].as_str().unwrap()]);
+}
+
+#[test]
+fn explore_passes_without_an_injected_bug() {
+    assert_eq!(explore(&Bench::new(), "", "2", 0)["passed"], 2);
+}
