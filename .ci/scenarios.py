@@ -2,7 +2,8 @@
 """Runs scenarios and fails unless each ends as its `expect` section says.
 
 A scenario must end with `expect.exit` (0 by default) and violate every check in `expect.violates`, each with a
-counterexample. Only an unexpected inconclusive run is retried: alone, at most twice, and with a RETRY line.
+counterexample. Only an unexpected inconclusive run is retried: alone, at most twice, and with a RETRY line. Nothing is
+retried on the sim backend, which a busy machine cannot disturb.
 """
 
 import argparse
@@ -35,6 +36,7 @@ def problems(expect, code, directory):
 def run(args, scenario, attempt):
     """Runs one scenario and returns "ok", "RETRY" or "FAILED". A retried run's directory gets a suffix."""
     common = [scenario, "--backend", args.backend] + (["--seed", args.seed] if args.seed else [])
+    common += ["--profile", args.profile] if args.profile else []
     plan = json.loads(subprocess.check_output([args.firedrill, "plan", "--format", "json", *common]))
     directory = args.out / scenario.stem
     # SIGINT first, so that a run that is too slow still cleans up.
@@ -46,7 +48,7 @@ def run(args, scenario, attempt):
     # Node data is large, and the directory may be in memory.
     shutil.rmtree(directory / "systems", ignore_errors=True)
     result = "FAILED" if wrong else "ok"
-    if wrong and done.returncode == INCONCLUSIVE and attempt < ATTEMPTS:
+    if wrong and done.returncode == INCONCLUSIVE and attempt < ATTEMPTS and args.backend != "sim":
         result = "RETRY"
         directory.rename(f"{directory}.{attempt}")
     details = f": {'; '.join(wrong)}\n{done.stdout}" if wrong else ""
@@ -61,6 +63,7 @@ def main():
     parser.add_argument("scenarios", type=pathlib.Path, nargs="+")
     parser.add_argument("--backend", default="process")
     parser.add_argument("--seed")
+    parser.add_argument("--profile")
     parser.add_argument("--jobs", type=int, default=1, help="first attempts that run at once")
     parser.add_argument("--timeout", default="120", help="seconds per attempt; exceeding it shows as exit 124")
     args = parser.parse_intermixed_args()
