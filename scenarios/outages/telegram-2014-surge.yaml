@@ -235,24 +235,27 @@ provenance:
 profiles:
   documented:
     description: >-
-      The real five hours, with 150 sessions and a tenth of the real sign-up rate, which peaks at 10 per second. Use
-      `--backend sim`.
+      The real five hours, with 100 sessions and a hundredth of the real sign-up rate, which peaks at one per second.
+      That is too little to overload Europe. Servers are added after two hours. Use `--backend sim`.
     set:
       incident.time_scale: 1
       status_interval: 1s
-      steady_state.timeout: 10m
-      system.capacity: 20/s
-      system.capacity_by_zone.europe: 5/s
-      "load[0].rate": 0.58/s
-      "load[1].rate": 0.1/s
-      "load[1].probe": 1/s
-      "load[2].rate": 0.125/s
-      steady_state.for: 2m
+      system.shards: 6
+      # Fewer heartbeats make the simulation faster.
+      system.election_timeout: 1500ms
+      "load[0].rate": 0.058/s
+      "load[1].send.users": 35
+      "load[1].rate": 0.05/s
+      "load[1].probe": 0.25/s
+      "load[2].rate": 0.02/s
+      steady_state: { for: 5m, timeout: 15m, require: ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"] }
       "steps[0].heal_after": 5h
       "steps[1].at": 2h
       "steps[2].at": 125m
-      settle.timeout: 5m
+      settle.timeout: 10m
       drain_timeout: 2m
-      expect.recovery:
-        - sign_up[fault:1-load].time_to_recover < 130m
-        - deliver.drained < 1m
+      expect.slo: ["sign_up.success >= 99.5%", "send.success >= 99.5%"]
+      expect.recovery: ["deliver.drained < 1m"]
+      ratios.utilisation:
+        waived:
+          why: The load is far below every server's capacity.

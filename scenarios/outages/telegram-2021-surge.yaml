@@ -252,6 +252,9 @@ profiles:
       "steps[1].heal_after": 4h
       "steps[2].at": 192m
       steady_state.for: 30m
+      steady_state.require: ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"]
+      # Fewer heartbeats make the simulation faster.
+      systems.w.election_timeout: 1500ms
       validity.min_operations: 3
       settle.timeout: 5m
       drain_timeout: 2m
