@@ -231,7 +231,7 @@ provenance:
   - of: [profiles.documented]
     confidence: derived
     source: "4.0"
-    note: Durations are those of the incident. The population and its rates are assumed, and the budgets are measured.
+    note: Durations are those of the incident. The population, its rates and the budgets are assumed.
 profiles:
   documented:
     description: >-

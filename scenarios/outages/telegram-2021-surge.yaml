@@ -230,7 +230,7 @@ provenance:
   - of: [profiles.documented]
     confidence: derived
     source: "4.0"
-    note: Durations are those of the incident. The population and its rates are assumed, and the budgets are measured.
+    note: Durations are those of the incident. The population, its rates and the budgets are assumed.
 profiles:
   documented:
     description: >-
@@ -241,7 +241,7 @@ profiles:
       status_interval: 1s
       steady_state.timeout: 90m
       "load[0].rate": 0.0625/s
-      "load[0].probe": 1/s
+      "load[0].probe": 2/s
       "load[0].retry": { attempts: 2, base: 1s, cap: 60s, budget: false }
       "load[1].rate": 0.002/s
       "load[2].send.users": 100

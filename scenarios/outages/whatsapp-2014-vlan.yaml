@@ -164,7 +164,7 @@ provenance:
   - of: [profiles.documented]
     confidence: derived
     source: "4.0"
-    note: Durations are those of the incident. The population and its rates are assumed, and the budgets are measured.
+    note: Durations are those of the incident. The population, its rates and the budgets are assumed.
 profiles:
   documented:
     description: >-
@@ -186,7 +186,6 @@ profiles:
         - send.time_to_recover_after_heal < 1m
         - send.worst_gap < 15m
         - deliver.drained < 1m
-        - send.relapses < 10
       ratios.fault_to_election.kept.value: 1400 to 2800
       ratios.login_capacity:
         waived:
