@@ -191,6 +191,7 @@ profiles:
       "steps[2].at": 72m
       "steps[3].at": 96m
       "steps[4].at": 2h
+      settle.stable_for: 30s
       settle.timeout: 5m
       drain_timeout: 2m
       expect.recovery:
