@@ -17,6 +17,7 @@ from .results import Recovery
 from .v1 import cluster_pb2, events_pb2, results_pb2
 
 EXIT_INCONCLUSIVE = 5
+EXIT_VIOLATED = 7
 RECONNECTS_MAX = 5
 
 
@@ -57,7 +58,7 @@ class Cluster:
 
         Returning counts as acknowledged and raising `Rejected` as failed. Any other exception, returning False and taking
         more than `timeout` seconds leave the outcome unknown. If `function` stores `id`, pass `read_back`, which returns
-        all stored ids.
+        all stored ids. A write that is acknowledged after its timeout must be among them too.
         """
         _require_plain(function, read_back)
         if read_back and list(read_back()):
@@ -123,13 +124,15 @@ class Cluster:
         if self.result is None:
             self._read_back = read_back or self._read_back
             try:
-                ids = self._settle(self._read_back)
+                ids, lost_late = self._settle(self._read_back)
             except Error as error:
                 # A run that has ended by itself has a result already.
                 if error.result is None:
                     raise
-                ids = None
+                ids, lost_late = None, set()
             self.result = self._call("Finish", timeout=None, read_back=None if ids is None else {"ids": ids})
+            if lost_late:
+                _add_late_losses(self.result, lost_late)
             self._close()
         if check and self.result.verdict != results_pb2.VERDICT_PASS:
             raise self._error(self.result)
@@ -185,6 +188,7 @@ class Cluster:
         return self._load is None and self.id in self.controller._submitted
 
     def _settle(self, read_back):
+        """Returns the ids read back, and those missing from them that were acknowledged after their timeout."""
         _require_plain(read_back)
         if self._has_load:
             self.wait_steady()
@@ -192,11 +196,14 @@ class Cluster:
         if self._load:
             self._load.end(last_id)
         if read_back is None:
-            return None
+            return None, set()
+        # Taken first, because the read need not see a write that is acknowledged while it runs.
+        late = self._load.acknowledged_late() if self._load else set()
         ids = read_back()
         if isinstance(ids, (str, bytes)):
             raise TypeError("`read_back` must return a list of ids, not one string")
-        return [int(it) for it in ids]
+        ids = [int(it) for it in ids]
+        return ids, late.difference(ids)
 
     def _call(self, method, **fields):
         try:
@@ -254,6 +261,12 @@ class Fault:
         status = self._cluster._call("WaitForRecovery", timeout=None, fault=self.id, timeout_ms=round(timeout * 1e3))
         recovery = Recovery(status.recovery)
         if not status.recovered:
+            causes = {row.time_to_recover_ms.not_measured for row in recovery.rows}
+            if results_pb2.NOT_MEASURED_UNRESOLVED in causes and results_pb2.NOT_MEASURED_NEVER not in causes:
+                raise Inconclusive(
+                    f"too few operations to measure the recovery from {self.id}; raise the rate or, if another fault "
+                    "followed at once, wait for that one"
+                )
             raise NeverRecovered(f"not recovered from {self.id} within {timeout} s: {recovery}")
         return recovery
 
@@ -270,6 +283,17 @@ class Fault:
 
     def __exit__(self, *_):
         self.heal()
+
+
+def _add_late_losses(result, ids):
+    """Fails `result` for lost writes whose acknowledgements the controller never saw."""
+    result.verdict, result.exit_code = results_pb2.VERDICT_FAIL, EXIT_VIOLATED
+    result.data_loss.acknowledged += len(ids)
+    result.data_loss.lost += len(ids)
+    result.reasons.append(
+        f"{len(ids)} writes were acknowledged after their timeout and then lost, such as id {min(ids)}; the run's reports "
+        "count them as unknown, so raise the `timeout` of `start_load` to see them there"
+    )
 
 
 def _require_plain(*functions):

@@ -18,7 +18,7 @@ def perform(function, operation_id, now):
     try:
         result = function(operation_id)
         # Neither shows that anything was acknowledged.
-        if inspect.isawaitable(result) or inspect.isgenerator(result):
+        if inspect.isawaitable(result) or inspect.isgenerator(result) or hasattr(result, "add_done_callback"):
             outcome, error = OUTCOME_UNKNOWN, "the function returned before doing its work"
         elif result is False:
             outcome, error = OUTCOME_UNKNOWN, "returned False"
@@ -37,6 +37,7 @@ class Load:
         # Send times by id, until the outcome is known or the timeout has passed.
         self._open = {}
         self._ended = []
+        self._late = set()
         self._threads = threading.BoundedSemaphore(IN_FLIGHT_MAX)
         self._last_id, self._cancelled, self._error = None, False, None
         self._sender = threading.Thread(target=self._send, daemon=True)
@@ -50,6 +51,11 @@ class Load:
         self._reporter.join()
         if self._error:
             raise self._error
+
+    def acknowledged_late(self):
+        """Returns the ids that were acknowledged after they had timed out, and so were submitted as unknown."""
+        with self._lock:
+            return set(self._late)
 
     def cancel(self):
         self._cancelled = True
@@ -74,6 +80,8 @@ class Load:
         with self._lock:
             if self._open.pop(operation_id, None) is not None:
                 self._ended.append(operation)
+            elif operation.outcome == OUTCOME_OK:
+                self._late.add(operation_id)
 
     def _report(self):
         is_last = False

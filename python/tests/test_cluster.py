@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 import time
+from concurrent.futures import Future
 from pathlib import Path
 from urllib.request import Request, urlopen
 
@@ -89,6 +90,14 @@ def test_calls_that_still_hang_prevent_recovery(firedrill):
     cluster.abort()
 
 
+def test_recovery_that_cannot_be_measured_is_not_a_failure(firedrill):
+    cluster = firedrill.cluster(store(), **LOOSE)
+    cluster.start_load(lambda _: None, rate=5)
+    with cluster.freeze({"node": "n1"}) as fault, pytest.raises(Inconclusive, match="too few operations"):
+        fault.wait_recovered(timeout=1)
+    cluster.abort()
+
+
 def test_fault_that_the_load_bypasses_is_inconclusive(firedrill):
     cluster = firedrill.cluster(store(), **LOOSE)
     url = f"http://{cluster.nodes()['n1'].endpoints['client']}/healthz"
@@ -109,6 +118,27 @@ def test_single_writes_are_checked_without_a_load(firedrill, options, lost):
     assert (result.data_loss.lost, result.exit_code) == (lost, 7 if lost else 0), result.reasons
     with pytest.raises(Error, match="finished without this `read_back`"):
         cluster.finish(read_back=list, check=False)
+
+
+@pytest.mark.parametrize("is_kept", [True, False])
+def test_write_acknowledged_after_its_timeout_must_be_kept(firedrill, is_kept):
+    steady_state = {"for": "1s", "require": ["put.success >= 99%", "put.p99 < 500ms"]}
+    cluster, stored, late = firedrill.cluster(store(), **{**LOOSE, "steady_state": steady_state}), [], []
+    url = f"http://{cluster.address('n1')}/healthz"
+
+    def put(item):
+        began = time.monotonic()
+        urlopen(url).close()
+        (late if time.monotonic() - began > 1 else stored).append(item)
+
+    cluster.start_load(put, rate=40, timeout=0.5, read_back=lambda: stored + late if is_kept else stored)
+    with cluster.freeze({"node": "n1"}):
+        time.sleep(1.5)
+    result = cluster.finish(check=False)
+    assert late and (result.data_loss.lost, result.exit_code) == ((0, 0) if is_kept else (len(late), 7)), result.reasons
+    if not is_kept:
+        with pytest.raises(Failed, match="acknowledged after their timeout"):
+            cluster.finish()
 
 
 CLIENT = """
@@ -230,6 +260,7 @@ def test_only_a_plain_return_counts_as_acknowledged():
         (lambda _: None, cluster_pb2.OUTCOME_OK),
         (lambda _: False, cluster_pb2.OUTCOME_UNKNOWN),
         (lambda _: (yield), cluster_pb2.OUTCOME_UNKNOWN),
+        (lambda _: Future(), cluster_pb2.OUTCOME_UNKNOWN),
         (raising(OSError()), cluster_pb2.OUTCOME_UNKNOWN),
         (raising(Rejected()), cluster_pb2.OUTCOME_FAILED),
     ]:
