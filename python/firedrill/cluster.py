@@ -17,7 +17,6 @@ from .results import Recovery
 from .v1 import cluster_pb2, events_pb2, results_pb2
 
 EXIT_INCONCLUSIVE = 5
-EXIT_VIOLATED = 7
 RECONNECTS_MAX = 5
 
 
@@ -124,15 +123,13 @@ class Cluster:
         if self.result is None:
             self._read_back = read_back or self._read_back
             try:
-                ids, lost_late = self._settle(self._read_back)
+                read = self._settle(self._read_back)
             except Error as error:
                 # A run that has ended by itself has a result already.
                 if error.result is None:
                     raise
-                ids, lost_late = None, set()
-            self.result = self._call("Finish", timeout=None, read_back=None if ids is None else {"ids": ids})
-            if lost_late:
-                _add_late_losses(self.result, lost_late)
+                read = None
+            self.result = self._call("Finish", timeout=None, read_back=read)
             self._close()
         if check and self.result.verdict != results_pb2.VERDICT_PASS:
             raise self._error(self.result)
@@ -188,7 +185,7 @@ class Cluster:
         return self._load is None and self.id in self.controller._submitted
 
     def _settle(self, read_back):
-        """Returns the ids read back, and those missing from them that were acknowledged after their timeout."""
+        """Ends the load, and returns the `ReadBack` message or None."""
         _require_plain(read_back)
         if self._has_load:
             self.wait_steady()
@@ -196,14 +193,13 @@ class Cluster:
         if self._load:
             self._load.end(last_id)
         if read_back is None:
-            return None, set()
+            return None
         # Taken first, because the read need not see a write that is acknowledged while it runs.
         late = self._load.acknowledged_late() if self._load else set()
         ids = read_back()
         if isinstance(ids, (str, bytes)):
             raise TypeError("`read_back` must return a list of ids, not one string")
-        ids = [int(it) for it in ids]
-        return ids, late.difference(ids)
+        return {"ids": [int(it) for it in ids], "acknowledged_late": sorted(late)}
 
     def _call(self, method, **fields):
         try:
@@ -283,17 +279,6 @@ class Fault:
 
     def __exit__(self, *_):
         self.heal()
-
-
-def _add_late_losses(result, ids):
-    """Fails `result` for lost writes whose acknowledgements the controller never saw."""
-    result.verdict, result.exit_code = results_pb2.VERDICT_FAIL, EXIT_VIOLATED
-    result.data_loss.acknowledged += len(ids)
-    result.data_loss.lost += len(ids)
-    result.reasons.append(
-        f"{len(ids)} writes were acknowledged after their timeout and then lost, such as id {min(ids)}; the run's reports "
-        "count them as unknown, so raise the `timeout` of `start_load` to see them there"
-    )
 
 
 def _require_plain(*functions):

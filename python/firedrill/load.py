@@ -17,8 +17,10 @@ def perform(function, operation_id, now):
     sent, outcome, error = now(), OUTCOME_OK, ""
     try:
         result = function(operation_id)
+        if hasattr(result, "add_done_callback") and not inspect.isawaitable(result):
+            result = result.result()
         # Neither shows that anything was acknowledged.
-        if inspect.isawaitable(result) or inspect.isgenerator(result) or hasattr(result, "add_done_callback"):
+        if inspect.isawaitable(result) or inspect.isgenerator(result):
             outcome, error = OUTCOME_UNKNOWN, "the function returned before doing its work"
         elif result is False:
             outcome, error = OUTCOME_UNKNOWN, "returned False"

@@ -5,8 +5,9 @@ import math
 import os
 import subprocess
 import sys
+import threading
 import time
-from concurrent.futures import Future
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.request import Request, urlopen
 
@@ -123,22 +124,39 @@ def test_single_writes_are_checked_without_a_load(firedrill, options, lost):
 @pytest.mark.parametrize("is_kept", [True, False])
 def test_write_acknowledged_after_its_timeout_must_be_kept(firedrill, is_kept):
     steady_state = {"for": "1s", "require": ["put.success >= 99%", "put.p99 < 500ms"]}
-    cluster, stored, late = firedrill.cluster(store(), **{**LOOSE, "steady_state": steady_state}), [], []
-    url = f"http://{cluster.address('n1')}/healthz"
+    cluster, stored = firedrill.cluster(store(), **{**LOOSE, "steady_state": steady_state}), []
+    timed_out = threading.Event()
 
     def put(item):
-        began = time.monotonic()
-        urlopen(url).close()
-        (late if time.monotonic() - began > 1 else stored).append(item)
+        if item == 1:
+            timed_out.wait(60)
+        if item != 1 or is_kept:
+            stored.append(item)
 
-    cluster.start_load(put, rate=40, timeout=0.5, read_back=lambda: stored + late if is_kept else stored)
-    with cluster.freeze({"node": "n1"}):
-        time.sleep(1.5)
+    cluster.start_load(put, rate=40, timeout=0.5, read_back=lambda: stored)
+    cluster.wait_steady()
+    timed_out.set()
     result = cluster.finish(check=False)
-    assert late and (result.data_loss.lost, result.exit_code) == ((0, 0) if is_kept else (len(late), 7)), result.reasons
-    if not is_kept:
-        with pytest.raises(Failed, match="acknowledged after their timeout"):
-            cluster.finish()
+    assert (result.data_loss.lost, result.exit_code) == ((0, 0) if is_kept else (1, 7)), result.reasons
+    assert json.loads(Path(cluster.dir, "run.json").read_text())["exit_code"] == result.exit_code
+
+
+ROLLOUT = {"batch": "100%", "gate": {"health": {"require": ["request.success >= 99%"], "for": "1s", "timeout": "30s"}}}
+
+
+def test_health_gate_uses_the_callers_load(firedrill):
+    cluster = firedrill.cluster(store(), **LOOSE)
+    url = f"http://{cluster.address('n1')}/healthz"
+    cluster.start_load(lambda _: urlopen(url).close(), rate=40)
+    cluster.migrate({"rolling_restart": ROLLOUT})
+    cluster.finish()
+
+
+def test_health_gate_without_a_load_is_refused(firedrill):
+    cluster = firedrill.cluster(store())
+    with pytest.raises(ControllerError, match="gate: none"):
+        cluster.migrate({"rolling_restart": ROLLOUT})
+    cluster.abort()
 
 
 CLIENT = """
@@ -260,7 +278,8 @@ def test_only_a_plain_return_counts_as_acknowledged():
         (lambda _: None, cluster_pb2.OUTCOME_OK),
         (lambda _: False, cluster_pb2.OUTCOME_UNKNOWN),
         (lambda _: (yield), cluster_pb2.OUTCOME_UNKNOWN),
-        (lambda _: Future(), cluster_pb2.OUTCOME_UNKNOWN),
+        (lambda _: ThreadPoolExecutor().submit(time.sleep, 0.01), cluster_pb2.OUTCOME_OK),
+        (lambda it: ThreadPoolExecutor().submit(raising(OSError()), it), cluster_pb2.OUTCOME_UNKNOWN),
         (raising(OSError()), cluster_pb2.OUTCOME_UNKNOWN),
         (raising(Rejected()), cluster_pb2.OUTCOME_FAILED),
     ]:

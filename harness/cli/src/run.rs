@@ -392,7 +392,7 @@ fn exit_for_rejection(status: &tonic::Status) -> Exit {
         Some(grpc::INVALID_SCENARIO) => Exit::Invalid,
         _ if matches!(
             status.code(),
-            tonic::Code::Unauthenticated | tonic::Code::PermissionDenied
+            tonic::Code::Unauthenticated | tonic::Code::PermissionDenied | tonic::Code::InvalidArgument
         ) =>
         {
             Exit::Usage

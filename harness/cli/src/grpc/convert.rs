@@ -37,6 +37,7 @@ pub(super) fn to_status(error: RunError) -> Status {
         RunError::NoSuchArtifact(_) => (Code::NotFound, "NO_SUCH_ARTIFACT"),
         RunError::Ended(_) => (Code::FailedPrecondition, "RUN_ENDED"),
         RunError::WrongPhase(_) => (Code::FailedPrecondition, "NOT_NOW"),
+        RunError::NodeNotReady(_) => (Code::FailedPrecondition, "NODE_NOT_READY"),
         RunError::Failure(_) => (Code::Internal, "FAILURE"),
     };
     status(code, reason, error.to_string())

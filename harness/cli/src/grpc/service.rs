@@ -289,7 +289,12 @@ impl Wire for ControllerService {
         let call = call("Finish", &request, |it| json!({ "run": it.run }));
         let wire::FinishRequest { run, read_back } = request.into_inner();
         let cluster = self.cluster(&run)?;
-        let finish = async move { cluster.finish(read_back.as_ref().map(|it| &it.ids[..])).await };
+        let finish = async move {
+            match &read_back {
+                Some(read) => cluster.finish(Some(&read.ids), &read.acknowledged_late).await,
+                None => cluster.finish(None, &[]).await,
+            }
+        };
         let outcome = self
             .audited(call, finish, |it| json!({ "verdict": it.verdict }))
             .await?;

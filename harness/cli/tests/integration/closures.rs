@@ -149,6 +149,31 @@ async fn only_a_definite_failure_is_recorded_as_failed() {
 }
 
 #[tokio::test]
+async fn write_acknowledged_after_its_timeout_must_be_kept() {
+    let respond = async |id| {
+        if id == 1 {
+            block(1200);
+        }
+        Ok(())
+    };
+    let read = async |ids: Vec<u64>| Ok(ids.into_iter().filter(|id| *id != 1).collect());
+    let run = run_without_faults(store(&[]), in_memory(respond, read).timeout(secs(1))).await;
+    assert_eq!(verdict_of(&run.unwrap(), "lost-acked"), Verdict::Fail);
+}
+
+#[tokio::test]
+async fn recovery_with_too_few_operations_is_inconclusive() {
+    let cluster = store(&[]).start().await.unwrap();
+    let load = cluster.load(Operations::per_second(5, async |_| Ok(()))).start().await;
+    load.as_ref().unwrap().steady(secs(1)).await.unwrap();
+    let fault = cluster.freeze(Target::Node("n1".to_owned())).await.unwrap();
+    let recovery = fault.heal_and_recover(secs(1)).await;
+    assert!(matches!(recovery, Err(Error::Inconclusive(_))), "{recovery:?}");
+    drop(load);
+    remove(cluster);
+}
+
+#[tokio::test]
 async fn foreign_failed_and_repeated_ids_violate_checks() {
     let respond = async |id| if id == 1 { Err(Failure::definite("no")) } else { Ok(()) };
     let read = async |ids: Vec<u64>| Ok([ids, vec![2, 999_999]].concat());

@@ -30,7 +30,13 @@ async fn start(client: &mut Client, yaml: &str, lease_ms: u32) -> Result<wire::S
 }
 
 async fn finish(client: &mut Client, run: &str, ids: Option<&[u64]>) -> Result<wire::RunEnded, Status> {
-    let (run, read_back) = (run.to_owned(), ids.map(|ids| wire::ReadBack { ids: ids.to_vec() }));
+    let (run, read_back) = (
+        run.to_owned(),
+        ids.map(|ids| wire::ReadBack {
+            ids: ids.to_vec(),
+            ..Default::default()
+        }),
+    );
     let finished = client.finish(wire::FinishRequest { run, read_back }).await;
     finished.map(tonic::Response::into_inner)
 }
@@ -167,6 +173,12 @@ async fn invalid_clusters_start_nothing() {
     let program = UNLOADED.replace("kind: messaging, nodes: 1, shards: 1", command);
     for (yaml, lease_ms, code, expected) in [
         (with_steps.as_str(), 0, Code::InvalidArgument, "no `steps`"),
+        (
+            &format!("{UNLOADED}repeat: 2"),
+            0,
+            Code::InvalidArgument,
+            "cannot `repeat`",
+        ),
         (UNLOADED, 999, Code::InvalidArgument, "lease_ms is 999"),
         (&program, 0, Code::PermissionDenied, "--allow-program true"),
     ] {
@@ -178,4 +190,29 @@ async fn invalid_clusters_start_nothing() {
         1,
         "only the audit log"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directory_that_is_in_use_is_refused() {
+    let bench = Bench::new();
+    let server = Server::start(&bench, &[]);
+    let mut client = server.controller();
+    let other = start(&mut client, UNLOADED, 0).await.unwrap();
+    for (out_dir, expected) in [
+        (format!("{}/run.json", other.dir), "within the directory of run"),
+        ("runs/unloaded".to_owned(), "not empty"),
+    ] {
+        let scenario = Some(wire::StartRunRequest {
+            scenario_yaml: UNLOADED.to_owned(),
+            out_dir,
+            ..Default::default()
+        });
+        let refused = client.start_cluster(wire::StartClusterRequest { scenario, lease_ms: 0 });
+        let status = refused.await.unwrap_err();
+        assert!(
+            status.code() == Code::InvalidArgument && status.message().contains(expected),
+            "{status}"
+        );
+    }
+    assert_eq!(finish(&mut client, &other.run, None).await.unwrap().exit_code, 5);
 }

@@ -25,6 +25,7 @@ impl SystemView {
         self.processes.sort_by_key(|e| e.at);
         self.reads.sort_by_key(|e| (e.began, e.ended));
         self.index_operations();
+        self.index_late_acks();
         self.index_sightings();
         for extension in extension::all() {
             extension.index(self);

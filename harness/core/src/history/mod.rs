@@ -21,6 +21,7 @@ mod facts;
 pub mod fixture;
 mod index;
 mod items;
+mod late_ack;
 mod migration;
 mod name;
 mod nodes;
@@ -52,6 +53,7 @@ pub use event::*;
 pub use extension::{HistoryExtension, RegisteredExtension, is_application_error};
 pub use facts::{HOLD, LAG_P99_MS_MAX, LoadFacts, PHASE_OPERATIONS_MIN, RunFacts, SHED_RATIO_MAX};
 pub use items::{CommitStatus, Item, Items, LogicalOp};
+pub use late_ack::LateAck;
 pub use migration::{
     Migration, MigrationChange, MigrationEnd, MigrationEvent, MigrationMove, MigrationPhase, ProgressCounts, migrations,
 };

@@ -36,6 +36,7 @@ use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
     network::links::Network,
+    operation::OperationKind,
     process::{count_guard::CountGuard, freeze_tracker::FreezeTracker, limit_tracker::LimitTracker, nodes::Nodes},
     registry::FaultSpec,
     resolve::{Action, LinkRules, ResolveContext, ResolvedFault},
@@ -243,6 +244,13 @@ impl Engine {
             Ok(resolution) => resolution,
             Err(error) => return Ok(armed(Err(error), snapshot)),
         };
+        if let Action::Operation(plan) = &resolved.action
+            && matches!(&plan.work, OperationKind::Rollout(rollout) if rollout.gate.is_some())
+            && self.shared.stats.get().is_none()
+        {
+            let reason = "a health gate is evaluated on a load; start one, or use `gate: none`";
+            return Err(SpecError::Invalid(reason.to_owned()).into());
+        }
         if let Action::LinkRules(rules) | Action::Flap { rules, .. } | Action::UntilRepaired { rules, .. } =
             &resolved.action
         {

@@ -222,8 +222,8 @@ impl ClusterGuard {
     }
 
     /// Ends the run and returns its outcome, also if it has ended already. `read_back` holds the ids that the caller
-    /// read after [`ClusterGuard::settle`].
-    pub async fn finish(&self, read_back: Option<&[u64]>) -> Result<RunOutcome, RunError> {
+    /// read after [`ClusterGuard::settle`], and `late` those that were acknowledged between their timeout and that read.
+    pub async fn finish(&self, read_back: Option<&[u64]>, late: &[u64]) -> Result<RunOutcome, RunError> {
         let finish = async |view: Arc<ClusterView>| {
             let needs_settle = {
                 let state = lock(&self.0.state);
@@ -236,6 +236,9 @@ impl ClusterGuard {
                 return not_now(
                     "the load was started without `writes`, so there is nothing to compare a read-back with",
                 );
+            }
+            if !late.is_empty() {
+                caller_log(&view)?.acknowledge_late(late)?;
             }
             let is_first = self.advance(Stage::Finishing)? < Stage::Finishing;
             if is_first {

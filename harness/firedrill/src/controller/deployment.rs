@@ -175,7 +175,7 @@ impl Deployment {
                     system: self.name.clone(),
                     number: self.number,
                     loads,
-                    client: closures.open(self.context.recorder.clone(), self.context.clock)?,
+                    client: closures.open(&self.name, self.context.recorder.clone(), self.context.clock)?,
                     labels: self.system.client_links().labels,
                     recorder: workload_context.recorder,
                     clock: self.context.clock,

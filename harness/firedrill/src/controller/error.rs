@@ -1,5 +1,7 @@
 //! Why a run ends early, and why a request to it fails.
 
+use firedrill_fault::FaultError;
+
 /// Why a run ended early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Halt {
@@ -71,7 +73,20 @@ pub enum RunError {
     /// The request is not valid in the run's current phase.
     #[error("{0}")]
     WrongPhase(String),
+    /// A node did not become ready when its fault was healed.
+    #[error("{0}")]
+    NodeNotReady(String),
     /// Any other failure.
     #[error("{0}")]
     Failure(String),
+}
+
+impl From<FaultError> for RunError {
+    fn from(error: FaultError) -> Self {
+        match error {
+            FaultError::Spec(_) => Self::Invalid(error.to_string()),
+            FaultError::NotReady(reason) => Self::NodeNotReady(reason),
+            _ => Self::Failure(error.to_string()),
+        }
+    }
 }

@@ -75,8 +75,10 @@ impl Run {
                 Action::CallerLoad { plan, workload } => {
                     self.plan = *plan;
                     self.freeze(context)?;
-                    self.deployments[0].workload = workload;
-                    self.deployments[0].engine.require_client_traffic();
+                    let deployment = &mut self.deployments[0];
+                    deployment.engine = deployment.engine.clone().with_workload_stats(workload.stats());
+                    deployment.engine.require_client_traffic();
+                    deployment.workload = workload;
                     break None;
                 }
                 Action::SkipLoad => {

@@ -65,8 +65,11 @@ impl Launch {
     /// Creates the run directory and the channels of a run that follows its plan's steps.
     pub(super) fn prepare(plan: Plan, dir: Option<PathBuf>) -> Result<(Self, RunControls), RunError> {
         let state = StateDir::of_user().map_err(|error| RunError::Failure(error.to_string()))?;
-        let dir =
-            run_dir::create(dir, &plan.scenario, plan.seed).map_err(|error| RunError::Failure(error.to_string()))?;
+        let is_requested = dir.is_some();
+        let dir = run_dir::create(dir, &plan.scenario, plan.seed).map_err(|error| match is_requested {
+            true => RunError::InvalidArgument(error.to_string()),
+            false => RunError::Failure(error.to_string()),
+        })?;
         let (stop, stopped) = watch::channel(false);
         let (commands, inbox) = mpsc::channel(QUEUE_MAX);
         let launch = Self {
@@ -394,10 +397,7 @@ async fn inject(
         clock.sleep(lease).await;
         let _ = lease_engine.heal(&lease_id).await;
     }));
-    let injection = engine
-        .inject(&id, spec)
-        .await
-        .map_err(|error| RunError::Failure(error.to_string()))?;
+    let injection = engine.inject(&id, spec).await?;
     let events = recorder.timeline(0);
     let migration = events.iter().rev().find_map(|event| match &**event {
         Event::Migration(it) if it.id == id => match it.change {
@@ -420,10 +420,7 @@ async fn heal(engines: &[Engine], fault: Option<&str>) -> Result<Vec<String>, Ru
     for engine in engines {
         for id in engine.active() {
             if fault.is_none_or(|fault| fault == id) {
-                engine
-                    .heal(&id)
-                    .await
-                    .map_err(|error| RunError::Failure(error.to_string()))?;
+                engine.heal(&id).await?;
                 healed.push(id);
             }
         }

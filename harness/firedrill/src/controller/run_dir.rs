@@ -64,6 +64,12 @@ pub(super) fn create(requested: Option<PathBuf>, scenario: &str, seed: u64) -> R
     Err(RunDirError::Full(parent))
 }
 
+/// Returns whether `path`, which need not exist, is the canonical directory `dir` or lies below it.
+pub(super) fn is_inside(path: &Path, dir: &Path) -> bool {
+    let existing = path.ancestors().find_map(|it| it.canonicalize().ok());
+    existing.is_some_and(|it| it.starts_with(dir))
+}
+
 /// Removes the nodes' directories from the run directory `dir`, which must be canonical. Symbolic links are not
 /// followed.
 ///

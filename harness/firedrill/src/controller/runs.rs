@@ -5,7 +5,7 @@ use std::{
     fs::File,
     io,
     num::NonZeroUsize,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -26,6 +26,7 @@ use super::{
     policy::Policy,
     requests::{Command, InjectedFault},
     run::{Launch, RunControls},
+    run_dir::{self, RUNS_DIR},
 };
 use crate::{
     plan::{self, Plan, PlanError},
@@ -110,7 +111,7 @@ impl Controller {
     }
 
     /// Creates a controller for other callers. They can start only what `policy` allows, and write only below the
-    /// existing directory [`RUNS_DIR`](super::RUNS_DIR).
+    /// existing directory [`RUNS_DIR`].
     #[must_use]
     pub fn with_policy(policy: Policy, runs_max: NonZeroUsize) -> Self {
         Self {
@@ -198,6 +199,17 @@ impl Controller {
             return Err(RunError::Busy(format!(
                 "the runs {running:?} are in progress and the limit is {limit}; wait for one, abort one, or raise \
                  `firedrill serve --max-runs`"
+            )));
+        }
+        let default_parent = || Path::new(RUNS_DIR).join(&plan.scenario);
+        let place = request.dir.clone().unwrap_or_else(default_parent);
+        if let Some(other) = running
+            .iter()
+            .find(|id| run_dir::is_inside(&place, &runs[id].controls.feed.dir))
+        {
+            return Err(RunError::InvalidArgument(format!(
+                "{} is within the directory of run {other}; choose a new directory",
+                place.display()
             )));
         }
         // Counting from the time keeps the clients of an earlier controller away from the runs of this one.

@@ -89,6 +89,8 @@ impl From<RunError> for Error {
         let message = error.to_string();
         match error {
             RunError::CapabilityMissing(_) => Self::Missing(message),
+            // Only the analysis can tell a broken node from a start timeout that was too short.
+            RunError::NodeNotReady(_) => Self::Inconclusive(format!("{message}; finish the load for a verdict")),
             RunError::Failure(_) => Self::Harness(message),
             _ => Self::Invalid(message),
         }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use firedrill_recovery::Measurement;
+
 use super::{Error, Recovery, Result, run_thread::RunThread};
 use crate::controller::InjectedFault;
 
@@ -44,13 +46,21 @@ impl<'a> Fault<'a> {
     /// `timeout` counts from this call and does not include the period for which steady state must hold.
     ///
     /// # Errors
-    /// Returns [`Error::NeverRecovered`], with the metrics so far, if the workload does not recover in time.
+    /// Returns [`Error::NeverRecovered`], with the metrics so far, if the workload does not recover in time, and
+    /// [`Error::Inconclusive`] if there were too few operations to tell.
     pub async fn recovered(&self, timeout: Duration) -> Result<Recovery> {
         let status = self.run_thread.run().recovered(self.id(), timeout).await;
         let status = self.run_thread.explain(status).await?;
         let recovery = Recovery::new(self.id(), self.targets(), status.rows);
         if status.recovered {
             return Ok(recovery);
+        }
+        if recovery.time_to_recover.0 == Measurement::Unresolved {
+            return Err(Error::Inconclusive(format!(
+                "too few operations to measure the recovery from {}; raise the rate or, if another fault followed at \
+                 once, wait for that one",
+                self.id()
+            )));
         }
         Err(Error::NeverRecovered {
             recovery: Box::new(recovery),

@@ -10,7 +10,9 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, lock},
-    history::{Class, Event, HarnessEvent, HarnessKind, ID_SET, Operation, Outcome, ReadBack, ReadItem, Subject},
+    history::{
+        Class, Event, HarnessEvent, HarnessKind, ID_SET, LateAck, Operation, Outcome, ReadBack, ReadItem, Subject,
+    },
 };
 use tokio::task::JoinSet;
 
@@ -179,6 +181,27 @@ impl CallerLog {
                 meter.ended(it.class, it.outcome, it.intended, it.done);
             }
             self.engine.recorder.record(Event::Op(it));
+        }
+        Ok(())
+    }
+
+    /// Records that writes which were submitted as unknown have been acknowledged since.
+    ///
+    /// # Errors
+    /// Fails without recording anything if an id was not submitted or the log is closed.
+    pub fn acknowledge_late(&self, ids: &[u64]) -> Result<(), CallerError> {
+        let (mut state, at) = (lock(&self.state), self.engine.clock.now());
+        if state.closed {
+            return Err(CallerError::NotNow("the run is finishing"));
+        }
+        if let Some(&id) = ids.iter().find(|id| !state.submitted.contains(id)) {
+            let problem = "is listed as acknowledged late, but was never submitted".to_owned();
+            return Err(CallerError::Operation { id, problem });
+        }
+        for id in ids {
+            let (system, item) = (self.engine.system.clone(), id + self.id_offset);
+            self.engine.recorder.record(Event::custom(LateAck { system, at, item }));
+            state.acknowledged = true;
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use std::{
 use async_trait::async_trait;
 use firedrill_core::{
     base::{Nanos, RunClock, panic_message},
-    history::{Event, HarnessEvent, HarnessKind, ReadItem, Recorder},
+    history::{Event, HarnessEvent, HarnessKind, LateAck, ReadItem, Recorder},
 };
 use tokio::sync::{Semaphore, oneshot};
 
@@ -110,13 +110,14 @@ impl Closures {
         self.read_back.is_some()
     }
 
-    /// Creates the client for one run. It reports a panic of a closure to `recorder`.
+    /// Creates the client of `system` for one run. It reports panics and late acknowledgements to `recorder`.
     ///
     /// # Errors
     /// Fails if threads cannot be started.
-    pub fn open(self, recorder: Recorder, clock: RunClock) -> Result<Arc<dyn OpClient>, WorkloadError> {
+    pub fn open(self, system: &str, recorder: Recorder, clock: RunClock) -> Result<Arc<dyn OpClient>, WorkloadError> {
         Ok(Arc::new(ClosureClient {
             closures: self,
+            system: system.to_owned(),
             // The rest of the pool is for the closures' own use, such as name lookups.
             executor: Executor::for_closures(2 * THREADS_MAX)?,
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
@@ -136,6 +137,7 @@ impl fmt::Debug for Closures {
 
 struct ClosureClient {
     closures: Closures,
+    system: String,
     executor: Executor,
     threads: Arc<Semaphore>,
     /// Requests, unlike puts, come without an ID.
@@ -161,11 +163,13 @@ impl Drop for StartGuard<'_> {
 
 impl ClosureClient {
     /// Calls `closure` on a thread of its own. Dropping this future cancels the call at its next `await`.
+    /// `written` is the item that the call writes, if any.
     async fn call<A: Send + 'static, T: Send + 'static>(
         &self,
         name: &'static str,
         closure: &Closure<A, T>,
         argument: A,
+        written: Option<u64>,
         route: &Route,
     ) -> AttemptResult<T> {
         let (clock, started) = (self.clock, Arc::<OnceLock<Nanos>>::default());
@@ -177,6 +181,7 @@ impl ClosureClient {
         let permit = Arc::clone(&self.threads).acquire_owned().await;
         let (closure, runtime) = (Arc::clone(closure), self.executor.handle().clone());
         let (recorder, panicked) = (self.recorder.clone(), Arc::clone(&self.panicked));
+        let written = written.map(|item| (item, self.system.clone()));
         let (mut reply, answer) = oneshot::channel();
         self.executor.handle().spawn_blocking(move || {
             let _permit = permit;
@@ -189,7 +194,13 @@ impl ClosureClient {
                 }
             };
             match catch_unwind(AssertUnwindSafe(|| runtime.block_on(call))) {
-                Ok(Some(result)) => drop(reply.send(result)),
+                Ok(Some(result)) => {
+                    // A closure that blocks cannot be cancelled, so it may succeed after its timeout.
+                    if let (Err(Ok(_)), Some((item, system))) = (reply.send(result), written) {
+                        let at = clock.now();
+                        recorder.record(Event::custom(LateAck { system, at, item }));
+                    }
+                }
                 // Recorded here, because nothing waits for a call that has timed out.
                 Err(panic) if !panicked.swap(true, Ordering::Relaxed) => {
                     let (at, kind, message) = (clock.now(), HarnessKind::Failure, panic_message(panic.as_ref()));
@@ -221,13 +232,13 @@ impl OpClient for ClosureClient {
     }
 
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
-        let called = self.call("operation", &self.closures.operation, put.item, route);
+        let called = self.call("operation", &self.closures.operation, put.item, Some(put.item), route);
         called.await.map(|()| None)
     }
 
     async fn request(&self, route: &Route) -> AttemptResult<()> {
         let id = self.next_request.fetch_add(1, Ordering::Relaxed);
-        self.call("operation", &self.closures.operation, id, route).await
+        self.call("operation", &self.closures.operation, id, None, route).await
     }
 
     /// Only a write with an unknown outcome can still take effect. A set has no order for it to disturb, and the checks
@@ -246,7 +257,7 @@ impl OpClient for ClosureClient {
             item: Some(id),
             hash: 0,
         };
-        let ids = self.call("read-back", read_back, (), &Route::default()).await;
+        let ids = self.call("read-back", read_back, (), None, &Route::default()).await;
         ids.map(|ids| (1..).zip(ids).map(item).collect())
     }
 }

@@ -64,6 +64,9 @@ impl Validate for Scenario {
         findings.check(!is_cluster || self.steps.is_empty(), "steps", || {
             "a cluster has no `steps`; remove them and call Inject, or run the scenario with StartRun".to_owned()
         });
+        findings.check(!is_cluster || self.repeat == 1, "repeat", || {
+            "a cluster cannot `repeat`; remove it and start a cluster for each repetition".to_owned()
+        });
         expected::steady(self, &mut findings);
         steps::steps(self, &mut findings);
         expected::expectations(self, is_cluster, &mut findings);
