@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Returns the largest fraction of bad operations in any full `stable_for` window between `recovered` and `end`. `samples`
-/// must be sorted by `intended`.
+/// must be sorted by `intended`. A window with too few operations is extended.
 pub(crate) fn second_dip(
     samples: &[Sample<'_>],
     baseline: &Baseline,
@@ -29,7 +29,9 @@ pub(crate) fn second_dip(
         if window_end > end {
             break;
         }
-        while let Some(next) = samples.get(until).filter(|next| next.intended < window_end) {
+        while let Some(next) = samples.get(until)
+            && next.intended < if until < from + OPERATIONS_MIN { end } else { window_end }
+        {
             bad += usize::from(baseline.is_bad(next));
             late += usize::from(baseline.is_harness_lag(next));
             until += 1;

@@ -58,6 +58,8 @@ pub(crate) struct PrefixSums<'a> {
     baseline: Baseline,
     stable_for: Duration,
     load_end: Nanos,
+    /// Whether a window grows beyond `stable_for` until it has [`OPERATIONS_MIN`] operations.
+    extends: bool,
 }
 
 impl<'a> PrefixSums<'a> {
@@ -82,7 +84,24 @@ impl<'a> PrefixSums<'a> {
             baseline: *baseline,
             stable_for,
             load_end,
+            extends: false,
         }
+    }
+
+    /// Sets whether windows with too few operations are extended instead of skipped.
+    pub(crate) const fn extending(mut self, extends: bool) -> Self {
+        self.extends = extends;
+        self
+    }
+
+    /// Returns the bad operations that sparse traffic leaves without a window, because too few others follow.
+    pub(crate) fn unevaluated(&self) -> Vec<Nanos> {
+        let tail = self.samples.len().saturating_sub(OPERATIONS_MIN);
+        if !self.extends || self.samples.is_empty() || !self.whole(tail) {
+            return Vec::new();
+        }
+        let bad = (tail + 1..self.samples.len()).filter(|index| self.service_bad[*index]);
+        bad.map(|index| self.samples[index].intended).collect()
     }
 
     /// Returns the index just past the `stable_for` window that starts at operation `at`.
@@ -92,7 +111,9 @@ impl<'a> PrefixSums<'a> {
         let later = &self.samples[at..];
         let mut limits = std::iter::successors(Some(256), |limit| Some(limit * 2));
         let limit = limits.find(|limit| later.get(*limit).is_none_or(|s: &Sample<'_>| s.intended >= end));
-        at + later[..limit.unwrap_or(usize::MAX).min(later.len())].partition_point(|s| s.intended < end)
+        let inside = later[..limit.unwrap_or(usize::MAX).min(later.len())].partition_point(|s| s.intended < end);
+        let least = if self.extends { OPERATIONS_MIN } else { 0 };
+        at + inside.max(least).min(later.len())
     }
 
     /// Returns whether the window starting at `at` is within the baseline, or `None` if it has too few operations.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use firedrill_core::{
     base::LookupSet,
-    history::{Class, History, SystemView},
+    history::{Class, History, SystemView, Trigger},
 };
 
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
     outage::{Outage, PrefixSums, find, split},
     replica_catch_up::{Commits, replica_catch_up},
     row::Row,
-    row_builder::{RowBuilder, SharedMetrics, with_onsets},
+    row_builder::{RowBuilder, SharedMetrics, is_dense, with_onsets},
     sample::{ALL_CLIENTS, Members, classes, groups, samples_of},
     sample_index::SampleIndex,
     status::{Elections, OpenSessions, StatusContext, elections, sessions_back},
@@ -116,7 +116,11 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
             }
             let baseline = Baseline::of(history, &system.name, class, &group, &samples);
             let stable_for = history.facts.stable_for;
-            let sums = baseline.map(|it| PrefixSums::new(&samples, &it, stable_for, history.load_end()));
+            // A surge can make an episode dense on average. An outage in its quiet parts must still be found.
+            let extends = class.info().trigger != Trigger::Connection
+                && episodes.iter().any(|episode| is_dense(&samples, episode, stable_for));
+            let sums =
+                baseline.map(|it| PrefixSums::new(&samples, &it, stable_for, history.load_end()).extending(extends));
             let outages = |success_min| Some(find(sums.as_ref()?, success_min));
             let pieces = |outages: &[Outage]| Some(split(outages, sums.as_ref()?, &starts));
             let whole = baseline.and_then(|it| outages(it.success_min));
@@ -132,6 +136,7 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
                 index: SampleIndex::new(&samples),
                 users: users.len(),
                 backlog,
+                unevaluated: sums.as_ref().map(PrefixSums::unevaluated).unwrap_or_default(),
                 outages: whole.as_deref().and_then(pieces).and_then(with_onsets),
                 outages_by_threshold: THRESHOLDS
                     .iter()

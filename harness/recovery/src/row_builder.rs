@@ -46,6 +46,8 @@ pub(crate) struct RowBuilder<'a> {
     pub(crate) backlog: Option<Backlog>,
     pub(crate) baseline: Option<Baseline>,
     pub(crate) outages: Option<Outages>,
+    /// The scheduled times of the bad operations that no window covers.
+    pub(crate) unevaluated: Vec<Nanos>,
     pub(crate) outages_by_threshold: Vec<(&'static str, f64, Outages)>,
 }
 
@@ -74,6 +76,14 @@ pub(crate) fn with_onsets(
         harmed.map(|s| baseline.onset(s)).min()
     };
     outages.into_iter().map(|outage| (outage, onset(&outage))).collect()
+}
+
+/// Returns whether the average window of the episode has enough operations to be evaluated.
+pub(crate) fn is_dense(samples: &[Sample<'_>], episode: &Episode, stable_for: Duration) -> bool {
+    let before = |at| samples.partition_point(|s| s.intended < at);
+    let inside = before(episode.horizon).saturating_sub(before(episode.effective));
+    let windows = episode.horizon.since(episode.effective).as_secs_f64() / stable_for.as_secs_f64();
+    count(inside) >= count(OPERATIONS_MIN) * windows.max(1.0)
 }
 
 /// Returns the start of the first of the sorted, disjoint `intervals` that ends after `at`.
@@ -168,12 +178,16 @@ impl RowBuilder<'_> {
         row
     }
 
-    /// Returns whether the average window has enough operations to be evaluated.
+    /// Returns whether the episode has enough operations to be evaluated.
     fn resolved(&self, episode: &Episode) -> bool {
-        let inside = self.between(episode.effective, episode.horizon).len();
-        let stretches =
-            episode.horizon.since(episode.effective).as_secs_f64() / self.history.facts.stable_for.as_secs_f64();
-        self.baseline.is_some() && count(inside) >= count(OPERATIONS_MIN) * stretches.max(1.0)
+        let last_outage = self.outages.as_deref().and_then(<[_]>::last);
+        let is_unexplained = |at: &Nanos| {
+            (episode.effective..episode.horizon).contains(at)
+                && last_outage.is_none_or(|(outage, _)| outage.to.is_some_and(|to| to <= *at))
+        };
+        self.baseline.is_some()
+            && is_dense(self.samples, episode, self.history.facts.stable_for)
+            && !self.unevaluated.iter().any(is_unexplained)
     }
 
     fn between(&self, from: Nanos, to: Nanos) -> &[Sample<'_>] {

@@ -103,6 +103,41 @@ fn each_fault_is_measured_from_its_own_start() {
     assert_eq!(row(&rows, "1-kill", "send", "all").relapses.value(), Some(0.0));
 }
 
+/// Returns the run's row for sends whose rate drops to one per second at 6 s, and which are refused from `from_ms` to
+/// `to_ms`. The load ends at 60 s.
+fn after_a_surge(from_ms: u64, to_ms: u64) -> Row {
+    let script = Script {
+        gap: Duration::from_millis(1),
+        retries: 1,
+        outages: [(4000, 4500), (from_ms, to_ms)]
+            .map(|(from, to)| OutageSpec::ms(from, to, Effect::Refuse))
+            .into(),
+        load_end: at(60_000),
+        ..Script::default()
+    };
+    let (mut events, mut seconds) = (script.events(), std::collections::BTreeSet::new());
+    events.retain(|event| match event {
+        Event::Op(op) => op.intended < at(6000) || (!op.probe && seconds.insert(op.intended.0 / 1_000_000_000)),
+        _ => true,
+    });
+    row(&rows(&History::new(script.header(), events)), "run", "send", "all").clone()
+}
+
+#[test]
+fn outage_in_sparse_traffic_after_a_surge_is_found() {
+    let row = after_a_surge(20_000, 40_000);
+    assert_within_bound(&row.downtime_ms, 20_500.0, "downtime");
+    assert_eq!(row.second_dip.value(), Some(1.0));
+}
+
+#[test]
+fn failures_among_the_last_sparse_operations_leave_recovery_unresolved() {
+    assert_eq!(
+        after_a_surge(54_000, 59_000).time_to_recover_ms,
+        Measurement::Unresolved
+    );
+}
+
 #[test]
 fn outage_that_outlasts_run_never_recovers() {
     let script = Script {
