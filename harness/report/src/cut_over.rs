@@ -18,41 +18,60 @@ pub(crate) struct Gap {
     pub(crate) open: bool,
 }
 
-/// Returns the longest gap of any shard that overlaps a cut-over window in which the shard had requests, or `None` if
-/// there were no such requests. Shards are measured separately, so that a healthy one cannot hide another's gap.
-pub(crate) fn longest_gap(requests: &[&Attempt], windows: &[(Nanos, Nanos)], load_end: Nanos) -> Option<Gap> {
-    let mut by_shard: BTreeMap<&str, Vec<&Attempt>> = BTreeMap::new();
-    for op in requests {
-        by_shard.entry(&op.needs).or_default().push(op);
-    }
-    let gaps = by_shard.values().filter_map(|ops| gap_among(ops, windows, load_end));
-    gaps.max_by_key(|gap| gap.duration)
+/// A group of requests, such as those to one shard, indexed so that a query costs time only for its own window.
+pub(crate) struct Traffic<'a> {
+    /// Sorted by `intended`.
+    pub(crate) requests: Vec<&'a Attempt>,
+    successes: Vec<Success>,
+    spacing: Duration,
+    load_end: Nanos,
 }
 
-/// Like [`longest_gap`], but treats all of `ops` as one group.
-pub(crate) fn gap_among(ops: &[&Attempt], windows: &[(Nanos, Nanos)], load_end: Nanos) -> Option<Gap> {
-    let successes = successes(ops, load_end);
-    let spacing = spacing(ops);
-    let has_traffic = |(from, to): &&(Nanos, Nanos)| ops.iter().any(|op| op.intended >= *from && op.intended < *to);
-    let gaps = windows.iter().filter(has_traffic).flat_map(|(from, to)| {
-        let overlapping = successes
-            .windows(2)
-            .filter(|pair| pair[1].at > *from && pair[0].at < *to);
-        overlapping.map(|pair| Gap {
+impl<'a> Traffic<'a> {
+    pub(crate) fn new(mut requests: Vec<&'a Attempt>, load_end: Nanos) -> Self {
+        requests.sort_by_key(|op| op.intended);
+        Self {
+            successes: successes(&requests, load_end),
+            spacing: spacing(&requests),
+            requests,
+            load_end,
+        }
+    }
+
+    /// Returns the requests scheduled from `from` until before `to`.
+    pub(crate) fn between(&self, (from, to): (Nanos, Nanos)) -> &[&'a Attempt] {
+        let before = |at| self.requests.partition_point(|op| op.intended < at);
+        &self.requests[before(from)..before(to.max(from))]
+    }
+
+    fn gaps(&self, (from, to): (Nanos, Nanos)) -> impl Iterator<Item = Gap> {
+        let first = self.successes.partition_point(|it| it.at <= from).saturating_sub(1);
+        let pairs = self.successes[first..].windows(2);
+        pairs.take_while(move |pair| pair[0].at < to).map(|pair| Gap {
             duration: pair[1].at.since(pair[0].at),
-            bound: 2 * spacing + pair[1].latency.min(spacing) + pair[1].lag,
-            open: pair[1].at == load_end,
+            bound: 2 * self.spacing + pair[1].latency.min(self.spacing) + pair[1].lag,
+            open: pair[1].at == self.load_end,
         })
+    }
+}
+
+/// Returns the longest gap of any group that overlaps a cut-over window in which the group had requests, or `None` if
+/// there were no such requests. Groups are measured separately, so that a healthy one cannot hide another's gap.
+pub(crate) fn longest_gap(groups: &[&Traffic<'_>], windows: &[(Nanos, Nanos)]) -> Option<Gap> {
+    let gaps = groups.iter().flat_map(|group| {
+        let busy = windows.iter().filter(|window| !group.between(**window).is_empty());
+        busy.flat_map(|window| group.gaps(*window))
     });
     gaps.max_by_key(|gap| gap.duration)
 }
 
 /// Returns the operations on conversations that changed shard during the interval, as seen by comparing the last
 /// operation before it with the first one after it.
-pub(crate) fn on_moved_conversations<'a>(requests: &[&'a Attempt], (from, to): (Nanos, Nanos)) -> Vec<&'a Attempt> {
+pub(crate) fn on_moved_conversations<'a>(groups: &[&Traffic<'a>], (from, to): (Nanos, Nanos)) -> Vec<&'a Attempt> {
     type ShardAt<'w> = Option<(Nanos, &'w str)>;
     let mut shards: BTreeMap<&str, (ShardAt<'_>, ShardAt<'_>)> = BTreeMap::new();
-    for op in requests {
+    let requests = groups.iter().flat_map(|group| group.requests.iter().copied());
+    for op in requests.clone() {
         let Some(log) = op.subject.log() else { continue };
         let (before, after) = shards.entry(log).or_default();
         let (at, shard_at) = (op.intended, Some((op.intended, op.needs.as_str())));
@@ -67,7 +86,6 @@ pub(crate) fn on_moved_conversations<'a>(requests: &[&'a Attempt], (from, to): (
         Some((Some((_, before)), Some((_, after)))) => before != after,
         _ => false,
     };
-    let requests = requests.iter().copied();
     requests.filter(|op| op.subject.log().is_some_and(moved)).collect()
 }
 
@@ -106,11 +124,12 @@ fn successes(ops: &[&Attempt], load_end: Nanos) -> Vec<Success> {
     successes
 }
 
-/// Returns the median interval between consecutively scheduled operations.
+/// Returns the median interval between operations, which must be sorted by `intended`.
 fn spacing(ops: &[&Attempt]) -> Duration {
-    let mut intended: Vec<Nanos> = ops.iter().map(|op| op.intended).collect();
-    intended.sort_unstable();
-    let mut distances: Vec<Duration> = intended.windows(2).map(|pair| pair[1].since(pair[0])).collect();
+    let mut distances: Vec<Duration> = ops
+        .windows(2)
+        .map(|pair| pair[1].intended.since(pair[0].intended))
+        .collect();
     distances.sort_unstable();
     distances.get(distances.len() / 2).copied().unwrap_or_default()
 }

@@ -2,7 +2,7 @@
 //!
 //! All values come from the history. The start of a phase is known only to within the interval between two polls.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis},
@@ -15,8 +15,8 @@ use firedrill_recovery::Measurement;
 use serde::Serialize;
 
 use crate::{
-    cut_over::{Gap, gap_among, longest_gap, on_moved_conversations},
-    redundancy::reduced_redundancy,
+    cut_over::{Gap, Traffic, longest_gap, on_moved_conversations},
+    redundancy::Redundancy,
 };
 
 /// Phases that copy data. Clients see only the extra load.
@@ -150,12 +150,45 @@ pub(crate) struct PhaseMetrics {
 
 /// Returns the metrics of all admin operations in the run, in start order.
 pub(crate) fn operations(history: &History) -> Vec<OperationMetrics> {
-    let all = history.migrations.iter();
-    all.filter_map(|it| compute_metrics(history, history.systems.get(&it.system)?, it))
-        .collect()
+    let mut indexes = BTreeMap::new();
+    let metrics = |it: &Migration| {
+        let system = history.systems.get(&it.system)?;
+        let index = indexes
+            .entry(&system.name)
+            .or_insert_with(|| SystemIndex::of(history, system));
+        compute_metrics(history, index, it)
+    };
+    history.migrations.iter().filter_map(metrics).collect()
 }
 
-fn compute_metrics(history: &History, system: &SystemView, it: &Migration) -> Option<OperationMetrics> {
+/// What all operations on one system are measured against.
+struct SystemIndex<'a> {
+    /// The last attempts of user-facing operations, by shard.
+    shards: BTreeMap<&'a str, Traffic<'a>>,
+    redundancy: Redundancy,
+}
+
+impl<'a> SystemIndex<'a> {
+    fn of(history: &History, system: &'a SystemView) -> Self {
+        let mut requests: BTreeMap<&str, Vec<&Attempt>> = BTreeMap::new();
+        for op in system
+            .attempts
+            .iter()
+            .filter(|op| op.last && op.outcome != Outcome::Shed)
+        {
+            if matches!(op.class, Class::Send | Class::Put | Class::Request) {
+                requests.entry(&op.needs).or_default().push(op);
+            }
+        }
+        let index = |(shard, requests)| (shard, Traffic::new(requests, history.load_end()));
+        Self {
+            shards: requests.into_iter().map(index).collect(),
+            redundancy: Redundancy::of(system),
+        }
+    }
+}
+
+fn compute_metrics(history: &History, index: &SystemIndex<'_>, it: &Migration) -> Option<OperationMetrics> {
     let fault = fault_of(history, it);
     let observed_end = it.ended.as_ref().map(|(_, at, _)| *at);
     // If no phase was observed, the operation starts when it was accepted.
@@ -163,17 +196,16 @@ fn compute_metrics(history: &History, system: &SystemView, it: &Migration) -> Op
     // If no end was observed, the operation lasts until the load ends.
     let ended = observed_end.unwrap_or_else(|| history.load_end()).max(began);
     let needs = fault.map(|fault| fault.needs.clone()).unwrap_or_default();
-    let requests: Vec<&Attempt> = system
-        .attempts
-        .iter()
-        .filter(|op| op.last && is_affected(op, &needs))
-        .collect();
+    let is_affected = |shard: &str| needs.is_empty() || needs.iter().any(|it| it == shard);
+    let shards = index.shards.iter().filter(|(shard, _)| is_affected(shard));
+    let requests: Vec<&Traffic<'_>> = shards.map(|(_, traffic)| traffic).collect();
+    let moved = |one: &MigrationMove| index.shards.get(one.group.as_str()).filter(|_| is_affected(&one.group));
     let cut_overs = phase_windows(&it.phases, CUTTING_OVER, ended, CUT_OVER_TAIL);
     let copies = phase_windows(&it.phases, COPYING, ended, Duration::ZERO);
     let moves: Vec<MoveMetrics> = it
         .moves
         .iter()
-        .map(|one| move_metrics(history, &requests, one, ended))
+        .map(|one| move_metrics(moved(one).as_slice(), one, ended))
         .collect();
     let baseline = latencies(
         &requests,
@@ -191,16 +223,21 @@ fn compute_metrics(history: &History, system: &SystemView, it: &Migration) -> Op
         .filter(|phase| is_one_of(&phase.name, &["catch_up"]))
         .collect();
     // Each move has its own cut-over, which affects only the clients of that shard.
-    let move_gaps = it.moves.iter().filter_map(|one| gap_of(history, &requests, one, ended));
+    let move_gaps = it
+        .moves
+        .iter()
+        .filter_map(|one| gap_of(moved(one).as_slice(), one, ended));
     // A split affects only the conversations that move; the rest of the shard is served throughout.
     let relocated = match it.kind.as_str() {
         "split_shard" => on_moved_conversations(&requests, (began, ended)),
         _ => Vec::new(),
     };
-    let (own, affected) = match relocated.is_empty() {
-        true => (longest_gap(&requests, &cut_overs, history.load_end()), &requests),
-        false => (gap_among(&relocated, &cut_overs, history.load_end()), &relocated),
+    let relocated = Traffic::new(relocated, history.load_end());
+    let affected = match relocated.requests.is_empty() {
+        true => &requests[..],
+        false => &[&relocated],
     };
+    let own = longest_gap(affected, &cut_overs);
     let gap = own.into_iter().chain(move_gaps).max_by_key(|gap| gap.duration);
     let mut cut_overs = cut_overs;
     cut_overs.extend(
@@ -208,7 +245,7 @@ fn compute_metrics(history: &History, system: &SystemView, it: &Migration) -> Op
             .iter()
             .flat_map(|one| phase_windows(&one.phases, CUTTING_OVER, ended, CUT_OVER_TAIL)),
     );
-    let reduced = reduced_redundancy(system, (began, ended), history.load_end());
+    let reduced = index.redundancy.reduced((began, ended), history.load_end());
     let ms = |duration| round(millis(duration));
     let ns = |bound| ms(Duration::from_nanos(bound));
     Some(OperationMetrics {
@@ -249,18 +286,17 @@ fn compute_metrics(history: &History, system: &SystemView, it: &Migration) -> Op
         catch_up_bound_ms: ns(catching_up.iter().map(|phase| phase.bound_ns()).sum()),
         reduced_redundancy_ms: reduced.map(|it| ms(it.duration)),
         reduced_redundancy_bound_ms: reduced.map_or(0.0, |it| ms(it.bound)),
-        failed: requests
+        failed: scheduled_in(&requests, &[(began, ended.plus(Duration::from_nanos(1)))])
             .iter()
             // Probes are single attempts that measure gaps, so they are not user failures.
-            .filter(|op| !op.probe && op.intended >= began && op.intended <= ended && op.outcome != Outcome::Ok)
+            .filter(|op| !op.probe && op.outcome != Outcome::Ok)
             .count() as u64,
     })
 }
 
 /// Returns the phases of one move and its impact on the shard's clients.
-fn move_metrics(history: &History, requests: &[&Attempt], one: &MigrationMove, ended: Nanos) -> MoveMetrics {
-    let gap = gap_of(history, requests, one, ended);
-    let own = for_shard(requests, &one.group);
+fn move_metrics(requests: &[&Traffic<'_>], one: &MigrationMove, ended: Nanos) -> MoveMetrics {
+    let gap = gap_of(requests, one, ended);
     let cut_overs = phase_windows(&one.phases, CUTTING_OVER, ended, CUT_OVER_TAIL);
     let ms = |duration| round(millis(duration));
     MoveMetrics {
@@ -282,17 +318,13 @@ fn move_metrics(history: &History, requests: &[&Attempt], one: &MigrationMove, e
         cut_over_gap_ms: gap.map(|gap| ms(gap.duration)),
         cut_over_gap_bound_ms: gap.map_or(0.0, |gap| ms(gap.bound)),
         cut_over_gap_open: gap.is_some_and(|gap| gap.open),
-        cut_over_p99_ms: p99(&own, &cut_overs),
+        cut_over_p99_ms: p99(requests, &cut_overs),
     }
 }
 
-fn gap_of(history: &History, requests: &[&Attempt], one: &MigrationMove, ended: Nanos) -> Option<Gap> {
+fn gap_of(requests: &[&Traffic<'_>], one: &MigrationMove, ended: Nanos) -> Option<Gap> {
     let cut_overs = phase_windows(&one.phases, CUTTING_OVER, ended, CUT_OVER_TAIL);
-    longest_gap(&for_shard(requests, &one.group), &cut_overs, history.load_end())
-}
-
-fn for_shard<'a>(requests: &[&'a Attempt], part: &str) -> Vec<&'a Attempt> {
-    requests.iter().copied().filter(|op| op.needs == part).collect()
+    longest_gap(requests, &cut_overs)
 }
 
 /// Returns the fault that started the operation. Its `needs` lists the affected shards in the format of client
@@ -300,12 +332,6 @@ fn for_shard<'a>(requests: &[&'a Attempt], part: &str) -> Vec<&'a Attempt> {
 fn fault_of<'a>(history: &'a History, it: &Migration) -> Option<&'a FaultWindow> {
     let mut own = history.faults.iter();
     own.find(|fault| fault.id == it.id && fault.system == it.system)
-}
-
-/// Returns whether `op` is a user-facing operation on one of the affected shards.
-fn is_affected(op: &Attempt, needs: &[String]) -> bool {
-    let waited_for = matches!(op.class, Class::Send | Class::Put | Class::Request);
-    waited_for && op.outcome != Outcome::Shed && (needs.is_empty() || needs.iter().any(|it| op.needs == *it))
 }
 
 /// Returns whether `phase` is one of `names`. A phase's name is its first word, or its last word during a rollback.
@@ -323,22 +349,22 @@ fn phase_windows(phases: &[MigrationPhase], names: &[&str], ended: Nanos, extens
         .collect()
 }
 
-/// Returns the operations scheduled within the windows.
-fn scheduled_in<'a>(
-    requests: &'a [&'a Attempt],
-    phase_windows: &'a [(Nanos, Nanos)],
-) -> impl Iterator<Item = &'a Attempt> {
-    let in_window = move |op: &&Attempt| {
-        phase_windows
-            .iter()
-            .any(|(from, to)| op.intended >= *from && op.intended < *to)
-    };
-    requests.iter().copied().filter(in_window)
+/// Returns the operations scheduled within the windows, each once even if windows overlap.
+fn scheduled_in<'a>(requests: &[&Traffic<'a>], phase_windows: &[(Nanos, Nanos)]) -> Vec<&'a Attempt> {
+    let (mut windows, mut covered, mut found) = (phase_windows.to_vec(), Nanos(0), Vec::new());
+    windows.sort_unstable();
+    for (from, to) in windows {
+        found.extend(requests.iter().flat_map(|it| it.between((from.max(covered), to))));
+        covered = covered.max(to);
+    }
+    found
 }
 
 /// Returns the sorted latencies, in milliseconds, of the successful operations scheduled within the windows.
-fn latencies(requests: &[&Attempt], phase_windows: &[(Nanos, Nanos)]) -> Vec<f64> {
-    let ok = scheduled_in(requests, phase_windows).filter(|op| op.outcome == Outcome::Ok);
+fn latencies(requests: &[&Traffic<'_>], phase_windows: &[(Nanos, Nanos)]) -> Vec<f64> {
+    let ok = scheduled_in(requests, phase_windows)
+        .into_iter()
+        .filter(|op| op.outcome == Outcome::Ok);
     let mut times: Vec<f64> = ok.map(|op| millis(op.done.since(op.intended))).collect();
     times.sort_by(f64::total_cmp);
     times
@@ -346,11 +372,11 @@ fn latencies(requests: &[&Attempt], phase_windows: &[(Nanos, Nanos)]) -> Vec<f64
 
 /// Returns the p99 latency of the operations scheduled within the windows. Failures count as infinitely slow, except
 /// failed probes: they do not retry as users do, and the gap already accounts for them.
-fn p99(requests: &[&Attempt], phase_windows: &[(Nanos, Nanos)]) -> Measurement {
+fn p99(requests: &[&Traffic<'_>], phase_windows: &[(Nanos, Nanos)]) -> Measurement {
     let mut times = latencies(requests, phase_windows);
     let counts = |op: &&Attempt| !op.probe || op.outcome != Outcome::Failed;
     times.resize(
-        scheduled_in(requests, phase_windows).filter(counts).count(),
+        scheduled_in(requests, phase_windows).into_iter().filter(counts).count(),
         f64::INFINITY,
     );
     match percentile(&times, 99) {

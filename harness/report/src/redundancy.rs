@@ -21,50 +21,59 @@ pub(crate) struct ReducedRedundancy {
     pub(crate) bound: Duration,
 }
 
-/// Returns how long some group had fewer up-to-date replicas than at `began`, or `None` if no node had reported by
-/// then.
-pub(crate) fn reduced_redundancy(
-    system: &SystemView,
-    (began, ended): (Nanos, Nanos),
-    until: Nanos,
-) -> Option<ReducedRedundancy> {
-    let mut replicas = Replicas::default();
-    let mut initial: Option<BTreeMap<String, usize>> = None;
-    let mut total = ReducedRedundancy::default();
-    let mut fewer_since: Option<Nanos> = None;
-    for sample in &system.observed {
-        if initial.is_none() && sample.at > began {
-            initial = Some(replicas.counts()).filter(|counts| !counts.is_empty());
-            initial.as_ref()?;
-        }
-        if sample.at > until {
-            break;
-        }
-        let before = replicas.record(sample);
-        let Some(initial) = &initial else { continue };
-        let current = replicas.counts();
-        let fewer = initial
-            .iter()
-            .any(|(group, count)| current.get(group).copied().unwrap_or(0) < *count);
-        match (fewer, fewer_since) {
-            (true, None) if sample.at <= ended => {
-                fewer_since = Some(sample.at);
-                total.bound += sample.at.since(before);
+/// The number of up-to-date replicas of each group over time.
+pub(crate) struct Redundancy {
+    changes: Vec<Change>,
+    last_sample: Nanos,
+}
+
+struct Change {
+    at: Nanos,
+    /// The time since the same node's previous sample.
+    bound: Duration,
+    counts: BTreeMap<String, usize>,
+}
+
+impl Redundancy {
+    pub(crate) fn of(system: &SystemView) -> Self {
+        let (mut replicas, mut changes) = (Replicas::default(), Vec::<Change>::new());
+        for sample in &system.observed {
+            let (at, bound, counts) = (sample.at, sample.at.since(replicas.record(sample)), replicas.counts());
+            if changes.last().is_none_or(|last| last.counts != counts) {
+                changes.push(Change { at, bound, counts });
             }
-            (false, Some(since)) => {
-                fewer_since = None;
-                total.duration += sample.at.since(since);
-                total.bound += sample.at.since(before);
-            }
-            _ => {}
         }
-        if fewer_since.is_none() && sample.at > ended {
-            break;
-        }
+        let last_sample = system.observed.last().map_or(Nanos(0), |sample| sample.at);
+        Self { changes, last_sample }
     }
-    initial?;
-    total.duration += fewer_since.map_or(Duration::ZERO, |since| until.since(since));
-    Some(total)
+
+    /// Returns how long some group had fewer up-to-date replicas than at `began`, or `None` unless nodes reported both
+    /// before and after that.
+    pub(crate) fn reduced(&self, (began, ended): (Nanos, Nanos), until: Nanos) -> Option<ReducedRedundancy> {
+        let (before, after) = self.changes.split_at(self.changes.partition_point(|it| it.at <= began));
+        let initial = &before.last()?.counts;
+        if initial.is_empty() || self.last_sample <= began {
+            return None;
+        }
+        let (mut total, mut fewer_since) = (ReducedRedundancy::default(), None);
+        for change in after.iter().take_while(|it| it.at <= until) {
+            let fewer = initial
+                .iter()
+                .any(|(group, count)| change.counts.get(group).unwrap_or(&0) < count);
+            match (fewer, fewer_since) {
+                (_, None) if change.at > ended => break,
+                (true, None) => fewer_since = Some(change.at),
+                (false, Some(since)) => {
+                    fewer_since = None;
+                    total.duration += change.at.since(since);
+                }
+                _ => continue,
+            }
+            total.bound += change.bound;
+        }
+        total.duration += fewer_since.map_or(Duration::ZERO, |since| until.since(since));
+        Some(total)
+    }
 }
 
 /// The known state of a system's replicas at one instant.
@@ -165,10 +174,10 @@ mod tests {
         let system = sampled_system(THREE, |node, ms| {
             (node != "n2" || !(1600..2600).contains(&ms)).then(|| status_with(ms, ms / 10))
         });
-        let it = reduced_redundancy(&system, OPERATION_SPAN, UNTIL).unwrap();
+        let it = Redundancy::of(&system).reduced(OPERATION_SPAN, UNTIL).unwrap();
         assert_eq!((it.duration.as_millis(), it.bound.as_millis()), (1000, 400));
         let healthy = sampled_system(THREE, |_, ms| Some(status_with(ms, ms / 10)));
-        let it = reduced_redundancy(&healthy, OPERATION_SPAN, UNTIL);
+        let it = Redundancy::of(&healthy).reduced(OPERATION_SPAN, UNTIL);
         assert_eq!(it, Some(ReducedRedundancy::default()));
     }
 
@@ -183,7 +192,7 @@ mod tests {
             };
             Some(status_with(ms, applied))
         });
-        let it = reduced_redundancy(&system, OPERATION_SPAN, UNTIL).unwrap();
+        let it = Redundancy::of(&system).reduced(OPERATION_SPAN, UNTIL).unwrap();
         assert_eq!(it.duration.as_millis(), 1000);
     }
 
@@ -202,16 +211,16 @@ mod tests {
             });
             (node != "n3" || !(1800..2600).contains(&ms)).then_some(status)
         });
-        let it = reduced_redundancy(&system, OPERATION_SPAN, UNTIL).unwrap();
+        let it = Redundancy::of(&system).reduced(OPERATION_SPAN, UNTIL).unwrap();
         assert_eq!(it.duration.as_millis(), 800);
     }
 
     #[test]
     fn no_metric_without_earlier_samples() {
         let system = sampled_system(THREE, |_, ms| (ms > 1200).then(|| status_with(ms, ms / 10)));
-        assert_eq!(reduced_redundancy(&system, OPERATION_SPAN, UNTIL), None);
+        assert_eq!(Redundancy::of(&system).reduced(OPERATION_SPAN, UNTIL), None);
         assert_eq!(
-            reduced_redundancy(&sampled_system(&[], |_, _| None), OPERATION_SPAN, UNTIL),
+            Redundancy::of(&sampled_system(&[], |_, _| None)).reduced(OPERATION_SPAN, UNTIL),
             None
         );
     }
@@ -221,7 +230,7 @@ mod tests {
         let system = sampled_system(THREE, |node, ms| {
             (node != "n2" || ms < 2000).then(|| status_with(ms, ms / 10))
         });
-        let it = reduced_redundancy(&system, OPERATION_SPAN, UNTIL).unwrap();
+        let it = Redundancy::of(&system).reduced(OPERATION_SPAN, UNTIL).unwrap();
         assert_eq!(it.duration.as_millis(), 3000);
     }
 }
