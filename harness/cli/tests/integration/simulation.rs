@@ -48,7 +48,7 @@ fn external_programs_are_refused_by_name() {
 
 #[test]
 fn node_data_is_removed_only_after_a_pass() {
-    let passing = small("  - { at: 0s, kill: any_follower, heal_after: 200ms }");
+    let passing = small("  - { at: 0s, kill: any_follower, heal_after: 1s }");
     let failing = passing.replace("checks: all", "checks: all, recovery: [send.worst_gap > 1h]");
     for (yaml, flags, code, is_kept) in [
         (&passing, &[][..], 0, false),
