@@ -9,7 +9,7 @@ use firedrill_check as check;
 use firedrill_check::{Finding, Verdict};
 use firedrill_core::{
     base::Exit,
-    history::{Event, FILE_NAME, HarnessKind, Header, History, HistoryBuilder, HistoryError, SystemView, read_each},
+    history::{Event, FILE_NAME, HarnessKind, Header, History, HistoryError, SystemView, read_indexed},
 };
 use firedrill_recovery as recovery;
 use firedrill_recovery::{Row, SystemRecovery};
@@ -118,9 +118,8 @@ impl RunAnalysis {
 /// # Errors
 /// Fails if the history cannot be read.
 pub fn analyze(dir: &Path) -> Result<RunAnalysis, HistoryError> {
-    let mut builder = HistoryBuilder::default();
-    let (header, torn) = read_each(&dir.join(FILE_NAME), &mut |event| builder.add(event))?;
-    Ok(analyze_history(builder.build(header), torn.as_deref()))
+    let (history, torn) = read_indexed(&dir.join(FILE_NAME))?;
+    Ok(analyze_history(history, torn.as_deref()))
 }
 
 /// Analyzes an in-memory history. `torn` describes where its file was truncated, if it was.

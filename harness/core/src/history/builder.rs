@@ -1,17 +1,19 @@
 //! Builds a [`History`] from events as they are read, so that they are never all in memory in their recorded form.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use super::{
-    Arrival, Attempt, AttemptLabels, AttemptSubject, Delivered, Event, FaultEvent, HarnessEvent, Header, History, Item,
-    MigrationEvent, Name, Operation, PhaseEvent, Phases, RunFacts, STATUS_DELAY_GAUGE, SessionUpdate, Subject,
-    SystemView, TraceIds, fault_windows, migrations, name::intern,
+    Event, FaultEvent, HarnessEvent, Header, History, Item, MigrationEvent, PhaseEvent, Phases, RunFacts, SystemView,
+    TraceIds, fault_windows,
+    interner::{Interner, Record},
+    migrations,
 };
-use crate::base::{LookupMap, LookupSet, Nanos};
+use crate::base::Nanos;
 
 /// Collects the events of a history, in any order.
 #[derive(Debug, Default)]
 pub struct HistoryBuilder {
+    interner: Interner,
     systems: BTreeMap<String, SystemBuilder>,
     phases: Vec<PhaseEvent>,
     faults: Vec<FaultEvent>,
@@ -25,41 +27,51 @@ struct SystemBuilder {
     view: SystemView,
     /// One per attempt of a write.
     writes: Vec<Item>,
-    names: LookupSet<Name>,
-    labels: LookupSet<Arc<AttemptLabels>>,
-    recipients: LookupSet<Arc<[u64]>>,
-    /// The client groups of each session's latest attempt.
-    groups: LookupMap<u64, BTreeMap<String, String>>,
 }
 
 impl HistoryBuilder {
     /// Adds an event.
     pub fn add(&mut self, event: Event) {
-        self.ended = self.ended.max(event.at());
+        let record = self.interner.convert(event);
+        self.push(record);
+    }
+
+    pub(super) fn push(&mut self, record: Record) {
+        self.ended = self.ended.max(match &record {
+            Record::Attempt { attempt, .. } => attempt.done,
+            Record::Arrival(_, arrival) => arrival.at,
+            Record::Session(_, update) => update.at,
+            Record::Other(event) => event.at(),
+        });
+        match record {
+            Record::Attempt {
+                system,
+                attempt,
+                write,
+                groups,
+            } => {
+                let SystemBuilder { view, writes } = self.system(&system);
+                if let Some(groups) = groups {
+                    view.session_groups.entry(attempt.session).or_default().extend(groups);
+                }
+                writes.extend(write);
+                view.attempts.push(attempt);
+            }
+            Record::Arrival(system, arrival) => self.system(&system).view.delivered.push(arrival),
+            Record::Session(system, update) => self.system(&system).view.sessions.push(update),
+            Record::Other(event) => self.push_event(*event),
+        }
+    }
+
+    fn push_event(&mut self, event: Event) {
         match event {
             Event::Phase(e) => self.phases.push(e),
             Event::Fault(e) => self.faults.push(e),
             Event::Migration(e) => self.migrations.push(e),
             Event::Harness(e) => self.harness.push(e),
-            Event::Op(e) => self.system(&e.system).add_attempt(e),
-            Event::Delivered(e) => self.system(&e.system).add_arrival(&e),
-            Event::Session(e) => self.system(&e.system).view.sessions.push(SessionUpdate {
-                at: e.at,
-                session: e.session,
-                user: e.user,
-                device: e.device,
-                change: e.change,
-            }),
-            Event::Observed(mut e) => {
-                if let Some(status) = &mut e.status {
-                    status.gauges = status.gauges.remove_entry(STATUS_DELAY_GAUGE).into_iter().collect();
-                }
-                self.system(&e.system).view.observed.push(e);
-            }
-            Event::Read(mut e) => {
-                e.items.shrink_to_fit();
-                self.system(&e.system).view.reads.push(e);
-            }
+            Event::Op(_) | Event::Delivered(_) | Event::Session(_) => unreachable!("the interner converts these"),
+            Event::Observed(e) => self.system(&e.system).view.observed.push(e),
+            Event::Read(e) => self.system(&e.system).view.reads.push(e),
             Event::HealthCheck(e) => self.system(&e.system).view.health_checks.push(e),
             Event::Notification(e) => self.system(&e.system).view.notifications.push(e),
             Event::Custom(e) => self.system(e.system()).view.custom.push(e),
@@ -86,7 +98,7 @@ impl HistoryBuilder {
         self.faults.sort_by_key(|e| e.at);
         self.migrations.sort_by_key(|e| e.at);
         self.harness.sort_by_key(|e| e.at);
-        let index = |(name, SystemBuilder { mut view, writes, .. })| {
+        let index = |(name, SystemBuilder { mut view, writes })| {
             view.index(writes);
             (name, view)
         };
@@ -110,73 +122,5 @@ impl HistoryBuilder {
             self.systems.insert(name.to_owned(), new);
         }
         self.systems.get_mut(name).expect("inserted above")
-    }
-}
-
-impl SystemBuilder {
-    fn name(&mut self, text: &str) -> Name {
-        intern(&mut self.names, text, |text| text.into())
-    }
-
-    fn add_attempt(&mut self, event: Operation) {
-        if self.groups.get(&event.session) != Some(&event.groups) {
-            let labels = event.groups.iter().map(|(label, value)| format!("{label}:{value}"));
-            self.view
-                .session_groups
-                .entry(event.session)
-                .or_default()
-                .extend(labels);
-            self.groups.insert(event.session, event.groups);
-        }
-        let labels = AttemptLabels {
-            class: event.class,
-            needs: self.name(&event.needs),
-            last: event.last,
-            probe: event.probe,
-            outcome: event.outcome,
-            node: event.node.map(|it| self.name(&it)),
-            answered_by: event.answered_by.map(|it| self.name(&it)),
-            error: event.error.map(|it| self.name(&it)),
-        };
-        let mut attempt = Attempt {
-            id: event.id,
-            attempt: event.attempt,
-            session: event.session,
-            intended: event.intended,
-            sent: event.sent,
-            done: event.done,
-            subject: AttemptSubject::Nothing,
-            labels: intern(&mut self.labels, &labels, |labels| Arc::new(labels.clone())),
-        };
-        match &event.subject {
-            Subject::Nothing => {}
-            Subject::Item { log, recipients, .. } => {
-                let log = self.name(log);
-                let recipients = intern(&mut self.recipients, recipients.as_slice(), |users| users.into());
-                attempt.subject = AttemptSubject::Write(log.clone());
-                self.writes.extend(Item::new(&attempt, &event.subject, log, recipients));
-            }
-            _ => attempt.subject = AttemptSubject::Other(Box::new(event.subject)),
-        }
-        self.view.attempts.push(attempt);
-    }
-
-    fn add_arrival(&mut self, event: &Delivered) {
-        let log = self.name(&event.log);
-        self.view.delivered.push(Arrival {
-            at: event.at,
-            session: event.session,
-            user: event.user,
-            device: event.device,
-            connection: event.connection,
-            incarnation: event.incarnation,
-            sequence: event.sequence,
-            log,
-            position: event.position,
-            author: event.author,
-            item: event.item,
-            hash: event.hash,
-            repeated_on_wire: event.repeated_on_wire,
-        });
     }
 }

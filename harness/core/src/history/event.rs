@@ -187,7 +187,7 @@ macro_rules! open_enum {
 }
 
 open_enum!(Event, CustomEvent, "op" => Op, "shown" => Delivered, "session" => Session, "observed" => Observed, "read" => Read);
-open_enum!(Subject, CustomSubject);
+open_enum!(Subject, CustomSubject, "item" => from_item_fields);
 
 /// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -466,7 +466,7 @@ pub const LOST_REASON_GAP: &str = "gap";
 
 /// How a session changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "change", rename_all = "snake_case")]
+#[serde(tag = "change", rename_all = "snake_case", try_from = "super::fields::SessionFields")]
 pub enum SessionChange {
     /// The stream was opened or reopened.
     Connected {

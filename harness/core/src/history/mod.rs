@@ -16,10 +16,12 @@ mod driver;
 mod event;
 mod extension;
 mod facts;
+mod fields;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod fixture;
 mod index;
+mod interner;
 mod items;
 mod late_ack;
 mod migration;
@@ -62,9 +64,10 @@ pub use nodes::{NodeResult, NodeState, RequestCounts, node_results};
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
 pub use reader::{
     FormatError, HistoryError, ReadLimits, RecordedHistory, fuzz_read, read, read_each, read_from, read_header,
+    read_indexed,
 };
 pub use recorder::{Recorder, RecorderLimits, Subscription};
-pub use rows::{Arrival, Attempt, AttemptLabels, AttemptSubject, SessionUpdate};
+pub use rows::{Arrival, ArrivalLabels, Attempt, AttemptLabels, AttemptSubject, SessionUpdate};
 pub use stream::Entry;
 pub use thresholds::{min_recovered_sessions, p99_max_ms};
 pub use trace_context::{TraceContext, TraceIds};

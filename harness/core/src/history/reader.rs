@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-use super::event::{Event, FORMAT, Header};
+use super::{Event, FORMAT, Header, History, HistoryBuilder, interner::Interner};
 
 /// Records are parsed in blocks of about this many bytes.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -109,7 +109,20 @@ pub fn read(path: &Path) -> Result<RecordedHistory, HistoryError> {
 /// # Errors
 /// Same as [`read`]. The events before the error have been passed on.
 pub fn read_each(path: &Path, each: &mut dyn FnMut(Event)) -> Result<(Header, Option<String>), HistoryError> {
-    read_file(path, |file| stream(file, ReadLimits::default(), each))
+    read_file(path, |file| stream(file, ReadLimits::default(), |_, event| event, each))
+}
+
+/// Reads and indexes the history at `path`. Also returns where the file was truncated, if it was.
+///
+/// # Errors
+/// Same as [`read`].
+pub fn read_indexed(path: &Path) -> Result<(History, Option<String>), HistoryError> {
+    let mut builder = HistoryBuilder::default();
+    let push = &mut |record| builder.push(record);
+    let (header, torn) = read_file(path, |file| {
+        stream(file, ReadLimits::default(), Interner::convert, push)
+    })?;
+    Ok((builder.build(header), torn))
 }
 
 /// Reads only the header of the history at `path`.
@@ -134,7 +147,7 @@ fn read_file<T>(path: &Path, parse: impl FnOnce(File) -> Result<T, FormatError>)
 /// Fails in the same cases as [`read`].
 pub fn read_from(compressed: impl Read, limits: ReadLimits) -> Result<RecordedHistory, FormatError> {
     let mut events = Vec::new();
-    let (header, torn) = stream(compressed, limits, &mut |event| events.push(event))?;
+    let (header, torn) = stream(compressed, limits, |_, event| event, &mut |event| events.push(event))?;
     Ok(RecordedHistory { header, events, torn })
 }
 
@@ -150,7 +163,7 @@ struct Block {
 
 impl Block {
     /// Returns the events up to the first invalid record, and that record's error.
-    fn parse(&self) -> (Vec<Event>, Option<FormatError>) {
+    fn parse<T>(&self, mut convert: impl FnMut(Event) -> T) -> (Vec<T>, Option<FormatError>) {
         let (mut events, mut start) = (Vec::with_capacity(self.ends.len()), 0);
         // Validating the block at once is faster than validating each string in it.
         let text = std::str::from_utf8(&self.text);
@@ -160,7 +173,7 @@ impl Block {
                 Err(_) => serde_json::from_slice(&self.text[start..end]),
             };
             match event {
-                Ok(event) => events.push(event),
+                Ok(event) => events.push(convert(event)),
                 Err(error) => return (events, Some(FormatError::Event(number, error))),
             }
             start = end;
@@ -169,11 +182,13 @@ impl Block {
     }
 }
 
-/// Decompresses on this thread, and deals the blocks out to parser threads in turn.
-fn stream(
+/// Decompresses on this thread, and deals the blocks out to parser threads in turn. They also `convert` the events, because
+/// memory is freed fastest by the thread that allocated it.
+fn stream<T: Send>(
     compressed: impl Read,
     limits: ReadLimits,
-    each: &mut dyn FnMut(Event),
+    convert: fn(&mut Interner, Event) -> T,
+    each: &mut dyn FnMut(T),
 ) -> Result<(Header, Option<String>), FormatError> {
     let mut lines = Lines::open(compressed, limits)?;
     let header = lines.header()?;
@@ -181,7 +196,9 @@ fn stream(
     thread::scope(|scope| {
         let spawn = |_| {
             let ((blocks, inbox), (outbox, parsed)) = (mpsc::channel::<Block>(), mpsc::channel());
-            scope.spawn(move || inbox.iter().try_for_each(|block| outbox.send(block.parse()).ok()));
+            let mut interner = Interner::default();
+            let parse = move |block: Block| block.parse(|event| convert(&mut interner, event));
+            scope.spawn(move || inbox.iter().map(parse).try_for_each(|events| outbox.send(events).ok()));
             (blocks, parsed)
         };
         let channels: Vec<_> = (0..parsers).map(spawn).collect();

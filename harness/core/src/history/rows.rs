@@ -104,18 +104,33 @@ impl AttemptSubject {
 #[expect(missing_docs, reason = "the event documents the fields")]
 pub struct Arrival {
     pub at: Nanos,
-    pub session: u64,
-    pub user: u64,
-    pub device: u32,
-    pub connection: u32,
-    pub incarnation: u64,
     pub sequence: u64,
     pub log: Name,
     pub position: u64,
     pub author: u64,
     pub item: Option<u64>,
     pub hash: u64,
+    pub(super) labels: Arc<ArrivalLabels>,
+}
+
+/// The fields that the arrivals on one connection have in common. They can be read as an [`Arrival`]'s own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[expect(missing_docs, reason = "the event documents the fields")]
+pub struct ArrivalLabels {
+    pub session: u64,
+    pub user: u64,
+    pub device: u32,
+    pub connection: u32,
+    pub incarnation: u64,
     pub repeated_on_wire: bool,
+}
+
+impl Deref for Arrival {
+    type Target = ArrivalLabels;
+
+    fn deref(&self) -> &ArrivalLabels {
+        &self.labels
+    }
 }
 
 /// A change of a device's session. The fields are those of [`SessionEvent`](super::SessionEvent).
