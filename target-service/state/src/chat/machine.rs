@@ -4,6 +4,7 @@ use redb::{Database, Durability, ReadableDatabase as _};
 
 use super::{
     apply::Applier,
+    batched_db::BatchedDb,
     error::ChatError,
     ids::SHARDS_MAX,
     keys::Key,
@@ -20,7 +21,7 @@ use super::{
 /// returned.
 #[derive(Debug)]
 pub struct Machine {
-    pub(super) db: Database,
+    pub(super) db: BatchedDb,
     pub(super) meta: Meta,
     settings: Settings,
     pub(super) bugs: super::InjectedBugs,
@@ -53,7 +54,7 @@ impl Machine {
         };
         check_identity(&meta, shard, shards)?;
         Ok(Self {
-            db,
+            db: BatchedDb::new(db),
             meta,
             settings,
             bugs: super::InjectedBugs::default(),
@@ -94,7 +95,7 @@ impl Machine {
     }
 
     fn persist_meta(&mut self, meta: Meta) -> Result<(), ChatError> {
-        let txn = begin_durable(&self.db)?;
+        let txn = begin_durable(self.db.committed()?)?;
         store::put(&mut txn.open_table(TABLE)?, &Key::meta(), &meta)?;
         txn.commit()?;
         self.meta = meta;
@@ -152,9 +153,8 @@ impl Machine {
         if entries.is_empty() {
             return Ok(Applied::default());
         }
-        let mut txn = self.db.begin_write()?;
-        txn.set_durability(Durability::None)?;
-        let (meta, applied) = {
+        check_order(self.applied(), entries)?;
+        let (meta, applied) = self.db.write(|txn| {
             let mut applier = Applier {
                 table: txn.open_table(TABLE)?,
                 meta: self.meta,
@@ -166,9 +166,8 @@ impl Machine {
                 applier.entry(entry)?;
             }
             store::put(&mut applier.table, &Key::meta(), &applier.meta)?;
-            (applier.meta, applier.applied)
-        };
-        txn.commit()?;
+            Ok((applier.meta, applier.applied))
+        })?;
         self.meta = meta;
         Ok(applied)
     }
@@ -179,9 +178,25 @@ impl Machine {
     /// # Errors
     /// Fails if the database fails.
     pub fn checkpoint(&mut self) -> Result<u64, ChatError> {
-        begin_durable(&self.db)?.commit()?;
+        begin_durable(self.db.committed()?)?.commit()?;
         Ok(self.meta.applied_index)
     }
+}
+
+/// Rejects entries that do not follow the applied index and term.
+fn check_order((mut applied, mut applied_term): (u64, u64), entries: &[Committed]) -> Result<(), ChatError> {
+    for &Committed { index, term, .. } in entries {
+        if index != applied + 1 || term < applied_term {
+            return Err(ChatError::OutOfOrder {
+                index,
+                term,
+                applied,
+                applied_term,
+            });
+        }
+        (applied, applied_term) = (index, term);
+    }
+    Ok(())
 }
 
 /// Begins a transaction whose commit makes it and all earlier ones durable, with quick repair enabled for fast

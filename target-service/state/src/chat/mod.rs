@@ -13,6 +13,7 @@ pub mod ids;
 pub mod validate;
 
 mod apply;
+mod batched_db;
 mod error;
 mod fuzz;
 mod injected_bugs;

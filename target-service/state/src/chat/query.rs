@@ -287,7 +287,7 @@ impl Machine {
     }
 
     pub(super) fn read(&self) -> Result<ReadOnlyTable<&'static [u8], &'static [u8]>, ChatError> {
-        Ok(self.db.begin_read()?.open_table(TABLE)?)
+        Ok(self.db.committed()?.begin_read()?.open_table(TABLE)?)
     }
 }
 

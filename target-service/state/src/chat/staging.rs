@@ -5,6 +5,7 @@ use redb::{Database, Durability};
 
 use super::{
     Machine,
+    batched_db::BatchedDb,
     error::ChatError,
     keys::Key,
     machine::{begin_durable, check_identity},
@@ -238,7 +239,7 @@ impl Staging {
 impl Machine {
     /// Switches to a staged state whose database has replaced this machine's.
     pub fn switch_to(&mut self, staged: Staged) {
-        (self.db, self.meta) = (staged.db, staged.meta);
+        (self.db, self.meta) = (BatchedDb::new(staged.db), staged.meta);
     }
 }
 

@@ -59,14 +59,6 @@ pub(super) use granted;
 impl Applier<'_> {
     /// Applies the entry that follows the last applied one.
     pub(super) fn entry(&mut self, entry: &Committed) -> Result<(), ChatError> {
-        if entry.index != self.meta.applied_index + 1 || entry.term < self.meta.applied_term {
-            return Err(ChatError::OutOfOrder {
-                index: entry.index,
-                term: entry.term,
-                applied: self.meta.applied_index,
-                applied_term: self.meta.applied_term,
-            });
-        }
         if let Some(command) = &entry.command {
             let reply = self.command(command)?;
             self.applied.outcomes.push(Outcome {
