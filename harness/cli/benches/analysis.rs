@@ -22,8 +22,8 @@ const ABOUT: About = About {
     measures: "time and memory to analyze a history and write its reports",
 };
 const LENGTH_MS: u64 = 3_600_000;
-/// Millions of events, and faults.
-const ROWS: &[(u32, u64)] = &[(1, 1), (1, 1000), (10, 1), (10, 1000)];
+/// Millions of events, and faults. The last row needs about 20 GiB of memory.
+const ROWS: &[(u32, u64)] = &[(1, 1), (1, 1000), (10, 1), (10, 1000), (60, 1)];
 
 fn main() -> ExitCode {
     common::main(&ABOUT, measure)
@@ -62,6 +62,10 @@ async fn measure(bench: &Bench) -> Result<()> {
         while child.try_wait()?.is_none() {
             peak_kib = peak_kib_of(child.id()).unwrap_or(peak_kib);
             bench.clock.sleep(Duration::from_millis(10)).await;
+        }
+        let status = child.wait()?;
+        if !status.success() {
+            return Err(format!("{name}: `firedrill report` ended with {status}").into());
         }
         let seconds = (bench.clock.now().as_millis_f64() - began.as_millis_f64()) / 1e3;
         let report = fs::metadata(dir.path().join("report.html"))?.len();

@@ -41,6 +41,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn main(args: &Args) -> Exit {
+    return_freed_memory();
     let mut exits = Vec::new();
     let mut documents = Vec::new();
     for dir in &args.dirs {
@@ -77,6 +78,16 @@ pub(crate) fn main(args: &Args) -> Exit {
         }
     }
     Exit::worst(exits)
+}
+
+/// Keeps glibc from moving large blocks to the heap once one has been freed. There, the analysis's temporary lists
+/// would stay resident. See `M_MMAP_THRESHOLD` in mallopt(3).
+fn return_freed_memory() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: The call only sets a parameter of the allocator, and no other thread has been started.
+    unsafe {
+        nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, 256 << 10);
+    }
 }
 
 /// Returns whether standard output is a terminal and `NO_COLOR` is unset.

@@ -3,6 +3,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
+    sync::{
+        OnceLock,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use firedrill_check as check;
@@ -141,15 +145,7 @@ pub fn analyze_history(history: History, torn: Option<&str>) -> RunAnalysis {
                 .is_none_or(|names| names.iter().any(|n| n == p.name()) || is_mandatory(p.name()))
         })
         .collect();
-    let (mut findings, recovery) = std::thread::scope(|scope| {
-        let findings = scope.spawn(|| check::evaluate(&history, &checkers));
-        let recover = |system: &SystemView| (system.name.clone(), recovery::analyze_recovery(&history, system));
-        let recovery: BTreeMap<String, SystemRecovery> = history.systems.values().map(recover).collect();
-        (
-            findings.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            recovery,
-        )
-    });
+    let (mut findings, recovery) = evaluate(&history, &checkers);
     for finding in findings.iter_mut().filter(|it| it.verdict == Verdict::Fail) {
         // Availability checks can fail for reasons other than the fault. A safety violation always stands.
         let problem = match finding.name {
@@ -184,6 +180,29 @@ pub fn analyze_history(history: History, torn: Option<&str>) -> RunAnalysis {
     };
     conclude(&mut analysis, torn);
     analysis
+}
+
+/// Runs the checkers beside the recovery analysis, whose thread then takes its share of the remaining ones.
+fn evaluate(history: &History, checkers: &[&dyn check::Checker]) -> (Vec<Finding>, BTreeMap<String, SystemRecovery>) {
+    let (next, results) = (AtomicUsize::new(0), vec![OnceLock::new(); checkers.len()]);
+    let run_checkers = || {
+        let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        for index in indexes.take_while(|index| *index < checkers.len()) {
+            results[index].get_or_init(|| check::evaluate(history, &checkers[index..=index]));
+        }
+    };
+    let recovery = std::thread::scope(|scope| {
+        let helper = scope.spawn(run_checkers);
+        let recover = |system: &SystemView| (system.name.clone(), recovery::analyze_recovery(history, system));
+        let recovery = history.systems.values().map(recover).collect();
+        run_checkers();
+        helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        recovery
+    });
+    let findings = results
+        .into_iter()
+        .flat_map(|it| it.into_inner().expect("every checker has run"));
+    (findings.collect(), recovery)
 }
 
 /// Returns whether a check runs even if the scenario does not list it. These checks establish that the run itself is

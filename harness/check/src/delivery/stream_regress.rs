@@ -4,7 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::history::{History, SystemView};
+use firedrill_core::{
+    base::LookupMap,
+    history::{History, SystemView},
+};
 
 use crate::{CheckAccumulator, Checker, describe};
 
@@ -23,7 +26,8 @@ impl Checker for StreamRegress {
         tally.if_not_exercised("no message was delivered");
         for ((user, device), known) in &system.devices {
             let mut last: BTreeMap<u64, u64> = BTreeMap::new();
-            let mut items: BTreeMap<(u64, u64), Option<u64>> = BTreeMap::new();
+            let mut items: LookupMap<(u64, u64), Option<u64>> = LookupMap::default();
+            items.reserve(known.timeline.len());
             // The connection, incarnation and sequence of the last entry received.
             let mut previous: Option<(u32, u64, u64)> = None;
             for (at, event) in &known.timeline {

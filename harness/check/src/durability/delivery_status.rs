@@ -66,7 +66,10 @@ impl<'a> DeliveryIndex<'a> {
     pub fn of(history: &History, system: &'a SystemView) -> Self {
         let mut furthest: LookupMap<(u64, u32, &str), u64> = LookupMap::default();
         let has_devices = !system.has_consumer();
-        let is_needed = has_devices && system.deliveries().any(|it| it.delivered.is_none());
+        let is_needed = has_devices
+            && system
+                .deliveries()
+                .any(|it| it.delivered.is_none() && it.item.position.is_some());
         for shown in system.delivered.iter().filter(|s| is_needed && !s.repeated_on_wire) {
             let known = furthest.entry((shown.user, shown.device, &shown.log)).or_default();
             *known = (*known).max(shown.position);

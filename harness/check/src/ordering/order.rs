@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::{
-    base::{LookupSet, Nanos},
-    history::{ID_SET, ReadBack, SystemView},
+    base::{LookupMap, LookupSet, Nanos},
+    history::{ID_SET, Name, ReadBack, SystemView},
 };
 
 use crate::describe;
@@ -19,25 +19,27 @@ pub(crate) struct Order<'a> {
 }
 
 /// Returns the delivery order of each log on each device, sorted by log and device.
-pub(crate) fn on_devices(system: &SystemView) -> Vec<Order<'_>> {
-    let (mut orders, mut seen) = (Vec::new(), LookupSet::default());
-    for ((user, device), known) in &system.devices {
-        let mut by_log: BTreeMap<&str, Vec<(u64, Nanos)>> = BTreeMap::new();
-        for shown in system.delivered_to(known) {
-            by_log
-                .entry(&shown.log)
-                .or_default()
-                .extend(shown.item.map(|item| (item, shown.at)));
-        }
-        for (log, mut items) in by_log.into_iter().filter(|(_, items)| !items.is_empty()) {
-            seen.clear();
-            items.retain(|(item, _)| seen.insert(*item));
-            let observer = describe::device(*user, *device);
-            orders.push(Order { log, observer, items });
+pub(crate) fn on_devices<'a>(system: &'a SystemView) -> Vec<Order<'a>> {
+    // One pass in time order reads memory sequentially, unlike a pass for each device.
+    let mut arrivals: LookupMap<(&Name, u64, u32), Vec<_>> = LookupMap::default();
+    for shown in system.delivered.iter().filter(|it| !it.repeated_on_wire) {
+        if let Some(item) = shown.item {
+            let own = arrivals.entry((&shown.log, shown.user, shown.device)).or_default();
+            own.push((shown.at, shown.sequence, item));
         }
     }
-    orders.sort_by_key(|order| order.log);
-    orders
+    let mut seen = LookupSet::default();
+    let order = |((log, user, device), mut arrivals): ((&'a Name, _, _), Vec<(Nanos, u64, u64)>)| {
+        arrivals.sort_by_key(|(at, sequence, _)| (*at, *sequence));
+        seen.clear();
+        let items = arrivals.iter().filter(|(.., item)| seen.insert(*item));
+        Order {
+            log,
+            observer: describe::device(user, device),
+            items: items.map(|(at, _, item)| (*item, *at)).collect(),
+        }
+    };
+    BTreeMap::from_iter(arrivals).into_iter().map(order).collect()
 }
 
 /// Returns the order of a complete read.

@@ -1,12 +1,15 @@
 //! Converts events to the rows of an indexed history, which share what repeats.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
 
 use super::{
     Arrival, ArrivalLabels, Attempt, AttemptLabels, AttemptSubject, Delivered, Event, Item, Name, Operation,
     STATUS_DELAY_GAUGE, SessionUpdate, Subject, name::intern,
 };
-use crate::base::{LookupMap, LookupSet};
+use crate::base::{LookupMap, LookupSet, lock};
 
 /// An event in its stored form. Rows come with the name of their system.
 #[derive(Debug)]
@@ -24,15 +27,18 @@ pub(super) enum Record {
     Other(Box<Event>),
 }
 
-/// The shared values seen so far. They compare by content, so a history can mix those of several interners.
-#[derive(Debug, Default)]
+/// The shared values seen so far. Each thread has its own clone.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Interner {
     names: LookupSet<Name>,
+    logs: LookupSet<Name>,
+    /// The logs of all clones. Equal names then have one address, which makes them fast to compare.
+    all_logs: Arc<Mutex<LookupSet<Name>>>,
     attempts: LookupSet<Arc<AttemptLabels>>,
     arrivals: LookupSet<Arc<ArrivalLabels>>,
     recipients: LookupSet<Arc<[u64]>>,
-    /// The client groups of the latest attempt, by system and session.
-    groups: LookupMap<(Name, u64), BTreeMap<String, String>>,
+    /// The sessions seen with each system and set of client groups.
+    sessions: LookupMap<(Name, BTreeMap<String, String>), LookupSet<u64>>,
 }
 
 impl Interner {
@@ -66,16 +72,22 @@ impl Interner {
         intern(&mut self.names, text, |text| text.into())
     }
 
+    fn log(&mut self, text: &str) -> Name {
+        intern(&mut self.logs, text, |text| {
+            intern(&mut lock(&self.all_logs), text, |text| text.into())
+        })
+    }
+
     fn attempt(&mut self, event: Operation) -> Record {
-        let session = (self.name(&event.system), event.session);
-        let groups = (self.groups.get(&session) != Some(&event.groups)).then(|| {
-            let labels = event.groups.iter().map(|(label, value)| format!("{label}:{value}"));
-            let labels = labels.collect();
-            self.groups.insert(session.clone(), event.groups);
-            labels
+        let key = (self.name(&event.system), event.groups);
+        let is_known = self.sessions.get(&key).is_some_and(|it| it.contains(&event.session));
+        let groups = (!is_known).then(|| {
+            self.sessions.entry(key.clone()).or_default().insert(event.session);
+            key.1.iter().map(|(label, value)| format!("{label}:{value}")).collect()
         });
         let labels = AttemptLabels {
             class: event.class,
+            attempt: event.attempt,
             needs: self.name(&event.needs),
             last: event.last,
             probe: event.probe,
@@ -86,7 +98,6 @@ impl Interner {
         };
         let mut attempt = Attempt {
             id: event.id,
-            attempt: event.attempt,
             session: event.session,
             intended: event.intended,
             sent: event.sent,
@@ -98,7 +109,7 @@ impl Interner {
         match &event.subject {
             Subject::Nothing => {}
             Subject::Item { log, recipients, .. } => {
-                let log = self.name(log);
+                let log = self.log(log);
                 let recipients = intern(&mut self.recipients, recipients.as_slice(), |users| users.into());
                 attempt.subject = AttemptSubject::Write(log.clone());
                 write = Item::new(&attempt, &event.subject, log, recipients);
@@ -106,7 +117,7 @@ impl Interner {
             _ => attempt.subject = AttemptSubject::Other(Box::new(event.subject)),
         }
         Record::Attempt {
-            system: session.0,
+            system: key.0,
             attempt,
             write,
             groups,
@@ -125,7 +136,7 @@ impl Interner {
         Arrival {
             at: event.at,
             sequence: event.sequence,
-            log: self.name(&event.log),
+            log: self.log(&event.log),
             position: event.position,
             author: event.author,
             item: event.item,

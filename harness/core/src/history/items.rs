@@ -258,6 +258,7 @@ impl Items {
     }
 
     /// Returns the item with this id.
+    #[inline]
     #[must_use]
     pub fn get(&self, id: &u64) -> Option<&Item> {
         self.index_of(*id).map(|index| self.at(index))

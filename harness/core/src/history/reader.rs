@@ -12,7 +12,7 @@ use std::{
 use super::{Event, FORMAT, Header, History, HistoryBuilder, interner::Interner};
 
 /// Records are parsed in blocks of about this many bytes.
-const BLOCK_BYTES: usize = 64 << 10;
+const BLOCK_BYTES: usize = 128 << 10;
 /// More threads than this would wait for the one that decompresses.
 const PARSERS_MAX: usize = 4;
 
@@ -193,10 +193,11 @@ fn stream<T: Send>(
     let mut lines = Lines::open(compressed, limits)?;
     let header = lines.header()?;
     let parsers = thread::available_parallelism().map_or(1, NonZero::get).min(PARSERS_MAX);
+    let interner = Interner::default();
     thread::scope(|scope| {
         let spawn = |_| {
             let ((blocks, inbox), (outbox, parsed)) = (mpsc::channel::<Block>(), mpsc::channel());
-            let mut interner = Interner::default();
+            let mut interner = interner.clone();
             let parse = move |block: Block| block.parse(|event| convert(&mut interner, event));
             scope.spawn(move || inbox.iter().map(parse).try_for_each(|events| outbox.send(events).ok()));
             (blocks, parsed)

@@ -10,8 +10,6 @@ use crate::base::Nanos;
 pub struct Attempt {
     /// The operation's id, shared by all its attempts.
     pub id: u64,
-    /// The attempt number, starting at 1.
-    pub attempt: u32,
     /// The session that sent it.
     pub session: u64,
     /// The scheduled send time of the first attempt.
@@ -30,6 +28,8 @@ pub struct Attempt {
 pub struct AttemptLabels {
     /// Its class.
     pub class: Class,
+    /// The attempt number, starting at 1.
+    pub attempt: u32,
     /// The shard that it depends on. Empty if unknown.
     pub needs: Name,
     /// Whether it is the operation's last attempt.
