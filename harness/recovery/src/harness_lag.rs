@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use firedrill_core::{
     base::Nanos,
-    history::{DriverDelay, LogicalOp, SystemView, Trigger},
+    history::{ClockError, DriverDelay, LogicalOp, SystemView, Trigger},
 };
 
 /// A lag of at least this much exceeds the timer resolution and indicates a stall.
@@ -34,12 +34,16 @@ pub(crate) struct HarnessLag {
     stalls: Vec<(Nanos, Nanos)>,
     /// The end of each consecutive interval, with the driver's longest delay in it.
     driver: Vec<(Nanos, Duration)>,
+    /// The largest clock error of a remote load generator.
+    clock_error: Duration,
 }
 
 impl HarnessLag {
     pub(crate) fn of(system: &SystemView) -> Self {
         let sent = system.operations.iter();
+        let clock_error = system.events::<ClockError>().map(|it| it.error_ns).max();
         Self {
+            clock_error: Duration::from_nanos(clock_error.unwrap_or(0)),
             driver: system
                 .events::<DriverDelay>()
                 .map(|it| (it.at, it.round_trip()))
@@ -48,14 +52,15 @@ impl HarnessLag {
         }
     }
 
-    /// Returns how long the driver may have held a request that was sent, or a response that arrived, at `at`.
+    /// Returns how long the driver may have held a request that was sent, or a response that arrived, at `at`,
+    /// plus the error of remote clocks.
     pub(crate) fn driver_delay_at(&self, at: Nanos) -> Duration {
         let interval = self.driver.partition_point(|(until, _)| *until < at);
         // A response that a stall held back may arrive just after the ping that ended the interval.
         let previous = interval.checked_sub(1).map(|index| &self.driver[index]);
         let previous = previous.filter(|(until, _)| until.plus(CATCH_UP) >= at);
         let delays = previous.into_iter().chain(self.driver.get(interval));
-        delays.map(|(_, delay)| *delay).max().unwrap_or_default()
+        delays.map(|(_, delay)| *delay).max().unwrap_or_default() + self.clock_error
     }
 
     /// Builds the index from (scheduled, sent) pairs sorted by scheduled time.

@@ -25,6 +25,7 @@ mod operations;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod output;
+mod pod_restarts;
 mod readings;
 mod redundancy;
 mod render_error;

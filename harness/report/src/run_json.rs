@@ -12,6 +12,7 @@ use crate::{
     extension, nodes,
     operations::{OperationMetrics, operations},
     output::Output,
+    pod_restarts::{self, RestartBreakdown},
     render_error::RenderError,
     repeated::FaultDistribution,
 };
@@ -65,6 +66,9 @@ pub struct RunDocument<'a> {
     /// Admin operations: their phases and their impact on clients and replicas.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     operations: Vec<OperationMetrics>,
+    /// Where the time of each pod's restart went.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pod_restarts: Vec<RestartBreakdown<'a>>,
     /// The metrics that extensions report.
     #[serde(flatten)]
     sections: std::collections::BTreeMap<&'static str, serde_json::Value>,
@@ -183,6 +187,7 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
         data_loss: crate::headline::data_loss(analysis).ok(),
         repeated: &analysis.repeated,
         operations: operations(&analysis.history),
+        pod_restarts: pod_restarts::breakdowns(analysis),
         sections: extension::sections(&analysis.history)
             .map(|it| (it.key, it.json))
             .collect(),

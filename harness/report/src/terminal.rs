@@ -465,6 +465,11 @@ fn footer(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::R
         "  load: {} offered, {} ok, {} failed, {} unknown, {} shed; generator lag p99 {:.2} ms{busy}",
         load.offered, load.ok, load.failed, load.unknown, load.shed, load.lag_p99_ms
     )?;
+    for restart in crate::pod_restarts::breakdowns(analysis) {
+        let parts = crate::pod_restarts::PARTS.into_iter().zip(restart.cells());
+        let parts: Vec<String> = parts.map(|(part, time)| format!("{part} {time}")).collect();
+        writeln!(out, "  {} restarted: {}", restart.node, parts.join(", "))?;
+    }
     for line in extension::sections(&analysis.history).flat_map(|it| it.lines) {
         writeln!(out, "  {line}")?;
     }

@@ -29,6 +29,7 @@ mod name;
 mod nodes;
 mod open_enum;
 mod placement;
+mod pods;
 mod reader;
 mod recorder;
 mod rows;
@@ -62,6 +63,7 @@ pub use migration::{
 pub use name::Name;
 pub use nodes::{NodeResult, NodeState, RequestCounts, node_results};
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
+pub use pods::{ClockError, PodRestart};
 pub use reader::{
     FormatError, HistoryError, ReadLimits, RecordedHistory, fuzz_read, read, read_each, read_from, read_header,
     read_indexed,

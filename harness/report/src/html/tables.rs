@@ -19,7 +19,7 @@ use crate::{
     budget::{BudgetResult, BudgetVerdict},
     fault_names,
     headline::{TABLE_METRICS, class_label, distinct_rows, is_main_row},
-    nodes,
+    nodes, pod_restarts,
     timeline::milestones,
 };
 
@@ -62,6 +62,7 @@ pub(super) fn sections(analysis: &RunAnalysis) -> Vec<Section> {
         ("Checks", checks(analysis)),
         ("Recovery", recovery_tables(analysis)),
         ("Nodes", vec![nodes]),
+        ("Pod restarts", vec![restarts(analysis)]),
         ("Faults", faults(history)),
         ("Admin operations", operation_tables(history)),
         ("The real incident", incident(history)),
@@ -71,6 +72,16 @@ pub(super) fn sections(analysis: &RunAnalysis) -> Vec<Section> {
         (!tables.is_empty()).then_some(Section { title, tables })
     };
     sections.into_iter().filter_map(section).collect()
+}
+
+fn restarts(analysis: &RunAnalysis) -> Table {
+    let parts = pod_restarts::PARTS.map(|part| format!("#{part}"));
+    let row = |it: pod_restarts::RestartBreakdown<'_>| {
+        let names = [it.node, it.fault.unwrap_or(NO_VALUE)].map(str::to_owned);
+        [&names[..], &it.cells()].concat()
+    };
+    let columns = [&["node", "fault"].map(str::to_owned)[..], &parts].concat();
+    Table::new(&columns, pod_restarts::breakdowns(analysis).into_iter().map(row))
 }
 
 fn budgets(analysis: &RunAnalysis) -> Table {
