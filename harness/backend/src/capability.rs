@@ -29,6 +29,8 @@ pub enum Capability {
     FuseDisk,
     /// The backend can shift a node's wall clock.
     WallClock,
+    /// Nodes are pods, which Kubernetes can evict, update and scale.
+    Pods,
     /// The system reports its leaders.
     Observe,
     /// The system can transfer leadership on request.
@@ -73,6 +75,7 @@ impl Capability {
             Self::VolatileDisk => "volatile_disk",
             Self::FuseDisk => "fuse_disk",
             Self::WallClock => "wall_clock",
+            Self::Pods => "pods",
             Self::Observe => "observe",
             Self::LeaderTransfer => "leader_transfer",
             Self::Load => "load",

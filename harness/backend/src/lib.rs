@@ -8,6 +8,7 @@ mod capability;
 pub mod clock;
 mod config;
 mod connect;
+pub mod direct_links;
 pub mod disk;
 #[cfg(feature = "docker")]
 pub mod docker;
@@ -21,6 +22,7 @@ pub mod link_net;
 mod namespace;
 mod node;
 mod node_log;
+mod orchestrator;
 mod otel_env;
 mod pidfd;
 pub mod process;
@@ -56,11 +58,12 @@ pub use node::{
     Image, NodeLimits, NodeSignal, NodeSpec, Ready, ReadyCheck, START_TIMEOUT, SignalEvidence, Started, StopPolicy,
     TearDownReport,
 };
+pub use orchestrator::{Orchestrator, PodSelector, Revision, RolloutStatus};
 pub use registry::{ALL, CONTAINERS_MISSING, find};
 pub use sweep::{SweepReport, clean_up_run, sweep};
 pub use traffic::{Bypass, Count, Effect, Traffic};
 
-use firedrill_core::history::ProcessEvent;
+use firedrill_core::history::{ProcessEvent, Recorder};
 
 /// Any error, for callbacks and adapters that are written outside this crate.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -204,6 +207,20 @@ pub trait Backend: Send + Sync {
             self.name()
         )))
     }
+
+    /// Returns the operations on the nodes' pods.
+    ///
+    /// # Errors
+    /// Fails unless the backend has [`Capability::Pods`].
+    fn orchestrator(&self) -> Result<&dyn Orchestrator, BackendError> {
+        Err(BackendError::Limit(format!(
+            "backend `{}` runs no pods; use `--backend kubernetes`",
+            self.name()
+        )))
+    }
+
+    /// Gives the backend the run's history, for events other than starts and exits. Call this first.
+    fn record_to(&self, _recorder: &Recorder) {}
 
     /// Prepares the network for external programs, which may not use the addresses they are given. With `isolation`,
     /// each node gets its own namespaces; without, the backend watches for traffic that bypasses its proxies. Call this

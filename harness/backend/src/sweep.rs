@@ -86,6 +86,9 @@ fn describe_undo(act: &JournalAction) -> String {
         JournalAction::Containers { system } => format!("containers and networks of system `{system}`: removed"),
         JournalAction::Compose { project, file } => format!("project {project} of {}: taken down", file.display()),
         JournalAction::Disturb { container, .. } => format!("container {container} had a fault injected: restored"),
+        JournalAction::Kubernetes { system } => format!("namespace and cordons of system `{system}`: removed"),
+        JournalAction::Freeze { cgroup } => format!("{} was frozen: thawed", cgroup.display()),
+        JournalAction::Shape { cgroup } => format!("traffic to {} was shaped: restored", cgroup.display()),
         JournalAction::Fault {
             id,
             kind,

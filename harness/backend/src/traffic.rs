@@ -48,7 +48,7 @@ impl fmt::Display for Effect {
 }
 
 /// An amount of traffic. Packet filters count packets and their bytes; proxies count connections and stream bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Count {
     /// IP packets.
     pub packets: u64,

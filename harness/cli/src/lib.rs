@@ -19,6 +19,7 @@ mod export;
 mod github;
 mod grpc;
 mod heal;
+mod kubernetes;
 mod list;
 mod man;
 mod matrix;
@@ -111,6 +112,10 @@ enum Command {
     /// Work with drivers: programs that talk to a system under test
     #[command(subcommand, after_help = driver::EXAMPLES)]
     Driver(driver::Command),
+    /// Run a component of the Helm chart
+    #[cfg(feature = "kubernetes")]
+    #[command(subcommand, hide = true)]
+    Kubernetes(kubernetes::Command),
     /// Create a commented scenario file from a template
     New(new::Args),
     /// Print a version 1 scenario in the current format
@@ -174,6 +179,8 @@ fn dispatch(command: Command) -> Exit {
         Command::Agent(args) => agent::main(&args),
         Command::Doctor(args) => doctor::main(&args),
         Command::Driver(command) => driver::main(command),
+        #[cfg(feature = "kubernetes")]
+        Command::Kubernetes(command) => kubernetes::main(command),
         Command::New(args) => new::main(&args),
         Command::Schema(args) => schema::main(&args),
         Command::Completions(args) => completions::main(&args),

@@ -7,8 +7,9 @@ use firedrill::{
 use firedrill_core::base::Exit;
 
 use crate::{
+    kubernetes,
     output::{Format, note, out, out_json},
-    scenarios,
+    runtime, scenarios,
 };
 
 const EXAMPLES: &str = "\
@@ -16,6 +17,7 @@ Examples:
   firedrill plan leader-kill                        look up the scenario by name in scenarios/
   firedrill plan scenarios/outages/whatsapp-2014-vlan.yaml
   firedrill plan meta-2021-backbone --system nats   also lists what does not carry over to that system
+  firedrill plan etcd-pods --backend kubernetes     also lists the pods that a run could hit
   firedrill plan --format json --seed 7 leader-kill print the plan as it is stored in a run's history
 
 Exits with 3 if a scenario is invalid, and with 4 if the backend, system or build lacks a required capability.";
@@ -42,6 +44,8 @@ pub(crate) struct Args {
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
+    #[command(flatten)]
+    cluster: kubernetes::Options,
 }
 
 pub(crate) fn main(args: &Args) -> Exit {
@@ -58,7 +62,29 @@ pub(crate) fn main(args: &Args) -> Exit {
         Format::Json if plans.len() == 1 => plans.iter().for_each(out_json),
         Format::Json => out_json(&plans),
     }
+    for plan in plans.into_iter().filter(|plan| plan.backend == kubernetes::BACKEND) {
+        exits.push(runtime::block_on(show_targets(plan, args)));
+    }
     Exit::worst(exits)
+}
+
+async fn show_targets(plan: Plan, args: &Args) -> Exit {
+    let scenario = plan.scenario.clone();
+    match args.cluster.targets(plan).await {
+        Ok(lines) => {
+            let text = format!("\nA run of {scenario} could hit:\n  {}\n", lines.join("\n  "));
+            if args.format == Format::Json {
+                note(&text)
+            } else {
+                out(&text)
+            }
+            Exit::Pass
+        }
+        Err(error) => {
+            note(&format!("{scenario}: {error}"));
+            Exit::Capability
+        }
+    }
 }
 
 fn plan_scenario(name: &str, args: &Args) -> Result<Plan, Exit> {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use firedrill::{
-    controller::Controller,
+    controller::{Controller, create_run_dir},
     plan::{self, Plan},
     scenario::{self, LoadedScenario},
 };
@@ -23,7 +23,7 @@ use tonic_types::StatusExt as _;
 
 use crate::{
     batch::{self, Job},
-    github, grpc, metrics,
+    github, grpc, kubernetes, metrics,
     output::{Format, differences, note, out, out_json},
     runtime::{self, Signals},
     scenarios,
@@ -45,6 +45,8 @@ Examples:
                                             run nine seeds; repeat the command to continue after an interruption
   firedrill run leader-kill --controller http://localhost:7414
                                             use a controller that `firedrill serve` started
+  firedrill run leader-kill --backend kubernetes
+                                            run it in the cluster of your kubeconfig; see docs/kubernetes.md
   firedrill run leader-kill --metrics-listen 127.0.0.1:9464
                                             let Prometheus scrape the run; OTEL_EXPORTER_OTLP_ENDPOINT exports traces
   firedrill run scenarios/fault/*.yaml --format github
@@ -108,6 +110,8 @@ pub(crate) struct Args {
     format: Format,
     #[command(flatten)]
     credentials: grpc::Credentials,
+    #[command(flatten)]
+    cluster: kubernetes::Options,
 }
 
 impl Args {
@@ -125,9 +129,15 @@ impl Args {
             resume: false,
             controller: None,
             credentials: grpc::Credentials::default(),
+            cluster: kubernetes::Options::default(),
             metrics_listen: None,
             format,
         }
+    }
+
+    /// Returns whether the controller is the one in the user's Kubernetes cluster.
+    fn is_in_cluster(&self) -> bool {
+        self.backend == kubernetes::BACKEND && self.controller.is_none()
     }
 
     /// Sets the profile and the system, if they are given.
@@ -155,6 +165,10 @@ pub(crate) fn main(args: &Args) -> Exit {
 
 /// Builds the batch. All validation happens here, before the first run starts.
 fn jobs(args: &Args) -> Result<Batch, Exit> {
+    if args.is_in_cluster() && (args.keep_data || args.metrics_listen.is_some()) {
+        note("--keep-data and --metrics-listen do not work with `--backend kubernetes`, whose runs are in the cluster");
+        return Err(Exit::Usage);
+    }
     let (mut jobs, mut sources) = (Vec::new(), Vec::new());
     for name in &args.scenarios {
         let path = scenarios::find(name).unwrap_or_else(|| name.into());
@@ -164,7 +178,7 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
             error.exit()
         })?;
         // A remote controller checks its own capabilities.
-        let is_local = args.controller.is_none();
+        let is_local = args.controller.is_none() && !args.is_in_cluster();
         if let Some(missing) = is_local.then(|| plan::missing(&first)).flatten() {
             note(&format!("{}: {missing}", path.display()));
             return Err(Exit::Capability);
@@ -300,7 +314,7 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
         Ok(endpoint) => endpoint,
         Err(exit) => return exit,
     };
-    let (mut client, embedded) = match connect_controller(args).await {
+    let (mut connection, embedded) = match connect_controller(args).await {
         Ok(connection) => connection,
         Err(error) => {
             note(&error);
@@ -333,7 +347,7 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
         if several && args.format == Format::Human {
             note(&format!("\n{} seed {}", job.scenario, job.seed));
         }
-        let (dir, ended) = match run_job(args, &mut client, &job, &mut signals).await {
+        let (dir, ended) = match run_job(args, &mut connection, &job, &mut signals).await {
             Ok(ended) => ended,
             Err(status) => {
                 let error = JobError::rejected(&job, status);
@@ -406,6 +420,8 @@ fn exit_for_rejection(status: &tonic::Status) -> Exit {
 pub(crate) enum JobError {
     #[error(transparent)]
     Connect(#[from] grpc::ConnectError),
+    #[error("{0}")]
+    Cluster(#[source] firedrill_backend::BoxError),
     #[error("failed to start the controller: {0}")]
     Embed(#[source] firedrill_backend::BoxError),
     #[error("failed to run {path} seed {seed}: {}", .source.message())]
@@ -432,22 +448,37 @@ impl JobError {
     fn exit(&self) -> Exit {
         match self {
             Self::Connect(_) => Exit::Usage,
+            Self::Cluster(_) => Exit::Capability,
             Self::Embed(_) => Exit::Internal,
             Self::Rejected { source, .. } => exit_for_rejection(source),
         }
     }
 }
 
+/// A client of a controller.
+struct Connection {
+    client: grpc::Client,
+    /// The default namespace, if the controller is in a Kubernetes cluster. Its runs are then downloaded.
+    namespace: Option<String>,
+}
+
 /// Connects to the controller that `args` names. Without one, starts an embedded controller and returns it too.
-async fn connect_controller(args: &Args) -> Result<(grpc::Client, Option<Controller>), JobError> {
-    if let Some(url) = &args.controller {
-        return Ok((grpc::connect(url, &args.credentials).await?, None));
-    }
-    let controller = Controller::new();
-    match grpc::embed(controller.clone()).await {
-        Ok(client) => Ok((client, Some(controller))),
-        Err(error) => Err(JobError::Embed(error.into())),
-    }
+async fn connect_controller(args: &Args) -> Result<(Connection, Option<Controller>), JobError> {
+    let (client, namespace, embedded) = if let Some(url) = &args.controller {
+        (grpc::connect(url, &args.credentials).await?, None, None)
+    } else if args.is_in_cluster() {
+        let (client, namespace) = Box::pin(args.cluster.connect()).await.map_err(JobError::Cluster)?;
+        (client, Some(namespace), None)
+    } else {
+        let controller = Controller::new();
+        let client = grpc::embed(controller.clone()).await;
+        (
+            client.map_err(|error| JobError::Embed(error.into()))?,
+            None,
+            Some(controller),
+        )
+    };
+    Ok((Connection { client, namespace }, embedded))
 }
 
 /// Runs `job` on an embedded controller without progress output. Returns the exit code and the final event.
@@ -460,8 +491,8 @@ pub(crate) async fn run_silently(
     signals: &mut Signals,
 ) -> Result<(Exit, RunEnded), JobError> {
     let args = Args::single(job.path.clone(), job.seed, backend.to_owned(), None, Format::Json);
-    let (mut client, embedded) = connect_controller(&args).await?;
-    let ended = run_job(&args, &mut client, job, signals).await;
+    let (mut connection, embedded) = connect_controller(&args).await?;
+    let ended = run_job(&args, &mut connection, job, signals).await;
     if let Some(embedded) = embedded {
         embedded.shut_down().await;
     }
@@ -477,7 +508,7 @@ fn exit_of(ended: &RunEnded) -> Exit {
 /// Starts a run and watches it until it ends. The first signal heals and aborts it; the second exits without healing.
 async fn run_job(
     args: &Args,
-    client: &mut grpc::Client,
+    Connection { client, namespace }: &mut Connection,
     job: &Job,
     signals: &mut Signals,
 ) -> Result<(PathBuf, RunEnded), tonic::Status> {
@@ -487,9 +518,11 @@ async fn run_job(
         seed: Some(job.seed),
         backend: args.backend.clone(),
         keep_data: args.keep_data,
+        namespace: namespace.clone(),
         out_dir: job
             .dir
             .as_deref()
+            .filter(|_| namespace.is_none())
             .map(|dir| dir.display().to_string())
             .unwrap_or_default(),
     };
@@ -511,7 +544,7 @@ async fn run_job(
         Format::Human => ProgressDisplay::new(std::io::stderr().is_terminal()),
         Format::Json | Format::Github => ProgressDisplay::silent(),
     };
-    loop {
+    let ended = loop {
         let count = tokio::select! {
             biased;
             count = signals.next() => count,
@@ -521,7 +554,7 @@ async fn run_job(
                 };
                 watch.on_event(&event);
                 if let Some(Event::Ended(ended)) = event.event {
-                    return Ok((dir, ended));
+                    break ended;
                 }
                 continue;
             }
@@ -530,6 +563,9 @@ async fn run_job(
             watch.close();
             note(&match &args.controller {
                 Some(url) => format!("exiting without waiting; the controller at {url} will heal and end run {run}"),
+                None if namespace.is_some() => {
+                    format!("exiting without waiting; the cluster's controller will heal and end run {run}")
+                }
                 None => describe_unhealed(&dir),
             });
             // Not 130, which means that everything was healed.
@@ -537,6 +573,21 @@ async fn run_job(
         }
         note("healing and stopping; interrupt again to exit immediately without healing");
         client.abort_run(AbortRunRequest { run: run.clone() }).await?;
+    };
+    if namespace.is_none() {
+        return Ok((dir, ended));
+    }
+    let fetch = async {
+        let local = create_run_dir(job.dir.clone(), &job.scenario, job.seed)?;
+        grpc::download(client, &run, &local).await.map(|()| local)
+    };
+    match fetch.await {
+        Ok(local) => Ok((local, ended)),
+        Err(error) => Err(tonic::Status::internal(format!(
+            "the run ended with exit code {}, but its files could not be fetched from {} in the controller's pod: {error}",
+            ended.exit_code,
+            dir.display()
+        ))),
     }
 }
 
@@ -575,9 +626,7 @@ fn describe_unhealed(dir: &Path) -> String {
                 JournalAction::Disturb { container, .. } => {
                     format!("container {container} is restored after this process exits")
                 }
-                JournalAction::Start { .. } | JournalAction::Started { .. } | JournalAction::Operation { .. } => {
-                    continue;
-                }
+                _ => continue,
             };
             text.push_str(&format!("\n  {line}"));
         }

@@ -96,6 +96,9 @@ enum Error {
     StateDir(#[from] JournalError),
     #[error(transparent)]
     Serve(#[from] ServeError),
+    #[cfg(feature = "kubernetes")]
+    #[error("failed to clean up after an earlier controller: {0}")]
+    Orphans(#[from] firedrill_kubernetes::Error),
 }
 
 pub(crate) fn main(args: &Args) -> Exit {
@@ -119,6 +122,8 @@ async fn serve(args: &Args, mut signals: Signals) -> Result<(), Error> {
     if tls.is_none() && !args.listen.ip().is_loopback() {
         return Err(Error::NeedsTls(args.listen));
     }
+    #[cfg(feature = "kubernetes")]
+    firedrill_kubernetes::clean_up_orphans().await?;
     let listen_error = |error| Error::Listen(args.listen, error);
     let incoming = TcpIncoming::bind(args.listen).map_err(listen_error)?;
     let address = incoming.local_addr().map_err(listen_error)?;

@@ -68,6 +68,7 @@ pub use operation::{
     ParseBatchSizeError, ParseTriggerError, PartitionSides, ReleaseChange, Rollout, RolloutThrottle, Trigger,
     interrupt_id,
 };
+pub use pod::{drain_host::DrainHost, evict::Evict, rolling_update::RollingUpdate, scale::Scale};
 pub use process::cold_start::ColdStart;
 pub use process::crash_loop::CrashLoop;
 pub use process::freeze::Freeze;
@@ -87,6 +88,7 @@ mod client;
 mod clock;
 mod disk;
 mod network;
+mod pod;
 mod process;
 #[cfg(test)]
 mod tests;

@@ -90,6 +90,14 @@ pub trait System: Any + Send + Sync {
         self.topology().clone()
     }
 
+    /// Sets whether `node` is a member, after something else has added or removed it. Only members get load.
+    ///
+    /// # Errors
+    /// Fails if the node is unknown, or the system has fixed members, which is the default.
+    fn set_member(&self, _node: &str, _is_member: bool) -> Result<(), SystemError> {
+        Err(Unsupported::new(self.name(), "scaling").into())
+    }
+
     /// Introduces another system of the run, whose addresses this one may need. Called after `other` is laid out and
     /// before this system is.
     fn link_to(&mut self, _other: &dyn System) {}

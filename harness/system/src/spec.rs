@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use firedrill_backend::{ContainerTemplate, NodeSpec};
+use firedrill_backend::{ContainerTemplate, NodeSpec, PodSelector};
 use firedrill_core::{base::StopSignal, history::Guarantee};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -133,7 +133,13 @@ pub struct CommandSpec {
     /// case.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attach: BTreeMap<String, u16>,
-    /// The ids of those containers by node, if a test supplies them. Others are found by the node's name.
+    /// The existing pods that are the nodes. `attach` then has their port for every node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pods: Option<PodSelector>,
+    /// The number of generator pods that share the load with the controller.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generators: Option<u16>,
+    /// The ids of existing containers by node, if a test supplies them. Others are found by the node's name.
     #[serde(skip)]
     pub container_ids: BTreeMap<String, String>,
     /// The Compose file that defines those containers, relative to the working directory. It is brought up for the run.

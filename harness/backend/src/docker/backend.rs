@@ -19,7 +19,6 @@ use tokio::{sync::broadcast, task::JoinSet};
 
 use super::{
     addresses::{Addresses, Networks},
-    bypass::find_connection,
     collectors::Collectors,
     container::{Container, ContainerState},
     engine::{self, Owner, REQUEST_TIMEOUT, failed},
@@ -32,6 +31,7 @@ use super::{
 use crate::{
     Backend, BackendConfig, BackendError, Bypass, Capability, Direction, IsolationSpec, LinkId, LinkRule, NodeLimits,
     NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
+    direct_links::find_connection,
     exec::{ExecSpec, empty_directory},
     journal::JournalAction,
     link_net::LinkNet,

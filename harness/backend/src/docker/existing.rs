@@ -3,7 +3,7 @@
 //! If the scenario names a compose file, its project is started first and removed at the end.
 //!
 //! Clients connect through links, as on other backends. Peer traffic is direct, and faults on it are applied by the
-//! kernel ([`super::peer_links`]).
+//! kernel ([`crate::direct_links`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,15 +27,14 @@ use super::{
     attached_project::{AttachedProject, refuse_own},
     compose::{self, Project},
     engine,
-    external::{EventSource, ExternalContainer},
+    external::{EventSource, ExternalContainer, NetworkState},
     external_limits,
     external_node::ExternalNode,
-    peer_links::{self, NodeNetworks, PeerLinks},
 };
 use crate::{
     Backend, BackendConfig, BackendError, Bypass, Capability, Direction, LinkId, LinkRule, NodeLimits, NodeSignal,
-    NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, info::CleanupReport,
-    journal::JournalAction, link_net::LinkNet, ready::until_ready,
+    NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, direct_links::PeerLinks,
+    info::CleanupReport, journal::JournalAction, link_net::LinkNet, ready::until_ready,
 };
 
 /// Listen address of client links.
@@ -47,6 +46,8 @@ const EVENTS: usize = 1024;
 /// Interval between checks whether a container has restarted by itself.
 const RESTART_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The current network state of each node, by name.
+type NodeNetworks = BTreeMap<String, NetworkState>;
 /// Upstream port of each link, kept because a node's IP address may change on restart.
 type Ports = Mutex<BTreeMap<LinkId, u16>>;
 
@@ -254,7 +255,7 @@ impl Backend for ExistingBackend {
     fn links(&self) -> Vec<LinkId> {
         let mut clients = self.net.names();
         clients.retain(|link| *link != LinkId::clients(DIRECT, &link.to));
-        [clients, peer_links::links(&self.node_networks())].concat()
+        [clients, PeerLinks::links(&self.node_networks())].concat()
     }
 
     /// The first call adopts the running container. Later calls undo a kill or stop.
@@ -397,7 +398,7 @@ impl Backend for ExistingBackend {
         let peer_links = async {
             let mut peer_links = self.peer_links.lock().await;
             peer_links
-                .probe(&self.node_networks(), &peer_side, within, self.config.clock)
+                .probe(&self.node_networks(), &peer_side, bytes, within, self.config.clock)
                 .await
         };
         let (nodes, clients) = tokio::try_join!(peer_links, self.net.probe(&client_side, bytes, within))?;

@@ -21,12 +21,18 @@ use firedrill_core::{
 use tokio::sync::broadcast;
 
 use super::{
-    addresses, cgroup,
+    addresses,
+    addresses::is_local,
+    cgroup,
     container::Container,
     engine::{self, REQUEST_TIMEOUT, failed},
     guard::Guard,
 };
-use crate::{BackendError, NodeSignal, RESUMED_EARLY, SignalEvidence, StopPolicy, journal::JournalAction};
+use crate::{
+    BackendError, NodeSignal, RESUMED_EARLY, SignalEvidence, StopPolicy,
+    direct_links::{Filter, NodeNetwork, PacketFilter, find_connection},
+    journal::JournalAction,
+};
 
 /// System name used for external containers in events and errors.
 const SYSTEM: &str = "theirs";
@@ -75,13 +81,19 @@ pub(super) struct NetworkState {
     pub(super) published: Vec<u16>,
 }
 
-impl NetworkState {
-    pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.networks.values().flatten().copied()
+#[async_trait::async_trait]
+impl NodeNetwork for NetworkState {
+    const SHAPES: bool = false;
+
+    fn incarnation(&self) -> Option<u64> {
+        self.pid.map(u64::from)
     }
 
-    /// Returns its IPv4 address on a network shared with `other`.
-    pub(super) fn address_from(&self, other: &Self) -> Option<IpAddr> {
+    fn addresses(&self) -> Vec<IpAddr> {
+        self.networks.values().flatten().copied().collect()
+    }
+
+    fn address_from(&self, other: &Self) -> Option<IpAddr> {
         let shared = self
             .networks
             .iter()
@@ -90,6 +102,19 @@ impl NetworkState {
             .flat_map(|(_, addresses)| addresses)
             .copied()
             .find(IpAddr::is_ipv4)
+    }
+
+    async fn open_filter(&self) -> std::io::Result<Box<dyn PacketFilter>> {
+        let pid = self.pid.ok_or(std::io::ErrorKind::NotFound)?;
+        Ok(Box::new(Filter::enter(pid).await?))
+    }
+
+    /// Docker rewrites the source of a connection to a published port.
+    async fn unfiltered_path(&self, other: &Self) -> Option<String> {
+        let is_published =
+            |to: SocketAddr| other.published.contains(&to.port()) && !to.ip().is_loopback() && is_local(to.ip());
+        let connection = find_connection(self.pid?, is_published)?;
+        Some(format!("a published port ({connection}); use the service name instead"))
     }
 }
 
@@ -398,4 +423,60 @@ fn attachment_of(observed: &ContainerInspectResponse) -> Option<Attachment> {
             gateway: on.gateway.as_ref().and_then(|gateway| gateway.parse().ok()),
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use firedrill_core::base::Nanos;
+
+    use super::*;
+    use crate::{LinkId, LinkRule, direct_links::PeerLinks};
+
+    /// Builds a node with address 10.0.N.`host` on each network N.
+    fn node(name: &str, pid: Option<u32>, host: u8, networks: &[u8]) -> (String, NetworkState) {
+        let on = |network: &u8| (network.to_string(), vec![IpAddr::from([10, 0, *network, host])]);
+        let networks = networks.iter().map(on).collect();
+        (
+            name.to_owned(),
+            NetworkState {
+                pid,
+                networks,
+                published: Vec::new(),
+            },
+        )
+    }
+
+    #[test]
+    fn only_nodes_that_share_a_network_have_a_link() {
+        let nodes = [
+            node("api", Some(1), 1, &[1, 2]),
+            node("store", None, 2, &[2]),
+            node("web", Some(3), 3, &[1]),
+        ];
+        assert_eq!(
+            PeerLinks::links(&nodes.into()),
+            [LinkId::between("api", "store"), LinkId::between("api", "web")]
+        );
+    }
+
+    #[test]
+    fn cut_drops_sender_addresses_until_reused_or_expired() {
+        let mut between = PeerLinks::default();
+        let cut = LinkRule::cut_until(Nanos::from_millis(900));
+        between.rules.insert(("a".to_owned(), "b".to_owned()), cut);
+        let dropped = |a, c_at, receiver, ms| -> Vec<String> {
+            let nodes = [
+                node("a", a, 1, &[1, 2]),
+                node("b", Some(2), 2, &[1]),
+                node("c", Some(3), c_at, &[1]),
+            ];
+            let source_rules = between.source_rules(&nodes.into(), receiver, Nanos::from_millis(ms));
+            source_rules.iter().map(|it| it.from.to_string()).collect()
+        };
+        assert_eq!(dropped(Some(1), 3, "b", 0), ["10.0.1.1", "10.0.2.1"]);
+        assert_eq!(dropped(None, 3, "b", 0), ["10.0.1.1", "10.0.2.1"]);
+        assert_eq!(dropped(None, 1, "b", 0), ["10.0.2.1"]);
+        assert!(dropped(Some(1), 3, "a", 0).is_empty());
+        assert!(dropped(Some(1), 3, "b", 900).is_empty());
+    }
 }

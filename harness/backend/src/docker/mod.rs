@@ -15,7 +15,6 @@
 mod addresses;
 mod attached_project;
 mod backend;
-mod bypass;
 mod cgroup;
 mod collectors;
 mod compose;
@@ -29,14 +28,12 @@ mod existing;
 mod external;
 mod external_limits;
 mod external_node;
-mod filter;
 mod guard;
 mod image;
 mod launch;
 mod limits;
 mod managed;
 mod output;
-mod peer_links;
 mod signal;
 mod template;
 mod template_rules;
@@ -120,7 +117,12 @@ pub(crate) const EXISTING: BackendInfo = BackendInfo {
         Capability::Limits,
     ],
     missing: |_| engine::missing_for_existing(),
-    missing_for_links: filter::missing,
+    missing_for_links: || {
+        let needs =
+            "`nft` 1.0 (apt-get install nftables), Linux 5.13 and permission to enter network namespaces (root)";
+        let why = crate::direct_links::why_no_filter()?;
+        Some(format!("faults between existing containers need {needs}: {why}"))
+    },
     start: |config| {
         Box::pin(async {
             ExistingBackend::start(config)

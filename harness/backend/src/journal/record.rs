@@ -55,6 +55,22 @@ pub enum JournalAction {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         limits: Option<[serde_json::Value; 2]>,
     },
+    /// A system's Kubernetes objects are about to be created or cordoned, with the run's label. Undone by removing or
+    /// uncordoning them.
+    Kubernetes {
+        /// The system.
+        system: String,
+    },
+    /// A container's cgroup is about to be frozen. Undone by thawing it.
+    Freeze {
+        /// The cgroup's directory.
+        cgroup: PathBuf,
+    },
+    /// A pod's incoming traffic is about to be shaped. Undone by removing the queues.
+    Shape {
+        /// The directory of the pod's cgroup.
+        cgroup: PathBuf,
+    },
     /// A fault is about to be injected.
     Fault {
         /// The fault's id within the run.

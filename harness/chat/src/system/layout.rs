@@ -177,11 +177,12 @@ pub(super) async fn lay_out(
         let file = node_dir.join("node.toml");
         std::fs::write(&file, text).map_err(|e| failed_to(&format!("write {}", file.display()), e.into()))?;
         let backups = node_dir.join(BACKUPS).join(format!("node-{number}"));
+        let direct = backend.expose(&node.name, client_listen).await;
         let node_layout = NodeLayout {
             spec: node_spec(node, context.program, &file, node_dir, listen),
             files: Some(NodeFiles { config: file, backups }),
             id: number,
-            client_listen,
+            client_listen: direct.map_err(|e| failed_to("expose a port", e.into()))?,
         };
         nodes.insert(node.name.clone(), node_layout);
     }

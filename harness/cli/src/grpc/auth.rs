@@ -66,7 +66,7 @@ impl Token {
         })
     }
 
-    fn parse(text: &str) -> io::Result<Self> {
+    pub(crate) fn parse(text: &str) -> io::Result<Self> {
         let is_valid = text.len() >= LENGTH_MIN && text.bytes().all(|byte| byte.is_ascii_graphic());
         let value = format!("{SCHEME}{text}").parse().ok().filter(|_| is_valid);
         let mut value: MetadataValue<Ascii> = value.ok_or_else(|| {

@@ -6,6 +6,7 @@
 pub(crate) mod audit;
 mod auth;
 mod convert;
+mod download;
 mod embedded;
 mod remote;
 mod results;
@@ -14,7 +15,10 @@ mod service;
 
 pub(crate) use auth::{Token, TokenError};
 pub(crate) use convert::{CAPABILITY_MISSING, INVALID_SCENARIO};
+pub(crate) use download::download;
 pub(crate) use embedded::embed;
+#[cfg(feature = "kubernetes")]
+pub(crate) use remote::client;
 pub(crate) use remote::{Client, ConnectError, Credentials, connect};
 pub(crate) use results::verdict_name;
 pub(crate) use server::{Access, ServeError, router};

@@ -85,7 +85,7 @@ pub(crate) enum ConnectError {
     Transport(String, #[source] tonic::transport::Error),
 }
 
-pub(super) fn client(channel: Channel, token: Option<Token>) -> Client {
+pub(crate) fn client(channel: Channel, token: Option<Token>) -> Client {
     ControllerClient::with_interceptor(channel, SendToken(token)).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 

@@ -105,10 +105,10 @@ fn main() -> ExitCode {
     }
     let mut trials = host_trials();
     trials.extend(isolation::trials());
-    // The `existing` and `sim` backends start no programs, and have their own tests.
+    // The `existing`, `kubernetes` and `sim` backends start no programs here, and have their own tests.
     for info in backend::ALL
         .iter()
-        .filter(|info| !info.existing && info.simulates.is_empty())
+        .filter(|info| !info.existing && info.simulates.is_empty() && !info.capabilities.contains(&Capability::Pods))
     {
         let missing = (info.missing)(&[]);
         let limits = info.capabilities.contains(&Capability::Limits);

@@ -55,6 +55,8 @@ fn every_scenario_plans_in_every_profile() {
         // Scenarios that need containers have their own directory.
         let backend = if path.starts_with("containers/") {
             "docker"
+        } else if path.starts_with("kubernetes/") {
+            "kubernetes"
         } else {
             "process"
         };
@@ -326,10 +328,10 @@ fn every_fault_has_a_scenario() {
 
 #[test]
 fn every_operation_has_a_migration_scenario() {
-    let (migrations, systems) = (of("migration"), of("systems"));
-    let steps = migrations
+    let scenarios = ["migration", "systems", "kubernetes"].map(of);
+    let steps = scenarios
         .iter()
-        .chain(&systems)
+        .flatten()
         .flat_map(|(_, loaded)| &loaded.scenario.steps);
     let used: BTreeSet<&str> = steps.map(|step| step.fault.kind()).collect();
     let missing: Vec<&str> = fault::all()
@@ -340,6 +342,6 @@ fn every_operation_has_a_migration_scenario() {
         .collect();
     assert!(
         missing.is_empty(),
-        "no scenario in migration/ or systems/ has {missing:?}"
+        "no scenario in migration/, systems/ or kubernetes/ has {missing:?}"
     );
 }

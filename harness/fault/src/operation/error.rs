@@ -126,6 +126,8 @@ pub(super) enum ProcedureError {
     Command(#[from] CommandError),
     #[error(transparent)]
     CatchUp(#[from] RolloutError),
+    #[error("the rolling update did not finish within `timeout`; still to be updated: {}", .0.join(", "))]
+    NotUpdated(Vec<NodeName>),
     #[error("no other member is running")]
     NoMember,
     #[error("no member reported being the leader within `timeout`")]

@@ -14,6 +14,7 @@
 //! - `watcher`: the controller for operations that the system runs.
 //! - `rollout`, `rollout_controller`, `node_restart`, `health_gate`: rollouts, which the harness drives.
 //! - `procedure`, `procedure_controller`: membership changes, switchovers and commands on external systems.
+//! - `pod_steps`: the steps of a procedure that Kubernetes carries out.
 //! - `rollout_tracking`: registers a rollout with the system.
 //! - `backup_controller`, `restore_controller`: the controllers for backups and restores.
 //! - `command_queue`: serialises commands to nodes.
@@ -36,6 +37,7 @@ mod interrupt_fault;
 mod node_restart;
 mod outcome;
 mod plan;
+mod pod_steps;
 mod procedure;
 mod procedure_controller;
 mod progress;
@@ -61,6 +63,7 @@ pub use health_gate::{Health, HealthGate};
 pub use interrupt::{Interrupt, InterruptAction, KillTarget, ParseTriggerError, PartitionSides, Trigger, interrupt_id};
 pub(crate) use plan::{CommonOptions, OperationKind, check_timeout, operation_step};
 pub use plan::{ExpectedOutcome, OperationPlan};
+pub(crate) use pod_steps::PodStep;
 pub(crate) use procedure::{JOIN_PHASES, LEAVE_PHASES, ProcedureStep, SWITCHOVER_PHASES};
 pub use rollout::{BatchSize, OnFailure, ParseBatchSizeError, ReleaseChange, Rollout, RolloutThrottle};
 pub(crate) use rollout_options::RolloutOptions;

@@ -6,8 +6,12 @@ use serde::{Deserialize, Serialize};
 use super::{
     interrupt::{InterruptAction, KillTarget},
     plan::{CommonOptions, ExpectedOutcome, OperationKind, check_timeout},
+    pod_steps::PodStep,
 };
-use crate::{resolve::ResolvedFault, spec_error::SpecError};
+use crate::{
+    resolve::{ResolveContext, ResolvedFault},
+    spec_error::SpecError,
+};
 
 /// The phases of adding a node. Recorded names are followed by the node.
 pub(crate) const JOIN_PHASES: &[&str] = &["add_member", "init", "start", "after_join", "catch_up"];
@@ -30,6 +34,8 @@ pub enum ProcedureStep {
     Discard,
     /// Makes the node the leader of this group.
     Switchover(String),
+    /// Has Kubernetes change the node's pod, or the whole workload.
+    Pod(PodStep),
 }
 
 impl CommonOptions<'_> {
@@ -60,5 +66,14 @@ impl CommonOptions<'_> {
             ..self
         };
         options.resolve(OperationKind::Procedure(steps), targets, Vec::new())
+    }
+
+    /// Builds the fault that runs `step`, which concerns all nodes.
+    pub(crate) fn resolve_on_all(self, step: PodStep, context: &ResolveContext<'_>) -> ResolvedFault {
+        ResolvedFault {
+            targets: context.all_nodes(),
+            affected: context.all_nodes(),
+            ..self.resolve_procedure(vec![(NodeName::new(), ProcedureStep::Pod(step))])
+        }
     }
 }

@@ -55,6 +55,7 @@ impl ProcedureController {
                 ProcedureStep::Leave => self.leave(node).await,
                 ProcedureStep::Discard => self.discard(node).await,
                 ProcedureStep::Switchover(group) => self.switch_over(node, group).await,
+                ProcedureStep::Pod(step) => self.change_pods(node, step).await,
             };
             match result {
                 Ok(text) => evidence.push(text),
@@ -64,7 +65,7 @@ impl ProcedureController {
                     break;
                 }
             }
-            self.done.items += 1;
+            self.done.items = self.done.items_total.min(self.done.items + 1);
         }
         let at = self.clock.now();
         OperationOutcome {
@@ -248,13 +249,13 @@ impl ProcedureController {
         Ok(self.nodes.system.operator()?)
     }
 
-    fn record_membership(&self, node: &str, member: bool) {
+    pub(super) fn record_membership(&self, node: &str, member: bool) {
         let (at, node) = (self.clock.now(), node.to_owned());
         self.recorder
             .record((at, at), None, MigrationChange::Membership { node, member });
     }
 
-    fn enter(&mut self, phase: &str, node: &str) {
+    pub(super) fn enter(&mut self, phase: &str, node: &str) {
         let (at, phase) = (self.clock.now(), format!("{phase} {node}"));
         let since = self.previous_poll.take().unwrap_or(at);
         self.progress.send_modify(|progress| {

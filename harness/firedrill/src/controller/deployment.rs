@@ -18,7 +18,7 @@ use firedrill_system::{
     Hook, HookCall, System, SystemError, SystemSpec, WorkloadContext as Clients, wait_until_healthy,
 };
 use firedrill_workload::{
-    LoadSpec, NoopWorkload, UserTrackers, Workload,
+    NoopWorkload, UserTrackers, Workload,
     items::{Closures, ItemConfig, ItemWorkload},
 };
 use tokio::{
@@ -28,6 +28,7 @@ use tokio::{
 
 use super::{
     error::Halt,
+    load_share::{self, LoadShare},
     observer::{POLL_INTERVAL, StatusCache, observe},
 };
 use crate::plan::Plan;
@@ -65,6 +66,8 @@ pub(super) struct Deployment {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) engine: Engine,
     pub(super) workload: Box<dyn Workload>,
+    /// The parts of the load that generator pods send.
+    shares: Vec<LoadShare>,
     number: u16,
     status_interval: Duration,
     context: RunContext,
@@ -107,6 +110,7 @@ impl Deployment {
                 .map_err(|error| Halt::Failed(format!("failed to create {}: {error}", path.display())))?;
         }
         let backend = backend(plan, &spec.name, logs, &context).await?;
+        backend.record_to(&context.recorder);
         if let Some(project) = &spec.project {
             backend.attach_project(project)?;
         }
@@ -145,6 +149,7 @@ impl Deployment {
             backend,
             engine,
             workload: Box::new(NoopWorkload(context.clock)),
+            shares: Vec::new(),
             number,
             status_interval: plan.status_interval_ms.map_or(POLL_INTERVAL, Duration::from_millis),
             context,
@@ -159,8 +164,8 @@ impl Deployment {
     /// Creates the workload from the plan's loads for this system. `closures` replace the system's own client. Call it
     /// once.
     pub(super) fn create_workload(&mut self, plan: &Plan, closures: Option<Closures>) -> Result<(), Halt> {
-        let loads = plan.loads.iter().filter(|load| load.system == self.name);
-        let loads: Vec<LoadSpec> = loads.cloned().collect();
+        let loads;
+        (loads, self.shares) = load_share::split(plan, self.number);
         let workload_context = Clients {
             recorder: self.context.recorder.clone(),
             clock: self.context.clock,
@@ -280,6 +285,25 @@ impl Deployment {
     pub(super) async fn arrange(&self) -> Result<(), Halt> {
         let arranged = self.system.apply_initial_placement(self.context.clock).await;
         arranged.map_err(|reason| Halt::Failed(format!("failed to prepare `{}` for the workload: {reason}", self.name)))
+    }
+
+    /// Starts the workload, here and in any generator pods.
+    pub(super) async fn start_load(&mut self) -> Result<(), Halt> {
+        if !self.shares.is_empty() {
+            let shares = self.shares.iter().map(|share| serde_json::json!(share)).collect();
+            self.backend.orchestrator()?.start_load(shares).await?;
+        }
+        Ok(self.workload.start().await?)
+    }
+
+    /// Stops sending everywhere, and returns once every operation has an outcome.
+    pub(super) async fn stop_load(&mut self) {
+        let remote = async {
+            if let Ok(orchestrator) = self.backend.orchestrator() {
+                orchestrator.stop_load().await;
+            }
+        };
+        tokio::join!(biased; self.workload.stop_sending(), remote);
     }
 
     /// Returns the latest node statuses.

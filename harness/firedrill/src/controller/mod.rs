@@ -12,6 +12,7 @@
 //! - `observer`: status polling.
 //! - `live`: the event feed for watchers.
 //! - `policy`: what the callers of a shared controller may start.
+//! - `load_share`: divides a load among generator pods.
 //! - `run_dir`: output directories; `artifacts`: the files in them that callers may download.
 //! - `catch_panic`: turns a panic into an error, so that cleanup still runs.
 
@@ -23,6 +24,7 @@ mod error;
 mod handle;
 mod lifecycle;
 mod live;
+mod load_share;
 mod manual;
 mod nodes;
 mod observer;
@@ -40,10 +42,11 @@ pub use handle::{ManualRunRequest, RunHandle, RunHandleError};
 pub use live::{
     Feed, LiveEvent, OperationUpdate, RunOutcome, RunResults, Tick, describe_fault_change, describe_operation_change,
 };
+pub use load_share::LoadShare;
 pub use nodes::NodeInfo;
 pub use policy::Policy;
 pub use requests::{Addresses, InjectedFault, RecoveryStatus};
-pub use run_dir::{RUNS_DIR, create_test_run_dir};
+pub use run_dir::{RUNS_DIR, RunDirError, create as create_run_dir, create_test_run_dir};
 pub use runs::{Controller, RunInfo, RunState, StartRequest};
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path};
 
-use firedrill_fault::{Exec, FaultSpec};
+use firedrill_fault::{Exec, FaultSpec, RollingUpdate};
 use firedrill_system::{CommandSpec, SystemKind, SystemSpec};
 
 use super::{error::RunError, run_dir::RUNS_DIR};
@@ -55,6 +55,13 @@ impl Policy {
 
     /// Checks a planned or injected fault. The program of an `exec` must be allowed even if it runs in an image.
     pub(super) fn check_fault(&self, fault: &FaultSpec) -> Result<(), RunError> {
+        let image = fault.get::<RollingUpdate>().and_then(|update| update.image.as_ref());
+        if let Some(image) = image.filter(|image| !self.any && !self.images.contains(image)) {
+            return Err(RunError::NotAllowed(format!(
+                "`rolling_update` uses the image `{image}`, which this controller does not allow; its operator can \
+                 start it with `firedrill serve --allow-image {image}`"
+            )));
+        }
         let program = fault.get::<Exec>().and_then(|exec| exec.command.first());
         match program.filter(|program| !self.any && !self.programs.contains(program)) {
             None => Ok(()),

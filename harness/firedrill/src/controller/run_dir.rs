@@ -16,7 +16,8 @@ const KEPT_MAX: u32 = 1000;
 
 /// Why the directory of a run could not be created.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RunDirError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum RunDirError {
     #[error("failed to create the run directory {}: {source}", .dir.display())]
     Create { dir: PathBuf, source: io::Error },
     #[error("{} is not empty and earlier runs are never overwritten; choose a new directory", .0.display())]
@@ -33,7 +34,7 @@ pub(super) enum RunDirError {
 ///
 /// # Errors
 /// Fails if the directory cannot be created, or if `requested` is not empty: earlier runs are never overwritten.
-pub(super) fn create(requested: Option<PathBuf>, scenario: &str, seed: u64) -> Result<PathBuf, RunDirError> {
+pub fn create(requested: Option<PathBuf>, scenario: &str, seed: u64) -> Result<PathBuf, RunDirError> {
     let failed = |dir: &Path, source| RunDirError::Create {
         dir: dir.to_owned(),
         source,

@@ -53,6 +53,8 @@ pub struct StartRequest {
     pub parent: Option<TraceContext>,
     /// Whether to keep the nodes' directories even if the run passes.
     pub keep_data: bool,
+    /// The Kubernetes namespace of `pods` that name none.
+    pub namespace: Option<String>,
 }
 
 /// The status of a run.
@@ -178,7 +180,10 @@ impl Controller {
                 policy.check_fault(&step.fault)?;
             }
         }
-        let plan = plan::plan(&scenario, request.seed, backend).map_err(rejected)?;
+        let mut plan = plan::plan(&scenario, request.seed, backend).map_err(rejected)?;
+        if let Some(namespace) = &request.namespace {
+            plan.default_namespace(namespace);
+        }
         // Planning does not depend on the machine, so check the machine separately before starting anything.
         if let Some(missing) = plan::missing(&plan) {
             return Err(RunError::CapabilityMissing(missing));

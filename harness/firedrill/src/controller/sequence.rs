@@ -74,7 +74,7 @@ impl Run {
 
     pub(super) async fn start_load(&mut self) -> Result<(), Halt> {
         for deployment in &mut self.deployments {
-            deployment.workload.start().await?;
+            deployment.start_load().await?;
         }
         Ok(())
     }
@@ -197,7 +197,7 @@ impl Run {
         self.channels
             .unless_stopped(async {
                 for deployment in &mut self.deployments {
-                    deployment.workload.stop_sending().await;
+                    deployment.stop_load().await;
                 }
                 Ok(())
             })

@@ -18,7 +18,7 @@ pub use model::{
 };
 pub(crate) use planner::check_manual_fault;
 pub use planner::plan;
-pub use requirements::{missing, proxy_fallback};
+pub use requirements::{Preflight, missing, proxy_fallback};
 pub use systems::build_system;
 pub(crate) use systems::systems;
 pub use table::table;

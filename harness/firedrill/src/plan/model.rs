@@ -277,6 +277,17 @@ pub struct ProvenancePlan {
 pub struct YamlError(#[source] serde_saphyr::SerializeError);
 
 impl Plan {
+    /// Sets the namespace of each `pods` that names none.
+    pub fn default_namespace(&mut self, namespace: &str) {
+        for system in &mut self.systems {
+            if let firedrill_system::SystemKind::Command(command) = &mut system.kind
+                && let Some(pods) = &mut command.pods
+            {
+                pods.namespace.get_or_insert_with(|| namespace.to_owned());
+            }
+        }
+    }
+
     /// Returns whether the run takes place in virtual time.
     #[must_use]
     pub fn is_virtual(&self) -> bool {

@@ -28,6 +28,8 @@ use crate::scenario::{
 /// Default timeout of one attempt.
 const TIMEOUT_MS: u64 = 2000;
 const LIST: &str = "see `firedrill list backends`";
+const KUBERNETES_MISSING: &str = "this build has no Kubernetes backend; enable the feature `kubernetes`, as in \
+     `cargo install --locked --path harness/cli --features kubernetes`";
 /// Default limit on operations in flight.
 const IN_FLIGHT_MAX: u32 = 20_000;
 
@@ -40,6 +42,9 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
     let backend = backend::find(backend).ok_or_else(|| {
         if let ("docker" | "existing", Some(remedy)) = (backend, backend::CONTAINERS_MISSING) {
             return PlanError::Capability(format!("cannot use the backend `{backend}`: {remedy}"));
+        }
+        if backend == "kubernetes" {
+            return PlanError::Capability(KUBERNETES_MISSING.to_owned());
         }
         let names = backend::ALL.iter().map(|backend| backend.name);
         PlanError::Invalid(format!("unknown backend `{backend}`; {}", did_you_mean(backend, names)))
@@ -168,6 +173,7 @@ fn plan_step(
             None if missing.contains(&Capability::FuseDisk) => {
                 "use a system of kind command with `disk: volatile`, on `--backend process`".to_owned()
             }
+            None if missing.contains(&Capability::Pods) => KUBERNETES_MISSING.to_owned(),
             None if missing.contains(&Capability::Limits) => backend::CONTAINERS_MISSING.unwrap_or(LIST).to_owned(),
             None => command_remedy(&missing, system).unwrap_or(LIST).to_owned(),
         };
@@ -234,6 +240,7 @@ fn backend_with(missing: &[Capability], system: &SystemEntry) -> Option<&'static
         system.kind != Kind::Scripted
             && !backend.is_virtual()
             && backend.existing == (system.attach.is_some() || system.project.is_some())
+            && (system.pods.is_none() || backend.capabilities.contains(&Capability::Pods))
             && (backend.disks || system.disk.is_none())
             && missing
                 .iter()

@@ -9,11 +9,34 @@ use firedrill_system::{CommandSpec, SystemKind, SystemSpec};
 
 use super::Plan;
 
+/// The requirements of a backend whose nodes do not run on this machine. Register it with `inventory::submit!`.
+#[derive(Debug)]
+pub struct Preflight {
+    /// The backend's name.
+    pub backend: &'static str,
+    /// Replaces the checks of this machine in [`missing`]. It may block, and must change nothing.
+    pub missing: fn(&Plan) -> Option<String>,
+}
+
+backend::inventory::collect!(Preflight);
+
 /// Returns the first requirement of `plan` that this machine does not meet, with the remedy.
 #[must_use]
 pub fn missing(plan: &Plan) -> Option<String> {
     // A backend that is not in this build is reported when the run starts.
     let backend = backend::find(&plan.backend)?;
+    let mut preflights = backend::inventory::iter::<Preflight>.into_iter();
+    if let Some(preflight) = preflights.find(|it| it.backend == backend.name) {
+        let on_packets = plan.systems.iter().find_map(|spec| missing_namespaces(plan, spec));
+        return on_packets.or_else(|| (preflight.missing)(plan));
+    }
+    let uses_pods = |spec: &&SystemSpec| command(spec).is_some_and(|it| it.pods.is_some() || it.generators.is_some());
+    if let Some(system) = plan.systems.iter().find(uses_pods) {
+        return Some(format!(
+            "system `{}` sets `pods` or `generators`; use `--backend kubernetes`",
+            system.name
+        ));
+    }
     let attaches =
         |spec: &&SystemSpec| spec.project.is_some() || command(spec).is_some_and(|command| !command.attach.is_empty());
     if let Some(system) = plan.systems.iter().find(|spec| attaches(spec) != backend.existing) {

@@ -106,7 +106,17 @@ fn command(system: &SystemEntry, path: &str) -> CommandSpec {
         template: None,
         volumes: system.volumes.clone().unwrap_or_default(),
         listens: system.listens.clone().unwrap_or_default(),
-        attach: system.attach.clone().unwrap_or_default(),
+        attach: match &system.pods {
+            Some(pods) => system
+                .topology()
+                .nodes
+                .into_iter()
+                .map(|node| (node.name, pods.port))
+                .collect(),
+            None => system.attach.clone().unwrap_or_default(),
+        },
+        pods: system.pods.clone(),
+        generators: system.generators,
         container_ids: BTreeMap::new(),
         compose: system.compose.as_ref().map(|file| Path::new(path).with_file_name(file)),
         use_existing: system.use_existing.clone().unwrap_or_default(),

@@ -152,6 +152,9 @@ fn kind_text(system: &SystemSpec) -> String {
             if let Some(file) = &spec.compose {
                 return format!("command, {nodes} services of {}", file.display());
             }
+            if let Some(pods) = &spec.pods {
+                return format!("command, {nodes} nodes, existing pods with `{}`", pods.selector);
+            }
             if !spec.attach.is_empty() {
                 return format!("command, {nodes} existing containers");
             }

@@ -71,6 +71,14 @@ pub struct SystemEntry {
     /// underscores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attach: Option<BTreeMap<String, u16>>,
+    /// command: attaches to existing Kubernetes pods instead of starting `command`, for `--backend kubernetes`. They
+    /// become the `nodes` in the order of their names. `spares` stand for the pods that `scale` adds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pods: Option<firedrill_backend::PodSelector>,
+    /// command: the number of generator pods, from 1 to 64, that share the load's rate equally with the controller, for
+    /// `--backend kubernetes`. Defaults to none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generators: Option<u16>,
     /// command: a Compose file to start instead of `command`, relative to the scenario file. It runs under its own
     /// project name and is removed after the run. `attach` lists the services that receive load, and their ports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -201,6 +209,8 @@ pub(super) const COMMON_KEYS: &[&str] = &[
 pub const FIELDS: &[KindSpecificField] = &[
     field("command", SystemKind::Command, false, |s| s.command.is_some()),
     field("attach", SystemKind::Command, false, |s| s.attach.is_some()),
+    field("pods", SystemKind::Command, false, |s| s.pods.is_some()),
+    field("generators", SystemKind::Command, false, |s| s.generators.is_some()),
     field("compose", SystemKind::Command, false, |s| s.compose.is_some()),
     field("services", SystemKind::Command, false, |s| s.services.is_some()),
     field("use_existing", SystemKind::Command, false, |s| s.use_existing.is_some()),

@@ -121,7 +121,9 @@ impl AdminSpec {
         self.roles.values().find(|role| role.nodes.iter().any(|it| it == node))
     }
 
-    pub(super) fn init_of(&self, node: &str) -> &[String] {
+    /// Returns the `init` command of `node`, which is empty if it has none.
+    #[must_use]
+    pub fn init_of(&self, node: &str) -> &[String] {
         self.role_of(node).and_then(|it| it.init.as_ref()).unwrap_or(&self.init)
     }
 

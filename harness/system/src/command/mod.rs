@@ -207,6 +207,9 @@ impl System for Command {
             let started = backend.compose(file, &self.spec.use_existing, timeout).await;
             started.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         }
+        if let Some(pods) = &self.spec.pods {
+            backend.orchestrator()?.attach(pods).await?;
+        }
         let nodes = self.topology.nodes.iter().map(|node| node.name.clone()).collect();
         let isolation = match backend.name() {
             "process" => network::isolation(&self.spec, nodes).await?,
@@ -231,6 +234,13 @@ impl System for Command {
 
     fn current_topology(&self) -> Topology {
         lock(&self.members).restrict(self.topology.clone())
+    }
+
+    fn set_member(&self, node: &str, is_member: bool) -> Result<(), SystemError> {
+        match is_member {
+            true => self.join(node, node, ""),
+            false => self.leave(node),
+        }
     }
 
     fn operator(&self) -> Result<&dyn Operator, Unsupported> {

@@ -18,6 +18,9 @@ const VOLUME_FIELDS: &[&str] = &["name", "index", "zone", "dir"];
 /// Placeholders allowed in the `peers` template.
 const PEERS_FIELDS: &[&str] = &["name", "index", "zone", "ip", "address"];
 
+/// Maximum generator pods per system.
+const GENERATORS_MAX: u16 = 64;
+
 /// Validates the fields that are specific to `command` systems.
 pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
     if system.kind != SystemKind::Command {
@@ -25,6 +28,7 @@ pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<
     }
     attach(system, path, findings);
     super::driver::driver(system, path, findings);
+    generators(system, &format!("{path}.generators"), findings);
     let http = matches!(system.client, None | Some(ClientKind::Http)) && !matches!(system.ready, Some(Ready::Grpc(_)));
     findings.check(system.tls.is_none() || http, &format!("{path}.tls"), || {
         "`tls` needs `client: http`, and `ready` by `tcp` or `http`; change those or remove `tls`".to_owned()
@@ -87,6 +91,16 @@ pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<
     }
 }
 
+fn generators(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
+    let Some(count) = system.generators else { return };
+    findings.check((1..=GENERATORS_MAX).contains(&count), path, || {
+        format!("`generators: {count}` is out of range; use 1 to {GENERATORS_MAX}, or remove it")
+    });
+    findings.check(system.driver.is_none() && system.tls.is_none(), path, || {
+        "generator pods run only built-in clients without TLS; remove `generators`, or `driver` and `tls`".to_owned()
+    });
+}
+
 fn volumes(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
     let has_image = system.image.is_some() || system.releases.iter().flatten().any(|(_, it)| it.image.is_some());
     findings.check(system.volumes.is_none() || has_image, path, || {
@@ -100,7 +114,7 @@ fn volumes(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
     }
 }
 
-/// Validates that nodes come from exactly one source: a command or image, running containers, or a Compose file.
+/// Validates that nodes come from exactly one source: a command or image, running containers, pods or a Compose file.
 fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
     let composed = system.compose.is_some();
     findings.check(composed == system.services.is_some(), path, || {
@@ -109,14 +123,19 @@ fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
     findings.check(system.services.is_none() || system.nodes.is_unspecified(), path, || {
         "`services` already lists the nodes; remove it or `nodes`".to_owned()
     });
-    if system.attach.is_none() && !composed {
+    if system.attach.is_none() && system.pods.is_none() && !composed {
         return findings.check(admin::every_node_can_start(system), path, || {
-            "a system of kind command needs `command`, `image`, `compose`, or `attach` for running containers; \
+            "a system of kind command needs `command`, `image`, `compose`, `pods`, or `attach` for running containers; \
              add one"
                 .to_owned()
         });
     }
-    let source_key = if composed { "compose" } else { "attach" };
+    let has_pods = system.pods.is_some();
+    let source_key = match (has_pods, composed) {
+        (true, _) => "pods",
+        (false, true) => "compose",
+        (false, false) => "attach",
+    };
     let started = [
         ("command", system.command.is_some()),
         ("image", system.image.is_some()),
@@ -127,7 +146,9 @@ fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
         ("init", system.init.is_some()),
         ("setup", system.setup.is_some()),
         ("releases", system.releases.is_some()),
-        ("spares", system.spares.is_some()),
+        ("spares", system.spares.is_some() && !has_pods),
+        ("attach", system.attach.is_some() && has_pods),
+        ("compose", composed && has_pods),
         ("operations", system.operations.is_some()),
         ("ports", system.ports.is_some()),
         ("peers", system.peers.is_some()),
@@ -139,6 +160,13 @@ fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
         findings.add(
             &format!("{path}.{source_key}"),
             format!("with `{source_key}`, containers are configured outside the scenario; remove it or `{name}`"),
+        );
+    }
+    if let Some(pods) = &system.pods {
+        return findings.check(
+            !pods.selector.trim().is_empty(),
+            &format!("{path}.pods.selector"),
+            || "an empty selector would match every pod; name a label, such as `app=etcd`".to_owned(),
         );
     }
     let path = format!("{path}.attach");

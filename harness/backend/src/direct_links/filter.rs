@@ -8,18 +8,20 @@ use std::{
     fmt::Write as _,
     fs::File,
     io,
-    net::{IpAddr, UdpSocket},
+    net::UdpSocket,
     os::{fd::OwnedFd, unix::process::CommandExt as _},
     process::{Child, Command},
     time::Duration,
 };
 
+use async_trait::async_trait;
 use nix::sched::{CloneFlags, setns, unshare};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
     net::UnixStream,
 };
 
+use super::{PacketAction, PacketFilter, Probe, SourceRule};
 use crate::Count;
 
 /// `nft` prints nothing on success, so this query is sent after each command and its response marks completion.
@@ -28,38 +30,32 @@ const SENTINEL: (&str, &str) = ("describe meta mark", "meta expression");
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum element timeout. The kernel treats less than one tick as no timeout.
 const TTL_MIN: Duration = Duration::from_millis(10);
-
-/// Drops a share of the packets from one address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct DropRule {
-    /// The name under which dropped packets are counted. It starts with a letter.
-    pub(super) counter: String,
-    pub(super) from: IpAddr,
-    /// 1 to 100.
-    pub(super) percent: u32,
-    /// Time until the rule expires, or `None` to keep it as long as the filter exists.
-    pub(super) ttl: Option<Duration>,
-}
+/// Maximum datagrams read from the probe socket per call.
+const READ_MAX: usize = 1024;
+/// One datagram of a probe's padding. It fits the MTU of overlay networks.
+const PADDING: [u8; 1200] = [0; 1200];
 
 /// The packet filter of one incarnation of a container.
 #[derive(Debug)]
-pub(super) struct Filter {
+pub struct Filter {
     nft: Child,
     channel: Lines<BufReader<UnixStream>>,
     /// Commands whose completion has not been read, possibly because the caller was cancelled.
     pending: usize,
     /// Non-blocking probe socket, bound to all of the container's addresses.
-    pub(super) socket: UdpSocket,
+    socket: UdpSocket,
 }
 
 impl Filter {
     /// Creates an empty filter in the network namespace of process `pid`.
-    pub(super) async fn enter(pid: u32) -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// Fails if the namespace cannot be entered, or `nft` fails.
+    pub async fn enter(pid: u32) -> io::Result<Self> {
         let (near, far) = std::os::unix::net::UnixStream::pair()?;
         near.set_nonblocking(true)?;
         let channel = BufReader::new(UnixStream::from_std(near)?).lines();
         let inside = move || {
-            setns(File::open(format!("/proc/{pid}/ns/net"))?, CloneFlags::CLONE_NEWNET)?;
             let socket = UdpSocket::bind("0.0.0.0:0")?;
             socket.set_nonblocking(true)?;
             let far = OwnedFd::from(far);
@@ -75,24 +71,9 @@ impl Filter {
                 socket,
             })
         };
-        let mut filter = tokio::task::spawn_blocking(|| on_dedicated_thread(inside)).await??;
+        let mut filter = tokio::task::spawn_blocking(move || in_network_of(pid, inside)).await??;
         filter.command(&new_table(&filter.table())).await?;
         Ok(filter)
-    }
-
-    /// Atomically replaces all drop rules. Returns once the kernel has applied them.
-    pub(super) async fn set(&mut self, drop_rules: &[DropRule]) -> io::Result<()> {
-        let probe_port = self.socket.local_addr()?.port();
-        self.command(&rules(&self.table(), probe_port, drop_rules))
-            .await
-            .map(drop)
-    }
-
-    /// Returns the packets dropped so far, by counter name. Probes are not counted.
-    pub(super) async fn counts(&mut self) -> io::Result<Vec<(String, Count)>> {
-        Ok(parse_counters(
-            &self.command(&format!("list counters table {}", self.table())).await?,
-        ))
     }
 
     /// Returns the table name. It includes the pid of `nft`, because two runs may filter the same container.
@@ -125,6 +106,37 @@ impl Filter {
     }
 }
 
+#[async_trait]
+impl PacketFilter for Filter {
+    async fn set(&mut self, source_rules: &[SourceRule]) -> io::Result<()> {
+        let line = rules(&self.table(), self.probe_port(), source_rules);
+        self.command(&line).await.map(drop)
+    }
+
+    async fn counts(&mut self) -> io::Result<Vec<(String, Count)>> {
+        let listed = self.command(&format!("list counters table {}", self.table())).await?;
+        Ok(parse_counters(&listed))
+    }
+
+    fn probe_port(&self) -> u16 {
+        self.socket.local_addr().map_or(0, |address| address.port())
+    }
+
+    async fn exchange(&mut self, probes: &[Probe]) -> io::Result<Vec<u64>> {
+        for probe in probes {
+            for _ in 0..probe.padding.div_ceil(PADDING.len()) {
+                self.socket.send_to(&PADDING, probe.to)?;
+            }
+            self.socket.send_to(&probe.number.to_be_bytes(), probe.to)?;
+        }
+        let receive = |_| {
+            let mut number = [0; 8];
+            self.socket.recv(&mut number).ok().map(|_| u64::from_be_bytes(number))
+        };
+        Ok((0..READ_MAX).map_while(receive).collect())
+    }
+}
+
 impl Drop for Filter {
     /// Removes the table synchronously.
     fn drop(&mut self) {
@@ -134,22 +146,36 @@ impl Drop for Filter {
     }
 }
 
-/// Returns what this machine lacks for packet filters, and the remedy. Tests by creating a table in a private network
-/// namespace.
-pub(super) fn missing() -> Option<String> {
-    let tried = on_dedicated_thread(|| {
+/// Returns why this process cannot create packet filters, if it cannot.
+#[must_use]
+pub fn why_no_filter() -> Option<String> {
+    match in_private_network(|| Command::new("nft").arg(new_table("inet firedrill")).output()) {
+        Ok(done) if done.status.success() => None,
+        Ok(done) => Some(String::from_utf8_lossy(&done.stderr).lines().take(1).collect()),
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+/// Runs `work` in the network namespace of process `pid`. Blocks until it ends.
+///
+/// # Errors
+/// Fails if the namespace cannot be entered, or `work` fails.
+pub fn in_network_of<T: Send>(pid: u32, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    on_dedicated_thread(|| {
+        setns(File::open(format!("/proc/{pid}/ns/net"))?, CloneFlags::CLONE_NEWNET)?;
+        work()
+    })
+}
+
+/// Runs `work` in a new, empty network namespace. Blocks until it ends.
+///
+/// # Errors
+/// Fails if the namespace cannot be created, or `work` fails.
+pub fn in_private_network<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    on_dedicated_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
-        Command::new("nft").arg(new_table("inet firedrill")).output()
-    });
-    let why = match tried {
-        Ok(done) if done.status.success() => return None,
-        Ok(done) => String::from_utf8_lossy(&done.stderr).lines().take(1).collect(),
-        Err(error) => error.to_string(),
-    };
-    Some(format!(
-        "faults between existing containers need `nft` 1.0 (apt-get install nftables), Linux 5.13 and \
-         permission to enter network namespaces (root): {why}"
-    ))
+        work()
+    })
 }
 
 /// Runs `work` on a new thread. A thread that has switched network namespace must not be reused.
@@ -181,37 +207,40 @@ fn parse_counters(output: &str) -> Vec<(String, Count)> {
     words.windows(7).filter_map(parse).collect()
 }
 
-fn rules(table: &str, probe_port: u16, drop_rules: &[DropRule]) -> String {
-    let mut line = format!("flush chain {table} in");
-    for (
-        number,
-        DropRule {
-            counter,
-            from,
-            percent,
-            ttl,
-        },
-    ) in drop_rules.iter().enumerate()
-    {
+fn rules(table: &str, probe_port: u16, source_rules: &[SourceRule]) -> String {
+    // Padding has passed any queue by now, and could overflow the probe socket.
+    let mut line = format!("flush chain {table} in; add rule {table} in udp dport {probe_port} udp length > 16 drop");
+    for (number, source) in source_rules.iter().enumerate() {
+        let SourceRule { counter, from, .. } = source;
         let (ip, kind) = if from.is_ipv4() {
             ("ip", "ipv4_addr")
         } else {
             ("ip6", "ipv6_addr")
         };
         let set = format!("{ip}_{number}");
-        let timeout = ttl.map(|ttl| ttl.max(TTL_MIN));
+        let timeout = source.ttl.map(|ttl| ttl.max(TTL_MIN));
         let timeout = timeout.map_or_else(String::new, |it| {
             format!(" timeout {}s{}ms", it.as_secs(), it.subsec_millis())
         });
-        let rule = format!("add rule {table} in {ip} saddr @{set}");
-        let chance = format!("numgen random mod 100 <= {}", percent - 1);
         let _ = write!(
             line,
             "; add set {table} {set} {{ type {kind}; flags timeout; }}; flush set {table} {set}; \
-             add element {table} {set} {{ {from}{timeout} }}; add counter {table} {counter}; \
-             {rule} udp dport {probe_port} {chance} drop; {rule} udp dport {probe_port} accept; \
-             {rule} {chance} counter name {counter} drop",
+             add element {table} {set} {{ {from}{timeout} }}; add counter {table} {counter}"
         );
+        let rule = format!("add rule {table} in {ip} saddr @{set}");
+        let probes = format!("{rule} udp dport {probe_port}");
+        let _ = match source.action {
+            PacketAction::Drop(percent) => {
+                let chance = format!("numgen random mod 100 <= {}", percent.saturating_sub(1));
+                write!(
+                    line,
+                    "; {probes} {chance} drop; {probes} accept; {rule} {chance} counter name {counter} drop"
+                )
+            }
+            PacketAction::Delay(..) | PacketAction::Throttle(_) => {
+                write!(line, "; {probes} accept; {rule} counter name {counter}")
+            }
+        };
     }
     line
 }

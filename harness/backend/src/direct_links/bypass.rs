@@ -1,4 +1,4 @@
-//! Finds connections between containers that take a path which faults do not cover.
+//! Finds connections between nodes that take a path which faults do not cover.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,8 @@ use procfs::{net::TcpState, process::Process};
 
 /// Returns a connection in the network namespace of `pid` whose remote address `matches`, as `LOCAL -> REMOTE`. The
 /// kernel lists a closed TCP connection for another minute, so short ones are found too.
-pub(super) fn find_connection(pid: u32, matches: impl Fn(SocketAddr) -> bool) -> Option<String> {
+#[must_use]
+pub fn find_connection(pid: u32, matches: impl Fn(SocketAddr) -> bool) -> Option<String> {
     let process = Process::new(pid.cast_signed()).ok()?;
     let tcp = [process.tcp(), process.tcp6()].into_iter().flatten().flatten();
     let tcp = tcp.filter(|it| it.state != TcpState::Listen);

@@ -1,0 +1,60 @@
+//! Divides a system's load between the controller and its generator pods.
+
+use firedrill_system::SystemKind;
+use firedrill_workload::{LoadSpec, ScheduleSpec};
+use serde::{Deserialize, Serialize};
+
+use crate::plan::Plan;
+
+/// The part of a system's load that one generator pod sends.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LoadShare {
+    /// The name of the built-in client.
+    pub client: String,
+    /// The loads, at this generator's rate and without probes.
+    pub loads: Vec<LoadSpec>,
+    /// Unique among the run's systems and generators. It keeps their operation IDs distinct.
+    pub number: u16,
+    /// The seed of its random streams.
+    pub seed: u64,
+}
+
+/// Returns the loads that the controller sends to system number `index`, and the shares of its generators.
+pub(super) fn split(plan: &Plan, index: u16) -> (Vec<LoadSpec>, Vec<LoadShare>) {
+    let system = &plan.systems[usize::from(index)];
+    let mut own: Vec<LoadSpec> = plan
+        .loads
+        .iter()
+        .filter(|it| it.system == system.name)
+        .cloned()
+        .collect();
+    let (count, client) = match &system.kind {
+        SystemKind::Command(command) => (command.generators.unwrap_or(0), command.client.as_str()),
+        _ => (0, ""),
+    };
+    for load in &mut own {
+        divide(&mut load.schedule, f64::from(count) + 1.0);
+    }
+    let share = |generator: u16| {
+        let number = (generator << 8) | index;
+        LoadShare {
+            client: client.to_owned(),
+            loads: own.iter().cloned().map(|it| LoadSpec { probe: None, ..it }).collect(),
+            number,
+            seed: plan.seed.wrapping_add(u64::from(number) << 32),
+        }
+    };
+    let shares = (1..=count).map(share).collect();
+    (own, shares)
+}
+
+fn divide(schedule: &mut ScheduleSpec, parts: f64) {
+    let rates = match schedule {
+        ScheduleSpec::Constant { per_s } | ScheduleSpec::Poisson { per_s } => vec![per_s],
+        ScheduleSpec::Ramp {
+            from_per_s, to_per_s, ..
+        } => vec![from_per_s, to_per_s],
+        ScheduleSpec::Steps { steps } => steps.iter_mut().map(|step| &mut step.per_s).collect(),
+    };
+    rates.into_iter().for_each(|rate| *rate /= parts);
+}
