@@ -29,6 +29,7 @@ install_tools() {
   docker info >/dev/null || { echo "CI needs a running Docker engine and docker-compose"; return 1; }
   local missing=() sudo=() pair
   for pair in etcd:etcd-server etcdctl:etcd-client redis-server:redis-server fusermount3:fuse3 debootstrap:debootstrap nft:nftables \
+    containerd:containerd runc:runc iptables:iptables tc:iproute2 openssl:openssl zstd:zstd \
     strip:binutils python3:python3 chromium:chromium rsvg-convert:librsvg2-bin; do
     command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
   done
@@ -55,6 +56,12 @@ install_tools() {
 }
 
 build_drivers() { cargo build --locked --manifest-path drivers/Cargo.toml --target-dir "$CARGO_TARGET_DIR/drivers"; }
+
+# The other builds enable optional backends, which the README's first command does not.
+check_default_build() { cargo clippy --package firedrill-cli --bin firedrill -- -D warnings; }
+
+# kubernetes [CASE]...: runs cases of kubernetes/cases.py on a local cluster.
+kubernetes() { FIREDRILL_PROGRAM=$firedrill kubernetes/test.sh --out "$out" "$@"; }
 
 # with_servers COMMAND...: prefers the installed servers to older ones of the host.
 with_servers() { PATH=$servers/bin:$PATH "$@"; }

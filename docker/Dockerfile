@@ -5,10 +5,10 @@
 ARG BASE=debian:bookworm-slim
 FROM ${BASE}
 
-# The tools of the `existing` backend: `nft`, and the `docker` command without its engine. An empty value skips them.
+# The tools of the `existing` and `kubernetes` backends: `nft`, `tc`, and the `docker` command without its engine. An empty value skips them.
 ARG FAULT_TOOLS=yes
 RUN [ -z "$FAULT_TOOLS" ] || { apt-get update \
- && apt-get install --yes --no-install-recommends nftables \
+ && apt-get install --yes --no-install-recommends nftables iproute2 \
  && cd /tmp && { apt-get download docker-cli || apt-get download docker.io; } \
  && dpkg-deb --fsys-tarfile docker*.deb | tar --extract --directory / ./usr/bin/docker \
  && rm -rf docker*.deb /var/lib/apt/lists/*; }

@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 
 docker/credentials.sh
 programs=${1:-target/release}
-[ $# -gt 0 ] || cargo build --release --features docker
+[ $# -gt 0 ] || cargo build --release --features docker,kubernetes
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 for program in firedrill target-service; do

@@ -1,0 +1,319 @@
+"""Tests of the Kubernetes backend on a real cluster. kubernetes/test.sh starts the cluster and runs them."""
+
+import argparse
+import itertools
+import json
+import pathlib
+import re
+import socket
+import ssl
+import statistics
+import tempfile
+import time
+
+from cluster import Cluster, component, items, kubectl, say, sh, until
+
+CASES = {}
+ETCD_KILL = "kubernetes/etcd-pods-leader-kill"
+ETCD_STEP = "{ at: 1s, kill: leader, heal_after: 100ms }"
+NO_GENERATORS = ("  generators: 2\n", "")
+NO_BUDGET = ('["put.worst_gap < 5s"]', "[]")
+
+
+def case(function):
+    CASES[function.__name__.replace("_", "-")] = function
+
+
+def on_etcd(cluster, *steps):
+    return cluster.run(ETCD_KILL, NO_GENERATORS, NO_BUDGET, (ETCD_STEP, "\n  - ".join(steps)))
+
+
+def etcd_pods():
+    return {pod["metadata"]["name"]: pod for pod in items("pods -n store")}
+
+
+@case
+def leader_kill(cluster):
+    cluster.install()
+    run = cluster.run("fault/leader-kill")
+    result = run.ends(0, "sent SIGKILL")
+    [restart] = result["pod_restarts"]
+    assert restart["held_ms"] > 3500 and restart["scheduling_and_start_ms"] > 0, restart
+    log = (run.directory / f"logs/main/{restart['node']}.log").read_text()
+    assert len(re.findall(r"^ready", log, re.MULTILINE)) == 2, log
+    sh(cluster.firedrill, "check", run.directory)
+
+
+@case
+def partition(cluster):
+    cluster.install()
+    run = cluster.run("fault/majority-partition")
+    until("a rule in a pod", cluster.faults, 120)
+    result = run.ends(0)
+    gap = max(row["worst_gap_ms"] or 0 for row in result["recovery"] if row["class"] == "send")
+    assert gap > 4900, f"a cut of 5 s stopped sends for only {gap} ms"
+
+
+@case
+def drain(cluster):
+    cluster.install()
+    run = cluster.run("kubernetes/chat-drain-host")
+    [host] = until("a cordon", lambda: [it["metadata"]["name"] for it in items("nodes") if it["spec"].get("unschedulable")], 120)
+    evidence = json.dumps(run.ends(0)["operations"])
+    assert f"evicted from {host}" in evidence and f"ready on {host}" not in evidence, evidence
+
+
+@case
+def refusals(cluster):
+    """Each must be exit 4, with its cause, and change nothing."""
+    cluster.install()
+    before = {name: pod["metadata"]["uid"] for name, pod in etcd_pods().items()}
+    plan = sh(cluster.firedrill, "plan", cluster.scenario(ETCD_KILL), "--backend", "kubernetes", "-n", "store")
+    assert all(f"store/{name} ({uid})" in plan for name, uid in before.items()), plan
+    cluster.run(ETCD_KILL).ends(4, "0 generator pods are ready")
+    cluster.run(ETCD_KILL, options=["-n", "kube-system"]).ends(4, "may not list pods in namespace kube-system")
+    cluster.run(ETCD_KILL, options=["--controller-namespace", "default"]).ends(4, "no controller")
+    cluster.run(ETCD_KILL, ("nodes: 3", "nodes: 2")).ends(4, "matches 3 pods")
+    cluster.run(ETCD_KILL, ("nodes: 3", "nodes: 8")).ends(4, "allows 7 targets")
+    on_etcd(cluster, "{ at: 1s, rolling_update: { image: other } }").ends(2, "does not allow")
+    kubectl("label namespace store firedrill.attach-")
+    cluster.run(ETCD_KILL).ends(4, "has not opted in")
+    kubectl("label node node2 firedrill.drain-")
+    cluster.run("kubernetes/chat-drain-host").ends(4, "node2, which has not opted in")
+    for line, refusal in [
+        ("create namespace other", "only namespaces named"),
+        ("delete namespace store", "only namespaces named"),
+        ("-n default create rolebinding x --clusterrole=firedrill-firedrill-run --user=x", "binds roles only"),
+        ("cordon node2", "changes only nodes"),
+        ("-n store delete pvc data-etcd-0", "forbidden"),
+        ("-n firedrill get secret firedrill-worker", "forbidden"),
+    ]:
+        answer = kubectl(f"--as=system:serviceaccount:firedrill:firedrill-controller {line}", check=False)
+        assert refusal in answer, answer
+    cluster.install(**{"allowDrain": "false", "agent.nodeSelector.kubernetes\\.io/hostname": "node1"})
+    until("the agent of node2 to go", lambda: len(component("agent")) == 1)
+    cluster.run("kubernetes/chat-drain-host").ends(4, "may not patch nodes")
+    cluster.run(ETCD_KILL).ends(4, "no agent runs on node2")
+    assert before == {name: pod["metadata"]["uid"] for name, pod in etcd_pods().items()}
+
+
+@case
+def mutual_tls(cluster):
+    """Only the controller's certificate gets an answer from an agent."""
+    cluster.install()
+    address = (component("agent")[0]["status"]["podIP"], 7415)
+    for secret in [None, "worker", "controller"]:
+        context = ssl.create_default_context()
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.set_alpn_protocols(["h2"])
+        with tempfile.NamedTemporaryFile("w") as file:
+            if secret:
+                template = '{{index .data "tls.crt" | base64decode}}{{index .data "tls.key" | base64decode}}'
+                print(kubectl(f"-n firedrill get secret firedrill-{secret} --template", template), file=file, flush=True)
+                context.load_cert_chain(file.name)
+        try:
+            answered = bool(context.wrap_socket(socket.create_connection(address, 10)).recv(1))
+        except (ssl.SSLError, ConnectionError):
+            answered = False
+        assert answered == (secret == "controller"), secret
+
+
+@case
+def faults(cluster):
+    cluster.install()
+    cluster.reset_etcd()
+    cluster.run("fault/one-way-partition").ends(0, "were blocked")
+    run = on_etcd(
+        cluster,
+        "{ at: 1s, freeze: leader, heal_after: 3s }",
+        "{ at: 10s, loss: { from: leader, to: all, percent: 10 }, heal_after: 3s }",
+        "{ at: 18s, bandwidth: { from: leader, to: all, bytes_per_second: 20000 }, heal_after: 3s }",
+        "{ at: 30s, restart: leader }",
+    )
+    for state in ["freezer.state", "saddr", "ingress"]:
+        until(state, lambda: any(state in fault for fault in cluster.faults()))
+    run.ends(0, "cgroup (v1)", "were lost", "throttled as requested", "deleted gracefully")
+    cluster.reset_etcd()
+    has_netem = "unknown" not in sh("unshare", "--net", *"tc qdisc add dev lo root netem delay 1ms".split(), check=False)
+    run = on_etcd(cluster, "{ at: 1s, delay: { from: leader, to: all, delay: 50ms }, heal_after: 3s }")
+    run.ends(0, "delayed as requested") if has_netem else run.ends(4, "netem")
+
+
+@case
+def cgroup_v2(cluster):
+    """Uses the v2 hierarchy of a hybrid host, which the runtime also puts containers in."""
+    cluster.install(**{"agent.cgroups": "/sys/fs/cgroup/unified"})
+    cluster.reset_etcd()
+    run = on_etcd(cluster, "{ at: 1s, freeze: leader, heal_after: 3s }", "{ at: 10s, kill: leader, heal_after: 100ms }")
+    until("a v2 freeze", lambda: any("cgroup.freeze" in fault for fault in cluster.faults()))
+    run.ends(0, "cgroup (v2)", "sent SIGKILL")
+
+
+@case
+def attached_kill(cluster):
+    cluster.install(generators=2)
+    cluster.reset_etcd()
+    result = cluster.run(ETCD_KILL).ends(0)
+    statuses = [pod["status"]["containerStatuses"][0] for pod in etcd_pods().values()]
+    assert [it["lastState"]["terminated"]["exitCode"] for it in statuses if it["restartCount"]] == [137], statuses
+    [restart] = result["pod_restarts"]
+    assert restart["back_off_ms"] > 0 and restart["scheduling_and_start_ms"] == 0, restart
+    say(f"  {restart}")
+    # etcd's revision counts the writes of all three senders, and the history must have no fewer acknowledgements.
+    ip = etcd_pods()["etcd-0"]["status"]["podIP"]
+    revision = json.loads(sh("etcdctl", f"--endpoints={ip}:2379", "endpoint", "status", "-w", "json"))[0]["Status"]["header"]["revision"]
+    load = result["load"]
+    assert load["ok"] <= revision <= load["ok"] + load["unknown"] + 10, (revision, load)
+
+
+@case
+def inconclusive(cluster):
+    """Faults that do not act as planned must not pass."""
+    cluster.install(generators=2)
+    cluster.reset_etcd()
+    run = cluster.run(ETCD_KILL).prints("sent SIGKILL")
+    cluster.kill(component("generator")[0])
+    run.ends(5, "was lost")
+    cluster.reset_etcd()
+    on_etcd(cluster, "{ at: 1s, kill: leader, heal_after: 6s }").ends(5, "cannot be kept down")
+    cluster.reset_etcd()
+    run = on_etcd(cluster, "{ at: 1s, isolate: { target: leader }, heal_after: 8s }").prints("did not arrive")
+    for agent in component("agent"):
+        cluster.kill(agent)
+    run.ends(5, "may have ended early")
+    cluster.reset_etcd()
+    kubectl("-n store patch pdb etcd --type=merge -p", '{"spec": {"maxUnavailable": 0}}')
+    before = etcd_pods()
+    on_etcd(cluster, "{ at: 1s, evict: { on: leader, timeout: 3s } }").ends(5, "disruption budget")
+    assert all(pod["metadata"]["uid"] == before[name]["metadata"]["uid"] for name, pod in etcd_pods().items())
+
+
+@case
+def migrations(cluster):
+    cluster.install()
+    for name, restarts in [("rolling-update", 6), ("evict", 2), ("scale", 1)]:
+        cluster.reset_etcd()
+        result = cluster.run(f"kubernetes/etcd-pods-{name}").ends(0)
+        assert len(result["pod_restarts"]) == restarts, result["pod_restarts"]
+    # This image has no etcd, so its first pod never becomes ready and the run must roll it back.
+    cluster.reset_etcd()
+    step = '{ at: 1s, rolling_update: { image: "localhost/busybox:1", timeout: 10s } }'
+    assert on_etcd(cluster, step).process.wait(600) in (5, 7)
+    assert {pod["spec"]["containers"][0]["image"] for pod in etcd_pods().values()} == {"localhost/etcd:1"}
+    cluster.wait_until_ready()
+
+
+@case
+def deployed_etcd(cluster):
+    cluster.install()
+    cluster.run("systems/etcd-leader-kill", ("preset: etcd", 'preset: etcd, image: "localhost/etcd:1"'), ("every: 6137ms", "every: 15s")).ends(0)
+
+
+@case
+def outage(cluster):
+    cluster.install()
+    cluster.run("outages/whatsapp-2014-vlan").ends(0)
+
+
+@case
+def shard_migration(cluster):
+    cluster.install()
+    cluster.run("migration/move-shard").ends(0)
+
+
+@case
+def injected_bug(cluster):
+    cluster.install()
+    cluster.run("negative/ack-before-durable").ends(7, "lost-acked is violated")
+
+
+@case
+def crashes(cluster):
+    """Kills the controller or the agents during each kind of fault."""
+    cluster.install()
+    on_follower = "{ node: n1 }"
+    lasting = [
+        lambda: on_etcd(cluster, f"{{ at: 0s, freeze: {on_follower}, heal_after: 60s }}").prints("is frozen"),
+        lambda: on_etcd(cluster, f"{{ at: 0s, isolate: {{ target: {on_follower} }}, heal_after: 60s }}").prints("did not arrive"),
+        lambda: on_etcd(cluster, "{ at: 0s, bandwidth: { from: all, to: all, bytes_per_second: 99000 }, heal_after: 60s }").prints("throttled"),
+        lambda: cluster.run("fault/leader-freeze", ("heal_after: 4s", "heal_after: 60s")).prints("is frozen"),
+        lambda: cluster.run("kubernetes/chat-drain-host").prints("evict n"),
+    ]
+    undo_times = []
+    for start, victim in itertools.islice(zip(itertools.cycle(lasting), itertools.cycle(["controller", "agent"])), cluster.kills):
+        run, pods = start(), component(victim)
+        assert cluster.residue()
+        for pod in pods:
+            cluster.kill(pod)
+        if victim == "controller":
+            killed = time.monotonic()
+            until("the agents to undo their faults", lambda: not cluster.faults(), 10)
+            undo_times.append(time.monotonic() - killed)
+        # New pods have no back-off, and a new controller has lost its journal.
+        kubectl("-n firedrill delete pod", *[pod["metadata"]["name"] for pod in pods])
+        cluster.wait_until_ready()
+        until("no fault to be left", lambda: not cluster.faults(), 10)
+        run.process.send_signal(2)
+        assert run.process.wait(200) != 0, run.log.read_text()
+        until("no namespace or cordon to be left", lambda: not cluster.residue())
+    say(f"  {cluster.kills} kills; after a controller's, no fault was found at most {max(undo_times):.2f} s later")
+
+
+@case
+def benchmark(cluster):
+    """Compares the time from a fault's request to its confirmation with that of `kubectl exec`."""
+    cluster.install()
+    cluster.reset_etcd()
+    run = on_etcd(
+        cluster,
+        "{ at: 1s, every: 2s, times: 10, freeze: { node: n1 }, heal_after: 200ms }",
+        "{ at: 22s, every: 2s, times: 10, isolate: { target: { node: n1 } }, heal_after: 300ms }",
+        *[f"{{ at: {45 + 8 * index}s, kill: {{ node: n{index + 1} }}, heal_after: 100ms }}" for index in range(3)],
+    ).prints("is frozen")
+    execs = []
+    for _ in range(20):
+        began = time.monotonic()
+        kubectl("-n store exec etcd-1 -- true")
+        execs.append(1e3 * (time.monotonic() - began))
+        time.sleep(1.3)
+    run.ends(0)
+    times, requested = {}, {}
+    for line in sh("zstd", "-dc", run.directory / "history.jsonl.zst").splitlines():
+        if (event := json.loads(line)).get("type") == "fault":
+            requested.setdefault(event["id"], event["at"])
+            if "effective" in event["change"]:
+                times.setdefault(event["kind"], []).append((event["at"] - requested[event["id"]]) / 1e6)
+    baseline = statistics.median(execs)
+    say(f"  kubectl exec: median {baseline:.1f} ms of {len(execs)}")
+    for kind, values in times.items():
+        median = statistics.median(values)
+        say(f"  {kind}: median {median:.1f} ms of {len(values)}, at most {max(values):.1f} ms; {median / baseline:.2f}x")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("directory", type=pathlib.Path, help="the cluster's directory, which holds the firedrill binary")
+    parser.add_argument("cases", nargs="*", metavar="CASE", help=", ".join(CASES))
+    parser.add_argument("--out", type=pathlib.Path, default="runs", help="gets a new directory with the runs")
+    parser.add_argument("--kills", type=int, default=30, help="for the case `crashes`")
+    args = parser.parse_intermixed_args()
+    if unknown := set(args.cases) - set(CASES):
+        parser.error(f"unknown cases {sorted(unknown)}; choose from {', '.join(CASES)}")
+    args.out.mkdir(parents=True, exist_ok=True)
+    cluster = Cluster(args.directory, pathlib.Path(tempfile.mkdtemp(prefix="kubernetes-", dir=args.out)))
+    cluster.kills, failed = args.kills, []
+    say(f"the runs are in {cluster.out}")
+    for name in args.cases or CASES:
+        began = time.monotonic()
+        try:
+            CASES[name](cluster)
+            assert not (left := cluster.residue()), f"left behind: {left}"
+            say(f"ok {name} ({time.monotonic() - began:.0f} s)")
+        except AssertionError as error:
+            say(f"FAILED {name}: {error}")
+            failed.append(name)
+    raise SystemExit(f"failed: {' '.join(failed)}" if failed else 0)
+
+
+if __name__ == "__main__":
+    main()
