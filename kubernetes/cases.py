@@ -48,7 +48,7 @@ def leader_kill(cluster):
 def partition(cluster):
     cluster.install()
     run = cluster.run("fault/majority-partition")
-    until("a rule in a pod", cluster.faults, 120)
+    run.prints("did not arrive").until("a rule in a pod", cluster.faults)
     result = run.ends(0)
     gap = max(row["worst_gap_ms"] or 0 for row in result["recovery"] if row["class"] == "send")
     assert gap > 4900, f"a cut of 5 s stopped sends for only {gap} ms"
@@ -58,7 +58,7 @@ def partition(cluster):
 def drain(cluster):
     cluster.install()
     run = cluster.run("kubernetes/chat-drain-host")
-    [host] = until("a cordon", lambda: [it["metadata"]["name"] for it in items("nodes") if it["spec"].get("unschedulable")], 120)
+    [host] = run.prints("evict n").until("a cordon", cluster.cordons)
     evidence = json.dumps(run.ends(0)["operations"])
     assert f"evicted from {host}" in evidence and f"ready on {host}" not in evidence, evidence
 
@@ -130,8 +130,8 @@ def faults(cluster):
         "{ at: 18s, bandwidth: { from: leader, to: all, bytes_per_second: 20000 }, heal_after: 3s }",
         "{ at: 30s, restart: leader }",
     )
-    for state in ["freezer.state", "saddr", "ingress"]:
-        until(state, lambda: any(state in fault for fault in cluster.faults()))
+    for text, state in [("is frozen", "freezer.state"), ("loss installed", "saddr"), ("throttled as", "ingress")]:
+        run.prints(text).until(state, lambda: any(state in fault for fault in cluster.faults()))
     run.ends(0, "cgroup (v1)", "were lost", "throttled as requested", "deleted gracefully")
     cluster.reset_etcd()
     has_netem = "unknown" not in sh("unshare", "--net", *"tc qdisc add dev lo root netem delay 1ms".split(), check=False)
@@ -145,7 +145,7 @@ def cgroup_v2(cluster):
     cluster.install(**{"agent.cgroups": "/sys/fs/cgroup/unified"})
     cluster.reset_etcd()
     run = on_etcd(cluster, "{ at: 1s, freeze: leader, heal_after: 3s }", "{ at: 10s, kill: leader, heal_after: 100ms }")
-    until("a v2 freeze", lambda: any("cgroup.freeze" in fault for fault in cluster.faults()))
+    run.prints("is frozen").until("a v2 freeze", lambda: any("cgroup.freeze" in fault for fault in cluster.faults()))
     run.ends(0, "cgroup (v2)", "sent SIGKILL")
 
 
@@ -253,8 +253,7 @@ def crashes(cluster):
         kubectl("-n firedrill delete pod", *[pod["metadata"]["name"] for pod in pods])
         cluster.wait_until_ready()
         until("no fault to be left", lambda: not cluster.faults(), 10)
-        run.process.send_signal(2)
-        assert run.process.wait(200) != 0, run.log.read_text()
+        assert run.interrupt() != 0, run.log.read_text()
         until("no namespace or cordon to be left", lambda: not cluster.residue())
     say(f"  {cluster.kills} kills; after a controller's, no fault was found at most {max(undo_times):.2f} s later")
 
@@ -312,6 +311,8 @@ def main():
         except AssertionError as error:
             say(f"FAILED {name}: {error}")
             failed.append(name)
+            for run in cluster.runs:
+                run.interrupt()
     raise SystemExit(f"failed: {' '.join(failed)}" if failed else 0)
 
 

@@ -2,8 +2,8 @@
 
 import json
 import pathlib
+import signal
 import subprocess
-import sys
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
@@ -42,10 +42,19 @@ class Run:
         with self.log.open("w") as log:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
+    def until(self, what, condition):
+        """Like `until`, but fails at once if the run ends first."""
+        until(what, lambda: condition() or self.process.poll() is not None, 180)
+        assert (value := condition()), f"the run ended without {what}:\n{self.log.read_text()}"
+        return value
+
     def prints(self, text):
-        until(f"`{text}` in {self.log}", lambda: text in self.log.read_text() or self.process.poll() is not None, 120)
-        assert text in self.log.read_text(), self.log.read_text()
+        self.until(f"`{text}`", lambda: text in self.log.read_text())
         return self
+
+    def interrupt(self):
+        self.process.send_signal(signal.SIGINT)
+        return self.process.wait(200)
 
     def ends(self, code, *texts):
         """Returns run.json, if there is one."""
@@ -60,7 +69,7 @@ class Run:
 class Cluster:
     def __init__(self, directory, out):
         self.directory, self.out, self.firedrill = directory, out, directory / "firedrill"
-        self.values, self.runs = None, 0
+        self.values, self.runs = None, []
 
     def install(self, **values):
         """Installs the chart with these values, unless it already has them."""
@@ -87,7 +96,7 @@ class Cluster:
         """Returns a shipped scenario, or a copy in which each (old, new) text is replaced."""
         path = ROOT / f"scenarios/{name}.yaml"
         if replacements:
-            text, path = path.read_text(), self.out / f"{self.runs + 1}-{path.name}"
+            text, path = path.read_text(), self.out / f"{len(self.runs)}-{path.name}"
             for old, new in replacements:
                 assert old in text, old
                 text = text.replace(old, new)
@@ -96,8 +105,9 @@ class Cluster:
 
     def run(self, name, *replacements, options=("-n", "store")):
         scenario = self.scenario(name, *replacements)
-        self.runs += 1
-        return Run(self.firedrill, scenario, self.out / f"{self.runs}-{pathlib.Path(name).name}", options)
+        directory = self.out / f"{len(self.runs)}-{pathlib.Path(name).name}"
+        self.runs.append(Run(self.firedrill, scenario, directory, options))
+        return self.runs[-1]
 
     def on_node(self, host, script):
         return sh(ROOT / "kubernetes/local-cluster.sh", "node", self.directory, host.removeprefix("node"), "sh", "-c", script)
@@ -115,10 +125,12 @@ class Cluster:
     def faults(self):
         return self.faults_on("node1") + self.faults_on("node2")
 
+    def cordons(self):
+        return [it["metadata"]["name"] for it in items("nodes") if it["spec"].get("unschedulable")]
+
     def residue(self):
         namespaces = [it["metadata"]["name"] for it in items("namespaces")]
-        cordons = [it["metadata"]["name"] for it in items("nodes") if it["spec"].get("unschedulable")]
-        return self.faults() + cordons + [name for name in namespaces if name.startswith("firedrill-run-")]
+        return self.faults() + self.cordons() + [name for name in namespaces if name.startswith("firedrill-run-")]
 
     def kill(self, pod):
         """Sends SIGKILL to the container of one of the chart's pods, from its node."""
@@ -131,4 +143,4 @@ def component(name):
 
 
 def say(text):
-    print(text, file=sys.stdout, flush=True)
+    print(text, flush=True)

@@ -30,7 +30,8 @@ controller:
 agent:
   # The host's cgroup mount, of version 1 or 2.
   cgroups: /sys/fs/cgroup
-  resources: { requests: { cpu: 10m, memory: 32Mi } }
+  # A starved agent is slow to inject, and its leases expire.
+  resources: { requests: { cpu: 100m, memory: 32Mi } }
   # Deployed nodes are scheduled only where an agent runs.
   nodeSelector: {}
   tolerations: []

@@ -216,6 +216,10 @@ impl PeerLinks {
                     sum.add(effect, *count);
                 }
             }
+            // The search is slow, and would delay a fault that is about to begin.
+            if !self.rules.contains_key(&(from.clone(), to.clone())) {
+                continue;
+            }
             let mut found = None;
             for (one, other) in [(&from, &to), (&to, &from)] {
                 let path = nodes[one].unfiltered_path(&nodes[other]).await;
