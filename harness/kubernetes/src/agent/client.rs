@@ -49,14 +49,19 @@ struct Lease {
     has_faults: AtomicBool,
 }
 
+#[derive(Default)]
+struct HostLeases {
+    lost: u64,
+    current: Option<Arc<Lease>>,
+}
+
 /// The leases of one system. They expire once this is dropped.
 pub(crate) struct Agents {
     api: Api,
     namespace: String,
     events: Arc<Events>,
     clock: RunClock,
-    /// By host: the number of leases lost so far, and the current one.
-    leases: Mutex<BTreeMap<String, (u64, Option<Arc<Lease>>)>>,
+    leases: Mutex<BTreeMap<String, HostLeases>>,
     acquiring: tokio::sync::Mutex<()>,
 }
 
@@ -74,7 +79,7 @@ impl Agents {
 
     /// Returns a number that changes when the agent on `host` has forgotten this system's filters.
     pub(crate) fn generation(&self, host: &str) -> u64 {
-        lock(&self.leases).get(host).map_or(0, |it| it.0)
+        lock(&self.leases).get(host).map_or(0, |it| it.lost)
     }
 
     /// Runs `command` on the pod with this UID, which is on `host`.
@@ -109,7 +114,7 @@ impl Agents {
     pub(crate) async fn release(&self) -> Vec<String> {
         let leases = std::mem::take(&mut *lock(&self.leases));
         let mut left = Vec::new();
-        for lease in leases.into_values().filter_map(|it| it.1) {
+        for lease in leases.into_values().filter_map(|it| it.current) {
             match lease.peer.call(&Request::Release(lease.id.clone()), CALL_TIMEOUT).await {
                 Ok(()) => {}
                 Err(status) if status.code() == Code::FailedPrecondition => {
@@ -122,7 +127,7 @@ impl Agents {
     }
 
     fn current(&self, host: &str) -> Option<Arc<Lease>> {
-        lock(&self.leases).get(host)?.1.clone()
+        lock(&self.leases).get(host)?.current.clone()
     }
 
     async fn lease(self: &Arc<Self>, host: &str) -> Result<Arc<Lease>, Error> {
@@ -154,7 +159,7 @@ impl Agents {
             peer,
             has_faults: AtomicBool::new(false),
         });
-        lock(&self.leases).entry(host.to_owned()).or_default().1 = Some(Arc::clone(&lease));
+        lock(&self.leases).entry(host.to_owned()).or_default().current = Some(Arc::clone(&lease));
         let (agents, lease, clock) = (Arc::downgrade(self), Arc::downgrade(&lease), self.clock);
         tokio::spawn(async move {
             while let Some((agents, lease)) = agents.upgrade().zip(lease.upgrade()) {
@@ -175,7 +180,7 @@ impl Agents {
 
     fn lose(&self, lease: &Arc<Lease>, status: &Status) {
         let mut leases = lock(&self.leases);
-        let Some((lost, current)) = leases.get_mut(&lease.host) else {
+        let Some(HostLeases { lost, current }) = leases.get_mut(&lease.host) else {
             return;
         };
         if current.take_if(|it| Arc::ptr_eq(it, lease)).is_some() {
