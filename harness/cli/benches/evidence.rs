@@ -13,7 +13,7 @@ use std::{process::ExitCode, time::Duration};
 
 use common::{About, Bench, Distribution, Result, Table};
 use firedrill::{
-    backend::{self, BackendInfo, Plane},
+    backend::{self, BackendInfo, Capability, Plane},
     base::Nanos,
     fault::{FaultSpec, Freeze, Isolate, Kill},
     history::{Event, FaultChange},
@@ -60,7 +60,7 @@ struct Delays {
 async fn measure(bench: &Bench) -> Result<()> {
     for info in backend::ALL
         .iter()
-        .filter(|info| !info.existing && info.simulates.is_empty())
+        .filter(|info| !info.existing && info.simulates.is_empty() && !info.capabilities.contains(&Capability::Pods))
     {
         match (info.missing)(&[]) {
             Some(why) => println!("skipping {}: {why}\n", info.name),

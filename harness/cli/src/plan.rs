@@ -17,7 +17,8 @@ Examples:
   firedrill plan leader-kill                        look up the scenario by name in scenarios/
   firedrill plan scenarios/outages/whatsapp-2014-vlan.yaml
   firedrill plan meta-2021-backbone --system nats   also lists what does not carry over to that system
-  firedrill plan etcd-pods --backend kubernetes     also lists the pods that a run could hit
+  firedrill plan etcd-pods-evict --backend kubernetes
+                                                    also lists the pods that a run could hit
   firedrill plan --format json --seed 7 leader-kill print the plan as it is stored in a run's history
 
 Exits with 3 if a scenario is invalid, and with 4 if the backend, system or build lacks a required capability.";

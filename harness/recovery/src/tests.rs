@@ -6,7 +6,7 @@ use std::time::Duration;
 use firedrill_core::{
     base::{Nanos, RngStreams, millis},
     history::{
-        Event, FaultChange, History, NodeStatus, Observed, SessionChange, build,
+        ClockError, Event, FaultChange, History, NodeStatus, Observed, SessionChange, build,
         synthetic::{Effect, OutageSpec, Script},
     },
 };
@@ -80,6 +80,29 @@ fn run_without_faults_has_no_impact() {
         assert_eq!(row.relapses.value(), Some(0.0));
         assert_eq!(row.downtime_ms.value(), Some(0.0));
         assert!(row.worst_gap_ms.value().unwrap() < 150.0);
+    }
+}
+
+#[test]
+fn clock_error_of_a_generator_widens_the_bounds() {
+    let script = Script {
+        outages: vec![OutageSpec::ms(5000, 7000, Effect::Stall)],
+        ..Script::default()
+    };
+    let bounds = |error_ms| {
+        let mut events = script.events();
+        events.push(Event::custom(ClockError {
+            system: "main".to_owned(),
+            generator: "generator-0".to_owned(),
+            at: script.load_end,
+            error_ns: at(error_ms).0,
+        }));
+        let rows = rows(&History::new(script.header(), events));
+        let row = row(&rows, "run", "send", "all");
+        [&row.time_to_recover_ms, &row.worst_gap_ms].map(|it| it.bound().unwrap())
+    };
+    for (exact, inexact) in bounds(0).into_iter().zip(bounds(300)) {
+        assert!(exact < 200.0 && inexact >= 300.0, "{exact} ms and {inexact} ms");
     }
 }
 

@@ -58,3 +58,25 @@ fn divide(schedule: &mut ScheduleSpec, parts: f64) {
     };
     rates.into_iter().for_each(|rate| *rate /= parts);
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, path::Path};
+
+    use super::*;
+
+    #[test]
+    fn shares_add_up_to_the_rate_and_only_the_controller_probes() {
+        let file = "../../scenarios/kubernetes/etcd-pods-leader-kill.yaml";
+        let loaded = crate::scenario::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
+        let plan = crate::plan::plan(&loaded, None, "process").unwrap();
+        let (own, shares) = split(&plan, 0);
+        let loads = own.iter().chain(shares.iter().flat_map(|it| &it.loads));
+        let loads: Vec<_> = loads.map(|it| (it.schedule.clone(), it.probe.is_some())).collect();
+        let third = ScheduleSpec::Constant { per_s: 50.0 };
+        assert_eq!(loads, [(third.clone(), true), (third.clone(), false), (third, false)]);
+        let numbers: BTreeSet<u16> = shares.iter().map(|it| it.number).chain([0]).collect();
+        let seeds: BTreeSet<u64> = shares.iter().map(|it| it.seed).chain([plan.seed]).collect();
+        assert_eq!((numbers.len(), seeds.len()), (3, 3));
+    }
+}
