@@ -224,7 +224,7 @@ def shard_migration(cluster):
 @case
 def injected_bug(cluster):
     cluster.install()
-    cluster.run("negative/ack-before-durable").ends(7, "lost-acked is violated")
+    cluster.run("negative/drop-delivery").ends(7, "lost-acked is violated")
 
 
 @case
