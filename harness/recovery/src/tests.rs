@@ -102,7 +102,7 @@ fn clock_error_of_a_generator_widens_the_bounds() {
         [&row.time_to_recover_ms, &row.worst_gap_ms].map(|it| it.bound().unwrap())
     };
     for (exact, inexact) in bounds(0).into_iter().zip(bounds(300)) {
-        assert!(exact < 200.0 && inexact >= 300.0, "{exact} ms and {inexact} ms");
+        assert!(inexact >= exact + 300.0, "{exact} ms and {inexact} ms");
     }
 }
 

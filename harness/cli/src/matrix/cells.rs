@@ -165,6 +165,8 @@ mod tests {
         let excluded = ["restore", "replace_node", "transfer_leader"];
         let interruptible: BTreeSet<&str> = fault::all()
             .iter()
+            // The matrix does not run on Kubernetes. kubernetes/cases.py has the steps on pods.
+            .filter(|it| !it.needs.contains(&firedrill::backend::Capability::Pods))
             .map(|it| it.name)
             .filter(|it| accepts_interrupt(it) && !excluded.contains(it))
             .collect();
