@@ -99,9 +99,9 @@ fn invalid_files_exit_with_3_and_a_location() {
 #[test]
 fn unknown_backend_is_refused_by_name() {
     let dir = scenario_dir();
-    let backend = firedrill(dir.path(), &["plan", "good.yaml", "--backend", "kubernetes"]);
+    let backend = firedrill(dir.path(), &["plan", "good.yaml", "--backend", "nomad"]);
     assert_ne!(code(&backend), 0);
-    assert!(err(&backend).contains("`kubernetes`"), "{}", err(&backend));
+    assert!(err(&backend).contains("`nomad`"), "{}", err(&backend));
 }
 
 #[test]
