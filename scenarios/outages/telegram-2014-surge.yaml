@@ -252,7 +252,8 @@ profiles:
       "steps[0].heal_after": 5h
       "steps[1].at": 2h
       "steps[2].at": 125m
-      settle.timeout: 10m
+      # At these rates, a shorter window has too few operations to show a recovery.
+      settle: { stable_for: 2m, timeout: 10m }
       drain_timeout: 2m
       expect.slo: ["sign_up.success >= 99.5%", "send.success >= 99.5%"]
       expect.recovery: ["deliver.drained < 1m"]

@@ -249,14 +249,15 @@ profiles:
       "load[2].probe": 1/s
       "steps[0].heal_after": 6h
       "steps[1].at": 96m
-      "steps[1].heal_after": 4h
+      "steps[1].heal_after": 3h
       "steps[2].at": 192m
       steady_state.for: 30m
       steady_state.require: ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"]
       # Fewer heartbeats make the simulation faster.
       systems.w.election_timeout: 1500ms
       validity.min_operations: 3
-      settle.timeout: 5m
+      # At these rates, a shorter window has too few operations to show a recovery.
+      settle: { stable_for: 10m, timeout: 30m }
       drain_timeout: 2m
       expect.recovery:
         - send[system:w].worst_gap > 359m
