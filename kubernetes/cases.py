@@ -11,9 +11,10 @@ import statistics
 import tempfile
 import time
 
-from cluster import Cluster, component, items, kubectl, say, sh, until
+from cluster import Cluster, Inconclusive, component, items, kubectl, say, sh, until
 
 CASES = {}
+ATTEMPTS = 3
 ETCD_KILL = "kubernetes/etcd-pods-leader-kill"
 ETCD_STEP = "{ at: 1s, kill: leader, heal_after: 100ms }"
 NO_GENERATORS = ("  generators: 2\n", "")
@@ -289,6 +290,23 @@ def benchmark(cluster):
         say(f"  {kind}: median {median:.1f} ms of {len(values)}, at most {max(values):.1f} ms; {median / baseline:.2f}x")
 
 
+def failure_of(name, cluster):
+    """Runs a case, and returns why it failed or None. Only an unexpected inconclusive run is retried, with a RETRY line."""
+    for attempt in range(1, ATTEMPTS + 1):
+        began = time.monotonic()
+        try:
+            CASES[name](cluster)
+            assert not (left := cluster.residue()), f"left behind: {left}"
+            return say(f"ok {name} ({time.monotonic() - began:.0f} s, attempt {attempt})")
+        except AssertionError as error:
+            for run in cluster.runs:
+                run.interrupt()
+            retry = isinstance(error, Inconclusive) and attempt < ATTEMPTS
+            say(f"{'RETRY' if retry else 'FAILED'} {name}: {error}")
+            if not retry:
+                return f"FAILED {name}: " + str(error).partition("\n")[0]
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("directory", type=pathlib.Path, help="the cluster's directory, which holds the firedrill binary")
@@ -300,20 +318,10 @@ def main():
         parser.error(f"unknown cases {sorted(unknown)}; choose from {', '.join(CASES)}")
     args.out.mkdir(parents=True, exist_ok=True)
     cluster = Cluster(args.directory, pathlib.Path(tempfile.mkdtemp(prefix="kubernetes-", dir=args.out)))
-    cluster.kills, failed = args.kills, []
+    cluster.kills = args.kills
     say(f"the runs are in {cluster.out}")
-    for name in args.cases or CASES:
-        began = time.monotonic()
-        try:
-            CASES[name](cluster)
-            assert not (left := cluster.residue()), f"left behind: {left}"
-            say(f"ok {name} ({time.monotonic() - began:.0f} s)")
-        except AssertionError as error:
-            say(f"FAILED {name}: {error}")
-            failed.append(name)
-            for run in cluster.runs:
-                run.interrupt()
-    raise SystemExit(f"failed: {' '.join(failed)}" if failed else 0)
+    failures = [failure for name in args.cases or CASES if (failure := failure_of(name, cluster))]
+    raise SystemExit("\n".join(failures) or 0)
 
 
 if __name__ == "__main__":

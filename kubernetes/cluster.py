@@ -33,6 +33,10 @@ def until(what, condition, timeout=60):
     return value
 
 
+class Inconclusive(AssertionError):
+    """A run was unexpectedly inconclusive, as on a busy machine."""
+
+
 class Run:
     """One `firedrill run --backend kubernetes`."""
 
@@ -59,7 +63,9 @@ class Run:
     def ends(self, code, *texts):
         """Returns run.json, if there is one."""
         actual, output = self.process.wait(600), self.log.read_text()
-        assert actual == code, f"exit {actual}, expected {code}:\n{output}"
+        if actual != code:
+            reasons = "; ".join(line.strip(" •") for line in output.splitlines() if "•" in line)
+            raise (Inconclusive if actual == 5 else AssertionError)(f"exit {actual}, expected {code}: {reasons}\n{output}")
         for text in texts:
             assert text in " ".join(output.split()), f"no `{text}` in:\n{output}"
         result = self.directory / "run.json"

@@ -19,4 +19,4 @@ cluster up
 trap 'cluster down' EXIT
 cluster image firedrill:local "$dir/firedrill" "$(command -v nft)" "$(command -v tc)" "$(command -v ip)"
 cluster image localhost/etcd:1 "$dir/tools/conda/bin/etcd"
-(cluster run python3 -B kubernetes/cases.py "$dir" "$@")
+(cluster run nice python3 -B kubernetes/cases.py "$dir" "$@")

@@ -23,8 +23,9 @@ maxRuns: 1
 generators: 0
 
 controller:
-  # A CPU limit would throttle the load generator, which makes runs inconclusive.
-  resources: { requests: { cpu: 100m, memory: 256Mi } }
+  # Also those of each generator. Load that waits for a processor is sent late, which makes runs inconclusive, so the
+  # request is five times a deployed node's and there is no limit.
+  resources: { requests: { cpu: 500m, memory: 256Mi } }
   nodeSelector: {}
 
 agent:
