@@ -9,7 +9,13 @@ use std::{
     thread,
 };
 
-use super::{Event, FORMAT, Header, History, HistoryBuilder, interner::Interner};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::{
+    Event, FORMAT, Header, History, HistoryBuilder,
+    interner::Interner,
+    writer::{CLOSING_PREFIX, closing_record},
+};
 
 /// Records are parsed in blocks of about this many bytes.
 const BLOCK_BYTES: usize = 128 << 10;
@@ -92,6 +98,8 @@ pub enum FormatError {
     TooLarge(u64, ReadLimits),
     #[error("after record {0}: corrupt: {1}")]
     Corrupt(u64, #[source] io::Error),
+    #[error("record {0}: the closing record does not match the others, so the file was changed after the run")]
+    Changed(u64),
 }
 
 /// Reads the history at `path`.
@@ -222,16 +230,20 @@ fn stream<T: Send>(
     })
 }
 
-fn parse_header(line: &[u8]) -> Result<Header, FormatError> {
+/// Also returns whether the history ends with a closing record. Those of earlier builds have none.
+fn parse_header(line: &[u8]) -> Result<(Header, bool), FormatError> {
     #[derive(serde::Deserialize)]
     struct Version {
         format: String,
+        #[serde(default)]
+        closing_record: bool,
     }
     let version: Version = serde_json::from_slice(line).map_err(FormatError::Header)?;
     if version.format != FORMAT {
         return Err(FormatError::Version(version.format));
     }
-    serde_json::from_slice(line).map_err(FormatError::Header)
+    let header = serde_json::from_slice(line).map_err(FormatError::Header)?;
+    Ok((header, version.closing_record))
 }
 
 enum Line {
@@ -247,6 +259,8 @@ struct Lines<R: io::Read> {
     /// The number of complete records read.
     number: u64,
     line: Vec<u8>,
+    /// The hash of the events so far, if a closing record is due.
+    digest: Option<Box<Xxh3>>,
 }
 
 type Decoded<R> = zstd::stream::read::Decoder<'static, BufReader<R>>;
@@ -260,6 +274,7 @@ impl<R: io::Read> Lines<Decoded<R>> {
             bytes_read: 0,
             number: 0,
             line: Vec::new(),
+            digest: None,
         })
     }
 }
@@ -267,7 +282,11 @@ impl<R: io::Read> Lines<Decoded<R>> {
 impl<R: io::Read> Lines<R> {
     fn header(&mut self) -> Result<Header, FormatError> {
         match self.next()? {
-            Line::Complete => parse_header(&self.line),
+            Line::Complete => {
+                let (header, has_closing_record) = parse_header(&self.line)?;
+                self.digest = has_closing_record.then(Box::default);
+                Ok(header)
+            }
             Line::End => Err(FormatError::Empty),
             Line::Torn(reason) => Err(FormatError::TornHeader(reason)),
         }
@@ -278,7 +297,7 @@ impl<R: io::Read> Lines<R> {
         (block.first, block.text) = (self.number + 1, Vec::with_capacity(BLOCK_BYTES + 1024));
         while block.text.len() < BLOCK_BYTES {
             let events = self.number - 1;
-            match self.next() {
+            match self.next_event() {
                 Ok(Line::Complete) if events >= self.limits.events as u64 => {
                     return Some(Err(FormatError::TooManyEvents(self.limits.events)));
                 }
@@ -297,6 +316,29 @@ impl<R: io::Read> Lines<R> {
             }
         }
         None
+    }
+
+    /// Like [`Lines::next`], but verifies the closing record instead of returning it.
+    fn next_event(&mut self) -> Result<Line, FormatError> {
+        let line = self.next()?;
+        let Some(digest) = &mut self.digest else {
+            return Ok(line);
+        };
+        match line {
+            Line::Complete if self.line.starts_with(CLOSING_PREFIX.as_bytes()) => {
+                let (number, expected) = (self.number, closing_record(self.number - 2, digest));
+                match (self.line == expected.as_bytes(), self.next()?) {
+                    (false, _) | (_, Line::Complete) => Err(FormatError::Changed(number)),
+                    (true, end) => Ok(end),
+                }
+            }
+            Line::Complete => {
+                digest.update(&self.line);
+                Ok(line)
+            }
+            Line::End => Ok(Line::Torn("the closing record is missing".to_owned())),
+            Line::Torn(_) => Ok(line),
+        }
     }
 
     /// Reads the next line into `self.line`.

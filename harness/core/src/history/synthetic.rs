@@ -1,19 +1,13 @@
 //! Generates synthetic histories for tests: a correct service and harness, with outages at exactly known times.
 
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    io::{self, BufWriter, Write as _},
-    path::Path,
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
 use rand::Rng as _;
 use serde_json::json;
 
 use super::{
     Class, Delivered, Event, FaultChange, Header, History, Operation, Outcome, Phase, PhaseEvent, ProcessChange,
-    ReadBack, ReadItem, SessionChange, Subject, build,
+    ReadBack, ReadItem, SessionChange, Subject, build, writer::Writer,
 };
 use crate::base::{Nanos, RngStreams};
 
@@ -166,18 +160,15 @@ impl Script {
 
     /// Writes the history file, without holding its events in memory. Returns their number.
     pub fn write(&self, path: &Path) -> io::Result<u64> {
-        let mut file = BufWriter::new(zstd::Encoder::new(File::create(path)?, 1)?);
-        serde_json::to_writer(&mut file, &self.header())?;
-        let (mut count, mut written) = (0, file.write_all(b"\n"));
+        let mut writer = Writer::create(path)?;
+        let mut written = writer.header(&self.header());
         self.each_event(&mut |event| {
-            count += 1;
             if written.is_ok() {
-                let record = serde_json::to_writer(&mut file, &event).map_err(io::Error::from);
-                written = record.and_then(|()| file.write_all(b"\n"));
+                written = writer.append(&event);
             }
         });
-        written?;
-        file.into_inner()?.finish().map(|_| count)
+        let count = writer.written() as u64;
+        written.and_then(|()| writer.finish()).map(|()| count)
     }
 
     fn each_event(&self, push: &mut dyn FnMut(Event)) {

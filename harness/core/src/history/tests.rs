@@ -353,6 +353,26 @@ fn read_error(lines: &[&str], limits: ReadLimits) -> String {
 }
 
 #[test]
+fn changes_are_detected_after_recompression() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join(FILE_NAME);
+    write(&path, &[note(1), note(2), note(3)]);
+    let text = String::from_utf8(zstd::decode_all(&std::fs::read(path).unwrap()[..]).unwrap()).unwrap();
+    let lines: Vec<&str> = text.split_inclusive('\n').collect();
+    let read = |order: &[usize]| {
+        let text: String = order.iter().map(|index| lines[*index]).collect();
+        let compressed = zstd::encode_all(text.as_bytes(), 1).unwrap();
+        let torn = read_from(&compressed[..], ReadLimits::default()).map(|it| it.torn);
+        torn.unwrap_or_else(|error| Some(error.to_string())).unwrap_or_default()
+    };
+    assert_eq!(read(&[0, 1, 2, 3, 4]), "");
+    assert!(read(&[0, 1, 2, 3]).contains("the closing record is missing"));
+    for order in [&[0, 1, 3, 4][..], &[0, 1, 1, 3, 4], &[0, 1, 2, 3, 4, 3]] {
+        assert!(read(order).contains("was changed after the run"), "{order:?}");
+    }
+}
+
+#[test]
 fn flushed_events_are_readable_before_finish() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join(FILE_NAME);

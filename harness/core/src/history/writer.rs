@@ -1,6 +1,7 @@
 //! Writes events to disk as JSON lines in one zstd frame, flushed at least once per second.
 //!
-//! Each flush ends a zstd block, so a truncated file can be read up to its last complete record.
+//! Each flush ends a zstd block, so a truncated file can be read up to its last complete record. The closing record
+//! reveals changes that zstd's checksum cannot, because the file was compressed again.
 
 use std::{
     fs::File,
@@ -9,17 +10,27 @@ use std::{
 };
 
 use serde::Serialize;
+use xxhash_rust::xxh3::Xxh3;
 
 use super::event::{Event, Header};
 
 /// The zstd compression level. Level 1 is fast enough not to disturb measurements.
 const LEVEL: i32 = 1;
 
+/// How the closing record begins.
+pub(super) const CLOSING_PREFIX: &str = r#"{"type":"end","events":"#;
+
+/// Returns the closing record of a history whose event lines were passed to `digest`.
+pub(super) fn closing_record(events: u64, digest: &Xxh3) -> String {
+    format!("{CLOSING_PREFIX}{events},\"xxh3\":\"{:016x}\"}}\n", digest.digest())
+}
+
 /// An open history file.
 pub(super) struct Writer {
     encoder: zstd::stream::write::Encoder<'static, BufWriter<File>>,
     line: Vec<u8>,
     written: usize,
+    digest: Box<Xxh3>,
 }
 
 impl Writer {
@@ -32,17 +43,21 @@ impl Writer {
             encoder,
             line: Vec::with_capacity(1024),
             written: 0,
+            digest: Box::default(),
         })
     }
 
     /// Writes the first record.
     pub(super) fn header(&mut self, header: &Header) -> io::Result<()> {
-        self.line(header)
+        let mut record = serde_json::to_value(header)?;
+        record["closing_record"] = true.into();
+        self.line(&record)
     }
 
     /// Appends one event.
     pub(super) fn append(&mut self, event: &Event) -> io::Result<()> {
         self.line(event)?;
+        self.digest.update(&self.line);
         self.written += 1;
         Ok(())
     }
@@ -64,8 +79,10 @@ impl Writer {
         self.encoder.flush()
     }
 
-    /// Ends the frame and makes the file durable.
-    pub(super) fn finish(self) -> io::Result<()> {
+    /// Writes the closing record, ends the frame and makes the file durable.
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        let record = closing_record(self.written as u64, &self.digest);
+        self.encoder.write_all(record.as_bytes())?;
         let mut buffer = self.encoder.finish()?;
         buffer.flush()?;
         buffer.get_ref().sync_all()
