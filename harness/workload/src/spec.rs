@@ -62,6 +62,9 @@ pub struct RequestSpec {
     /// tcp: the expected prefix of the response.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub expect: String,
+    /// Starts the name of every log and fence of a put load. It keeps runs apart on a store that outlives them.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub key_scope: String,
 }
 
 /// A schedule. Rates are in operations per second.

@@ -1,5 +1,7 @@
 //! Divides a system's load between the controller and its generator pods.
 
+use firedrill_backend::journal::unique_run;
+use firedrill_core::history::Class;
 use firedrill_system::SystemKind;
 use firedrill_workload::{LoadSpec, ScheduleSpec};
 use serde::{Deserialize, Serialize};
@@ -28,10 +30,21 @@ pub(super) fn split(plan: &Plan, index: u16) -> (Vec<LoadSpec>, Vec<LoadShare>) 
         .filter(|it| it.system == system.name)
         .cloned()
         .collect();
-    let (count, client) = match &system.kind {
-        SystemKind::Command(command) => (command.generators.unwrap_or(0), command.client.as_str()),
-        _ => (0, ""),
+    let (count, client, is_attached) = match &system.kind {
+        SystemKind::Command(it) => (
+            it.generators.unwrap_or(0),
+            it.client.as_str(),
+            it.pods.is_some() || !it.attach.is_empty() || !it.use_existing.is_empty(),
+        ),
+        _ => (0, "", false),
     };
+    // Every run uses the same item IDs, so an earlier run's items would hide lost writes.
+    if is_attached && own.iter().any(|load| load.class == Class::Put) {
+        let scope = format!("{}-", unique_run("run"));
+        for load in &mut own {
+            load.request.get_or_insert_default().key_scope.clone_from(&scope);
+        }
+    }
     for load in &mut own {
         divide(&mut load.schedule, f64::from(count) + 1.0);
     }
@@ -78,5 +91,11 @@ mod tests {
         let numbers: BTreeSet<u16> = shares.iter().map(|it| it.number).chain([0]).collect();
         let seeds: BTreeSet<u64> = shares.iter().map(|it| it.seed).chain([plan.seed]).collect();
         assert_eq!((numbers.len(), seeds.len()), (3, 3));
+        let scopes = |(own, shares): (Vec<LoadSpec>, Vec<LoadShare>)| -> BTreeSet<String> {
+            let loads = own.into_iter().chain(shares.into_iter().flat_map(|it| it.loads));
+            loads.map(|it| it.request.unwrap().key_scope).collect()
+        };
+        let (first, second) = (scopes((own, shares)), scopes(split(&plan, 0)));
+        assert!(first.len() == 1 && first != second, "one scope per run: {first:?}");
     }
 }

@@ -301,6 +301,7 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
                 .unwrap_or_default(),
             send: request.send.clone().unwrap_or_default(),
             expect: request.expect.clone().unwrap_or_default(),
+            key_scope: String::new(),
         }),
         settings: serde_json::Map::new(),
     };

@@ -112,7 +112,7 @@ const BUILT_IN: &[ClientInfo] = &[
         name: "etcd",
         description: "writes each key once to etcd 3.4 or later, and reads the keys back linearizably",
         stores_items: true,
-        open: |nodes, _| Arc::new(etcd::Etcd::new(nodes)),
+        open: |nodes, options| Arc::new(etcd::Etcd::new(nodes, options)),
         status_probe: Some(|| Box::new(EtcdProbe(Http1::default()))),
     },
     ClientInfo {
@@ -120,7 +120,7 @@ const BUILT_IN: &[ClientInfo] = &[
         description: "appends each item once to a list in Valkey or Redis 5 or later, on the primary reported by the sentinels, and \
          reads the lists back",
         stores_items: true,
-        open: |nodes, _| Arc::new(redis::Redis::new(nodes)),
+        open: |nodes, options| Arc::new(redis::Redis::new(nodes, options)),
         status_probe: Some(|| Box::new(redis::RedisProbe::default())),
     },
 ];
@@ -138,6 +138,11 @@ impl StatusProbe for EtcdProbe {
     async fn status(&self, address: SocketAddr) -> Option<NodeStatus> {
         etcd::status(&self.0, address).await
     }
+}
+
+/// Returns the key that, once it exists, makes a store reject the run's puts.
+fn fence_key(options: &ClientOptions) -> bytes::Bytes {
+    format!("firedrill/{}fence", options.key_scope).into()
 }
 
 fn balancer(nodes: &[ClientNode]) -> Balancer {

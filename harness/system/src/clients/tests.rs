@@ -359,6 +359,20 @@ async fn etcd_put_is_idempotent_and_respects_fence() {
 }
 
 #[tokio::test]
+async fn fence_of_an_earlier_run_rejects_no_put() {
+    let address = FakeEtcd::default().serve().await;
+    let [earlier, later] = ["a-", "b-"].map(|scope| {
+        let options = ClientOptions {
+            key_scope: scope.to_owned(),
+            ..ClientOptions::default()
+        };
+        client("etcd", &[address], &options)
+    });
+    assert_eq!(earlier.fence(TEST_TIMEOUT).await.result, Ok(()));
+    assert_eq!(later.put(&put_of(5), &Route::default()).await.result, Ok(Some(2)));
+}
+
+#[tokio::test]
 async fn etcd_pages_are_read_at_one_revision() {
     let (fake, etcd) = fake_etcd().await;
     // Written out of key order, because a log is ordered by position.

@@ -33,12 +33,12 @@ pub(super) fn probes(loads: &[LoadSpec], client: &dyn OpClient) -> Result<Vec<(S
     if client.stores_set() {
         return Ok(vec![(String::new(), ID_SET.to_owned())]);
     }
-    let shards = client.shards();
+    let (shards, scope) = (client.shards(), key_scope(loads));
     if shards.is_empty() {
-        return Ok(vec![(String::new(), "l:probe".to_owned())]);
+        return Ok(vec![(String::new(), format!("l:{scope}probe"))]);
     }
     let find = |shard: String| {
-        let mut keys = (0..PROBE_KEYS_MAX).map(|number| format!("l:probe-{number}"));
+        let mut keys = (0..PROBE_KEYS_MAX).map(|number| format!("l:{scope}probe-{number}"));
         let log = keys.find(|log| client.shard_of(log) == shard).ok_or_else(|| {
             WorkloadError::Invalid(format!(
                 "cannot probe {shard}: it holds none of {PROBE_KEYS_MAX} candidate keys"
@@ -76,7 +76,12 @@ fn log(shared: &Shared, number: usize, key: u32) -> String {
     if shared.client.stores_set() {
         return ID_SET.to_owned();
     }
-    format!("l:{number}-{key}")
+    format!("l:{}{number}-{key}", key_scope(&shared.loads))
+}
+
+fn key_scope(loads: &[LoadSpec]) -> &str {
+    let request = loads.iter().find_map(|load| load.request.as_ref());
+    request.map_or("", |request| &request.key_scope)
 }
 
 /// Starts sending. Schedule n belongs to load n, and the probes' schedules follow.

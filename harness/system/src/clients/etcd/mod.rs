@@ -30,16 +30,15 @@ use self::api::{
     TxnResponse,
 };
 use super::{
-    ClientNode, balancer,
+    ClientNode, ClientOptions, balancer,
     channels::{Channels, traced, transport_failure},
+    fence_key,
 };
 
 pub(super) use status::status;
 
 /// The name of etcd's single replica group.
 pub const GROUP: &str = "etcd";
-/// Once this key exists, puts are rejected.
-const FENCE: &str = "firedrill/fence";
 /// Keys per page of a read.
 const PAGE: i64 = 500;
 /// Maximum keys read from one log. A longer log fails to read.
@@ -54,11 +53,13 @@ pub(super) struct Etcd {
     nodes: Vec<ClientNode>,
     balancer: Balancer,
     channels: Channels,
+    fence: Bytes,
 }
 
 impl Etcd {
-    pub(super) fn new(nodes: Vec<ClientNode>) -> Self {
+    pub(super) fn new(nodes: Vec<ClientNode>, options: &ClientOptions) -> Self {
         Self {
+            fence: fence_key(options),
             channels: Channels::new(&nodes),
             balancer: balancer(&nodes),
             nodes,
@@ -161,7 +162,7 @@ impl OpClient for Etcd {
             create_revision: Some(0),
         };
         let request_body = TxnRequest {
-            compare: vec![absent(&key), absent(&Bytes::from_static(FENCE.as_bytes()))],
+            compare: vec![absent(&key), absent(&self.fence)],
             success: vec![RequestOp {
                 put: Some(PutRequest {
                     key: key.clone(),
@@ -189,7 +190,7 @@ impl OpClient for Etcd {
     /// The health check: a linearizable read, which only a member in contact with a quorum can answer.
     async fn request(&self, route: &Route) -> AttemptResult<()> {
         let request_body = RangeRequest {
-            key: Bytes::from_static(FENCE.as_bytes()),
+            key: self.fence.clone(),
             ..RangeRequest::default()
         };
         let answered: AttemptResult<RangeResponse> = self.call(route, "/etcdserverpb.KV/Range", request_body).await;
@@ -198,7 +199,7 @@ impl OpClient for Etcd {
 
     async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
         let request_body = PutRequest {
-            key: Bytes::from_static(FENCE.as_bytes()),
+            key: self.fence.clone(),
             value: Bytes::from_static(b"1"),
         };
         let answered: AttemptResult<PutResponse> =

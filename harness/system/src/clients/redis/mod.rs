@@ -31,10 +31,8 @@ use redis::Value;
 
 pub(super) use self::status::RedisProbe;
 use self::{discovery::Discovery, pool::Pool};
-use super::ClientNode;
+use super::{ClientNode, ClientOptions, fence_key};
 
-/// Once this key exists, puts are rejected.
-const FENCE: &str = "firedrill/fence";
 /// The put script. Keys: the log, the hash of item positions, the fence. Arguments: the item's ID and body.
 const PUT: &str = "
 if redis.call('EXISTS', KEYS[3]) == 1 then return redis.error_reply('FENCED') end
@@ -63,6 +61,7 @@ const REFUSALS: &[&str] = &[
 /// A client of one primary and its replicas.
 pub(super) struct Redis {
     nodes: Vec<ClientNode>,
+    fence: bytes::Bytes,
     clock: RunClock,
     /// The index of the current primary and when it was last looked up. Cleared by a failed attempt.
     primary: Mutex<Option<(usize, Nanos)>>,
@@ -90,9 +89,10 @@ impl Drop for Attempt<'_> {
 }
 
 impl Redis {
-    pub(super) fn new(nodes: Vec<ClientNode>) -> Self {
+    pub(super) fn new(nodes: Vec<ClientNode>, options: &ClientOptions) -> Self {
         Self {
             nodes,
+            fence: fence_key(options),
             clock: RunClock::start(),
             primary: Mutex::default(),
             pool: Arc::default(),
@@ -173,7 +173,7 @@ impl OpClient for Redis {
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
         let positions = format!("{}/places", put.log);
         let item = put.item.to_string();
-        let keys: [&[u8]; 3] = [put.log.as_bytes(), positions.as_bytes(), FENCE.as_bytes()];
+        let keys: [&[u8]; 3] = [put.log.as_bytes(), positions.as_bytes(), &self.fence];
         let args = [
             &[b"EVAL", PUT.as_bytes(), b"3"],
             &keys[..],
@@ -187,7 +187,7 @@ impl OpClient for Redis {
     }
 
     async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
-        let args: [&[u8]; 3] = [b"SET", FENCE.as_bytes(), b"1"];
+        let args: [&[u8]; 3] = [b"SET", &self.fence, b"1"];
         self.call_primary(&Route::default(), &args).await.map(drop)
     }
 
