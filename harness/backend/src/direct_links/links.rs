@@ -10,6 +10,7 @@ use std::{
 };
 
 use firedrill_core::base::{Nanos, RunClock};
+use futures_util::future::join_all;
 
 use super::{NodeNetwork, PacketAction, PacketFilter, Probe, SourceRule};
 use crate::{BackendError, Bypass, Direction, Effect, HalfProbe, LinkId, LinkRule, ProbeResult, Traffic};
@@ -89,31 +90,29 @@ impl PeerLinks {
     ) -> Result<(), BackendError> {
         let receivers: BTreeSet<String> = self.rules.keys().map(|(_, to)| to.clone()).collect();
         // Continue after an error, so that the other nodes are still healed.
-        let mut all = Ok(());
+        let (mut all, mut wanted) = (Ok(()), BTreeMap::new());
         for receiver in receivers {
-            all = all.and(self.enforce_at(nodes, &receiver, clock).await);
+            match self.filter(nodes, &receiver).await {
+                Ok(_) => drop(wanted.insert(receiver.clone(), self.source_rules(nodes, &receiver, clock.now()))),
+                Err(error) => all = all.and(Err(error)),
+            }
         }
-        all
-    }
-
-    async fn enforce_at<N: NodeNetwork>(
-        &mut self,
-        nodes: &BTreeMap<String, N>,
-        receiver: &str,
-        clock: RunClock,
-    ) -> Result<(), BackendError> {
-        let source_rules = self.source_rules(nodes, receiver, clock.now());
-        if let Some(filter) = self.filter(nodes, receiver).await?
-            && let Err(error) = filter.set(&source_rules).await
-        {
+        // All at once, so that a partition begins and ends everywhere at nearly the same time.
+        let updates = self.filters.iter_mut().filter_map(|(node, (_, filter))| {
+            let source_rules = wanted.get(node)?;
+            Some(async { (node.clone(), filter.set(source_rules).await) })
+        });
+        for (node, result) in join_all(Vec::from_iter(updates)).await {
+            let Err(error) = result else { continue };
             // The filter's state is unknown. Dropping it removes all its rules, and the next call creates a new one.
-            self.filters.remove(receiver);
-            return Err(BackendError::os(&format!(
-                "filter incoming packets of node `{receiver}`"
-            ))(error));
+            self.filters.remove(&node);
+            wanted.remove(&node);
+            let failed = BackendError::os(&format!("filter incoming packets of node `{node}`"));
+            all = all.and(Err(failed(error)));
         }
-        self.rules.retain(|(_, to), rule| to != receiver || !rule.is_clear());
-        Ok(())
+        self.rules
+            .retain(|(_, to), rule| !wanted.contains_key(to) || !rule.is_clear());
+        all
     }
 
     /// Verifies that probes pass on each link before its first fault. Otherwise a missing probe would prove nothing.
@@ -123,28 +122,25 @@ impl PeerLinks {
         rules: &[(LinkId, Direction, LinkRule)],
         clock: RunClock,
     ) -> Result<(), BackendError> {
-        for (link, _, rule) in rules {
-            let touched = Direction::BOTH
+        let is_untouched = |link: &LinkId| {
+            !Direction::BOTH
                 .iter()
-                .any(|half| self.rules.contains_key(&flow(link, *half)));
-            if rule.is_clear() || touched {
-                continue;
-            }
-            let results = self
-                .probe(nodes, std::slice::from_ref(link), 1, CONTROL_TIMEOUT, clock)
-                .await?;
-            if results
-                .iter()
-                .any(|it| it.forward.arrived.and(it.backward.arrived).is_none())
-            {
-                return Err(BackendError::NoEvidence {
-                    what: format!("UDP delivery in both directions over `{link}` before the fault"),
-                    timeout: CONTROL_TIMEOUT,
-                    observed: "allow UDP between the nodes; it is needed to verify that faults take effect".to_owned(),
-                });
-            }
+                .any(|it| self.rules.contains_key(&flow(link, *it)))
+        };
+        let new = rules
+            .iter()
+            .filter(|(link, _, rule)| !rule.is_clear() && is_untouched(link));
+        let links = Vec::from_iter(new.map(|(link, ..)| link.clone()));
+        let results = self.probe(nodes, &links, 1, CONTROL_TIMEOUT, clock).await?;
+        let is_closed = |(_, it): &(_, ProbeResult)| it.forward.arrived.and(it.backward.arrived).is_none();
+        match links.iter().zip(results).find(is_closed) {
+            None => Ok(()),
+            Some((link, _)) => Err(BackendError::NoEvidence {
+                what: format!("UDP delivery in both directions over `{link}` before the fault"),
+                timeout: CONTROL_TIMEOUT,
+                observed: "allow UDP between the nodes; it is needed to verify that faults take effect".to_owned(),
+            }),
         }
-        Ok(())
     }
 
     pub(crate) fn source_rules<N: NodeNetwork>(
@@ -206,10 +202,12 @@ impl PeerLinks {
         now: Nanos,
     ) -> Result<Traffic, BackendError> {
         check_links_exist(nodes, halves.iter().map(|(link, _)| link))?;
-        let mut sum = Traffic::default();
+        let (mut sum, mut read) = (Traffic::default(), BTreeSet::new());
         for (from, to) in BTreeSet::from_iter(halves.iter().map(|(link, direction)| flow(link, *direction))) {
-            self.discard_stale_filter(nodes, &to).await;
-            self.read_counters(&to).await?;
+            if read.insert(to.clone()) {
+                self.discard_stale_filter(nodes, &to).await;
+                self.read_counters(&to).await?;
+            }
             for effect in [Effect::Blocked, Effect::Lost, Effect::Delayed, Effect::Throttled] {
                 let counts = self.counted.get(&(to.clone(), counter_name(&from, effect)));
                 for count in counts.into_iter().flat_map(BTreeMap::values) {
