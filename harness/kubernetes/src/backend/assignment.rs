@@ -1,6 +1,6 @@
 //! Decides which pod is which node. A node keeps its pod, by UID, until that pod is gone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::pod::{self, Pod};
 
@@ -10,6 +10,8 @@ pub(super) struct Assignment {
     /// By UID.
     pub(super) pods: BTreeMap<String, Pod>,
     slots: Vec<Slot>,
+    /// The controllers of the attached pods, by kind and name. `None` for a deployed system.
+    owners: Option<BTreeSet<(String, String)>>,
 }
 
 #[derive(Debug)]
@@ -21,6 +23,27 @@ struct Slot {
 }
 
 impl Assignment {
+    /// Lets only the controllers of `pods` replace them.
+    pub(super) fn restrict_to_owners_of(&mut self, pods: &[Pod]) {
+        self.owners = Some(pods.iter().filter_map(owner).collect());
+    }
+
+    fn is_own(&self, pod: &Pod) -> bool {
+        let is_listed = |owners: &BTreeSet<_>| owner(pod).is_some_and(|it| owners.contains(&it));
+        self.owners.as_ref().is_none_or(is_listed)
+    }
+
+    /// Returns a pod that may be part of the system, but is no node and is not waiting to replace one.
+    pub(super) fn stranger(&self) -> Option<&Pod> {
+        let live = || self.pods.values().filter(|pod| !pod.is_terminating());
+        let is_crowded = live().count() > self.slots.len();
+        live().find(|pod| !self.is_own(pod) || (is_crowded && !self.is_taken(pod)))
+    }
+
+    fn is_taken(&self, pod: &Pod) -> bool {
+        self.slots.iter().any(|it| it.uid.as_deref() == Some(pod.uid()))
+    }
+
     /// Adds a node. Without `pod_name`, it takes the first pod that is free.
     pub(super) fn add(&mut self, node: &str, pod_name: Option<String>) {
         let node = node.to_owned();
@@ -37,9 +60,8 @@ impl Assignment {
         for slot in &mut self.slots {
             slot.uid.take_if(|uid| !self.pods.contains_key(uid));
         }
-        let is_taken = |pod: &Pod| self.slots.iter().any(|it| it.uid.as_deref() == Some(pod.uid()));
-        let free = self.pods.values().filter(|pod| !pod.is_terminating() && !is_taken(pod));
-        let mut free: Vec<Pod> = free.cloned().collect();
+        let is_free = |pod: &&Pod| !pod.is_terminating() && !self.is_taken(pod) && self.is_own(pod);
+        let mut free: Vec<Pod> = self.pods.values().filter(is_free).cloned().collect();
         pod::sort(&mut free);
         for pod in free {
             let by_name = self
@@ -55,6 +77,10 @@ impl Assignment {
         let pod_of = |slot: &Slot| self.pods.get(slot.uid.as_ref()?).cloned();
         self.slots.iter().map(|it| (it.node.clone(), pod_of(it))).collect()
     }
+}
+
+fn owner(pod: &Pod) -> Option<(String, String)> {
+    pod.owner().map(|(kind, name)| (kind.to_owned(), name.to_owned()))
 }
 
 #[cfg(test)]
@@ -99,6 +125,18 @@ mod tests {
             assign(&mut it, "ReplicaSet", &["p/a", "q/b", "r/c", "k/d"]),
             ["a", "b", "c"]
         );
+        assert_eq!(it.stranger().map(Pod::name), Some("k"));
         assert_eq!(assign(&mut it, "ReplicaSet", &["p/a", "r/c", "k/d"]), ["a", "d", "c"]);
+        assert_eq!(it.stranger(), None);
+    }
+
+    #[test]
+    fn pod_of_another_controller_never_becomes_a_node() {
+        let mut it = nodes();
+        assign(&mut it, "StatefulSet", &["db-0/a"]);
+        it.restrict_to_owners_of(&Vec::from_iter(it.pods.values().cloned()));
+        assert_eq!(assign(&mut it, "Job", &["backup/b"]), ["-", "-", "-"]);
+        assert_eq!(it.stranger().map(Pod::name), Some("backup"));
+        assert_eq!(assign(&mut it, "StatefulSet", &["db-0/c"]), ["c", "-", "-"]);
     }
 }

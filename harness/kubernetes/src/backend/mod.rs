@@ -17,7 +17,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
-    sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -89,11 +92,17 @@ struct Shared {
     peer_links: tokio::sync::Mutex<PeerLinks>,
     /// The name of the attached StatefulSet.
     stateful_set: OnceLock<String>,
+    /// Its `metadata.generation` at the start, or after this run's latest change. 0 if it could not be read.
+    generation: AtomicU64,
+    /// The annotation of an update whose response has not arrived.
+    unanswered_update: Mutex<Option<String>>,
     /// The patches that undo this run's rolling updates, oldest first.
     revisions: Mutex<Vec<Value>>,
     is_updating: AtomicBool,
     is_undoing: AtomicBool,
     is_scaled: AtomicBool,
+    /// Whether a pod that is no node has been reported.
+    has_stranger: AtomicBool,
     /// Each generator's task holds a receiver until it has ended.
     stop_load: watch::Sender<bool>,
     /// `None` after the teardown.
@@ -127,10 +136,13 @@ impl KubernetesBackend {
             client_ports: Mutex::default(),
             peer_links: tokio::sync::Mutex::default(),
             stateful_set: OnceLock::new(),
+            generation: AtomicU64::new(0),
+            unanswered_update: Mutex::default(),
             revisions: Mutex::default(),
             is_updating: AtomicBool::new(false),
             is_undoing: AtomicBool::new(false),
             is_scaled: AtomicBool::new(false),
+            has_stranger: AtomicBool::new(false),
             stop_load: watch::Sender::new(false),
         })))
     }
@@ -218,8 +230,11 @@ impl Backend for KubernetesBackend {
         if let Some(pod) = node.read(|state| state.pod.clone()) {
             let ips = shared.own_services(&scope.namespace, &pod).await?;
             node.state.send_modify(|state| state.service_ips = ips);
-            if let Some(name) = pod.stateful_set() {
-                shared.stateful_set.get_or_init(|| name.to_owned());
+            if let Some(name) = pod.stateful_set()
+                && shared.stateful_set.set(name.to_owned()).is_ok()
+                && let Ok(set) = shared.api.get(&shared.stateful_set()?.0, name).await
+            {
+                shared.generation.store(operations::generation(&set), Ordering::Release);
             }
         }
         Ok(vec![shared.address(name, 0); planes.len()])

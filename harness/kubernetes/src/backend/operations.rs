@@ -42,6 +42,7 @@ impl Orchestrator for KubernetesBackend {
             container: found.container,
             is_attached: true,
         };
+        lock(&shared.assignment).restrict_to_owners_of(&found.pods);
         shared.track_pods(&scope).await?;
         shared
             .scope
@@ -116,8 +117,7 @@ impl Orchestrator for KubernetesBackend {
 
     async fn set_revision(&self, revision: &Revision) -> Result<(), BackendError> {
         let (shared, container) = (&self.0, &self.0.scope()?.container);
-        let (path, name) = shared.stateful_set()?;
-        let set = shared.api.get(&path, &name).await?;
+        let set = shared.read_stateful_set().await?;
         let template = &set["spec"]["template"];
         let mut containers = template["spec"]["containers"].as_array().into_iter().flatten();
         let image = containers
@@ -143,13 +143,11 @@ impl Orchestrator for KubernetesBackend {
             .is_undoing
             .store(*revision == Revision::Previous, Ordering::Release);
         shared.is_updating.store(true, Ordering::Release);
-        shared.api.patch(&path, &name, &patch).await?;
-        Ok(())
+        shared.patch_stateful_set(&patch).await
     }
 
     async fn rollout_status(&self) -> Result<RolloutStatus, BackendError> {
-        let (shared, (path, name)) = (&self.0, self.0.stateful_set()?);
-        let set = shared.api.get(&path, &name).await?;
+        let (shared, set) = (&self.0, self.0.read_stateful_set().await?);
         let (mut updated, mut replacing) = (Vec::new(), Vec::new());
         if set["status"]["observedGeneration"] != set["metadata"]["generation"] {
             return Ok(RolloutStatus { updated, replacing });
@@ -179,7 +177,8 @@ impl Orchestrator for KubernetesBackend {
     }
 
     async fn scale(&self, replicas: usize, deadline: Nanos) -> Result<(), BackendError> {
-        let (shared, (path, name)) = (&self.0, self.0.stateful_set()?);
+        let shared = &self.0;
+        shared.read_stateful_set().await?;
         let removed = shared
             .all_nodes()
             .get(replicas)
@@ -187,10 +186,8 @@ impl Orchestrator for KubernetesBackend {
         if let Some((node, _)) = &removed {
             node.state.send_modify(|state| state.is_ending = true);
         }
-        shared
-            .api
-            .patch(&path, &name, &json!({ "spec": { "replicas": replicas } }))
-            .await?;
+        let patch = json!({ "spec": { "replicas": replicas } });
+        shared.patch_stateful_set(&patch).await?;
         shared.is_scaled.store(true, Ordering::Release);
         for node in shared
             .all_nodes()
@@ -231,9 +228,45 @@ fn ready_pod(state: &State) -> Option<&Pod> {
     state.pod.as_ref().filter(|pod| pod.is_ready() && state.ready.is_some())
 }
 
+pub(super) fn generation(set: &Value) -> u64 {
+    set["metadata"]["generation"].as_u64().unwrap_or(0)
+}
+
 impl Shared {
+    /// Fails if something else has changed its spec. The run then leaves it alone, and rolls nothing back.
+    async fn read_stateful_set(&self) -> Result<Value, BackendError> {
+        let (path, name) = self.stateful_set()?;
+        let set = self.api.get(&path, &name).await?;
+        // A cancelled request may have applied the run's latest update without returning its generation.
+        let annotation = set["spec"]["template"]["metadata"]["annotations"][UPDATE_ANNOTATION].as_str();
+        let is_own = |annotation: &str| lock(&self.unanswered_update).as_deref() == Some(annotation);
+        if annotation.is_some_and(is_own) {
+            self.generation.store(generation(&set), Ordering::Release);
+            lock(&self.unanswered_update).take();
+        }
+        if generation(&set) == self.generation.load(Ordering::Acquire) {
+            return Ok(set);
+        }
+        lock(&self.revisions).clear();
+        self.is_updating.store(false, Ordering::Release);
+        self.is_scaled.store(false, Ordering::Release);
+        let text = format!("something else changed StatefulSet {name} during the run, so firedrill left it as it is");
+        self.events.inconclusive(text.clone());
+        Err(Error::new(text).into())
+    }
+
+    async fn patch_stateful_set(&self, patch: &Value) -> Result<(), BackendError> {
+        let (path, name) = self.stateful_set()?;
+        let annotation = patch["spec"]["template"]["metadata"]["annotations"][UPDATE_ANNOTATION].as_str();
+        *lock(&self.unanswered_update) = annotation.map(str::to_owned);
+        let set = self.api.patch(&path, &name, patch).await?;
+        self.generation.store(generation(&set), Ordering::Release);
+        lock(&self.unanswered_update).take();
+        Ok(())
+    }
+
     /// Returns the path and name of the attached StatefulSet.
-    fn stateful_set(&self) -> Result<(String, String), BackendError> {
+    pub(super) fn stateful_set(&self) -> Result<(String, String), BackendError> {
         let name = self
             .stateful_set
             .get()
@@ -247,6 +280,10 @@ impl KubernetesBackend {
     pub(super) async fn finish_updates(&self) -> Result<(), BackendError> {
         let shared = &self.0;
         let deadline = shared.clock.now().plus(ROLLBACK_TIMEOUT);
+        if shared.generation.load(Ordering::Acquire) > 0 {
+            // It records a change by something else. Any other error matters only to the rollback below.
+            let _ = shared.read_stateful_set().await;
+        }
         if shared.is_updating.load(Ordering::Acquire) && !shared.is_undoing.load(Ordering::Acquire) {
             self.set_revision(&Revision::Previous).await?;
         }
