@@ -128,7 +128,7 @@ pub(crate) enum FindRunsError {
     NoRuns(PathBuf),
 }
 
-/// Returns the directories at or below `dir` that contain a history, sorted by name.
+/// Returns the directories at or below `dir` that contain a history or a result, sorted by name.
 pub(crate) fn find_runs(dir: &Path) -> Result<Vec<PathBuf>, FindRunsError> {
     let mut found = Vec::new();
     collect(dir, DEPTH_MAX, &mut found).map_err(FileError::of("search", dir))?;
@@ -139,7 +139,8 @@ pub(crate) fn find_runs(dir: &Path) -> Result<Vec<PathBuf>, FindRunsError> {
 }
 
 fn collect(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> io::Result<()> {
-    if dir.join(FILE_NAME).is_file() {
+    // A run that has lost its history must be reported, not skipped.
+    if [FILE_NAME, "run.json"].iter().any(|name| dir.join(name).is_file()) {
         found.push(dir.to_owned());
         return Ok(());
     }
@@ -207,6 +208,8 @@ mod tests {
         }
         let analysis = report::analyze(&dir.path().join("a/2")).unwrap();
         assert!(annotations(dir.path(), &analysis).starts_with("::warning file="));
+        fs::rename(dir.path().join("a/2").join(FILE_NAME), dir.path().join("a/2/run.json")).unwrap();
+        assert_eq!(check(&[dir.path()], Format::Human), Exit::Usage, "a lost history");
     }
 
     #[test]

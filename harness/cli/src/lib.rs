@@ -85,7 +85,7 @@ enum Command {
     Explore(explore::Args),
     /// Check that an earlier run's scenario still resolves to the same plan, and optionally rerun it
     Replay(replay::Args),
-    /// Serve the controller over gRPC on loopback
+    /// Serve the controller over gRPC
     Serve(serve::Args),
     /// Validate scenario files without running them
     Validate(validate::Args),

@@ -72,7 +72,7 @@ impl Candidate {
 
     /// Returns the scenario with `count` random faults among its own steps.
     ///
-    /// A node fault may overlap a network fault, but not another node fault, whose target could already be down.
+    /// A random node fault may overlap a network fault or one of the scenario's steps, but not another random node fault.
     pub(super) fn with_random_faults(&self, seed: u64, count: u32) -> Self {
         let mut rng = RngStreams::new(seed).stream("explore");
         let systems: Vec<&String> = self.0["systems"]

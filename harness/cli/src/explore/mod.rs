@@ -201,6 +201,8 @@ impl Runner {
     /// Applies simplifications that keep `check` violated, until none does.
     async fn shrink(&mut self, found: Candidate, check: String) -> Result<Violation, Stop> {
         self.write("found.yaml", &found)?;
+        let file = self.write("minimal.yaml", &found)?;
+        note(&format!("  the smallest schedule so far is kept in {}", file.display()));
         let steps_found = found.step_count();
         let mut smallest = found;
         let mut runs = 0;
@@ -222,12 +224,12 @@ impl Runner {
                 if simpler.step_count() < smallest.step_count() {
                     note(&format!("  {} steps after {runs} runs", simpler.step_count()));
                 }
+                self.write("minimal.yaml", &simpler)?;
                 (smallest, has_shrunk) = (simpler, true);
             } else {
                 position += 1;
             }
         };
-        let file = self.write("minimal.yaml", &smallest)?;
         let run = self.dir.join("minimal");
         if !matches!(self.run(&smallest, &file, &run).await?, Verdict::Violated(checks) if checks.contains(&check)) {
             return Err(internal(format!("{} did not violate {check} again", file.display())));
