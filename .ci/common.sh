@@ -14,7 +14,8 @@ python=$CARGO_TARGET_DIR/python/bin/python
 if [ -w /dev/shm ]; then export TMPDIR=/dev/shm; fi
 # Run directories are removed at the end, unless CI_OUT names a directory to keep them in.
 out=$(mktemp -d -p "${CI_OUT:-${TMPDIR:-/tmp}}")
-trap 'rm -rf "$CARGO_TARGET_DIR/firedrill"; [ -n "${CI_OUT:-}" ] || rm -rf "$out"' EXIT
+idle_group=/sys/fs/cgroup/cpu$(sed -En 's/^[0-9]+:cpu(,cpuacct)?://p' /proc/self/cgroup)/firedrill-ci-$$
+trap 'remove_idle_group; rm -rf "$CARGO_TARGET_DIR/firedrill"; [ -n "${CI_OUT:-}" ] || rm -rf "$out"' EXIT
 # Drills write below the target directory.
 mkdir -p "$CARGO_TARGET_DIR" "$out/drills"
 rm -rf "$CARGO_TARGET_DIR/firedrill"
@@ -57,8 +58,39 @@ install_tools() {
 
 build_drivers() { cargo build --locked --manifest-path drivers/Cargo.toml --target-dir "$CARGO_TARGET_DIR/drivers"; }
 
-# The other builds enable optional backends, which the README's first command does not.
-check_default_build() { cargo clippy --package firedrill-cli --bin firedrill -- -D warnings; }
+# when_idle COMMAND... &: runs it in the background, on processor time that nothing else wants.
+when_idle() {
+  mkdir -p "$idle_group"
+  echo 1 >"$idle_group/cpu.idle" || echo 2 >"$idle_group/cpu.shares"
+  echo "$BASHPID" >"$idle_group/cgroup.procs"
+  "$@"
+}
+
+remove_idle_group() {
+  for _ in {1..20}; do
+    [ -d "$idle_group" ] && ! rmdir "$idle_group" 2>/dev/null || return 0
+    xargs -r kill -KILL <"$idle_group/cgroup.procs" || true
+    sleep 0.1
+  done
+}
+
+# Every chat scenario, negative control and matrix cell in virtual time.
+simulate_all() {
+  local chat matrix failed=0
+  "$firedrill" matrix --backend sim --out "$out/matrix" >"$out/matrix.log" 2>&1 & matrix=$!
+  mapfile -t chat < <(grep -l 'kind: messaging' scenarios/{outages,mitigations,overload,migration,fault,social,negative}/*.yaml)
+  scenarios sim --backend sim --jobs 2 --timeout 3000 "${chat[@]}" || failed=1
+  wait "$matrix" || failed=1
+  tail -n 40 "$out/matrix.log"
+  return "$failed"
+}
+
+# assert_lacks BACKEND: the README's build has no optional backends, and must say how to get one.
+assert_lacks() {
+  local code=0
+  "$firedrill" run --backend "$1" scenarios/fault/leader-kill.yaml 2>"$out/refusal" || code=$?
+  [ "$code" = 4 ] && grep -qe "--features $1" "$out/refusal" || { cat "$out/refusal"; return 1; }
+}
 
 # kubernetes [CASE]...: runs cases of kubernetes/cases.py on a local cluster.
 kubernetes() { FIREDRILL_PROGRAM=$firedrill kubernetes/test.sh --out "$out" "$@"; }
