@@ -190,6 +190,34 @@ def inconclusive(cluster):
 
 
 @case
+def second_run(cluster):
+    """The keys and the fence of an earlier run must not affect the verdict."""
+    cluster.install()
+    cluster.reset_etcd()
+    for _ in range(2):
+        on_etcd(cluster, "{ at: 1s, freeze: leader, heal_after: 3s }").ends(0)
+
+
+@case
+def interference(cluster):
+    """What something else changes during a run must stay, and the run must not pass."""
+    cluster.install()
+    cluster.reset_etcd()
+    run = on_etcd(cluster, "{ at: 1s, rolling_update: {} }").prints("in replace")
+    kubectl("-n store rollout undo statefulset/etcd")
+    run.ends(5, "something else changed")
+    cluster.reset_etcd()
+    run = on_etcd(cluster, "{ at: 3s, restart: { node: n3 } }", "{ at: 15s, kill: { node: n3 }, heal_after: 100ms }")
+    run.prints("phase disturb")
+    spec = {"terminationGracePeriodSeconds": 1, "containers": [{"name": "etcd", "image": "localhost/busybox:1"}]}
+    metadata = {"name": "bystander", "labels": {"app": "etcd"}}
+    kubectl("-n store create -f -", stdin=json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}))
+    run.ends(5, "pod bystander appeared")
+    assert etcd_pods()["bystander"]["status"]["containerStatuses"][0]["restartCount"] == 0
+    kubectl("-n store delete pod bystander")
+
+
+@case
 def migrations(cluster):
     cluster.install()
     for name, restarts in [("rolling-update", 6), ("evict", 2), ("scale", 1)]:
