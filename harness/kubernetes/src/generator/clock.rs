@@ -3,7 +3,7 @@
 //! A reading of the remote clock lies within the round trip that fetched it. That bounds the offset without any
 //! assumption about either host's wall clock.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{base::Nanos, history::Event};
 
@@ -38,6 +38,8 @@ impl Reading {
 #[derive(Debug, Default)]
 pub(super) struct RemoteClock {
     best: Option<Reading>,
+    /// The converted end of the latest attempt of each operation that will be retried.
+    retrying: BTreeMap<u64, Nanos>,
     /// The largest error of any converted time.
     pub(super) error: Duration,
 }
@@ -66,6 +68,12 @@ impl RemoteClock {
             }
             self.error = self.error.max(best.error_at(*end));
             *end = best.interval(*end).1;
+            // The generator's own clock proves that a retry follows the previous attempt.
+            if let Event::Op(it) = event {
+                it.sent = it.sent.max(self.retrying.remove(&it.id).unwrap_or_default());
+                it.done = it.done.max(it.sent);
+                self.retrying.extend((!it.last).then_some((it.id, it.done)));
+            }
         }
         Ok(())
     }
@@ -73,7 +81,7 @@ impl RemoteClock {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::HealthCheck;
+    use firedrill_core::history::{Class, HealthCheck, Operation, Subject, build};
 
     use super::*;
 
@@ -106,6 +114,25 @@ mod tests {
             assert!(check.sent <= Nanos::from_millis(10_500) && Nanos::from_millis(10_600) <= check.done);
             assert!((4000..4200).contains(&clock.error.as_micros()), "{:?}", clock.error);
         }
+    }
+
+    #[test]
+    fn attempts_of_one_operation_do_not_overlap() {
+        let attempt = |attempt, ms| {
+            let operation = build::operation(1, Class::Put, 1, Nanos::from_millis(ms), Subject::Nothing);
+            let last = attempt == 2;
+            Event::Op(Operation {
+                attempt,
+                last,
+                ..operation
+            })
+        };
+        let (mut clock, mut events) = (RemoteClock::default(), [attempt(1, 2000), attempt(2, 2002)]);
+        clock.convert(reading(10_000, 10_005, 10_010), &mut events).unwrap();
+        let [Event::Op(first), Event::Op(second)] = events else {
+            unreachable!()
+        };
+        assert!(first.done <= second.sent && clock.retrying.is_empty());
     }
 
     #[test]
