@@ -57,6 +57,7 @@ pub trait Checker: Sync {
     /// Returns a one-sentence description of the property.
     fn description(&self) -> &'static str;
     /// Evaluates the property for one system. Must not panic on any history, and must run in O(n log n) time.
+    /// A long history does not fit in memory, so pass over its lists in order and keep state per device or log.
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator);
     /// Returns the name of the check to which this checker adds its assertions, if it is not a check of its own. It then
     /// runs after that check, whenever that check does.

@@ -30,6 +30,7 @@ mod delivery;
 pub mod describe;
 mod durability;
 mod guarantee;
+mod item_table;
 mod ordering;
 mod registry;
 #[cfg(any(test, feature = "testing"))]

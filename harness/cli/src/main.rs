@@ -1,5 +1,10 @@
 //! Entry point of the `firedrill` binary, which also runs the nodes of the chat service.
 
+use firedrill_core::base::spill;
+
+#[global_allocator]
+static ALLOCATOR: spill::Allocator = spill::Allocator;
+
 static SCENARIOS: include_dir::Dir<'_> = include_dir::include_dir!("$CARGO_MANIFEST_DIR/../../scenarios");
 
 fn main() -> std::process::ExitCode {

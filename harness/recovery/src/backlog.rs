@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, sort_nearly_sorted},
     history::{Delivery, Phase, SystemView},
 };
 
@@ -25,7 +25,7 @@ pub fn pending_series(system: &SystemView, member: &dyn Fn(Delivery<'_>) -> bool
             None => changes.push((acked, 1)),
         }
     }
-    changes.sort_unstable();
+    sort_nearly_sorted(&mut changes, |it| *it);
     let mut pending = 0;
     for (_, change) in &mut changes {
         pending += *change;
@@ -67,7 +67,7 @@ impl Backlog {
         let mut deliveries: Vec<_> = selected
             .filter_map(|d| Some((d.item.acked?, d.delivered.unwrap_or(NEVER))))
             .collect();
-        deliveries.sort_unstable();
+        sort_nearly_sorted(&mut deliveries, |it| *it);
         let steady = deliveries.iter().filter(|(acked, shown)| *acked >= from && *shown < to);
         let usual_delay = steady.map(|(acked, shown)| shown.since(*acked)).max();
         let latest_delivery = deliveries.iter().scan(Nanos(0), |latest, (_, shown)| {

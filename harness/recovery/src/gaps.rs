@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use firedrill_core::base::{LookupMap, Nanos, millis};
+use firedrill_core::base::{LookupMap, Nanos, millis, sort_nearly_sorted};
 use serde::Serialize;
 
 use crate::{
@@ -198,7 +198,9 @@ impl<'a> Gaps<'a> {
 impl<'a> Traffic<'a> {
     fn new(samples: Vec<&'a Sample<'a>>, spacing: Duration) -> Self {
         let mut order: Vec<u32> = (0..).take(samples.len()).collect();
-        order.sort_by_key(|index| (samples[*index as usize].done, samples[*index as usize].latency()));
+        sort_nearly_sorted(&mut order, |index| {
+            (samples[*index as usize].done, samples[*index as usize].latency())
+        });
         let (served, unserved) = order.into_iter().partition(|index| samples[*index as usize].ok);
         Self {
             samples,

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, sort_nearly_sorted},
     history::{ClockError, DriverDelay, LogicalOp, SystemView, Trigger},
 };
 
@@ -77,7 +77,7 @@ impl HarnessLag {
             last_send = last_send.max(sent);
             late.sent.push(sent);
         }
-        late.sent.sort_unstable();
+        sort_nearly_sorted(&mut late.sent, |it| *it);
         late
     }
 

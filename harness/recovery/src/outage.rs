@@ -66,19 +66,20 @@ impl<'a> PrefixSums<'a> {
     pub(crate) fn new(samples: &'a [Sample<'a>], baseline: &Baseline, stable_for: Duration, load_end: Nanos) -> Self {
         let (mut failed_before, mut slow_before) = (vec![0], vec![0]);
         let (mut failed, mut slow) = (0, 0);
+        let (mut bad, mut service_bad) = (Vec::new(), Vec::new());
         for sample in samples {
+            let is_bad = baseline.is_bad(sample);
             failed += u32::from(!sample.ok);
-            slow += u32::from(sample.ok && baseline.is_bad(sample));
+            slow += u32::from(sample.ok && is_bad);
             failed_before.push(failed);
             slow_before.push(slow);
+            bad.push(is_bad);
+            service_bad.push(is_bad && !baseline.is_harness_lag(sample));
         }
         Self {
             samples,
-            bad: samples.iter().map(|s| baseline.is_bad(s)).collect(),
-            service_bad: samples
-                .iter()
-                .map(|s| baseline.is_bad(s) && !baseline.is_harness_lag(s))
-                .collect(),
+            bad,
+            service_bad,
             failed_before,
             slow_before,
             baseline: *baseline,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
-    base::{Nanos, millis},
+    base::{Nanos, millis, sort_nearly_sorted},
     history::{Class, History, SystemView},
 };
 
@@ -271,7 +271,7 @@ impl RowBuilder<'_> {
             return Measurement::None;
         }
         sent.extend([origin, episode.healed.unwrap_or(episode.horizon).min(episode.horizon)]);
-        sent.sort_unstable();
+        sort_nearly_sorted(&mut sent, |it| *it);
         let longest_gap = sent.windows(2).map(|pair| pair[1].0 - pair[0].0).max();
         Measurement::between(origin, origin, longest_gap.unwrap_or(0))
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use firedrill_core::base::Nanos;
+use firedrill_core::base::{Nanos, sort_nearly_sorted};
 
 use crate::sample::Sample;
 
@@ -28,16 +28,19 @@ impl<'a> SampleIndex<'a> {
             *so_far = own.max(*so_far);
             Some((own, *so_far))
         });
-        let sorted = |wanted: fn(&Sample<'_>) -> bool, key: fn(&Sample<'_>) -> Nanos| {
-            let mut indexes: Vec<u32> = (0..).zip(all).filter(|it| wanted(it.1)).map(|it| it.0).collect();
-            indexes.sort_by_key(|index| key(&all[*index as usize]));
-            indexes
-        };
+        let mut by_sent: Vec<u32> = (0..).take(all.len()).collect();
+        let mut successes: Vec<u32> = by_sent
+            .iter()
+            .copied()
+            .filter(|index| all[*index as usize].ok)
+            .collect();
+        sort_nearly_sorted(&mut by_sent, |index| all[*index as usize].sent);
+        sort_nearly_sorted(&mut successes, |index| all[*index as usize].done);
         Self {
             all,
             latest_done: latest_done.collect(),
-            successes: sorted(|s| s.ok, |s| s.done),
-            by_sent: sorted(|_| true, |s| s.sent),
+            successes,
+            by_sent,
             lag_max: all.iter().map(|s| s.lag).max().unwrap_or_default(),
         }
     }

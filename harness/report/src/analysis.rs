@@ -10,9 +10,9 @@ use std::{
 };
 
 use firedrill_check as check;
-use firedrill_check::{Finding, Verdict};
+use firedrill_check::{DataLoss, Finding, Verdict};
 use firedrill_core::{
-    base::Exit,
+    base::{Exit, spill},
     history::{Event, FILE_NAME, HarnessKind, Header, History, HistoryError, SystemView, read_indexed},
 };
 use firedrill_recovery as recovery;
@@ -22,6 +22,7 @@ use crate::{
     budget::{BudgetResult, BudgetVerdict, evaluate_budgets},
     load::{LoadSummary, load_summary},
     repeated::{FaultDistribution, repeated},
+    series::{Series, series},
     validity::{driver_failure, problems, timed_out, unexplained_outage, why_metrics_invalid},
 };
 
@@ -49,9 +50,25 @@ pub struct RunAnalysis {
     pub reasons: Vec<String>,
     /// All exit codes that apply, in order of precedence.
     pub exits: Vec<Exit>,
+    // Several reports need these, and each takes a pass over the history.
+    series: OnceLock<BTreeMap<String, Series>>,
+    data_loss: OnceLock<DataLoss>,
 }
 
 impl RunAnalysis {
+    /// Returns the time series of one of the history's systems.
+    pub(crate) fn series(&self, system: &SystemView) -> &Series {
+        let of_system = |(name, system): (&String, _)| (name.clone(), series(&self.history, system));
+        let all = self
+            .series
+            .get_or_init(|| self.history.systems.iter().map(of_system).collect());
+        &all[&system.name]
+    }
+
+    pub(crate) fn data_loss(&self) -> DataLoss {
+        *self.data_loss.get_or_init(|| DataLoss::count(&self.history))
+    }
+
     /// Returns the limits of the run that a reader should know, whatever the verdict.
     pub fn warnings(&self) -> impl Iterator<Item = &str> {
         let events = self.history.harness.iter();
@@ -177,6 +194,8 @@ pub fn analyze_history(history: History, torn: Option<&str>) -> RunAnalysis {
         load,
         reasons: Vec::new(),
         exits: Vec::new(),
+        series: OnceLock::new(),
+        data_loss: OnceLock::new(),
     };
     conclude(&mut analysis, torn);
     analysis
@@ -185,7 +204,9 @@ pub fn analyze_history(history: History, torn: Option<&str>) -> RunAnalysis {
 /// Runs the checkers beside the recovery analysis, whose thread then takes its share of the remaining ones.
 fn evaluate(history: &History, checkers: &[&dyn check::Checker]) -> (Vec<Finding>, BTreeMap<String, SystemRecovery>) {
     let (next, results) = (AtomicUsize::new(0), vec![OnceLock::new(); checkers.len()]);
+    let spills = spill::is_active();
     let run_checkers = || {
+        spill::set_active(spills);
         let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         for index in indexes.take_while(|index| *index < checkers.len()) {
             results[index].get_or_init(|| check::evaluate(history, &checkers[index..=index]));

@@ -242,7 +242,7 @@ fn loss_verdict(analysis: &RunAnalysis) -> Option<Verdict> {
 
 /// Returns the counts of acknowledged and lost writes, or the reason why data loss was not checked.
 pub(crate) fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str> {
-    let loss = DataLoss::count(&analysis.history);
+    let loss = analysis.data_loss();
     if loss.acknowledged == 0 {
         Err("no write that can be read back was acknowledged")
     } else if crate::validity::driver_failure(&analysis.history).is_some() {

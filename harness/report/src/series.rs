@@ -127,7 +127,7 @@ fn bucket_of(at: Nanos, width: Duration) -> usize {
 
 fn with_percentiles(mut list: Vec<Bucket>, latencies: Vec<Vec<f64>>) -> Vec<Bucket> {
     for (bucket, mut latencies) in list.iter_mut().zip(latencies) {
-        latencies.sort_by(f64::total_cmp);
+        latencies.sort_unstable_by(f64::total_cmp);
         (bucket.p50_ms, bucket.p99_ms) = (percentile(&latencies, 50), percentile(&latencies, 99));
     }
     list
@@ -165,7 +165,7 @@ impl Output for SeriesCsv {
             "t_ms,system,class,offered,done_ok,failed,unknown,shed,p50_ms,p99_ms,sessions,owed_deliveries\n",
         );
         for system in analysis.history.systems.values() {
-            let series = series(&analysis.history, system);
+            let series = analysis.series(system);
             let width = series.width.as_millis();
             for (class, buckets) in &series.classes {
                 for (number, b) in (0u128..).zip(buckets) {

@@ -15,7 +15,7 @@ use crate::{
     extension,
     headline::{self, TABLE_METRICS, answers, distinct_rows, is_main_row},
     operations::{MoveMetrics, operations},
-    series::{Series, series},
+    series::Series,
     sparkline::bar,
 };
 
@@ -147,9 +147,9 @@ fn timeline(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt:
     writeln!(out)?;
     let mut lines = Vec::new();
     for system in history.systems.values() {
-        let series = series(history, system);
+        let series = analysis.series(system);
         for &class in Class::all().iter().filter(|class| class.info().headline) {
-            if let Some(bar) = goodput(&series, class, from, to) {
+            if let Some(bar) = goodput(series, class, from, to) {
                 let label = if history.systems.len() > 1 {
                     format!("{}.{}", system.name, class.name())
                 } else {

@@ -32,6 +32,9 @@ impl HistoryExtension for ChatHistory {
         system.reports_digests |= system.kind == "messaging";
         // The recipients of a group message are the members at its position.
         let groups = memberships(system);
+        if groups.is_empty() {
+            return;
+        }
         for item in system.items.values_mut().filter(|item| item.group) {
             if let (Some(group), Some(position)) = (groups.get(item.log.as_str()), item.position) {
                 item.recipients = group.members_at(position).collect();

@@ -102,26 +102,16 @@ fn check_drained(history: &History, system: &SystemView, healed: Nanos, tally: &
 
 /// Counts the devices that, at `at`, had no stream or had not been reported up to date on it.
 fn not_current(system: &SystemView, at: Nanos) -> usize {
-    let settled = |timeline: &[(Nanos, DeviceEvent)]| {
-        let (mut shown, mut current_sequence) = (0, None);
-        for (_, event) in timeline.iter().take_while(|(when, _)| *when <= at) {
-            match event {
-                DeviceEvent::Delivered(_) | DeviceEvent::Notification(_) => {
-                    shown = system.entry(*event).map_or(0, |entry| entry.sequence).max(shown);
-                }
-                DeviceEvent::Session(index) => {
-                    current_sequence = match system.sessions[*index as usize].change {
-                        SessionChange::Current { sequence, .. } => Some(sequence),
-                        _ => None,
-                    }
-                }
-            }
+    // Per device, its highest sequence, and the one that its last session change reported as current.
+    let mut devices: BTreeMap<(u64, u32), (u64, Option<u64>)> = BTreeMap::new();
+    for (_, device, event) in system.device_events().take_while(|(when, ..)| *when <= at) {
+        let (shown, current) = devices.entry(device).or_default();
+        match event {
+            DeviceEvent::Entry(entry) => *shown = entry.sequence.max(*shown),
+            DeviceEvent::Session(SessionChange::Current { sequence, .. }) => *current = Some(*sequence),
+            DeviceEvent::Session(_) => *current = None,
         }
-        current_sequence.is_some_and(|current_sequence| current_sequence >= shown)
-    };
-    system
-        .devices
-        .values()
-        .filter(|known| !settled(&known.timeline))
-        .count()
+    }
+    let settled = devices.values().filter(|(shown, current)| *current >= Some(*shown));
+    system.devices.len() - settled.count()
 }

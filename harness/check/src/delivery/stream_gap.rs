@@ -4,7 +4,10 @@
 //! higher ones as a gap. On a gap it closes the stream and resumes from its cursor, which is how gaps appear in the
 //! history.
 
-use firedrill_core::history::{DeviceEvent, History, LOST_REASON_GAP, SessionChange, SystemView};
+use firedrill_core::{
+    base::LookupMap,
+    history::{DeviceEvent, History, LOST_REASON_GAP, SessionChange, SystemView},
+};
 
 use crate::{CheckAccumulator, Checker, describe};
 
@@ -21,49 +24,40 @@ impl Checker for StreamGap {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was delivered");
-        for ((user, device), known) in &system.devices {
-            let mut last: Option<u64> = None;
-            let mut incarnation = None;
-            for (at, event) in &known.timeline {
-                match event {
-                    DeviceEvent::Session(index) => match &system.sessions[*index as usize].change {
-                        // The first connection's cursor is where this device's stream starts.
-                        SessionChange::Connected { after, .. } => last = last.or(Some(*after)),
-                        SessionChange::Lost { reason } if reason == LOST_REASON_GAP => {
-                            tally.add_assertions(1);
-                            tally.violated(*at, || {
-                                format!(
-                                    "{} detected a gap after sequence {} and closed its stream at {}",
-                                    describe::device(*user, *device),
-                                    last.unwrap_or(0),
-                                    describe::timestamp(*at)
-                                )
-                            });
-                        }
-                        _ => {}
-                    },
-                    DeviceEvent::Delivered(_) | DeviceEvent::Notification(_) => {
-                        let Some(shown) = system.entry(*event) else { continue };
-                        if incarnation.is_some_and(|known| known != shown.incarnation) {
-                            last = None;
-                        }
-                        incarnation = Some(shown.incarnation);
-                        let Some(before) = last else {
-                            last = Some(shown.sequence);
-                            continue;
-                        };
-                        tally.add_assertions(1);
-                        if shown.sequence > before.saturating_add(1) {
-                            tally.violated(*at, || {
-                                format!(
-                                    "{} received sequence {} at {} directly after {before}",
-                                    describe::device(*user, *device),
-                                    shown.sequence,
-                                    describe::timestamp(*at)
-                                )
-                            });
-                        }
-                        last = Some(before.max(shown.sequence));
+        // Per device, the highest sequence so far, and the incarnation of its last entry.
+        let mut streams: LookupMap<(u64, u32), (Option<u64>, Option<u64>)> = LookupMap::default();
+        for (at, (user, device), event) in system.device_events() {
+            let (last, incarnation) = streams.entry((user, device)).or_default();
+            match event {
+                // The first connection's cursor is where this device's stream starts.
+                DeviceEvent::Session(SessionChange::Connected { after, .. }) => *last = last.or(Some(*after)),
+                DeviceEvent::Session(SessionChange::Lost { reason }) if reason == LOST_REASON_GAP => {
+                    tally.add_assertions(1);
+                    tally.violated(at, || {
+                        format!(
+                            "{} detected a gap after sequence {} and closed its stream at {}",
+                            describe::device(user, device),
+                            last.unwrap_or(0),
+                            describe::timestamp(at)
+                        )
+                    });
+                }
+                DeviceEvent::Session(_) => {}
+                DeviceEvent::Entry(shown) => {
+                    let earlier = incarnation.replace(shown.incarnation);
+                    let before = last.filter(|_| earlier.is_none_or(|earlier| earlier == shown.incarnation));
+                    *last = before.max(Some(shown.sequence));
+                    let Some(before) = before else { continue };
+                    tally.add_assertions(1);
+                    if shown.sequence > before.saturating_add(1) {
+                        tally.violated(at, || {
+                            format!(
+                                "{} received sequence {} at {} directly after {before}",
+                                describe::device(user, device),
+                                shown.sequence,
+                                describe::timestamp(at)
+                            )
+                        });
                     }
                 }
             }

@@ -1,6 +1,9 @@
 //! Checks that a message whose attempts all definitely failed is never observed (Adya's G1a).
 
-use firedrill_core::history::{CommitStatus, History, SystemView};
+use firedrill_core::{
+    base::IdSet,
+    history::{CommitStatus, History, SystemView},
+};
 
 use crate::{CheckAccumulator, Checker, describe, durability::sightings};
 
@@ -17,16 +20,16 @@ impl Checker for AbortedRead {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no send definitely failed");
-        tally.add_assertions(
-            system
-                .items
-                .values()
-                .filter(|i| i.commit_status == CommitStatus::Failed)
-                .count() as u64,
-        );
+        let mut failed = IdSet::default();
+        for item in system.items.values() {
+            if item.commit_status == CommitStatus::Failed {
+                tally.add_assertions(1);
+                failed.insert(item.item);
+            }
+        }
         for sighting in sightings::all(system) {
-            let item = sighting.item.and_then(|item| system.items.get(&item));
-            if let Some(item) = item.filter(|i| i.commit_status == CommitStatus::Failed) {
+            let id = sighting.item.filter(|id| failed.contains(*id));
+            if let Some(item) = id.and_then(|id| system.items.get(&id)) {
                 tally.violated(sighting.at, || {
                     format!(
                         "{} failed in all {} attempts, but was {}",

@@ -1,12 +1,9 @@
 //! Checks that no item is stored at two positions (exactly-once storage by client id: Ongaro, Raft thesis, 6.3).
 //! [`RetryDuplicate`] covers items that were retried after an attempt with an unknown outcome.
 
-use firedrill_core::{
-    base::LookupMap,
-    history::{History, Item, SystemView},
-};
+use firedrill_core::history::{History, Item, SystemView};
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, describe, item_table::ItemTable};
 
 pub(crate) struct DuplicateStored;
 pub(crate) struct RetryDuplicate;
@@ -42,29 +39,34 @@ impl Checker for RetryDuplicate {
 }
 
 fn evaluate(system: &SystemView, tally: &mut CheckAccumulator, in_scope: impl Fn(Option<&Item>) -> bool) {
-    let mut positions: LookupMap<u64, (&str, u64)> = LookupMap::default();
-    let answered = system.items.values().flat_map(|i| {
-        i.positions
-            .iter()
-            .map(|(position, at)| (i.item, i.log.as_str(), *position, *at))
-    });
-    let read = system.final_reads().into_values().flat_map(|r| {
-        r.items
-            .iter()
-            .filter_map(|i| Some((i.item?, r.log.as_str(), i.position, r.ended)))
-    });
-    for (item, log, position, at) in answered.chain(read) {
-        let known = system.items.get(&item);
-        if !in_scope(known) {
-            continue;
-        }
+    let mut compare = |item, at, first: (&str, u64), found: (&str, u64)| {
         tally.add_assertions(1);
-        let first = *positions.entry(item).or_insert((log, position));
-        if first != (log, position) {
+        if first != found {
             tally.violated(at, || {
                 let message = describe::message_by_id(system, item);
-                format!("{message} is at {}/{} and at {log}/{position}", first.0, first.1)
+                format!("{message} is at {}/{} and at {}/{}", first.0, first.1, found.0, found.1)
             });
+        }
+    };
+    for item in system.items.values().filter(|item| in_scope(Some(item))) {
+        for (position, at) in &item.positions {
+            compare(item.item, *at, (&item.log, item.positions[0].0), (&item.log, *position));
+        }
+    }
+    let mut first_read = ItemTable::new(&system.items);
+    for (read, chunk) in system.final_read_chunks() {
+        for found in chunk {
+            let Some(id) = found.item else { continue };
+            let item = system.items.get(&id);
+            if !in_scope(item) {
+                continue;
+            }
+            let answered = item.and_then(|item| Some((item.log.as_str(), item.positions.first()?.0)));
+            let first = answered.unwrap_or_else(|| {
+                let first = Option::get_or_insert(first_read.get_mut(id), (&read.log, found.position));
+                (first.0.as_str(), first.1)
+            });
+            compare(id, read.ended, first, (&read.log, found.position));
         }
     }
 }

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
-    base::{LookupSet, Nanos},
+    base::{IdSet, Nanos},
     history::{CommitStatus, History, Item, ReadBack, SystemView},
 };
 
@@ -71,7 +71,7 @@ impl DataLoss {
             let consumed = consumer_statuses(history, system);
             for item in system.items.values().filter(|item| item.acked.is_some()) {
                 let is_stored = match reads.get(item.log.as_str()) {
-                    Some(read) => Some(stored.contains(&item.item) || overwritten(system, item, read)),
+                    Some(read) => Some(stored.contains(item.item) || overwritten(system, item, read)),
                     None => is_consumed_only(system).then_some(true),
                 };
                 let delivery = consumed.get(&item.item).copied().unwrap_or(DeliveryStatus::Delivered);
@@ -97,9 +97,9 @@ fn consumer_statuses(history: &History, system: &SystemView) -> BTreeMap<u64, De
 }
 
 /// Returns the items that are in the final read of their own log.
-fn stored_items(system: &SystemView) -> LookupSet<u64> {
-    let reads = system.final_reads().into_iter();
-    let found = reads.flat_map(|(log, read)| read.items.iter().filter_map(move |it| Some((log, it.item?))));
+fn stored_items(system: &SystemView) -> IdSet {
+    let chunks = system.final_read_chunks();
+    let found = chunks.flat_map(|(read, chunk)| chunk.iter().filter_map(|it| Some((read.log.as_str(), it.item?))));
     let in_own_log = found.filter(|(log, item)| system.items.get(item).is_some_and(|it| it.log == *log));
     in_own_log.map(|(_, item)| item).collect()
 }
@@ -122,7 +122,7 @@ fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAc
             continue;
         }
         tally.add_assertions(1);
-        if !stored.contains(&item.item) && !overwritten(system, item, read) {
+        if !stored.contains(item.item) && !overwritten(system, item, read) {
             tally.violated(item.known_committed_at(), || {
                 let location = location(item, read);
                 let shard = item.needs.as_str();

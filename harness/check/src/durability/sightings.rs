@@ -52,8 +52,8 @@ pub fn all(system: &SystemView) -> impl Iterator<Item = Sighting<'_>> {
         device: s.device,
         client_read: false,
     });
-    let read = system.reads.iter().flat_map(|r| {
-        r.items.iter().map(|i| Sighting {
+    let read = system.read_chunks().flat_map(|(r, chunk)| {
+        chunk.iter().map(|i| Sighting {
             at: r.ended,
             item: i.item,
             hash: i.hash,

@@ -3,10 +3,10 @@
 
 use firedrill_core::{
     base::LookupMap,
-    history::{History, SystemView},
+    history::{History, ReadBack, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, describe, item_table::ItemTable};
 
 pub(crate) struct Vanished;
 
@@ -21,31 +21,36 @@ impl Checker for Vanished {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was observed before a complete read");
-        let reads = system.final_reads();
+        // A key holds only its last value.
+        let reads = system
+            .final_reads()
+            .into_iter()
+            .filter(|(log, _)| !log.starts_with("k:"));
+        let reads: LookupMap<&str, (u32, &ReadBack)> =
+            (0..).zip(reads).map(|(n, (log, read))| (log, (n, read))).collect();
+        let mut known = Sightings {
+            first: ItemTable::new(&system.items),
+            others: LookupMap::default(),
+        };
+        for (read, chunk) in system.final_read_chunks() {
+            if let Some((number, _)) = reads.get(read.log.as_str()) {
+                for item in chunk.iter().filter_map(|it| it.item) {
+                    known.of(item, *number).is_stored = true;
+                }
+            }
+        }
         let delivered = system.delivered.iter();
         let delivered = delivered.filter_map(|it| Some((it.log.as_str(), it.item?, it.at, Some((it.user, it.device)))));
-        let read = system.reads.iter().flat_map(|read| {
-            let items = read.items.iter();
+        let read = system.read_chunks().flat_map(|(read, chunk)| {
+            let items = chunk.iter();
             items.filter_map(|it| Some((read.log.as_str(), it.item?, read.ended, None)))
         });
-        // Whether each item is in the final read of a log, and whether it has been checked.
-        let mut known: LookupMap<(u64, &str), (bool, bool)> = LookupMap::default();
-        for (log, read) in &reads {
-            known.extend(
-                read.items
-                    .iter()
-                    .filter_map(|it| Some(((it.item?, *log), (true, false)))),
-            );
-        }
         for (log, item, at, device) in delivered.chain(read) {
-            let (is_stored, is_checked) = known.entry((item, log)).or_default();
-            if std::mem::replace(is_checked, true) {
+            let Some((number, read)) = reads.get(log) else { continue };
+            let Status { is_stored, is_checked } = known.of(item, *number);
+            if std::mem::replace(is_checked, true) || read.began < at {
                 continue;
             }
-            // A key holds only its last value.
-            let Some(read) = reads.get(log).filter(|r| r.began >= at && !log.starts_with("k:")) else {
-                continue;
-            };
             tally.add_assertions(1);
             if !*is_stored {
                 tally.violated(at, || {
@@ -59,6 +64,29 @@ impl Checker for Vanished {
                     )
                 });
             }
+        }
+    }
+}
+
+/// What is known about an item in one log.
+#[derive(Clone, Copy, Default)]
+struct Status {
+    /// Whether it is in the final read.
+    is_stored: bool,
+    is_checked: bool,
+}
+
+/// The status of each item by the number of the log. A correct system shows an item in only one log.
+struct Sightings<'a> {
+    first: ItemTable<'a, Option<(u32, Status)>>,
+    others: LookupMap<(u64, u32), Status>,
+}
+
+impl Sightings<'_> {
+    fn of(&mut self, item: u64, log: u32) -> &mut Status {
+        match self.first.get_mut(item).get_or_insert((log, Status::default())) {
+            (first, status) if *first == log => status,
+            _ => self.others.entry((item, log)).or_default(),
         }
     }
 }

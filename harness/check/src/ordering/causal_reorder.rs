@@ -1,14 +1,16 @@
 //! Checks causal order within a conversation: if a user received `m1` before sending `m2`, every observer sees `m1`
 //! first (Lamport, Time, Clocks and the Ordering of Events, 1978).
 
-use std::collections::BTreeMap;
-
 use firedrill_core::{
     base::{LookupMap, Nanos},
     history::{History, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe, ordering::order};
+use crate::{
+    CheckAccumulator, Checker, describe,
+    item_table::ItemSequence,
+    ordering::order::{self, Observer, Order},
+};
 
 pub(crate) struct CausalReorder;
 
@@ -23,39 +25,39 @@ impl Checker for CausalReorder {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no observer saw both a message and a later reply from one of its recipients");
-        let mut shown_to: LookupMap<(u64, &str), Vec<(Nanos, u64)>> = LookupMap::default();
-        for shown in system.delivered.iter().filter(|s| !s.repeated_on_wire) {
-            if let Some(item) = shown.item {
-                shown_to
-                    .entry((shown.user, &shown.log))
-                    .or_default()
-                    .push((shown.at, item));
+        let origin = |id| system.items.get(&id).map(|item| (item.author, item.sent));
+        let devices = order::on_devices(system, origin);
+        let mut received: LookupMap<(u64, &str), Vec<&Order<'_, Origin>>> = LookupMap::default();
+        for order in &devices {
+            if let Observer::Device(user, _) = order.observer {
+                received.entry((user, order.log)).or_default().push(order);
             }
         }
-        for order in order::all(system) {
-            let indexes: LookupMap<u64, usize> = order.items.iter().zip(0..).map(|((item, _), n)| (*item, n)).collect();
-            // Per sender: after each delivery, the highest index in this order of any message received so far.
-            let mut furthest: BTreeMap<u64, Vec<(Nanos, usize, u64)>> = BTreeMap::new();
-            for (index, (number, at)) in order.items.iter().enumerate() {
-                let Some(reply) = system.items.get(number) else {
-                    continue;
-                };
-                let seen = furthest.entry(reply.author).or_insert_with(|| {
-                    let deliveries = shown_to.get(&(reply.author, order.log)).map_or(&[][..], Vec::as_slice);
-                    running_max_index(deliveries, &indexes)
+        if received.is_empty() {
+            return;
+        }
+        let mut indexes = ItemSequence::new(&system.items);
+        for order in devices.iter().chain(&order::in_reads(system, origin)) {
+            indexes.reset(order.items.iter().map(|it| it.item));
+            let mut furthest: LookupMap<u64, Vec<(Nanos, usize)>> = LookupMap::default();
+            for (index, reply) in order.items.iter().enumerate() {
+                let Some((author, sent)) = reply.details else { continue };
+                let seen = furthest.entry(author).or_insert_with(|| {
+                    let devices = received.get(&(author, order.log));
+                    running_max_index(devices.map_or(&[], Vec::as_slice), &indexes)
                 });
-                let before = seen.partition_point(|(shown, _, _)| *shown < reply.sent);
-                let Some((shown, max_index, question)) = before.checked_sub(1).map(|i| seen[i]) else {
+                let before = seen.partition_point(|(shown, _)| *shown < sent);
+                let Some(&(shown, max_index)) = seen[..before].last() else {
                     continue;
                 };
                 tally.add_assertions(1);
                 if max_index > index {
-                    tally.violated(*at, || {
-                        let question = describe::message_by_id(system, question);
+                    tally.violated(reply.at, || {
                         format!(
-                            "{} saw {} before {question}, which the sender of the former had received at {}",
+                            "{} saw {} before {}, which the sender of the former had received at {}",
                             order.observer,
-                            describe::message(reply),
+                            describe::message_by_id(system, reply.item),
+                            describe::message_by_id(system, order.items[max_index].item),
                             describe::timestamp(shown)
                         )
                     });
@@ -65,17 +67,17 @@ impl Checker for CausalReorder {
     }
 }
 
-/// Returns the deliveries in time order, each with the highest index so far in the observer's order and the item at
-/// that index.
-fn running_max_index(deliveries: &[(Nanos, u64)], indexes: &LookupMap<u64, usize>) -> Vec<(Nanos, usize, u64)> {
-    let mut furthest: Option<(usize, u64)> = None;
-    let mut running = Vec::new();
-    for (at, item) in deliveries {
-        let Some(index) = indexes.get(item) else { continue };
-        if furthest.is_none_or(|(max_index, _)| *index > max_index) {
-            furthest = Some((*index, *item));
-        }
-        running.extend(furthest.map(|(max_index, item)| (*at, max_index, item)));
-    }
+/// The author and send time of an item, if the run sent it.
+type Origin = Option<(u64, Nanos)>;
+
+/// Returns each time at which one of a user's `devices` received an item later in the observer's order than all before,
+/// with that item's index.
+fn running_max_index(devices: &[&Order<'_, Origin>], indexes: &ItemSequence<'_>) -> Vec<(Nanos, usize)> {
+    let deliveries = devices.iter().flat_map(|it| &it.items);
+    let mut running: Vec<_> = deliveries
+        .filter_map(|it| Some((it.at, indexes.index_of(it.item)?)))
+        .collect();
+    running.sort_by_key(|(at, _)| *at);
+    running.dedup_by(|next, furthest| next.1 <= furthest.1);
     running
 }

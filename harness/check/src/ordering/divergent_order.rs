@@ -2,16 +2,14 @@
 //!
 //! Each device is compared with the complete read or, without one, with the device that received the most messages.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
 
-use firedrill_core::{
-    base::LookupMap,
-    history::{History, SystemView},
-};
+use firedrill_core::history::{History, SystemView};
 
 use crate::{
     CheckAccumulator, Checker, describe,
-    ordering::order::{self, Order},
+    item_table::ItemSequence,
+    ordering::order::{self, Observer, Order},
 };
 
 pub(crate) struct DivergentOrder;
@@ -27,67 +25,48 @@ impl Checker for DivergentOrder {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no log was seen by two observers");
-        let devices = order::on_devices(system);
-        let mut references: BTreeMap<&str, Order<'_>> = system
-            .final_reads()
-            .into_iter()
-            .map(|(log, read)| (log, order::of_read(log, read)))
-            .collect();
-        for device in &devices {
-            let read = references
-                .get(device.log)
-                .is_some_and(|r| r.observer.starts_with("the read"));
-            let shorter = references
-                .get(device.log)
-                .is_none_or(|r| r.items.len() < device.items.len());
-            if !read && shorter {
-                references.insert(
-                    device.log,
-                    Order {
-                        log: device.log,
-                        observer: device.observer.clone(),
-                        items: device.items.clone(),
-                    },
-                );
+        let (reads, mut indexes) = (system.final_reads(), ItemSequence::new(&system.items));
+        for devices in order::on_devices(system, |_| ()).chunk_by(|a, b| a.log == b.log) {
+            let reference = if let Some(read) = reads.get(devices[0].log) {
+                indexes.reset(read.items.iter().filter_map(|it| it.item));
+                Observer::Read(read.began)
+            } else {
+                let longest = devices.iter().min_by_key(|it| Reverse(it.items.len()));
+                let longest = longest.unwrap_or(&devices[0]);
+                indexes.reset(longest.items.iter().map(|it| it.item));
+                longest.observer
+            };
+            for device in devices.iter().filter(|it| it.observer != reference) {
+                compare(system, device, (reference, &indexes), tally);
             }
         }
-        let indexes: BTreeMap<&str, LookupMap<u64, usize>> = references
-            .iter()
-            .map(|(log, order)| {
-                (
-                    *log,
-                    order.items.iter().zip(0..).map(|((item, _), n)| (*item, n)).collect(),
+    }
+}
+
+fn compare(
+    system: &SystemView,
+    device: &Order<'_, ()>,
+    (reference, indexes): (Observer, &ItemSequence<'_>),
+    tally: &mut CheckAccumulator,
+) {
+    let mut furthest: Option<(usize, u64)> = None;
+    for seen in &device.items {
+        let Some(index) = indexes.index_of(seen.item) else {
+            continue;
+        };
+        tally.add_assertions(1);
+        if let Some((_, before)) = furthest.filter(|(max_index, _)| index < *max_index) {
+            tally.violated(seen.at, || {
+                format!(
+                    "{} received {} before {} at {}, but {reference} has them in the opposite order",
+                    device.observer,
+                    describe::message_by_id(system, before),
+                    describe::message_by_id(system, seen.item),
+                    describe::timestamp(seen.at)
                 )
-            })
-            .collect();
-        for device in &devices {
-            let Some((indexes, reference)) = indexes.get(device.log).zip(references.get(device.log)) else {
-                continue;
-            };
-            if reference.observer == device.observer {
-                continue;
-            }
-            let mut furthest: Option<(usize, u64)> = None;
-            for (item, at) in &device.items {
-                let Some(index) = indexes.get(item) else { continue };
-                tally.add_assertions(1);
-                if let Some((_, before)) = furthest.filter(|(max_index, _)| index < max_index) {
-                    tally.violated(*at, || {
-                        let (earlier, later) = (
-                            describe::message_by_id(system, before),
-                            describe::message_by_id(system, *item),
-                        );
-                        format!(
-                            "{} received {earlier} before {later} at {}, but {} has them in the opposite order",
-                            device.observer,
-                            describe::timestamp(*at),
-                            reference.observer
-                        )
-                    });
-                } else {
-                    furthest = Some((*index, *item));
-                }
-            }
+            });
+        } else {
+            furthest = Some((index, seen.item));
         }
     }
 }

@@ -1,67 +1,90 @@
 //! The order in which each observer saw a log, for the ordering checkers.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use firedrill_core::{
-    base::{LookupMap, LookupSet, Nanos},
-    history::{ID_SET, Name, ReadBack, SystemView},
+    base::{LookupMap, Nanos},
+    history::{ID_SET, Name, SystemView},
 };
 
-use crate::describe;
+use crate::{describe, item_table::ItemSequence};
 
 /// The order in which one observer first saw the items of one log.
-pub(crate) struct Order<'a> {
+pub(crate) struct Order<'a, T> {
     pub(crate) log: &'a str,
-    /// A description of the observer.
-    pub(crate) observer: String,
-    /// Item ids with the time each was seen. For a read, this is when the read ended.
-    pub(crate) items: Vec<(u64, Nanos)>,
+    pub(crate) observer: Observer,
+    pub(crate) items: Vec<Seen<T>>,
+}
+
+/// One item in an [`Order`].
+pub(crate) struct Seen<T> {
+    pub(crate) item: u64,
+    /// For a read, this is when it ended.
+    pub(crate) at: Nanos,
+    /// What the checker needs to know about the item. It is copied here so that each order can be checked on its own.
+    pub(crate) details: T,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Observer {
+    /// An account and its device.
+    Device(u64, u32),
+    /// The final read, which began at this time.
+    Read(Nanos),
+}
+
+impl fmt::Display for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Device(user, device) => f.write_str(&describe::device(user, device)),
+            Self::Read(began) => write!(f, "the read at {}", describe::timestamp(began)),
+        }
+    }
 }
 
 /// Returns the delivery order of each log on each device, sorted by log and device.
-pub(crate) fn on_devices<'a>(system: &'a SystemView) -> Vec<Order<'a>> {
-    // One pass in time order reads memory sequentially, unlike a pass for each device.
+pub(crate) fn on_devices<'a, T>(system: &'a SystemView, details: impl Fn(u64) -> T) -> Vec<Order<'a, T>> {
     let mut arrivals: LookupMap<(&Name, u64, u32), Vec<_>> = LookupMap::default();
     for shown in system.delivered.iter().filter(|it| !it.repeated_on_wire) {
         if let Some(item) = shown.item {
+            let (at, details) = (shown.at, details(item));
             let own = arrivals.entry((&shown.log, shown.user, shown.device)).or_default();
-            own.push((shown.at, shown.sequence, item));
+            own.push(Seen { item, at, details });
         }
     }
-    let mut seen = LookupSet::default();
-    let order = |((log, user, device), mut arrivals): ((&'a Name, _, _), Vec<(Nanos, u64, u64)>)| {
-        arrivals.sort_by_key(|(at, sequence, _)| (*at, *sequence));
-        seen.clear();
-        let items = arrivals.iter().filter(|(.., item)| seen.insert(*item));
-        Order {
-            log,
-            observer: describe::device(user, device),
-            items: items.map(|(at, _, item)| (*item, *at)).collect(),
-        }
-    };
-    BTreeMap::from_iter(arrivals).into_iter().map(order).collect()
-}
-
-/// Returns the order of a complete read.
-pub(crate) fn of_read<'a>(log: &'a str, read: &ReadBack) -> Order<'a> {
-    let mut seen = LookupSet::default();
-    Order {
+    let order = |((log, user, device), items): ((&'a Name, _, _), _)| Order {
         log,
-        observer: format!("the read at {}", describe::timestamp(read.began)),
-        items: read
-            .items
-            .iter()
-            .filter_map(|i| i.item)
-            .filter(|item| seen.insert(*item))
-            .map(|item| (item, read.ended))
-            .collect(),
-    }
+        observer: Observer::Device(user, device),
+        items,
+    };
+    without_repeats(system, BTreeMap::from_iter(arrivals).into_iter().map(order))
 }
 
-/// Returns the orders of all devices and all final reads of ordered logs.
-pub(crate) fn all(system: &SystemView) -> Vec<Order<'_>> {
-    let mut orders = on_devices(system);
-    let reads = system.final_reads().into_iter().filter(|(log, _)| *log != ID_SET);
-    orders.extend(reads.map(|(log, read)| of_read(log, read)));
-    orders
+/// Returns the order of each final read of an ordered log, sorted by log.
+pub(crate) fn in_reads<T>(system: &SystemView, details: impl Fn(u64) -> T) -> Vec<Order<'_, T>> {
+    let mut orders = BTreeMap::new();
+    for (read, chunk) in system.final_read_chunks().filter(|(read, _)| read.log != ID_SET) {
+        let order = orders.entry(&read.log).or_insert_with(|| Order {
+            log: &read.log,
+            observer: Observer::Read(read.began),
+            items: Vec::with_capacity(read.items.len()),
+        });
+        let seen = |item| Seen {
+            item,
+            at: read.ended,
+            details: details(item),
+        };
+        order.items.extend(chunk.iter().filter_map(|it| it.item).map(seen));
+    }
+    without_repeats(system, orders.into_values())
+}
+
+fn without_repeats<'a, T>(system: &SystemView, orders: impl Iterator<Item = Order<'a, T>>) -> Vec<Order<'a, T>> {
+    let mut seen = ItemSequence::new(&system.items);
+    let first_sightings = |mut order: Order<'a, T>| {
+        seen.clear();
+        order.items.retain(|it| seen.insert(it.item));
+        order
+    };
+    orders.map(first_sightings).collect()
 }

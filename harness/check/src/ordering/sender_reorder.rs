@@ -1,14 +1,15 @@
 //! Checks FIFO order per sender: a message sent after another was acknowledged is never seen before it (Hadzilacos and
 //! Toueg, 1994). Concurrent sends have no required order.
 
-use std::collections::BTreeMap;
-
 use firedrill_core::{
-    base::Nanos,
+    base::{LookupMap, Nanos},
     history::{History, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe, ordering::order};
+use crate::{
+    CheckAccumulator, Checker, describe,
+    ordering::order::{self, Order},
+};
 
 pub(crate) struct SenderReorder;
 
@@ -23,30 +24,52 @@ impl Checker for SenderReorder {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no observer saw two messages from the same device in one conversation");
-        for order in order::all(system) {
-            // Per sender, the most recently sent message seen so far.
-            let mut latest: BTreeMap<u64, (Nanos, u64)> = BTreeMap::new();
-            for (number, at) in &order.items {
-                let Some(item) = system.items.get(number) else { continue };
-                let Some((sent, before)) = latest.get(&item.session).copied() else {
-                    latest.insert(item.session, (item.sent, *number));
-                    continue;
-                };
-                tally.add_assertions(1);
-                if item.acked.is_some_and(|acked| acked < sent) {
-                    tally.violated(*at, || {
-                        let late = describe::message_by_id(system, before);
-                        format!(
-                            "{} saw {late} before {}, which its sender had sent first",
-                            order.observer,
-                            describe::message(item)
-                        )
-                    });
-                }
-                if item.sent > sent {
-                    latest.insert(item.session, (item.sent, *number));
-                }
-            }
+        let send = |id| {
+            system.items.get(&id).map(|item| Write {
+                session: item.session,
+                sent: item.sent,
+                acked: item.acked.unwrap_or(Nanos(u64::MAX)),
+            })
+        };
+        for order in order::on_devices(system, send) {
+            check_order(system, &order, tally);
+        }
+        for order in order::in_reads(system, send) {
+            check_order(system, &order, tally);
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Write {
+    session: u64,
+    sent: Nanos,
+    /// The maximum if it was never acknowledged.
+    acked: Nanos,
+}
+
+fn check_order(system: &SystemView, order: &Order<'_, Option<Write>>, tally: &mut CheckAccumulator) {
+    // Per sender, the most recently sent message seen so far.
+    let mut latest: LookupMap<u64, (Nanos, u64)> = LookupMap::default();
+    for seen in &order.items {
+        let Some(write) = seen.details else { continue };
+        let Some((sent, before)) = latest.get_mut(&write.session) else {
+            latest.insert(write.session, (write.sent, seen.item));
+            continue;
+        };
+        tally.add_assertions(1);
+        if write.acked < *sent {
+            tally.violated(seen.at, || {
+                format!(
+                    "{} saw {} before {}, which its sender had sent first",
+                    order.observer,
+                    describe::message_by_id(system, *before),
+                    describe::message_by_id(system, seen.item)
+                )
+            });
+        }
+        if write.sent > *sent {
+            (*sent, *before) = (write.sent, seen.item);
         }
     }
 }

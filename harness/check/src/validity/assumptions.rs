@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::{LookupMap, Nanos},
+    base::{IdSet, LookupMap, Nanos, sort_nearly_sorted},
     history::{Class, History, Phase, SessionChange, SystemView},
 };
 
@@ -93,8 +93,10 @@ fn empty_at_start(system: &SystemView, tally: &mut CheckAccumulator) {
 /// Checks that the attempts of an operation do not overlap.
 fn one_attempt_at_a_time(system: &SystemView, tally: &mut CheckAccumulator) {
     let mut ended: LookupMap<(Class, u64), (u32, Nanos)> = LookupMap::default();
-    let mut attempts: Vec<_> = system.attempts.iter().collect();
-    attempts.sort_by_key(|it| (it.sent, it.attempt));
+    let retried = system.operations.iter().filter(|it| it.attempts > 1);
+    let retried: IdSet = retried.map(|it| it.id).collect();
+    let mut attempts: Vec<_> = system.attempts.iter().filter(|it| retried.contains(it.id)).collect();
+    sort_nearly_sorted(&mut attempts, |it| (it.sent, it.attempt));
     for attempt in attempts {
         let before = ended.insert((attempt.class, attempt.id), (attempt.attempt, attempt.done));
         let Some((number, done)) = before else { continue };

@@ -1,6 +1,9 @@
 //! Builds a [`History`] from events as they are read, so that they are never all in memory in their recorded form.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use super::{
     Event, FaultEvent, HarnessEvent, Header, History, Item, MigrationEvent, PhaseEvent, Phases, RunFacts, SystemView,
@@ -8,7 +11,12 @@ use super::{
     interner::{Interner, Record},
     migrations,
 };
-use crate::base::Nanos;
+use crate::base::{Nanos, spill};
+
+/// A history of this many events takes up to about 200 MiB to analyze.
+const IN_MEMORY_EVENTS: u64 = 500_000;
+/// Overrides [`IN_MEMORY_EVENTS`].
+const IN_MEMORY_VARIABLE: &str = "FIREDRILL_IN_MEMORY_EVENTS";
 
 /// Collects the events of a history, in any order.
 #[derive(Debug, Default)]
@@ -20,6 +28,9 @@ pub struct HistoryBuilder {
     migrations: Vec<MigrationEvent>,
     harness: Vec<HarnessEvent>,
     ended: Nanos,
+    events: u64,
+    /// After how many events to spill, and where.
+    spill: Option<(u64, PathBuf)>,
 }
 
 #[derive(Debug, Default)]
@@ -30,6 +41,18 @@ struct SystemBuilder {
 }
 
 impl HistoryBuilder {
+    /// Creates a builder that makes its thread [`spill`] to `dir` once the history is long. The thread keeps spilling
+    /// afterwards, for the rest of the analysis.
+    #[must_use]
+    pub fn spilling_to(dir: &Path) -> Self {
+        spill::set_active(false);
+        let limit = std::env::var(IN_MEMORY_VARIABLE).ok().and_then(|it| it.parse().ok());
+        Self {
+            spill: Some((limit.unwrap_or(IN_MEMORY_EVENTS), dir.to_owned())),
+            ..Self::default()
+        }
+    }
+
     /// Adds an event.
     pub fn add(&mut self, event: Event) {
         let record = self.interner.convert(event);
@@ -37,6 +60,10 @@ impl HistoryBuilder {
     }
 
     pub(super) fn push(&mut self, record: Record) {
+        if let Some((_, dir)) = self.spill.take_if(|(limit, _)| self.events >= *limit) {
+            spill::start(&dir);
+        }
+        self.events += 1;
         self.ended = self.ended.max(match &record {
             Record::Attempt { attempt, .. } => attempt.done,
             Record::Arrival(_, arrival) => arrival.at,

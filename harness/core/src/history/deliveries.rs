@@ -1,7 +1,7 @@
 //! The deliveries that a history expects: one per item and recipient device.
 
 use super::{CommitStatus, Item, Name, SystemView};
-use crate::base::Nanos;
+use crate::base::{Nanos, sort_nearly_sorted};
 
 const NEVER: Nanos = Nanos(u64::MAX);
 
@@ -72,8 +72,8 @@ impl SystemView {
             .map(|((user, device), it)| (*user, *device, it.session));
         let devices: Vec<_> = devices.collect();
         let registered: Vec<_> = self.devices.values().map(|it| it.registered).collect();
-        let mut order: Vec<u32> = (0..).zip(self.items.values()).map(|(index, _)| index).collect();
-        order.sort_by_key(|index| self.items.at(*index).intended);
+        let mut order: Vec<u32> = (0..).take(self.items.values().len()).collect();
+        sort_nearly_sorted(&mut order, |index| self.items.at(*index).intended);
         let (mut rows, mut rows_of_item) = (Vec::new(), vec![0..0; order.len()]);
         for index in order {
             let (item, first_row) = (self.items.at(index), rows.len());
@@ -105,6 +105,7 @@ impl SystemView {
                 row.delivered = row.delivered.min(arrival.at);
             }
         }
+        rows.shrink_to_fit();
         self.expected = Deliveries { rows, devices };
     }
 }

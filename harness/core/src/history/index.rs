@@ -2,26 +2,30 @@
 
 use std::collections::hash_map::Entry;
 
-use super::{
-    CONSUMER, CommitStatus, Device, DeviceEvent, Item, Items, LogicalOp, Outcome, SessionChange, SystemView, extension,
-};
-use crate::base::{LookupMap, Nanos};
+use super::{CONSUMER, CommitStatus, Device, Item, Items, LogicalOp, Outcome, SessionChange, SystemView, extension};
+use crate::base::{IdSet, LookupMap, Nanos, sort_nearly_sorted};
 
 /// Converts an index into one of the lists. The reader's limit on events keeps them shorter than 2^32.
 pub(super) fn narrow(index: usize) -> u32 {
     u32::try_from(index).expect("a history has fewer than 2^32 events")
 }
 
+/// Sorts a list that is complete, and frees its spare capacity.
+fn sort<T, K: Ord>(list: &mut Vec<T>, key: impl Fn(&T) -> K + Copy) {
+    list.shrink_to_fit();
+    sort_nearly_sorted(list, key);
+}
+
 impl SystemView {
     /// `writes` has one entry per attempt of a write.
     pub(super) fn index(&mut self, writes: Vec<Item>) {
         (self.items, self.item_conflicts) = Items::merge(writes);
-        self.attempts.sort_by_key(|o| (o.done, o.id, o.attempt));
-        self.delivered.sort_by_key(|e| e.at);
-        self.notifications.sort_by_key(|e| e.at);
-        self.custom.sort_by_key(|e| (e.began(), e.at()));
-        self.sessions.sort_by_key(|e| e.at);
-        self.observed.sort_by_key(|e| e.at);
+        sort(&mut self.attempts, |o| (o.done, o.id, o.attempt));
+        sort(&mut self.delivered, |e| (e.at, e.sequence));
+        sort(&mut self.notifications, |e| (e.at, e.sequence));
+        sort(&mut self.custom, |e| (e.began(), e.at()));
+        sort(&mut self.sessions, |e| e.at);
+        sort(&mut self.observed, |e| e.at);
         self.processes.sort_by_key(|e| e.at);
         self.reads.sort_by_key(|e| (e.began, e.ended));
         self.index_operations();
@@ -35,8 +39,16 @@ impl SystemView {
     }
 
     fn index_operations(&mut self) {
+        // Most operations have one attempt, and need no entry in the table.
+        let mut seen = IdSet::default();
+        let ids = self.attempts.iter().map(|it| it.id);
+        let repeated: IdSet = ids.filter(|id| !seen.insert(*id)).collect();
         let mut indexes = LookupMap::default();
         for attempt in &self.attempts {
+            if !repeated.contains(attempt.id) {
+                self.operations.push(LogicalOp::new(attempt));
+                continue;
+            }
             match indexes.entry((attempt.id, attempt.class)) {
                 Entry::Occupied(index) => self.operations[*index.get() as usize].merge(attempt),
                 Entry::Vacant(index) => {
@@ -45,7 +57,7 @@ impl SystemView {
                 }
             }
         }
-        self.operations.sort_unstable_by_key(|o| (o.intended, o.id, o.class));
+        sort(&mut self.operations, |o| (o.intended, o.id, o.class));
     }
 
     /// Marks observed items with an unknown outcome as committed. A failed item stays failed, because observing it is a
@@ -60,15 +72,10 @@ impl SystemView {
             .delivered
             .iter()
             .filter_map(|s| Some((s.item?, s.log.as_str(), s.at, s.position)));
-        let read = self
-            .reads
-            .iter()
-            .flat_map(|r| {
-                r.items
-                    .iter()
-                    .map(move |i| (i.item, r.log.as_str(), r.ended, i.position))
-            })
-            .filter_map(|(item, log, at, position)| Some((item?, log, at, position)));
+        let read = self.read_chunks().flat_map(|(read, chunk)| {
+            let found = chunk.iter();
+            found.filter_map(|it| Some((it.item?, read.log.as_str(), read.ended, it.position)))
+        });
         let client_reads = self.custom.iter().filter_map(|e| Some((e.client_read()?, e.at())));
         let queried = client_reads.flat_map(|(read, at)| {
             let found = read.items.iter();
@@ -80,9 +87,9 @@ impl SystemView {
                 *first = (*first).min((at, position));
             }
         }
-        for (log, read) in self.final_reads() {
-            for found in &read.items {
-                if let Some(index) = found.item.and_then(|item| in_own_log(item, log)) {
+        for (read, chunk) in self.final_read_chunks() {
+            for found in chunk {
+                if let Some(index) = found.item.and_then(|item| in_own_log(item, &read.log)) {
                     seen[index as usize].1.get_or_insert(found.position);
                 }
             }
@@ -115,33 +122,19 @@ impl SystemView {
                 register(known, attempt.done);
             }
         }
-        for (index, event) in (0..).zip(&self.sessions) {
+        for event in &self.sessions {
             let known = devices.entry((event.user, event.device)).or_default();
             known.session = event.session;
-            known.timeline.push((event.at, DeviceEvent::Session(index)));
             if matches!(event.change, SessionChange::Connected { .. }) {
                 register(known, event.at);
             }
         }
-        for (index, event) in (0..).zip(&self.delivered) {
-            let known = devices.entry((event.user, event.device)).or_default();
-            known.session = event.session;
-            known.timeline.push((event.at, DeviceEvent::Delivered(index)));
+        for event in &self.delivered {
+            devices.entry((event.user, event.device)).or_default().session = event.session;
         }
-        for (index, event) in (0..).zip(&self.notifications) {
-            let known = devices.entry((event.user, event.device)).or_default();
-            known.session = event.session;
-            known.timeline.push((event.at, DeviceEvent::Notification(index)));
+        for event in &self.notifications {
+            devices.entry((event.user, event.device)).or_default().session = event.session;
         }
-        let sort = |(key, mut device): (_, Device)| {
-            // At equal times, session events sort before stream entries, and entries sort by sequence.
-            let sequence = |event| self.entry(event).map(|entry| entry.sequence);
-            device
-                .timeline
-                .sort_by(|a, b| a.0.cmp(&b.0).then_with(|| sequence(a.1).cmp(&sequence(b.1))));
-            device.timeline.shrink_to_fit();
-            (key, device)
-        };
-        self.devices = devices.into_iter().map(sort).collect();
+        self.devices = devices.into_iter().collect();
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::{Attempt, Class, Name, Outcome, Subject, is_application_error};
-use crate::base::{LookupMap, Nanos};
+use crate::base::{IdIndex, Nanos, sort_nearly_sorted};
 
 /// An operation with all its attempts merged.
 #[derive(Clone, Debug, PartialEq)]
@@ -234,14 +234,16 @@ impl Item {
 #[derive(Clone, Debug, Default)]
 pub struct Items {
     sorted: Vec<Item>,
-    indexes: LookupMap<u64, u32>,
+    indexes: IdIndex,
 }
 
 impl Items {
     /// Merges one entry per attempt, as [`Item::new`] returns them. Also returns the ids that several operations use.
     pub(super) fn merge(mut sorted: Vec<Item>) -> (Self, Vec<u64>) {
-        sorted.sort_unstable_by_key(|it| (it.item, it.finished, it.operation, it.attempts));
-        sorted.iter_mut().for_each(|it| it.attempts = 1);
+        sort_nearly_sorted(&mut sorted, |it| (it.item, it.finished, it.operation, it.attempts));
+        for retry in sorted.iter_mut().filter(|it| it.attempts != 1) {
+            retry.attempts = 1;
+        }
         let mut conflicts = Vec::new();
         sorted.dedup_by(|next, kept| {
             match (next.item == kept.item, next.operation == kept.operation) {
@@ -253,7 +255,7 @@ impl Items {
         });
         sorted.shrink_to_fit();
         conflicts.dedup();
-        let indexes = sorted.iter().map(|it| it.item).zip(0..).collect();
+        let indexes = IdIndex::new(sorted.iter().map(|it| it.item));
         (Self { sorted, indexes }, conflicts)
     }
 
@@ -267,7 +269,7 @@ impl Items {
     /// Returns whether there is an item with this id.
     #[must_use]
     pub fn contains_key(&self, id: &u64) -> bool {
-        self.indexes.contains_key(id)
+        self.index_of(*id).is_some()
     }
 
     /// Returns the items in the order of their ids.
@@ -280,10 +282,14 @@ impl Items {
         self.sorted.iter_mut()
     }
 
-    pub(super) fn index_of(&self, id: u64) -> Option<u32> {
-        self.indexes.get(&id).copied()
+    /// Returns the index of the item with this id in [`Items::values`].
+    #[inline]
+    #[must_use]
+    pub fn index_of(&self, id: u64) -> Option<u32> {
+        self.indexes.get(id)
     }
 
+    #[inline]
     pub(super) fn at(&self, index: u32) -> &Item {
         &self.sorted[index as usize]
     }

@@ -39,6 +39,9 @@ impl SystemView {
         };
         let acks = self.events::<LateAck>().filter(precedes_read);
         let acks: LookupMap<u64, Nanos> = acks.map(|ack| (ack.item, ack.at)).collect();
+        if acks.is_empty() {
+            return;
+        }
         for item in self.items.values_mut() {
             if let Some(at) = acks.get(&item.item) {
                 item.acked.get_or_insert(*at);

@@ -31,6 +31,7 @@ mod open_enum;
 mod placement;
 mod pods;
 mod reader;
+mod reads;
 mod recorder;
 mod rows;
 mod stream;
@@ -70,10 +71,10 @@ pub use reader::{
 };
 pub use recorder::{Recorder, RecorderLimits, Subscription};
 pub use rows::{Arrival, ArrivalLabels, Attempt, AttemptLabels, AttemptSubject, SessionUpdate};
-pub use stream::Entry;
+pub use stream::{DeviceEvent, Entry};
 pub use thresholds::{min_recovered_sessions, p99_max_ms};
 pub use trace_context::{TraceContext, TraceIds};
-pub use view::{Device, DeviceEvent, History, SystemView};
+pub use view::{Device, History, SystemView};
 pub use windows::{FaultOutcome, FaultWindow, Phases, fault_windows};
 
 pub use crate::{register_history_extension, register_payload};

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use serde::Serialize;
 
 use super::{FaultWindow, History, Phase, SystemView};
-use crate::base::Nanos;
+use crate::base::{Nanos, sort_nearly_sorted};
 
 /// Fewer failures than this do not show that a node is broken.
 const FAILURES_MIN: usize = 3;
@@ -178,7 +178,7 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
     let mut results = Vec::new();
     let mut served_before = Vec::new();
     for (node, mut requests) in requests_by_node(system) {
-        requests.sort_by_key(|it| it.sent);
+        sort_nearly_sorted(&mut requests, |it| it.sent);
         let selected = windows.as_ref().map(|windows| windows.select(history, &requests));
         let (baseline, last) = selected.unwrap_or_default();
         let at_end = RequestCounts::of(last);

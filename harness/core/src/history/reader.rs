@@ -16,6 +16,7 @@ use super::{
     interner::Interner,
     writer::{CLOSING_PREFIX, closing_record},
 };
+use crate::base::spill;
 
 /// Records are parsed in blocks of about this many bytes.
 const BLOCK_BYTES: usize = 128 << 10;
@@ -120,12 +121,13 @@ pub fn read_each(path: &Path, each: &mut dyn FnMut(Event)) -> Result<(Header, Op
     read_file(path, |file| stream(file, ReadLimits::default(), |_, event| event, each))
 }
 
-/// Reads and indexes the history at `path`. Also returns where the file was truncated, if it was.
+/// Reads and indexes the history at `path`. Also returns where the file was truncated, if it was. A long history
+/// makes this thread spill, see [`HistoryBuilder::spilling_to`].
 ///
 /// # Errors
 /// Same as [`read`].
 pub fn read_indexed(path: &Path) -> Result<(History, Option<String>), HistoryError> {
-    let mut builder = HistoryBuilder::default();
+    let mut builder = HistoryBuilder::spilling_to(path.parent().unwrap_or(path));
     let push = &mut |record| builder.push(record);
     let (header, torn) = read_file(path, |file| {
         stream(file, ReadLimits::default(), Interner::convert, push)
@@ -167,11 +169,14 @@ struct Block {
     text: Vec<u8>,
     /// The end of each record in `text`.
     ends: Vec<usize>,
+    /// Whether the reading thread spills, so that the parser must too.
+    spills: bool,
 }
 
 impl Block {
     /// Returns the events up to the first invalid record, and that record's error.
     fn parse<T>(&self, mut convert: impl FnMut(Event) -> T) -> (Vec<T>, Option<FormatError>) {
+        spill::set_active(self.spills);
         let (mut events, mut start) = (Vec::with_capacity(self.ends.len()), 0);
         // Validating the block at once is faster than validating each string in it.
         let text = std::str::from_utf8(&self.text);
@@ -214,7 +219,10 @@ fn stream<T: Send>(
         let (mut sent, mut received, mut end) = (0, 0, None);
         loop {
             while end.is_none() && sent < received + 2 * parsers {
-                let mut block = Block::default();
+                let mut block = Block {
+                    spills: spill::is_active(),
+                    ..Block::default()
+                };
                 end = lines.fill(&mut block);
                 let _ = channels[sent % parsers].0.send(block);
                 sent += 1;

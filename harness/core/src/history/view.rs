@@ -53,9 +53,9 @@ pub struct SystemView {
     pub items: Items,
     /// Item ids used by more than one operation, which indicates a generator bug.
     pub item_conflicts: Vec<u64>,
-    /// Delivered messages, in time order.
+    /// Delivered messages, sorted by time and sequence number.
     pub delivered: Vec<Arrival>,
-    /// Notifications, in time order.
+    /// Notifications, sorted by time and sequence number.
     pub notifications: Vec<Notification>,
     /// The events that extensions define, sorted by start time.
     pub custom: Vec<Custom<dyn CustomEvent>>,
@@ -82,19 +82,6 @@ pub struct Device {
     pub session: u64,
     /// When the service certainly knew the device: its first acknowledged log-in or open stream.
     pub registered: Option<Nanos>,
-    /// The device's events in order, as indexes into the lists of [`SystemView`].
-    pub timeline: Vec<(Nanos, DeviceEvent)>,
-}
-
-/// An event on a device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DeviceEvent {
-    /// An index into [`SystemView::delivered`].
-    Delivered(u32),
-    /// An index into [`SystemView::notifications`].
-    Notification(u32),
-    /// An index into [`SystemView::sessions`].
-    Session(u32),
 }
 
 impl History {
@@ -161,23 +148,5 @@ impl SystemView {
     pub fn has_consumer(&self) -> bool {
         let item = self.items.values().next();
         self.guarantee.is_some() && item.is_some_and(|item| *item.recipients == [super::CONSUMER])
-    }
-
-    /// Returns the messages delivered to `device` in order, excluding discarded retransmissions.
-    pub fn delivered_to<'a>(&'a self, device: &'a Device) -> impl Iterator<Item = &'a Arrival> {
-        device.timeline.iter().filter_map(|(_, event)| match event {
-            DeviceEvent::Delivered(index) => Some(&self.delivered[*index as usize]).filter(|s| !s.repeated_on_wire),
-            DeviceEvent::Notification(_) | DeviceEvent::Session(_) => None,
-        })
-    }
-
-    /// Returns the last complete full read of each log.
-    #[must_use]
-    pub fn final_reads(&self) -> BTreeMap<&str, &ReadBack> {
-        self.reads
-            .iter()
-            .filter(|r| r.complete && r.after.is_none())
-            .map(|r| (r.log.as_str(), r))
-            .collect()
     }
 }

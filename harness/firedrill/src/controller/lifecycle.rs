@@ -14,7 +14,7 @@ use firedrill_backend::{
     sweep,
 };
 use firedrill_core::{
-    base::{Exit, Nanos, RunClock, boxed, virtual_time},
+    base::{Exit, Nanos, RunClock, boxed, spill, virtual_time},
     history::{self, Event, HarnessEvent, HarnessKind, Header, HistoryBuilder, Phase, Recorder, RecorderLimits},
 };
 use firedrill_report::{self as report, RunAnalysis};
@@ -388,7 +388,13 @@ impl Run {
 /// Analyzes the history and writes the reports to the run directory.
 async fn analyze(dir: &Path, recorder: &Recorder) -> Result<(RunOutcome, RunAnalysis), String> {
     let (recorder, dir) = (recorder.clone(), dir.to_owned());
-    match tokio::task::spawn_blocking(move || conclude(&recorder, &dir)).await {
+    let work = move || {
+        let result = conclude(&recorder, &dir);
+        // The thread returns to the pool.
+        spill::set_active(false);
+        result
+    };
+    match tokio::task::spawn_blocking(work).await {
         Ok(result) => result.map_err(|error| error.to_string()),
         Err(error) => Err(format!("analysis failed: {error}")),
     }
@@ -396,7 +402,7 @@ async fn analyze(dir: &Path, recorder: &Recorder) -> Result<(RunOutcome, RunAnal
 
 fn conclude(recorder: &Recorder, dir: &Path) -> Result<(RunOutcome, RunAnalysis), RunFileError> {
     let unfinished = recorder.finish().err();
-    let mut history = HistoryBuilder::default();
+    let mut history = HistoryBuilder::spilling_to(dir);
     recorder.replay(&mut |event| history.add(event));
     // The unwritten events are still in memory. Analyze them, and record that the file is incomplete.
     if let Some(error) = unfinished {

@@ -18,7 +18,7 @@ pub(crate) use self::{
 use crate::{
     analysis::RunAnalysis,
     headline::is_main_class,
-    series::{Bucket, series, width},
+    series::{Bucket, width},
 };
 
 /// Defines the CSS classes that [`Bar::colour`] and [`ClassSeries::colour`] name.
@@ -99,7 +99,7 @@ impl Timeline {
 impl SystemTimeline {
     fn of(analysis: &RunAnalysis, system: &SystemView, from: Nanos) -> Self {
         let history = &analysis.history;
-        let series = series(history, system);
+        let series = analysis.series(system);
         let during_load = |class: Class| {
             let mut operations = system.operations.iter();
             class == Class::Deliver
@@ -121,8 +121,8 @@ impl SystemTimeline {
                 .filter(|lane| !lane.bars.is_empty())
                 .collect(),
             classes: classes.collect(),
-            sessions: series.sessions,
-            backlog: series.pending,
+            sessions: series.sessions.clone(),
+            backlog: series.pending.clone(),
         }
     }
 }
