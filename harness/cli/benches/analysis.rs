@@ -1,12 +1,13 @@
 //! Measures how the cost of `firedrill report` grows with the events and faults of a synthetic one-hour history. The
 //! command reads the history, runs all checks and metrics, and writes the reports. `FIREDRILL_PROGRAM` selects another
-//! build.
+//! build. `FIREDRILL_CGROUP` names the directory of a control group to run it in, such as one with a memory limit.
 
 #[expect(dead_code, reason = "this benchmark needs only part of it")]
 mod common;
 
 use std::{
     fs,
+    path::Path,
     process::{Command, ExitCode, Stdio},
     time::Duration,
 };
@@ -22,7 +23,7 @@ const ABOUT: About = About {
     measures: "time and memory to analyze a history and write its reports",
 };
 const LENGTH_MS: u64 = 3_600_000;
-/// Millions of events, and faults. The last row needs about 20 GiB of memory.
+/// Millions of events, and faults. The last row needs about 25 GB of disk space.
 const ROWS: &[(u32, u64)] = &[(1, 1), (1, 1000), (10, 1), (10, 1000), (60, 1)];
 
 fn main() -> ExitCode {
@@ -57,6 +58,9 @@ async fn measure(bench: &Bench) -> Result<()> {
         let began = bench.clock.now();
         let mut command = Command::new(&program);
         let mut child = command.arg("report").arg(dir.path()).stdout(Stdio::null()).spawn()?;
+        if let Some(group) = std::env::var_os("FIREDRILL_CGROUP") {
+            fs::write(Path::new(&group).join("cgroup.procs"), child.id().to_string())?;
+        }
         // getrusage would include this process's own peak, which a child inherits.
         let mut peak_kib = 0;
         while child.try_wait()?.is_none() {

@@ -2,12 +2,18 @@
 
 use std::{
     fs, io,
+    mem::ManuallyDrop,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
-use firedrill_core::{base::Exit, history::FILE_NAME};
+use firedrill_core::{
+    base::Exit,
+    history::{FILE_NAME, HistoryError},
+};
 use firedrill_report as report;
 use firedrill_report::RunAnalysis;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::{
     error::FileError,
@@ -41,7 +47,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn main(args: &Args) -> Exit {
-    return_freed_memory();
+    let mut analyzer = Analyzer::new();
     let mut exits = Vec::new();
     let mut documents = Vec::new();
     for dir in &args.dirs {
@@ -54,13 +60,13 @@ pub(crate) fn main(args: &Args) -> Exit {
             }
         };
         for run in runs {
-            match report::analyze(&run) {
+            match analyzer.analyze(&run) {
                 Ok(analysis) => {
                     exits.push(analysis.exit());
                     match args.format {
-                        Format::Human => out(&report::summary(&analysis, colour_out())),
-                        Format::Json => documents.extend(serde_json::to_value(report::document(&analysis))),
-                        Format::Github => out(&annotations(&run, &analysis)),
+                        Format::Human => out(&report::summary(analysis, colour_out())),
+                        Format::Json => documents.extend(serde_json::to_value(report::document(analysis))),
+                        Format::Github => out(&annotations(&run, analysis)),
                     }
                 }
                 Err(error) => {
@@ -78,6 +84,32 @@ pub(crate) fn main(args: &Args) -> Exit {
         }
     }
     Exit::worst(exits)
+}
+
+/// Analyzes runs one at a time, for a command that exits afterwards.
+pub(crate) struct Analyzer {
+    /// The last one is left to the process's exit, because freeing it takes another pass over the history.
+    latest: ManuallyDrop<Option<RunAnalysis>>,
+}
+
+impl Analyzer {
+    pub(crate) fn new() -> Self {
+        return_freed_memory();
+        Self {
+            latest: ManuallyDrop::new(None),
+        }
+    }
+
+    /// Analyzes a run directory, with a spinner if standard error is a terminal.
+    pub(crate) fn analyze(&mut self, run: &Path) -> Result<&RunAnalysis, HistoryError> {
+        *self.latest = None;
+        let spinner = ProgressBar::new_spinner()
+            .with_style(ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}").expect("a valid template"))
+            .with_message(format!("analyzing {}", run.display()))
+            .with_finish(ProgressFinish::AndClear);
+        spinner.enable_steady_tick(Duration::from_millis(200));
+        Ok(self.latest.insert(report::analyze(run)?))
+    }
 }
 
 /// Keeps glibc from moving large blocks to the heap once one has been freed. There, the analysis's temporary lists

@@ -44,8 +44,9 @@ pub(crate) fn main(args: &Args) -> Exit {
         ));
         return Exit::Usage;
     }
+    let mut analyzer = check::Analyzer::new();
     for run in runs {
-        let analysis = match report::analyze(&run) {
+        let analysis = match analyzer.analyze(&run) {
             Ok(analysis) => analysis,
             Err(error) => {
                 note(&format!("failed to analyze {}: {error}", run.display()));
@@ -62,7 +63,7 @@ pub(crate) fn main(args: &Args) -> Exit {
             ));
             return Exit::Usage;
         }
-        let written = std::fs::create_dir_all(&out_dir).and_then(|()| report::write_all(&analysis, &out_dir));
+        let written = std::fs::create_dir_all(&out_dir).and_then(|()| report::write_all(analysis, &out_dir));
         if let Err(error) = written {
             note(&format!("failed to write the report: {error}"));
             return Exit::Internal;

@@ -14,6 +14,7 @@ mod fake_broker;
 mod fault_engine;
 mod fuzz_smoke;
 mod invalid_input;
+mod long_history;
 mod messaging;
 mod offline;
 mod presets;
