@@ -34,7 +34,7 @@ impl Assignment {
     }
 
     /// Returns a pod that may be part of the system, but is no node and is not waiting to replace one.
-    pub(super) fn stranger(&self) -> Option<&Pod> {
+    pub(super) fn foreign_pod(&self) -> Option<&Pod> {
         let live = || self.pods.values().filter(|pod| !pod.is_terminating());
         let is_crowded = live().count() > self.slots.len();
         live().find(|pod| !self.is_own(pod) || (is_crowded && !self.is_taken(pod)))
@@ -125,9 +125,9 @@ mod tests {
             assign(&mut it, "ReplicaSet", &["p/a", "q/b", "r/c", "k/d"]),
             ["a", "b", "c"]
         );
-        assert_eq!(it.stranger().map(Pod::name), Some("k"));
+        assert_eq!(it.foreign_pod().map(Pod::name), Some("k"));
         assert_eq!(assign(&mut it, "ReplicaSet", &["p/a", "r/c", "k/d"]), ["a", "d", "c"]);
-        assert_eq!(it.stranger(), None);
+        assert_eq!(it.foreign_pod(), None);
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
         assign(&mut it, "StatefulSet", &["db-0/a"]);
         it.restrict_to_owners_of(&Vec::from_iter(it.pods.values().cloned()));
         assert_eq!(assign(&mut it, "Job", &["backup/b"]), ["-", "-", "-"]);
-        assert_eq!(it.stranger().map(Pod::name), Some("backup"));
+        assert_eq!(it.foreign_pod().map(Pod::name), Some("backup"));
         assert_eq!(assign(&mut it, "StatefulSet", &["db-0/c"]), ["c", "-", "-"]);
     }
 }

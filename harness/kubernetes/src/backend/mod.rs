@@ -102,7 +102,7 @@ struct Shared {
     is_undoing: AtomicBool,
     is_scaled: AtomicBool,
     /// Whether a pod that is no node has been reported.
-    has_stranger: AtomicBool,
+    has_foreign_pod: AtomicBool,
     /// Each generator's task holds a receiver until it has ended.
     stop_load: watch::Sender<bool>,
     /// `None` after the teardown.
@@ -142,7 +142,7 @@ impl KubernetesBackend {
             is_updating: AtomicBool::new(false),
             is_undoing: AtomicBool::new(false),
             is_scaled: AtomicBool::new(false),
-            has_stranger: AtomicBool::new(false),
+            has_foreign_pod: AtomicBool::new(false),
             stop_load: watch::Sender::new(false),
         })))
     }

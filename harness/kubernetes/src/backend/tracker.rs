@@ -54,7 +54,7 @@ impl Shared {
         let list = self.api.list::<Pod>(&path, &scope.selector).await?;
         lock(&self.assignment).pods = list.items.into_iter().map(|it| (it.uid().to_owned(), it)).collect();
         self.assign_pods();
-        self.report_stranger();
+        self.report_foreign_pod();
         Ok(list.metadata["resourceVersion"].as_str().unwrap_or_default().to_owned())
     }
 
@@ -71,13 +71,13 @@ impl Shared {
                 WatchEvent::Error(status) => return Err(Error::new(status.message)),
             };
             self.assign_pods();
-            self.report_stranger();
+            self.report_foreign_pod();
         }
         Ok(())
     }
 
     /// Faults miss a pod that is no node, although it may serve or replicate.
-    fn report_stranger(&self) {
+    fn report_foreign_pod(&self) {
         // Before the first start, not all nodes are known.
         if self
             .all_nodes()
@@ -86,8 +86,8 @@ impl Shared {
         {
             return;
         }
-        if let Some(pod) = lock(&self.assignment).stranger()
-            && !self.has_stranger.swap(true, Ordering::AcqRel)
+        if let Some(pod) = lock(&self.assignment).foreign_pod()
+            && !self.has_foreign_pod.swap(true, Ordering::AcqRel)
         {
             self.events.inconclusive(format!(
                 "pod {} appeared during the run and matches the selector, but is no node, so faults missed it",
