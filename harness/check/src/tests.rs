@@ -202,6 +202,16 @@ const VIOLATIONS: &[Mutation] = &[
         let item = acked(events, 70);
         remove_from_reads(events, item);
     }),
+    // Read during the load, but not delivered until after the final read.
+    ("vanished", |events| {
+        let read = mid_run_read(events, 3900, 0);
+        let item = read.items[2].item.unwrap();
+        remove_from_reads(events, item);
+        for shown in each(events, delivered_mut).filter(|it| it.item == Some(item)) {
+            shown.at = Nanos::from_millis(16_900);
+        }
+        events.push(Event::Read(read));
+    }),
     ("stale", |events| {
         let item = acked(events, 10);
         let mut early: Vec<ReadBack> = each(events, read_mut).map(|read| read.clone()).collect();
@@ -230,6 +240,22 @@ const VIOLATIONS: &[Mutation] = &[
         let mut again = read.items[3].clone();
         again.position = read.items.len() as u64 + 1;
         read.items.push(again);
+    }),
+    // Both copies claim the same position.
+    ("duplicate-stored", |events| {
+        let read = each(events, read_mut).next().unwrap();
+        read.items.insert(3, read.items[3].clone());
+    }),
+    ("duplicate-stored", |events| {
+        let mut read = mid_run_read(events, 3900, 0);
+        read.items.insert(3, read.items[3].clone());
+        events.push(Event::Read(read));
+    }),
+    // A mid-run read contradicts the acknowledgement.
+    ("duplicate-stored", |events| {
+        let mut read = mid_run_read(events, 3900, 0);
+        read.items[3].position = 999;
+        events.push(Event::Read(read));
     }),
     ("retry-duplicate", |events| {
         let mut unknown = BTreeSet::new();
@@ -280,6 +306,11 @@ const VIOLATIONS: &[Mutation] = &[
         each(events, delivered_mut).nth(5).unwrap().author ^= 4;
     }),
     ("divergent-order", |events| swap_bodies(events)),
+    ("divergent-order", |events| {
+        let mut read = mid_run_read(events, 3900, 0);
+        read.items.swap(2, 3);
+        events.push(Event::Read(read));
+    }),
     ("sender-reorder", |events| swap_bodies(events)),
     // In the log, a reply moves ahead of the message that it follows.
     ("causal-reorder", |events| {

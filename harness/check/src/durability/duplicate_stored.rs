@@ -1,7 +1,9 @@
 //! Checks that no item is stored at two positions (exactly-once storage by client id: Ongaro, Raft thesis, 6.3).
 //! [`RetryDuplicate`] covers items that were retried after an attempt with an unknown outcome.
 
-use firedrill_core::history::{History, Item, SystemView};
+use std::ptr;
+
+use firedrill_core::history::{History, Item, ReadBack, SystemView};
 
 use crate::{CheckAccumulator, Checker, describe, item_table::ItemTable};
 
@@ -17,9 +19,11 @@ impl Checker for DuplicateStored {
         "each message is stored at one position"
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no response or read reported a position");
-        evaluate(system, tally, |item| !item.is_some_and(|i| i.retried_after_unknown));
+        evaluate(history, system, tally, |item| {
+            !item.is_some_and(|i| i.retried_after_unknown)
+        });
     }
 }
 
@@ -32,41 +36,56 @@ impl Checker for RetryDuplicate {
         "a retry after an attempt with an unknown outcome does not create a second message"
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no stored message was retried after an attempt with an unknown outcome");
-        evaluate(system, tally, |item| item.is_some_and(|i| i.retried_after_unknown));
+        evaluate(history, system, tally, |item| {
+            item.is_some_and(|i| i.retried_after_unknown)
+        });
     }
 }
 
-fn evaluate(system: &SystemView, tally: &mut CheckAccumulator, in_scope: impl Fn(Option<&Item>) -> bool) {
-    let mut compare = |item, at, first: (&str, u64), found: (&str, u64)| {
+fn evaluate(
+    history: &History,
+    system: &SystemView,
+    tally: &mut CheckAccumulator,
+    in_scope: impl Fn(Option<&Item>) -> bool,
+) {
+    let mut compare = |item, at, first: (&str, u64), found: (&str, u64), is_repeated: bool| {
         tally.add_assertions(1);
-        if first != found {
+        if first != found || is_repeated {
             tally.violated(at, || {
                 let message = describe::message_by_id(system, item);
-                format!("{message} is at {}/{} and at {}/{}", first.0, first.1, found.0, found.1)
+                match first == found {
+                    true => format!("{message} is twice in one read, at {}/{}", found.0, found.1),
+                    false => format!("{message} is at {}/{} and at {}/{}", first.0, first.1, found.0, found.1),
+                }
             });
         }
     };
     for item in system.items.values().filter(|item| in_scope(Some(item))) {
         for (position, at) in &item.positions {
-            compare(item.item, *at, (&item.log, item.positions[0].0), (&item.log, *position));
+            let first = (item.log.as_str(), item.positions[0].0);
+            compare(item.item, *at, first, (&item.log, *position), false);
         }
     }
-    let mut first_read = ItemTable::new(&system.items);
-    for (read, chunk) in system.final_read_chunks() {
+    // A restore may discard a message that was read, and a retry then stores it elsewhere.
+    let has_restore = !history.restores(system).is_empty();
+    let other_reads = system.other_reads().filter(|_| !has_restore);
+    let chunks = other_reads.map(|read| (read, &read.items[..]));
+    let mut latest: ItemTable<'_, Option<(&ReadBack, u64)>> = ItemTable::new(&system.items);
+    for (read, chunk) in chunks.chain(system.final_read_chunks()) {
         for found in chunk {
             let Some(id) = found.item else { continue };
             let item = system.items.get(&id);
             if !in_scope(item) {
                 continue;
             }
+            let here = (read.log.as_str(), found.position);
+            let previous = latest.get_mut(id).replace((read, found.position));
             let answered = item.and_then(|item| Some((item.log.as_str(), item.positions.first()?.0)));
-            let first = answered.unwrap_or_else(|| {
-                let first = Option::get_or_insert(first_read.get_mut(id), (&read.log, found.position));
-                (first.0.as_str(), first.1)
-            });
-            compare(id, read.ended, first, (&read.log, found.position));
+            let first = answered.or(previous.map(|(read, position)| (read.log.as_str(), position)));
+            let is_repeated = previous.is_some_and(|it| ptr::eq(it.0, read) && it.1 == found.position);
+            compare(id, read.ended, first.unwrap_or(here), here, is_repeated);
         }
     }
 }

@@ -48,7 +48,7 @@ impl Checker for Vanished {
         for (log, item, at, device) in delivered.chain(read) {
             let Some((number, read)) = reads.get(log) else { continue };
             let Status { is_stored, is_checked } = known.of(item, *number);
-            if std::mem::replace(is_checked, true) || read.began < at {
+            if read.began < at || std::mem::replace(is_checked, true) {
                 continue;
             }
             tally.add_assertions(1);

@@ -1,15 +1,16 @@
 //! Checks that all observers see a conversation in the same order (total order broadcast: Hadzilacos and Toueg, 1994).
 //!
-//! Each device is compared with the complete read or, without one, with the device that received the most messages.
+//! Each device is compared with the complete read or, without one, with the device that received the most messages. Reads
+//! during the load are compared with the complete read.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
-use firedrill_core::history::{History, SystemView};
+use firedrill_core::history::{History, ID_SET, ReadBack, SystemView};
 
 use crate::{
     CheckAccumulator, Checker, describe,
     item_table::ItemSequence,
-    ordering::order::{self, Observer, Order},
+    ordering::order::{self, Observer, Order, Seen},
 };
 
 pub(crate) struct DivergentOrder;
@@ -40,17 +41,50 @@ impl Checker for DivergentOrder {
                 compare(system, device, (reference, &indexes), tally);
             }
         }
+        let mut others: BTreeMap<&str, Vec<&ReadBack>> = BTreeMap::new();
+        for read in system.other_reads().filter(|it| it.log != ID_SET) {
+            others.entry(&read.log).or_default().push(read);
+        }
+        for (log, others) in others {
+            let Some(last) = reads.get(log) else { continue };
+            indexes.reset(last.items.iter().filter_map(|it| it.item));
+            for read in others {
+                compare(
+                    system,
+                    &order_of(system, read),
+                    (Observer::Read(last.began), &indexes),
+                    tally,
+                );
+            }
+        }
+    }
+}
+
+/// Leaves out the items that are not at their final position, which `duplicate-stored` reports.
+fn order_of<'a>(system: &SystemView, read: &'a ReadBack) -> Order<'a, ()> {
+    let in_place = read.items.iter().filter_map(|found| {
+        let item = system.items.get(&found.item?)?;
+        (item.position == Some(found.position)).then_some(Seen {
+            item: item.item,
+            at: read.ended,
+            details: (),
+        })
+    });
+    Order {
+        log: &read.log,
+        observer: Observer::Read(read.began),
+        items: in_place.collect(),
     }
 }
 
 fn compare(
     system: &SystemView,
-    device: &Order<'_, ()>,
+    order: &Order<'_, ()>,
     (reference, indexes): (Observer, &ItemSequence<'_>),
     tally: &mut CheckAccumulator,
 ) {
     let mut furthest: Option<(usize, u64)> = None;
-    for seen in &device.items {
+    for seen in &order.items {
         let Some(index) = indexes.index_of(seen.item) else {
             continue;
         };
@@ -59,7 +93,7 @@ fn compare(
             tally.violated(seen.at, || {
                 format!(
                     "{} received {} before {} at {}, but {reference} has them in the opposite order",
-                    device.observer,
+                    order.observer,
                     describe::message_by_id(system, before),
                     describe::message_by_id(system, seen.item),
                     describe::timestamp(seen.at)

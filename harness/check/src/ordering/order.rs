@@ -29,7 +29,7 @@ pub(crate) struct Seen<T> {
 pub(crate) enum Observer {
     /// An account and its device.
     Device(u64, u32),
-    /// The final read, which began at this time.
+    /// A read, which began at this time.
     Read(Nanos),
 }
 

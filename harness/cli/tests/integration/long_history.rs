@@ -14,11 +14,11 @@ use firedrill_core::{
 };
 
 /// Checks the run in `dir` with a limit on the heap, in KiB. The limit does not cover mapped files.
-fn check(dir: &Path, heap: &str, in_memory_events: u64) -> Output {
+fn check(dir: &Path, heap: &str, in_memory_events: &str) -> Output {
     let script = format!("ulimit -c 0 && ulimit -d {heap} && exec \"$0\" check --format json .");
     Command::new("sh")
         .args(["-c", &script, env!("CARGO_BIN_EXE_firedrill")])
-        .env("FIREDRILL_IN_MEMORY_EVENTS", in_memory_events.to_string())
+        .env("FIREDRILL_IN_MEMORY_EVENTS", in_memory_events)
         .current_dir(dir)
         .output()
         .expect("the shell runs")
@@ -48,11 +48,18 @@ fn a_history_larger_than_memory_gets_the_same_result() {
     events.into_iter().for_each(|event| recorder.record(event));
     recorder.finish().unwrap();
 
-    let in_memory = check(dir.path(), "unlimited", u64::MAX);
+    let in_memory = check(dir.path(), "unlimited", "1000000");
     assert_eq!(in_memory.status.code(), Some(Exit::Violation.code().into()));
-    let control = check(dir.path(), "65536", u64::MAX);
+    let control = check(dir.path(), "65536", "1000000");
     assert!(control.stdout.is_empty(), "the history fits in the limit");
-    let spilled = check(dir.path(), "65536", 1000);
+    let spilled = check(dir.path(), "65536", "1000");
     assert_eq!(spilled, in_memory);
     assert_eq!(dir.path().read_dir().unwrap().count(), 1, "a file was left behind");
+}
+
+#[test]
+fn an_invalid_number_of_events_is_a_usage_error() {
+    let output = check(tempfile::tempdir().unwrap().path(), "unlimited", "1e6");
+    assert_eq!(output.status.code(), Some(Exit::Usage.code().into()));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("FIREDRILL_IN_MEMORY_EVENTS is `1e6`"));
 }

@@ -15,8 +15,8 @@ use crate::base::{Nanos, spill};
 
 /// A history of this many events takes up to about 200 MiB to analyze.
 const IN_MEMORY_EVENTS: u64 = 500_000;
-/// Overrides [`IN_MEMORY_EVENTS`].
-const IN_MEMORY_VARIABLE: &str = "FIREDRILL_IN_MEMORY_EVENTS";
+/// The environment variable that sets after how many events the analysis spills.
+pub const IN_MEMORY_VARIABLE: &str = "FIREDRILL_IN_MEMORY_EVENTS";
 
 /// Collects the events of a history, in any order.
 #[derive(Debug, Default)]

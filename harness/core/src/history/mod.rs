@@ -47,7 +47,7 @@ mod windows;
 mod writer;
 
 pub use crate::base::{Class, ClassInfo, Trigger};
-pub use builder::HistoryBuilder;
+pub use builder::{HistoryBuilder, IN_MEMORY_VARIABLE};
 pub use custom::{
     ClientRead, Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, Payload, PayloadType,
 };

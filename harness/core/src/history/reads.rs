@@ -37,13 +37,16 @@ impl SystemView {
         chunks.into_iter().map(|(_, read, chunk)| (read, chunk))
     }
 
-    /// Returns the contents of all reads: first the incremental and superseded ones by start time, then
-    /// [`SystemView::final_read_chunks`].
-    pub fn read_chunks(&self) -> impl Iterator<Item = (&ReadBack, &[ReadItem])> {
+    /// Returns the incremental, incomplete and superseded reads, by start time.
+    pub fn other_reads(&self) -> impl Iterator<Item = &ReadBack> {
         let finals = self.final_reads();
         let is_final = move |read: &ReadBack| finals.get(read.log.as_str()).is_some_and(|it| ptr::eq(*it, read));
-        let others = self.reads.iter().filter(move |read| !is_final(read));
-        others
+        self.reads.iter().filter(move |read| !is_final(read))
+    }
+
+    /// Returns the contents of all reads: first [`SystemView::other_reads`], then [`SystemView::final_read_chunks`].
+    pub fn read_chunks(&self) -> impl Iterator<Item = (&ReadBack, &[ReadItem])> {
+        self.other_reads()
             .map(|read| (read, &read.items[..]))
             .chain(self.final_read_chunks())
     }
