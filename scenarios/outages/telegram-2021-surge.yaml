@@ -257,7 +257,7 @@ profiles:
       systems.w.election_timeout: 1500ms
       validity.min_operations: 3
       # At these rates, a shorter window has too few operations to show a recovery.
-      settle: { stable_for: 10m, timeout: 30m }
+      settle: { stable_for: 30m, timeout: 90m }
       drain_timeout: 2m
       expect.recovery:
         - send[system:w].worst_gap > 359m

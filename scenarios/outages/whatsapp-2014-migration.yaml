@@ -213,7 +213,8 @@ profiles:
       steady_state.timeout: 10m
       "load[0].send.users": 50
       "load[0].rate": 10/s
-      "load[0].probe": 1/s
+      # A slower probe could not resolve the budget for `worst_gap`.
+      "load[0].probe": 3/s
       "steps[0].migrate.timeout": 10m
       "steps[1]":
         at: 105m
