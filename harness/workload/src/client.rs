@@ -114,11 +114,19 @@ pub struct Put {
 /// Receives a consumed message: its log, its body, and its position if the broker reports one.
 pub type MessageSink = Box<dyn Fn(String, &[u8], Option<u64>) + Send + Sync>;
 
+/// The default time for a consumer to subscribe.
+pub const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// The one subscriber to all logs of a broker.
 #[async_trait]
 pub trait Consumer: Send + Sync {
     /// Passes every message to `sink` from now on, in the order received. Called once.
     fn subscribe(&self, sink: MessageSink);
+
+    /// Returns how long the load waits for the first messages to arrive.
+    fn subscribe_timeout(&self) -> Duration {
+        SUBSCRIBE_TIMEOUT
+    }
 
     /// Returns whether the broker has nothing left, and all that it delivered has reached the sink. Returns within a
     /// few seconds.

@@ -20,6 +20,7 @@ mod error;
 pub mod items;
 mod meter;
 mod noop;
+mod overdue;
 mod pause;
 pub mod payload;
 mod retry;
@@ -145,6 +146,8 @@ pub struct ClassProgress {
     pub shed: u64,
     /// Operations that ended in the last second.
     pub recent: u64,
+    /// Deliveries to a broker's consumer that are late, and may still arrive. They count as in flight below.
+    pub overdue: u64,
     /// Success ratio, from 0 to 1, over the operations that ended in the last second and older ones still in flight.
     /// `None` if there are none.
     pub success: Option<f64>,

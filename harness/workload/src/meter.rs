@@ -16,7 +16,7 @@ use firedrill_core::{
 };
 use hdrhistogram::Histogram;
 
-use crate::ClassProgress;
+use crate::{ClassProgress, overdue::PendingDeliveries};
 
 /// Length of the window for recent statistics.
 pub(crate) const RECENT: Duration = Duration::from_secs(1);
@@ -31,6 +31,8 @@ pub(crate) struct Meter {
     classes: BTreeMap<Class, ClassMeter>,
     lag_us: Histogram<u64>,
     baseline: Option<Baseline>,
+    /// Empty unless the workload has a consumer.
+    pub(crate) deliveries: PendingDeliveries,
 }
 
 /// Latencies of the successful operations scheduled since `from`.
@@ -61,6 +63,7 @@ impl Default for Meter {
             classes: BTreeMap::new(),
             lag_us: histogram(),
             baseline: None,
+            deliveries: PendingDeliveries::default(),
         }
     }
 }
@@ -137,7 +140,8 @@ impl Meter {
             while meter.recent.front().is_some_and(|ended| ended.at < from) {
                 meter.recent.pop_front();
             }
-            (*class, meter.progress(now, from))
+            let overdue = (*class == Class::Deliver).then(|| self.deliveries.overdue(now));
+            (*class, meter.progress(now, from, &overdue.unwrap_or_default()))
         });
         classes.collect()
     }
@@ -145,12 +149,13 @@ impl Meter {
 
 impl ClassMeter {
     #[expect(clippy::cast_precision_loss, reason = "far below 2^52")]
-    fn progress(&self, now: Nanos, from: Nanos) -> ClassProgress {
+    fn progress(&self, now: Nanos, from: Nanos, overdue: &[Duration]) -> ClassProgress {
         let ok: Vec<Duration> = self.recent.iter().filter_map(|ended| ended.ok).collect();
         let hanging: Vec<Duration> = self
             .open
             .range(..from)
             .flat_map(|(intended, count)| std::iter::repeat_n(now.since(*intended), *count))
+            .chain(overdue.iter().copied())
             .collect();
         let all = self.recent.len() + hanging.len();
         let served = ok.len();
@@ -159,6 +164,7 @@ impl ClassMeter {
         took.sort_unstable();
         ClassProgress {
             recent: self.recent.len() as u64,
+            overdue: overdue.len() as u64,
             success: (all > 0).then(|| served as f64 / all as f64),
             p50_ms: percentile(&took, 50).map(millis),
             p99_ms: percentile(&took, 99).map(millis),

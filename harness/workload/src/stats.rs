@@ -3,11 +3,18 @@
 use std::{
     fmt,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
-use firedrill_core::base::{RunClock, lock};
+use firedrill_core::{
+    base::{Expr, RunClock, lock},
+    history::{Class, p99_max_ms},
+};
 
-use crate::{Progress, meter::Meter};
+use crate::{
+    Progress,
+    meter::{Meter, RECENT},
+};
 
 /// Reads a workload's live statistics. It is cheap to clone and may outlive the workload.
 #[derive(Clone)]
@@ -40,9 +47,19 @@ impl WorkloadStats {
 
     /// Returns `now` with each class's p99 replaced by that since [`WorkloadStats::begin_baseline`]. The analysis uses
     /// the same window for its baseline; with a looser one, a run could end before it has recovered.
+    ///
+    /// From now on, a delivery is overdue after a second, or after the p99 that `conditions` or the baseline allow if that
+    /// is longer.
     #[must_use]
-    pub fn end_baseline(&self, mut now: Progress) -> Progress {
-        let p99_ms = lock(&self.meter).end_baseline();
+    pub fn end_baseline(&self, mut now: Progress, conditions: &[Expr]) -> Progress {
+        let mut meter = lock(&self.meter);
+        let p99_ms = meter.end_baseline();
+        let is_limit = |it: &&Expr| it.class == Class::Deliver.name() && it.metric.name == "p99";
+        let required = conditions.iter().filter(is_limit).map(|it| it.value).reduce(f64::min);
+        meter.deliveries.limit = p99_ms.get(&Class::Deliver).map(|usual| {
+            let limit = Duration::from_secs_f64(required.unwrap_or(p99_max_ms(*usual)) / 1e3);
+            (self.clock.now(), limit.max(RECENT))
+        });
         for (class, class_progress) in &mut now.classes {
             class_progress.p99_ms = p99_ms.get(class).copied();
         }
@@ -64,13 +81,13 @@ impl WorkloadStats {
     }
 
     /// Records an operation that ends now with zero latency.
-    pub fn record_outcome(&self, class: firedrill_core::history::Class, outcome: firedrill_core::history::Outcome) {
+    pub fn record_outcome(&self, class: Class, outcome: firedrill_core::history::Outcome) {
         let now = self.clock.now();
         lock(&self.meter).ended(class, outcome, now, now);
     }
 
     /// Records an operation that starts now and never ends.
-    pub fn record_hanging(&self, class: firedrill_core::history::Class) {
+    pub fn record_hanging(&self, class: Class) {
         lock(&self.meter).opened(class, self.clock.now());
     }
 }

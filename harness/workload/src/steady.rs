@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::expr::Expr,
+    base::expr::{Expr, Unit},
     history::{Class, min_recovered_sessions, p99_max_ms},
 };
 
@@ -51,8 +51,10 @@ fn unmet_one(systems: &[SystemProgress], condition: &Expr) -> Vec<String> {
         match actual(class, condition.metric.name) {
             Some(actual) if condition.holds(actual) => None,
             Some(actual) => Some(format!(
-                "{}{of} is {actual:.4}, but `{}` is required",
-                condition.metric.name, condition.text
+                "{}{of} is {}, but `{}` is required",
+                condition.metric.name,
+                with_unit(actual, condition.metric.unit),
+                condition.text
             )),
             None => Some(no_traffic() + &of),
         }
@@ -60,11 +62,19 @@ fn unmet_one(systems: &[SystemProgress], condition: &Expr) -> Vec<String> {
     violations.collect()
 }
 
+/// Describes the overdue deliveries of each system. One stalled key among many is within any success ratio.
+pub fn overdue(systems: &[SystemProgress]) -> impl Iterator<Item = String> {
+    systems.iter().filter_map(|(name, progress)| {
+        let count = progress.classes.get(&Class::Deliver)?.overdue;
+        (count > 0).then(|| format!("{count} deliveries of {name} are overdue"))
+    })
+}
+
 /// Describes each way in which the systems have not returned to their state `before` the first fault. Empty if they
 /// have.
 ///
-/// In addition to the conditions, every replica must have caught up, each system's sessions must have reconnected, and
-/// no class without a p99 condition may be much slower than before.
+/// In addition to the conditions, every replica must have caught up, each system's sessions must have reconnected, no
+/// delivery may be overdue, and no class without a p99 condition may be much slower than before.
 #[must_use]
 pub fn unsettled(
     before: &[SystemProgress],
@@ -73,6 +83,7 @@ pub fn unsettled(
     replicas_caught_up: bool,
 ) -> Vec<String> {
     let mut unsettled = unmet(now, conditions);
+    unsettled.extend(overdue(now));
     if !replicas_caught_up {
         unsettled.push("a replica has not caught up".to_owned());
     }
@@ -114,6 +125,15 @@ pub fn unsettled(
         }
     }
     unsettled
+}
+
+fn with_unit(value: f64, unit: Unit) -> String {
+    match unit {
+        // Rounded down, so that it never seems to meet the requirement.
+        Unit::Ratio => format!("{} %", (value * 1e4).floor() / 100.0),
+        _ if value >= 1000.0 => format!("{:.2} s", value / 1e3),
+        _ => format!("{value:.1} ms"),
+    }
 }
 
 /// Returns a metric's value, as a ratio or in milliseconds.
@@ -167,6 +187,14 @@ mod tests {
 
     fn conditions(texts: &[&str]) -> Vec<Expr> {
         texts.iter().map(|text| text.parse().expect("a condition")).collect()
+    }
+
+    #[test]
+    fn unmet_condition_is_described_with_its_unit() {
+        let wanted = conditions(&["send.success >= 99%", "send.p99 < 50ms"]);
+        let reasons = unmet(&single_system(progress(Some(0.98765), Some(5589.033))), &wanted);
+        assert!(reasons[0].starts_with("success is 98.76 %, but"), "{reasons:?}");
+        assert!(reasons[1].starts_with("p99 is 5.59 s, but"), "{reasons:?}");
     }
 
     #[test]

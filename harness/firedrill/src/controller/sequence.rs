@@ -100,7 +100,10 @@ impl Run {
             match (unmet.is_empty(), since) {
                 (true, Some(began)) if now.since(began) >= Duration::from_millis(steady.for_ms) => {
                     let baseline = |Deployment { name, workload, .. }: &Deployment| {
-                        (name.clone(), workload.stats().end_baseline(workload.progress()))
+                        (
+                            name.clone(),
+                            workload.stats().end_baseline(workload.progress(), &steady.require),
+                        )
                     };
                     return Ok(self.deployments.iter().map(baseline).collect());
                 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 use firedrill_core::{
     base::Nanos,
-    history::{Operation, Outcome, ReadItem},
+    history::{Operation, Outcome, ReadItem, Subject},
 };
 
 use super::{
@@ -41,8 +41,7 @@ impl OpClient for Nodes {
         self.idempotent
     }
     async fn put(&self, _put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
-        self.request(route).await;
-        AttemptResult::ok(None, None)
+        self.request(route).await.map(|()| None)
     }
     async fn request(&self, route: &Route) -> AttemptResult<()> {
         let pick = self.balancer.pick(route).unwrap();
@@ -138,4 +137,37 @@ async fn standby_gets_load_only_once_promoted_and_without_delay() {
     .await;
     let first = ops.iter().find(|op| op.node.as_deref() == Some("n2")).unwrap();
     assert!((2105.0..=2125.0).contains(&first.sent.as_millis_f64()), "{first:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_key_goes_through_every_node_at_even_intervals() {
+    for (keys, nodes) in (1..=9).flat_map(|keys| (1..=6).map(move |nodes| (keys, nodes))) {
+        let client = Nodes {
+            balancer: Balancer::new((0..nodes).map(|node| format!("n{node}"))),
+            clock: RunClock::start_virtual(),
+            silent_ms: 0.0..0.0,
+            idempotent: true,
+            refuses: |_, _| false,
+        };
+        let load = load(Class::Put, u32::try_from(keys).unwrap(), false);
+        let ops = run(vec![load], Arc::new(client), Duration::from_secs(2)).await;
+        let pair = |op: &Operation| match &op.subject {
+            Subject::Item { log, .. } => (log.clone(), op.node.clone().unwrap()),
+            other => panic!("{other:?}"),
+        };
+        let pairs: Vec<_> = ops.iter().map(pair).collect();
+        for window in pairs.chunks_exact(keys * nodes) {
+            assert_eq!(
+                BTreeSet::from_iter(window).len(),
+                keys * nodes,
+                "{keys} keys, {nodes} nodes"
+            );
+        }
+        for window in pairs.windows(keys) {
+            assert_eq!(BTreeSet::from_iter(window.iter().map(|it| &it.0)).len(), keys);
+        }
+        for window in pairs.windows(nodes + 1) {
+            assert_eq!(BTreeSet::from_iter(window.iter().map(|it| &it.1)).len(), nodes);
+        }
+    }
 }

@@ -1,7 +1,6 @@
 //! Records what the consumer of a broker receives.
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -14,24 +13,28 @@ use firedrill_core::{
     history::{CONSUMER, ConsumerDrained, Delivered, Event, Outcome},
 };
 
-use super::{FINISH_TIMEOUT, RETRY_INTERVAL};
-use crate::{client::Consumer, engine::Engine, payload};
+use super::{FINISH_TIMEOUT, RETRY_INTERVAL, subscription::Canaries};
+use crate::{
+    client::{Consumer, Put},
+    engine::Engine,
+    payload,
+};
 
 /// The deliveries to one consumer.
 pub(super) struct Deliveries {
     engine: Arc<Engine>,
-    consumer: Arc<dyn Consumer>,
-    /// The scheduled send time of each undelivered item that is in flight or acknowledged.
-    pending: Mutex<BTreeMap<u64, Nanos>>,
+    pub(super) consumer: Arc<dyn Consumer>,
+    pub(super) canaries: Mutex<Canaries>,
     received: AtomicU64,
 }
 
 impl Deliveries {
-    pub(super) fn new(engine: &Arc<Engine>, consumer: Arc<dyn Consumer>) -> Arc<Self> {
+    pub(super) fn new(engine: &Arc<Engine>, consumer: Arc<dyn Consumer>, nodes: usize) -> Arc<Self> {
+        engine.meter().deliveries.nodes = nodes;
         Arc::new(Self {
             engine: Arc::clone(engine),
             consumer,
-            pending: Mutex::default(),
+            canaries: Mutex::default(),
             received: AtomicU64::new(0),
         })
     }
@@ -47,7 +50,10 @@ impl Deliveries {
 
     fn record(&self, log: String, body: &[u8], position: Option<u64>) {
         let (at, item) = (self.engine.clock.now(), payload::decode(body));
-        if let Some(intended) = item.and_then(|item| lock(&self.pending).remove(&item)) {
+        if item.is_some_and(|item| lock(&self.canaries).delivered(item)) {
+            return;
+        }
+        if let Some(intended) = item.and_then(|item| self.engine.meter().deliveries.delivered(item, at)) {
             self.engine.count_delivery(Outcome::Ok, intended, at);
         }
         let sequence = self.received.fetch_add(1, Ordering::Relaxed) + 1;
@@ -69,16 +75,16 @@ impl Deliveries {
         }));
     }
 
-    pub(super) fn expect(&self, item: u64, intended: Nanos) {
-        lock(&self.pending).insert(item, intended);
+    pub(super) fn expect(&self, put: &Put, intended: Nanos) {
+        self.engine.meter().deliveries.expect(put.item, &put.log, intended);
     }
 
     pub(super) fn forget(&self, item: u64) {
-        lock(&self.pending).remove(&item);
+        self.engine.meter().deliveries.forget(item);
     }
 
     pub(super) fn pending(&self) -> u64 {
-        lock(&self.pending).len() as u64
+        self.engine.meter().deliveries.count()
     }
 
     /// Waits until every acknowledged item is delivered, or the broker has nothing left. Returns false on timeout.

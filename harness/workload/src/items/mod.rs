@@ -4,15 +4,18 @@
 mod balance_tests;
 mod closures;
 mod consumer;
+#[cfg(test)]
+mod consumer_tests;
 mod health;
 mod sender;
+mod subscription;
 #[cfg(test)]
 mod tests;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use firedrill_core::{
-    base::{RngStreams, RunClock},
+    base::{RngStreams, RunClock, lock},
     history::{Class, Event, HarnessEvent, HarnessKind, ID_SET, ReadBack, ReadItem, Recorder},
 };
 use tokio::task::JoinSet;
@@ -101,8 +104,9 @@ impl ItemWorkload {
         );
         let has_puts = config.loads.iter().any(|load| load.class == Class::Put);
         let consumer = config.client.consumer().filter(|_| has_puts);
+        let nodes = config.client.balancer().map_or(0, |balancer| balancer.names().len());
         let shared = Shared {
-            deliveries: consumer.map(|consumer| Deliveries::new(&engine, consumer)),
+            deliveries: consumer.map(|consumer| Deliveries::new(&engine, consumer, nodes)),
             engine,
             client: config.client,
             loads: config.loads,
@@ -150,9 +154,13 @@ impl Workload for ItemWorkload {
     }
 
     async fn prepare(&mut self) -> Result<(), WorkloadError> {
-        let set_up = self.shared.client.set_up(&sender::logs(&self.shared)).await;
+        let logs = sender::logs(&self.shared);
+        let set_up = self.shared.client.set_up(&logs).await;
         set_up.map_err(WorkloadError::Incomplete)?;
-        self.shared.deliveries.iter().for_each(Deliveries::subscribe);
+        if let Some(deliveries) = &self.shared.deliveries {
+            deliveries.subscribe();
+            subscription::wait(&self.shared, deliveries, &logs).await;
+        }
         if !self.shared.client.stores_set() {
             return Ok(());
         }
@@ -179,6 +187,7 @@ impl Workload for ItemWorkload {
         Progress {
             lag_p99_ms: meter.lag_p99_ms(),
             classes: meter.progress(now),
+            pending: meter.deliveries.count(),
             nodes_serving: self.shared.client.balancer().map(Balancer::serving).unwrap_or_default(),
             ..Progress::default()
         }
@@ -270,7 +279,13 @@ impl Shared {
         loop {
             let attempt_result = tokio::time::timeout(timeout, self.client.read(log, timeout)).await;
             let reason = match attempt_result.map(|attempt_result| attempt_result.result) {
-                Ok(Ok(items)) => return Ok(items),
+                Ok(Ok(mut items)) => {
+                    if let Some(deliveries) = &self.deliveries {
+                        let canaries = lock(&deliveries.canaries);
+                        items.retain(|it| !it.item.is_some_and(|item| canaries.contains(item)));
+                    }
+                    return Ok(items);
+                }
                 Ok(Err(failure)) => failure.reason,
                 Err(_) => format!("no result within {timeout:?}"),
             };

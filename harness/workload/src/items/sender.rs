@@ -186,6 +186,22 @@ fn sessions_of(load: &LoadSpec) -> u64 {
     }
 }
 
+/// Returns the node, modulo `nodes`, for operation `turn`, whose key is `turn % keys`.
+///
+/// If the two numbers share a factor, taking both in turn repeats before every pair has occurred. So a node is used twice
+/// in a row after each such cycle. Every key then meets every node once in `keys * nodes` turns, and no node waits for
+/// more than `nodes + 1`.
+fn node_turn(turn: u64, keys: u64, nodes: u64) -> u64 {
+    let (mut gcd, mut rest) = (keys, nodes);
+    while rest > 0 {
+        (gcd, rest) = (rest, gcd % rest);
+    }
+    match gcd {
+        1 => turn,
+        _ => turn - turn / (keys / gcd * nodes),
+    }
+}
+
 /// Generates the operations of one schedule.
 struct Sender {
     load: usize,
@@ -199,14 +215,14 @@ struct Sender {
 
 impl Sender {
     /// Returns the route of the next operation. A session keeps to one node if there are enough sessions to cover all
-    /// nodes; other operations go to the nodes in turn.
+    /// nodes; other operations go to the nodes in turn, independently of their key or session.
     fn route(&self, shared: &Shared) -> Route {
-        let sessions = sessions_of(&shared.loads[self.load]);
-        let sticky = self.probe.is_none() && sessions >= shared.node_count().max(1) as u64;
-        Route::preferring(if sticky {
-            self.session_offset + self.turn % sessions
-        } else {
-            self.turn
+        let load = &shared.loads[self.load];
+        let (sessions, nodes) = (sessions_of(load), shared.node_count().max(1) as u64);
+        Route::preferring(match self.probe {
+            Some(_) => self.turn,
+            None if sessions >= nodes => self.session_offset + self.turn % sessions,
+            None => node_turn(self.turn, u64::from(load.users.max(1)), nodes),
         })
     }
 
@@ -268,7 +284,7 @@ async fn perform(shared: &Shared, intent: &Intent, put: Option<&Put>, policy: &A
         Some(put) => {
             let deliveries = shared.deliveries.as_deref();
             // The delivery can precede the acknowledgement.
-            deliveries.inspect(|it| it.expect(put.item, intent.intended));
+            deliveries.inspect(|it| it.expect(put, intent.intended));
             let result = engine.perform_routed(intent, policy, route, idempotent, || client.put(put, route));
             if result.await.is_err() {
                 deliveries.inspect(|it| it.forget(put.item));

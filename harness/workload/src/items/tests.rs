@@ -58,11 +58,9 @@ async fn run_one_second(loads: Vec<LoadSpec>) -> Vec<Operation> {
     run(loads, Arc::new(AlwaysOk), Duration::from_secs(1)).await
 }
 
-/// Runs the loads in virtual time and returns their attempts.
-pub(super) async fn run(loads: Vec<LoadSpec>, client: Arc<dyn OpClient>, duration: Duration) -> Vec<Operation> {
-    let clock = RunClock::start_virtual();
+pub(super) fn workload(loads: Vec<LoadSpec>, client: Arc<dyn OpClient>, clock: RunClock) -> (ItemWorkload, Recorder) {
     let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
-    let mut workload = ItemWorkload::new(ItemConfig {
+    let workload = ItemWorkload::new(ItemConfig {
         system: "main".to_owned(),
         number: 0,
         loads,
@@ -73,6 +71,13 @@ pub(super) async fn run(loads: Vec<LoadSpec>, client: Arc<dyn OpClient>, duratio
         streams: RngStreams::new(7),
     })
     .expect("valid loads");
+    (workload, recorder)
+}
+
+/// Runs the loads in virtual time and returns their attempts.
+pub(super) async fn run(loads: Vec<LoadSpec>, client: Arc<dyn OpClient>, duration: Duration) -> Vec<Operation> {
+    let clock = RunClock::start_virtual();
+    let (mut workload, recorder) = workload(loads, client, clock);
     workload.start().await.expect("started");
     clock.sleep(duration).await;
     workload.stop_sending().await;
@@ -114,4 +119,27 @@ async fn put_keys_do_not_count_as_sessions() {
     );
     assert_eq!(sessions(&ops, |op| op.class == Class::Request), BTreeSet::from([1, 2]));
     assert_eq!(sessions(&ops, |op| op.probe), BTreeSet::from([3, 4]));
+}
+
+/// A client whose first attempt hangs after part of the response, and whose others hang before any.
+struct HangsOnceInBody(std::sync::Once);
+
+#[async_trait]
+impl OpClient for HangsOnceInBody {
+    async fn request(&self, route: &Route) -> AttemptResult<()> {
+        self.0.call_once(|| route.set_timeout_reason("in the body"));
+        std::future::pending().await
+    }
+    async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
+        AttemptResult::ok((), None)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn timeout_records_how_far_that_attempt_got() {
+    let client = Arc::new(HangsOnceInBody(std::sync::Once::new()));
+    let attempts = run(vec![load(Class::Request, 1, false)], client, Duration::from_secs(2)).await;
+    let first = attempts.iter().filter(|it| it.id == attempts[0].id);
+    let errors: Vec<_> = first.filter_map(|it| it.error.as_deref()).take(2).collect();
+    assert_eq!(errors, ["deadline: in the body", "deadline"]);
 }
