@@ -6,8 +6,8 @@ use std::{
 };
 
 use super::{
-    Event, FaultEvent, HarnessEvent, Header, History, Item, MigrationEvent, PhaseEvent, Phases, RunFacts, SystemView,
-    TraceIds, fault_windows,
+    Event, FaultEvent, HarnessEvent, Header, History, HostSample, Item, MigrationEvent, PhaseEvent, Phases, RunFacts,
+    SystemView, TraceIds, fault_windows,
     interner::{Interner, Record},
     migrations,
 };
@@ -27,6 +27,7 @@ pub struct HistoryBuilder {
     faults: Vec<FaultEvent>,
     migrations: Vec<MigrationEvent>,
     harness: Vec<HarnessEvent>,
+    host: Vec<HostSample>,
     ended: Nanos,
     events: u64,
     /// After how many events to spill, and where.
@@ -96,6 +97,7 @@ impl HistoryBuilder {
             Event::Fault(e) => self.faults.push(e),
             Event::Migration(e) => self.migrations.push(e),
             Event::Harness(e) => self.harness.push(e),
+            Event::Host(e) => self.host.push(e),
             Event::Op(_) | Event::Delivered(_) | Event::Session(_) => unreachable!("the interner converts these"),
             Event::Observed(e) => self.system(&e.system).view.observed.push(e),
             Event::Read(e) => self.system(&e.system).view.reads.push(e),
@@ -125,6 +127,7 @@ impl HistoryBuilder {
         self.faults.sort_by_key(|e| e.at);
         self.migrations.sort_by_key(|e| e.at);
         self.harness.sort_by_key(|e| e.at);
+        self.host.sort_by_key(|e| e.at);
         let index = |(name, SystemBuilder { mut view, writes })| {
             view.index(writes);
             (name, view)
@@ -137,6 +140,7 @@ impl HistoryBuilder {
             faults: fault_windows(&self.faults),
             migrations: migrations(&self.migrations),
             harness: self.harness,
+            host: self.host,
             systems: self.systems.into_iter().map(index).collect(),
             ended: self.ended,
         }

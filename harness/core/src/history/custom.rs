@@ -307,6 +307,7 @@ family!(
         "observed",
         "read",
         "health_check",
+        "host",
         "phase",
         "fault",
         "migration",

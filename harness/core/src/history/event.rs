@@ -11,7 +11,7 @@ use serde::{
 };
 
 use super::{
-    Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, MigrationEvent, Placement,
+    Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, HostSample, MigrationEvent, Placement,
     open_enum::{self, OpenEnum},
 };
 use crate::base::{Class, Nanos};
@@ -93,6 +93,8 @@ pub enum Event {
     Process(ProcessEvent),
     /// The harness reported a problem or limit of its own. This is never a verdict on the system.
     Harness(HarnessEvent),
+    /// The host's load was sampled.
+    Host(HostSample),
     /// An event that an extension defines.
     #[serde(skip)]
     Custom(Custom<dyn CustomEvent>),
@@ -115,6 +117,7 @@ impl Event {
             Self::Read(e) => e.ended,
             Self::Process(e) => e.at,
             Self::Harness(e) => e.at,
+            Self::Host(e) => e.at,
             Self::Custom(e) => e.at(),
         }
     }

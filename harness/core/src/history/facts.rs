@@ -12,7 +12,7 @@ use crate::base::Class;
 
 /// Default for how long metrics must stay at the baseline before a system counts as recovered.
 pub const HOLD: Duration = Duration::from_secs(2);
-/// Default limit on the generator's p99 lag (send time minus scheduled time). Above it a run is inconclusive.
+/// Default limit on the generator's p99 lag (send time minus scheduled time). Above it a run has a warning.
 pub const LAG_P99_MS_MAX: f64 = 25.0;
 /// Default limit on the fraction of operations that the generator sheds. Above it a run is inconclusive.
 pub const SHED_RATIO_MAX: f64 = 0.01;
@@ -60,6 +60,9 @@ pub struct RunFacts {
     pub standby_nodes: Vec<String>,
     /// The limit on the generator's p99 lag, in milliseconds.
     pub lag_p99_ms_max: f64,
+    /// Added to the latency limit of every baseline. It is zero, except when the analysis asks whether an overloaded
+    /// host explains a slow recovery.
+    pub latency_margin: Duration,
     /// The limit on the fraction of operations shed, from 0 to 1.
     pub shed_ratio_max: f64,
     /// The minimum number of operations per load and phase.
@@ -121,7 +124,7 @@ impl RunFacts {
             guarantees: list(&plan["systems"])
                 .iter()
                 .filter_map(|system| {
-                    let guarantee = system["kind"]["command"].get("driver")?["guarantee"].clone();
+                    let guarantee = system["kind"].as_object()?.values().next()?.get("driver")?["guarantee"].clone();
                     let guarantee = serde_json::from_value(guarantee).unwrap_or(Guarantee::STRICTEST);
                     Some((text(&system["name"], "main"), guarantee))
                 })
@@ -153,6 +156,7 @@ impl RunFacts {
                 .as_u64()
                 .map_or(BYSTANDER_LOSS_PERCENT, |percent| percent.min(100)),
             lag_p99_ms_max: limits["lag_p99_ms"].as_f64().unwrap_or(LAG_P99_MS_MAX),
+            latency_margin: Duration::ZERO,
             shed_ratio_max: limits["shed_ratio"].as_f64().unwrap_or(SHED_RATIO_MAX),
             phase_operations_min: limits["phase_operations"].as_u64().unwrap_or(PHASE_OPERATIONS_MIN),
             observe_every: plan["observe_ms"].as_u64().map(Duration::from_millis),

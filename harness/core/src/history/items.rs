@@ -18,6 +18,8 @@ pub struct LogicalOp {
     pub session: u64,
     /// The shard that it depends on.
     pub needs: Name,
+    /// The node that its first attempt went to, if known.
+    pub node: Option<Name>,
     /// Whether the probe sent it.
     pub probe: bool,
     /// The scheduled send time.
@@ -111,6 +113,7 @@ impl LogicalOp {
             class: attempt.class,
             session: attempt.session,
             needs: attempt.needs.clone(),
+            node: attempt.node.clone(),
             probe: attempt.probe,
             intended: attempt.intended,
             sent: attempt.sent,
@@ -198,7 +201,12 @@ impl Item {
             sent: attempt.sent,
             finished: attempt.done,
             acked: is_ok.then_some(attempt.done),
-            acked_by: attempt.answered_by.clone().filter(|_| is_ok),
+            acked_by: attempt
+                .answered_by
+                .as_ref()
+                .or(attempt.node.as_ref())
+                .filter(|_| is_ok)
+                .cloned(),
             positions: position.map(|position| (position, attempt.done)).into_iter().collect(),
             first_seen: None,
             position: None,

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Arrival, Attempt, Custom, CustomEvent, Deliveries, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind,
-    Header, HealthCheck, HistoryBuilder, Items, LogicalOp, Migration, Notification, Observed, Phase, Phases,
-    ProcessEvent, ReadBack, RunFacts, SessionUpdate, TraceIds,
+    Header, HealthCheck, HistoryBuilder, HostSample, Items, LogicalOp, Migration, Notification, Observed, Phase,
+    Phases, ProcessEvent, ReadBack, RunFacts, SessionUpdate, TraceIds,
 };
 use crate::base::Nanos;
 
@@ -24,6 +24,8 @@ pub struct History {
     pub migrations: Vec<Migration>,
     /// Events about the harness itself.
     pub harness: Vec<HarnessEvent>,
+    /// The host's load, in time order.
+    pub host: Vec<HostSample>,
     /// The systems, by name.
     pub systems: BTreeMap<String, SystemView>,
     /// The time of the last event.

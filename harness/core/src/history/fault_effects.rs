@@ -1,0 +1,75 @@
+//! What faults did to single nodes, for the analysis to compare with what clients saw.
+
+use serde::{Deserialize, Serialize};
+
+use super::CustomEvent;
+use crate::base::Nanos;
+
+/// Why a node cannot answer clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unreachable {
+    /// All its processes have exited.
+    Dead,
+    /// All its threads are stopped.
+    Frozen,
+    /// Every link from clients to it is cut in at least one direction.
+    CutOff,
+}
+
+/// A fault was confirmed to keep a node from answering clients, until its heal is requested.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeUnreachable {
+    /// The system.
+    pub system: String,
+    /// The node.
+    pub node: String,
+    /// The fault's id.
+    pub fault: String,
+    /// What the fault did.
+    pub why: Unreachable,
+    /// When that was confirmed.
+    pub at: Nanos,
+    /// When the fault ends even without a heal.
+    pub expires: Nanos,
+}
+
+/// A node's volatile disk lost power. Writes that the node made while it was starting are not counted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskPowerLoss {
+    /// The system.
+    pub system: String,
+    /// The node.
+    pub node: String,
+    /// The fault's id.
+    pub fault: String,
+    /// When the power was cut.
+    pub at: Nanos,
+    /// When the node last wrote to the disk, if it ever did. Newly dirty mapped pages count as written at `at`.
+    pub last_write: Option<Nanos>,
+    /// The bytes that it has written in the whole run.
+    pub bytes_written: u64,
+}
+
+impl CustomEvent for NodeUnreachable {
+    fn at(&self) -> Nanos {
+        self.at
+    }
+
+    fn system(&self) -> &str {
+        &self.system
+    }
+}
+
+impl CustomEvent for DiskPowerLoss {
+    fn at(&self) -> Nanos {
+        self.at
+    }
+
+    fn system(&self) -> &str {
+        &self.system
+    }
+}
+
+crate::register_payload!(NodeUnreachable as CustomEvent, "node_unreachable");
+crate::register_payload!(DiskPowerLoss as CustomEvent, "disk_power_loss");
