@@ -14,6 +14,7 @@ pub mod disk;
 pub mod docker;
 mod exec;
 mod helper;
+pub mod host_load;
 mod info;
 mod isolation;
 pub mod journal;
@@ -167,7 +168,8 @@ pub trait Backend: Send + Sync {
     /// Returns the capabilities of this backend.
     fn capabilities(&self) -> BTreeSet<Capability>;
 
-    /// Starts the services of a compose file. They run until this backend is torn down.
+    /// Starts the services of a compose file, including those of `nodes` that have a profile. They run until this
+    /// backend is torn down.
     /// `use_existing` lists the resources outside the run that it may use. Waits at least `start_timeout`.
     ///
     /// # Errors
@@ -175,6 +177,7 @@ pub trait Backend: Send + Sync {
     async fn compose(
         &self,
         file: &Path,
+        _nodes: &[&str],
         _use_existing: &[String],
         _start_timeout: std::time::Duration,
     ) -> Result<(), BackendError> {

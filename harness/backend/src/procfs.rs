@@ -5,6 +5,7 @@ use std::{
     ffi::OsStr,
     fs, io,
     os::unix::fs::DirEntryExt as _,
+    path::Path,
     sync::OnceLock,
 };
 
@@ -12,7 +13,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use procfs::process::{FDTarget, Process, Stat};
+use procfs::process::{FDTarget, MMPermissions, MMapPath, MemoryMap, Process, Stat};
 
 /// Maximum scans of the process table per signal. Several are needed, because a process may fork meanwhile.
 const SCANS_MAX: usize = 100;
@@ -78,7 +79,7 @@ pub(crate) fn skip_earlier_processes() {
 }
 
 /// Returns the pid of each process and the inode of its directory. A process that reuses a pid gets another inode.
-fn entries() -> impl Iterator<Item = (u32, u64)> {
+pub(crate) fn entries() -> impl Iterator<Item = (u32, u64)> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.ino())))
 }
@@ -217,6 +218,36 @@ pub fn boot_id() -> String {
         .unwrap_or_default()
 }
 
+/// The number of processes that the kernel had killed for lack of memory at some time, if it counts them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OomKills(Option<i64>);
+
+impl OomKills {
+    pub(crate) fn now() -> Self {
+        Self(procfs::vmstat().ok().and_then(|it| it.get("oom_kill").copied()))
+    }
+
+    /// Adds the likely cause to the description of an unrequested exit by SIGKILL, if the count has risen since. The
+    /// count covers the whole host, so it is no proof.
+    pub(crate) fn explain(self, how: String, was_killed: bool) -> String {
+        if was_killed && Self::now().0 > self.0 {
+            return format!("{how}, probably out of memory");
+        }
+        how
+    }
+}
+
+/// Returns the bytes of dirty pages in the shared mappings that a process has of files below `dir`.
+pub(crate) fn dirty_mapped_bytes(pid: u32, dir: &Path) -> u64 {
+    let maps = process(pid).and_then(|process| process.smaps().ok());
+    let is_shared_file = |map: &MemoryMap| {
+        map.perms.contains(MMPermissions::SHARED) && matches!(&map.pathname, MMapPath::Path(it) if it.starts_with(dir))
+    };
+    let dirty = |map: MemoryMap| ["Shared_Dirty", "Private_Dirty"].map(|key| map.extension.map.get(key).copied());
+    let maps = maps.into_iter().flatten().filter(is_shared_file);
+    maps.flat_map(dirty).flatten().sum()
+}
+
 /// Returns the first port of the kernel's ephemeral range.
 #[must_use]
 pub fn ephemeral_ports_begin() -> u16 {
@@ -226,17 +257,25 @@ pub fn ephemeral_ports_begin() -> u16 {
         .unwrap_or(32_768)
 }
 
-fn process(pid: u32) -> Option<Process> {
+pub(crate) fn process(pid: u32) -> Option<Process> {
     Process::new(pid.try_into().ok()?).ok()
 }
 
-fn stat(pid: u32) -> Option<Stat> {
+pub(crate) fn stat(pid: u32) -> Option<Stat> {
     process(pid)?.stat().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kill_is_attributed_to_memory_only_if_the_count_rose() {
+        let explain = |before, was_killed| OomKills(Some(before)).explain("signal 9".to_owned(), was_killed);
+        assert_eq!(explain(-1, true), "signal 9, probably out of memory");
+        assert_eq!(explain(-1, false), "signal 9");
+        assert_eq!(explain(i64::MAX, true), "signal 9");
+    }
 
     #[test]
     fn is_alive_compares_start_time() {

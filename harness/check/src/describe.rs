@@ -1,8 +1,10 @@
 //! Formats times, messages and devices for counterexamples.
 
+use std::collections::BTreeMap;
+
 use firedrill_core::{
     base::Nanos,
-    history::{CONSUMER, History, Item, Phase, SystemView},
+    history::{CONSUMER, History, Item, Phase, ProcessChange, SystemView},
 };
 
 /// Formats a run time, such as `12.345 s`.
@@ -11,8 +13,17 @@ pub fn timestamp(time: Nanos) -> String {
     format!("{:.3} s", time.as_millis_f64() / 1e3)
 }
 
-/// Returns a suffix that names the deadline if it ended the load, because a slow recovery then looks like none.
-pub(crate) fn settle_deadline(history: &History) -> String {
+/// Returns a suffix that says why `node`, or else the system, may not have recovered: a process exited and stayed down,
+/// or the deadline ended the load, so that a slow recovery looks like none.
+pub(crate) fn why_not_recovered(history: &History, system: &SystemView, node: Option<&str>) -> String {
+    let events = system.processes.iter();
+    let events = events.filter(|it| it.at <= history.load_end() && node.is_none_or(|node| node == it.node));
+    let latest: BTreeMap<&str, &ProcessChange> = events.map(|it| (&*it.node, &it.change)).collect();
+    for (node, change) in latest {
+        if let ProcessChange::Ended { how, asked_for: false } = change {
+            return format!("; {node} had exited ({how}) and stayed down");
+        }
+    }
     let [settle, drain] = [Phase::Settle, Phase::Drain].map(|phase| history.phases.start(phase));
     match (settle, drain, history.facts.settle_timeout) {
         (Some(settle), Some(drain), Some(timeout)) if drain.since(settle) >= timeout => format!(

@@ -113,7 +113,10 @@ impl Pod {
         let status = self.status_of(container)?;
         let states = [&status["state"]["terminated"], &status["lastState"]["terminated"]];
         let ended = states.into_iter().find(|it| it.is_object())?;
-        let reason = ended["reason"].as_str().unwrap_or("no reason");
+        let reason = match ended["reason"].as_str() {
+            Some("OOMKilled") => "out of memory",
+            reason => reason.unwrap_or("no reason"),
+        };
         Some(format!("exit {} ({reason})", ended["exitCode"]))
     }
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::base::lock;
+use firedrill_core::base::{Nanos, RunClock, lock};
 use nix::errno::Errno;
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
@@ -62,7 +62,16 @@ pub enum DiskFault {
 /// The number of calls that a fault affected, by kind: `read`, `write`, `fsync`, `allocate` or `statfs`.
 pub type DiskHits = BTreeMap<&'static str, u64>;
 
-/// The active faults of one disk, by id.
+/// What a node has written to its disk, except while it was starting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskWrites {
+    /// When it last wrote.
+    pub last: Option<Nanos>,
+    /// The bytes written in total.
+    pub bytes: u64,
+}
+
+/// The active faults of one disk, by id, and the writes that a power loss can meet.
 #[derive(Debug, Default)]
 pub struct DiskFaults {
     state: Mutex<State>,
@@ -76,6 +85,9 @@ struct State {
     releases: u64,
     /// The calls that wait on a thread of their own.
     waiting: u16,
+    /// Set while writes are counted.
+    clock: Option<RunClock>,
+    writes: DiskWrites,
 }
 
 /// The delays that apply to one call.
@@ -112,6 +124,25 @@ impl DiskFaults {
         let removed = lock(&self.state).active.remove(id);
         self.changed.notify_all();
         removed.map(|active| active.hits).unwrap_or_default()
+    }
+
+    /// Returns the writes counted so far.
+    #[must_use]
+    pub fn writes(&self) -> DiskWrites {
+        lock(&self.state).writes
+    }
+
+    /// Starts counting writes, or stops if `clock` is `None`.
+    pub(crate) fn count_writes(&self, clock: Option<RunClock>) {
+        lock(&self.state).clock = clock;
+    }
+
+    pub(crate) fn wrote(&self, bytes: u64) {
+        let mut state = lock(&self.state);
+        if let Some(clock) = state.clock.filter(|_| bytes > 0) {
+            state.writes.last = Some(clock.now());
+            state.writes.bytes += bytes;
+        }
     }
 
     /// Ends the delays in progress. Later calls are delayed again.

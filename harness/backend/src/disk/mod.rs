@@ -75,7 +75,7 @@ mod serve {
 mod tests;
 mod volatile;
 
-pub use faults::{DiskCall, DiskFault, DiskFaults, DiskHits};
+pub use faults::{DiskCall, DiskFault, DiskFaults, DiskHits, DiskWrites};
 pub use mount::{DiskSpec, FuseUnavailable, MountedDisk, available, mounted_by, unmount};
 pub use power::{Disk, PowerLoss};
 pub use volatile::Unsynced;

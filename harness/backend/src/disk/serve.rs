@@ -438,6 +438,7 @@ impl Filesystem for Server {
     ) {
         // O_SYNC includes this flag.
         let synchronous = flags.0 & OFlag::O_DSYNC.bits() != 0;
+        self.faults.wrote(data.len() as u64);
         let (faults, data) = (Arc::clone(&self.faults), data.to_vec());
         self.admit(DiskCall::Write, move |disk| {
             let write = |disk: &mut Volatile| {

@@ -43,17 +43,33 @@ pub(super) struct Project {
     /// Path of the generated override file.
     overrides: String,
     compose: Invocation,
+    /// The arguments that enable every profile, if a node needs one.
+    profiles: Vec<String>,
     clock: RunClock,
     journal: Journal,
     /// The journal sequence number, and the guard that cleans up if this process dies.
     undo: (u64, Guard),
 }
 
+/// What a run needs to know about a Compose file.
+struct Resolved {
+    /// The content of the override file.
+    overrides: Value,
+    /// Whether Compose starts any service without being told to.
+    has_default: bool,
+    /// The services that are nodes and have a profile.
+    optional: Vec<String>,
+    /// The arguments that enable every profile, if there are such services.
+    profiles: Vec<String>,
+}
+
 impl Project {
-    /// Starts all services of `file`. If this fails or the project is dropped, the guard removes them.
+    /// Starts the default services of `file` and those of `nodes`. If this fails or the project is dropped, the guard
+    /// removes them.
     pub(super) async fn up(
         config: &BackendConfig,
         file: &Path,
+        nodes: &[&str],
         use_existing: &[String],
         start_timeout: Duration,
     ) -> Result<Self, BackendError> {
@@ -62,10 +78,10 @@ impl Project {
         let compose = find().await?;
         let run = config.journal.run();
         let name = project_name(run, &config.system);
-        let isolated = isolate(compose, &name, &file, &[], use_existing).await?;
+        let resolved = isolate(compose, &name, &file, nodes, use_existing).await?;
         let overrides = config.logs.join("compose.override.json");
         std::fs::create_dir_all(&config.logs)
-            .and_then(|()| std::fs::write(&overrides, format!("{isolated:#}\n")))
+            .and_then(|()| std::fs::write(&overrides, format!("{:#}\n", resolved.overrides)))
             .map_err(BackendError::os(&format!("write {}", overrides.display())))?;
         let act = JournalAction::Compose {
             project: name.clone(),
@@ -73,17 +89,28 @@ impl Project {
         };
         let seq = guard::journal_action(&config.journal, act).await?;
         let guard = Guard::take_down(&name).map_err(BackendError::os("start the Compose cleanup guard"))?;
-        let project = Self {
+        let mut project = Self {
             name,
             file: file.display().to_string(),
             overrides: overrides.display().to_string(),
             compose,
+            profiles: Vec::new(),
             clock: config.clock,
             journal: config.journal.clone(),
             undo: (seq, guard),
         };
         let (timeout, began) = (start_timeout.max(UP_TIMEOUT), config.clock.now());
-        let started = project.call(Some(run), &["up", "--detach"], timeout).await;
+        let mut started = Ok(String::new());
+        if resolved.has_default {
+            started = project.call(Some(run), &["up", "--detach"], timeout).await;
+        }
+        project.profiles = resolved.profiles;
+        if started.is_ok() && !resolved.optional.is_empty() {
+            // Naming the services keeps the others of their profiles from starting.
+            let mut args = vec!["up", "--detach", "--no-recreate"];
+            args.extend(resolved.optional.iter().map(String::as_str));
+            started = project.call(Some(run), &args, timeout).await;
+        }
         started.map_err(|why| {
             let (program, file) = (command_line(compose), &project.file);
             if config.clock.now().since(began) >= timeout {
@@ -136,7 +163,8 @@ impl Project {
             "--file",
             &self.overrides,
         ];
-        call(self.compose, run, &[project.as_slice(), args].concat(), timeout).await
+        let profiles = Vec::from_iter(self.profiles.iter().map(String::as_str));
+        call(self.compose, run, &[&project, &*profiles, args].concat(), timeout).await
     }
 }
 
@@ -164,7 +192,7 @@ pub fn compose_lacks(file: &Path, services: &[&str], use_existing: &[String]) ->
     .map(|requirement| requirement.to_string())
 }
 
-/// Resolves `file`, checks that it has `services`, and returns the override file for `project`.
+/// Resolves `file` for `project`, and checks that it has `services`.
 /// The error completes the sentence "this needs ...".
 async fn isolate(
     compose: Invocation,
@@ -172,26 +200,69 @@ async fn isolate(
     file: &Path,
     services: &[&str],
     use_existing: &[String],
-) -> Result<Value, Requirement> {
+) -> Result<Resolved, Requirement> {
     let path = file.display().to_string();
     let invalid = |source: BoxError| Requirement::ValidFile {
         path: path.clone(),
         source,
     };
-    let args = ["--project-name", project, "--file", &path, "config"];
-    let resolved = call(compose, None, &args, QUERY_TIMEOUT)
-        .await
-        .map_err(|error| invalid(error.into()))?;
-    let config: Value = serde_saphyr::from_str(&resolved).map_err(|error| invalid(error.into()))?;
-    let replicas = |service: &Value| service["deploy"]["replicas"].as_u64().or(service["scale"].as_u64());
-    let known = entries(&config["services"]).map(|(name, service)| (name, replicas(service).unwrap_or(1)));
-    let known: Vec<_> = known.collect();
-    if let Some(missing) = unknown(&known, services) {
+    let base = ["--project-name", project, "--file", &path];
+    let parse = |output: Result<String, CommandError>| -> Result<Value, Requirement> {
+        let output = output.map_err(|error| invalid(error.into()))?;
+        serde_saphyr::from_str(&output).map_err(|error| invalid(error.into()))
+    };
+    let mut config = parse(call(compose, None, &[&base[..], &["config"]].concat(), QUERY_TIMEOUT).await)?;
+    let has_default = entries(&config["services"]).next().is_some();
+    let mut profiles = Vec::new();
+    // Compose 2 omits the services of inactive profiles, and Compose 1 lists them.
+    if unknown(&replica_counts(&config), services).is_some() || !optional(&config, services).is_empty() {
+        // Versions without profiles reject this option.
+        let names = call(
+            compose,
+            None,
+            &[&base[..], &["config", "--profiles"]].concat(),
+            QUERY_TIMEOUT,
+        )
+        .await;
+        profiles.extend(
+            names
+                .unwrap_or_default()
+                .lines()
+                .map(|name| format!("--profile={name}")),
+        );
+        let all = profiles.iter().map(String::as_str);
+        let args = Vec::from_iter(base.into_iter().chain(all).chain(["config"]));
+        config = parse(call(compose, None, &args, QUERY_TIMEOUT).await)?;
+    }
+    if let Some(missing) = unknown(&replica_counts(&config), services) {
         return Err(Requirement::Service { missing, path });
     }
     let mut dir = std::path::absolute(file).map_err(|error| invalid(error.into()))?;
     dir.pop();
-    overrides(&config, project, &dir, use_existing).map_err(|source| Requirement::Permission { path, source })
+    let overrides = overrides(&config, project, &dir, use_existing);
+    Ok(Resolved {
+        overrides: overrides.map_err(|source| Requirement::Permission { path, source })?,
+        has_default,
+        optional: optional(&config, services),
+        profiles,
+    })
+}
+
+/// Returns each service of a resolved file with its number of replicas.
+fn replica_counts(config: &Value) -> Vec<(&str, u64)> {
+    let replicas = |service: &Value| service["deploy"]["replicas"].as_u64().or(service["scale"].as_u64());
+    let services = entries(&config["services"]);
+    services
+        .map(|(name, service)| (name, replicas(service).unwrap_or(1)))
+        .collect()
+}
+
+/// Returns the services that have a profile and run one of `nodes`.
+fn optional(config: &Value, nodes: &[&str]) -> Vec<String> {
+    let is_node = |service: &(&str, u64)| nodes.iter().any(|node| unknown(&[*service], &[node]).is_none());
+    let listed = replica_counts(config).into_iter().filter(is_node);
+    let optional = listed.filter(|(name, _)| config["services"][name]["profiles"].get(0).is_some());
+    optional.map(|(name, _)| name.to_owned()).collect()
 }
 
 /// Splits a node name such as `store-2` into a service and a replica number.
@@ -296,6 +367,16 @@ mod tests {
                 "{message}"
             );
         }
+    }
+
+    #[test]
+    fn only_listed_services_with_a_profile_are_started_by_name() {
+        let config = serde_json::json!({ "services": {
+            "web": {},
+            "key_value": { "profiles": ["tools"], "scale": 2 },
+            "reset": { "profiles": ["tools"] },
+        }});
+        assert_eq!(optional(&config, &["web", "key-value-2"]), ["key_value"]);
     }
 
     #[tokio::test]

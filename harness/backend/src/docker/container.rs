@@ -22,10 +22,13 @@ use tokio::sync::{broadcast, watch};
 use tokio_stream::StreamExt as _;
 
 use super::cgroup;
-use crate::{StopPolicy, pidfd::PidFd};
+use crate::{StopPolicy, pidfd::PidFd, procfs::OomKills};
 
 /// Interval between checks whether a container whose exit Docker has not reported is running again.
 const REPLACED_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The exit code after SIGKILL.
+const KILLED: i64 = 137;
 
 /// The observed state of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +93,7 @@ impl Container {
             events,
         });
         container.emit(at, ProcessChange::Started);
-        tokio::spawn(Arc::clone(&container).follow());
+        tokio::spawn(Arc::clone(&container).follow(OomKills::now()));
         Ok(container)
     }
 
@@ -175,25 +178,37 @@ impl Container {
         });
     }
 
-    async fn follow(self: Arc<Self>) {
+    async fn follow(self: Arc<Self>, oom_kills: OomKills) {
         // The pidfd gives the precise exit time. Docker reports the exit status later.
         let exit = async {
             self.pidfd.as_ref()?.wait().await.ok()?;
             Some(self.clock.now())
         };
         // Ask Docker from the start: once it restarts a container, it no longer reports the earlier exit.
-        let (mut exit, mut reported) = (pin!(exit), pin!(self.how()));
-        let (at, how) = tokio::select! {
+        let (mut exit, mut reported) = (pin!(exit), pin!(self.exit_code()));
+        let (at, code) = tokio::select! {
             biased;
             at = &mut exit => tokio::select! {
                 biased;
-                how = reported => (at, how),
-                () = self.until_replaced(), if at.is_some() => (at, "exit status unknown".to_owned()),
+                code = reported => (at, code),
+                () = self.until_replaced(), if at.is_some() => (at, Ok(None)),
             },
-            how = &mut reported => (exit.await, how),
+            code = &mut reported => (exit.await, code),
         };
         let at = at.unwrap_or_else(|| self.clock.now());
         let asked_for = self.exit_requested.load(Ordering::Acquire);
+        let was_killed = !asked_for && matches!(code, Ok(Some(KILLED) | None));
+        let how = match code {
+            Ok(Some(code)) => describe_exit(code),
+            Ok(None) => "exit status unknown".to_owned(),
+            Err(error) => format!("exit status unknown: {error}"),
+        };
+        let how = if !asked_for && self.ran_out_of_memory().await {
+            format!("{how}, out of memory")
+        } else {
+            // Docker clears its flag on a restart, and on cgroup v1 it may set it late.
+            oom_kills.explain(how, was_killed)
+        };
         // Update the state and emit the event atomically, because a subscriber may check the state and restart the
         // node.
         self.state.send_modify(|state| {
@@ -217,14 +232,18 @@ impl Container {
         }
     }
 
-    /// Waits for Docker to report the exit, and describes it.
-    async fn how(&self) -> String {
+    /// Returns whether Docker saw the kernel kill one of its processes for lack of memory.
+    async fn ran_out_of_memory(&self) -> bool {
+        let observed = self.docker.inspect_container(&self.id, None::<InspectContainerOptions>);
+        observed.await.ok().and_then(|it| it.state?.oom_killed) == Some(true)
+    }
+
+    /// Waits for Docker to report the exit.
+    async fn exit_code(&self) -> Result<Option<i64>, Error> {
         let mut ends = Box::pin(self.docker.wait_container(&self.id, None::<WaitContainerOptions>));
         match ends.next().await {
-            Some(Ok(ended)) => describe_exit(ended.status_code),
-            Some(Err(Error::DockerContainerWaitError { code, .. })) => describe_exit(code),
-            Some(Err(error)) => format!("exit status unknown: {error}"),
-            None => "exit status unknown".to_owned(),
+            Some(Err(Error::DockerContainerWaitError { code, .. })) => Ok(Some(code)),
+            ended => ended.map(|it| it.map(|ended| ended.status_code)).transpose(),
         }
     }
 }

@@ -33,8 +33,8 @@ use super::{
 };
 use crate::{
     Backend, BackendConfig, BackendError, Bypass, Capability, Direction, LinkId, LinkRule, NodeLimits, NodeSignal,
-    NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, direct_links::PeerLinks,
-    info::CleanupReport, journal::JournalAction, link_net::LinkNet, ready::until_ready,
+    NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, connect::Dialer,
+    direct_links::PeerLinks, info::CleanupReport, journal::JournalAction, link_net::LinkNet, ready::until_ready,
 };
 
 /// Listen address of client links.
@@ -48,18 +48,15 @@ const RESTART_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The current network state of each node, by name.
 type NodeNetworks = BTreeMap<String, NetworkState>;
-/// Upstream port of each link, kept because a node's IP address may change on restart.
-type Ports = Mutex<BTreeMap<LinkId, u16>>;
 
 /// Uses running containers as nodes.
 pub struct ExistingBackend {
     config: BackendConfig,
-    net: Arc<LinkNet>,
+    net: LinkNet,
     peer_links: tokio::sync::Mutex<PeerLinks>,
     nodes: Mutex<BTreeMap<String, Arc<ExternalNode>>>,
     /// Container ids of the nodes that are not found by name.
     selected: Mutex<BTreeMap<String, String>>,
-    ports: Arc<Ports>,
     /// One task per node, which follows its container through restarts that the run did not request.
     trackers: Mutex<JoinSet<()>>,
     events: broadcast::Sender<ProcessEvent>,
@@ -84,11 +81,10 @@ impl ExistingBackend {
     /// Fails if the link thread or its sockets cannot be created.
     pub async fn start(config: BackendConfig) -> Result<Self, BackendError> {
         Ok(Self {
-            net: Arc::new(LinkNet::start(config.clock, config.streams).await?),
+            net: LinkNet::start(config.clock, config.streams).await?,
             peer_links: tokio::sync::Mutex::default(),
             nodes: Mutex::default(),
             selected: Mutex::default(),
-            ports: Arc::default(),
             trackers: Mutex::default(),
             events: broadcast::Sender::new(EVENTS),
             project: tokio::sync::Mutex::default(),
@@ -183,27 +179,15 @@ impl ExistingBackend {
         }
     }
 
-    fn track(&self, name: &str, node: Arc<ExternalNode>) {
-        let (name, clock) = (name.to_owned(), self.config.clock);
-        let (net, ports) = (Arc::clone(&self.net), Arc::clone(&self.ports));
+    fn track(&self, node: Arc<ExternalNode>) {
+        let clock = self.config.clock;
         lock(&self.trackers).spawn(async move {
             loop {
                 clock.sleep(RESTART_INTERVAL).await;
-                if node.refresh().await.is_some() {
-                    // This fails only if the links are closed.
-                    let _ = retarget_links(&net, &ports, &name, &node.external);
-                }
+                node.refresh().await;
             }
         });
     }
-}
-
-/// Points the links to a node at its current address.
-fn retarget_links(net: &LinkNet, ports: &Ports, name: &str, external: &ExternalContainer) -> Result<(), BackendError> {
-    for (link, port) in lock(ports).iter().filter(|(link, _)| link.to == name) {
-        net.set_upstream(link, external.at(*port))?;
-    }
-    Ok(())
 }
 
 #[async_trait]
@@ -216,8 +200,14 @@ impl Backend for ExistingBackend {
         super::EXISTING.capabilities.iter().copied().collect()
     }
 
-    async fn compose(&self, file: &Path, use_existing: &[String], start_timeout: Duration) -> Result<(), BackendError> {
-        let project = Project::up(&self.config, file, use_existing, start_timeout).await?;
+    async fn compose(
+        &self,
+        file: &Path,
+        nodes: &[&str],
+        use_existing: &[String],
+        start_timeout: Duration,
+    ) -> Result<(), BackendError> {
+        let project = Project::up(&self.config, file, nodes, use_existing, start_timeout).await?;
         *self.project.lock().await = Some(project);
         Ok(())
     }
@@ -242,14 +232,13 @@ impl Backend for ExistingBackend {
     async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
         let found = self.find(node).await?;
         let at = found.external.at(0);
+        found.external.route(&self.net, node, false);
         lock(&self.nodes).insert(node.to_owned(), found);
         Ok(vec![at; planes.len()])
     }
 
     async fn open_link(&self, link: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        let address = self.net.open(link.clone(), LOOPBACK, upstream).await?;
-        lock(&self.ports).insert(link, upstream.port());
-        Ok(address)
+        self.net.open(link, LOOPBACK, upstream).await
     }
 
     fn links(&self) -> Vec<LinkId> {
@@ -258,7 +247,7 @@ impl Backend for ExistingBackend {
         [clients, PeerLinks::links(&self.node_networks())].concat()
     }
 
-    /// The first call adopts the running container. Later calls undo a kill or stop.
+    /// The first call adopts the running container. Later calls start it again.
     async fn start(&self, spec: &NodeSpec) -> Result<Started, BackendError> {
         let node = self.node(&spec.name)?;
         let at = self.config.clock.now();
@@ -267,22 +256,24 @@ impl Backend for ExistingBackend {
             return Err(BackendError::AlreadyRunning(spec.name.clone()));
         }
         if !begun {
-            self.track(&spec.name, Arc::clone(&node));
+            self.track(Arc::clone(&node));
         }
         node.external.set_stop_policy(spec.stop);
         let restarted_early = node.is_fault_undone().await;
         node.undo_fault().await?;
+        if begun && node.external.has_ended() {
+            node.external.start().await?;
+        }
         let container = node.external.current().await?;
         let mut peer_links = self.peer_links.lock().await;
         peer_links.enforce(&self.node_networks(), self.config.clock).await?;
         drop(peer_links);
         node.apply_deferred_limits().await?;
-        retarget_links(&self.net, &self.ports, &spec.name, &node.external)?;
         // The output of an external container is not captured, so no readiness line ever arrives.
         let (_silent, mut line) = oneshot::channel();
         let ready = until_ready(
             spec,
-            &self.net.dialer(&spec.name),
+            &Dialer::default(),
             self.config.clock,
             &mut line,
             container.until_ended(),

@@ -5,6 +5,7 @@
 
 use std::{
     collections::BTreeMap,
+    io::ErrorKind,
     net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex, MutexGuard},
 };
@@ -18,7 +19,7 @@ use firedrill_core::{
     base::{RunClock, lock},
     history::ProcessEvent,
 };
-use tokio::sync::broadcast;
+use tokio::{net::TcpStream, sync::broadcast};
 
 use super::{
     addresses,
@@ -30,8 +31,10 @@ use super::{
 };
 use crate::{
     BackendError, NodeSignal, RESUMED_EARLY, SignalEvidence, StopPolicy,
+    connect::Dialer,
     direct_links::{Filter, NodeNetwork, PacketFilter, find_connection},
     journal::JournalAction,
+    link_net::LinkNet,
 };
 
 /// System name used for external containers in events and errors.
@@ -46,7 +49,7 @@ pub(super) struct EventSource {
 }
 
 /// A container that the harness did not create.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ExternalContainer {
     docker: Docker,
     clock: RunClock,
@@ -56,7 +59,9 @@ pub struct ExternalContainer {
     pub(super) original: HostConfig,
     /// Held while its limits are lowered.
     pub(super) limited: Arc<tokio::sync::Mutex<()>>,
-    now: Mutex<Incarnation>,
+    now: Arc<Mutex<Incarnation>>,
+    /// Held while a new incarnation is looked up, so that each is watched once.
+    lookup: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The container's state since its latest start.
@@ -171,7 +176,8 @@ impl ExternalContainer {
             docker,
             clock,
             names,
-            now: Mutex::new(now),
+            now: Arc::new(Mutex::new(now)),
+            lookup: Arc::default(),
         })
     }
 
@@ -191,11 +197,29 @@ impl ExternalContainer {
         (self.now().attachment.address, port).into()
     }
 
-    /// Like [`Self::at`], but first checks whether the container was restarted externally. Returns the last known
-    /// address if it is down.
-    pub async fn at_now(&self, port: u16) -> SocketAddr {
-        let _ = self.running().await;
-        self.at(port)
+    /// Makes the links to `node` that are opened later lead to this container's current address. They refuse
+    /// connections while it is down, because Docker may give its address to another container. With `look_for_restart`,
+    /// each refusal first asks Docker whether something else has started the container.
+    pub fn route(&self, net: &LinkNet, node: &str, look_for_restart: bool) {
+        let external = Arc::new(self.clone());
+        let connect = move |port| {
+            let external = Arc::clone(&external);
+            async move {
+                if look_for_restart {
+                    let _ = external.running().await;
+                }
+                let (container, address) = {
+                    let now = external.now();
+                    (Arc::clone(&now.container), now.attachment.address)
+                };
+                tokio::select! {
+                    biased;
+                    _ = container.until_ended() => Err(ErrorKind::ConnectionRefused.into()),
+                    connected = TcpStream::connect((address, port)) => connected,
+                }
+            }
+        };
+        net.set_dialer(node, Dialer::new(move |to| Box::pin(connect(to.port()))));
     }
 
     /// Returns this machine's address on the container's network, at which containers there can reach it.
@@ -273,15 +297,18 @@ impl ExternalContainer {
             }
             observed = Some(evidence);
         } else {
-            let what = format!("restart container {}", engine::short(&self.id));
-            self.docker
-                .start_container(&self.id, None)
-                .await
-                .map_err(failed(what))?;
-            self.running().await?;
+            self.start().await?;
         }
         let _ = tokio::task::spawn_blocking(|| guard.dismiss()).await;
         Ok(observed)
+    }
+
+    /// Starts the container, unless it is running.
+    pub(super) async fn start(&self) -> Result<(), BackendError> {
+        let what = format!("restart container {}", engine::short(&self.id));
+        let started = self.docker.start_container(&self.id, None).await;
+        started.map_err(failed(what))?;
+        self.running().await.map(drop)
     }
 
     /// Returns the journal action to record before sending `signal`.
@@ -326,6 +353,7 @@ impl ExternalContainer {
 
     /// Returns the running incarnation. The container's owner or a guard may have restarted it.
     async fn running(&self) -> Result<Incarnation, BackendError> {
+        let _lookup = self.lookup.lock().await;
         let now = self.now().clone();
         if !now.container.has_ended() {
             return Ok(now);

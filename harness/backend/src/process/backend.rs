@@ -323,6 +323,8 @@ impl Backend for ProcessBackend {
         };
         if ready.is_ok() {
             self.watch_for_crash(node, Arc::clone(&launched.process));
+            let mapped = self.disks.dirty_mapped_bytes(&node.name, &launched.process).await;
+            self.disks.ready(&node.name, mapped, self.config.clock);
         }
         match ready {
             Ok((ready, line)) => Ok(Started {
@@ -374,6 +376,12 @@ impl Backend for ProcessBackend {
 
     async fn signal(&self, nodes: &[String], signal: NodeSignal) -> Result<Vec<SignalEvidence>, BackendError> {
         let found: Vec<_> = nodes.iter().map(|node| self.running(node)).collect::<Result<_, _>>()?;
+        let mut mapped = BTreeMap::new();
+        if signal == NodeSignal::PowerLoss {
+            for (node, (process, _)) in nodes.iter().zip(&found) {
+                mapped.insert(node.clone(), self.disks.dirty_mapped_bytes(node, process).await);
+            }
+        }
         if signal == NodeSignal::PowerLoss && self.external.load(Ordering::Acquire) {
             let pids = found.iter().flat_map(|(process, _)| process.pids());
             pids.for_each(pidfd::discard_unsent_data_on_exit);
@@ -384,7 +392,7 @@ impl Backend for ProcessBackend {
         };
         let woke_early: Vec<bool> = found.iter().map(woke_early).collect();
         let sent = self.config.clock.now();
-        let mut outage = (signal == NodeSignal::PowerLoss).then(|| self.disks.power_loss(nodes));
+        let mut outage = (signal == NodeSignal::PowerLoss).then(|| self.disks.power_loss(nodes, mapped));
         let number = |process: &Process| match signal {
             NodeSignal::Kill | NodeSignal::PowerLoss => Signal::SIGKILL,
             NodeSignal::Term => process.stop_signal(),

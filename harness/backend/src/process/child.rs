@@ -152,7 +152,7 @@ impl Process {
             signals: Mutex::default(),
             exits: Notify::new(),
         });
-        let watched = Arc::clone(&process);
+        let (watched, oom_kills) = (Arc::clone(&process), crate::procfs::OomKills::now());
         std::thread::Builder::new()
             .name(format!("watch-{}", process.pid))
             .spawn(move || {
@@ -162,6 +162,9 @@ impl Process {
                     signals.ended = true;
                     signals.exit_requested
                 };
+                // A wrapper shell reports its child's SIGKILL as 137.
+                let was_killed = !asked_for && matches!(&*how, "signal 9" | "exit 137");
+                let how = oom_kills.explain(how, was_killed);
                 // Reaping the supervisor also releases its copy of the mount table.
                 drop(spawned);
                 let change = ProcessChange::Ended {

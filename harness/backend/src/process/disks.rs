@@ -4,15 +4,21 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
-use firedrill_core::base::lock;
+use firedrill_core::base::{RunClock, lock};
 
+use super::child::Process;
 use crate::{
     BackendError, NodeSignal, NodeSpec,
     disk::{DiskFaults, DiskSpec, MountedDisk, PowerLoss, Unsynced},
     journal::{Journal, JournalAction},
+    procfs,
 };
+
+/// Reading a process's mappings can block behind a page fault that a disk fault delays.
+const MAPPINGS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All disks of a backend.
 #[derive(Debug, Default)]
@@ -28,6 +34,8 @@ struct Entry {
     spec: DiskSpec,
     /// Journal sequence number of the mount.
     seq: u64,
+    /// The bytes of dirty mapped pages when the node became ready.
+    mapped_when_ready: u64,
 }
 
 impl Disks {
@@ -37,6 +45,9 @@ impl Disks {
     /// Fails if the journal write or the mount fails, in which case the disk is not mounted.
     pub(super) fn mount(&self, node: &NodeSpec, journal: &Journal) -> Result<(), BackendError> {
         let Some(spec) = &node.disk else { return Ok(()) };
+        let faults = Arc::clone(lock(&self.faults).entry(node.name.clone()).or_default());
+        // Pid files, configuration and recovery say nothing about where the node keeps new data.
+        faults.count_writes(None);
         if lock(&self.mounted).contains_key(&node.name) {
             return Ok(());
         }
@@ -48,11 +59,18 @@ impl Disks {
             what: format!("{} {}", error.what, error.path.display()),
             source: error.source,
         })?;
-        let faults = Arc::clone(lock(&self.faults).entry(node.name.clone()).or_default());
         match MountedDisk::with_faults(spec, journal.run(), faults) {
             Ok(disk) => {
                 let spec = spec.clone();
-                lock(&self.mounted).insert(node.name.clone(), Entry { disk, spec, seq });
+                lock(&self.mounted).insert(
+                    node.name.clone(),
+                    Entry {
+                        disk,
+                        spec,
+                        seq,
+                        mapped_when_ready: 0,
+                    },
+                );
                 Ok(())
             }
             Err(source) => {
@@ -64,6 +82,32 @@ impl Disks {
                 })
             }
         }
+    }
+
+    /// Starts counting the writes of `node`, which has become ready with `mapped` bytes of dirty pages.
+    pub(super) fn ready(&self, node: &str, mapped: u64, clock: RunClock) {
+        if let (Some(entry), Ok(faults)) = (lock(&self.mounted).get_mut(node), self.faults(node)) {
+            entry.mapped_when_ready = mapped;
+            faults.count_writes(Some(clock));
+        }
+    }
+
+    /// Returns the bytes of the dirty pages that `process` has mapped from the disk of `node`. The disk does not see
+    /// them until they are written back.
+    pub(super) async fn dirty_mapped_bytes(&self, node: &str, process: &Arc<Process>) -> u64 {
+        let Some(mount) = lock(&self.mounted).get(node).map(|it| it.spec.mount.clone()) else {
+            return 0;
+        };
+        let process = Arc::clone(process);
+        let count = tokio::task::spawn_blocking(move || {
+            // Resolving the mount point itself would call this process's own FUSE server.
+            let mount = mount.parent()?.canonicalize().ok()?.join(mount.file_name()?);
+            // Forked processes share their mappings, so a sum would count pages twice.
+            let pids = process.pids().into_iter();
+            pids.map(|pid| procfs::dirty_mapped_bytes(pid, &mount)).max()
+        });
+        let counted = tokio::time::timeout(MAPPINGS_TIMEOUT, count).await;
+        counted.ok().and_then(Result::ok).flatten().unwrap_or(0)
     }
 
     /// Returns the faults of the disk of `node`.
@@ -81,16 +125,28 @@ impl Disks {
         }
     }
 
-    /// Cuts the power of the disks of `nodes`. Nodes without a disk are skipped.
-    pub(super) fn power_loss(&self, nodes: &[String]) -> Outage {
+    /// Cuts the power of the disks of `nodes`. Nodes without a disk are skipped. `mapped` has each node's bytes of
+    /// dirty mapped pages.
+    pub(super) fn power_loss(&self, nodes: &[String], mapped: BTreeMap<String, u64>) -> Outage {
         let mounted = lock(&self.mounted);
+        for (node, bytes) in &mapped {
+            if let (Some(entry), Ok(faults)) = (mounted.get(node), self.faults(node)) {
+                faults.wrote(bytes.saturating_sub(entry.mapped_when_ready));
+                // The kernel tries to write all mapped pages back when the process exits.
+                faults.count_writes(None);
+            }
+        }
         let (names, disks): (Vec<_>, Vec<_>) = nodes
             .iter()
             .filter_map(|node| Some((node.clone(), mounted.get(node)?.disk.disk().clone())))
             .unzip();
         let loss = PowerLoss::of(disks);
         let lost = names.into_iter().zip(loss.lost.iter().copied()).collect();
-        Outage { loss: Some(loss), lost }
+        Outage {
+            loss: Some(loss),
+            lost,
+            mapped,
+        }
     }
 
     /// Unmounts the disk of `node`, if any. The next start remounts it from the backing directory. Blocks.
@@ -100,7 +156,7 @@ impl Disks {
     pub(super) fn unmount(&self, node: &str, journal: &Journal) -> Result<(), BackendError> {
         // Bind the entry first, so that the lock is released before unmounting.
         let entry = lock(&self.mounted).remove(node);
-        let Some(Entry { disk, spec, seq }) = entry else {
+        let Some(Entry { disk, spec, seq, .. }) = entry else {
             return Ok(());
         };
         disk.unmount().map_err(|source| BackendError::Os {
@@ -126,6 +182,7 @@ impl Disks {
 pub(super) struct Outage {
     loss: Option<PowerLoss>,
     lost: BTreeMap<String, Unsynced>,
+    mapped: BTreeMap<String, u64>,
 }
 
 impl Outage {
@@ -137,8 +194,12 @@ impl Outage {
     /// Describes what the disk of `node` lost, or returns `None` if it has no disk.
     pub(super) fn describe_loss(&self, node: &str) -> Option<String> {
         let Unsynced { bytes, files, names } = self.lost.get(node)?;
+        let mapped = match self.mapped.get(node) {
+            Some(bytes @ 1..) => format!("{bytes} bytes of dirty mapped pages, and otherwise "),
+            _ => String::new(),
+        };
         Some(format!(
-            "; its disk lost {bytes} unsynced bytes of {files} files and {names} directory changes"
+            "; its disk lost {mapped}{bytes} unsynced bytes of {files} files and {names} directory changes"
         ))
     }
 }

@@ -53,7 +53,7 @@ impl Checker for Liveness {
                 tally.add_assertions(1);
                 tally.violated(healed, || {
                     let shard = if needs.is_empty() { "the service" } else { needs };
-                    format!("none of {total} operations ({}) on {shard} succeeded from the last heal at {} to the end of the load at {}{}", class.name(), describe::timestamp(healed), describe::timestamp(load_end), describe::settle_deadline(history))
+                    format!("none of {total} operations ({}) on {shard} succeeded from the last heal at {} to the end of the load at {}{}", class.name(), describe::timestamp(healed), describe::timestamp(load_end), describe::why_not_recovered(history, system, None))
                 });
             }
         }

@@ -60,13 +60,13 @@ impl Checker for NodeRecovery {
             match result.state {
                 NodeState::Serving => tally.add_assertions(1),
                 // An overloaded host looks the same. A service that makes no progress at all violates `liveness`.
-                NodeState::Broken if none_serving && error == "deadline" => tally.inconclusive(|| {
+                NodeState::Broken if none_serving && error.starts_with("deadline") => tally.inconclusive(|| {
                     format!("requests to {node} still timed out at the end and no other node was healthy; rule out an overloaded host")
                 }),
                 NodeState::Broken => {
                     tally.add_assertions(1);
                     tally.violated(history.load_end(), || {
-                        format!("{node} {before}, but failed {errors} of its last {sent} requests with no fault active ({error}){}", describe::settle_deadline(history))
+                        format!("{node} {before}, but failed {errors} of its last {sent} requests with no fault active ({error}){}", describe::why_not_recovered(history, system, Some(node)))
                     });
                 }
                 NodeState::Unverified => tally.inconclusive(|| {
@@ -103,7 +103,7 @@ fn check_replicas(history: &History, system: &SystemView, tally: &mut CheckAccum
     for node in lags.keys() {
         tally.add_assertions(1);
         tally.violated(end, || {
-            let deadline = describe::settle_deadline(history);
+            let deadline = describe::why_not_recovered(history, system, None);
             format!("{node} kept reporting that it, or a replica that follows it, is not in sync, with no fault active{deadline}")
         });
     }

@@ -260,6 +260,16 @@ pub(super) async fn power_loss_drops_only_unsynced_data(bench: &Bench) {
     assert_eq!(journal::read(&dir.path().join("undo.journal")).unwrap().outstanding, []);
 }
 
+pub(super) async fn power_loss_counts_mapped_pages_and_no_write_of_the_start(bench: &Bench) {
+    let (backend, n1) = (&bench.backend, ["n1".to_owned()]);
+    with_timeout(backend.start(&on_disk(bench, "keeps").await))
+        .await
+        .unwrap();
+    let evidence = backend.signal(&n1, NodeSignal::PowerLoss).await.unwrap().remove(0);
+    assert!(evidence.text.contains(" bytes of dirty mapped pages"), "{evidence:?}");
+    assert_eq!(backend.disk_faults("n1").unwrap().writes(), disk::DiskWrites::default());
+}
+
 pub(super) async fn failed_mount_leaves_no_node(bench: &Bench) {
     let Bench { backend, dir, .. } = bench;
     fs::write(dir.path().join("durable"), "in the way").unwrap();

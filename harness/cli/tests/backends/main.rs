@@ -123,7 +123,7 @@ fn main() -> ExitCode {
             }
             let no_compose = compose::missing(info);
             trials.push(trial(compose::NAME.to_owned(), no_compose.as_ref(), compose::test));
-            for (name, test) in user_data::ALL {
+            for (name, test) in user_data::ALL.iter().chain(compose::ALL) {
                 trials.push(trial(format!("{}::{name}", info.name), no_compose.as_ref(), *test));
             }
             trials.extend(peer_faults::trials(info));
@@ -181,6 +181,7 @@ fn host_trials() -> Vec<Trial> {
     }
     vec![
         named!(no_fuse.as_ref(), disk::power_loss_drops_only_unsynced_data, process),
+        named!(no_fuse.as_ref(), disk::power_loss_counts_mapped_pages_and_no_write_of_the_start, process),
         named!(None, disk::failed_mount_leaves_no_node, process),
         named!(None, http::node_that_restarts_broken_fails_the_run),
         named!(None, http::load_returns_to_a_restarted_node),

@@ -53,7 +53,7 @@ impl Pair {
     pub(super) async fn of(file: &Path) -> Self {
         let (dir, clock) = (tempfile::tempdir().unwrap(), RunClock::start());
         let (backend, journal) = super::start(existing(), dir.path()).await;
-        backend.compose(file, &[], crate::TIMEOUT).await.unwrap();
+        backend.compose(file, &[], &[], crate::TIMEOUT).await.unwrap();
         let started = async |name| {
             let mut spec = super::node(backend.as_ref(), dir.path(), name, "").await;
             spec.ready = Ready::Started;

@@ -55,6 +55,7 @@ impl Shared {
                 .nodes
                 .signal(nodes, NodeSignal::PowerLoss)
                 .await
+                .inspect(|evidence| self.record_power_loss(fault, nodes, evidence.at))
                 .map_or_else(unverified, InjectionOutcome::Active),
             Action::Stop(nodes) => self
                 .nodes
@@ -211,10 +212,13 @@ impl Shared {
                 }
                 Ok(evidence)
             }
-            Action::Limit { nodes, .. } => {
+            Action::Limit { nodes, limits } => {
                 lock(&self.limited).release(&fault.id, nodes);
-                let lifted = self.limit(nodes).await;
-                lifted.map_err(HealError::dirty)
+                let mut parts = vec![self.limit(nodes).await.map_err(HealError::dirty)?];
+                if limits.memory_bytes.is_some() {
+                    parts.extend(self.restart_exited(nodes).await?);
+                }
+                Ok(Evidence::combine(parts, self.clock.now()))
             }
             Action::CrashLoop { nodes, .. } => self.end_crash_loop(fault, nodes).await,
             Action::Disk(nodes, disk_fault) => self.repair_disks(fault, nodes, disk_fault).await,

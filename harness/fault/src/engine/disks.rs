@@ -2,8 +2,15 @@
 
 use std::time::Duration;
 
-use firedrill_backend::{BackendError, disk::DiskFault};
-use firedrill_core::target::NodeName;
+use firedrill_backend::{
+    BackendError,
+    disk::{DiskFault, DiskWrites},
+};
+use firedrill_core::{
+    base::Nanos,
+    history::{DiskPowerLoss, Event},
+    target::NodeName,
+};
 
 use super::{Shared, active::ActiveFault};
 use crate::{evidence::Evidence, process::nodes::HealError, resolve::Action};
@@ -62,16 +69,40 @@ impl Shared {
         }
         if fails_calls(disk_fault) {
             self.clock.sleep(EXIT_GRACE).await;
-            let running = self.nodes.backend.running();
-            let exited = |node: &&NodeName| !running.contains(*node) && !self.is_kept_down(node);
-            let exited: Vec<NodeName> = nodes.iter().filter(exited).cloned().collect();
-            if !exited.is_empty() {
-                let Evidence { at, text } = self.nodes.start(&exited).await?;
-                let text = format!("{} exited and was restarted; {text}", exited.join(", "));
-                parts.push(Evidence { at, text });
-            }
+            parts.extend(self.restart_exited(nodes).await?);
         }
         Ok(Evidence::combine(parts, self.clock.now()))
+    }
+
+    /// Records what the disks of `nodes` had received when they lost power.
+    pub(super) fn record_power_loss(&self, fault: &ActiveFault, nodes: &[NodeName], at: Nanos) {
+        for node in nodes {
+            let Ok(disk) = self.nodes.backend.disk_faults(node) else {
+                continue;
+            };
+            let DiskWrites { last, bytes } = disk.writes();
+            self.recorder.record(Event::custom(DiskPowerLoss {
+                system: self.nodes.system.name().to_owned(),
+                node: node.clone(),
+                fault: fault.id.clone(),
+                at,
+                last_write: last,
+                bytes_written: bytes,
+            }));
+        }
+    }
+
+    /// Restarts those of `nodes` that have exited, unless another fault keeps them down.
+    pub(super) async fn restart_exited(&self, nodes: &[NodeName]) -> Result<Option<Evidence>, HealError> {
+        let running = self.nodes.backend.running();
+        let exited = |node: &&NodeName| !running.contains(*node) && !self.is_kept_down(node);
+        let exited: Vec<NodeName> = nodes.iter().filter(exited).cloned().collect();
+        if exited.is_empty() {
+            return Ok(None);
+        }
+        let Evidence { at, text } = self.nodes.start(&exited).await?;
+        let text = format!("{} exited and was restarted; {text}", exited.join(", "));
+        Ok(Some(Evidence { at, text }))
     }
 
     /// Returns whether a fault that is not being healed is responsible for restarting `node`.
@@ -79,6 +110,7 @@ impl Shared {
         self.active().values().any(|other| {
             let restarts = match &other.resolved.action {
                 Action::Disk(_, disk_fault) => fails_calls(disk_fault),
+                Action::Limit { limits, .. } => limits.memory_bytes.is_some(),
                 Action::Kill(_)
                 | Action::PowerLoss(_)
                 | Action::Stop(_)

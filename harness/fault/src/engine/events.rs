@@ -1,14 +1,29 @@
 //! Records fault events in the history.
 
-use std::sync::atomic::Ordering;
+use std::{collections::BTreeMap, sync::atomic::Ordering};
 
+use firedrill_backend::{Direction, LinkId, Plane};
 use firedrill_core::{
     base::Nanos,
-    history::{Event, FaultChange, FaultEvent, HarnessEvent, HarnessKind},
+    history::{Event, FaultChange, FaultEvent, HarnessEvent, HarnessKind, NodeUnreachable, Unreachable},
+    target::NodeName,
 };
 
 use super::{Shared, active::ActiveFault};
-use crate::evidence::Evidence;
+use crate::{
+    evidence::Evidence,
+    resolve::{Action, LinkRules},
+};
+
+/// Returns the nodes whose client links are all cut. A request needs both directions, so one is enough.
+fn cut_off(links: &[LinkId], rules: &LinkRules) -> impl Iterator<Item = NodeName> + use<> {
+    let mut nodes = BTreeMap::new();
+    for link in links.iter().filter(|link| link.plane == Plane::Client) {
+        let is_cut = |direction| rules.get(&(link.clone(), direction)).is_some_and(|rule| rule.cut);
+        *nodes.entry(link.to.clone()).or_insert(true) &= Direction::BOTH.into_iter().any(is_cut);
+    }
+    nodes.into_iter().filter_map(|(node, is_cut)| is_cut.then_some(node))
+}
 
 impl Shared {
     /// Records an event for a fault that has no targets.
@@ -73,6 +88,28 @@ impl Shared {
             evidence: evidence.text.clone(),
         };
         self.record_change(fault, id, change);
+        for (node, why) in self.unreachable_nodes(&fault.resolved.action) {
+            self.recorder.record(Event::custom(NodeUnreachable {
+                system: self.nodes.system.name().to_owned(),
+                node,
+                fault: id.to_owned(),
+                why,
+                at: self.clock.now(),
+                expires: fault.expires,
+            }));
+        }
+    }
+
+    /// Returns the running nodes that cannot answer clients while `action` lasts. Process events show the dead ones.
+    fn unreachable_nodes(&self, action: &Action) -> Vec<(NodeName, Unreachable)> {
+        match action {
+            Action::Freeze(nodes) => nodes.iter().map(|it| (it.clone(), Unreachable::Frozen)).collect(),
+            Action::LinkRules(rules) | Action::Flap { rules, .. } | Action::UntilRepaired { rules, .. } => {
+                let nodes = cut_off(&self.nodes.backend.links(), rules);
+                nodes.map(|node| (node, Unreachable::CutOff)).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     pub(super) fn record_healed(&self, fault: &ActiveFault, id: &str, evidence: Evidence) {
@@ -81,5 +118,25 @@ impl Shared {
             evidence: evidence.text,
         };
         self.record_change(fault, id, change);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use firedrill_backend::LinkRule;
+
+    use super::*;
+
+    #[test]
+    fn node_is_cut_off_only_if_no_client_link_is_left() {
+        let links = [("a", "n1"), ("b", "n1"), ("a", "n2"), ("b", "n2")].map(|(from, to)| LinkId::clients(from, to));
+        let links = [&links[..], &[LinkId::between("n1", "n3")]].concat();
+        let cut = |index: usize| {
+            (
+                (links[index].clone(), Direction::Backward),
+                LinkRule::cut_until(Nanos(1)),
+            )
+        };
+        assert_eq!(Vec::from_iter(cut_off(&links, &[0, 1, 2, 4].map(cut).into())), ["n1"]);
     }
 }

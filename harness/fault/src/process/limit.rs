@@ -25,8 +25,8 @@ pub struct Limit {
     /// CPU time, in percent of one core. Defaults to unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_percent: Option<u32>,
-    /// Memory in MiB, without swap. The kernel kills a node that exceeds it, and the node stays down. Defaults to
-    /// unlimited.
+    /// Memory in MiB, without swap. The kernel kills a node that exceeds it, which violates `node-exit`; the heal
+    /// restarts the node. Defaults to unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<u32>,
 }

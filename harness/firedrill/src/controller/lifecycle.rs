@@ -10,6 +10,7 @@ use std::{
 use firedrill_backend as backend;
 use firedrill_backend::{
     SweepReport, clean_up_run,
+    host_load::HostWatch,
     journal::{Journal, JournalError, StateDir, unique_run},
     sweep,
 };
@@ -178,11 +179,15 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
             "this build cannot repeat a simulated run exactly; build it with `--cfg tokio_unstable` in RUSTFLAGS";
         run.note(HarnessKind::Note, text);
     }
-    let watch = (!clock.is_virtual()).then(|| StallWatch::start(recorder.clone(), clock));
+    let containers = run.plan.backend != "process";
+    let watch = (!clock.is_virtual()).then(|| {
+        let host = HostWatch::start(recorder.clone(), clock, &dir, containers)?;
+        StallWatch::start(recorder.clone(), clock).map(|stalls| (host, stalls))
+    });
     if let Some(Err(error)) = &watch {
         run.note(
             HarnessKind::Failure,
-            format!("failed to start the harness stall detector: {error}"),
+            format!("failed to start watching the host: {error}"),
         );
     }
     let result = catch_panic(execute(&mut run, &context))

@@ -156,9 +156,8 @@ impl Container {
         }
         let link = LinkId::clients(CLIENT_GROUP, &port.to_string());
         let listen_ip = Ipv4Addr::LOCALHOST.into();
-        // If the container is down, the heal sets the upstream address.
-        let upstream = self.external.at_now(port).await;
-        let address = self.net.open(link.clone(), listen_ip, upstream).await;
+        self.external.route(&self.net, &link.to, true);
+        let address = self.net.open(link.clone(), listen_ip, self.external.at(port)).await;
         let proxy = Proxy {
             container: self,
             address: address.map_err(from_backend_error)?,
@@ -175,14 +174,7 @@ impl Container {
     }
 
     async fn restore(&self, applied: AppliedSignal) -> std::result::Result<(), BackendError> {
-        self.external.restore(applied).await?;
-        // The engine may have assigned a new address.
-        for proxy in self.net.names() {
-            if let Ok(port) = proxy.to.parse() {
-                self.net.set_upstream(&proxy, self.external.at(port))?;
-            }
-        }
-        Ok(())
+        self.external.restore(applied).await.map(drop)
     }
 
     /// Returns a probe byte's latency in each direction, or `None` where it does not arrive within `timeout`.

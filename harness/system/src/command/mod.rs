@@ -204,7 +204,8 @@ impl System for Command {
                 .lifecycle
                 .start_timeout_ms
                 .map_or(START_TIMEOUT, Duration::from_millis);
-            let started = backend.compose(file, &self.spec.use_existing, timeout).await;
+            let nodes = Vec::from_iter(self.spec.nodes.keys().map(String::as_str));
+            let started = backend.compose(file, &nodes, &self.spec.use_existing, timeout).await;
             started.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         }
         if let Some(pods) = &self.spec.pods {
@@ -299,6 +300,10 @@ impl System for Command {
             }
             driver.stop();
         });
+    }
+
+    fn set_driver_stall_limit(&self, limit: std::time::Duration) {
+        self.driver.iter().for_each(|driver| driver.set_stall_limit(limit));
     }
 
     fn driver_failure(&self) -> Option<String> {

@@ -1,0 +1,254 @@
+//! Samples the load of the host, and separates the run's own share from that of other programs. Linux only.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+    sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel},
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use firedrill_core::{
+    base::{Nanos, RunClock, set_realtime_priority},
+    history::{Event, HostSample, Recorder},
+};
+use nix::{
+    sched::{CpuSet, sched_getaffinity},
+    sys::stat::{major, minor},
+    unistd::Pid,
+};
+use procfs::{CpuPressure, Current as _, CurrentSI as _, KernelStats, process::Process};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The programs that run containers, as the kernel abbreviates their names.
+const CONTAINER_RUNTIMES: [&str; 4] = ["dockerd", "containerd", "containerd-shim", "conmon"];
+
+/// Records the host's load until it is dropped.
+#[derive(Debug)]
+pub struct HostWatch {
+    stop: SyncSender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl HostWatch {
+    /// Starts sampling the processors, and the disk that holds `dir`. The run consists of this process and its
+    /// descendants and, with `containers`, of every container on the host.
+    ///
+    /// # Errors
+    /// Fails if the thread cannot be spawned.
+    pub fn start(recorder: Recorder, clock: RunClock, dir: &Path, containers: bool) -> io::Result<Self> {
+        let mut sampler = Sampler {
+            device: fs::metadata(dir).ok().map(|it| (major(it.dev()), minor(it.dev()))),
+            containers,
+            is_own: BTreeMap::new(),
+        };
+        let (stop, stopped) = sync_channel(1);
+        let watch = move || {
+            // The sampler must keep its schedule when the host is at its worst.
+            set_realtime_priority();
+            let mut before = sampler.read(clock.now());
+            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let now = sampler.read(clock.now());
+                recorder.record(Event::Host(now.since(&before)));
+                before = now;
+            }
+        };
+        let thread = Some(std::thread::Builder::new().name("host-watch".to_owned()).spawn(watch)?);
+        Ok(Self { stop, thread })
+    }
+}
+
+impl Drop for HostWatch {
+    fn drop(&mut self) {
+        let _ = self.stop.try_send(());
+        // A panic in the thread has already been printed.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+struct Sampler {
+    /// The major and minor number of the run directory's device.
+    device: Option<(u64, u64)>,
+    containers: bool,
+    /// Whether each process belongs to the run, by pid and inode. Those that do not are never read again.
+    is_own: BTreeMap<(u32, u64), bool>,
+}
+
+/// The kernel's counters at one time. Processor times are in clock ticks.
+#[derive(Debug, Default)]
+struct Counters {
+    at: Nanos,
+    processors: u32,
+    total: u64,
+    busy: u64,
+    steal: u64,
+    own: u64,
+    pressure_us: Option<u64>,
+    /// How long each of the run's threads has waited for a processor, in nanoseconds.
+    run_queue: BTreeMap<i32, u64>,
+    /// The completed requests of each disk, and their total time in milliseconds.
+    disks: BTreeMap<String, (u64, u64)>,
+    own_disk_bytes: u64,
+}
+
+impl Sampler {
+    fn read(&mut self, at: Nanos) -> Counters {
+        let mut counters = Counters {
+            at,
+            pressure_us: CpuPressure::current().ok().map(|it| it.some.total),
+            ..Counters::default()
+        };
+        let cpus = KernelStats::current().map(|it| it.cpu_time).unwrap_or_default();
+        let is_allowed = |set: &CpuSet, cpu| set.is_set(cpu).unwrap_or(true);
+        let allowed = sched_getaffinity(Pid::this()).ok();
+        for (_, cpu) in (0..)
+            .zip(cpus)
+            .filter(|it| allowed.is_none_or(|set| is_allowed(&set, it.0)))
+        {
+            let (busy, steal) = (cpu.user + cpu.nice + cpu.system, cpu.steal.unwrap_or(0));
+            let rest = [cpu.iowait, cpu.irq, cpu.softirq].into_iter().flatten().sum::<u64>();
+            counters.processors += 1;
+            counters.busy += busy;
+            counters.steal += steal;
+            counters.total += busy + steal + cpu.idle + rest;
+        }
+        for process in self.own_processes() {
+            // Both counters include the children that the process has reaped.
+            if let Ok(stat) = process.stat() {
+                counters.own += stat.utime + stat.stime + (stat.cutime + stat.cstime).unsigned_abs();
+            }
+            counters.own_disk_bytes += process.io().map_or(0, |io| io.read_bytes + io.write_bytes);
+            let tasks = process.tasks().into_iter().flatten().flatten();
+            let waits = tasks.filter_map(|task| Some((task.tid, task.schedstat().ok()?.run_delay)));
+            counters.run_queue.extend(waits);
+        }
+        let mut disks = procfs::diskstats().unwrap_or_default();
+        let holds_run = |it: &procfs::DiskStat| {
+            self.device == Some((it.major.unsigned_abs().into(), it.minor.unsigned_abs().into()))
+        };
+        // Overlay and btrfs file systems name no device.
+        if disks.iter().any(holds_run) {
+            disks.retain(holds_run);
+        }
+        let requests = |it: procfs::DiskStat| (it.name, (it.reads + it.writes, it.time_reading + it.time_writing));
+        counters.disks = disks.into_iter().map(requests).collect();
+        counters
+    }
+
+    fn own_processes(&mut self) -> Vec<Process> {
+        let known = std::mem::take(&mut self.is_own);
+        let (mut own, mut new) = (BTreeSet::from([std::process::id()]), Vec::new());
+        for entry @ (pid, _) in crate::procfs::entries() {
+            self.is_own.insert(entry, false);
+            match known.get(&entry) {
+                Some(true) => drop(own.insert(pid)),
+                Some(false) => {}
+                None => new.extend(crate::procfs::stat(pid)),
+            }
+        }
+        // Parents come before their children.
+        new.sort_by_key(|stat| (stat.starttime, stat.pid));
+        for stat in new {
+            let runs_containers = self.containers && CONTAINER_RUNTIMES.contains(&&*stat.comm);
+            if runs_containers || own.contains(&stat.ppid.cast_unsigned()) {
+                own.insert(stat.pid.cast_unsigned());
+            }
+        }
+        for ((pid, _), is_own) in &mut self.is_own {
+            *is_own = own.contains(pid);
+        }
+        own.into_iter().filter_map(crate::procfs::process).collect()
+    }
+}
+
+impl Counters {
+    #[expect(clippy::cast_precision_loss, reason = "the differences are far below 2^52")]
+    fn since(&self, before: &Self) -> HostSample {
+        let ratio = |part: u64, whole: u64| (part as f64 / whole.max(1) as f64 * 1e3).round() / 1e3;
+        let total = self.total.saturating_sub(before.total);
+        // The sum falls if a process exits and nothing in the run reaps it. The run's share is then unknown.
+        let own = self.own.checked_sub(before.own);
+        let others = own.map(|own| self.busy.saturating_sub(before.busy).saturating_sub(own));
+        let pressure = self.pressure_us.zip(before.pressure_us);
+        let waits = self.run_queue.iter();
+        let waits = waits.map(|(tid, ns)| ns.saturating_sub(before.run_queue.get(tid).copied().unwrap_or(0)));
+        let latencies = self.disks.iter().filter_map(|(name, (requests, ms))| {
+            let earlier = before.disks.get(name)?;
+            let requests = requests.checked_sub(earlier.0).filter(|count| *count > 0)?;
+            Some(ratio(ms.checked_sub(earlier.1)?, requests))
+        });
+        let elapsed_us = self.at.0.saturating_sub(before.at.0) / 1000;
+        HostSample {
+            from: before.at,
+            at: self.at,
+            processors: self.processors,
+            other_processors: others.map(|ticks| ratio(ticks * u64::from(self.processors), total)),
+            cpu_pressure: pressure.map(|(now, before)| ratio(now.saturating_sub(before), elapsed_us).min(1.0)),
+            run_queue_ms: waits.max().map(|ns| ratio(ns, 1_000_000)),
+            steal: ratio(self.steal.saturating_sub(before.steal), total),
+            disk_latency_ms: latencies.reduce(f64::max),
+            own_disk_bytes: self.own_disk_bytes.saturating_sub(before.own_disk_bytes),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sample_separates_the_run_from_other_programs() {
+        let before = Counters {
+            own: 500,
+            run_queue: [(1, 900_000_000)].into(),
+            disks: [("vda".to_owned(), (10, 10))].into(),
+            ..Counters::default()
+        };
+        let mut now = Counters {
+            at: Nanos::from_millis(500),
+            processors: 2,
+            total: 100,
+            busy: 90,
+            steal: 10,
+            own: 520,
+            pressure_us: Some(400_000),
+            run_queue: [(1, 950_000_000), (2, 120_000_000)].into(),
+            disks: [("vda".to_owned(), (14, 810))].into(),
+            own_disk_bytes: 7,
+        };
+        let expected = HostSample {
+            from: Nanos(0),
+            at: now.at,
+            processors: 2,
+            other_processors: Some(1.4),
+            cpu_pressure: None,
+            run_queue_ms: Some(120.0),
+            steal: 0.1,
+            disk_latency_ms: Some(200.0),
+            own_disk_bytes: 7,
+        };
+        assert_eq!(now.since(&before), expected);
+        now.own = 400;
+        assert_eq!(now.since(&before).other_processors, None);
+    }
+
+    #[test]
+    fn run_consists_of_this_process_and_its_descendants() {
+        let mut sampler = Sampler {
+            device: None,
+            containers: false,
+            is_own: BTreeMap::new(),
+        };
+        sampler.own_processes();
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let own = Vec::from_iter(sampler.own_processes().iter().map(|it| it.pid.cast_unsigned()));
+        child.kill().and_then(|()| child.wait()).unwrap();
+        assert!(
+            own.contains(&std::process::id()) && own.contains(&child.id()),
+            "{own:?}"
+        );
+        assert!(!own.contains(&std::os::unix::process::parent_id()), "{own:?}");
+    }
+}
