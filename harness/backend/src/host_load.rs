@@ -11,7 +11,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{Nanos, RunClock, set_realtime_priority},
+    base::{Nanos, RunClock},
     history::{Event, HostSample, Recorder},
 };
 use nix::{
@@ -42,16 +42,16 @@ impl HostWatch {
         let mut sampler = Sampler {
             device: fs::metadata(dir).ok().map(|it| (major(it.dev()), minor(it.dev()))),
             containers,
-            is_own: BTreeMap::new(),
+            owners: BTreeMap::new(),
         };
         let (stop, stopped) = sync_channel(1);
         let watch = move || {
-            // The sampler must keep its schedule when the host is at its worst.
-            set_realtime_priority();
             let mut before = sampler.read(clock.now());
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let now = sampler.read(clock.now());
-                recorder.record(Event::Host(now.since(&before)));
+                let mut sample = now.since(&before);
+                sample.other_threads = is_contended(&sample).then(|| sampler.other_threads());
+                recorder.record(Event::Host(sample));
                 before = now;
             }
         };
@@ -68,12 +68,24 @@ impl Drop for HostWatch {
     }
 }
 
+/// Returns whether other programs were busy while the run waited. Only then are their threads worth reading.
+fn is_contended(sample: &HostSample) -> bool {
+    sample.other_processors >= Some(f64::from(sample.processors) / 3.0) && sample.run_queue_ms >= Some(100.0)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Owner {
+    Run,
+    Kernel,
+    Other,
+}
+
 struct Sampler {
     /// The major and minor number of the run directory's device.
     device: Option<(u64, u64)>,
     containers: bool,
-    /// Whether each process belongs to the run, by pid and inode. Those that do not are never read again.
-    is_own: BTreeMap<(u32, u64), bool>,
+    /// The owner of each process, by pid and inode.
+    owners: BTreeMap<(u32, u64), Owner>,
 }
 
 /// The kernel's counters at one time. Processor times are in clock ticks.
@@ -100,6 +112,7 @@ impl Sampler {
             pressure_us: CpuPressure::current().ok().map(|it| it.some.total),
             ..Counters::default()
         };
+        let processes = self.own_processes();
         let cpus = KernelStats::current().map(|it| it.cpu_time).unwrap_or_default();
         let is_allowed = |set: &CpuSet, cpu| set.is_set(cpu).unwrap_or(true);
         let allowed = sched_getaffinity(Pid::this()).ok();
@@ -114,11 +127,11 @@ impl Sampler {
             counters.steal += steal;
             counters.total += busy + steal + cpu.idle + rest;
         }
-        for process in self.own_processes() {
-            // Both counters include the children that the process has reaped.
-            if let Ok(stat) = process.stat() {
-                counters.own += stat.utime + stat.stime + (stat.cutime + stat.cstime).unsigned_abs();
-            }
+        // Read right after the host's counters, because the two are subtracted. Reaped children are included.
+        for stat in processes.iter().filter_map(|process| process.stat().ok()) {
+            counters.own += stat.utime + stat.stime + (stat.cutime + stat.cstime).unsigned_abs();
+        }
+        for process in processes {
             counters.own_disk_bytes += process.io().map_or(0, |io| io.read_bytes + io.write_bytes);
             let tasks = process.tasks().into_iter().flatten().flatten();
             let waits = tasks.filter_map(|task| Some((task.tid, task.schedstat().ok()?.run_delay)));
@@ -137,27 +150,36 @@ impl Sampler {
         counters
     }
 
+    fn other_threads(&self) -> u32 {
+        let others = self.owners.iter().filter(|(_, owner)| **owner == Owner::Other);
+        let runnable = others.map(|((pid, _), _)| crate::procfs::thread_states(*pid).matches('R').count());
+        runnable.sum::<usize>().try_into().unwrap_or(u32::MAX)
+    }
+
     fn own_processes(&mut self) -> Vec<Process> {
-        let known = std::mem::take(&mut self.is_own);
+        let known = std::mem::take(&mut self.owners);
         let (mut own, mut new) = (BTreeSet::from([std::process::id()]), Vec::new());
         for entry @ (pid, _) in crate::procfs::entries() {
-            self.is_own.insert(entry, false);
-            match known.get(&entry) {
-                Some(true) => drop(own.insert(pid)),
-                Some(false) => {}
-                None => new.extend(crate::procfs::stat(pid)),
-            }
+            let Some(owner) = known.get(&entry) else {
+                new.extend(crate::procfs::stat(pid).map(|stat| (entry, stat)));
+                continue;
+            };
+            own.extend((*owner == Owner::Run).then_some(pid));
+            self.owners.insert(entry, *owner);
         }
         // Parents come before their children.
-        new.sort_by_key(|stat| (stat.starttime, stat.pid));
-        for stat in new {
+        new.sort_by_key(|(_, stat)| (stat.starttime, stat.pid));
+        for (entry @ (pid, _), stat) in new {
             let runs_containers = self.containers && CONTAINER_RUNTIMES.contains(&&*stat.comm);
-            if runs_containers || own.contains(&stat.ppid.cast_unsigned()) {
-                own.insert(stat.pid.cast_unsigned());
-            }
-        }
-        for ((pid, _), is_own) in &mut self.is_own {
-            *is_own = own.contains(pid);
+            let owner = if runs_containers || own.contains(&pid) || own.contains(&stat.ppid.cast_unsigned()) {
+                own.insert(pid);
+                Owner::Run
+            } else if stat.vsize == 0 {
+                Owner::Kernel
+            } else {
+                Owner::Other
+            };
+            self.owners.insert(entry, owner);
         }
         own.into_iter().filter_map(crate::procfs::process).collect()
     }
@@ -185,6 +207,7 @@ impl Counters {
             at: self.at,
             processors: self.processors,
             other_processors: others.map(|ticks| ratio(ticks * u64::from(self.processors), total)),
+            other_threads: None,
             cpu_pressure: pressure.map(|(now, before)| ratio(now.saturating_sub(before), elapsed_us).min(1.0)),
             run_queue_ms: waits.max().map(|ns| ratio(ns, 1_000_000)),
             steal: ratio(self.steal.saturating_sub(before.steal), total),
@@ -223,6 +246,7 @@ mod tests {
             at: now.at,
             processors: 2,
             other_processors: Some(1.4),
+            other_threads: None,
             cpu_pressure: None,
             run_queue_ms: Some(120.0),
             steal: 0.1,
@@ -239,7 +263,7 @@ mod tests {
         let mut sampler = Sampler {
             device: None,
             containers: false,
-            is_own: BTreeMap::new(),
+            owners: BTreeMap::new(),
         };
         sampler.own_processes();
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();

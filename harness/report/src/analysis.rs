@@ -20,15 +20,23 @@ use firedrill_recovery::{Row, SystemRecovery};
 
 use crate::{
     budget::{BudgetResult, BudgetVerdict, evaluate_budgets},
+    host::{Overload, excuse_lag},
     load::{LoadSummary, load_summary},
     repeated::{FaultDistribution, repeated},
     series::{Series, series},
-    validity::{driver_failure, problems, timed_out, unexplained_outage, why_metrics_invalid},
+    validity::{
+        driver_failure, excessive_lag, setup_problems, timed_out, timing_problems, unexplained_outage,
+        why_metrics_invalid,
+    },
 };
 
 /// The host counts as saturated when fewer processors than this were idle on average.
 const SATURATED_BELOW: f64 = 0.1;
 
+/// How many consequences of an overloaded host are listed as reasons. The rest are counted.
+const CONSEQUENCES_LISTED: usize = 2;
+
+const DRIVER_FAILED: &str = "the driver failed";
 const SIMULATED: &str = "this run was simulated: its times exclude CPU, disk and TCP costs";
 
 /// A run's history with its check results, metrics and verdict.
@@ -48,6 +56,10 @@ pub struct RunAnalysis {
     pub load: LoadSummary,
     /// Reasons why the run did not pass. Empty if it passed.
     pub reasons: Vec<String>,
+    /// Further reasons, which an overloaded host may have caused and which `reasons` only counts.
+    pub consequences: Vec<String>,
+    /// Overload and lag that did not decide the verdict.
+    host_warnings: Vec<String>,
     /// All exit codes that apply, in order of precedence.
     pub exits: Vec<Exit>,
     // Several reports need these, and each takes a pass over the history.
@@ -80,7 +92,8 @@ impl RunAnalysis {
             .filter(|it| it.verdict == Verdict::NotExercised && it.violated > 0);
         let allowed = allowed.filter_map(|finding| finding.reason.as_deref());
         let simulated = (self.history.facts.backend == "sim").then_some(SIMULATED);
-        simulated.into_iter().chain(texts).chain(allowed)
+        let host = self.host_warnings.iter().map(String::as_str);
+        simulated.into_iter().chain(host).chain(texts).chain(allowed)
     }
 
     /// Returns the run's exit code.
@@ -151,7 +164,7 @@ pub fn analyze_events(header: Header, events: Vec<Event>, torn: Option<&str>) ->
 
 /// Like [`analyze_events`], for a history that is already indexed.
 #[must_use]
-pub fn analyze_history(history: History, torn: Option<&str>) -> RunAnalysis {
+pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis {
     let wanted = history.facts.checks.clone();
     let checkers: Vec<_> = check::all()
         .iter()
@@ -162,12 +175,23 @@ pub fn analyze_history(history: History, torn: Option<&str>) -> RunAnalysis {
                 .is_none_or(|names| names.iter().any(|n| n == p.name()) || is_mandatory(p.name()))
         })
         .collect();
-    let (mut findings, recovery) = evaluate(&history, &checkers);
+    let (mut findings, mut recovery) = evaluate(&history, &checkers);
+    let driver_failed = driver_failure(&history).is_some();
+    if driver_failed {
+        // Its delays and errors cannot be told from the system's, and its earlier answers cannot be trusted.
+        recovery.values_mut().for_each(|it| *it = SystemRecovery::default());
+        for finding in findings.iter_mut().filter(|it| it.verdict == Verdict::Pass) {
+            (finding.verdict, finding.reason) = (Verdict::Unknown, Some(DRIVER_FAILED.to_owned()));
+        }
+    }
+    let overload = Overload::of(&history);
+    let severe = overload.as_ref().filter(|it| it.is_severe());
+    let too_slow = timed_out(&history).or(severe.map(|_| "the host was overloaded".to_owned()));
     for finding in findings.iter_mut().filter(|it| it.verdict == Verdict::Fail) {
         // Availability checks can fail for reasons other than the fault. A safety violation always stands.
         let problem = match finding.name {
-            "blast-radius" => timed_out(&history).or_else(|| unexplained_outage(&history, &recovery)),
-            "liveness" | "node-recovery" => timed_out(&history),
+            "blast-radius" => too_slow.clone().or_else(|| unexplained_outage(&history, &recovery)),
+            "liveness" | "node-recovery" => too_slow.clone(),
             _ => None,
         };
         if let Some(problem) = driver_failure(&history).or(problem) {
@@ -184,6 +208,13 @@ pub fn analyze_history(history: History, torn: Option<&str>) -> RunAnalysis {
             budget.why.clone_from(&why);
         }
     }
+    excuse_lag(&history, &load, &mut budgets);
+    // A moment of overload is named as the cause only if it may have broken a budget.
+    let overload = overload.filter(|it| it.excuse(&mut history, &mut budgets) || it.is_sustained());
+    for budget in budgets.iter_mut().filter(|_| driver_failed) {
+        (budget.verdict, budget.actual) = (BudgetVerdict::Unknown, recovery::Measurement::None);
+        DRIVER_FAILED.clone_into(&mut budget.why);
+    }
     let repeated = repeated(&history, recovery.values().flat_map(|it| &it.rows));
     let mut analysis = RunAnalysis {
         history,
@@ -193,11 +224,13 @@ pub fn analyze_history(history: History, torn: Option<&str>) -> RunAnalysis {
         budgets,
         load,
         reasons: Vec::new(),
+        consequences: Vec::new(),
+        host_warnings: Vec::new(),
         exits: Vec::new(),
         series: OnceLock::new(),
         data_loss: OnceLock::new(),
     };
-    conclude(&mut analysis, torn);
+    conclude(&mut analysis, overload.map(|it| it.cause), torn);
     analysis
 }
 
@@ -243,8 +276,9 @@ fn missing_checkers(history: &History) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Sets the exit codes and the reasons why the run did not pass, in order of precedence.
-fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
+/// Sets the exit codes and the reasons why the run did not pass, in order of precedence. `overload` describes the
+/// host's overload, if there was one.
+fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Option<&str>) {
     let mut failures: Vec<(Exit, String)> = Vec::new();
     for fault in analysis.history.faults.iter().filter(|f| f.bursts == 0) {
         if let Some(reason) = &fault.heal_failed {
@@ -263,6 +297,20 @@ fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
             _ => {}
         }
     }
+    let causes = failures.len();
+    let contradicted = analysis.contradicted_recoveries().into_iter();
+    failures.extend(contradicted.map(|reason| (Exit::Inconclusive, reason)));
+    let missing = missing_checkers(&analysis.history).into_iter().map(|name| {
+        format!("check {name} is not part of this program; analyze the run with the program that recorded it")
+    });
+    let problems = missing.chain(setup_problems(&analysis.history, torn));
+    failures.extend(problems.map(|reason| (Exit::Inconclusive, reason)));
+    let independent_of_host = failures.len();
+    let mut lag = excessive_lag(&analysis.history, &analysis.load);
+    let mut problems = timing_problems(&analysis.history, &analysis.recovery, &analysis.load);
+    let is_undecided = |it: &BudgetResult| it.verdict == BudgetVerdict::Unknown && it.actual.value().is_some();
+    problems.extend(lag.take_if(|_| analysis.budgets.iter().any(is_undecided)));
+    failures.extend(problems.into_iter().map(|reason| (Exit::Inconclusive, reason)));
     for finding in &analysis.findings {
         let (name, reason) = (finding.name, finding.reason.as_deref().unwrap_or_default());
         match finding.verdict {
@@ -282,12 +330,6 @@ fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
             Verdict::NotExercised | Verdict::Pass => {}
         }
     }
-    for name in missing_checkers(&analysis.history) {
-        failures.push((
-            Exit::Inconclusive,
-            format!("check {name} is not part of this program; analyze the run with the program that recorded it"),
-        ));
-    }
     for budget in &analysis.budgets {
         match budget.verdict {
             BudgetVerdict::Fail => {
@@ -304,8 +346,29 @@ fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
             BudgetVerdict::Pass => {}
         }
     }
-    let problems = problems(&analysis.history, &analysis.recovery, &analysis.load, torn);
-    failures.extend(problems.into_iter().map(|reason| (Exit::Inconclusive, reason)));
+    if driver_failure(&analysis.history).is_some() {
+        // The rest are its consequences.
+        failures.truncate(causes);
+    }
+    let is_overloaded = overload.is_some();
+    let rest = failures.split_off(independent_of_host.min(failures.len()));
+    let (consequences, rest): (Vec<_>, Vec<_>) = rest
+        .into_iter()
+        .partition(|(exit, _)| is_overloaded && *exit == Exit::Inconclusive);
+    failures.extend(rest);
+    if let Some(cause) = overload.take_if(|_| !consequences.is_empty()) {
+        let mut listed: Vec<String> = consequences.into_iter().map(|(_, reason)| reason).collect();
+        if listed.len() > CONSEQUENCES_LISTED + 1 {
+            analysis.consequences = listed.split_off(CONSEQUENCES_LISTED);
+            let count = analysis.consequences.len();
+            listed.push(format!(
+                "{count} more likely consequences of the overload are listed in run.json"
+            ));
+        }
+        listed.insert(0, format!("{cause}; repeat the run on a quieter host"));
+        failures.extend(listed.into_iter().map(|reason| (Exit::Inconclusive, reason)));
+    }
+    analysis.host_warnings = overload.into_iter().chain(lag).collect();
     let precedence = |exit: &Exit| Exit::PRECEDENCE.iter().position(|e| e == exit);
     failures.sort_by_key(|(exit, _)| precedence(exit));
     analysis.exits = failures.iter().map(|(exit, _)| *exit).collect();
@@ -314,8 +377,9 @@ fn conclude(analysis: &mut RunAnalysis, torn: Option<&str>) {
         analysis.exits.push(Exit::Pass);
     }
     analysis.reasons = failures.into_iter().map(|(_, reason)| reason).collect();
-    // Only a hint: the system under test may itself have used up the processors.
+    // Only a hint: the run itself has probably used up the processors.
     if let Some(idle) = analysis.load.idle_processors.filter(|idle| *idle < SATURATED_BELOW)
+        && !is_overloaded
         && matches!(analysis.exit(), Exit::Budget | Exit::Violation | Exit::Inconclusive)
     {
         analysis.reasons.push(format!(

@@ -55,6 +55,8 @@ pub struct RunDocument<'a> {
     /// All exit codes that apply, in order of precedence.
     exit_codes: Vec<u8>,
     reasons: &'a [String],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    consequences: &'a [String],
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<&'a str>,
     faults: Vec<FaultDocument<'a>>,
@@ -161,6 +163,7 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
         exit_code: analysis.exit().code(),
         exit_codes: analysis.exits.iter().map(|e| e.code()).collect(),
         reasons: &analysis.reasons,
+        consequences: &analysis.consequences,
         warnings: analysis.warnings().collect(),
         faults: analysis
             .history

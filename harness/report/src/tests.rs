@@ -1,6 +1,9 @@
 //! Tests of the analysis and the reports, on synthetic histories.
 
+mod cross_check;
+mod host;
 mod pages;
+mod reported_recovery;
 
 use std::time::Duration;
 
@@ -569,17 +572,8 @@ fn unconfirmed_heal_is_inconclusive() {
 }
 
 #[test]
-fn reports_generator_lag_and_shedding() {
-    let mut lagging = script().events();
-    let mut shedding = lagging.clone();
-    for (number, event) in lagging.iter_mut().enumerate() {
-        if let Event::Op(op) = event
-            && number % 20 == 0
-        {
-            op.sent = op.sent.plus(Duration::from_millis(90));
-            op.done = op.done.plus(Duration::from_millis(90));
-        }
-    }
+fn reports_generator_shedding() {
+    let mut shedding = script().events();
     for (number, event) in shedding.iter_mut().enumerate() {
         if let Event::Op(op) = event
             && number % 20 == 0
@@ -589,8 +583,6 @@ fn reports_generator_lag_and_shedding() {
             op.outcome = Outcome::Shed;
         }
     }
-    let lagging = analyze_events(script().header(), lagging, None);
-    assert_reason(&lagging, "lagged");
     let limit = with_plan(script(), "/limits", json!({"shed_ratio": 0.000_001}));
     let shedding = analyze_events(limit.header(), shedding, None);
     assert!(shedding.load.shed > 0);
@@ -942,5 +934,21 @@ fn checker_that_this_program_lacks_is_inconclusive() {
     for analysis in [recorded, listed] {
         assert_eq!(analysis.exit(), Exit::Inconclusive);
         assert!(analysis.reasons[0].starts_with("check my-check is not part of this program"));
+    }
+}
+
+#[test]
+fn failed_driver_leaves_the_system_unmeasured() {
+    let script = with_plan(script(), "/expect/slo", json!(["send.success >= 10%"]));
+    let analysis = with_event(&script, harness(HarnessKind::DriverFailed));
+    assert_eq!(analysis.exits, [Exit::Inconclusive]);
+    assert_eq!(analysis.reasons, ["stalled for 3000 ms"]);
+    assert_eq!(analysis.rows().count(), 0);
+    assert!(analysis.findings.iter().all(|it| it.verdict != Verdict::Pass));
+    assert!(analysis.budgets.iter().all(|it| it.verdict == BudgetVerdict::Unknown));
+    let text = summary(&analysis, false);
+    assert!(text.contains("not measured: the driver failed") && !text.contains("most common errors"), "{text}");
+    for output in OUTPUTS {
+        output.render(&analysis).unwrap();
     }
 }

@@ -9,28 +9,44 @@ use firedrill_core::{
 };
 use firedrill_recovery::{Measurement, SystemRecovery};
 
-use crate::load::LoadSummary;
+use crate::{cross_check, load::LoadSummary};
 
 /// An outage that no fault explains is a validity problem if it lasts at least this long.
 const UNEXPLAINED_MIN: Duration = Duration::from_millis(250);
 /// Outages are attributed to a fault for this many `stable_for` periods after the fault, or after an outage that it explains.
 const AFTERMATH_HOLDS: u32 = 5;
 
-/// Returns a description of each validity problem.
-pub(crate) fn problems(
+/// Describes each way in which the run differs from its plan, whatever the speed of the host.
+pub(crate) fn setup_problems(history: &History, torn: Option<&str>) -> Vec<String> {
+    let mut problems = Vec::from_iter(torn.map(|torn| format!("the history is truncated: {torn}")));
+    for event in &history.harness {
+        if matches!(
+            event.kind,
+            HarnessKind::NotTriggered | HarnessKind::MissingRecords | HarnessKind::HookFailed
+        ) {
+            problems.push(event.text.clone());
+        }
+    }
+    for (name, system) in &history.systems {
+        check_external_freeze(history, name, &mut problems);
+        check_external_resume(history, name, &mut problems);
+        problems.extend(cross_check::impossible_answers(history, system));
+        problems.extend(cross_check::missed_power_losses(history, system));
+    }
+    problems
+}
+
+/// Describes each validity problem that a slow host can cause too.
+pub(crate) fn timing_problems(
     history: &History,
     recovery: &BTreeMap<String, SystemRecovery>,
     load: &LoadSummary,
-    torn: Option<&str>,
 ) -> Vec<String> {
     let mut problems: Vec<String> = Vec::new();
-    problems.extend(torn.map(|torn| format!("the history is truncated: {torn}")));
-    check_generator(history, load, &mut problems);
+    check_shedding(history, load, &mut problems);
     check_harness(history, &mut problems);
     check_traffic(history, &mut problems);
     for (system, recovered) in recovery {
-        check_external_freeze(history, system, &mut problems);
-        check_external_resume(history, system, &mut problems);
         check_unexplained_outages(history, system, recovered, &mut problems);
         check_recovered(history, system, recovered, &mut problems);
     }
@@ -38,15 +54,15 @@ pub(crate) fn problems(
 }
 
 /// Returns why the run's metrics are unreliable, if they are: a driver failed, a start or stop timed out,
-/// steady state was never
-/// reached, or the generator lagged or shed load. Exceeded budgets then become inconclusive; violated checks stand.
+/// steady state was never reached, or the generator shed load. Exceeded budgets then become inconclusive; violated
+/// checks stand.
 pub(crate) fn why_metrics_invalid(history: &History, load: &LoadSummary) -> Option<String> {
     let mut problems = Vec::from_iter(driver_failure(history));
     problems.extend(timed_out(history));
     if history.has_event(HarnessKind::NotSteady) {
         problems.push("the steady state was never reached".to_owned());
     }
-    check_generator(history, load, &mut problems);
+    check_shedding(history, load, &mut problems);
     problems.into_iter().next()
 }
 
@@ -71,14 +87,19 @@ pub(crate) fn unexplained_outage(history: &History, recovery: &BTreeMap<String, 
     problems.into_iter().next()
 }
 
-fn check_generator(history: &History, load: &LoadSummary, problems: &mut Vec<String>) {
+/// Describes the generator's lag if it is beyond its limit. The bounds include it, so by itself it voids nothing.
+pub(crate) fn excessive_lag(history: &History, load: &LoadSummary) -> Option<String> {
+    let (lag, limit) = (load.lag_p99_ms, history.facts.lag_p99_ms_max);
+    (lag > limit).then(|| {
+        format!(
+            "the generator lagged by {lag:.1} ms at p99, above the {limit} ms of `validity.lag_p99`, which widens the \
+             bounds; use a quieter machine or less load"
+        )
+    })
+}
+
+fn check_shedding(history: &History, load: &LoadSummary, problems: &mut Vec<String>) {
     let facts = &history.facts;
-    if load.lag_p99_ms > facts.lag_p99_ms_max {
-        problems.push(format!(
-            "the generator lagged: {:.1} ms at p99, the limit is {:.1} ms; use a quieter machine or less load",
-            load.lag_p99_ms, facts.lag_p99_ms_max
-        ));
-    }
     #[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
     let shed = load.shed as f64 / load.offered.max(1) as f64;
     if shed > facts.shed_ratio_max {
@@ -99,13 +120,10 @@ fn check_harness(history: &History, problems: &mut Vec<String>) {
             HarnessKind::Stalled if !measured.contains(&event.at) => {}
             HarnessKind::Stalled => problems.push(format!("the harness stalled at {at:.3} s: {}", event.text)),
             HarnessKind::NotSteady => problems.push(format!("the steady state was never reached: {}", event.text)),
-            HarnessKind::NotTriggered
-            | HarnessKind::NotInSync
+            HarnessKind::NotInSync
             | HarnessKind::NotDrained
             | HarnessKind::NotFenced
             | HarnessKind::NotReadBack
-            | HarnessKind::MissingRecords
-            | HarnessKind::HookFailed
             | HarnessKind::TimedOut => problems.push(event.text.clone()),
             _ => {}
         }

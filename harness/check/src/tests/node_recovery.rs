@@ -147,6 +147,20 @@ fn violation_names_the_settle_timeout_only_if_it_ended_the_load() {
 }
 
 #[test]
+fn node_that_exited_is_not_advised_to_settle_longer() {
+    let (how, asked_for) = ("signal 9, out of memory".to_owned(), false);
+    let exit = build::process(6000, "n2", 7, ProcessChange::Ended { how, asked_for });
+    let edit = |plan: &mut serde_json::Value| plan["settle"]["within_ms"] = 5000.into();
+    let ok = |node, ms| Some(node != 2 || ms < 6000);
+    let (finding, _) = evaluate_with(vec![exit], &[(6000, 8000)], "reset", edit, ok);
+    let text = finding.counterexample.unwrap();
+    assert!(
+        text.ends_with("(reset); n2 had exited (signal 9, out of memory) and stayed down"),
+        "{text}"
+    );
+}
+
+#[test]
 fn node_that_is_down_in_bursts_fails_although_it_gets_few_requests_then() {
     let down = |ms: u64| ms >= 8000 && ms % 2000 >= 1600;
     let found = check_n2(|ms| (!down(ms) || ms % 100 == 0).then_some(!down(ms)));

@@ -1,0 +1,147 @@
+//! Compares what faults did with what clients saw. If the two contradict each other, the fault missed its target.
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use firedrill_check::{DataLoss, describe::timestamp};
+use firedrill_core::{
+    base::Nanos,
+    history::{
+        Attempt, ClockError, DiskPowerLoss, History, NodeUnreachable, Outcome, Phase, PodRestart, ProcessChange,
+        SystemView, Unreachable,
+    },
+};
+
+/// A node may serve this long before the harness notices that it has started or resumed.
+const NOTICE_DELAY: Duration = Duration::from_millis(500);
+/// Fewer acknowledged writes than this do not show that a disk is unused.
+const WRITES_MIN: usize = 5;
+/// No record of a write is smaller than the item's id.
+const RECORD_BYTES_MIN: u64 = 8;
+
+/// A time in which a node cannot have answered.
+struct Silence {
+    why: Unreachable,
+    during: Range<Nanos>,
+}
+
+/// Describes each node that answered requests while it was dead, frozen or cut off from clients.
+///
+/// Only `answered_by` counts. The node that the workload chose proves nothing, because a client may go elsewhere.
+pub(crate) fn impossible_answers(history: &History, system: &SystemView) -> Vec<String> {
+    let silences = silences(history, system);
+    let clock_error = system.events::<ClockError>().map(|it| it.error_ns).max();
+    let clock_error = Duration::from_nanos(clock_error.unwrap_or(0));
+    let mut found: BTreeMap<&str, (usize, &Silence)> = BTreeMap::new();
+    let is_served = |it: &&Attempt| it.outcome == Outcome::Ok && it.class.is_load(it.session);
+    for attempt in system.attempts.iter().filter(is_served) {
+        let Some((node, silences)) = attempt.answered_by.as_deref().and_then(|it| silences.get_key_value(it)) else {
+            continue;
+        };
+        let (sent, done) = (attempt.sent.minus(clock_error), attempt.done.plus(clock_error));
+        if let Some(silence) = silences
+            .iter()
+            .find(|it| it.during.start < sent && done < it.during.end)
+        {
+            found.entry(node).or_insert((0, silence)).0 += 1;
+        }
+    }
+    let describe = |(node, (count, first)): (&str, (usize, &Silence))| {
+        let state = match first.why {
+            Unreachable::Dead => "dead",
+            Unreachable::Frozen => "frozen",
+            Unreachable::CutOff => "cut off from clients",
+        };
+        format!(
+            "{count} requests succeeded at {node} of {} although it was confirmed {state} at {}; something else \
+             answers for it, or the client bypasses the address that it was given",
+            system.name,
+            timestamp(first.during.start)
+        )
+    };
+    found.into_iter().map(describe).collect()
+}
+
+/// Returns the times in which each node cannot have answered.
+fn silences<'a>(history: &History, system: &'a SystemView) -> BTreeMap<&'a str, Vec<Silence>> {
+    let next_run = |node: &str, after: Nanos| {
+        let mut later = system.processes.iter().filter(|it| it.node == node && it.at >= after);
+        let next = later.find(|it| matches!(it.change, ProcessChange::Started | ProcessChange::Continued));
+        next.map(|it| it.at.minus(NOTICE_DELAY))
+    };
+    let mut all: BTreeMap<&str, Vec<Silence>> = BTreeMap::new();
+    let mut add = |node: &'a str, why, from: Nanos, ends: &mut dyn Iterator<Item = Nanos>| {
+        let during = from..ends.fold(history.tear_down(), Nanos::min);
+        all.entry(node).or_default().push(Silence { why, during });
+    };
+    // A supervisor may replace a node that exits by itself long before the harness notices.
+    let exits = system.processes.iter();
+    for exit in exits.filter(|it| matches!(it.change, ProcessChange::Ended { asked_for: true, .. })) {
+        let faults = history.faults_of(&system.name);
+        let faults = faults.filter(|it| it.targets.contains(&exit.node) && it.healed.is_none_or(|at| at >= exit.at));
+        let pods = system.events::<PodRestart>();
+        let pods = pods.filter(|it| it.node == exit.node && it.at >= exit.at);
+        let ends = faults
+            .filter_map(|it| it.heal_requested)
+            .chain(pods.map(|it| it.released));
+        let mut ends = ends.chain(next_run(&exit.node, exit.at));
+        add(&exit.node, Unreachable::Dead, exit.at, &mut ends);
+    }
+    for it in system.events::<NodeUnreachable>() {
+        let fault = history.faults_of(&system.name).find(|fault| fault.id == it.fault);
+        let heal = fault.and_then(|fault| fault.heal_requested);
+        let resumed = next_run(&it.node, it.at).filter(|_| it.why != Unreachable::CutOff);
+        let mut ends = [heal, resumed, Some(it.expires)].into_iter().flatten();
+        add(&it.node, it.why, it.at, &mut ends);
+    }
+    all
+}
+
+/// Describes each power loss of a disk that did not hold the acknowledged writes.
+///
+/// A node must have used its disk if it acknowledged writes or reported being a follower. Others, such as sentinels,
+/// need not, as long as some target of the fault did.
+pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec<String> {
+    let steady = history.phases.start(Phase::Steady).unwrap_or_default();
+    let mut by_fault: BTreeMap<&str, Vec<&DiskPowerLoss>> = BTreeMap::new();
+    for loss in system.events::<DiskPowerLoss>() {
+        by_fault.entry(&loss.fault).or_default().push(loss);
+    }
+    let mut problems = Vec::new();
+    for (fault, disks) in by_fault {
+        let before = steady..disks[0].at;
+        let (mut writes, mut by_node) = (0, BTreeMap::<&str, u64>::new());
+        let items = system.items.values().filter(|it| it.sent >= steady);
+        for item in items.filter(|it| it.acked.is_some_and(|at| before.contains(&at))) {
+            writes += 1;
+            *by_node.entry(item.acked_by.as_deref().unwrap_or_default()).or_default() += 1;
+        }
+        let acknowledged = |disk: &DiskPowerLoss| by_node.get(&*disk.node).copied().unwrap_or(0);
+        let is_unused = |disk: &&DiskPowerLoss| {
+            disk.last_write < Some(steady) || disk.bytes_written < acknowledged(disk) * RECORD_BYTES_MIN
+        };
+        let holds_data = |disk: &&DiskPowerLoss| {
+            let mut statuses = system.observed.iter();
+            acknowledged(disk) > 0
+                || statuses.any(|it| {
+                    it.node == disk.node && before.contains(&it.at) && it.groups().iter().any(|group| !group.leader)
+                })
+        };
+        let mut unused: Vec<&DiskPowerLoss> = disks.iter().copied().filter(is_unused).collect();
+        if unused.len() < disks.len() {
+            unused.retain(holds_data);
+        }
+        if writes >= WRITES_MIN && !unused.is_empty() {
+            let nodes: Vec<&str> = unused.iter().map(|it| &*it.node).collect();
+            problems.push(format!(
+                "fault {fault} missed the data of {}: {writes} writes were acknowledged before it, and the disk did \
+                 not receive them; keep the node's data in `{{disk}}`, or use `kill` for a node that stores nothing",
+                nodes.join(", ")
+            ));
+        }
+    }
+    // A system that keeps writes in memory also leaves its disk unused, but then the fault has met them.
+    if !problems.is_empty() && DataLoss::count(history).lost > 0 {
+        problems.clear();
+    }
+    problems
+}

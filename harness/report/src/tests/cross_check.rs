@@ -1,0 +1,123 @@
+//! Tests of runs whose clients contradict the evidence of a fault.
+
+use firedrill_core::history::{DiskPowerLoss, NodeUnreachable, Unreachable};
+
+use super::*;
+
+/// A fault from 5 s to 8 s that clients do not notice.
+fn harmless() -> Script {
+    Script {
+        outages: vec![OutageSpec::ms(5000, 8000, Effect::Slow(1.0))],
+        ..script()
+    }
+}
+
+/// Analyzes a run with `extra` events, in which n1 is the fault's target and is asked for everything.
+fn run(answered_by: Option<&str>, extra: &[Event]) -> RunAnalysis {
+    edited(&harmless(), |events| {
+        for op in each(events, op_mut) {
+            (op.node, op.answered_by) = (Some("n1".to_owned()), answered_by.map(str::to_owned));
+        }
+        each(events, fault_mut).for_each(|fault| fault.targets = vec!["n1".to_owned()]);
+        events.extend_from_slice(extra);
+    })
+}
+
+fn killed(ms: u64) -> Event {
+    let (how, asked_for) = ("signal 9".to_owned(), true);
+    build::process(ms, "n1", 7, ProcessChange::Ended { how, asked_for })
+}
+
+fn unreachable(why: Unreachable, ms: u64) -> Event {
+    Event::custom(NodeUnreachable {
+        system: "main".to_owned(),
+        node: "n1".to_owned(),
+        fault: harmless().history().faults[0].id.clone(),
+        why,
+        at: Nanos::from_millis(ms),
+        expires: Nanos::from_millis(60_000),
+    })
+}
+
+#[test]
+fn answer_from_an_unreachable_node_is_inconclusive() {
+    for (event, state) in [
+        (killed(5010), "dead"),
+        (unreachable(Unreachable::Frozen, 5010), "frozen"),
+        (unreachable(Unreachable::CutOff, 5010), "cut off from clients"),
+    ] {
+        let events = [event];
+        let analysis = run(Some("n1"), &events);
+        assert_eq!(analysis.exits, [Exit::Inconclusive], "{state}");
+        assert_reason(
+            &analysis,
+            &format!("n1 of main although it was confirmed {state} at 5.010 s"),
+        );
+        for other in [Some("n2"), None] {
+            assert_eq!(run(other, &events).reasons, [""; 0], "{state}, {other:?}");
+        }
+    }
+}
+
+#[test]
+fn node_may_answer_once_its_heal_is_requested_or_it_runs_again() {
+    let heal = harmless().history().faults[0].heal_requested.unwrap().0 / 1_000_000;
+    for events in [
+        vec![killed(heal)],
+        vec![unreachable(Unreachable::CutOff, heal)],
+        vec![killed(5010), build::process(5400, "n1", 8, ProcessChange::Started)],
+        vec![
+            unreachable(Unreachable::Frozen, 5010),
+            build::process(5400, "n1", 7, ProcessChange::Continued),
+        ],
+    ] {
+        assert_eq!(run(Some("n1"), &events).reasons, [""; 0], "{events:?}");
+    }
+}
+
+fn power_loss(node: &str, last_write_ms: Option<u64>, bytes_written: u64) -> Event {
+    Event::custom(DiskPowerLoss {
+        system: "main".to_owned(),
+        node: node.to_owned(),
+        fault: "1-power_loss".to_owned(),
+        at: Nanos::from_millis(5000),
+        last_write: last_write_ms.map(Nanos::from_millis),
+        bytes_written,
+    })
+}
+
+#[test]
+fn power_loss_must_meet_the_data() {
+    let used = |node| power_loss(node, Some(4990), 1 << 20);
+    let follower = Event::Observed(build::observed(3000, "follower", Some(build::status(|_| {}))));
+    for (events, missed) in [
+        (vec![used("n1")], None),
+        (vec![power_loss("n1", None, 0)], Some("n1")),
+        // A file written before the load, and a heartbeat file.
+        (vec![power_loss("n1", Some(200), 1 << 20)], Some("n1")),
+        (vec![power_loss("n1", Some(4990), 40)], Some("n1")),
+        (vec![power_loss("n1", None, 0), used("n2")], Some("n1")),
+        (
+            vec![used("n1"), power_loss("follower", None, 0), follower],
+            Some("follower"),
+        ),
+        (vec![used("n1"), power_loss("sentinel", None, 0)], None),
+        (vec![power_loss("sentinel", None, 0)], Some("sentinel")),
+    ] {
+        let reasons = run(Some("n1"), &events).reasons;
+        let found = reasons
+            .iter()
+            .find_map(|it| it.strip_prefix("fault 1-power_loss missed the data of "));
+        assert_eq!(found.and_then(|it| it.split(':').next()), missed, "{events:?}");
+    }
+}
+
+#[test]
+fn power_loss_that_lost_writes_met_them() {
+    let analysis = edited(&harmless(), |events| {
+        each(events, read_mut).for_each(|read| read.items.clear());
+        events.push(power_loss("n1", None, 0));
+    });
+    assert_eq!(analysis.exit(), Exit::Violation);
+    assert!(!analysis.reasons.iter().any(|it| it.contains("missed the data")));
+}

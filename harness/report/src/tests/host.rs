@@ -1,0 +1,157 @@
+//! Tests of verdicts on an overloaded host and with a lagging generator.
+
+use firedrill_core::history::HostSample;
+
+use super::*;
+
+/// Two processors, both in demand. A thread of the run waits for a fifth of the time.
+fn busy(others: f64) -> HostSample {
+    HostSample {
+        processors: 2,
+        other_processors: Some(others),
+        other_threads: Some(1),
+        cpu_pressure: Some(0.9),
+        run_queue_ms: Some(100.0),
+        ..HostSample::default()
+    }
+}
+
+fn starved() -> HostSample {
+    HostSample {
+        run_queue_ms: Some(480.0),
+        ..busy(1.9)
+    }
+}
+
+/// Analyzes `script` with one budget, on a host that looks like `sample` throughout.
+fn on_host(script: &Script, budget: &str, sample: &HostSample, edit: impl FnOnce(&mut Vec<Event>)) -> RunAnalysis {
+    let is_slo = budget.contains(".p99") || budget.contains(".success");
+    let pointer = if is_slo { "/expect/slo" } else { "/expect/recovery" };
+    edited(&with_plan(script.clone(), pointer, json!([budget])), |events| {
+        events.extend((0..32).map(|n| {
+            let (from, at) = (Nanos::from_millis(n * 500), Nanos::from_millis(n * 500 + 500));
+            Event::Host(HostSample { from, at, ..*sample })
+        }));
+        edit(events);
+    })
+}
+
+fn exit(budget: &str, sample: &HostSample) -> Exit {
+    on_host(&script(), budget, sample, |_| {}).exit()
+}
+
+/// The outage lasts 1.2 s.
+const NEARLY_MET: &str = "send.downtime < 1s";
+
+#[test]
+fn budget_that_the_host_may_have_broken_is_inconclusive() {
+    let slow_disk = HostSample {
+        disk_latency_ms: Some(300.0),
+        ..busy(0.0)
+    };
+    let crowded = HostSample {
+        other_threads: Some(8),
+        ..busy(1.1)
+    };
+    let without_pressure = HostSample {
+        cpu_pressure: None,
+        run_queue_ms: Some(200.0),
+        ..busy(1.8)
+    };
+    for (sample, cause) in [
+        (busy(1.8), "other programs used 1.8 of 2 processors (CPU pressure 90 %)"),
+        (crowded, "other programs used 1.1 of 2 processors (CPU pressure 90 %)"),
+        (without_pressure, "other programs used 1.8 of 2 processors"),
+        (
+            HostSample {
+                steal: 0.4,
+                ..busy(0.0)
+            },
+            "steal time was 40 %",
+        ),
+        (slow_disk, "disk latency was 300 ms"),
+    ] {
+        let analysis = on_host(&script(), NEARLY_MET, &sample, |_| {});
+        assert_eq!(analysis.exits, [Exit::Inconclusive], "{cause}");
+        let first = format!("the host was overloaded for 15.0 of 15.0 s: {cause}; repeat the run on a quieter host");
+        assert_eq!(analysis.reasons[0], first);
+    }
+}
+
+#[test]
+fn own_load_and_one_busy_processor_excuse_nothing() {
+    let own_writes = HostSample {
+        disk_latency_ms: Some(300.0),
+        own_disk_bytes: 50 << 20,
+        ..busy(0.0)
+    };
+    let own_threads = HostSample {
+        other_processors: Some(0.1),
+        ..starved()
+    };
+    for sample in [busy(1.1), own_threads, own_writes] {
+        assert_eq!(exit(NEARLY_MET, &sample), Exit::Budget, "{sample:?}");
+    }
+}
+
+#[test]
+fn overload_changes_neither_a_clear_failure_nor_a_pass_nor_a_violation() {
+    for budget in [
+        "send.downtime < 300ms",
+        "send.worst_gap < 300ms",
+        "send.success >= 99.9%",
+    ] {
+        assert_eq!(exit(budget, &busy(1.8)), Exit::Budget, "{budget}");
+    }
+    let passed = on_host(&script(), "send.downtime < 5s", &starved(), |_| {});
+    assert_eq!(passed.exit(), Exit::Pass);
+    assert!(passed.warnings().any(|it| it.starts_with("the host was overloaded")));
+    let corrupt = |events: &mut Vec<Event>| each(events, delivered_mut).next().unwrap().hash ^= 1;
+    let violated = on_host(&script(), NEARLY_MET, &starved(), corrupt);
+    assert_eq!(violated.exit(), Exit::Violation);
+}
+
+#[test]
+fn slow_answers_on_an_overloaded_host_are_not_a_long_outage() {
+    let slow = Script {
+        outages: vec![OutageSpec::ms(5000, 12_000, Effect::Slow(40.0))],
+        ..script()
+    };
+    assert_eq!(on_host(&slow, NEARLY_MET, &busy(0.0), |_| {}).exit(), Exit::Budget);
+    assert_eq!(
+        on_host(&slow, NEARLY_MET, &busy(1.8), |_| {}).exit(),
+        Exit::Inconclusive
+    );
+}
+
+#[test]
+fn consequences_of_an_overload_are_folded() {
+    let kinds = [HarnessKind::Stalled, HarnessKind::NotDrained, HarnessKind::NotFenced];
+    let analysis = on_host(&script(), NEARLY_MET, &starved(), |it| it.extend(kinds.map(harness)));
+    assert_eq!((analysis.reasons.len(), analysis.consequences.len()), (4, 3));
+    assert!(analysis.reasons[0].starts_with("the host was overloaded"));
+    assert!(analysis.reasons[3].starts_with("3 more likely consequences"));
+    assert!(output(&analysis, "run.json").contains("which the overloaded host may have caused"));
+}
+
+#[test]
+fn lag_voids_a_run_only_if_it_leaves_a_budget_undecided() {
+    let healthy = Script {
+        outages: Vec::new(),
+        ..script()
+    };
+    let lagging = |budget| {
+        on_host(&healthy, budget, &HostSample::default(), |events| {
+            for op in each(events, op_mut).step_by(20) {
+                op.intended = op.intended.minus(Duration::from_millis(40));
+            }
+        })
+    };
+    let decided = lagging("send.p99 < 200ms");
+    assert_eq!(decided.exit(), Exit::Pass, "{:?}", decided.reasons);
+    assert!(decided.warnings().any(|it| it.contains("lagged by 40.0 ms")));
+    let undecided = lagging("send.p99 < 20ms");
+    assert_eq!(undecided.exits, [Exit::Inconclusive]);
+    assert!(undecided.reasons[0].contains("lagged"), "{:?}", undecided.reasons);
+    assert!(undecided.budgets[0].actual.low() < Some(20.0));
+}
