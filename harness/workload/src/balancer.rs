@@ -4,7 +4,7 @@
 //! others until a health check or another attempt succeeds there. While no node is in service, attempts go in turn to
 //! the nodes that have served before, or to all if none has.
 
-use std::{collections::BTreeSet, sync::Mutex};
+use std::{borrow::Cow, collections::BTreeSet, sync::Mutex};
 
 use firedrill_core::base::{Nanos, lock};
 
@@ -20,6 +20,7 @@ pub struct Route {
     pinned: bool,
     node: Mutex<Option<String>>,
     sent: Mutex<Option<Nanos>>,
+    timeout_reason: Mutex<Option<String>>,
 }
 
 impl Route {
@@ -48,6 +49,16 @@ impl Route {
     /// Returns the node of the latest attempt and clears it for the next.
     pub fn take_node(&self) -> Option<String> {
         lock(&self.node).take()
+    }
+
+    /// Sets what to record if the current attempt reaches its deadline, such as how much of the response arrived.
+    pub fn set_timeout_reason(&self, reason: &str) {
+        *lock(&self.timeout_reason) = Some(format!("deadline: {reason}"));
+    }
+
+    /// Returns the error of an attempt that reached its deadline, and clears it for the next.
+    pub fn take_timeout_reason(&self) -> Cow<'static, str> {
+        lock(&self.timeout_reason).take().map_or("deadline".into(), Cow::Owned)
     }
 
     /// Records when the current attempt began, if the client had to queue it.

@@ -263,7 +263,9 @@ impl Engine {
         let (mut attempt, mut traced) = (1, false);
         loop {
             traced = traced || lock(&self.sampler).sample(intent, attempt, self.clock.now());
-            let (attempt_result, mut operation) = self.attempt(intent, attempt, traced, policy.timeout, &call).await;
+            let (answer, mut operation) = self.attempt(intent, attempt, traced, policy.timeout, &call).await;
+            let timeout_reason = route.take_timeout_reason();
+            let attempt_result = answer.unwrap_or_else(|| AttemptResult::failed(CallFailure::unknown(timeout_reason)));
             operation.node = route.take_node();
             operation.sent = route.take_sent().unwrap_or(operation.sent);
             let wait = match &attempt_result.result {
@@ -286,6 +288,7 @@ impl Engine {
         }
     }
 
+    /// Makes one attempt. Its result is `None` if it timed out.
     async fn attempt<A, C, F>(
         &self,
         intent: &Intent,
@@ -293,7 +296,7 @@ impl Engine {
         traced: bool,
         timeout: Duration,
         call: &C,
-    ) -> (AttemptResult<A>, Operation)
+    ) -> (Option<AttemptResult<A>>, Operation)
     where
         C: Fn() -> F,
         F: Future<Output = AttemptResult<A>>,
@@ -311,11 +314,8 @@ impl Engine {
             self.meter().lagged(sent.since(intent.intended));
         }
         lock(&self.open).insert((intent.id, attempt), operation.clone());
-        let attempt_result = match tokio::time::timeout(timeout, ATTEMPT.scope(context, async { call().await })).await {
-            Ok(attempt_result) => attempt_result,
-            Err(_) => AttemptResult::failed(CallFailure::unknown("deadline")),
-        };
-        (attempt_result, operation)
+        let answer = tokio::time::timeout(timeout, ATTEMPT.scope(context, async { call().await })).await;
+        (answer.ok(), operation)
     }
 
     /// Returns whether the operation prepares or connects a client, and so follows no schedule.

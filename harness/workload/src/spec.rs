@@ -59,9 +59,18 @@ pub struct RequestSpec {
     /// tcp: the text to send; nothing when empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub send: String,
-    /// tcp: the expected prefix of the response.
+    /// tcp: the expected prefix of the response. http: that of the response's body.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub expect: String,
+    /// http: text that the response's body must contain.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub contains: String,
+    /// http: text that the response's body must not contain; no condition when empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub excludes: String,
+    /// http: whether to stop reading the response's body once some has arrived and the conditions are decided.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stream: bool,
     /// Starts the name of every log and fence of a put load. It keeps runs apart on a store that outlives them.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub key_scope: String,

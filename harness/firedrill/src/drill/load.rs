@@ -143,9 +143,24 @@ impl Request {
         self.with("send", text)
     }
 
-    /// tcp: sets the expected prefix of the response.
+    /// tcp: sets the expected prefix of the response. http: sets that of the response's body.
     pub fn expect(self, text: &str) -> Self {
         self.with("expect", text)
+    }
+
+    /// http: sets text that the response's body must contain.
+    pub fn contains(self, text: &str) -> Self {
+        self.with("contains", text)
+    }
+
+    /// http: sets text that the response's body must not contain.
+    pub fn excludes(self, text: &str) -> Self {
+        self.with("excludes", text)
+    }
+
+    /// http: counts the start of a body that never ends as a success.
+    pub fn stream(self) -> Self {
+        self.with("stream", true)
     }
 }
 
@@ -231,7 +246,9 @@ impl Load<'_> {
     /// tears the cluster down and runs the checks.
     ///
     /// # Errors
-    /// Fails if the run ended early. Failed checks are reported by [`Run::verdict`] instead.
+    /// Fails if the run ended early. Returns [`Error::Inconclusive`] if its final metrics contradict what
+    /// [`Fault::recovered`](super::Fault::recovered) returned. Failed checks are reported by
+    /// [`Run::verdict`] instead.
     pub async fn finish(self) -> Result<Run> {
         let run_thread = self.cluster.run_thread();
         run_thread.explain(run_thread.run().finish().await).await?;
@@ -241,6 +258,9 @@ impl Load<'_> {
             return Err(Error::from_outcome(&ended, run_thread.report(&ended.reasons)));
         }
         let analysis = report::analyze(run_thread.dir()).map_err(|error| read_error(error.to_string()))?;
+        if analysis.exit() == Exit::Inconclusive && !analysis.contradicted_recoveries().is_empty() {
+            return Err(Error::Inconclusive(run_thread.report(&ended.reasons)));
+        }
         let passed = ended.exit_code == i32::from(Exit::Pass.code());
         let failure = (!passed).then(|| Error::from_outcome(&ended, run_thread.report(&ended.reasons)));
         Ok(Run::new(analysis, failure))

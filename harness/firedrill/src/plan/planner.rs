@@ -27,6 +27,8 @@ use crate::scenario::{
 
 /// Default timeout of one attempt.
 const TIMEOUT_MS: u64 = 2000;
+/// Default of `validity.driver_stall`.
+const DRIVER_STALL_MS: u64 = 500;
 const LIST: &str = "see `firedrill list backends`";
 const KUBERNETES_MISSING: &str = "this build has no Kubernetes backend; enable the feature `kubernetes`, as in \
      `cargo install --locked --path harness/cli --features kubernetes`";
@@ -111,6 +113,10 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
             lag_p99_ms: scenario.validity.lag_p99.as_millis(),
             shed_ratio: scenario.validity.shed_percent / 100.0,
             min_operations: scenario.validity.min_operations,
+            driver_stall_ms: scenario
+                .validity
+                .driver_stall
+                .map_or(DRIVER_STALL_MS, |it| it.as_millis()),
         },
         repeat: scenario.repeat,
         scope: scenario.scope.as_ref().map(|scope| ScopePlan {
@@ -301,6 +307,9 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
                 .unwrap_or_default(),
             send: request.send.clone().unwrap_or_default(),
             expect: request.expect.clone().unwrap_or_default(),
+            contains: request.contains.clone().unwrap_or_default(),
+            excludes: request.excludes.clone().unwrap_or_default(),
+            stream: request.stream.unwrap_or_default(),
             key_scope: String::new(),
         }),
         settings: serde_json::Map::new(),

@@ -33,13 +33,14 @@ pub struct LoadEntry {
     /// Retry policy for operations that are rejected or time out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<RetryEntry>,
-    /// Maximum concurrent operations. Further operations are shed and reported. Defaults to 20000.
+    /// Operations of this load are shed and reported while this many, of all loads, are in flight on its system. Defaults to 20000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_flight_max: Option<u32>,
     /// Timeout for one attempt. Defaults to 2s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<HumanDuration>,
-    /// Rate of an additional evenly spaced probe per shard, used to measure availability gaps.
+    /// Rate of an additional evenly spaced probe per shard, used to measure availability gaps. Only one load
+    /// of a system can have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<Rate>,
     /// Name of the system, if there are several.
@@ -201,8 +202,19 @@ pub struct RequestEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send: Option<String>,
     /// tcp: the required prefix of the response. By default, any response or a closed connection counts as success.
+    /// http: the required prefix of the response's body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<String>,
+    /// http: text that the response's body must contain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub contains: Option<String>,
+    /// http: text that the response's body must not contain, such as `"errors"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub excludes: Option<String>,
+    /// http: for a response that never ends, such as an event stream. The request succeeds and is closed as soon as the
+    /// body has begun and meets `expect` and `contains`. Defaults to `false`, which waits for the end of the body.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<bool>,
 }
 
 /// The HTTP status codes that count as success.
@@ -270,11 +282,11 @@ const fn yes() -> bool {
     true
 }
 
-const fn budget_percent() -> u32 {
+pub(super) const fn budget_percent() -> u32 {
     20
 }
 
-const fn budget_per_s() -> u32 {
+pub(super) const fn budget_per_s() -> u32 {
     10
 }
 

@@ -13,6 +13,9 @@ use super::{ClientNode, connect_error::not_connected};
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How often one attempt may send a call that the node did not process.
+const SENDS_MAX: usize = 4;
+
 pub(super) struct Channels(Vec<OnceLock<Channel>>);
 
 impl Channels {
@@ -33,6 +36,35 @@ impl Channels {
     }
 }
 
+/// Makes a call, and repeats it while the node certainly did not process it, as when it retires a connection with
+/// GOAWAY. This is gRPC's transparent retry (gRFC A6); the channel reconnects by itself.
+pub(super) async fn resending<T, F>(call: impl Fn() -> F) -> Result<T, Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    for _ in 1..SENDS_MAX {
+        match call().await {
+            Err(status) if is_unprocessed(&status) => {}
+            result => return result,
+        }
+    }
+    call().await
+}
+
+/// Returns whether the call was never written, or the node declared it unprocessed (RFC 9113, section 8.7).
+fn is_unprocessed(status: &Status) -> bool {
+    let causes = std::iter::successors(status.source(), |cause| (*cause).source());
+    causes
+        .filter_map(|cause| cause.downcast_ref::<hyper::Error>())
+        .any(|error| {
+            // hyper does not export the type of HTTP/2 errors. Only streams beyond a GOAWAY's last id get the first.
+            let http2 = error.source().map(ToString::to_string).unwrap_or_default();
+            error.is_canceled()
+                || http2.starts_with("connection error received")
+                || http2.starts_with("stream error received: refused stream")
+        })
+}
+
 /// Wraps a message in a request that carries the current attempt's trace context.
 pub(super) fn traced<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
@@ -44,8 +76,11 @@ pub(super) fn traced<T>(message: T) -> Request<T> {
 
 /// Classifies a transport error. Returns `None` if `status` is an error returned by the node.
 ///
-/// Only an attempt that never connected definitely had no effect; one that failed later may have been served.
+/// Only an attempt that never connected or was not processed definitely had no effect; any other may have been served.
 pub(super) fn transport_failure(status: &Status) -> Option<CallFailure> {
+    if is_unprocessed(status) {
+        return Some(CallFailure::refused("connection closed"));
+    }
     let mut cause: &(dyn Error + 'static) = status.source()?;
     let mut connecting = false;
     loop {

@@ -12,7 +12,7 @@ use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus,
 
 use super::{
     ClientNode, ClientOptions, balancer,
-    channels::{Channels, traced, transport_failure},
+    channels::{Channels, resending, traced, transport_failure},
 };
 
 pub(super) struct GrpcHealth {
@@ -49,10 +49,13 @@ impl OpClient for GrpcHealth {
             Err(failure) => return AttemptResult::failed(failure),
         };
         let answered_by = Some(node.name.clone());
-        let request = HealthCheckRequest {
-            service: self.service.clone(),
+        let check = || async {
+            let request = HealthCheckRequest {
+                service: self.service.clone(),
+            };
+            HealthClient::new(channel.clone()).check(traced(request)).await
         };
-        match HealthClient::new(channel).check(traced(request)).await {
+        match resending(check).await {
             Ok(response) if response.get_ref().status() == ServingStatus::Serving => {
                 attempt.succeeded();
                 AttemptResult::ok((), answered_by)

@@ -1,4 +1,4 @@
-//! The HTTP/1.1 client. A response with an expected status is a success.
+//! The HTTP/1.1 client. A response with an expected status and body is a success.
 
 use std::time::Duration;
 
@@ -7,8 +7,13 @@ use firedrill_workload::{
     Balancer, Route,
     client::{AttemptResult, CallFailure, OpClient},
 };
+use hyper::header::CONTENT_ENCODING;
 
-use super::{ClientNode, ClientOptions, balancer, http1::Http1};
+use super::{
+    ClientNode, ClientOptions, balancer,
+    http_body::BodyCheck,
+    http1::{Http1, OpenResponse},
+};
 
 pub(super) struct Http {
     nodes: Vec<ClientNode>,
@@ -25,6 +30,29 @@ impl Http {
             http: Http1::default(),
             options: options.clone(),
         }
+    }
+
+    /// Reads the body as far as needed, and judges the response. The outer error means that it was cut short.
+    async fn judge(&self, mut open: OpenResponse<'_>, route: &Route) -> Result<Option<CallFailure>, CallFailure> {
+        let (options, status) = (&self.options, open.response.status().as_u16());
+        let failure = self.classify(status);
+        let mut body = BodyCheck::new(options);
+        route.set_timeout_reason(&match options.stream {
+            true => format!("status {status} arrived, but the expected start of the body did not"),
+            false => format!("status {status} arrived, but the body did not end; if it never does, set `stream: true`"),
+        });
+        let encoding = open.response.headers().get(CONTENT_ENCODING);
+        let is_unreadable = body.has_conditions() && encoding.is_some_and(|it| it != "identity");
+        while !(options.stream && (failure.is_some() || is_unreadable || body.is_decided()))
+            && let Some(chunk) = open.chunk().await?
+        {
+            body.feed(&chunk);
+        }
+        let problem = match is_unreadable {
+            true => Some("the body is compressed and cannot be checked; send `Accept-Encoding: identity`"),
+            false => body.problem(),
+        };
+        Ok(failure.or_else(|| problem.map(CallFailure::unknown)))
     }
 
     /// Returns the failure that `status` stands for, or `None` if it is expected.
@@ -59,16 +87,17 @@ impl OpClient for Http {
         };
         let node = &self.nodes[attempt.index];
         let answered_by = Some(node.name.clone());
-        let response = match self.http.call(node.address, node.tls.as_ref(), &self.options).await {
-            Ok(response) => response,
-            Err(failure) => return AttemptResult::failed(failure),
+        let exchange = async {
+            let open = self.http.send(node.address, node.tls.as_ref(), &self.options).await?;
+            self.judge(open, route).await
         };
-        match self.classify(response.status.as_u16()) {
-            None => {
+        match exchange.await {
+            Err(failure) => AttemptResult::failed(failure),
+            Ok(None) => {
                 attempt.succeeded();
                 AttemptResult::ok((), answered_by)
             }
-            Some(failure) => AttemptResult {
+            Ok(Some(failure)) => AttemptResult {
                 result: Err(failure),
                 answered_by,
             },

@@ -14,7 +14,8 @@ use firedrill_core::base::lock;
 use firedrill_workload::client::CallFailure;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{
-    Request, StatusCode,
+    Request, Response, StatusCode,
+    body::Incoming,
     client::conn::http1::{self, SendRequest},
     header,
 };
@@ -40,6 +41,30 @@ pub(crate) struct HttpResponse {
     pub(super) body: Bytes,
 }
 
+/// A response whose body is still to be read. Dropping it before the body's end closes the connection.
+pub(super) struct OpenResponse<'a> {
+    pub(super) response: Response<Incoming>,
+    http: &'a Http1,
+    address: SocketAddr,
+    sender: Option<Sender>,
+}
+
+impl OpenResponse<'_> {
+    /// Returns the next part of the body, or `None` at its end.
+    pub(super) async fn chunk(&mut self) -> Result<Option<Bytes>, CallFailure> {
+        while let Some(frame) = self.response.body_mut().frame().await {
+            let frame = frame.map_err(|_| CallFailure::unknown("answer cut short"))?;
+            if let Ok(data) = frame.into_data() {
+                return Ok(Some(data));
+            }
+        }
+        if let Some(sender) = self.sender.take() {
+            self.http.return_to_pool(self.address, sender);
+        }
+        Ok(None)
+    }
+}
+
 /// Connections to the nodes of one system. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Http1 {
@@ -53,7 +78,7 @@ impl Http1 {
             path: path.to_owned(),
             ..ClientOptions::default()
         };
-        self.call(address, None, &options).await
+        self.call(address, &options).await
     }
 
     /// Posts `json` without TLS.
@@ -64,18 +89,29 @@ impl Http1 {
             body: json.to_owned(),
             ..ClientOptions::default()
         };
-        self.call(address, None, &options).await
+        self.call(address, &options).await
     }
 
-    /// Sends one request and reads its response. If a pooled connection turns out to be closed before the request is
-    /// sent, another is used within the same attempt.
-    pub(super) async fn call(
+    async fn call(&self, address: SocketAddr, options: &ClientOptions) -> Result<HttpResponse, CallFailure> {
+        let (mut open, mut body) = (self.send(address, None, options).await?, Vec::new());
+        while let Some(data) = open.chunk().await? {
+            body.extend_from_slice(&data[..data.len().min(BODY_MAX - body.len())]);
+        }
+        let (status, body) = (open.response.status(), body.into());
+        Ok(HttpResponse { status, body })
+    }
+
+    /// Sends one request and waits for the head of its response. If a pooled connection turns out to be closed before
+    /// the request is sent, another is used within the same attempt.
+    pub(super) async fn send(
         &self,
         address: SocketAddr,
         tls: Option<&Tls>,
         options: &ClientOptions,
-    ) -> Result<HttpResponse, CallFailure> {
+    ) -> Result<OpenResponse<'_>, CallFailure> {
         let mut request = request(address, tls, options)?;
+        // Lets the runtime poll its sockets, so that a close that has already arrived is seen before the write.
+        tokio::task::yield_now().await;
         loop {
             let pool = lock(&self.pool).get_mut(&address).and_then(Vec::pop);
             let fresh = pool.is_none();
@@ -101,16 +137,12 @@ impl Http1 {
                     None => return Err(CallFailure::unknown("connection lost")),
                 },
             };
-            let status = response.status();
-            let (mut frames, mut body) = (response.into_body(), Vec::new());
-            while let Some(frame) = frames.frame().await {
-                let frame = frame.map_err(|_| CallFailure::unknown("answer cut short"))?;
-                let data = frame.data_ref().map_or(&[][..], |data| data);
-                body.extend_from_slice(&data[..data.len().min(BODY_MAX - body.len())]);
-            }
-            let body = body.into();
-            self.return_to_pool(address, sender);
-            return Ok(HttpResponse { status, body });
+            return Ok(OpenResponse {
+                response,
+                http: self,
+                address,
+                sender: Some(sender),
+            });
         }
     }
 

@@ -9,6 +9,7 @@ mod etcd;
 mod grpc_health;
 mod http;
 mod http1;
+mod http_body;
 mod redis;
 mod tcp;
 #[cfg(test)]
@@ -96,7 +97,7 @@ const BUILT_IN: &[ClientInfo] = &[
     },
     ClientInfo {
         name: "http",
-        description: "sends an HTTP/1.1 request, optionally over TLS; the expected status, by default any 2xx, is a success",
+        description: "sends an HTTP/1.1 request, optionally over TLS; the expected status, by default any 2xx, with the expected body is a success",
         stores_items: false,
         open: |nodes, options| Arc::new(http::Http::new(nodes, options)),
         status_probe: None,

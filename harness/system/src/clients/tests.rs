@@ -536,3 +536,190 @@ async fn https_verifies_the_issuer_and_the_server_name() {
         assert!(ok || text.starts_with("TLS: invalid peer certificate"), "{text}");
     }
 }
+
+#[tokio::test]
+async fn http_body_conditions_decide_success() {
+    let late_error: &str = format!("data{}errors", "x".repeat(5 << 20)).leak();
+    let options = ClientOptions {
+        expect: "data".to_owned(),
+        excludes: "errors".to_owned(),
+        ..ClientOptions::default()
+    };
+    for (status, body, expected) in [
+        ("200 OK", "data: 1", "n1"),
+        ("200 OK", "errors: 1", "does not start with"),
+        ("200 OK", late_error, "`excludes`"),
+        ("200 OK\r\ncontent-encoding: gzip", "data: 1", "compressed"),
+        ("500 Internal Server Error", "data: 1", "status 500"),
+    ] {
+        let server = server(move |stream, _| answer_all(stream, status, body)).await;
+        let (failure, text) = outcome(&request(&client("http", &[server.address], &options)).await);
+        assert_eq!(failure, (expected != "n1").then_some(Outcome::Unknown), "{text}");
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn endless_body_is_explained_or_counted_by_its_start() {
+    let events = server(|mut stream, _| async move {
+        read_request(&mut stream).await;
+        let _ = stream.write_all(b"HTTP/1.1 200 OK\r\n\r\ndata: 1\n\n").await;
+        read_request(&mut stream).await;
+    })
+    .await;
+    for (expect, expected) in [("", None), ("data:", None), ("event:", Some(Outcome::Unknown))] {
+        let options = ClientOptions {
+            stream: true,
+            expect: expect.to_owned(),
+            ..ClientOptions::default()
+        };
+        let answered = request(&client("http", &[events.address], &options)).await;
+        assert_eq!(outcome(&answered).0, expected, "{expect}");
+    }
+    let (whole, route) = (
+        client("http", &[events.address], &ClientOptions::default()),
+        Route::default(),
+    );
+    let explained = async {
+        while !route
+            .take_timeout_reason()
+            .contains("status 200 arrived, but the body did not end")
+        {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        answered = whole.request(&route) => panic!("{answered:?}"),
+        explained = tokio::time::timeout(TEST_TIMEOUT, explained) => explained.unwrap(),
+    }
+}
+
+#[tokio::test]
+async fn http_close_that_arrived_before_the_request_is_not_a_failure() {
+    use std::io::{Read as _, Write as _};
+
+    for header in ["", "connection: close\r\n"] {
+        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let client = client("http", &[listener.local_addr().unwrap()], &ClientOptions::default());
+        let (answered, connections) = std::sync::mpsc::sync_channel(3);
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().take(3).map(Result::unwrap) {
+                assert!(stream.read(&mut [0; 4096]).unwrap() > 0);
+                let response = format!("HTTP/1.1 200 OK\r\n{header}content-length: 0\r\n\r\n");
+                stream.write_all(response.as_bytes()).unwrap();
+                answered.send(stream).unwrap();
+            }
+        });
+        for round in 1..=3 {
+            assert_eq!(
+                outcome(&request(&client).await),
+                (None, "n1".to_owned()),
+                "round {round}"
+            );
+            // The runtime does not run between this close and the next request.
+            drop(connections.recv_timeout(TEST_TIMEOUT).unwrap());
+        }
+    }
+}
+
+/// What an HTTP/2 server does with the first call on a connection.
+#[derive(Clone, Copy, Debug)]
+enum Http2Reaction {
+    /// Sends GOAWAY with this last stream id, and closes. The call has id 1.
+    GoAway(u8),
+    /// Resets the stream with this error code.
+    Reset(u8),
+    /// Sends GOAWAY, answers the call, and keeps the connection open.
+    AnswerAndRetire,
+}
+
+/// Serves one call with raw HTTP/2 frames. Its answer is an empty message.
+async fn react(mut stream: TcpStream, reaction: Http2Reaction, calls: Arc<AtomicUsize>) -> std::io::Result<()> {
+    let frame = |kind: u8, flags: u8, id: u8, payload: &[u8]| {
+        [
+            &[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, id],
+            payload,
+        ]
+        .concat()
+    };
+    let go_away = |last| frame(7, 0, 0, &[0, 0, 0, last, 0, 0, 0, 0]);
+    stream.read_exact(&mut [0; 24]).await?;
+    stream.write_all(&frame(4, 0, 0, &[])).await?;
+    loop {
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).await?;
+        let length = u16::from_be_bytes([head[1], head[2]]);
+        stream.read_exact(&mut vec![0; length.into()]).await?;
+        // A DATA frame with END_STREAM completes a call.
+        if head[3..5] != [0, 1] {
+            continue;
+        }
+        calls.fetch_add(1, Ordering::SeqCst);
+        let id = head[8];
+        let frames = match reaction {
+            Http2Reaction::GoAway(last) => go_away(last),
+            Http2Reaction::Reset(code) if id == 1 => frame(3, 0, id, &[0, 0, 0, code]),
+            Http2Reaction::Reset(_) | Http2Reaction::AnswerAndRetire => [
+                go_away(id),
+                frame(1, 4, id, b"\x88\x00\x0ccontent-type\x10application/grpc"),
+                frame(0, 0, id, &[0, 0, 0, 0, 0]),
+                frame(1, 5, id, b"\x00\x0bgrpc-status\x010"),
+            ]
+            .concat(),
+        };
+        stream.write_all(&frames).await?;
+        if matches!(reaction, Http2Reaction::GoAway(_)) {
+            stream.shutdown().await?;
+        }
+    }
+}
+
+#[tokio::test]
+async fn grpc_clients_resend_only_calls_that_were_not_processed() {
+    use Http2Reaction::{AnswerAndRetire, GoAway, Reset};
+
+    // An empty health response means UNKNOWN, which shows that the call was answered.
+    for (kind, answer) in [("grpc_health", "UNKNOWN"), ("etcd", "n1")] {
+        for (first, expected, sends) in [
+            (AnswerAndRetire, answer, 1),
+            (GoAway(0), answer, 2),
+            (Reset(7), answer, 2),
+            (GoAway(1), "connection lost", 1),
+            (Reset(2), "connection lost", 1),
+        ] {
+            let calls = Arc::new(AtomicUsize::new(0));
+            let count = Arc::clone(&calls);
+            let server = server(move |stream, index| {
+                let served = react(
+                    stream,
+                    if index == 0 { first } else { AnswerAndRetire },
+                    Arc::clone(&count),
+                );
+                async move { drop(served.await) }
+            })
+            .await;
+            let client = client(kind, &[server.address], &ClientOptions::default());
+            let (_, text) = outcome(&request(&client).await);
+            assert_eq!(
+                (&*text, calls.load(Ordering::SeqCst)),
+                (expected, sends),
+                "{kind}, {first:?}"
+            );
+            for _ in 0..3 {
+                assert_eq!(outcome(&request(&client).await).1, answer, "{kind}, after {first:?}");
+            }
+        }
+        let calls = Arc::new(AtomicUsize::new(0));
+        let refusing = server(move |stream, _| {
+            let served = react(stream, GoAway(0), Arc::clone(&calls));
+            async move { drop(served.await) }
+        })
+        .await;
+        let answered = request(&client(kind, &[refusing.address], &ClientOptions::default())).await;
+        assert_eq!(
+            outcome(&answered),
+            (Some(Outcome::Failed), "connection closed".to_owned())
+        );
+    }
+}

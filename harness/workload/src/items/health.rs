@@ -63,7 +63,7 @@ async fn check(shared: Arc<Shared>, index: usize, node: String) {
     let sent = engine.clock.now();
     let error = match tokio::time::timeout(timeout, shared.client.request(&route)).await {
         Ok(attempt_result) => attempt_result.result.err().map(|failure| failure.reason),
-        Err(_) => Some("deadline".to_owned()),
+        Err(_) => Some(route.take_timeout_reason().into_owned()),
     };
     engine.recorder.record(Event::HealthCheck(HealthCheck {
         system: engine.system.clone(),

@@ -31,7 +31,7 @@ use self::api::{
 };
 use super::{
     ClientNode, ClientOptions, balancer,
-    channels::{Channels, traced, transport_failure},
+    channels::{Channels, resending, traced, transport_failure},
     fence_key,
 };
 
@@ -69,7 +69,7 @@ impl Etcd {
     /// Makes one attempt on the node that the balancer picks.
     async fn call<Q, A>(&self, route: &Route, method: &'static str, request_body: Q) -> AttemptResult<A>
     where
-        Q: prost::Message + 'static,
+        Q: prost::Message + Clone + 'static,
         A: prost::Message + Default + 'static,
     {
         let Some(attempt) = self.balancer.pick(route) else {
@@ -80,16 +80,16 @@ impl Etcd {
             Ok(channel) => channel,
             Err(failure) => return AttemptResult::failed(failure),
         };
-        let mut grpc = Grpc::new(channel).max_decoding_message_size(RESPONSE_MAX);
-        let in_flight = async {
+        let send = || async {
+            let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(RESPONSE_MAX);
             grpc.ready()
                 .await
                 .map_err(|error| Status::from_error(Box::new(error)))?;
             let codec: ProstCodec<Q, A> = ProstCodec::default();
             let path = PathAndQuery::from_static(method);
-            grpc.unary(traced(request_body), path, codec).await
+            grpc.unary(traced(request_body.clone()), path, codec).await
         };
-        let result = in_flight
+        let result = resending(send)
             .await
             .map(tonic::Response::into_inner)
             .map_err(|status| classify(&status));
