@@ -293,7 +293,7 @@ fn resume_dir(dir: &Path) -> PathBuf {
 
 fn job(loaded: &LoadedScenario, scenario: &str, seed: u64) -> Job {
     Job {
-        yaml: loaded.text.clone(),
+        yaml: loaded.standalone_text(),
         path: loaded.path.clone(),
         scenario: scenario.to_owned(),
         seed,

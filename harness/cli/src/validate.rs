@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use firedrill::{
     plan,
-    scenario::{OnSystemError, ScenarioError},
+    scenario::{OnSystemError, ScenarioError, load_preset},
 };
 use firedrill_core::base::Exit;
 use serde_json::json;
@@ -27,7 +27,7 @@ but is still valid; `firedrill plan` fails on it.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Scenario files, directories that contain them, or names of scenarios in scenarios/
+    /// Scenario or preset files, directories that contain them, or names of scenarios in scenarios/
     #[arg(required = true)]
     files: Vec<PathBuf>,
     /// Use another system: a preset, a preset file or a scenario file; see `firedrill list presets`
@@ -83,7 +83,8 @@ pub(crate) fn main(args: &Args) -> Exit {
 
 fn validate_file(path: &std::path::Path, system: Option<&str>) -> Finding {
     // The scenario must also be valid in each of its profiles.
-    let mut loaded = scenarios::load(path).and_then(|loaded| loaded.all_profiles().map(|_| loaded));
+    let scenario = || scenarios::load(path).and_then(|loaded| loaded.all_profiles().map(|_| loaded));
+    let mut loaded = load_preset(path).unwrap_or_else(scenario);
     let mut unsupported = None;
     if let (Ok(own), Some(system)) = (&loaded, system) {
         match own.on_system(system) {

@@ -36,7 +36,7 @@ impl Candidate {
     /// Returns the scenario without its thresholds and expected outcomes.
     pub(super) fn new(loaded: &LoadedScenario) -> Result<Self, serde_saphyr::Error> {
         let scenario = &loaded.scenario;
-        let mut document: Value = serde_saphyr::from_str(&loaded.text)?;
+        let mut document: Value = serde_saphyr::from_str(&loaded.standalone_text())?;
         document["description"] = format!("A fault schedule for {}.", scenario.name.as_str()).into();
         document["expect"] = json!({ "checks": scenario.expect.checks });
         document["settle"]["timeout"] = json!(scenario.settle.timeout.max(TIMEOUT_MIN));

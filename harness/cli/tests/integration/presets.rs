@@ -130,3 +130,37 @@ fn outages_plan_on_every_preset_or_name_the_missing_key() {
         "{refused:?}"
     );
 }
+
+#[test]
+fn preset_file_is_relative_to_the_file_that_names_it() {
+    let bench = Bench::new();
+    std::fs::create_dir(bench.path("shared")).unwrap();
+    let write = |name: &str, text: &str| {
+        std::fs::write(bench.path(name), text).unwrap();
+        bench.path(name).display().to_string()
+    };
+    let base = "system: { kind: scripted, nodes: 2, outages: [] }\nload: [{ put: { keys: 3 }, rate: 7/s }]";
+    let base_file = write("shared/base.yaml", base);
+    let ours = write("shared/ours.yaml", "system: { preset: base.yaml, nodes: 4 }");
+    let header = "version: 2\nname: x\ndescription: X.\n";
+    let file = write(
+        "x.yaml",
+        &format!("{header}system: {{ preset: shared/ours.yaml, zones: [a] }}"),
+    );
+    let loaded = scenario::load(file.as_ref()).unwrap();
+    let inline = format!("{header}{}", base.replace("nodes: 2", "nodes: 4, zones: [a]"));
+    assert_eq!(loaded.scenario, scenario::read("x.yaml", &inline).unwrap().scenario);
+    let elsewhere = scenario::read("/nowhere/x.yaml", &loaded.standalone_text()).unwrap();
+    assert_eq!(elsewhere.scenario, loaded.scenario);
+    assert_output(&bench.output(&["validate", &file, &ours, &base_file]), 0, &["ok "]);
+    for (text, expected) in [
+        (&*base.replace("keys: 3", "keys: 0"), "base.yaml:2:"),
+        ("system: { preset: ./ours.yaml }", "check for a cycle"),
+        ("system: { preset: ./gone.yaml }", "there is no preset file"),
+    ] {
+        write("shared/base.yaml", text);
+        for file in [&file, &ours, &base_file] {
+            assert_output(&bench.output(&["validate", file]), 3, &[expected]);
+        }
+    }
+}

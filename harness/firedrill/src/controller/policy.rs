@@ -23,6 +23,17 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// Checks a scenario before it is parsed. Errors quote a preset file, so naming one could disclose any file.
+    pub(super) fn check_text(&self, yaml: &str) -> Result<(), RunError> {
+        match crate::scenario::preset_file(yaml).filter(|_| !self.any) {
+            None => Ok(()),
+            Some(file) => Err(RunError::NotAllowed(format!(
+                "the scenario uses the preset file `{file}`, which this controller does not allow; send the system \
+                 itself, as `firedrill run --controller` does"
+            ))),
+        }
+    }
+
     /// Checks a run before planning reads any file that it names. `dir` is its directory, if the caller chose one.
     pub(super) fn check(&self, systems: &[SystemSpec], backend: &str, dir: Option<&Path>) -> Result<(), RunError> {
         if let Some(dir) = dir.filter(|dir| !is_below(dir, Path::new(RUNS_DIR))) {
@@ -133,6 +144,17 @@ fn is_below(path: &Path, top: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn preset_files_are_not_read_for_restricted_callers() {
+        for (yaml, is_allowed) in [
+            ("system: { preset: etcd }", true),
+            ("system: { preset: /etc/shadow }", false),
+            ("systems: { a: { preset: ours.yaml } }", false),
+        ] {
+            assert_eq!(Policy::default().check_text(yaml).is_ok(), is_allowed, "{yaml}");
+        }
+    }
 
     #[test]
     fn only_paths_that_resolve_below_the_directory_are_accepted() {

@@ -162,6 +162,9 @@ impl Controller {
         } else {
             &request.path
         };
+        if let Some(policy) = &self.policy {
+            policy.check_text(&request.yaml)?;
+        }
         let scenario =
             scenario::read_with(path, &request.yaml, driver).map_err(|error| RunError::Invalid(error.render(false)))?;
         let backend = if request.backend.is_empty() {

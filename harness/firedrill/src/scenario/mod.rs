@@ -47,7 +47,8 @@ pub use model::{
 pub use names::UnknownName;
 pub use paths::{covers, numbers};
 pub use portable::{OnSystemError, PortableEntry, TimelineEntry};
-pub use preset::Preset;
+pub(crate) use preset::preset_file;
+pub use preset::{Preset, load_preset};
 pub use provenance::{Provenance, ProvenanceEntry};
 pub(crate) use reader::options as yaml_limits;
 pub(crate) use reader::read_with;

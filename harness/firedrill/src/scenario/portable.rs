@@ -180,7 +180,7 @@ fn system_sections(system: &str) -> Result<(Value, Option<String>), ScenarioErro
         file = untyped(system, &text)?;
     }
     keep_spelling(&mut file, &text);
-    file = preset::expand(system, &text, &file, Driver::Steps)?.unwrap_or(file);
+    file = preset::expand(system, &text, &file, Driver::Steps)?.map_or(file, |it| it.value);
     if is_scenario {
         // Its budgets refer to its own steps.
         let standby = json!({ "expect": { "standby_nodes": file["expect"]["standby_nodes"] } });
@@ -189,14 +189,6 @@ fn system_sections(system: &str) -> Result<(Value, Option<String>), ScenarioErro
             keys.retain(|key, _| kept.contains(&key.as_str()));
         }
         merge(&mut file, &standby);
-    }
-    // These are relative to the system's file, but will be read relative to the scenario's.
-    for pointer in ["/system/compose", "/system/tls/ca"] {
-        if let Some(Value::String(relative)) = file.pointer_mut(pointer)
-            && let Ok(absolute) = std::path::absolute(path.with_file_name(&relative))
-        {
-            *relative = absolute.display().to_string();
-        }
     }
     Ok((preset::sections(system, &text, &file)?, Some(text)))
 }

@@ -1,6 +1,9 @@
-//! Presets: the systems in `scenarios/presets/`, which `system: { preset: NAME }` starts from.
+//! Presets: the systems that `system: { preset: NAME_OR_FILE }` starts from. Those in `scenarios/presets/` are built in.
 
-use std::sync::LazyLock;
+use std::{
+    path::{Path, PathBuf},
+    sync::LazyLock,
+};
 
 use firedrill_core::base::did_you_mean;
 use include_dir::{Dir, include_dir};
@@ -9,9 +12,10 @@ use serde_json::{Value, json};
 
 use super::{
     error::ScenarioError,
-    layers::{keep_spelling, merge},
+    layers::{Source, keep_spelling, merge, read_merged},
     locate::locate,
-    reader::{options, untyped},
+    model::VERSION,
+    reader::{LoadedScenario, options, read_text, untyped},
     rules::Driver,
 };
 
@@ -19,6 +23,9 @@ static FILES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../scenarios/preset
 
 /// The sections besides `system` for which a preset can give defaults.
 const DEFAULTS: [&str; 5] = ["load", "steady_state", "settle", "drain_timeout", "expect"];
+
+/// Maximum length of a chain of preset files that start from each other.
+const DEPTH_MAX: usize = 4;
 
 /// A built-in definition of a system.
 #[derive(Clone, Debug)]
@@ -72,7 +79,7 @@ impl Preset {
     }
 }
 
-/// Returns the scenario sections that the preset file `file` provides.
+/// Returns the scenario sections that the preset file `file` provides, with paths that are valid in any directory.
 pub(super) fn sections(path: &str, text: &str, file: &Value) -> Result<Value, ScenarioError> {
     let known = || ["description", "install", "system"].into_iter().chain(DEFAULTS);
     let mut sections = file.as_object().cloned().unwrap_or_default();
@@ -89,28 +96,150 @@ pub(super) fn sections(path: &str, text: &str, file: &Value) -> Result<Value, Sc
     if let Some(install) = sections.remove("install") {
         sections["system"]["install"] = install;
     }
-    Ok(sections.into())
+    let mut sections = Value::from(sections);
+    for pointer in ["/system/compose", "/system/tls/ca"] {
+        if let Some(Value::String(relative)) = sections.pointer_mut(pointer)
+            && let Ok(absolute) = std::path::absolute(Path::new(path).with_file_name(&relative))
+        {
+            *relative = absolute.display().to_string();
+        }
+    }
+    Ok(sections)
+}
+
+/// A file with its presets filled in.
+pub(super) struct Expanded {
+    pub(super) value: Value,
+    /// The path and text of each preset file that went into it.
+    files: Vec<(String, String)>,
+}
+
+impl Expanded {
+    /// Returns whether a preset file went into it.
+    pub(super) const fn uses_files(&self) -> bool {
+        !self.files.is_empty()
+    }
+
+    /// Parses the result as a scenario. An error is located in the file at `path` or in the preset file that caused it.
+    pub(super) fn read(&self, path: &str, text: &str, driver: Driver) -> Result<LoadedScenario, ScenarioError> {
+        let files = self.files.iter().map(|(path, text)| (path.as_str(), text.as_str()));
+        let sources = std::iter::once((path, text)).chain(files);
+        let sources: Vec<_> = sources
+            .map(|(path, text)| Source {
+                path,
+                text,
+                prefix: &[],
+            })
+            .collect();
+        read_merged(path, &self.value, driver, &sources)
+    }
+}
+
+/// Returns the value of `preset` in `system` if it is a path rather than a name.
+fn file_of(system: &Value) -> Option<&str> {
+    let is_path = |it: &&str| it.contains('/') || [".yaml", ".yml"].iter().any(|suffix| it.ends_with(suffix));
+    system["preset"].as_str().filter(is_path)
+}
+
+fn systems_of(file: &Value) -> impl Iterator<Item = &Value> {
+    let several = file["systems"].as_object().into_iter().flat_map(|it| it.values());
+    several.chain([&file["system"]])
+}
+
+/// Returns the first preset file that the scenario in `text` names, without reading it.
+pub(crate) fn preset_file(text: &str) -> Option<String> {
+    systems_of(&untyped("", text).ok()?)
+        .find_map(file_of)
+        .map(str::to_owned)
+}
+
+/// Reads the preset file that has this `text`. `depth` counts the files that led to it.
+fn read_file(path: &str, text: &str, depth: usize) -> Result<Expanded, ScenarioError> {
+    let mut value = untyped(path, text)?;
+    keep_spelling(&mut value, text);
+    let mut own = expand_at(path, text, &value, Driver::Steps, depth)?.unwrap_or(Expanded {
+        value,
+        files: Vec::new(),
+    });
+    own.value = sections(path, text, &own.value)?;
+    Ok(own)
+}
+
+/// Validates a preset file as a scenario without steps. Returns `None` if the file is not a preset: if it has a
+/// `version`, a `name` or `steps`, or no `system`.
+#[must_use]
+pub fn load_preset(path: &Path) -> Option<Result<LoadedScenario, ScenarioError>> {
+    let (name, text) = (path.display().to_string(), read_text(path).ok()?);
+    let file = untyped(&name, &text).ok()?;
+    let is_preset =
+        file.get("system").is_some() && ["version", "name", "steps"].iter().all(|key| file.get(key).is_none());
+    is_preset.then(|| {
+        let mut preset = read_file(&name, &text, 1)?;
+        let header = json!({ "version": VERSION, "name": "preset", "description": "A preset." });
+        merge(&mut preset.value, &header);
+        // Like a cluster, a preset may leave the load and the faults to others.
+        preset.read(&name, &text, Driver::Caller)
+    })
+}
+
+impl LoadedScenario {
+    /// Returns text that gives the same scenario without reading a preset file, for another directory or host.
+    #[must_use]
+    pub fn standalone_text(&self) -> String {
+        self.inlined.as_ref().unwrap_or(&self.text).clone()
+    }
 }
 
 /// Returns `file` with its presets filled in, or `None` if it names none.
-pub(super) fn expand(path: &str, text: &str, file: &Value, driver: Driver) -> Result<Option<Value>, ScenarioError> {
-    let has_preset = |system: &Value| system.get("preset").is_some();
-    let mut several = file["systems"].as_object().into_iter().flatten();
-    if !has_preset(&file["system"]) && !several.any(|(_, system)| has_preset(system)) {
+pub(super) fn expand(path: &str, text: &str, file: &Value, driver: Driver) -> Result<Option<Expanded>, ScenarioError> {
+    expand_at(path, text, file, driver, 0)
+}
+
+fn expand_at(
+    path: &str,
+    text: &str,
+    file: &Value,
+    driver: Driver,
+    depth: usize,
+) -> Result<Option<Expanded>, ScenarioError> {
+    if systems_of(file).all(|system| system.get("preset").is_none()) {
         return Ok(None);
     }
-    let mut file = file.clone();
+    let (mut file, mut files) = (file.clone(), Vec::new());
     keep_spelling(&mut file, text);
     // Fills in the system at `keys`, and returns the preset's other sections.
-    let fill = |system: &mut Value, keys: &[&str]| -> Result<Value, ScenarioError> {
+    let mut fill = |system: &mut Value, keys: &[&str]| -> Result<Value, ScenarioError> {
+        let preset_path =
+            file_of(system).map(|it| Path::new(path).with_file_name(it).components().collect::<PathBuf>());
         let Some(name) = system.as_object_mut().and_then(|keys| keys.remove("preset")) else {
             return Ok(json!({}));
         };
-        let preset = Preset::named(name.as_str().unwrap_or(&name.to_string())).map_err(|message| {
+        let invalid = |message: String| {
             let keys: Vec<String> = keys.iter().chain(&["preset"]).map(|key| (*key).to_owned()).collect();
             ScenarioError::located(path, text, locate(text, options(), &keys, false), &message)
-        })?;
-        let mut sections = preset.sections()?;
+        };
+        let mut sections = match preset_path {
+            None => Preset::named(name.as_str().unwrap_or(&name.to_string()))
+                .map_err(invalid)?
+                .sections()?,
+            Some(_) if depth == DEPTH_MAX => {
+                return Err(invalid(format!(
+                    "more than {DEPTH_MAX} preset files start from each other; check for a cycle"
+                )));
+            }
+            Some(file) if !file.is_file() => {
+                let file = file.display();
+                return Err(invalid(format!(
+                    "there is no preset file `{file}`; write a path relative to this file"
+                )));
+            }
+            Some(file) => {
+                let (path, text) = (file.display().to_string(), read_text(&file)?);
+                let preset = read_file(&path, &text, depth + 1)?;
+                files.extend(std::iter::once((path, text)).chain(preset.files));
+                preset.value
+            }
+        };
         merge(&mut sections["system"], system);
         *system = sections["system"].take();
         Ok(sections)
@@ -127,19 +256,22 @@ pub(super) fn expand(path: &str, text: &str, file: &Value, driver: Driver) -> Re
             file = defaults;
         }
     }
-    Ok(Some(file))
+    Ok(Some(Expanded { value: file, files }))
 }
 
 /// Adds `preset` to the schema of a system. The model lacks that key, because it is replaced before parsing.
 pub(super) fn add_to_schema(schema: &mut Schema) {
     let mut value = Value::from(std::mem::take(schema));
+    let names: Vec<&str> = Preset::all().iter().map(|preset| preset.name).collect();
     let patch = json!({
         "properties": { "preset": {
-            "description": "Starts from a built-in system; see `firedrill list presets`. The other keys override it: maps \
+            "description": "Starts from a built-in system (see `firedrill list presets`), or from a preset file such as \
+                `./ours.yaml`, relative to this file. The other keys override it: maps \
                 merge by key, null removes a key, and other values replace the preset's. With `system`, the preset also \
                 gives defaults for `load`, `steady_state`, `settle`, `drain_timeout` and `expect`.",
             "type": "string",
-            "enum": Preset::all().iter().map(|preset| preset.name).collect::<Vec<_>>(),
+            "pattern": format!(r"^({})$|/|\.ya?ml$", names.join("|")),
+            "examples": names,
         } },
         "required": null,
         "anyOf": [{ "required": ["kind"] }, { "required": ["preset"] }],

@@ -11,7 +11,6 @@ use serde_saphyr::Options;
 
 use super::{
     error::ScenarioError,
-    layers::{Source, read_merged},
     locate::locate,
     model::Scenario,
     preset,
@@ -31,6 +30,8 @@ pub struct LoadedScenario {
     pub path: String,
     /// The file's text.
     pub text: String,
+    /// The text with its preset files filled in, if it names any.
+    pub inlined: Option<String>,
 }
 
 pub(crate) fn options() -> Options {
@@ -90,10 +91,10 @@ pub(crate) fn read_with(path: &str, text: &str, driver: Driver) -> Result<Loaded
         }
     }
     if let Some(expanded) = preset::expand(path, text, &value, driver)? {
-        let prefix = &[];
-        let loaded = read_merged(path, &expanded, driver, &[Source { path, text, prefix }])?;
-        let text = text.to_owned();
-        return Ok(LoadedScenario { text, ..loaded });
+        let mut loaded = expanded.read(path, text, driver)?;
+        let merged = std::mem::replace(&mut loaded.text, text.to_owned());
+        loaded.inlined = expanded.uses_files().then_some(merged);
+        return Ok(loaded);
     }
     if let Err(error) = check_registered(&value) {
         let location = locate(text, options(), &error.path, error.in_key);
@@ -106,6 +107,7 @@ pub(crate) fn read_with(path: &str, text: &str, driver: Driver) -> Result<Loaded
         scenario,
         path: path.to_owned(),
         text: text.to_owned(),
+        inlined: None,
     })
 }
 

@@ -51,7 +51,8 @@ impl Templates {
     }
 
     fn text(&mut self, text: &str, path: &str, findings: &mut Findings<'_>) {
-        self.uses_disk |= Template::parse(text).is_ok_and(|text| text.fields().any(|field| field.name == "disk"));
+        let is_disk = |name: &str| name.rsplit('.').next() == Some("disk");
+        self.uses_disk |= Template::parse(text).is_ok_and(|text| text.fields().any(|field| is_disk(&field.name)));
         let fields: Vec<&str> = self.fields.iter().map(String::as_str).collect();
         template(text, &fields, &self.ports, path, findings);
     }
@@ -85,17 +86,17 @@ pub(super) fn commands(system: &SystemEntry, path: &str, findings: &mut Findings
             findings,
         );
     }
-    findings.check(
-        templates.uses_disk || system.disk.is_none(),
-        &format!("{path}.disk"),
-        || "the disk is unused; put `{disk}` in the command or environment as the data directory".to_owned(),
-    );
     templates.command(&admin.init, &format!("{path}.init"), findings);
     templates.command(&admin.setup, &format!("{path}.setup"), findings);
     for (name, role) in &admin.roles {
         let init = role.init.as_deref().unwrap_or_default();
         templates.command(init, &format!("{path}.roles.{name}.init"), findings);
     }
+    findings.check(
+        templates.uses_disk || system.disk.is_none(),
+        &format!("{path}.disk"),
+        || "the disk is unused; put `{disk}` in `command`, `env`, `init` or `setup` as the data directory".to_owned(),
+    );
     roles(system, path, findings);
     if let Some(release) = &admin.release {
         findings.check(admin.releases.contains_key(release), &format!("{path}.release"), || {
