@@ -58,7 +58,8 @@ pub(crate) fn markdown() -> String {
                 Unit::Count => "number",
             };
             let sections = match metric.scope {
-                Scope::Service => "steady_state, slo",
+                Scope::Service if matches!(metric.name, "success" | "p50" | "p99") => "steady_state, slo",
+                Scope::Service => "slo",
                 Scope::Recovery => "recovery",
                 Scope::Operation => "operations",
             };
@@ -71,7 +72,7 @@ pub(crate) fn markdown() -> String {
         .collect();
     out += "\nConditions and budgets have the form `class.metric OP value`, with an optional selector: \
      `deliver[zone:europe].drained < 5s`. Metrics of admin operations use the class `operation`: \
-     `operation[fault:1-rolling_restart].failed < 1`.\n";
+     `operation[fault:1-rolling_restart].failed < 1`. See [selectors](recovery-time.md#selectors).\n";
     table(&mut out, "Metrics", ["name", "unit; used in", "description"], &metrics);
     let injected_bugs: Vec<[String; 3]> = injected_bugs()
         .iter()

@@ -1,9 +1,13 @@
 //! Evaluates the scenario's budgets against the measured metrics.
 
-use std::{collections::BTreeMap, time::Duration};
+#[cfg(test)]
+mod selector_tests;
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{
+        Nanos,
         expr::{EVERY_FAULT, Expr, Op, Scope, Unit},
         millis,
     },
@@ -105,7 +109,9 @@ fn evaluate_budget(
             })
             .map(|(_, measurement)| measurement)
             .collect(),
-        Scope::Service => systems.map(|(name, _)| service_metric(history, name, expr)).collect(),
+        Scope::Service => systems
+            .flat_map(|(name, _)| service_metrics(history, name, expr))
+            .collect(),
         Scope::Operation => {
             let is_selected = |it: &&OperationMetrics| {
                 expr.system().is_none_or(|wanted| wanted == it.system)
@@ -136,7 +142,7 @@ fn evaluate_budget(
 /// Returns the verdict for one measurement, and the reason unless it is a plain comparison.
 fn evaluate(history: &History, expr: &Expr, measurement: Measurement) -> (BudgetVerdict, String) {
     let result = match measurement {
-        Measurement::Value { value, bound } => compare_with_limit(expr, value, bound),
+        Measurement::Value { .. } => compare_with_limit(expr, measurement),
         Measurement::Never if outlasts_run(history, expr) => (
             BudgetVerdict::Unknown,
             "the run ended before the budget was used up; raise `settle.timeout`".to_owned(),
@@ -170,7 +176,10 @@ fn evaluate(history: &History, expr: &Expr, measurement: Measurement) -> (Budget
 
 /// Returns whether the load ended too early to show that a recovery budget was exceeded.
 fn outlasts_run(history: &History, expr: &Expr) -> bool {
-    let selected = |fault: &&FaultWindow| matches!(expr.fault(), RUN | EVERY_FAULT) || expr.fault() == fault.id;
+    let selected = |fault: &&FaultWindow| {
+        expr.system().is_none_or(|wanted| wanted == fault.system)
+            && (matches!(expr.fault(), RUN | EVERY_FAULT) || expr.fault() == fault.id)
+    };
     let faults = history.faults.iter().filter(selected);
     let effect = faults.clone().filter_map(|fault| fault.effective).min();
     let heals = faults
@@ -223,28 +232,30 @@ fn why_missing(history: &History, expr: &Expr) -> &'static str {
         "all_clear" => "no status page reported an incident",
         "catch_up" => "no replica had to catch up",
         _ if expr.metric.scope == Scope::Operation => "no such operation ran",
+        _ if expr.metric.scope == Scope::Service && expr.fault() == RUN => "no matching operation was scheduled",
         _ => "no matching traffic met the fault; check the class and the selector",
     }
 }
 
-/// Compares `value ± bound` with the limit. The verdict is unknown if the limit lies within that interval.
-fn compare_with_limit(expr: &Expr, value: f64, bound: f64) -> (BudgetVerdict, String) {
-    match (expr.holds((value - bound).max(0.0)), expr.holds(value + bound)) {
-        (true, true) => (BudgetVerdict::Pass, String::new()),
-        (false, false) => (BudgetVerdict::Fail, String::new()),
+/// Compares a value with the limit. The verdict is unknown if the limit lies within its error interval.
+fn compare_with_limit(expr: &Expr, measurement: Measurement) -> (BudgetVerdict, String) {
+    match [measurement.low(), measurement.high()].map(|end| end.is_some_and(|end| expr.holds(end))) {
+        [true, true] => (BudgetVerdict::Pass, String::new()),
+        [false, false] => (BudgetVerdict::Fail, String::new()),
         _ => (
             BudgetVerdict::Unknown,
             format!(
                 "{} is too close to the limit to decide",
-                with_unit(expr.metric.unit, value, bound)
+                with_unit(expr.metric.unit, measurement)
             ),
         ),
     }
 }
 
-fn with_unit(unit: Unit, value: f64, bound: f64) -> String {
+fn with_unit(unit: Unit, measurement: Measurement) -> String {
+    let (value, bound) = measurement.value().zip(measurement.bound()).unwrap_or_default();
     match unit {
-        Unit::Millis => Measurement::Value { value, bound }.with_bound(),
+        Unit::Millis => measurement.with_bound(),
         Unit::Ratio => format!("{:.3} ± {:.3} %", value * 100.0, bound * 100.0),
         Unit::Count => format!("{value} ± {bound}"),
     }
@@ -291,38 +302,58 @@ fn operation_metric(it: &OperationMetrics, expr: &Expr) -> Measurement {
     }
 }
 
-/// Returns a service-level metric over the whole time under load.
-fn service_metric(history: &History, system: &str, expr: &Expr) -> Measurement {
-    let class = Class::named(&expr.class);
-    let Some((class, system)) = class.zip(history.systems.get(system)) else {
-        return Measurement::Unresolved;
+/// Returns the intervals of scheduled times that a service level covers: the whole run, or each selected fault from its
+/// effect to its heal. A fault on any system counts.
+fn selected_windows(history: &History, expr: &Expr) -> Vec<Range<Nanos>> {
+    let end = history.load_end();
+    let selected = history.faults.iter().filter(|fault| match expr.fault() {
+        EVERY_FAULT => fault.bursts == 0,
+        id => fault.id == id,
+    });
+    let whole_run = (expr.fault() == RUN).then_some(Nanos(0)..end);
+    let windows = selected.filter_map(|fault| Some(fault.effective?..fault.healed.unwrap_or(end)));
+    windows.chain(whole_run).collect()
+}
+
+/// Returns a service-level metric in each selected interval; nothing if the system lacks the class or the clients.
+fn service_metrics(history: &History, system: &str, expr: &Expr) -> Vec<Measurement> {
+    let Some((class, system)) = Class::named(&expr.class).zip(history.systems.get(system)) else {
+        return Vec::new();
     };
     let group = expr.group();
-    if expr.metric.name == "refused_p99" {
-        return refused_p99(history, system, class, &group);
-    }
-    let samples = samples(
-        history,
-        system,
-        class,
-        if group.is_empty() { ALL_CLIENTS } else { &group },
-    );
+    let all = samples(history, system, class, &group);
+    let before = |at: Nanos| all.partition_point(|it| it.intended < at);
+    let measure = |window: Range<Nanos>| match expr.metric.name {
+        "refused_p99" => refused_p99(history, system, class, &group, &window),
+        _ => service_metric(&all[before(window.start)..before(window.end.max(window.start))], expr),
+    };
+    let windows = selected_windows(history, expr).into_iter();
+    windows.filter(|_| !all.is_empty()).map(measure).collect()
+}
+
+fn service_metric(samples: &[Sample<'_>], expr: &Expr) -> Measurement {
     if samples.is_empty() {
         return Measurement::Unresolved;
     }
     match expr.metric.name {
         "success" => ratio(samples.iter().filter(|s| s.ok).count(), samples.len()),
-        "users_within_slo" => users_within_slo(&samples),
-        "p50" => percentile(&samples, 500),
-        "p90" => percentile(&samples, 900),
-        "p99" => percentile(&samples, 990),
-        "p999" => percentile(&samples, 999),
+        "users_within_slo" => users_within_slo(samples),
+        "p50" => percentile(samples, 500),
+        "p90" => percentile(samples, 900),
+        "p99" => percentile(samples, 990),
+        "p999" => percentile(samples, 999),
         _ => Measurement::Unresolved,
     }
 }
 
 /// Returns the p99 latency of attempts rejected for overload while the load ran. Unresolved if there were none.
-fn refused_p99(history: &History, system: &SystemView, class: Class, group: &str) -> Measurement {
+fn refused_p99(
+    history: &History,
+    system: &SystemView,
+    class: Class,
+    group: &str,
+    window: &Range<Nanos>,
+) -> Measurement {
     let in_group = |session: &u64| {
         let labels = system.session_groups.get(session);
         group == ALL_CLIENTS || labels.is_some_and(|labels| labels.contains(group))
@@ -331,6 +362,7 @@ fn refused_p99(history: &History, system: &SystemView, class: Class, group: &str
         it.class == class
             && it.error.as_deref() == Some(OVERLOADED_ERROR)
             && it.done < history.load_end()
+            && window.contains(&it.intended)
             && in_group(&it.session)
     });
     let mut latencies: Vec<Duration> = refused.map(|it| it.done.since(it.sent)).collect();
@@ -362,10 +394,15 @@ fn ratio(part: usize, whole: usize) -> Measurement {
 
 /// Returns the latency at the given quantile, in thousandths. Failed operations count as infinitely slow.
 fn percentile(samples: &[Sample<'_>], per_mille: usize) -> Measurement {
-    let mut durations: Vec<Duration> = samples.iter().filter(|s| s.ok).map(Sample::latency).collect();
-    durations.sort_unstable();
     let rank = (samples.len() * per_mille).div_ceil(1000).max(1) - 1;
-    durations
-        .get(rank)
-        .map_or(Measurement::Never, |wait| Measurement::millis(millis(*wait), 0.0))
+    let ranked = |time: fn(&Sample<'_>) -> Duration| {
+        let mut times: Vec<Duration> = samples.iter().filter(|s| s.ok).map(time).collect();
+        times.sort_unstable();
+        times.get(rank).copied().map(millis)
+    };
+    // The harness's lag is part of each latency, but not the system's doing.
+    match ranked(|it| it.latency()).zip(ranked(|it| it.latency().saturating_sub(it.lag))) {
+        Some((latency, without_lag)) => Measurement::millis(latency, 0.0).including(without_lag),
+        None => Measurement::Never,
+    }
 }

@@ -102,6 +102,7 @@ fn errors_name_the_missing_backend_or_capability() {
         .replace("send: { users: 50, devices: 2, size: 1KiB }", "request: {}")
         .replace("{ leader_of: { shard: 0 } }", "leader")
         .replace("send.", "request.")
+        .replace("leader_elected", "steady")
         .replace(
             "    transfer_leader: { shard: 0, to: any_follower }",
             "    stop: { node: n2 }",

@@ -17,6 +17,7 @@ mod invalid_input;
 mod long_history;
 mod messaging;
 mod offline;
+mod options;
 mod presets;
 mod ratios;
 mod repeated_steps;

@@ -17,7 +17,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{class::Class, duration::HumanDuration, suggest::did_you_mean};
 
-pub use super::metrics::{EVERY_FAULT, METRICS, MetricDef, OPERATION, SELECTORS, Scope, Unit, metric_named};
+pub use super::metrics::{
+    EVERY_FAULT, GROUP_SELECTORS, METRICS, MetricDef, OPERATION, SELECTORS, Scope, Unit, metric_named,
+};
 
 /// Maximum length of an expression, in bytes.
 const LENGTH_MAX: usize = 256;
@@ -75,7 +77,7 @@ impl Expr {
     /// Returns the selected client group as a recovery row names it: `all`, or a label such as `zone:europe`.
     #[must_use]
     pub fn group(&self) -> String {
-        ["zone", "cohort"]
+        GROUP_SELECTORS
             .iter()
             .find_map(|key| self.select.get(*key).map(|value| format!("{key}:{value}")))
             .unwrap_or_else(|| "all".to_owned())
@@ -193,9 +195,11 @@ impl FromStr for Expr {
         }
         cursor.skip_blanks();
         let class = class(&mut cursor)?;
+        let select_at = cursor.at;
         let select = selectors(&mut cursor)?;
         cursor.expect(".", SYNTAX_HINT)?;
         let metric = parse_metric(&mut cursor, &class)?;
+        check_group(&select, metric).map_err(|message| cursor.error(select_at, message))?;
         cursor.skip_blanks();
         let op = operator(&mut cursor)?;
         cursor.skip_blanks();
@@ -255,6 +259,21 @@ fn selectors(cursor: &mut Cursor<'_>) -> Result<BTreeMap<String, String>, ExprEr
             cursor.expect("]", "close the selector")?;
             return Ok(select);
         }
+    }
+}
+
+/// Rejects a selection of clients that `metric` cannot honour.
+fn check_group(select: &BTreeMap<String, String>, metric: &MetricDef) -> Result<(), String> {
+    let mut keys = GROUP_SELECTORS.iter().filter(|key| select.contains_key(**key));
+    match (keys.next(), keys.next()) {
+        (Some(key), _) if !metric.is_per_group() => Err(format!(
+            "the `{key}` selector does not apply to `{}`, which covers all clients; remove it",
+            metric.name
+        )),
+        (Some(first), Some(second)) => Err(format!(
+            "`{first}` and `{second}` cannot be combined; write one expression for each"
+        )),
+        _ => Ok(()),
     }
 }
 
@@ -417,6 +436,9 @@ mod tests {
             ("send[zon:x].p99 < 2s", 6, "did you mean `zone`"),
             ("send[zone:].p99 < 2s", 11, "a value for `zone`"),
             ("send[zone:a,zone:b].p99 < 2s", 13, "given twice"),
+            ("send[zone:a,cohort:b].p99 < 2s", 5, "cannot be combined"),
+            ("send[zone:a].failover < 2s", 5, "covers all clients"),
+            ("operation[cohort:a].failed < 1", 10, "covers all clients"),
             ("send[zone:a.p99 < 2s", 17, "close the selector"),
             ("send.failed < 1", 6, "write `operation.failed`"),
             ("operation.p99 < 2s", 11, "unknown metric `p99`"),

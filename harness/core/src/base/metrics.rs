@@ -9,6 +9,9 @@ pub const EVERY_FAULT: &str = "every";
 /// The valid selector keys.
 pub const SELECTORS: &[&str] = &["zone", "cohort", "system", "fault"];
 
+/// The selector keys that name a group of clients.
+pub const GROUP_SELECTORS: [&str; 2] = ["zone", "cohort"];
+
 /// The unit of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
@@ -50,6 +53,14 @@ const fn metric(name: &'static str, unit: Unit, scope: Scope, description: &'sta
         unit,
         scope,
         description,
+    }
+}
+
+impl MetricDef {
+    /// Returns whether the metric has a value for each group of clients, as opposed to one for the whole system.
+    #[must_use]
+    pub fn is_per_group(&self) -> bool {
+        self.scope != Scope::Operation && !matches!(self.name, "detect" | "failover" | "replica_catch_up" | "all_clear")
     }
 }
 

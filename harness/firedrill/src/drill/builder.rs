@@ -33,6 +33,19 @@ pub struct Builder {
     placeholder_load: Value,
 }
 
+/// The top-level scenario keys that a drill would overwrite or ignore, and what to do instead.
+const RESERVED_KEYS: [(&str, &str); 9] = [
+    ("version", "remove it"),
+    ("name", "use `Builder::name`"),
+    ("seed", "use `Builder::seed`"),
+    ("system", "use `Builder::field`"),
+    ("load", "use `Cluster::load`"),
+    ("steps", "inject the faults through the `Cluster`"),
+    ("repeat", "start a cluster for each repetition"),
+    ("profiles", "set the values directly"),
+    ("portable", "use a scenario file"),
+];
+
 /// Formats a duration in scenario syntax.
 pub(super) fn text(duration: Duration) -> Value {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
@@ -171,7 +184,8 @@ impl Builder {
         self
     }
 
-    /// Sets any top-level scenario field other than `system`, `load` and `steps`, such as `expect`.
+    /// Sets any top-level scenario field that configures the run, such as `expect`. [`Self::start`] rejects those that have their own
+    /// method or no meaning in a drill, such as `seed`, `load` and `repeat`.
     pub fn scenario(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.top_level.insert(name.to_owned(), value.into());
         self
@@ -186,7 +200,7 @@ impl Builder {
         self
     }
 
-    /// Sets the load generator's maximum p99 lag, above which the run is inconclusive. Defaults to 25 ms. Any lag also
+    /// Sets the load generator's p99 lag above which the run has a warning. Defaults to 25 ms. Any lag also
     /// widens the error bounds of the metrics.
     pub fn lag_p99(mut self, lag: Duration) -> Self {
         let limits = self.top_level.entry("validity").or_insert_with(|| json!({}));
@@ -231,6 +245,11 @@ impl Builder {
         let kind = kind.and_then(|kind| kind.parse::<SystemKind>().ok());
         let program = match kind.and_then(|kind| kind.info()?.node_main) {
             Some(_) => program::for_nodes(self.program.take())?,
+            None if self.program.is_some() => {
+                let reason =
+                    "`Builder::program` applies only to an embedded system, such as the chat service; remove it";
+                return Err(Error::Invalid(reason.to_owned()));
+            }
             None => None,
         };
         #[cfg(feature = "docker")]
@@ -246,6 +265,11 @@ impl Builder {
     }
 
     fn draft(self) -> Result<ScenarioDraft> {
+        if let Some((key, remedy)) = RESERVED_KEYS.iter().find(|(key, _)| self.top_level.contains_key(*key)) {
+            return Err(Error::Invalid(format!(
+                "a drill cannot set `{key}` with `Builder::scenario`; {remedy}"
+            )));
+        }
         let (caller, test) = program::test();
         let name = program::as_name(self.name.as_deref().unwrap_or(&caller));
         let from_environment = match std::env::var(program::SEED) {
@@ -261,7 +285,9 @@ impl Builder {
         let mut scenario = self.top_level;
         scenario.insert("version".to_owned(), scenario::VERSION.into());
         scenario.insert("name".to_owned(), name.into());
-        scenario.insert("description".to_owned(), format!("Drill defined by {caller}.").into());
+        scenario
+            .entry("description")
+            .or_insert_with(|| format!("Drill defined by {caller}.").into());
         scenario.insert("seed".to_owned(), seed.into());
         scenario.insert("system".to_owned(), Value::Object(self.system));
         scenario
@@ -360,6 +386,14 @@ mod tests {
         assert_eq!(plan.backend, "docker");
         assert_eq!(command.image.as_deref(), Some("store:1"));
         assert_eq!((command.command.len(), command.listens["client"]), (0, 6379));
+    }
+
+    #[test]
+    fn scenario_keys_that_a_drill_would_ignore_are_rejected() {
+        for key in ["seed", "steps", "load", "repeat"] {
+            let error = server().scenario(key, 2).draft().unwrap_err().to_string();
+            assert!(error.contains(&format!("cannot set `{key}`")), "{error}");
+        }
     }
 
     #[test]

@@ -25,6 +25,9 @@ backend::inventory::collect!(Preflight);
 pub fn missing(plan: &Plan) -> Option<String> {
     // A backend that is not in this build is reported when the run starts.
     let backend = backend::find(&plan.backend)?;
+    if let Some(reason) = plan.systems.iter().find_map(|spec| unsupported_setting(plan, spec)) {
+        return Some(reason);
+    }
     let mut preflights = backend::inventory::iter::<Preflight>.into_iter();
     if let Some(preflight) = preflights.find(|it| it.backend == backend.name) {
         let on_packets = plan.systems.iter().find_map(|spec| missing_namespaces(plan, spec));
@@ -92,6 +95,20 @@ pub fn missing(plan: &Plan) -> Option<String> {
             let mut shifted = plan.systems.iter().filter(|spec| plan.shifts_clocks(&spec.name));
             shifted.find_map(system::missing_for_clock_faults)
         })
+}
+
+/// Returns why the backend would ignore a setting of `spec` that only the process backend applies.
+fn unsupported_setting(plan: &Plan, spec: &SystemSpec) -> Option<String> {
+    let command = command(spec).filter(|_| plan.backend != "process")?;
+    let settings = [
+        ("isolation", command.isolation.is_some()),
+        ("egress", !command.egress.is_empty()),
+    ];
+    let (key, _) = settings.into_iter().find(|(_, is_set)| *is_set)?;
+    Some(format!(
+        "system `{}` sets `{key}`, which the backend `{}` does not support; remove it, or use `--backend process`",
+        spec.name, plan.backend
+    ))
 }
 
 /// Returns one spec for each distinct process that `plan` may start on the nodes of `spec`.

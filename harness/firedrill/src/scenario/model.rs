@@ -165,7 +165,7 @@ pub struct ExpectEntry {
     /// Thresholds on recovery metrics.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recovery: Vec<Expr>,
-    /// Thresholds on service levels over the whole run.
+    /// Thresholds on service levels over the whole run, or with `[fault:ID]` while that fault lasts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slo: Vec<Expr>,
     /// Thresholds on the impact of admin operations, such as `operation.cut_over_gap < 50ms`.
@@ -249,12 +249,17 @@ impl JsonSchema for CheckSelection {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ValidityEntry {
-    /// Maximum 99th percentile of the generator's send lag. Defaults to 25ms.
+    /// The 99th percentile of the generator's send lag above which the run has a warning, and a budget that is exceeded
+    /// by less than the lag is inconclusive. Defaults to 25ms.
     pub lag_p99: HumanDuration,
     /// Maximum percentage of offered operations that the generator may shed at its in-flight limit. Defaults to 0.1.
     pub shed_percent: f64,
     /// Minimum number of operations that a phase needs to be evaluated. Defaults to 20.
     pub min_operations: u32,
+    /// The time to answer a ping at which a `driver` counts as stalled. A load's `timeout` applies instead if it is
+    /// shorter. Defaults to 500ms.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub driver_stall: Option<HumanDuration>,
 }
 
 impl Default for ValidityEntry {
@@ -263,6 +268,7 @@ impl Default for ValidityEntry {
             lag_p99: HumanDuration::from_millis(25),
             shed_percent: 0.1,
             min_operations: 20,
+            driver_stall: None,
         }
     }
 }

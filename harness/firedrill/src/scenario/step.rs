@@ -47,7 +47,7 @@ pub struct When {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WhenEvent {
-    /// A shard has a leader in a later term than when the previous step began.
+    /// A shard of any system has a leader in a later term than when the previous step began.
     LeaderElected,
     /// The steady-state conditions hold again.
     Steady,

@@ -69,6 +69,12 @@ pub trait SystemSettings: Any + Debug + Send + Sync {
         false
     }
 
+    /// Returns whether a consumer receives what a `put` load writes, so that the class `deliver` exists. The plan must
+    /// then hold the system's [`Guarantee`](firedrill_core::history::Guarantee) at `driver.guarantee`.
+    fn has_consumer(&self) -> bool {
+        false
+    }
+
     /// Returns the names of the client cohorts that budgets can select.
     fn cohorts(&self) -> Vec<String> {
         Vec::new()

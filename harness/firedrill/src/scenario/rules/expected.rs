@@ -1,20 +1,13 @@
 //! Validates the steady state, thresholds and selected checks.
 
 use firedrill_check as check;
-use firedrill_core::base::{
-    Exit, Expr, HumanDuration, did_you_mean,
-    expr::{EVERY_FAULT, OPERATION, SELECTORS, Scope},
-};
-use firedrill_fault::FaultGroup;
+use firedrill_core::base::{Exit, Expr, HumanDuration, did_you_mean, expr::Scope};
 
-use super::{findings::Findings, loads::classes};
-use crate::scenario::{
-    client_kind::ClientKind,
-    model::{CheckSelection, Scenario},
-    step::Step,
-    system::SystemEntry,
-    system_kind::SystemKind,
+use super::{
+    findings::Findings,
+    selectors::{check_selection, starts_operation},
 };
+use crate::scenario::model::{CheckSelection, Scenario};
 
 pub(super) fn steady(scenario: &Scenario, findings: &mut Findings<'_>) {
     let steady = &scenario.steady_state;
@@ -68,22 +61,11 @@ pub(super) fn expectations(scenario: &Scenario, is_cluster: bool, findings: &mut
     for (i, expr) in scenario.expect.operations.iter().enumerate() {
         let path = format!("expect.operations[{i}]");
         expression(scenario, expr, Scope::Operation, &path, findings);
-        let starts_operation =
-            |step: &Step| matches!(step.fault.info().group, FaultGroup::Migration | FaultGroup::Deploy);
         findings.check(is_cluster || scenario.steps.iter().any(starts_operation), &path, || {
             "no step starts an admin operation, such as `move_replica` or `rolling_restart`; add one, or remove the \
              threshold"
                 .to_owned()
         });
-        if let Some(key) = ["zone", "cohort"]
-            .into_iter()
-            .find(|key| expr.select.contains_key(*key))
-        {
-            findings.add(
-                &path,
-                format!("the `{key}` selector does not apply to operation metrics, which cover all clients; remove it"),
-            );
-        }
     }
     if let CheckSelection::Listed(names) = &scenario.expect.checks {
         findings.check(!names.is_empty(), "expect.checks", || {
@@ -107,6 +89,15 @@ pub(super) fn expectations(scenario: &Scenario, is_cluster: bool, findings: &mut
             );
         }
     }
+    let systems = scenario.systems().into_iter();
+    let nodes = systems.flat_map(|(_, system)| system.topology().nodes);
+    let nodes: Vec<String> = nodes.map(|node| node.name).collect();
+    for (i, node) in scenario.expect.standby_nodes.iter().enumerate() {
+        findings.check(nodes.contains(node), &format!("expect.standby_nodes[{i}]"), || {
+            let hint = did_you_mean(node, nodes.iter().map(String::as_str));
+            format!("there is no node `{node}`; {hint}")
+        });
+    }
     if let Some(code) = scenario.expect.exit {
         findings.check(Exit::from_code(code).is_some(), "expect.exit", || {
             format!("`{code}` is not an exit code; see `firedrill explain exit-codes`")
@@ -126,17 +117,8 @@ fn expression(scenario: &Scenario, expr: &Expr, scope: Scope, path: &str, findin
             format!("`{}` does not belong here; put it under {place}", expr.metric.name),
         );
     }
-    let classes = classes(scenario);
-    if !classes.is_empty() && expr.class != OPERATION && !classes.contains(expr.class.as_str()) {
-        let known: Vec<&str> = classes.into_iter().collect();
-        findings.add(
-            path,
-            format!(
-                "no load generates `{}` operations; the available classes are {}",
-                expr.class,
-                known.join(", ")
-            ),
-        );
+    if let Err(problem) = check_selection(scenario, expr) {
+        findings.add(path, problem);
     }
     let is_delivery_metric = matches!(expr.metric.name, "drained" | "time_to_full_recovery");
     findings.check(!is_delivery_metric || expr.class == "deliver", path, || {
@@ -146,78 +128,4 @@ fn expression(scenario: &Scenario, expr: &Expr, scope: Scope, path: &str, findin
             expr.class
         )
     });
-    let systems = scenario.systems();
-    reported_by_systems(&systems, expr, path, findings);
-    for key in SELECTORS {
-        let Some(value) = expr.select.get(*key) else { continue };
-        let known: Vec<String> = match *key {
-            "system" => systems.iter().map(|(name, _)| (*name).to_owned()).collect(),
-            "zone" => systems
-                .iter()
-                .flat_map(|(_, system)| system.zones.iter().flatten().map(ToString::to_string))
-                .collect(),
-            "cohort" => systems
-                .iter()
-                .filter_map(|(_, system)| system.registered_settings())
-                .flat_map(|settings| settings.cohorts())
-                .collect(),
-            "fault" => ["run", EVERY_FAULT]
-                .map(str::to_owned)
-                .into_iter()
-                .chain(scenario.fault_ids())
-                .chain(scenario.interrupt_ids())
-                .collect(),
-            _ => continue,
-        };
-        // A flap burst is selected as `<flap id>.<burst number>`.
-        let known_or_burst = known.iter().any(|name| {
-            name == value
-                || (*key == "fault"
-                    && value
-                        .rsplit_once('.')
-                        .is_some_and(|(flap, burst)| flap == name && burst.parse::<u32>().is_ok()))
-        });
-        if !known_or_burst {
-            findings.add(
-                path,
-                format!(
-                    "there is no {key} `{value}`; {}",
-                    did_you_mean(value, known.iter().map(String::as_str))
-                ),
-            );
-        }
-    }
-}
-
-/// Validates that a metric based on system-reported status has a system that reports it.
-fn reported_by_systems(systems: &[(&str, &SystemEntry)], expr: &Expr, path: &str, findings: &mut Findings<'_>) {
-    let metric = expr.metric.name;
-    if !matches!(
-        metric,
-        "detect" | "failover" | "replica_catch_up" | "sessions_back" | "all_clear"
-    ) {
-        return;
-    }
-    let reports = |entry: &SystemEntry| match (entry.registered_settings(), metric) {
-        (Some(settings), _) => settings.reports(metric),
-        (None, "all_clear") => false,
-        (None, "sessions_back") => entry.kind == SystemKind::Scripted,
-        (None, _) if entry.driver.is_some() => true,
-        (None, _) => entry.kind == SystemKind::Scripted || entry.client.is_some_and(ClientKind::reports_leader),
-    };
-    let mut selected = systems
-        .iter()
-        .filter(|(name, _)| expr.system().is_none_or(|wanted| wanted == *name))
-        .peekable();
-    findings.check(
-        selected.peek().is_none() || selected.any(|(_, entry)| reports(entry)),
-        path,
-        || {
-            format!(
-                "`{}` is never measured here: the system does not report it; use `time_to_first_success`, `time_to_recover` or \
-             `worst_gap`, which are measured by clients",
-                expr.metric.name
-            )
-        },
-    );
 }

@@ -11,7 +11,7 @@ use hyper::{
 use super::{findings::Findings, systems::named_system};
 use crate::scenario::{
     client_kind::ClientKind,
-    load::{LoadEntry, RequestEntry, Schedule, SendEntry},
+    load::{LoadEntry, RequestEntry, Schedule, SendEntry, budget_per_s, budget_percent},
     load_kind::{LoadContext, LoadKind, LoadOutline},
     model::Scenario,
     system::SystemEntry,
@@ -22,6 +22,8 @@ use crate::scenario::{
 const LOADS_MAX: usize = 8;
 /// Maximum keys per load.
 const KEYS_MAX: u32 = 100_000;
+/// Maximum sessions per request load.
+const SESSIONS_MAX: u32 = 1_000_000;
 /// Maximum attempts per operation. Enough for a retry storm while keeping the history manageable.
 const ATTEMPTS_MAX: u32 = 100;
 
@@ -40,6 +42,7 @@ pub(super) fn loads(scenario: &Scenario, own_client: bool, findings: &mut Findin
         let system = system.filter(|_| !own_client || (load.put.is_none() && load.request.is_none()));
         one_load(load, system, &path, findings);
         same_request(scenario, i, &path, findings);
+        one_probe(scenario, i, &path, findings);
     }
     operation_settings(scenario, findings);
 }
@@ -71,6 +74,8 @@ fn operation_settings(scenario: &Scenario, findings: &mut Findings<'_>) {
         } else if let (Class::Put, Some(put)) = (load.class, &entry.put) {
             context.check_range("keys", put.keys, 1, KEYS_MAX, findings);
             context.check_size(put.size, findings);
+        } else if let (Class::Request, Some(request)) = (load.class, &entry.request) {
+            context.check_range("sessions", request.sessions, 1, SESSIONS_MAX, findings);
         } else if let Some((kind, settings)) = LoadKind::of(load.class).zip(load.settings) {
             (kind.validate)(settings, &context, findings);
         }
@@ -97,6 +102,18 @@ fn same_request(scenario: &Scenario, index: usize, path: &str, findings: &mut Fi
         findings.check(earlier == own, &format!("{path}.request"), || {
             "a system takes one kind of request; make this equal to the earlier load's, or use two scenarios".to_owned()
         });
+    }
+}
+
+/// Checks that no earlier load on the same system has a probe too, because a workload runs only one.
+fn one_probe(scenario: &Scenario, index: usize, path: &str, findings: &mut Findings<'_>) {
+    let load = &scenario.load[index];
+    let has_probe = |it: &LoadEntry| it.probe.is_some() && system_of(scenario, it) == system_of(scenario, load);
+    if let Some((rate, earlier)) = load.probe.zip(scenario.load[..index].iter().position(has_probe)) {
+        findings.add(
+            &format!("{path}.probe"),
+            format!("`probe: {rate}` would not run, because `load[{earlier}]` already probes this system; keep one"),
+        );
     }
 }
 
@@ -136,6 +153,24 @@ fn http_request(request: &RequestEntry, path: &str, findings: &mut Findings<'_>)
             format!("`status: {codes:?}` is invalid; write at least one code, each from 200 to 599")
         });
     }
+    for (key, text) in [
+        ("expect", &request.expect),
+        ("contains", &request.contains),
+        ("excludes", &request.excludes),
+    ] {
+        let Some(text) = text else { continue };
+        let path = format!("{path}.{key}");
+        findings.check(!text.is_empty(), &path, || {
+            format!("`{key}` is empty; write some text, or remove it")
+        });
+        findings.check(request.method.as_deref() != Some("HEAD"), &path, || {
+            format!("`{key}: {text}` cannot be checked, because a response to HEAD has no body; use GET")
+        });
+    }
+    let is_undecidable = request.stream == Some(true) && request.excludes.is_some();
+    findings.check(!is_undecidable, &format!("{path}.excludes"), || {
+        "`excludes` needs the whole body, which `stream: true` does not read; use `expect` or `contains`".to_owned()
+    });
 }
 
 fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings: &mut Findings<'_>) {
@@ -165,7 +200,8 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
             "a load needs exactly one operation; split it into two loads",
         ),
     }
-    let with_client = system.filter(|system| system.client.is_some() || system.driver.is_some());
+    // A missing client has its own finding.
+    let with_client = system.filter(|it| it.client.is_some() || it.driver.is_some() || it.kind != SystemKind::Command);
     if let (Some(request), Some(client)) = (&load.request, with_client.map(|system| system.client)) {
         if client == Some(ClientKind::Http) {
             http_request(request, &format!("{path}.request"), findings);
@@ -181,7 +217,10 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
             ("body", request.body.is_some(), &[ClientKind::Http]),
             ("status", request.status.is_some(), &[ClientKind::Http]),
             ("send", request.send.is_some(), &[ClientKind::Tcp]),
-            ("expect", request.expect.is_some(), &[ClientKind::Tcp]),
+            ("expect", request.expect.is_some(), &[ClientKind::Tcp, ClientKind::Http]),
+            ("contains", request.contains.is_some(), &[ClientKind::Http]),
+            ("excludes", request.excludes.is_some(), &[ClientKind::Http]),
+            ("stream", request.stream.is_some(), &[ClientKind::Http]),
         ] {
             findings.check(
                 !given || client.is_some_and(|client| of.contains(&client)),
@@ -191,6 +230,14 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
         }
     }
     if let Some(retry) = &load.retry {
+        for (key, value, default) in [
+            ("budget_percent", retry.budget_percent, budget_percent()),
+            ("budget_per_s", retry.budget_per_s, budget_per_s()),
+        ] {
+            findings.check(retry.budget || value == default, &format!("{path}.retry.{key}"), || {
+                format!("`{key}: {value}` has no effect with `budget: false`; remove one of them")
+            });
+        }
         findings.check(
             (1..=ATTEMPTS_MAX).contains(&retry.attempts),
             &format!("{path}.retry.attempts"),
@@ -233,14 +280,16 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
     }
 }
 
-/// Returns the operation classes that the scenario's loads generate.
-pub(super) fn classes(scenario: &Scenario) -> BTreeSet<&'static str> {
+/// Returns the operation classes that the loads generate on the system called `name`.
+pub(super) fn classes(scenario: &Scenario, name: &str, system: &SystemEntry) -> BTreeSet<&'static str> {
     let mut classes = Vec::new();
-    for class in scenario.load.iter().flat_map(LoadEntry::operations) {
+    let loads = scenario.load.iter().filter(|it| system_of(scenario, it) == Some(name));
+    for class in loads.flat_map(LoadEntry::operations) {
         classes.push(class);
         classes.extend(LoadKind::of(class).map_or(&[][..], |kind| kind.other_classes));
     }
-    if classes.contains(&Class::Put) && scenario.systems().iter().any(|(_, system)| system.driver.is_some()) {
+    let has_consumer = system.driver.is_some() || system.registered_settings().is_some_and(|it| it.has_consumer());
+    if classes.contains(&Class::Put) && has_consumer {
         classes.push(Class::Deliver);
     }
     // The users of a `send` load also perform every operation that follows no schedule, such as logging in.

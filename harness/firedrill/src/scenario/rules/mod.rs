@@ -10,6 +10,7 @@ mod findings;
 mod incident;
 mod loads;
 mod profiles;
+mod selectors;
 mod steps;
 mod systems;
 mod top_level;

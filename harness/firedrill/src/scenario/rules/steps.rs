@@ -5,8 +5,11 @@ use std::time::Duration;
 use firedrill_core::base::{DURATION_MAX, HumanDuration};
 use firedrill_fault::{Exec, Flap};
 
-use super::{admin::Templates, findings::Findings, systems::named_system};
-use crate::scenario::{model::Scenario, step::Step};
+use super::{admin::Templates, findings::Findings, selectors::reports, systems::named_system};
+use crate::scenario::{
+    model::Scenario,
+    step::{Step, WhenEvent},
+};
 
 /// Maximum steps per scenario.
 const STEPS_MAX: usize = 100;
@@ -85,6 +88,16 @@ fn one_step(scenario: &Scenario, step: &Step, path: &str, findings: &mut Finding
             "a step needs a time; add `at: 5s`, or `when: { event: ..., timeout: ... }`",
         ),
         (Some(_), Some(_)) => findings.add(&format!("{path}.when"), "`at` and `when` are both given; keep one"),
+    }
+    if step
+        .when
+        .as_ref()
+        .is_some_and(|when| when.event == WhenEvent::LeaderElected)
+    {
+        let has_leaders = scenario.systems().iter().any(|(_, system)| reports(system, "failover"));
+        findings.check(has_leaders, &format!("{path}.when.event"), || {
+            "`leader_elected` never occurs, because no system reports its leader; use `steady`, or `at`".to_owned()
+        });
     }
     let info = step.fault.info();
     if let Some(heal_after) = step.heal_after {

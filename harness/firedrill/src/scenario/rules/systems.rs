@@ -100,7 +100,7 @@ pub(super) fn systems(scenario: &Scenario, own_client: bool, findings: &mut Find
         (Some(_), Some(_)) => findings.add("systems", "`system` and `systems` are both given; keep one"),
         (None, None) => findings.add(
             "",
-            "no system is given; add `system: { kind: command, ... }`, or start from `firedrill new`",
+            "no system is given; add `system: { kind: command, ... }` or `system: { preset: NAME_OR_FILE }`, or start from `firedrill new`",
         ),
         _ => {}
     }
@@ -158,6 +158,12 @@ fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut
             &format!("{path}.{name}"),
             || format!("`{name}` must be at least 1ms; write a duration such as 30s"),
         );
+        if let Some(timeout) = timeout.filter(|_| system.kind == SystemKind::Scripted) {
+            findings.add(
+                &format!("{path}.{name}"),
+                format!("`{name}: {timeout}` has no effect, because a scripted system has no processes; remove it"),
+            );
+        }
     }
     let all = system.all_nodes();
     let nodes = all.count();

@@ -1,6 +1,5 @@
 //! Validates a whole scenario, and looks up its systems and fault IDs.
 
-use firedrill_fault as fault;
 use garde::{Path, Report, Validate};
 use serde_json::Value;
 
@@ -82,6 +81,17 @@ impl Validate for Scenario {
                 format!("`status_interval: {interval}` is out of range; use 25ms to 1s")
             });
         }
+        if let Some(stall) = self.validity.driver_stall {
+            let mut systems = self.system.iter().chain(self.systems.iter().flat_map(|it| it.values()));
+            findings.check(systems.any(|it| it.driver.is_some()), "validity.driver_stall", || {
+                "no system has a `driver`; remove `driver_stall`".to_owned()
+            });
+            findings.check(
+                (1..=10_000).contains(&stall.as_millis()),
+                "validity.driver_stall",
+                || format!("`driver_stall: {stall}` is out of range; use 1ms to 10s"),
+            );
+        }
         let shed = self.validity.shed_percent;
         findings.check((0.0..=100.0).contains(&shed), "validity.shed_percent", || {
             format!("`{shed}` is not a percentage; use 0 to 100")
@@ -127,15 +137,6 @@ impl Scenario {
     #[must_use]
     pub fn fault_ids(&self) -> Vec<String> {
         self.faults().map(|(id, ..)| id).collect()
-    }
-
-    /// Returns the IDs of the interrupt faults, such as `2-move_replica-interrupt`.
-    #[must_use]
-    pub fn interrupt_ids(&self) -> Vec<String> {
-        self.faults()
-            .filter(|(_, step, _)| step.fault.interrupt().is_some())
-            .map(|(id, ..)| fault::interrupt_id(&id))
-            .collect()
     }
 
     /// Returns each fault's ID, its step, and the number of earlier repetitions of that step.

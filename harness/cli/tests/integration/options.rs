@@ -1,0 +1,177 @@
+//! Tests that a scenario is rejected, at the right line, if it has a selector or setting that would be ignored.
+
+use firedrill::scenario;
+
+const TWO_SYSTEMS: &str = "\
+version: 2
+name: x
+description: X.
+systems:
+  chat: { kind: messaging, nodes: 3, zones: [a, b], cohorts: { old: { share_percent: 100, protocol: 1 } } }
+  web: { kind: command, nodes: 3, zones: [c], command: [web], ready: { tcp: client }, client: http }
+load:
+  - { send: { users: 10 }, rate: 10/s, system: chat }
+  - { request: {}, rate: 10/s, system: web }
+steps:
+  - { at: 1s, kill: { node: n1 }, heal_after: 1s, system: web }
+  - { at: 3s, flap: { partition: { all_nodes: true }, on: 1s, off: 1s, times: 2 }, system: chat }
+  - { at: 9s, rolling_restart: { batch: 34%, gate: none }, system: chat }
+";
+
+/// Appends `last_line` to `start`. It must be valid if `expected` is empty, and otherwise have that error.
+#[track_caller]
+fn check(start: &str, last_line: &str, expected: &str) {
+    let text = format!("{start}{last_line}\n");
+    let error = scenario::read("x.yaml", &text)
+        .err()
+        .map(|it| it.to_string())
+        .unwrap_or_default();
+    let place = format!("x.yaml:{}:", text.lines().count());
+    match expected {
+        "" => assert_eq!(error, "", "{last_line}"),
+        _ => assert!(
+            error.starts_with(&place) && error.contains(expected),
+            "{last_line}: {error}"
+        ),
+    }
+}
+
+#[test]
+fn selectors_must_select_something_that_is_measured() {
+    for (section, expr, expected) in [
+        ("slo", "send[zone:a,fault:2-flap.2].success > 9%", ""),
+        ("slo", "send[system:chat,fault:1-kill].success > 9%", ""),
+        ("slo", "send[cohort:old,fault:every].p90 < 1s", ""),
+        ("slo", "send[fault:1-stop].success > 9%", "no fault `1-stop`"),
+        ("slo", "send[fault:1-kill.1].success > 9%", "no fault `1-kill.1`"),
+        ("slo", "send[fault:2-flap.3].success > 9%", "no fault `2-flap.3`"),
+        ("slo", "send[zone:a,cohort:old].success > 9%", "cannot be combined"),
+        ("slo", "send[zone:a,zone:b].success > 9%", "given twice"),
+        ("slo", "send[zone:c].success > 9%", "no zone `c` in system chat"),
+        ("slo", "request[zone:c].success > 9%", "the clients have no zones"),
+        ("slo", "request[cohort:old].success > 9%", "the clients have no cohorts"),
+        (
+            "slo",
+            "send[system:web].success > 9%",
+            "no load generates `send` operations in system web",
+        ),
+        ("recovery", "send[fault:2-flap].failover < 1s", ""),
+        ("recovery", "send[zone:a].failover < 1s", "covers all clients"),
+        ("recovery", "request.failover < 1s", "never measured"),
+        ("recovery", "send[fault:1-kill].downtime < 1s", "is on system web"),
+        ("operations", "operation[fault:3-rolling_restart].failed < 1", ""),
+        (
+            "operations",
+            "operation[fault:1-kill].failed < 1",
+            "not an admin operation",
+        ),
+        ("operations", "operation[zone:a].failed < 1", "covers all clients"),
+    ] {
+        check(TWO_SYSTEMS, &format!("expect: {{ {section}: ['{expr}'] }}"), expected);
+    }
+    for selector in ["zone:a", "cohort:old", "fault:every"] {
+        let line = format!("steady_state: {{ require: ['send[{selector}].success > 9%'] }}");
+        check(TWO_SYSTEMS, &line, "not available during the run");
+    }
+}
+
+const HEADER: &str = "version: 2\nname: x\ndescription: X.\n";
+
+fn command(keys: &str) -> String {
+    format!("system: {{ kind: command, nodes: 1, command: [web], ready: {{ tcp: client }}, {keys} }}")
+}
+
+#[test]
+fn each_request_key_is_rejected_by_the_clients_that_lack_it() {
+    let schema = scenario::schema();
+    let keys = schema["$defs"]["RequestEntry"]["properties"].as_object().unwrap();
+    for key in keys.keys().filter(|key| *key != "sessions") {
+        let (value, clients): (_, &[_]) = match key.as_str() {
+            "path" => ("/", &["http", "grpc_health"]),
+            "send" => ("a", &["tcp"]),
+            "expect" => ("a", &["tcp", "http"]),
+            "headers" => ("{ a: b }", &["http"]),
+            "status" => ("200", &["http"]),
+            "stream" => ("true", &["http"]),
+            _ => ("PUT", &["http"]),
+        };
+        for client in ["tcp", "http", "grpc_health", "driver", "scripted"] {
+            let system = match client {
+                "driver" => command("driver: [driver]"),
+                "scripted" => "system: { kind: scripted, nodes: 1, outages: [] }".to_owned(),
+                _ => command(&format!("client: {client}")),
+            };
+            let load = format!("load: [{{ request: {{ {key}: {value} }}, rate: 1/s }}]");
+            let expected = if clients.contains(&client) {
+                ""
+            } else {
+                "does not support"
+            };
+            check(&format!("{HEADER}{system}\n"), &load, expected);
+        }
+    }
+}
+
+#[test]
+fn settings_without_an_effect_are_rejected() {
+    let start = format!(
+        "{HEADER}{}\nload:\n  - {{ request: {{}}, rate: 1/s, probe: 5/s }}\n",
+        command("client: http")
+    );
+    for (line, expected) in [
+        (
+            "  - { request: {}, rate: 1/s, probe: 9/s }",
+            "`probe: 9/s` would not run",
+        ),
+        ("  - { request: { sessions: 0 }, rate: 1/s }", "`sessions: 0`"),
+        (
+            "  - { request: {}, rate: 1/s, retry: { attempts: 2, base: 1s, cap: 1s, budget: false, budget_per_s: 1 } }",
+            "`budget_per_s: 1` has no effect",
+        ),
+        (
+            "steps: [{ when: { event: leader_elected, timeout: 1s }, kill: all }]",
+            "never occurs",
+        ),
+        ("expect: { standby_nodes: [n2] }", "no node `n2`"),
+    ] {
+        check(&start, line, expected);
+    }
+    for (request, expected) in [
+        ("stream: true, excludes: a", "needs the whole body"),
+        ("method: HEAD, contains: a", "has no body"),
+        ("excludes: ''", "is empty"),
+    ] {
+        let load = format!("load: [{{ request: {{ {request} }}, rate: 1/s }}]");
+        check(&format!("{HEADER}{}\n", command("client: http")), &load, expected);
+    }
+    let start = format!("{HEADER}load: [{{ request: {{}}, rate: 1/s }}]\n");
+    check(
+        &start,
+        "system: { kind: scripted, nodes: 1, outages: [], stop_timeout: 1s }",
+        "no processes",
+    );
+    for (keys, expected) in [
+        ("env: { A: b }", "the disk is unused"),
+        ("init: [configure, '{disk}']", ""),
+        ("setup: [configure, '{n1.disk}']", ""),
+        ("roles: { a: { nodes: [n1], init: [configure, '{disk}'] } }", ""),
+    ] {
+        check(
+            &start,
+            &command(&format!("client: tcp, disk: volatile, {keys}")),
+            expected,
+        );
+    }
+}
+
+#[cfg(feature = "docker")]
+#[test]
+fn settings_of_the_process_backend_are_rejected_on_others() {
+    for (key, value) in [("isolation", "proxy"), ("egress", "['localhost:5432']")] {
+        let system = command(&format!("client: tcp, {key}: {value}"));
+        let text = format!("{HEADER}{system}\nload: [{{ request: {{}}, rate: 1/s }}]");
+        let plan = firedrill::plan::plan(&scenario::read("x.yaml", &text).unwrap(), None, "docker").unwrap();
+        let missing = firedrill::plan::missing(&plan).unwrap();
+        assert!(missing.contains(&format!("sets `{key}`")), "{missing}");
+    }
+}
