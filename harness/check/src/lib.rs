@@ -43,7 +43,7 @@ mod validity;
 pub use checker::{CheckAccumulator, Checker, Finding, Verdict};
 pub use durability::{
     delivery_status::{DeliveryIndex, DeliveryStatus},
-    lost_acked::DataLoss,
+    lost_acked::{DataLoss, lost_writes},
     sightings::{Sighting, all as sightings},
 };
 #[doc(hidden)]

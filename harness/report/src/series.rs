@@ -1,14 +1,19 @@
 //! Time series of a run in fixed-width buckets, used by the charts and series.csv.
 
-use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    time::Duration,
+};
 
+use firedrill_check::{DeliveryIndex, lost_writes};
 use firedrill_core::{
     base::{Nanos, millis, stats::percentile},
     history::{Class, Delivery, History, Outcome, SystemView},
 };
 use firedrill_recovery::{pending_series, sessions_series};
 
-use crate::{analysis::RunAnalysis, output::Output, render_error::RenderError};
+use crate::{analysis::RunAnalysis, losses::Losses, output::Output, render_error::RenderError};
 
 /// Maximum number of buckets. This bounds the chart's resolution and the file size.
 const BUCKETS_MAX: u64 = 600;
@@ -28,6 +33,8 @@ pub struct Bucket {
     pub unknown: u64,
     /// Operations scheduled in this bucket that the generator shed.
     pub shed: u64,
+    /// Writes or deliveries scheduled in this bucket that are proven lost. Such a write also counts as a success.
+    pub lost: u64,
     /// Median latency in milliseconds of the successful operations scheduled in this bucket, or `None` if there were
     /// none.
     pub p50_ms: Option<f64>,
@@ -46,6 +53,8 @@ pub struct Series {
     pub sessions: Vec<u64>,
     /// Pending deliveries at each bucket's end.
     pub pending: Vec<u64>,
+    /// The lost writes and the lost deliveries, where there are any.
+    pub(crate) losses: Vec<Losses>,
 }
 
 /// Builds the time series of `system`.
@@ -54,31 +63,51 @@ pub fn series(history: &History, system: &SystemView) -> Series {
     let width = width(history);
     let buckets = bucket_of(history.ended, width) + 1;
     let mut classes: BTreeMap<Class, (Vec<Bucket>, Vec<Vec<f64>>)> = BTreeMap::new();
-    let mut record = |class, intended: Nanos, done: Nanos, outcome: Outcome| {
+    let mut record = |class, intended: Nanos, done: Nanos, outcome: Outcome, is_lost: bool| {
         let (list, latencies) = classes
             .entry(class)
             .or_insert_with(|| (vec![Bucket::default(); buckets], vec![Vec::new(); buckets]));
         let scheduled = bucket_of(intended, width).min(buckets - 1);
         let bucket = &mut list[scheduled];
         bucket.offered += 1;
+        bucket.lost += u64::from(is_lost);
         match outcome {
             Outcome::Ok => {
                 latencies[scheduled].push(millis(done.since(intended)));
                 list[bucket_of(done, width).min(buckets - 1)].done_ok += 1;
             }
+            _ if is_lost => {}
             Outcome::Failed => bucket.failed += 1,
             Outcome::Unknown => bucket.unknown += 1,
             Outcome::Shed => bucket.shed += 1,
         }
     };
-    for operation in &system.operations {
-        record(operation.class, operation.intended, operation.done, operation.outcome);
+    let writes: Vec<_> = lost_writes(system).collect();
+    let lost_operations: BTreeSet<u64> = writes.iter().map(|item| item.operation).collect();
+    for it in &system.operations {
+        record(
+            it.class,
+            it.intended,
+            it.done,
+            it.outcome,
+            lost_operations.contains(&it.id),
+        );
     }
+    let (index, mut deliveries) = (DeliveryIndex::of(history, system), Vec::new());
     for delivery in system.deliveries() {
         let (done, outcome) = outcome_of(delivery);
-        record(Class::Deliver, delivery.item.intended, done, outcome);
+        let is_lost = delivery.is_due() && index.status(delivery).is_missing();
+        deliveries.extend(is_lost.then_some(delivery.item));
+        record(Class::Deliver, delivery.item.intended, done, outcome, is_lost);
     }
+    let acknowledged = system.items.values().filter(|item| item.acked.is_some());
+    let due = system.deliveries().filter(Delivery::is_due).map(|it| it.item);
+    let losses = [
+        Losses::of("writes", writes, acknowledged),
+        Losses::of("deliveries", deliveries, due),
+    ];
     Series {
+        losses: losses.into_iter().flatten().collect(),
         width,
         classes: classes
             .into_iter()
@@ -162,7 +191,7 @@ impl Output for SeriesCsv {
 
     fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         let mut csv = String::from(
-            "t_ms,system,class,offered,done_ok,failed,unknown,shed,p50_ms,p99_ms,sessions,owed_deliveries\n",
+            "t_ms,system,class,offered,done_ok,failed,unknown,shed,p50_ms,p99_ms,sessions,owed_deliveries,lost\n",
         );
         for system in analysis.history.systems.values() {
             let series = analysis.series(system);
@@ -173,7 +202,7 @@ impl Output for SeriesCsv {
                     let cell = |ms: Option<f64>| ms.map_or_else(String::new, |ms| format!("{ms:.3}"));
                     writeln!(
                         csv,
-                        "{},{},{},{},{},{},{},{},{},{},{},{}",
+                        "{},{},{},{},{},{},{},{},{},{},{},{},{}",
                         number * width,
                         quoted(&system.name),
                         class.name(),
@@ -186,6 +215,7 @@ impl Output for SeriesCsv {
                         cell(b.p99_ms),
                         series.sessions.get(at).copied().unwrap_or(0),
                         series.pending.get(at).copied().unwrap_or(0),
+                        b.lost,
                     )?;
                 }
             }

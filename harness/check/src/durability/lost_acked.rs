@@ -87,6 +87,13 @@ impl DataLoss {
     }
 }
 
+/// Returns the acknowledged writes that are missing from a complete final read.
+pub fn lost_writes(system: &SystemView) -> impl Iterator<Item = &Item> {
+    let (reads, stored) = (system.final_reads(), stored_items(system));
+    let missing = (system.items.values()).filter(move |item| item.acked.is_some() && !stored.contains(item.item));
+    missing.filter(move |item| (reads.get(item.log.as_str())).is_some_and(|read| !overwritten(system, item, read)))
+}
+
 /// Returns the status of each item's delivery to a driver's consumer, if there is one.
 fn consumer_statuses(history: &History, system: &SystemView) -> BTreeMap<u64, DeliveryStatus> {
     if !system.has_consumer() {

@@ -3,6 +3,7 @@
 //! The results and tables are static HTML. `charts.js` draws the charts from an embedded [`Timeline`], so that they can
 //! follow the window's width and be zoomed.
 
+mod loss_tables;
 mod operation_tables;
 mod table;
 mod tables;

@@ -9,7 +9,6 @@ function addSystem(system, first) {
   const shown = new Set(system.classes.filter(it => it.main));
   const perClass = lines => () => system.classes.filter(it => shown.has(it))
     .flatMap(it => lines(it).map(line => ({ colour: it.colour, ...line })));
-  const total = outcome => system.sessions.map((_, index) => sum([...shown].map(it => it[outcome][index])));
   const outcomes = [["failed", "fail", "failed"], ["unknown", "unsure", "outcome unknown"], ["shed", "soft", "not sent"]];
   const rate = { rate: true, format: value => `${number(value)}/s` };
   const plot = (...args) => charts[charts.push(new Plot(card, system, ...args)) - 1];
@@ -20,9 +19,20 @@ function addSystem(system, first) {
     { name: `${it.name} offered`, values: it.offered, dashed: true, setsScale: true },
   ]) }).addLegend([["dashed", "offered"]]);
   addClassToggles(throughput.caption.lastChild, system.classes, shown);
-  plot("Errors", "per second, of the classes above, after retries", { ...rate, stacked: true,
-    series: () => outcomes.map(([outcome, colour, name]) => ({ name, colour, values: total(outcome) })),
-  }).addLegend(outcomes.map(([, colour, name]) => [`block ${colour}`, name]));
+  // A failed write is also a missing delivery, and a lost write was a success, so each has its own chart.
+  const columns = (title, unit, classes, parts) => plot(title, unit, { ...rate, stacked: true,
+    series: () => parts.map(([field, colour, name]) => ({
+      name, colour, values: system.sessions.map((_, index) => sum(classes().map(it => it[field][index]))),
+    })),
+  }).addLegend(parts.map(([, colour, name]) => [`block ${colour}`, name]));
+  const deliver = system.classes.find(it => it.name === "deliver"), operations = system.classes.filter(it => it !== deliver);
+  columns("Errors", "per second, of the operations above, after retries", () => operations.filter(it => shown.has(it)), outcomes);
+  if (operations.some(it => sum(it.lost))) {
+    columns("Lost writes", "per second, acknowledged but not in the final read", () => operations, [["lost", "lost", "lost"]]);
+  }
+  if (deliver) columns("Missing deliveries", "per second", () => [deliver], [
+    ["lost", "lost", "lost"], ["failed", "fail", "write failed"], ...outcomes.slice(1),
+  ]);
   plot("Latency", "of successes, at their scheduled time", { height: 130, log: true, format: duration, series: perClass(it => [
     { name: `${it.name} p99`, values: it.p99 },
     { name: `${it.name} median`, values: it.p50, dashed: true },
@@ -32,7 +42,7 @@ function addSystem(system, first) {
     const series = () => [{ name: title.toLowerCase(), values, colour }];
     if (values.some(it => it > 0)) plot(title, unit, { height: 70, until: timeline.to_ms, series });
   };
-  gauge("Backlog", "deliveries acknowledged but not arrived", system.backlog, system.classes.find(it => it.name === "deliver")?.colour ?? "soft");
+  gauge("Backlog", "deliveries acknowledged but not arrived", system.backlog, deliver?.colour ?? "soft");
   gauge("Sessions", "connected devices", system.sessions, "soft");
   if (first && timeline.incident.bars.length) charts.push(new Lanes(card, system, "The real incident, compressed", [timeline.incident]));
 }

@@ -17,6 +17,8 @@ pub(super) struct Table {
     pub(super) rows: Vec<Row>,
     /// The number of rows beyond [`ROWS_MAX`].
     omitted: usize,
+    /// Where those rows can be found.
+    rest_in: &'static str,
 }
 
 #[derive(Serialize)]
@@ -63,12 +65,17 @@ impl Table {
             columns: used.iter().map(column).collect(),
             rows: shown,
             omitted: rows.count(),
+            rest_in: "run.json",
         }
     }
 
     pub(super) fn collapsed(self, summary: impl Into<String>) -> Self {
         let summary = summary.into();
         Self { summary, ..self }
+    }
+
+    pub(super) fn with_rest_in(self, rest_in: &'static str) -> Self {
+        Self { rest_in, ..self }
     }
 
     pub(super) fn with_note(self, note: &'static str) -> Self {

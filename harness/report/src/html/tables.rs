@@ -11,6 +11,7 @@ use firedrill_recovery::{self as recovery, ALL_CLIENTS, Measurement, RUN};
 use serde::Serialize;
 
 use super::{
+    loss_tables::loss_tables,
     operation_tables::operation_tables,
     table::{NO_VALUE, Row, Table},
 };
@@ -58,6 +59,7 @@ pub(super) fn sections(analysis: &RunAnalysis) -> Vec<Section> {
     let nodes = nodes::rows(history).into_iter().map(Vec::from);
     let nodes = Table::new(&["node", "#attempts", "#errors", "at the end"], nodes);
     let sections = [
+        ("Losses", loss_tables(analysis)),
         ("Budgets", vec![budgets(analysis)]),
         ("Checks", checks(analysis)),
         ("Recovery", recovery_tables(analysis)),
@@ -153,9 +155,11 @@ fn metric(row: &recovery::Row, name: &str) -> String {
     let measurement = row.metric(name).copied().unwrap_or(Measurement::None);
     match (name, measurement) {
         ("relapses", Measurement::Value { value, .. }) => value.to_string(),
-        ("amplification" | "lost_user_seconds", Measurement::Value { value, bound }) => format!("{value} ± {bound}"),
-        ("second_dip" | "goodput", Measurement::Value { value, bound }) => {
-            format!("{:.1} ± {:.1} %", value * 100.0, bound * 100.0)
+        ("amplification" | "lost_user_seconds", Measurement::Value { value, below, above }) => {
+            format!("{value} ± {}", below.max(above))
+        }
+        ("second_dip" | "goodput", Measurement::Value { value, below, above }) => {
+            format!("{:.1} ± {:.1} %", value * 100.0, below.max(above) * 100.0)
         }
         _ => measurement.with_bound(),
     }
@@ -167,7 +171,7 @@ fn client_waits(history: &History, rows: &[&recovery::Row]) -> Table {
         let bound = gaps.bound_ms;
         let waits = [gaps.p50_ms, gaps.p90_ms, gaps.p99_ms, gaps.max_ms];
         let mut cells = vec![class_label(history, row), gaps.clients.to_string()];
-        cells.extend(waits.map(|value| Measurement::Value { value, bound }.with_bound()));
+        cells.extend(waits.map(|value| Measurement::symmetric(value, bound).with_bound()));
         Some(cells)
     });
     Table::new(&["class", "#clients", "#median", "#p90", "#p99", "#max"], rows)

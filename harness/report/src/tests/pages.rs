@@ -199,3 +199,50 @@ fn page_stays_small_for_a_long_run_with_many_faults() {
     assert!(page.contains("800 more rows are in run.json"));
     assert!(page.len() < 600_000, "{} bytes", page.len());
 }
+
+#[test]
+fn proven_losses_are_drawn_as_losses_and_grouped() {
+    let healthy = analyze_script(&with_outages(&[]));
+    assert!(bars(&healthy, "losses").is_empty() && !output(&healthy, "report.html").contains("<h2>Losses"));
+    // n2 acknowledges and then drops the probe's writes in two periods, 20 per second.
+    let analysis = edited(&with_outages(&[]), |events| {
+        let is_dropped = |ms: u64| (5000..6000).contains(&ms) || (9000..9500).contains(&ms);
+        let mut lost = Vec::new();
+        for op in each(events, op_mut).filter(|op| op.probe && is_dropped(op.intended.0 / 1_000_000)) {
+            op.answered_by = Some("n2".to_owned());
+            lost.push(Some(op.id));
+        }
+        each(events, read_mut).for_each(|read| read.items.retain(|it| !lost.contains(&it.item)));
+        events.retain(|event| !matches!(event, Event::Delivered(it) if lost.contains(&it.item)));
+    });
+    let expected = [
+        (5001.0, 5951.0, "lost deliveries: 40"),
+        (5001.0, 5951.0, "lost writes: 20"),
+        (9001.0, 9451.0, "lost deliveries: 20"),
+        (9001.0, 9451.0, "lost writes: 10"),
+    ];
+    assert_eq!(
+        bars(&analysis, "losses"),
+        expected.map(|it| (it.0, it.1, it.2.to_owned()))
+    );
+    let timeline = timeline(&analysis);
+    let total = |class: &str, field: &str| -> u64 {
+        let mut classes = timeline["systems"][0]["classes"].as_array().unwrap().iter();
+        let counts = classes.find(|it| it["name"] == class).unwrap()[field]
+            .as_array()
+            .unwrap();
+        counts.iter().filter_map(Value::as_u64).sum()
+    };
+    let totals = [("send", "lost"), ("deliver", "lost"), ("deliver", "unknown")];
+    assert_eq!(totals.map(|(class, field)| total(class, field)), [30, 60, 0]);
+    let page = output(&analysis, "report.html").replace(" class=\"n\"", "");
+    let cells = page.replace("</td><td>", "|");
+    for row in [
+        "writes|5.001 s|5.951 s|20|n2|c:0<",
+        "n2|writes|30|30<",
+        "n1|writes|0|",
+        "c:0|deliveries|60|",
+    ] {
+        assert!(cells.contains(row), "{row}");
+    }
+}

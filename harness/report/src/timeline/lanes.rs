@@ -14,6 +14,7 @@ use crate::{
     analysis::RunAnalysis,
     fault_names,
     headline::{is_main_class, slowest_recoveries},
+    losses::Losses,
     operations::operations,
 };
 
@@ -120,6 +121,20 @@ pub(super) fn faults_and_phases(history: &History, system: &SystemView) -> [Lane
         Bar::new((it.from_ms, it.to_ms), "soft", name.clone(), name)
     });
     [Lane::new("faults", 3, faults), Lane::new("phases", 0, phases)]
+}
+
+/// Returns the periods in which lost writes and deliveries were scheduled. Of too many, it keeps the largest.
+pub(super) fn losses(losses: &[Losses]) -> Lane {
+    let periods = losses
+        .iter()
+        .flat_map(|it| it.periods.iter().map(|period| (it.what, period)));
+    let mut periods: Vec<_> = periods.collect();
+    periods.sort_by_key(|(_, it)| Reverse(it.lost));
+    let bars = periods.into_iter().take(BARS_MAX).map(|(what, it)| {
+        let label = format!("lost {what}: {}", it.lost);
+        Bar::new((ms(it.from), ms(it.to)), "lost", label, it.lost.to_string())
+    });
+    Lane::new("losses", 2, bars)
 }
 
 fn outages_of<'a>(analysis: &'a RunAnalysis, system: &SystemView) -> impl Iterator<Item = (Class, &'a [Outage])> {

@@ -71,6 +71,7 @@ pub(crate) struct ClassSeries {
     failed: Vec<u64>,
     unknown: Vec<u64>,
     shed: Vec<u64>,
+    lost: Vec<u64>,
     p50: Vec<Option<f64>>,
     p99: Vec<Option<f64>>,
 }
@@ -118,6 +119,7 @@ impl SystemTimeline {
                 .into_iter()
                 .chain([recovery])
                 .chain(outages)
+                .chain([lanes::losses(&series.losses)])
                 .filter(|lane| !lane.bars.is_empty())
                 .collect(),
             classes: classes.collect(),
@@ -140,6 +142,7 @@ impl ClassSeries {
             failed: counts(|it| it.failed),
             unknown: counts(|it| it.unknown),
             shed: counts(|it| it.shed),
+            lost: counts(|it| it.lost),
             p50: buckets.iter().map(|it| rounded(it.p50_ms)).collect(),
             p99: buckets.iter().map(|it| rounded(it.p99_ms)).collect(),
         }
