@@ -253,7 +253,10 @@ class Fault:
         self.evidence, self.migration = injected.evidence, injected.migration
 
     def wait_recovered(self, timeout=60):
-        """Waits until the load is back at its baseline, and returns the `Recovery`. The fault may still be active."""
+        """Waits until the load is back at its baseline, and returns the `Recovery`. The fault may still be active.
+
+        It can also have a later effect. If the final metrics contradict these, `finish` raises `Inconclusive`.
+        """
         status = self._cluster._call("WaitForRecovery", timeout=None, fault=self.id, timeout_ms=round(timeout * 1e3))
         recovery = Recovery(status.recovery)
         if not status.recovered:

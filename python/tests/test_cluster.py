@@ -79,6 +79,17 @@ def test_own_load_measures_an_outage_of_known_length(firedrill):
         cluster.finish()
 
 
+def test_impact_after_the_wait_for_recovery_is_inconclusive(firedrill):
+    cluster, failures = firedrill.cluster(store(), **LOOSE), []
+    cluster.start_load(lambda _: failures.pop() if failures else True, rate=50)
+    cluster.freeze({"node": "n1"}).wait_recovered()
+    failures.extend([False] * 100)
+    while failures:
+        time.sleep(0.05)
+    with pytest.raises(Inconclusive, match="ended too early"):
+        cluster.finish()
+
+
 def test_calls_that_still_hang_prevent_recovery(firedrill):
     cluster = firedrill.cluster(store(), **LOOSE)
     url = f"http://{cluster.address('n1')}/healthz"

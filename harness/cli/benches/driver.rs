@@ -96,6 +96,7 @@ async fn measure(bench: &Bench) -> Result<()> {
     let through_driver = Arc::new(driver).client(ClientSettings {
         timeout: Duration::from_secs(5),
         set_up_timeout: Duration::ZERO,
+        subscribe_timeout: firedrill::workload::client::SUBSCRIBE_TIMEOUT,
         duplicates_allowed: false,
     });
     let in_process = redis_client(address)?;

@@ -15,12 +15,13 @@ use crate::{
     gaps::Gaps,
     harness_lag::HarnessLag,
     measurement::Measurement,
-    outage::{Outage, PrefixSums, find, split},
+    outage::{Outage, Outages, PrefixSums},
     replica_catch_up::{Commits, replica_catch_up},
     row::Row,
-    row_builder::{RowBuilder, SharedMetrics, is_dense, with_onsets},
+    row_builder::{RowBuilder, SharedMetrics, is_dense, tolerated, with_onsets},
     sample::{ALL_CLIENTS, Members, classes, groups, samples_of},
     sample_index::SampleIndex,
+    starvation::Series,
     status::{Elections, OpenSessions, StatusContext, elections, sessions_back},
 };
 
@@ -50,10 +51,12 @@ pub fn rows(history: &History) -> Vec<Row> {
         .collect()
 }
 
-/// Filters `rows` to one fault, all clients, and the classes that the plan's loads generate.
+/// Filters `rows` to one fault, all clients, and the classes that the plan's loads generate, including their deliveries.
 #[must_use]
 pub fn rows_of(history: &History, fault: &str, rows: impl IntoIterator<Item = Row>) -> Vec<Row> {
-    let is_planned = |row: &Row| history.facts.loads.iter().any(|load| load.class == row.class);
+    let is_loaded = |class: &str| history.facts.loads.iter().any(|load| load.class == class);
+    let delivers = is_loaded(Class::Send.name()) || is_loaded(Class::Put.name());
+    let is_planned = |row: &Row| is_loaded(row.class) || (delivers && row.class == Class::Deliver.name());
     rows.into_iter()
         .filter(|row| row.fault == fault && row.group == ALL_CLIENTS && is_planned(row))
         .collect()
@@ -90,7 +93,8 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
     let faults = history
         .faults_of(&system.name)
         .filter(|fault| fault.effective.is_some());
-    let starts: Vec<_> = faults.map(start).collect();
+    let mut starts: Vec<_> = faults.map(start).collect();
+    starts.sort_unstable();
     let positions: BTreeMap<&str, usize> = episodes.iter().map(|e| e.fault.as_str()).zip(0..).collect();
     // The episodes that make up the run, and each flap.
     let mut parts: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
@@ -121,9 +125,10 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
                 && episodes.iter().any(|episode| is_dense(&samples, episode, stable_for));
             let sums =
                 baseline.map(|it| PrefixSums::new(&samples, &it, stable_for, history.load_end()).extending(extends));
-            let outages = |success_min| Some(find(sums.as_ref()?, success_min));
-            let pieces = |outages: &[Outage]| Some(split(outages, sums.as_ref()?, &starts));
-            let whole = baseline.and_then(|it| outages(it.success_min));
+            let series = baseline.map(|it| Series::of(&samples, &it)).unwrap_or_default();
+            let outages = |success_min| Some(Outages::of(sums.as_ref()?, success_min, &series.outages, &starts));
+            let own = baseline.and_then(|it| outages(it.success_min));
+            let (whole, pieces) = own.map(|it| (it.whole, it.pieces)).unzip();
             let with_onsets = |outages: Vec<Outage>| Some(with_onsets(outages, &samples, &baseline?));
             let users: LookupSet<u64> = samples.iter().filter(|s| !s.probe).map(|s| s.session).collect();
             let builder = RowBuilder {
@@ -137,10 +142,15 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
                 users: users.len(),
                 backlog,
                 unevaluated: sums.as_ref().map(PrefixSums::unevaluated).unwrap_or_default(),
-                outages: whole.as_deref().and_then(pieces).and_then(with_onsets),
+                tolerated: baseline
+                    .zip(pieces.as_deref())
+                    .map(|(baseline, pieces)| tolerated(&samples, &baseline, &series, pieces, &starts))
+                    .unwrap_or_default(),
+                series: &series,
+                outages: pieces.and_then(with_onsets),
                 outages_by_threshold: THRESHOLDS
                     .iter()
-                    .filter_map(|(name, ratio)| Some((*name, *ratio, with_onsets(pieces(&outages(*ratio)?)?)?)))
+                    .filter_map(|(name, ratio)| Some((*name, *ratio, with_onsets(outages(*ratio)?.pieces)?)))
                     .collect(),
                 samples: &samples,
                 baseline,

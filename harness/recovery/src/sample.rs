@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use firedrill_core::{
     base::{LookupSet, Nanos},
-    history::{Class, CommitStatus, History, LogicalOp, Name, SystemView, Trigger},
+    history::{Class, CommitStatus, History, Name, SystemView, Trigger},
 };
 
 use crate::harness_lag::{HarnessLag, lag};
@@ -29,8 +29,13 @@ pub struct Sample<'a> {
     pub needs: &'a Name,
     /// Whether the probe sent it.
     pub probe: bool,
-    /// For a probe, the log that it writes to. This stays the same across a handoff to another shard.
+    /// The log that it writes to, if any. This stays the same across a handoff to another shard.
     pub log: Option<&'a Name>,
+    /// The node that it was first sent to or, for a delivery, that acknowledged the message.
+    pub node: Option<&'a Name>,
+    /// Since when the system is known to have had it: the start of the successful attempt or, for a delivery, the
+    /// acknowledgement.
+    pub accepted: Option<Nanos>,
     /// When its client first saw an error, even if a retry succeeded.
     pub first_error: Option<Nanos>,
     /// The harness's lag in sending the first attempt or in recording the outcome.
@@ -131,10 +136,6 @@ pub(crate) fn samples_of<'a>(
     let (from, to) = (load_start(history), history.load_end());
     let in_window = |at: Nanos| at >= from && at < to;
     let member = |session: u64| members.contains(session);
-    let log = |o: &LogicalOp| {
-        let item = o.probe.then(|| system.items.get(&o.id)).flatten();
-        item.map(|item| &item.log)
-    };
     if class == Class::Deliver {
         return deliveries(history, system, harness_lag, &in_window, &member);
     }
@@ -150,7 +151,9 @@ pub(crate) fn samples_of<'a>(
             session: o.session,
             needs: &o.needs,
             probe: o.probe,
-            log: log(o),
+            log: system.items.get(&o.id).map(|item| &item.log),
+            node: o.node.as_ref(),
+            accepted: o.served().then_some(o.decided_sent),
             first_error: o.first_error,
             lag: (lag(o).unwrap_or_default() + harness_lag.driver_delay_at(o.sent).min(o.done.since(o.sent)))
                 .max(harness_lag.known_lag_at(o.done).min(o.latency())),
@@ -177,6 +180,7 @@ fn deliveries<'a>(
                 (None, CommitStatus::Indeterminate | CommitStatus::Failed) => d.item.finished,
             };
             let record_lag = harness_lag.known_lag_at(done).min(done.since(d.item.intended));
+            let driver_delay = harness_lag.driver_delay_at(d.item.sent).min(done.since(d.item.sent));
             Sample {
                 intended: d.item.intended,
                 sent: d.item.intended,
@@ -185,9 +189,11 @@ fn deliveries<'a>(
                 session: d.session,
                 needs: &d.item.needs,
                 probe: d.item.probe,
-                log: d.probed_log(),
+                log: Some(&d.item.log),
+                node: d.item.acked_by.as_ref(),
+                accepted: d.item.acked,
                 first_error: None,
-                lag: record_lag.max(d.item.sent.since(d.item.intended)),
+                lag: record_lag.max(d.item.sent.since(d.item.intended) + driver_delay),
             }
         })
         .collect()
@@ -196,6 +202,33 @@ fn deliveries<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn message_sent_while_the_driver_stalled_has_that_lag() {
+        use firedrill_core::history::{
+            DriverDelay, Event,
+            synthetic::{Effect, OutageSpec, Script},
+        };
+        let script = Script {
+            outages: vec![OutageSpec::ms(5000, 5700, Effect::Stall)],
+            ..Script::default()
+        };
+        let delay = |from, to, round_trip| {
+            Event::custom(DriverDelay {
+                system: "main".to_owned(),
+                from: Nanos::from_millis(from),
+                at: Nanos::from_millis(to),
+                round_trip_ns: Nanos::from_millis(round_trip).0,
+            })
+        };
+        let mut events = script.events();
+        // The held messages arrive a little after the ping is answered.
+        events.extend([delay(0, 5000, 0), delay(5000, 5650, 650)]);
+        let history = History::new(script.header(), events);
+        let samples = samples(&history, &history.systems["main"], Class::Deliver, ALL_CLIENTS);
+        let held = samples.iter().find(|it| it.intended > Nanos::from_millis(5000));
+        assert_eq!(held.unwrap().lag, Duration::from_millis(650));
+    }
 
     #[test]
     fn a_group_has_only_the_sessions_with_its_label() {

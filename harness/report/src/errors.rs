@@ -27,8 +27,11 @@ pub(crate) struct CommonError<'a> {
     nodes: BTreeSet<&'a str>,
 }
 
-/// Returns the most common errors, the most frequent first.
+/// Returns the most common errors, the most frequent first. After a driver's failure they may all be its own.
 pub(crate) fn most_common(history: &History) -> Vec<CommonError<'_>> {
+    if crate::validity::driver_failure(history).is_some() {
+        return Vec::new();
+    }
     let mut errors = BTreeMap::new();
     for system in history.systems.values() {
         let attempts = system

@@ -75,7 +75,12 @@ impl Answer {
 
 /// Returns time to recover, downtime and data loss.
 pub(crate) fn answers(analysis: &RunAnalysis) -> [Answer; 3] {
-    [time_to_recover(analysis), downtime(analysis), writes_lost(analysis)]
+    let [time, down] = match crate::validity::driver_failure(&analysis.history) {
+        Some(_) => ["time to recover", "downtime"]
+            .map(|label| Answer::missing(label, "not measured", "not measured: the driver failed")),
+        None => [time_to_recover(analysis), downtime(analysis)],
+    };
+    [time, down, writes_lost(analysis)]
 }
 
 /// Returns the verdict as the reports show it.

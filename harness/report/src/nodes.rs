@@ -4,9 +4,10 @@ use std::fmt::{self, Write as _};
 
 use firedrill_core::history::{History, NodeResult, NodeState, node_results};
 
-/// Returns the results of the nodes of all systems.
+/// Returns the results of the nodes of all systems; none if a driver failed, whose errors are not theirs.
 pub(crate) fn results(history: &History) -> Vec<NodeResult<'_>> {
-    let systems = history.systems.values();
+    let is_measured = crate::validity::driver_failure(history).is_none();
+    let systems = history.systems.values().filter(|_| is_measured);
     systems.flat_map(|system| node_results(history, system)).collect()
 }
 

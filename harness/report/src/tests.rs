@@ -947,7 +947,10 @@ fn failed_driver_leaves_the_system_unmeasured() {
     assert!(analysis.findings.iter().all(|it| it.verdict != Verdict::Pass));
     assert!(analysis.budgets.iter().all(|it| it.verdict == BudgetVerdict::Unknown));
     let text = summary(&analysis, false);
-    assert!(text.contains("not measured: the driver failed") && !text.contains("most common errors"), "{text}");
+    assert!(
+        text.contains("not measured: the driver failed") && !text.contains("most common errors"),
+        "{text}"
+    );
     for output in OUTPUTS {
         output.render(&analysis).unwrap();
     }

@@ -241,6 +241,9 @@ pub trait System: Any + Send + Sync {
         None
     }
 
+    /// Sets the stall at which the system's driver, if it has one, has failed. Called before the load starts.
+    fn set_driver_stall_limit(&self, _limit: std::time::Duration) {}
+
     /// Returns the capabilities that have no interface of their own, such as [`Capability::Observe`].
     fn extra_capabilities(&self) -> Vec<Capability> {
         Vec::new()

@@ -40,6 +40,12 @@ impl WorkloadStats {
         }
     }
 
+    /// Returns the age at which a delivery is overdue, or `None` if the baseline had no deliveries.
+    #[must_use]
+    pub fn delivery_limit(&self) -> Option<Duration> {
+        lock(&self.meter).deliveries.limit.map(|(_, limit)| limit)
+    }
+
     /// Starts a baseline over the operations scheduled from now on.
     pub fn begin_baseline(&self) {
         lock(&self.meter).begin_baseline(self.clock.now());

@@ -105,6 +105,7 @@ async fn kill_a_leader() -> Result {
     let recovery = fault.recovered(secs(60)).await?;
     assert!(recovery.time_to_recover < secs(60), "{recovery}");
     assert!(recovery.to_string().contains("time_to_recover"), "{recovery}");
+    assert!(recovery.rows.iter().any(|row| row.class == "deliver"), "{recovery}");
     fault.heal().await?;
     let run = load.finish().await?;
     let last = run.recovery(&id).expect("the fault has metrics");
@@ -246,7 +247,7 @@ async fn kill_during_closures() -> Result {
         .await;
     assert!(matches!(result, Err(Error::Invalid(mine)) if mine == "mine"));
     TcpStream::connect(address).expect("healed when the closure fails");
-    let run = load.finish().await.unwrap();
+    let run = load.finish().await?;
     assert_eq!(run.analysis().history.faults.len(), 2);
     run.verdict()
 }

@@ -332,6 +332,50 @@ async fn chat_recovers_from_an_isolated_leader() {
     assert_drill_passes(|| isolate_leader(|cluster, node| cluster.client_address(node).unwrap())).await;
 }
 
+/// Lets 100 operations fail once the wait for recovery has returned. Then ends the drill, with `finish` or without.
+async fn relapse_after_the_wait(finishes: bool) -> Result {
+    let cluster = store(&[]).start().await?;
+    let failures = Arc::new(Mutex::new(0_u32));
+    let left = Arc::clone(&failures);
+    let operations = Operations::per_second(60, async move |_| {
+        let mut left = left.lock().unwrap();
+        *left = left.saturating_sub(1);
+        if *left > 0 {
+            Err(std::io::Error::other("down").into())
+        } else {
+            Ok(())
+        }
+    });
+    let load = cluster.load(operations).start().await?;
+    load.steady(secs(1)).await?;
+    let fault = cluster.freeze(Target::Node("n1".to_owned())).await?;
+    fault.recovered(secs(60)).await?;
+    *failures.lock().unwrap() = 100;
+    while *failures.lock().unwrap() > 0 {
+        RunClock::start().sleep(millis(20)).await;
+    }
+    fault.heal().await?;
+    let finished = if finishes {
+        load.finish().await.map(drop)
+    } else {
+        Ok(())
+    };
+    let dir = cluster.dir().to_owned();
+    let dropped = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(cluster)));
+    fs::remove_dir_all(dir).unwrap();
+    dropped.map_err(|panic| Error::Inconclusive(*panic.downcast::<String>().unwrap()))?;
+    finished
+}
+
+#[tokio::test]
+async fn relapse_after_the_wait_for_recovery_fails_the_drill() {
+    let (finished, dropped) = tokio::join!(relapse_after_the_wait(true), relapse_after_the_wait(false));
+    for result in [finished, dropped] {
+        let objects = matches!(&result, Err(Error::Inconclusive(why)) if why.contains("ended too early"));
+        assert!(objects, "{result:?}");
+    }
+}
+
 /// The fault blocks peer traffic, which must not count as evidence for the client plane.
 #[tokio::test]
 async fn fault_that_the_closure_bypasses_is_inconclusive() {

@@ -99,6 +99,14 @@ fn a_failing_driver_is_inconclusive_even_after_a_violation() {
 }
 
 #[test]
+fn a_stall_below_the_configured_limit_is_tolerated() {
+    let yaml = yaml(&command("stalls"), "exactly_once", "")
+        .replace("timeout: 500ms", "timeout: 10s")
+        .replace("lag_p99: 250ms", "lag_p99: 250ms, driver_stall: 10s");
+    assert_output(&conclusive(|bench| bench.run(&yaml)).1, 0, &[]);
+}
+
+#[test]
 fn a_driver_that_is_missing_or_never_starts_is_not_blamed_on_the_system() {
     for (program, exit, text) in [
         ("no-such-driver", 4, "needs the driver"),
@@ -130,7 +138,7 @@ fn leader_kills_wait_for_replicas_and_measure_failover_without_terms() {
         "{row:?}"
     );
     let is_wide = |bound: f64| bound >= STATUS_DELAY_MS.into();
-    assert!(matches!(row.failover_ms, Measurement::Value { bound, .. } if is_wide(bound)));
+    assert!(row.failover_ms.bound().is_some_and(is_wide));
     let consensus = analysis.findings.iter().find(|it| it.name == "consensus").unwrap();
     assert_eq!(consensus.verdict, Verdict::NotExercised);
     let delays = analysis.history.systems["main"].events::<firedrill::history::DriverDelay>();

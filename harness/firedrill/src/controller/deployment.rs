@@ -166,6 +166,10 @@ impl Deployment {
     pub(super) fn create_workload(&mut self, plan: &Plan, closures: Option<Closures>) -> Result<(), Halt> {
         let loads;
         (loads, self.shares) = load_share::split(plan, self.number);
+        // Operations that time out during a stall would look like an outage of the system.
+        let timeouts = loads.iter().map(|load| load.op_timeout_ms);
+        let stall_ms = timeouts.fold(plan.validity.driver_stall_ms, u64::min);
+        self.system.set_driver_stall_limit(Duration::from_millis(stall_ms));
         let workload_context = Clients {
             recorder: self.context.recorder.clone(),
             clock: self.context.clock,

@@ -104,6 +104,8 @@ pub struct RunResults {
     pub rows: Vec<Row>,
     /// What became of the acknowledged writes.
     pub data_loss: DataLoss,
+    /// Describes each result of a wait for recovery that the final metrics contradict.
+    pub contradicted_recoveries: Vec<String>,
 }
 
 impl RunResults {
@@ -117,6 +119,7 @@ impl RunResults {
                 .cloned()
                 .collect(),
             data_loss: DataLoss::count(&analysis.history),
+            contradicted_recoveries: analysis.contradicted_recoveries(),
         }
     }
 }

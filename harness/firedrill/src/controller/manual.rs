@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::{Expr, Nanos, RunClock, boxed},
-    history::{HarnessKind, HistoryBuilder, Phase, Recorder},
+    history::{Event, HarnessKind, HistoryBuilder, Phase, PhaseEvent, Recorder},
 };
 use firedrill_recovery as recovery;
 use firedrill_recovery::{Measurement, Row};
+use firedrill_report::RecoveryReported;
 use firedrill_workload::{WorkloadStats, steady};
 use tokio::task::JoinSet;
 
@@ -136,6 +137,7 @@ impl Run {
                 Some(command) = self.channels.commands.recv() => self.serve(command),
                 () = self.clock.sleep(TICK) => self.publish_if_due(),
             }
+            self.check_drivers()?;
         }
     }
 
@@ -198,6 +200,7 @@ impl Run {
                 () = self.clock.sleep(TICK) => {}
             }
             self.publish_if_due();
+            self.check_drivers()?;
         };
         if !disturbed {
             self.enter(Phase::Disturb);
@@ -234,7 +237,10 @@ impl RecoveryWatch {
 
     /// Uses the cheap live statistics to decide when to analyze the history, which is authoritative.
     async fn wait(self, timeout: Duration) -> Result<RecoveryStatus, RunError> {
-        let deadline = self.clock.now().plus(timeout + self.hold + steady::WINDOW);
+        // The newest messages may still be on their way, so the analysis leaves them out.
+        let in_transit = self.stats.iter().filter_map(|(_, it)| it.delivery_limit()).max();
+        let hold = self.hold + in_transit.unwrap_or_default();
+        let deadline = self.clock.now().plus(timeout + hold + steady::WINDOW);
         let mut since: Option<Nanos> = None;
         let mut last_analysis: Option<Nanos> = None;
         loop {
@@ -245,10 +251,10 @@ impl RecoveryWatch {
                 .iter()
                 .map(|(name, it)| (name.clone(), it.progress()))
                 .collect();
-            since = since
-                .or(Some(now))
-                .filter(|_| steady::unmet(&progress, &self.require).is_empty());
-            let held = since.is_some_and(|since| now.since(since) >= self.hold);
+            let is_steady =
+                steady::unmet(&progress, &self.require).is_empty() && steady::overdue(&progress).count() == 0;
+            since = since.or(Some(now)).filter(|_| is_steady);
+            let held = since.is_some_and(|since| now.since(since) >= hold);
             let due = last_analysis.is_none_or(|last_analysis| now.since(last_analysis) >= ANALYSIS_INTERVAL);
             let timed_out = now > deadline;
             let should_analyze = held && due;
@@ -257,22 +263,32 @@ impl RecoveryWatch {
             }
             last_analysis = Some(now);
             let (recorder, fault) = (self.recorder.clone(), self.fault.clone());
-            let status = tokio::task::spawn_blocking(move || recovery_so_far(&recorder, &fault)).await;
+            let until = in_transit.map(|time| now.minus(time));
+            let status = tokio::task::spawn_blocking(move || recovery_so_far(&recorder, &fault, until)).await;
             let mut status = status
                 .map_err(|error| RunError::Failure(format!("failed to compute the recovery metrics: {error}")))?;
             // Operations that still hang are in the live statistics, but not yet in the history.
             status.recovered &= since.is_some();
             if status.recovered || timed_out {
+                // The final analysis checks these against its own.
+                for row in &status.rows {
+                    let reported = RecoveryReported::new(now, row, status.recovered);
+                    self.recorder.record(Event::custom(reported));
+                }
                 return Ok(status);
             }
         }
     }
 }
 
-/// Computes a fault's metrics from the history so far, as the final analysis would if the workload stopped now.
-fn recovery_so_far(recorder: &Recorder, fault: &str) -> RecoveryStatus {
+/// Computes a fault's metrics from the history so far, as the final analysis would if the workload had stopped at
+/// `until`, or else now.
+fn recovery_so_far(recorder: &Recorder, fault: &str, until: Option<Nanos>) -> RecoveryStatus {
     let mut history = HistoryBuilder::default();
     recorder.replay(&mut |event| history.add(event));
+    if let Some(until) = until {
+        history.add(Event::Phase(PhaseEvent::new(until, Phase::Drain)));
+    }
     let history = history.build(recorder.header().cloned().unwrap_or_default());
     let rows = recovery::rows_of(&history, fault, recovery::rows(&history));
     let recovered = |row: &Row| matches!(row.time_to_recover_ms, Measurement::Value { .. } | Measurement::None);

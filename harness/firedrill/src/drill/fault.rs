@@ -45,6 +45,9 @@ impl<'a> Fault<'a> {
     /// Waits until the workload is steady again and returns the recovery metrics. The fault can stay active meanwhile.
     /// `timeout` counts from this call and does not include the period for which steady state must hold.
     ///
+    /// The fault can still have a later effect. If the final metrics contradict these,
+    /// [`Load::finish`](super::Load::finish) fails; without that call, dropping the cluster panics.
+    ///
     /// # Errors
     /// Returns [`Error::NeverRecovered`], with the metrics so far, if the workload does not recover in time, and
     /// [`Error::Inconclusive`] if there were too few operations to tell.

@@ -125,7 +125,11 @@ impl Drop for RunThread {
         let passed = ended.exit_code == i32::from(Exit::Pass.code()) && !ended.verdict.is_empty();
         let dirty = ended.exit_code == i32::from(Exit::HealFailed.code());
         let unused = !self.loaded.load(Ordering::Relaxed) && !dirty;
-        if !reported && !std::thread::panicking() && (passed || unused) {
+        let contradicted = ended.results.as_ref().map_or(&[][..], |it| &it.contradicted_recoveries);
+        if !reported && !std::thread::panicking() && !contradicted.is_empty() {
+            // The test never called `finish`, and would pass on numbers that the run contradicts.
+            panic!("{}", self.report(contradicted));
+        } else if !reported && !std::thread::panicking() && (passed || unused) {
             // There is nothing to investigate.
             if let Err(error) = fs::remove_dir_all(&self.dir) {
                 eprintln!("failed to remove {}: {error}", self.dir.display());

@@ -181,6 +181,8 @@ pub struct ValidityPlan {
     /// Minimum number of operations per workload in a phase.
     #[serde(rename = "phase_operations")]
     pub min_operations: u32,
+    /// The time to answer a ping at which a driver counts as stalled.
+    pub driver_stall_ms: u64,
 }
 
 /// What the scenario models and omits.

@@ -3,7 +3,10 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use firedrill_backend::{Backend, START_TIMEOUT};
-use firedrill_workload::{LoadSpec, client::OpClient};
+use firedrill_workload::{
+    LoadSpec,
+    client::{OpClient, SUBSCRIBE_TIMEOUT},
+};
 
 use super::{Command, layout::CLIENT};
 use crate::{
@@ -52,6 +55,7 @@ impl Command {
         Some(self.driver.as_ref()?.client(ClientSettings {
             timeout: Duration::from_millis(timeout_ms.unwrap_or_default()),
             set_up_timeout: set_up_timeout.unwrap_or(START_TIMEOUT),
+            subscribe_timeout: set_up_timeout.unwrap_or(SUBSCRIBE_TIMEOUT),
             duplicates_allowed: !self.spec.driver.as_ref()?.guarantee.exactly_once,
         }))
     }

@@ -31,6 +31,8 @@ pub struct ClientSettings {
     pub timeout: Duration,
     /// How long `SetUp` is repeated.
     pub set_up_timeout: Duration,
+    /// How long the consumer may take to subscribe.
+    pub subscribe_timeout: Duration,
     /// Whether a put may be stored twice. It is then retried after an unknown outcome, as a real publisher would.
     pub duplicates_allowed: bool,
 }
@@ -65,7 +67,12 @@ impl Client {
         }
         request.timeout_ms = u32::try_from(self.settings.timeout.as_millis()).unwrap_or(u32::MAX);
         let Some(response) = state.operations.perform(request).await else {
-            return AttemptResult::failed(CallFailure::unknown("driver failed"));
+            // No node is at fault, and no retry can succeed.
+            route.take_node();
+            return AttemptResult::failed(CallFailure {
+                retryable: false,
+                ..CallFailure::unknown("driver failed")
+            });
         };
         let named = nodes.iter().find(|node| node.name == response.node);
         if !response.node.is_empty() && (named.is_none() || picked.is_some_and(|node| node.name != response.node)) {
@@ -80,7 +87,8 @@ impl Client {
         match response.outcome() {
             Outcome::Ok => {
                 pick.into_iter().for_each(|pick| pick.succeeded());
-                AttemptResult::ok(response.position, node)
+                // A driver that names no node may have ignored the one that it was given.
+                AttemptResult::ok(response.position, named.map(|node| node.name.clone()))
             }
             Outcome::Failed => AttemptResult::failed(CallFailure::refused(shorten(&response.error))),
             Outcome::Unknown | Outcome::Unspecified => {
@@ -144,6 +152,7 @@ impl OpClient for Client {
         let consumer = || DriverConsumer {
             driver: Arc::clone(&self.driver),
             received: watch::Sender::new(0),
+            subscribe_timeout: self.settings.subscribe_timeout,
         };
         self.driver.features.consumes.then(|| Arc::new(consumer()) as _)
     }
@@ -211,6 +220,7 @@ struct DriverConsumer {
     driver: Arc<Driver>,
     /// The number of messages passed to the sink.
     received: watch::Sender<u64>,
+    subscribe_timeout: Duration,
 }
 
 #[async_trait]
@@ -230,6 +240,10 @@ impl Consumer for DriverConsumer {
             let problem = consume.await.unwrap_or_else(|status| call_failed("Consume", &status));
             state.fail_after_exit(&problem).await;
         });
+    }
+
+    fn subscribe_timeout(&self) -> Duration {
+        self.subscribe_timeout
     }
 
     async fn is_drained(&self) -> bool {

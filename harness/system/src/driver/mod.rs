@@ -71,6 +71,7 @@ struct State {
     process: Mutex<Option<DriverProcess>>,
     operations: Operations,
     failure: OnceLock<String>,
+    stall_limit: OnceLock<Duration>,
 }
 
 impl State {
@@ -130,6 +131,7 @@ impl Driver {
             process: Mutex::new(Some(process)),
             operations,
             failure: OnceLock::new(),
+            stall_limit: OnceLock::new(),
         });
         let Ok(Ok(address)) = tokio::time::timeout(START_TIMEOUT, address).await else {
             let what = format!("did not print its address, as `127.0.0.1:PORT`, within {START_TIMEOUT:?}");
@@ -177,6 +179,11 @@ impl Driver {
         self.state.fail_after_exit("stopped answering").await
     }
 
+    /// Sets the stall under load at which the driver has failed. Only the first call has an effect.
+    pub fn set_stall_limit(&self, limit: Duration) {
+        self.state.stall_limit.get_or_init(|| limit);
+    }
+
     /// Returns whether the driver reports the roles of nodes.
     #[must_use]
     pub const fn reports_status(&self) -> bool {
@@ -215,10 +222,14 @@ impl Driver {
             let load = self.state.operations.load();
             let Some(round_trip) = self.ping().await else { return };
             // Without load, as during the final read, a slow driver distorts nothing.
-            if round_trip >= STALL_MIN && self.state.operations.load() > load {
-                let millis = round_trip.as_millis();
-                self.state
-                    .fail(&format!("stalled: it took {millis} ms to answer a ping"));
+            let limit = self.state.stall_limit.get().copied().unwrap_or(STALL_MIN);
+            if round_trip >= limit && self.state.operations.load() > load {
+                self.state.fail(&format!(
+                    "stalled: it took {} ms to answer a ping; the limit is {} ms, the lower of `validity.driver_stall` \
+                     and the load's `timeout`",
+                    round_trip.as_millis(),
+                    limit.as_millis()
+                ));
             }
             longest = longest.max(round_trip);
             let at = clock.now();
