@@ -49,7 +49,10 @@ TICKS = """[...document.querySelectorAll("figure")].map(it => [...it.querySelect
 
 
 def time_problem(text, values):
-    """Compares a time such as `1.20 ± 0.05 s` with the worst of `values`, which are pairs of a value and its bound."""
+    """Compares a time such as `1.20 ± 0.05 s` or `1.20 s [1.10, 3.00]` with the worst of `values`.
+
+    Each of those is a value with its lower and upper limit.
+    """
     for special, expected in [("never", "not recovered"), ("unresolved", "unresolved")]:
         if any(value == special for value, _ in values):
             return None if text == expected else f"expected {expected}"
@@ -57,15 +60,19 @@ def time_problem(text, values):
     if not values:
         return None if text == "not measured" else "expected not measured"
     worst = max(value for value, _ in values)
-    bound = max(value + bound for value, bound in values) - worst
-    match = re.fullmatch(r"([\d.]+) ± ([\d.]+) (m?s)", text)
-    if match:
-        # Seconds have two decimals, and the bound is rounded up to cover that.
+    low, high = (max(limits[side] for _, limits in values) for side in (0, 1))
+    match = re.fullmatch(r"([\d.]+)(?: ± ([\d.]+))? (m?s)(?: \[([\d.]+), ([\d.]+)\])?", text)
+    if match and bool(match[2]) != bool(match[4]):
+        # Seconds have two decimals, and the errors are rounded up to cover that.
         scale, rounding = (1000, 5.001) if match[3] == "s" else (1, 0.001)
-        shown, shown_bound = float(match[1]) * scale, float(match[2]) * scale
-        if abs(shown - worst) <= rounding and bound - 0.002 <= shown_bound <= bound + max(1, 3 * rounding):
+        shown = float(match[1]) * scale
+        if match[2]:
+            excess = [float(match[2]) * scale - max(worst - low, high - worst)]
+        else:
+            excess = [low - float(match[4]) * scale, float(match[5]) * scale - high]
+        if abs(shown - worst) <= rounding and all(-0.002 <= it <= max(1, 3 * rounding) for it in excess):
             return None
-    return f"expected {worst} ± {bound} ms"
+    return f"expected {worst} ms, from {low} to {high}"
 
 
 def headline_problems(page, run):
@@ -84,11 +91,11 @@ def headline_problems(page, run):
             down = any(row["fault"] == "run" and row["time_to_recover_ms"] == "never" for row in own)
             if metric == "downtime_ms":
                 own = [row for row in own if row["fault"] == "run"]
-                if down != text.startswith("≥ ") and "±" in text:
+                if down != text.startswith("≥ ") and re.search(r"\d", text):
                     yield f"the downtime of {scope} is {text}, but is a lower bound only if the outage did not end"
             elif not down:
                 own = [row for row in own if row["fault"] != "run"]
-            values = [(row[metric], row["bounds_ms"].get(metric)) for row in own]
+            values = [(row[metric], row["intervals_ms"].get(metric)) for row in own]
             if problem := time_problem(text.removeprefix("≥ "), values):
                 yield f"{metric} of {scope} is {text}; {problem}"
     loss = run["data_loss"]

@@ -31,9 +31,9 @@ pub(crate) fn amplification(
     let mean = |sum: f64| sum / count(attempts.len());
     let rounded = |value: f64| (value * 1e3).round() / 1e3;
     let max_attempts = attempts.iter().copied().max().unwrap_or(0);
-    Measurement::Value {
-        value: rounded(mean(attempts.iter().map(|it| f64::from(*it)).sum())),
+    Measurement::symmetric(
+        rounded(mean(attempts.iter().map(|it| f64::from(*it)).sum())),
         // One operation at each edge may belong to the other side.
-        bound: rounded(mean(2.0 * f64::from(max_attempts.saturating_sub(1)))),
-    }
+        rounded(mean(2.0 * f64::from(max_attempts.saturating_sub(1)))),
+    )
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::{Nanos, sort_nearly_sorted},
+    base::{Nanos, millis, sort_nearly_sorted},
     history::{Delivery, Phase, SystemView},
 };
 
@@ -120,6 +120,16 @@ pub(crate) fn drained(context: &StatusContext<'_>, episode: &Episode, backlog: O
         .chain(last_excursion.map(|(_, until, _)| until));
     match ends.copied().fold(healed, Nanos::max) {
         NEVER => Measurement::Never,
-        drained => Measurement::between(healed, drained, context.harness_lag.at(drained)),
+        drained => {
+            // A delivery is recorded after it happened. The next message could have been late too, had there been one.
+            let next = deliveries.get(deliveries.partition_point(|(acked, _)| *acked < drained));
+            let unseen = next.map_or(Duration::ZERO, |(acked, _)| acked.since(drained).min(BACKLOG_MIN));
+            let lag = Nanos(context.harness_lag.at(drained)).as_millis_f64();
+            Measurement::interval(
+                millis(drained.since(healed)),
+                lag + millis(backlog.usual_delay),
+                millis(unseen),
+            )
+        }
     }
 }

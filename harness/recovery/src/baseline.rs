@@ -55,11 +55,9 @@ impl Baseline {
         let configured = configured(history, system, class, group);
         Some(Self {
             success_min: configured.0.unwrap_or_else(|| success.min(SUCCESS_MIN)),
-            p99_max: configured
-                .1
-                .unwrap_or_else(|| Duration::from_secs_f64(p99_max_ms(millis(p99)) / 1e3)),
+            p99_max: configured.1.unwrap_or_else(|| default_limit(p99)) + history.facts.latency_margin,
             success,
-            p99,
+            p99: p99 + history.facts.latency_margin,
             operations,
         })
     }
@@ -68,6 +66,16 @@ impl Baseline {
     #[must_use]
     pub fn is_bad(&self, sample: &Sample<'_>) -> bool {
         !sample.ok || sample.latency() > self.p99_max
+    }
+
+    /// Returns the longest latency that the steady phase makes unremarkable. A scenario may allow far more.
+    pub(crate) fn normal_latency(&self) -> Duration {
+        default_limit(self.p99).min(self.p99_max)
+    }
+
+    /// Returns whether the system failed the operation or held it up, even if only within `p99_max`.
+    pub(crate) fn is_held(&self, sample: &Sample<'_>) -> bool {
+        !sample.ok || sample.latency().saturating_sub(sample.lag) > self.normal_latency()
     }
 
     /// Returns whether the operation is bad only because of the harness's own lag, which says nothing about the system.
@@ -89,7 +97,11 @@ impl Baseline {
     }
 }
 
-/// Returns the success ratio and p99 that the scenario requires in the steady state.
+fn default_limit(steady_p99: Duration) -> Duration {
+    Duration::from_secs_f64(p99_max_ms(millis(steady_p99)) / 1e3)
+}
+
+/// Returns the strictest success ratio and p99 that the scenario requires in the steady state. The strictest condition counts.
 fn configured(history: &History, system: &str, class: Class, group: &str) -> (Option<f64>, Option<Duration>) {
     let (mut success, mut p99) = (None, None);
     for text in &history.facts.steady_require {
@@ -101,8 +113,10 @@ fn configured(history: &History, system: &str, class: Class, group: &str) -> (Op
             continue;
         }
         match (expr.metric.name, expr.op) {
-            ("success", Op::Greater | Op::GreaterOrEqual) => success = Some(expr.value),
-            ("p99", Op::Less | Op::LessOrEqual) => p99 = Some(Duration::from_secs_f64(expr.value / 1e3)),
+            ("success", Op::Greater | Op::GreaterOrEqual) => success = Some(expr.value.max(success.unwrap_or(0.0))),
+            ("p99", Op::Less | Op::LessOrEqual) => {
+                p99 = Some(Duration::from_secs_f64(expr.value / 1e3).min(p99.unwrap_or(Duration::MAX)));
+            }
             _ => {}
         }
     }

@@ -52,7 +52,8 @@ pub(crate) fn second_dip(
         value: rounded(ratio),
         // Operations that are bad only through harness lag may have been fine, so the ratio may be too high by that
         // much.
-        bound: rounded(bound),
+        below: rounded(bound),
+        above: 0.0,
     })
 }
 
@@ -85,7 +86,7 @@ mod tests {
     #[test]
     fn counts_only_failures_after_recovery() {
         let once = generate(20_000, |ms| ms < 5000);
-        assert_eq!(dip(&once, 5000, 20_000), Measurement::Value { value: 0.0, bound: 0.0 });
+        assert_eq!(dip(&once, 5000, 20_000), Measurement::count(0.0));
         // Half of the operations fail for one second, which is a quarter of a 2 s window.
         let twice = generate(20_000, |ms| ms < 5000 || ((9000..10_000).contains(&ms) && ms % 40 == 0));
         let seen = dip(&twice, 5000, 20_000).value().expect("a value");
@@ -106,7 +107,10 @@ mod tests {
             sample.sent = sample.intended.plus(sample.lag);
             sample.done = sample.sent.plus(Duration::from_millis(1));
         }
-        let Measurement::Value { value, bound } = dip(&samples, 5000, 20_000) else {
+        let Measurement::Value {
+            value, below: bound, ..
+        } = dip(&samples, 5000, 20_000)
+        else {
             panic!("expected a value")
         };
         assert!(

@@ -58,15 +58,12 @@ impl Episode {
         near.any(|(_, ended)| ended.is_none_or(|ended| end <= ended.plus(REACTION)))
     }
 
-    /// Widens the bound of a time counted from `origin` by the part that falls after the next fault's start:
+    /// Lowers the lower limit of a time counted from `origin` by the part that falls after the next fault's start:
     /// either fault may be responsible for that part.
     pub(crate) fn widen(&self, origin: Option<Nanos>, measurement: Measurement) -> Measurement {
         match (measurement, origin) {
-            (Measurement::Value { value, bound }, Some(origin)) if self.superseded(self.horizon) => {
-                Measurement::Value {
-                    value,
-                    bound: bound + (value - millis(self.horizon.since(origin))).max(0.0).ceil(),
-                }
+            (Measurement::Value { value, below, .. }, Some(origin)) if self.superseded(self.horizon) => {
+                measurement.including(value.min(millis(self.horizon.since(origin))) - below)
             }
             _ => measurement,
         }

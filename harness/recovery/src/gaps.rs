@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A shard that gets no operation for this many of its usual intervals is idle.
-const IDLE_SPACINGS: u32 = 20;
+pub(crate) const IDLE_SPACINGS: u32 = 20;
 
 /// Sets of watched shards whose traffic is kept at one time.
 const CACHED_MAX: usize = 16;
@@ -42,7 +42,7 @@ pub(crate) fn is_affected(episode: &Episode, sample: &Sample<'_>) -> bool {
 }
 
 /// Returns whether gaps on the operation's shard count for the episode. All shards count for the whole run.
-fn is_watched(episode: &Episode, sample: &Sample<'_>) -> bool {
+pub(crate) fn is_watched(episode: &Episode, sample: &Sample<'_>) -> bool {
     episode.fault == RUN || is_affected(episode, sample)
 }
 
@@ -127,10 +127,7 @@ impl<'a> Gaps<'a> {
         }
         let gaps = self.traffic[watched].iter();
         let gaps = gaps.filter_map(|traffic| traffic.longest_gap(episode, self.interval(episode, traffic)?));
-        gaps.max_by_key(|(gap, _)| *gap)
-            .map_or(Measurement::Unresolved, |(gap, bound)| {
-                Measurement::millis(millis(gap), millis(bound))
-            })
+        gaps.reduce(Measurement::longer).unwrap_or(Measurement::Unresolved)
     }
 
     /// Splits the watched operations at breaks.
@@ -146,7 +143,7 @@ impl<'a> Gaps<'a> {
             .filter(|s| s.probe == self.probed && is_watched(episode, s))
         {
             series
-                .entry(sample.log.unwrap_or(sample.needs))
+                .entry(sample.log.filter(|_| sample.probe).unwrap_or(sample.needs))
                 .or_default()
                 .push(sample);
         }
@@ -215,9 +212,9 @@ impl<'a> Traffic<'a> {
         indexes.partition_point(|index| self.samples[*index as usize].done < at)
     }
 
-    /// Returns the longest gap in an interval and its error bound. The bound includes one spacing at each end, the
-    /// latency of the closing success, and the harness's lag at both ends.
-    fn longest_gap(&self, episode: &Episode, (from, to): (Nanos, Nanos)) -> Option<(Duration, Duration)> {
+    /// Returns the longest gap in an interval. The service may have worked for one spacing at each end of it, and during
+    /// the closing success. The harness's lag at both ends adds to both limits.
+    fn longest_gap(&self, episode: &Episode, (from, to): (Nanos, Nanos)) -> Option<Measurement> {
         let spacing = self.spacing;
         let limit = |at| GapEdge {
             at,
@@ -250,7 +247,22 @@ impl<'a> Traffic<'a> {
             .max_by_key(|(begin, end)| end.at.since(begin.at))?;
         let first = begin.operation.and_then(|it| self.samples.get(it + 1));
         let late = first.map_or(Duration::ZERO, |s| s.lag) + self.lag_at(end.at);
-        Some((end.at.since(begin.at), 2 * spacing + end.latency.min(spacing) + late))
+        // Random arrivals leave longer holes than the usual spacing.
+        let hole = |index: usize| {
+            Some(
+                self.samples
+                    .get(index)?
+                    .intended
+                    .since(self.samples[index.checked_sub(1)?].intended),
+            )
+        };
+        let holes = begin
+            .operation
+            .zip(end.operation)
+            .and_then(|(a, b)| Some(hole(a + 1)? + hole(b)?));
+        let below = millis(holes.unwrap_or_default().max(2 * spacing) + end.latency.min(spacing) + late);
+        let above = millis(begin.latency.min(spacing) + late);
+        Some(Measurement::interval(millis(end.at.since(begin.at)), below, above))
     }
 
     /// Returns the largest lag among operations that completed together at `at`. After a stall all delayed operations
@@ -414,7 +426,7 @@ mod tests {
             &HarnessLag::default(),
         )
         .unwrap();
-        assert_eq!((gaps.p50_ms, gaps.max_ms), (20.0, 900.0));
+        assert_eq!((gaps.p50_ms, gaps.max_ms), (17.0, 900.0));
         assert!(gaps.bound_ms >= 33.0 && gaps.bound_ms < 45.0, "{gaps:?}");
     }
 

@@ -44,10 +44,7 @@ fn goodput_ratio(samples: &SampleIndex<'_>, steady: (Nanos, Nanos), during: (Nan
     let moved = |(from, to)| 1 + samples.delayed_across(from) + samples.delayed_across(to);
     let bound = of(count(moved(during))) + value * count(moved(steady)) / count(before);
     let rounded = |value: f64| (value * 1e4).round() / 1e4;
-    Measurement::Value {
-        value: rounded(value),
-        bound: rounded(bound),
-    }
+    Measurement::symmetric(rounded(value), rounded(bound))
 }
 
 #[cfg(test)]
@@ -64,7 +61,7 @@ mod tests {
     }
 
     fn assert_near(measurement: Measurement, expected: f64) {
-        let Measurement::Value { value, bound } = measurement else {
+        let (Some(value), Some(bound)) = (measurement.value(), measurement.bound()) else {
             panic!("{measurement:?}")
         };
         assert!(

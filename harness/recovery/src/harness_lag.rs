@@ -13,6 +13,8 @@ use firedrill_core::{
 
 /// A lag of at least this much exceeds the timer resolution and indicates a stall.
 const STALL_THRESHOLD: Duration = Duration::from_millis(2);
+/// The workload reports a stall this long, which makes the run inconclusive.
+const UNDETECTED_MAX: Duration = Duration::from_millis(500);
 /// Time allowed after a stall for processing everything that was delayed.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(20);
 
@@ -96,7 +98,7 @@ impl HarnessLag {
         let next = self.sent.partition_point(|sent| *sent < at);
         let last_send = next.checked_sub(1).map(|index| self.sent[index]);
         let since_last_send = last_send.map_or(Duration::ZERO, |last_send| at.since(last_send));
-        Nanos::from_duration(since_last_send.max(self.known_lag_at(at))).0
+        Nanos::from_duration(since_last_send.min(UNDETECTED_MAX).max(self.known_lag_at(at))).0
     }
 }
 
@@ -134,6 +136,11 @@ mod tests {
             assert_eq!(late.known_lag_at(at(recorded)), Duration::ZERO, "at {recorded}");
             assert!(late.at(at(recorded)) <= at(10).0, "at {recorded}");
         }
+    }
+
+    #[test]
+    fn lag_does_not_keep_growing_after_the_load() {
+        assert_eq!(with_stall().at(at(20_000)), at(500).0);
     }
 
     #[test]

@@ -25,6 +25,7 @@ mod row;
 mod row_builder;
 mod sample;
 mod sample_index;
+mod starvation;
 mod status;
 #[cfg(test)]
 mod tests;

@@ -42,7 +42,8 @@ pub(crate) fn lost(outages: &[OutageStats], users: usize) -> Measurement {
         lost += outage.length.as_secs_f64() * fraction;
         bound += (outage.length.as_secs_f64() + edges) * error + edges * high;
     }
-    Measurement::measured(lost * count(users), bound * count(users), USER_SECONDS_MIN)
+    let bound = bound * count(users);
+    Measurement::measured(lost * count(users), (bound, bound), USER_SECONDS_MIN)
 }
 
 /// Returns the Wilson score interval for a fraction observed over `operations` operations.
@@ -71,7 +72,7 @@ mod tests {
     }
 
     fn value_and_bound(measurement: Measurement) -> (f64, f64) {
-        let Measurement::Value { value, bound } = measurement else {
+        let (Some(value), Some(bound)) = (measurement.value(), measurement.bound()) else {
             panic!("{measurement:?}")
         };
         (value, bound)

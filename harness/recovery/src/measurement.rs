@@ -11,12 +11,14 @@ const BOUND_MS_MIN: f64 = 0.1;
 pub enum Measurement {
     /// The metric does not apply.
     None,
-    /// A value and its error bound, in the same unit and rounded for display.
+    /// A value and the limits of its error, in the same unit and rounded for display.
     Value {
-        /// The value, rounded to its bound.
+        /// The best estimate.
         value: f64,
-        /// The true value is within this of `value`.
-        bound: f64,
+        /// The true value is at most this much smaller.
+        below: f64,
+        /// The true value is at most this much larger.
+        above: f64,
     },
     /// The event did not occur during the run.
     Never,
@@ -34,30 +36,46 @@ impl Measurement {
         )
     }
 
-    /// Returns a value in milliseconds, rounded to its bound. The bound is widened to include the rounding error.
+    /// Returns a value in milliseconds with the same bound on both sides, rounded for display.
     #[must_use]
     pub fn millis(value: f64, bound: f64) -> Self {
-        Self::measured(value, bound, BOUND_MS_MIN)
+        Self::interval(value, bound, bound)
     }
 
-    /// Returns a value in any unit, rounded to a bound of at least `min_bound`. The bound is widened to include the
-    /// rounding error.
+    /// Returns a value in milliseconds that may be `below` too high or `above` too low, rounded for display.
     #[must_use]
-    pub(crate) fn measured(value: f64, bound: f64, min_bound: f64) -> Self {
-        let bound = bound.max(min_bound);
-        let step = step_within(bound);
-        // Zero would read as "no impact", so a small value keeps one digit.
-        let digit = step.min(step_within(value.abs().max(min_bound)));
+    pub fn interval(value: f64, below: f64, above: f64) -> Self {
+        Self::measured(value, (below, above), BOUND_MS_MIN)
+    }
+
+    /// Rounds a value to a tenth of its error, which is at least `error_min`. The interval still covers the original one.
+    pub(crate) fn measured(value: f64, (below, above): (f64, f64), error_min: f64) -> Self {
+        let (below, above) = (below.max(error_min), above.max(error_min));
+        // Zero would read as "no impact", so a small value keeps its leading digits.
+        let step = step_within((below.max(above).min(value.abs()) / 10.0).max(error_min));
+        let rounded = round_to_thousandths((value / step).round() * step);
+        let covering = |error: f64| ((error * 1000.0 - 1e-6).ceil() / 1000.0).max(0.0);
         Self::Value {
-            value: round_to_thousandths((value / digit).round() * digit),
-            bound: round_to_thousandths(((bound + step / 2.0) * 1000.0).ceil() / 1000.0),
+            value: rounded,
+            below: covering(below + rounded - value),
+            above: covering(above + value - rounded),
+        }
+    }
+
+    /// Returns `value ± bound` without rounding.
+    #[must_use]
+    pub const fn symmetric(value: f64, bound: f64) -> Self {
+        Self::Value {
+            value,
+            below: bound,
+            above: bound,
         }
     }
 
     /// Returns an exact count.
     #[must_use]
     pub const fn count(value: f64) -> Self {
-        Self::Value { value, bound: 0.0 }
+        Self::symmetric(value, 0.0)
     }
 
     /// Returns the value, if there is one.
@@ -69,12 +87,43 @@ impl Measurement {
         }
     }
 
-    /// Returns the bound, if there is a value.
+    /// Returns the larger of the two errors, if there is a value.
     #[must_use]
     pub const fn bound(&self) -> Option<f64> {
         match self {
-            Self::Value { bound, .. } => Some(*bound),
+            Self::Value { below, above, .. } => Some(below.max(*above)),
             _ => None,
+        }
+    }
+
+    /// Returns the smallest value that the truth may have. No metric is negative.
+    #[must_use]
+    pub fn low(&self) -> Option<f64> {
+        match self {
+            Self::Value { value, below, .. } => Some((((value - below) * 1e6).round() / 1e6).max(0.0)),
+            _ => None,
+        }
+    }
+
+    /// Returns the largest value that the truth may have.
+    #[must_use]
+    pub fn high(&self) -> Option<f64> {
+        match self {
+            Self::Value { value, above, .. } => Some(((value + above) * 1e6).round() / 1e6),
+            _ => None,
+        }
+    }
+
+    /// Returns the measurement with an interval that includes `other`.
+    #[must_use]
+    pub fn including(self, other: f64) -> Self {
+        match self {
+            Self::Value { value, below, above } => Self::Value {
+                value,
+                below: below.max(round_to_thousandths(value - other)),
+                above: above.max(round_to_thousandths(other - value)),
+            },
+            _ => self,
         }
     }
 
@@ -89,7 +138,7 @@ impl Measurement {
         }
     }
 
-    /// Returns the longer of two times, with a bound that also covers the other's upper limit.
+    /// Returns the longer of two times, with the larger of their lower and of their upper limits.
     #[must_use]
     pub fn longer(self, other: Self) -> Self {
         let (long, short) = if self.rank() >= other.rank() {
@@ -97,27 +146,38 @@ impl Measurement {
         } else {
             (other, self)
         };
-        match (long, short.value().zip(short.bound())) {
-            (Self::Value { value, bound }, Some((less, error))) => Self::Value {
+        match (long, short.low().zip(short.high())) {
+            (Self::Value { value, below, above }, Some((low, high))) => Self::Value {
                 value,
-                bound: bound.max(round_to_thousandths(less + error - value)),
+                below: below.min(round_to_thousandths(value - low)),
+                above: above.max(round_to_thousandths(high - value)),
             },
             _ => long,
         }
     }
 
-    /// Formats a time with its bound, rounded up: `20 ± 13 ms`, `3.04 ± 0.05 s`, `never`.
+    /// Formats a time with its error, rounded outwards: `20 ± 13 ms`, `3.04 ± 0.05 s`, `never`. If `±` would mislead,
+    /// the limits follow the value: `100 ms [40, 900]`.
     #[must_use]
     pub fn with_bound(&self) -> String {
-        match *self {
-            Self::Value { value, bound } if value >= 1000.0 => {
-                let centis = (value / 10.0).round();
+        let (Some(value), Some(bound), Some(low), Some(high)) = (self.value(), self.bound(), self.low(), self.high())
+        else {
+            return self.human();
+        };
+        let is_lopsided = bound > value || (bound > value / 20.0 && bound > 2.0 * (value - low).min(high - value));
+        let centis = (value / 10.0).round();
+        match (value >= 1000.0, is_lopsided) {
+            (true, true) => {
+                let (low, high) = ((low / 10.0).floor(), (high / 10.0).ceil());
+                format!("{:.2} s [{:.2}, {:.2}]", centis / 100.0, low / 100.0, high / 100.0)
+            }
+            (true, false) => {
                 let bound = ((bound + (centis * 10.0 - value).abs()) / 10.0).ceil();
                 format!("{:.2} ± {:.2} s", centis / 100.0, bound / 100.0)
             }
-            Self::Value { value, bound } if bound < 1.0 => format!("{value} ± {bound} ms"),
-            Self::Value { value, bound } => format!("{value} ± {} ms", bound.ceil()),
-            _ => self.human(),
+            (false, true) => format!("{value} ms [{}, {}]", low.floor(), high.ceil()),
+            (false, false) if bound < 1.0 => format!("{value} ± {bound} ms"),
+            (false, false) => format!("{value} ± {} ms", bound.ceil()),
         }
     }
 
@@ -168,11 +228,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn value_is_rounded_to_its_bound() {
-        assert_eq!(Measurement::millis(812.345, 3.3).value(), Some(812.0));
-        assert_eq!(Measurement::millis(812.345, 30.0).value(), Some(820.0));
-        assert_eq!(Measurement::millis(812.345, 700.0).value(), Some(1000.0));
+    fn value_is_rounded_to_a_tenth_of_its_bound() {
+        assert_eq!(Measurement::millis(812.345, 30.0).value(), Some(812.0));
+        assert_eq!(Measurement::millis(812.345, 700.0).value(), Some(800.0));
         assert_eq!(Measurement::millis(812.345, 0.0).value(), Some(812.3));
+    }
+
+    #[test]
+    fn lopsided_error_is_shown_as_an_interval() {
+        let shown = |value, below, above| Measurement::interval(value, below, above).with_bound();
+        assert_eq!(shown(50_000.0, 100.0, 900.0), "50.00 ± 0.90 s");
+        assert_eq!(shown(10_000.0, 500.0, 9000.0), "10.00 s [9.50, 19.00]");
+        assert_eq!(shown(40.0, 120.0, 120.0), "40 ms [0, 160]");
+        assert_eq!(shown(400.0, 20.0, 30.0), "400 ± 30 ms");
     }
 
     #[test]
@@ -188,13 +256,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rounding_stays_within_the_stated_bound(value in 0.0..1e7f64, bound in 0.0..1e5f64) {
-            let Measurement::Value { value: printed, bound: stated } = Measurement::millis(value, bound) else {
-                panic!("expected a value")
-            };
-            prop_assert!(stated >= bound);
-            // The stated bound covers the original bound plus the rounding error.
-            prop_assert!((printed - value).abs() <= stated - bound + 1e-6);
+        fn rounding_keeps_the_limits(value in 0.0..1e7f64, below in 0.1..1e5f64, above in 0.1..1e5f64) {
+            let rounded = Measurement::interval(value, below, above);
+            prop_assert!(rounded.low().unwrap() <= (value - below).max(0.0) + 1e-6);
+            prop_assert!(rounded.high().unwrap() >= value + above - 1e-6);
+            prop_assert!(rounded.bound().unwrap() <= 1.06 * below.max(above) + 0.06);
         }
     }
 }

@@ -1,14 +1,16 @@
 //! Finds the intervals in which an operation class was outside its baseline.
 //!
-//! An outage starts at a bad operation whose following `stable_for` window is outside the baseline, and ends at a good
-//! operation whose full `stable_for` window is inside it. Because a window tolerates a few bad operations, this alone would
-//! blur each edge by up to `stable_for`. Each edge is therefore moved to the most likely change point: the extreme of the
-//! cumulative sum of (bad - half the outage's bad fraction).
+//! An outage starts at a bad operation whose following [`WINDOW`] is outside the baseline, and ends at a good operation
+//! whose window is inside it. Because a window tolerates a few bad operations, this alone would blur each edge by up to
+//! its length. Each edge is therefore moved to the most likely change point: the extreme of the cumulative sum of
+//! (bad - half the outage's bad fraction).
+//!
+//! The window does not depend on `stable_for`, or asking for longer stability would tolerate longer outages.
 //!
 //! An operation that the generator sent late may be slow for that reason alone. An edge's error bound therefore
 //! includes the lag of nearby operations, and extends to the nearest operation that was bad because of the service.
 
-use std::{ops::Range, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use firedrill_core::base::Nanos;
 
@@ -21,7 +23,13 @@ use crate::{
 pub const OPERATIONS_MIN: usize = 10;
 
 /// The allowed probability that an edge lies outside its error bound.
-const MISS_PROBABILITY: f64 = 1e-4;
+pub(crate) const MISS_PROBABILITY: f64 = 1e-4;
+
+/// The interval over which the success ratio and the p99 are compared with the baseline.
+pub(crate) const WINDOW: Duration = Duration::from_secs(2);
+
+/// An interruption up to this long can come from the host's scheduling instead of from the fault.
+pub(crate) const BLIP_MAX: Duration = Duration::from_millis(250);
 
 /// A healthy interval this long inside an outage is uptime, even if it is shorter than `stable_for`.
 const UPTIME_MIN: Duration = Duration::from_secs(1);
@@ -58,8 +66,10 @@ pub(crate) struct PrefixSums<'a> {
     baseline: Baseline,
     stable_for: Duration,
     load_end: Nanos,
-    /// Whether a window grows beyond `stable_for` until it has [`OPERATIONS_MIN`] operations.
+    /// Whether a window grows even beyond `stable_for` until it has [`OPERATIONS_MIN`] operations.
     extends: bool,
+    /// The mean number of samples per operation. The deliveries of one message tend to share its fate.
+    fan_out: usize,
 }
 
 impl<'a> PrefixSums<'a> {
@@ -76,6 +86,7 @@ impl<'a> PrefixSums<'a> {
             bad.push(is_bad);
             service_bad.push(is_bad && !baseline.is_harness_lag(sample));
         }
+        let operations = samples.chunk_by(|a, b| a.intended == b.intended).count().max(1);
         Self {
             samples,
             bad,
@@ -86,6 +97,7 @@ impl<'a> PrefixSums<'a> {
             stable_for,
             load_end,
             extends: false,
+            fan_out: ((samples.len() + operations / 2) / operations).max(1),
         }
     }
 
@@ -105,16 +117,17 @@ impl<'a> PrefixSums<'a> {
         bad.map(|index| self.samples[index].intended).collect()
     }
 
-    /// Returns the index just past the `stable_for` window that starts at operation `at`.
+    /// Returns the index just past the window that starts at operation `at`.
     fn window_end(&self, at: usize) -> usize {
-        let end = self.samples[at].intended.plus(self.stable_for);
+        let end = self.samples[at].intended.plus(WINDOW);
         // Doubling keeps the search near `at`, so its cost does not grow with the history.
         let later = &self.samples[at..];
         let mut limits = std::iter::successors(Some(256), |limit| Some(limit * 2));
         let limit = limits.find(|limit| later.get(*limit).is_none_or(|s: &Sample<'_>| s.intended >= end));
         let inside = later[..limit.unwrap_or(usize::MAX).min(later.len())].partition_point(|s| s.intended < end);
-        let least = if self.extends { OPERATIONS_MIN } else { 0 };
-        at + inside.max(least).min(later.len())
+        let reach = self.samples[at].intended.plus(self.stable_for);
+        let least = later.iter().take(OPERATIONS_MIN);
+        at + inside.max(least.take_while(|s| self.extends || s.intended < reach).count())
     }
 
     /// Returns whether the window starting at `at` is within the baseline, or `None` if it has too few operations.
@@ -129,7 +142,7 @@ impl<'a> PrefixSums<'a> {
         // A window cut short by the end of the load tolerates as many slow operations as the last complete one.
         // Otherwise a single one would start an outage that has no time left to end. Failures get no such allowance:
         // they may be the start of an outage that outlasts the load.
-        let start = self.samples[at].intended.min(self.load_end.minus(self.stable_for));
+        let start = self.samples[at].intended.min(self.load_end.minus(WINDOW));
         let full = || end - self.samples[..at].partition_point(|s| s.intended < start);
         Some(failed <= tolerated(operations, success_min) && slow <= full() / 100)
     }
@@ -172,21 +185,71 @@ impl<'a> PrefixSums<'a> {
         finish
     }
 
-    /// Returns the error bound of an edge of the outage `within`: the time spanned by operations that could succeed by
-    /// chance, plus the adjacent good operation's latency and the largest nearby lag.
-    fn bound(&self, edge: usize, bad_fraction: f64, operations: usize, within: &Range<usize>) -> u64 {
-        let first = edge.saturating_sub(successes_by_chance(bad_fraction, operations));
-        let last = (edge + 1).min(self.samples.len() - 1);
-        let (first, last) = self.extend_to_service_bad(edge, (first, last), within);
-        let before = self.samples[edge].intended.since(self.samples[first].intended);
-        let after = self.samples[last].intended.since(self.samples[edge].intended);
+    /// Returns the error bound of an edge of the outage `within`, whose operations `near` the edge give the bad fraction:
+    /// the time spanned by operations that could succeed by chance, plus the adjacent good operation's latency and the
+    /// largest nearby lag.
+    fn bound(&self, edge: usize, near: Range<usize>, within: &Range<usize>) -> u64 {
+        let by_chance = successes_by_chance(self.bad_fraction(near.start, near.end), near.len() / self.fan_out);
+        let (by_chance, last) = (by_chance * self.fan_out, self.samples.len() - 1);
+        let at = |index: usize| self.samples[index.min(last)].intended;
+        let distance = |index| Duration::from_nanos(at(index).0.abs_diff(at(edge).0));
+        let outside = match edge == within.start {
+            true => edge.saturating_sub(by_chance),
+            false => edge + by_chance - 1,
+        };
+        // A few scattered bad operations say little about their rate, but are no reason to suspect a long outage.
+        let unseen = distance(outside).min(at(within.end).since(at(within.start)) / 2);
+        let (first, last) = self.extend_to_service_bad(edge, (edge.saturating_sub(1), (edge + 1).min(last)), within);
         let latency = if self.samples[edge].ok {
-            self.samples[edge].latency().min(self.baseline.p99_max)
+            self.samples[edge].latency().min(self.baseline.normal_latency())
         } else {
             Duration::ZERO
         };
         let lag = self.samples[first..=last].iter().map(|s| s.lag).max();
-        Nanos::from_duration(before.max(after) + latency + lag.unwrap_or_default()).0
+        Nanos::from_duration(unseen.max(distance(first)).max(distance(last)) + latency + lag.unwrap_or_default()).0
+    }
+
+    /// Returns the error bounds of the start and the end of the outage `within`.
+    fn bounds(&self, within: &Range<usize>) -> (u64, u64) {
+        let head = self.window_end(within.start).min(within.end);
+        let tail_from = self.samples[within.end - 1].intended.minus(WINDOW);
+        let tail = self.index(tail_from).max(within.start);
+        let end = (within.end < self.samples.len()).then(|| self.bound(within.end, tail..within.end, within));
+        (self.bound(within.start, within.start..head, within), end.unwrap_or(0))
+    }
+
+    fn index(&self, at: Nanos) -> usize {
+        self.samples.partition_point(|s| s.intended < at)
+    }
+
+    /// Moves the end of `outage`, but not past `limit`, behind the operations that it held up within the latency limit.
+    /// Otherwise a stall would seem to end early by that limit.
+    fn release(&self, outage: &mut Outage, limit: Nanos) {
+        let Some(mut to) = outage.to else { return };
+        let (end, allowed) = (self.index(to), self.baseline.p99_max);
+        let last = (self.index(outage.from)..end)
+            .rev()
+            .filter(|index| self.service_bad[*index]);
+        let last = last.map(|index| &self.samples[index]);
+        let last = last.take_while(|s| s.intended.plus(allowed.max(WINDOW)) >= to);
+        let done = |s: &Sample<'_>| s.done.min(limit);
+        let served = last.clone().filter(|s| s.ok).map(done).max().unwrap_or(to);
+        let released = last.map(done).max().unwrap_or(to).min(to.plus(allowed));
+        let later = self.samples[end..].iter().zip(self.samples.iter().skip(end + 1));
+        let later = later.take_while(|(s, _)| s.intended < released.max(served));
+        for (sample, next) in later.filter(|(s, _)| s.ok && self.baseline.is_held(s)) {
+            // An operation whose wait is short beside its distance from the outage is unrelated.
+            let (distance, waited) = (sample.intended.since(to), sample.latency());
+            let together = Duration::from_nanos(sample.done.0.abs_diff(served.0)) <= self.baseline.normal_latency();
+            if together && distance <= 4 * waited {
+                to = served.max(to);
+            } else if distance <= waited && sample.intended < released {
+                to = next.intended.min(limit).max(to);
+            }
+        }
+        outage.to = Some(to);
+        // An operation that was held only briefly looks normal.
+        outage.to_bound += Nanos::from_duration(released.since(to).min(self.baseline.normal_latency())).0;
     }
 
     /// Extends `(first, last)` to the outage's nearest operation that was bad because of the service. Operations in
@@ -237,9 +300,115 @@ fn ratio(part: usize, whole: usize) -> f64 {
     if whole == 0 { 0.0 } else { count(part) / count(whole) }
 }
 
-/// Returns all intervals outside the baseline, in order, with the success ratio `success_min` in place of its own.
-pub(crate) fn find(sums: &PrefixSums<'_>, success_min: f64) -> Vec<Outage> {
-    let (samples, stable_for) = (sums.samples, sums.stable_for);
+/// Returns the end of an outage whose last bad operation is `last`: the next scheduled time, if there is one.
+pub(crate) fn following(samples: &[Sample<'_>], last: &Sample<'_>) -> Option<Nanos> {
+    let next = samples.get(samples.partition_point(|s| s.intended <= last.intended));
+    next.map(|it| it.intended)
+}
+
+/// Returns how long an outage may have lasted beyond its `last` bad operation, given the `next` good one of the same
+/// kind. If that one waited for long, [`PrefixSums::release`] moves the end instead.
+pub(crate) fn until_served(last: &Sample<'_>, next: &Sample<'_>, baseline: &Baseline) -> Duration {
+    let distance = next.intended.since(last.intended);
+    distance + next.latency().min(distance.max(baseline.normal_latency()))
+}
+
+/// The intervals outside the baseline, in order.
+pub(crate) struct Outages {
+    /// With the healthy intervals inside them that are shorter than a window.
+    pub(crate) whole: Vec<Outage>,
+    /// Without those that are long enough to count as uptime.
+    pub(crate) pieces: Vec<Outage>,
+}
+
+impl Outages {
+    /// Finds the outages for the success ratio `success_min`, and adds those of single series.
+    pub(crate) fn of(sums: &PrefixSums<'_>, success_min: f64, of_series: &[Outage], fault_starts: &[Nanos]) -> Self {
+        let whole = find(sums, success_min);
+        let pieces = split(&whole, sums, fault_starts);
+        let pieces = merge(pieces, &failure_runs(sums, success_min, fault_starts), u64::max);
+        // To a window, a series that fails completely looks like random errors. Its own spacing gives the true bound.
+        let mut pieces = merge(pieces, &merge(Vec::new(), of_series, u64::min), |_, of_series| {
+            of_series
+        });
+        for index in 0..pieces.len() {
+            let next = pieces.get(index + 1).map_or(sums.load_end, |it| it.from);
+            sums.release(&mut pieces[index], next);
+        }
+        let unconfirmed = |it: &&mut Outage| it.to.is_some_and(|to| to.plus(sums.stable_for) > sums.load_end);
+        if let Some(last) = pieces.last_mut().filter(unconfirmed) {
+            (last.to, last.to_bound) = (None, 0);
+        }
+        Self {
+            whole: merge(whole, &pieces, u64::max),
+            pieces,
+        }
+    }
+}
+
+/// Returns the union of two lists of outages. Each edge keeps the bound of the outage that it comes from, and `pick`
+/// chooses between the bounds of a shared edge.
+fn merge(mut outages: Vec<Outage>, others: &[Outage], pick: fn(u64, u64) -> u64) -> Vec<Outage> {
+    let end = |it: &Outage| it.end(Nanos(u64::MAX));
+    outages.extend(others);
+    outages.sort_by_key(|it| it.from);
+    outages.dedup_by(|next, merged| {
+        let overlaps = next.from < end(merged);
+        if next.from == merged.from {
+            merged.from_bound = pick(merged.from_bound, next.from_bound);
+        }
+        if next.to == merged.to {
+            merged.to_bound = pick(merged.to_bound, next.to_bound);
+        } else if overlaps && end(next) > end(merged) {
+            (merged.to, merged.to_bound) = (next.to, next.to_bound);
+        }
+        overlaps
+    });
+    outages
+}
+
+/// Returns the runs of failures on one shard that the allowed error rate does not explain, or that begin with a fault
+/// after a steady phase without failures. A window may tolerate them.
+fn failure_runs(sums: &PrefixSums<'_>, success_min: f64, fault_starts: &[Nanos]) -> Vec<Outage> {
+    let mut shards: BTreeMap<&str, Vec<&Sample<'_>>> = BTreeMap::new();
+    if sums.failed_before.last() > Some(&0) {
+        for sample in sums.samples {
+            shards.entry(sample.needs).or_default().push(sample);
+        }
+    }
+    let mut found = Vec::new();
+    for samples in shards.values() {
+        let operations = samples.chunk_by(|a, b| a.intended == b.intended);
+        let operations: Vec<_> = operations.map(|same| (same[0], same.iter().any(|s| s.ok))).collect();
+        let least = (MISS_PROBABILITY / count(operations.len()))
+            .log(1.0 - success_min)
+            .max(2.0);
+        let mut end = 0;
+        // A shard's traffic may be sparse, so that two failures belong to different outages.
+        for run in operations.chunk_by(|a, b| !a.1 && !b.1 && b.0.intended.since(a.0.intended) < UPTIME_MIN) {
+            let before = end.max(1) - 1;
+            end += run.len();
+            let (first, is_ok) = run[0];
+            let begun = &fault_starts[..fault_starts.partition_point(|start| *start <= first.done)];
+            let is_direct = begun.last().is_some_and(|start| first.intended <= start.plus(BLIP_MAX));
+            if count(run.len()) >= least || (!is_ok && is_direct && sums.baseline.success >= 1.0) {
+                let (last, after) = (run[run.len() - 1].0, operations[end.min(operations.len() - 1)].0);
+                let bound = |unseen: Duration, lag| Nanos::from_duration(unseen.min(UPTIME_MIN) + lag).0;
+                found.push(Outage {
+                    from: first.intended,
+                    to: following(sums.samples, last),
+                    from_bound: bound(first.intended.since(operations[before].0.intended), first.lag),
+                    to_bound: bound(until_served(last, after, &sums.baseline), after.lag),
+                });
+            }
+        }
+    }
+    found
+}
+
+/// Returns the intervals whose windows are outside the baseline, with the success ratio `success_min` in place of its own.
+fn find(sums: &PrefixSums<'_>, success_min: f64) -> Vec<Outage> {
+    let samples = sums.samples;
     let mut found = Vec::new();
     let mut at = 0;
     while at < samples.len() {
@@ -250,20 +419,16 @@ pub(crate) fn find(sums: &PrefixSums<'_>, success_min: f64) -> Vec<Outage> {
         let begin = sums.begin(at);
         let recovered = (begin + 1..samples.len())
             .find(|i| !sums.bad[*i] && sums.whole(*i) && sums.within_baseline(*i, success_min) == Some(true));
-        let stop = recovered.unwrap_or(samples.len());
-        // The bad fraction at each end of the outage, over at most one window.
-        let head = sums.window_end(begin).min(stop).max(begin + 1);
-        let tail_from = samples[stop - 1].intended.minus(stable_for);
-        let tail = begin + samples[begin..stop].partition_point(|s| s.intended < tail_from);
-        let (head_fraction, tail_fraction) = (sums.bad_fraction(begin, head), sums.bad_fraction(tail, stop));
-        let to = recovered.map(|index| sums.finish(index, tail_fraction));
+        let to = recovered.map(|index| {
+            let tail = sums.index(samples[index - 1].intended.minus(WINDOW)).max(begin);
+            sums.finish(index, sums.bad_fraction(tail, index))
+        });
+        let (from_bound, to_bound) = sums.bounds(&(begin..to.unwrap_or(samples.len())));
         found.push(Outage {
             from: samples[begin].intended,
             to: to.map(|index| samples[index].intended),
-            from_bound: sums.bound(begin, head_fraction, head - begin, &(begin..stop)),
-            to_bound: to.map_or(0, |index| {
-                sums.bound(index, tail_fraction, stop - tail, &(begin..index))
-            }),
+            from_bound,
+            to_bound,
         });
         at = to.map_or(samples.len(), |index| index.max(at) + 1);
     }
@@ -272,13 +437,15 @@ pub(crate) fn find(sums: &PrefixSums<'_>, success_min: f64) -> Vec<Outage> {
 
 /// Splits `outages` at healthy intervals that last [`UPTIME_MIN`] or are cut short by one of `fault_starts`.
 /// An interval must hold more consecutive good operations than chance would give during the outage.
-pub(crate) fn split(outages: &[Outage], sums: &PrefixSums<'_>, fault_starts: &[Nanos]) -> Vec<Outage> {
+fn split(outages: &[Outage], sums: &PrefixSums<'_>, fault_starts: &[Nanos]) -> Vec<Outage> {
     let (samples, baseline) = (sums.samples, &sums.baseline);
-    let index = |at: Nanos| samples.partition_point(|s| s.intended < at);
     let by_chance = |from, to| successes_by_chance(sums.bad_fraction(from, to), to - from);
     let mut pieces = Vec::new();
     for outage in outages {
-        let (begin, end) = (index(outage.from), outage.to.map_or(samples.len(), index));
+        let (begin, end) = (
+            sums.index(outage.from),
+            outage.to.map_or(samples.len(), |to| sums.index(to)),
+        );
         let bad: Vec<usize> = (begin..end).filter(|i| sums.bad[*i]).collect();
         let longest_by_chance = by_chance(begin, end);
         let (mut ranges, mut from) = (Vec::new(), begin);
@@ -292,18 +459,20 @@ pub(crate) fn split(outages: &[Outage], sums: &PrefixSums<'_>, fault_starts: &[N
                 from = down;
             }
         }
-        ranges.push(from..end);
-        for range in ranges {
-            let bound = |edge| sums.bound(edge, sums.bad_fraction(range.start, range.end), range.len(), &range);
-            let mut piece = *outage;
-            if range.start != begin {
-                (piece.from, piece.from_bound) = (samples[range.start].intended, bound(range.start));
-            }
-            if range.end != end {
-                (piece.to, piece.to_bound) = (Some(samples[range.end].intended), bound(range.end));
-            }
-            pieces.push(piece);
+        if ranges.is_empty() {
+            pieces.push(*outage);
+            continue;
         }
+        ranges.push(from..end);
+        pieces.extend(ranges.into_iter().map(|range| {
+            let (from_bound, to_bound) = sums.bounds(&range);
+            Outage {
+                from: samples[range.start].intended,
+                to: samples.get(range.end).map(|it| it.intended),
+                from_bound,
+                to_bound,
+            }
+        }));
     }
     pieces
 }

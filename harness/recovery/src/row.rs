@@ -62,6 +62,8 @@ pub struct Row {
     pub bound_ms: f64,
     /// The error bound of each time, in milliseconds.
     pub bounds_ms: BTreeMap<&'static str, f64>,
+    /// The smallest and the largest value that each time may have, in milliseconds.
+    pub intervals_ms: BTreeMap<&'static str, [f64; 2]>,
     /// The error bound of each other metric, in that metric's unit.
     pub bounds: BTreeMap<&'static str, f64>,
     /// `time_to_recover_ms` for other success ratios.
@@ -70,8 +72,8 @@ pub struct Row {
     pub client_gap_ms: Option<ClientGaps>,
 }
 
-fn bounds(row: &Row) -> BTreeMap<&'static str, f64> {
-    let metrics = [
+fn times(row: &Row) -> [(&'static str, &Measurement); 14] {
+    [
         ("time_to_impact_ms", &row.time_to_impact_ms),
         ("detect_ms", &row.detect_ms),
         ("failover_ms", &row.failover_ms),
@@ -89,17 +91,16 @@ fn bounds(row: &Row) -> BTreeMap<&'static str, f64> {
         ("all_clear_after_heal_ms", &row.all_clear_after_heal_ms),
         ("worst_gap_ms", &row.worst_gap_ms),
         ("downtime_ms", &row.downtime_ms),
-    ];
-    metrics
-        .into_iter()
-        .filter_map(|(name, metric)| Some((name, metric.bound()?)))
-        .collect()
+    ]
 }
 
 impl Row {
-    /// Copies the bounds of the times into `bounds_ms` and `bound_ms`.
+    /// Copies the bounds of the times into `bounds_ms`, `intervals_ms` and `bound_ms`.
     pub(crate) fn collect_bounds(&mut self) {
-        self.bounds_ms = bounds(self);
+        let bound = |(name, time): (_, &Measurement)| Some((name, time.bound()?));
+        let interval = |(name, time): (_, &Measurement)| Some((name, [time.low()?, time.high()?]));
+        self.bounds_ms = times(self).into_iter().filter_map(bound).collect();
+        self.intervals_ms = times(self).into_iter().filter_map(interval).collect();
         self.bound_ms = self.bounds_ms.values().copied().fold(0.0, f64::max);
     }
 

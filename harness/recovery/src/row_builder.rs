@@ -18,15 +18,14 @@ use crate::{
     goodput::goodput,
     lost_work::{OutageStats, lost},
     measurement::Measurement,
-    outage::{OPERATIONS_MIN, Outage},
+    outage::{BLIP_MAX, OPERATIONS_MIN, Outage, WINDOW},
     row::Row,
     sample::{Members, Sample, count},
     sample_index::SampleIndex,
+    starvation::Series,
     status::StatusContext,
 };
 
-/// An interruption up to this long can come from the host's scheduling instead of from the fault.
-const BLIP_MAX: Duration = Duration::from_millis(250);
 /// While only some operations succeed, an interruption up to this long can be chance.
 const PARTIAL_GAP_MAX: Duration = Duration::from_secs(1);
 
@@ -46,6 +45,9 @@ pub(crate) struct RowBuilder<'a> {
     pub(crate) backlog: Option<Backlog>,
     pub(crate) baseline: Option<Baseline>,
     pub(crate) outages: Option<Outages>,
+    pub(crate) series: &'a Series<'a>,
+    /// See [`tolerated`].
+    pub(crate) tolerated: Vec<(Nanos, Duration)>,
     /// The scheduled times of the bad operations that no window covers.
     pub(crate) unevaluated: Vec<Nanos>,
     pub(crate) outages_by_threshold: Vec<(&'static str, f64, Outages)>,
@@ -76,6 +78,36 @@ pub(crate) fn with_onsets(
         harmed.map(|s| baseline.onset(s)).min()
     };
     outages.into_iter().map(|outage| (outage, onset(&outage))).collect()
+}
+
+/// Returns the start and length of the longest interruption after each fault that is too small to count as an outage.
+/// It may have been one, so it adds to the upper limit of the downtime. `fault_starts` must be sorted.
+pub(crate) fn tolerated(
+    samples: &[Sample<'_>],
+    baseline: &Baseline,
+    series: &Series<'_>,
+    outages: &[Outage],
+    fault_starts: &[Nanos],
+) -> Vec<(Nanos, Duration)> {
+    let mut end = 0;
+    let failures = samples.chunk_by(|a, b| !a.ok && !b.ok).filter_map(|run| {
+        let before = &samples[end.max(1) - 1];
+        end += run.len();
+        let after = samples[end.min(samples.len() - 1)].intended;
+        (!run[0].ok).then(|| (run[0].intended, after.since(before.intended)))
+    });
+    let starved = series.all().iter().filter(|it| baseline.is_bad(it.first));
+    let starved = starved.map(|it| (it.first.intended, it.to.since(it.from)));
+    let mut longest: BTreeMap<usize, (Nanos, Duration)> = BTreeMap::new();
+    for (at, length) in failures.chain(starved) {
+        if next_start(outages, at, |it| (it.from, it.to)).is_none_or(|from| from > at) {
+            let known = longest
+                .entry(fault_starts.partition_point(|start| *start <= at))
+                .or_default();
+            *known = std::cmp::max_by_key(*known, (at, length), |it| it.1);
+        }
+    }
+    longest.into_values().collect()
 }
 
 /// Returns whether the average window of the episode has enough operations to be evaluated.
@@ -115,6 +147,8 @@ impl RowBuilder<'_> {
             (Some(slices), true) => self.steady(episode, slices, origin),
             _ => Measurement::Unresolved,
         };
+        let first_ok = self.first_ok(episode, slices.as_deref().unwrap_or_default(), &impact);
+        let first_ok_after_heal = self.first_ok_after_heal(episode, heal, &impact);
         let mut row = Row {
             fault: episode.fault.clone(),
             system: self.system.name.clone(),
@@ -124,13 +158,11 @@ impl RowBuilder<'_> {
             time_to_impact_ms: impact,
             detect_ms: shared.detect,
             failover_ms: shared.failover,
-            time_to_first_success_ms: from_effect(self.first_ok(
-                episode,
-                slices.as_deref().unwrap_or_default(),
-                &impact,
-            )),
+            time_to_first_success_ms: from_effect(self.with_starved(episode, episode.effective, first_ok)),
             time_to_recover_ms: steady(episode.effective),
-            time_to_first_success_after_heal_ms: from_heal(self.first_ok_after_heal(episode, heal, &impact)),
+            time_to_first_success_after_heal_ms: from_heal(heal.map_or(first_ok_after_heal, |healed| {
+                self.with_starved(episode, healed, first_ok_after_heal)
+            })),
             time_to_recover_after_heal_ms: match heal {
                 Some(healed) => steady(healed),
                 None if !resolved => Measurement::Unresolved,
@@ -142,7 +174,7 @@ impl RowBuilder<'_> {
             replica_catch_up_ms: from_heal(shared.replica_catch_up),
             time_to_full_recovery_ms: Measurement::None,
             all_clear_after_heal_ms: shared.all_clear,
-            worst_gap_ms: worst_gap,
+            worst_gap_ms: worst_gap.longer(self.series.longest(episode)),
             downtime_ms: self.downtime(episode, slices.as_deref(), resolved),
             relapses: match (&slices, resolved) {
                 (Some(slices), true) => Measurement::count(count(slices.len().saturating_sub(1))),
@@ -154,6 +186,7 @@ impl RowBuilder<'_> {
             amplification: amplification(self.class, &self.system.operations, self.members, episode),
             bound_ms: 0.0,
             bounds_ms: BTreeMap::new(),
+            intervals_ms: BTreeMap::new(),
             bounds: BTreeMap::new(),
             time_to_recover_at_ms: self.steady_at(episode),
             client_gap_ms: client_gaps(episode, &self.index, self.context.harness_lag),
@@ -190,6 +223,12 @@ impl RowBuilder<'_> {
             && !self.unevaluated.iter().any(is_unexplained)
     }
 
+    /// Returns whether the operation was scheduled during any outage, including those of other faults.
+    fn is_in_outage(&self, sample: &Sample<'_>) -> bool {
+        let outages = self.outages.as_deref().unwrap_or_default();
+        next_start(outages, sample.intended, |(it, _)| (it.from, it.to)).is_some_and(|from| from <= sample.intended)
+    }
+
     fn between(&self, from: Nanos, to: Nanos) -> &[Sample<'_>] {
         let first = self.samples.partition_point(|s| s.intended < from);
         let last = self.samples.partition_point(|s| s.intended < to).max(first);
@@ -214,11 +253,7 @@ impl RowBuilder<'_> {
         };
         let covers = |start: Option<Nanos>, s: &Sample<'_>| start.is_some_and(|from| from <= s.intended);
         let inside_outage = |s: &Sample<'_>| covers(next_start(slices, s.intended, |o| (o.from, o.to)), s);
-        let elsewhere = |s: &Sample<'_>| {
-            let outages = self.outages.as_deref().unwrap_or_default();
-            episode.caused_by_later(baseline.onset(s), s.done)
-                || covers(next_start(outages, s.intended, |(o, _)| (o.from, o.to)), s)
-        };
+        let elsewhere = |s: &Sample<'_>| episode.caused_by_later(baseline.onset(s), s.done) || self.is_in_outage(s);
         let edge = slices.first().map_or(0, |o| o.edge_bound);
         self.index
             .overlapping(episode.effective, episode.horizon)
@@ -259,15 +294,44 @@ impl RowBuilder<'_> {
         // An outage that seems to end before `origin` may, within its bound, have ended after it.
         let bound = last.to_bound.saturating_sub(origin.0.saturating_sub(to.0));
         let bound = bound.max(self.spacing_at(to.max(origin)));
-        episode.widen(Some(origin), Measurement::between(origin, to, bound))
+        let sooner = to.since(self.certain(last, to).1);
+        let time = Measurement::interval(millis(to.since(origin)), millis(sooner), Nanos(bound).as_millis_f64());
+        episode.widen(Some(origin), time)
     }
 
-    /// Returns zero, bounded by the longest interval after `origin` in which no `relevant` operation was sent: an outage
-    /// could have hidden there. `None` without a fault or without such traffic.
+    /// Returns the part of `slice`, up to `to`, that was certainly an outage. It spans the operations that the system
+    /// harmed, unless some also fail without a fault.
+    fn certain(&self, slice: &OutageSlice, to: Nanos) -> (Nanos, Nanos) {
+        let [early, late] = [slice.from_bound, slice.to_bound].map(Duration::from_nanos);
+        let (mut from, mut until) = (slice.from.plus(early), slice.to.unwrap_or(to).minus(late).min(to));
+        let Some(baseline) = self.baseline else {
+            return (from, until);
+        };
+        let inside = self.between(slice.from, to).iter();
+        let is_bad = |s: &&Sample<'_>| baseline.is_bad(s) && !baseline.is_harness_lag(s);
+        // An outage whose end was not confirmed may have ended with its last bad operation.
+        let last = inside
+            .clone()
+            .rfind(|s| is_bad(s) || (slice.to.is_some() && baseline.is_held(s)));
+        let last = last.map_or(slice.from, |s| s.intended.minus(s.lag));
+        until = if slice.to.is_some() { until } else { last };
+        if let Some(first) = inside.clone().find(is_bad).filter(|_| baseline.success >= 1.0) {
+            from = from.min(first.intended.plus(first.lag + baseline.normal_latency()));
+            until = until.max(last);
+        }
+        (from, until)
+    }
+
+    /// Returns zero, bounded by the longest interval after `origin` in which no `relevant` operation was sent, other than
+    /// tolerated failures: an outage could have hidden there. `None` without a fault or without such traffic.
     fn zero_impact(&self, episode: &Episode, origin: Nanos, relevant: impl Fn(&Sample<'_>) -> bool) -> Measurement {
         let traffic = self.between(origin, episode.horizon).iter().filter(|s| relevant(s));
-        let mut sent: Vec<Nanos> = traffic.map(|s| s.intended.plus(s.lag)).collect();
-        if sent.is_empty() || self.history.faults_of(&self.system.name).all(|f| f.effective.is_none()) {
+        let mut sent: Vec<Nanos> = traffic
+            .clone()
+            .filter(|s| s.ok || self.is_in_outage(s))
+            .map(|s| s.intended.plus(s.lag))
+            .collect();
+        if traffic.count() == 0 || self.history.faults_of(&self.system.name).all(|f| f.effective.is_none()) {
             return Measurement::None;
         }
         sent.extend([origin, episode.healed.unwrap_or(episode.horizon).min(episode.horizon)]);
@@ -363,8 +427,29 @@ impl RowBuilder<'_> {
         match interruption {
             None => self.zero_impact(episode, episode.effective, |s| is_affected(episode, s)),
             Some((_, None)) => Measurement::Never,
-            Some((_, Some(ok))) => Measurement::between(episode.effective, ok.done, self.success_bound(episode, ok)),
+            Some((_, Some(ok))) => self.time_to_success(episode, episode.effective, ok),
         }
+    }
+
+    /// Extends `first_success`, a time since `origin`, until the series that starved beyond it are served too.
+    fn with_starved(&self, episode: &Episode, origin: Nanos, first_success: Measurement) -> Measurement {
+        let starved = self.series.during(episode);
+        let starved = starved.filter(|it| it.is_specific && it.to > origin && is_affected(episode, it.first));
+        starved.fold(first_success, |time, it| {
+            let Some(waited) = time.value().map(|ms| Duration::from_secs_f64(ms / 1e3)) else {
+                return time;
+            };
+            // As for the whole shard, a later interruption counts only if it dwarfs the first.
+            let is_active = episode.healed.is_none_or(|healed| it.from < healed);
+            let is_first = origin == episode.effective && (is_active || waited.is_zero());
+            let counts =
+                it.from <= origin.plus(waited) || (is_first && it.to.since(it.from) > BLIP_MAX.max(2 * waited));
+            match (counts, !it.is_over && it.to.plus(WINDOW) > self.history.load_end()) {
+                (false, _) => time,
+                (true, false) => time.longer(it.end_since(origin)),
+                (true, true) => Measurement::Never,
+            }
+        })
     }
 
     fn first_ok_after_heal(&self, episode: &Episode, clock: Option<Nanos>, impact: &Measurement) -> Measurement {
@@ -376,7 +461,7 @@ impl RowBuilder<'_> {
             return self.zero_impact(episode, healed, |s| is_affected(episode, s));
         }
         if let Some(ok) = self.successes_from(episode, healed).next() {
-            return Measurement::between(healed, ok.done, self.success_bound(episode, ok));
+            return self.time_to_success(episode, healed, ok);
         }
         // Logins and the like may all have succeeded before the heal, which leaves nothing to wait for.
         let affected = self.samples.iter().filter(|s| is_affected(episode, s));
@@ -391,17 +476,18 @@ impl RowBuilder<'_> {
         self.index.successes_from(from).filter(move |s| is_affected(episode, s))
     }
 
-    /// Returns the error bound of a first success. The shard may have recovered at any time since the previous attempt
-    /// was sent.
-    fn success_bound(&self, episode: &Episode, ok: &Sample<'_>) -> u64 {
+    /// Returns the time from `origin` to a first success. The shard may have recovered at any time since the previous
+    /// attempt was sent, but no later.
+    fn time_to_success(&self, episode: &Episode, origin: Nanos, ok: &Sample<'_>) -> Measurement {
         let before = self.index.sent_before(ok.sent).find(|s| is_affected(episode, s));
         let gap = before.map_or(0, |before| ok.sent.0 - before.sent.0);
         // Had the shard worked earlier, an operation sent then would have succeeded within the normal latency.
         let normal = self
             .baseline
-            .map_or(Duration::MAX, |baseline| baseline.p99_max + ok.lag);
+            .map_or(Duration::MAX, |baseline| baseline.normal_latency() + ok.lag);
         let unseen = Nanos::from_duration(normal).0.saturating_add(self.spacing_at(ok.done));
-        gap.saturating_add(ok.done.0.saturating_sub(ok.sent.0).min(unseen))
+        let sooner = Nanos(gap.saturating_add(ok.done.0.saturating_sub(ok.sent.0).min(unseen)));
+        Measurement::interval(millis(ok.done.since(origin)), sooner.as_millis_f64(), millis(ok.lag))
     }
 
     fn drained(&self, episode: &Episode) -> Measurement {
@@ -415,22 +501,29 @@ impl RowBuilder<'_> {
         let (Some(slices), true) = (slices, resolved) else {
             return Measurement::Unresolved;
         };
-        let (mut down, mut bound) = (Duration::ZERO, 0_u64);
-        for slice in slices {
-            down += slice
-                .to
-                .unwrap_or(episode.horizon)
-                .min(episode.horizon)
-                .since(slice.from);
-            bound = slice.from_bound.saturating_add(slice.to_bound).saturating_add(bound);
-        }
+        let tolerated = self.tolerated.iter();
+        let tolerated = tolerated.filter(|(at, _)| (episode.effective..episode.horizon).contains(at));
+        let tolerated = millis(tolerated.map(|(_, length)| *length).sum());
         if slices.is_empty() {
-            if let zero @ Measurement::Value { .. } = self.zero_impact(episode, episode.effective, |_| true) {
-                return zero;
-            }
-            bound = self.spacing_at(episode.effective);
+            let unseen = self.zero_impact(episode, episode.effective, |_| true).high();
+            let unseen = unseen.unwrap_or_else(|| Nanos(self.spacing_at(episode.effective)).as_millis_f64());
+            return Measurement::interval(0.0, 0.0, unseen.max(tolerated));
         }
-        Measurement::millis(millis(down), Nanos(bound).as_millis_f64())
+        // The upper limit counts each instant once, however wide the bounds of adjacent outages are.
+        let (mut down, mut least, mut most, mut counted) =
+            (Duration::ZERO, Duration::ZERO, Duration::ZERO, episode.effective);
+        for slice in slices {
+            let to = slice.to.unwrap_or(episode.horizon).min(episode.horizon);
+            let [early, late] = [slice.from_bound, slice.to_bound].map(Duration::from_nanos);
+            let (certain_from, certain_to) = self.certain(slice, to);
+            let possible = to.plus(late).min(episode.horizon);
+            down += to.since(slice.from);
+            least += certain_to.since(certain_from);
+            most += possible.since(slice.from.minus(early).max(counted));
+            counted = counted.max(possible);
+        }
+        let (below, above) = (down.saturating_sub(least), most.saturating_sub(down));
+        Measurement::interval(millis(down), millis(below), millis(above) + tolerated)
     }
 
     fn second_dip(&self, episode: &Episode, slices: Option<&[OutageSlice]>, resolved: bool) -> Measurement {
@@ -450,7 +543,7 @@ impl RowBuilder<'_> {
             Some(Some(back)) => second_dip(
                 self.samples,
                 &baseline,
-                self.history.facts.stable_for,
+                WINDOW.min(self.history.facts.stable_for),
                 back,
                 episode.horizon,
             ),

@@ -35,6 +35,8 @@ pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample<'static> {
         needs: name(""),
         probe: false,
         log: None,
+        node: None,
+        accepted: ok.then_some(at(ms)),
         first_error: None,
         lag: Duration::ZERO,
     }

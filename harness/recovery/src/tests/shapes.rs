@@ -88,7 +88,7 @@ fn first_ok_counts_late_outage_but_not_stray_error() {
 
 #[test]
 fn time_below_its_bound_is_not_rounded_to_zero() {
-    assert_eq!(Measurement::millis(41.0, 120.0).with_bound(), "40 ± 170 ms");
+    assert_eq!(Measurement::millis(41.0, 120.0).with_bound(), "42 ms [0, 161]");
 }
 
 #[test]

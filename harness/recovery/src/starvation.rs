@@ -1,0 +1,396 @@
+//! Finds the keys, sessions, recipients and nodes that got no service while the rest did.
+//!
+//! A success ratio over all operations hides them, and so does a probe. Each therefore forms a *series* of its own.
+//! A series may be sparse, so a few bad operations in a row can be chance. They count as one interruption only if that
+//! is improbable, given how the other operations on their shard fared at the same times.
+
+use std::{ops::Range, time::Duration};
+
+use firedrill_core::base::{LookupMap, Nanos, millis};
+
+use crate::{
+    baseline::Baseline,
+    episode::Episode,
+    gaps::{IDLE_SPACINGS, is_watched},
+    measurement::Measurement,
+    outage::{BLIP_MAX, MISS_PROBABILITY, Outage, following, until_served},
+    sample::{Sample, count},
+};
+
+/// The operations of other series, on each side of an operation, that show how the shard fared at that time.
+const NEIGHBOURS: usize = 12;
+/// How many operations away a neighbour may be. If the nearest are all good, these give a finer estimate.
+const NEIGHBOURHOOD: usize = 100;
+
+/// What the operations of a series have in common.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Key<'a> {
+    Log(&'a str),
+    Session(u64),
+    Node(&'a str),
+    /// A shard's operations other than the probe's.
+    Load(&'a str),
+}
+
+fn keys<'a>(sample: &Sample<'a>) -> [Option<Key<'a>>; 4] {
+    [
+        sample.log.map(|log| Key::Log(log)),
+        Some(Key::Session(sample.session)),
+        sample.node.map(|node| Key::Node(node)),
+        (!sample.probe).then(|| Key::Load(sample.needs)),
+    ]
+}
+
+/// An interval in which the operations of one series waited or failed, and none succeeded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Starvation<'a> {
+    /// The first operation that it held up.
+    pub(crate) first: &'a Sample<'a>,
+    pub(crate) from: Nanos,
+    pub(crate) to: Nanos,
+    /// How much earlier it may have begun, and how much earlier or later it may have ended.
+    before: Duration,
+    sooner: Duration,
+    later: Duration,
+    /// Whether it is more than one waiting operation, or the share of a failure that all series had.
+    pub(crate) is_specific: bool,
+    /// Whether a success ended it.
+    pub(crate) is_over: bool,
+}
+
+impl Starvation<'_> {
+    /// Returns the time from `origin` to its end.
+    pub(crate) fn end_since(&self, origin: Nanos) -> Measurement {
+        Measurement::interval(millis(self.to.since(origin)), millis(self.sooner), millis(self.later))
+    }
+}
+
+/// What the series of one class and client group show.
+#[derive(Default)]
+pub(crate) struct Series<'a> {
+    /// Sorted by start.
+    starvations: Vec<Starvation<'a>>,
+    /// The latest end among the starvations up to each one.
+    latest_end: Vec<Nanos>,
+    /// The intervals in which all operations of a series were bad.
+    pub(crate) outages: Vec<Outage>,
+}
+
+impl<'a> Series<'a> {
+    /// Examines `samples`, which must be sorted by `intended`.
+    pub(crate) fn of(samples: &'a [Sample<'a>], baseline: &Baseline) -> Self {
+        let held: Vec<bool> = samples.iter().map(|s| baseline.is_held(s)).collect();
+        let bad: Vec<bool> = samples.iter().map(|s| baseline.is_bad(s)).collect();
+        let (mut numbers, mut affected) = (LookupMap::default(), Vec::<(Key<'_>, Vec<usize>)>::new());
+        let held_samples = samples.iter().zip(&held).filter(|(_, held)| **held);
+        for key in held_samples.flat_map(|(sample, _)| keys(sample)).flatten() {
+            numbers.entry(key).or_insert_with(|| {
+                affected.push((key, Vec::new()));
+                affected.len() - 1
+            });
+        }
+        let mut found = Self::default();
+        if affected.is_empty() {
+            return found;
+        }
+        let mut shards: LookupMap<&str, Vec<usize>> = LookupMap::default();
+        for (index, sample) in samples.iter().enumerate() {
+            shards.entry(sample.needs).or_default().push(index);
+            for number in keys(sample).iter().flatten().filter_map(|key| numbers.get(key)) {
+                affected[*number].1.push(index);
+            }
+        }
+        for (key, indexes) in affected {
+            let times = indexes.iter().map(|index| samples[*index].intended);
+            let span = times.clone().next_back().zip(times.clone().next());
+            let span = span.map_or(Duration::ZERO, |(last, first)| last.since(first));
+            let one = OneSeries {
+                samples,
+                shards: &shards,
+                key,
+                idle: span.mul_f64(f64::from(IDLE_SPACINGS) / count(indexes.len())),
+                indexes,
+                baseline,
+            };
+            found.outages.extend(one.outages(&bad));
+            one.starvations(&held, &mut found.starvations);
+        }
+        found.starvations.sort_by_key(|it| it.from);
+        let latest_end = found.starvations.iter().scan(Nanos(0), |latest, it| {
+            *latest = it.to.max(*latest);
+            Some(*latest)
+        });
+        found.latest_end = latest_end.collect();
+        found
+    }
+
+    pub(crate) fn all(&self) -> &[Starvation<'a>] {
+        &self.starvations
+    }
+
+    /// Returns the starvations that the episode is responsible for.
+    pub(crate) fn during(&self, episode: &Episode) -> impl Iterator<Item = &Starvation<'a>> {
+        let over = self.latest_end.partition_point(|end| *end <= episode.watched_from);
+        let begun = self.starvations[over..].iter();
+        begun.take_while(|it| it.from < episode.horizon).filter(|it| {
+            // Operations in flight when a later fault starts were scheduled before it.
+            let onset = it.from.plus(it.before).plus(it.sooner.min(BLIP_MAX));
+            it.to > episode.watched_from && is_watched(episode, it.first) && !episode.caused_by_later(onset, it.to)
+        })
+    }
+
+    /// Returns the length of the episode's longest starvation. The parts that belong to other faults do not count.
+    pub(crate) fn longest(&self, episode: &Episode) -> Measurement {
+        let length = |it: &Starvation<'_>| {
+            let from = it.from.max(episode.watched_from);
+            let before = it.before.min(from.since(episode.watched_from));
+            let is_cut = it.to > episode.horizon && (!it.is_over || episode.superseded(episode.horizon));
+            let (to, later) = match is_cut {
+                true => (episode.horizon, Duration::ZERO),
+                false => (it.to, it.later),
+            };
+            let lag = it.first.lag;
+            Measurement::interval(millis(to.since(from)), millis(it.sooner + lag), millis(before + later))
+        };
+        self.during(episode)
+            .map(length)
+            .fold(Measurement::None, Measurement::longer)
+    }
+}
+
+struct OneSeries<'a, 'b> {
+    samples: &'a [Sample<'a>],
+    /// The indexes of each shard's samples.
+    shards: &'b LookupMap<&'a str, Vec<usize>>,
+    key: Key<'a>,
+    /// The indexes of its own samples.
+    indexes: Vec<usize>,
+    /// After a pause this long, nothing is known about the series. A node gets no load while it is out of service.
+    idle: Duration,
+    baseline: &'b Baseline,
+}
+
+impl<'a> OneSeries<'a, '_> {
+    fn at(&self, position: usize) -> &'a Sample<'a> {
+        &self.samples[self.indexes[position]]
+    }
+
+    /// Returns the positions of each unbroken run of flagged operations, and whether chance fails to explain it.
+    fn runs(&self, flags: &[bool]) -> impl Iterator<Item = (Range<usize>, bool)> {
+        let continues = |a: &usize, b: &usize| {
+            flags[*a] && flags[*b] && self.samples[*b].intended.since(self.samples[*a].done) <= self.idle
+        };
+        let mut end = 0;
+        self.indexes.chunk_by(continues).filter_map(move |run| {
+            end += run.len();
+            flags[run[0]].then(|| (end - run.len()..end, self.is_improbable(run, flags)))
+        })
+    }
+
+    fn is_improbable(&self, run: &[usize], flags: &[bool]) -> bool {
+        let (first, last) = (&self.samples[run[0]], &self.samples[run[run.len() - 1]]);
+        // A short pause of one process delays consecutive operations, which is no rarer than delaying one.
+        if first.intended == last.intended || last.done.since(first.intended) < BLIP_MAX {
+            return false;
+        }
+        let mut probability = 1.0;
+        // The deliveries of one message are one piece of evidence.
+        let mut operations = run.chunk_by(|a, b| self.samples[*a].intended == self.samples[*b].intended);
+        operations.any(|same| {
+            probability *= self.flagged_share_around(same[0], flags);
+            probability < MISS_PROBABILITY
+        })
+    }
+
+    /// Estimates the probability that an operation of another series was flagged at the time of sample `index`.
+    fn flagged_share_around(&self, index: usize, flags: &[bool]) -> f64 {
+        let shard = &self.shards[self.samples[index].needs.as_str()];
+        let (earlier, later) = shard.split_at(shard.partition_point(|it| *it < index));
+        let tally = |side: &mut dyn Iterator<Item = &usize>, most| {
+            let near = side.take(NEIGHBOURHOOD);
+            let others = near.filter(|it| !keys(&self.samples[**it]).contains(&Some(self.key)));
+            let tally = |(flagged, all), it: &usize| (flagged + f64::from(u8::from(flags[*it])), all + 1.0);
+            others.take(most).fold((0.0, 0.0), tally)
+        };
+        let sides = |most| [tally(&mut earlier.iter().rev(), most), tally(&mut later.iter(), most)];
+        // The worse side counts, so that the edge of a general outage does not look specific.
+        let nearest = sides(NEIGHBOURS).map(|(flagged, all): (f64, f64)| flagged / all.max(1.0));
+        if nearest != [0.0; 2] {
+            return nearest[0].max(nearest[1]);
+        }
+        let [a, b] = sides(NEIGHBOURHOOD);
+        (a.0 + b.0 + 0.5) / (a.1 + b.1 + 0.5)
+    }
+
+    fn outages(&self, bad: &[bool]) -> impl Iterator<Item = Outage> {
+        let improbable = self.runs(bad).filter(|(run, is_improbable)| {
+            *is_improbable
+                && run
+                    .clone()
+                    .any(|position| !self.baseline.is_harness_lag(self.at(position)))
+        });
+        improbable.map(|(run, _)| {
+            let (first, last) = (self.at(run.start), self.at(run.end - 1));
+            let most = self.idle.min(last.done.since(first.intended));
+            let before = run.start.checked_sub(1).map(|position| self.at(position));
+            let after = (run.end < self.indexes.len()).then(|| self.at(run.end));
+            let bound = |unseen: Option<Duration>, lag| Nanos::from_duration(unseen.unwrap_or(most).min(most) + lag).0;
+            Outage {
+                from: first.intended,
+                to: following(self.samples, last),
+                from_bound: bound(before.map(|it| first.intended.since(it.intended)), first.lag),
+                to_bound: bound(after.map(|it| until_served(last, it, self.baseline)), last.lag),
+            }
+        })
+    }
+
+    fn starvations(&self, held: &[bool], found: &mut Vec<Starvation<'a>>) {
+        let all = (0..self.indexes.len()).map(|position| self.at(position));
+        let mut successes: Vec<&Sample<'_>> = all.filter(|s| s.ok).collect();
+        successes.sort_by_key(|s| s.done);
+        let gap_of = |at: Nanos| successes.partition_point(|s| s.done <= at);
+        let ends = |gap: usize| {
+            (
+                gap.checked_sub(1).map(|it| successes[it].done),
+                successes.get(gap).copied(),
+            )
+        };
+        for (run, is_improbable) in self.runs(held) {
+            let run: Vec<&Sample<'_>> = run.map(|position| self.at(position)).collect();
+            // The system has accepted such an operation, so its wait needs no further evidence.
+            let mut last_gap = None;
+            for (sample, accepted) in run.iter().filter_map(|s| Some((*s, s.accepted?))) {
+                let last = sample.ok.then(|| gap_of(Nanos(sample.done.0.saturating_sub(1))));
+                for gap in [gap_of(accepted)].into_iter().chain(last) {
+                    let (previous, next) = ends(gap);
+                    let from = previous.unwrap_or_default().max(accepted);
+                    let to = next.map_or(sample.done, |it| it.done.min(sample.done));
+                    if to.since(from) > self.baseline.normal_latency()
+                        && last_gap
+                            .replace((gap, from))
+                            .is_none_or(|it| it.0 != gap || it.1 > from)
+                    {
+                        let mut waited = self.starvation(sample, (from, to), next);
+                        // A message that was lost did not wait for the next success.
+                        if !sample.ok && next.is_some() {
+                            waited.sooner = to.since(from);
+                        }
+                        found.push(waited);
+                    }
+                }
+            }
+            if !is_improbable {
+                continue;
+            }
+            for waiting in run.chunk_by(|a, b| gap_of(a.intended) == gap_of(b.intended)) {
+                let (first, last) = (waiting[0], waiting[waiting.len() - 1]);
+                let (previous, next) = ends(gap_of(first.intended));
+                let given_up = waiting.iter().map(|s| s.done).max().unwrap_or(last.done);
+                let to = next.map_or(given_up, |it| it.done.min(given_up));
+                let most = self.idle.min(to.since(first.intended));
+                let direct = self.starvation(first, (first.intended, to), next);
+                found.push(Starvation {
+                    before: previous.map_or(most, |at| first.intended.since(at).min(most)),
+                    // An operation that timed out may have waited long after the service had returned.
+                    sooner: direct.sooner
+                        + if last.ok {
+                            Duration::ZERO
+                        } else {
+                            to.since(last.intended)
+                        },
+                    later: direct.later + next.map_or(most, |it| it.done.since(to).min(most)),
+                    is_specific: true,
+                    ..direct
+                });
+            }
+        }
+    }
+
+    fn starvation(
+        &self,
+        first: &'a Sample<'a>,
+        (from, to): (Nanos, Nanos),
+        next: Option<&Sample<'_>>,
+    ) -> Starvation<'a> {
+        let lag = next.map_or(Duration::ZERO, |it| it.lag);
+        Starvation {
+            first,
+            from,
+            to,
+            before: Duration::ZERO,
+            sooner: self.baseline.normal_latency() + lag,
+            later: lag,
+            is_specific: false,
+            is_over: next.is_some(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{at, episode, sample};
+
+    const BASELINE: Baseline = Baseline {
+        success_min: 0.95,
+        p99_max: Duration::from_millis(250),
+        success: 1.0,
+        p99: Duration::from_millis(2),
+        operations: 100,
+    };
+
+    /// Returns 20 s of operations, one every 10 ms, from `sessions` sessions in turn. `change` gets each one's time.
+    fn traffic(sessions: u64, change: impl Fn(u64, &mut Sample<'_>)) -> Vec<Sample<'static>> {
+        let operation = |number: u64| {
+            let mut sample = sample(number * 10, 2, true);
+            sample.session = number % sessions;
+            change(number * 10, &mut sample);
+            sample.accepted = sample.accepted.filter(|_| sample.ok);
+            sample
+        };
+        (0..2000).map(operation).collect()
+    }
+
+    /// Returns the lower and upper limit of the longest starvation, and the number of outages.
+    fn found(samples: &[Sample<'_>]) -> (f64, f64, usize) {
+        let series = Series::of(samples, &BASELINE);
+        let longest = series.longest(&episode(1000, None, 20_000));
+        let (low, high) = longest.low().zip(longest.high()).unwrap_or_default();
+        (low, high, series.outages.len())
+    }
+
+    #[test]
+    fn one_waiting_message_starves_its_recipient() {
+        let samples = traffic(1000, |ms, sample| {
+            if ms == 5000 {
+                sample.done = at(11_000);
+            }
+        });
+        let (low, high, _) = found(&samples);
+        assert!(
+            (5950.0..=6000.0).contains(&low) && (6000.0..6050.0).contains(&high),
+            "{low} {high}"
+        );
+    }
+
+    #[test]
+    fn failures_of_one_session_among_many_are_an_outage() {
+        let samples = traffic(200, |ms, sample| {
+            sample.ok = sample.session != 7 || !(3000..9000).contains(&ms)
+        });
+        let (low, high, outages) = found(&samples);
+        assert!(
+            (3900.0..=6000.0).contains(&low) && (6000.0..8100.0).contains(&high),
+            "{low} {high}"
+        );
+        assert_eq!(outages, 1);
+    }
+
+    #[test]
+    fn sparse_session_is_not_starved_between_two_general_outages() {
+        // Half of the sessions meet every one of these.
+        let samples = traffic(200, |ms, sample| sample.ok = ms < 2000 || ms % 2000 < 1000);
+        let (_, high, _) = found(&samples);
+        assert!(high < 1100.0, "{high}");
+    }
+}
