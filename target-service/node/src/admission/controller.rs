@@ -90,7 +90,7 @@ impl<T> AdmissionController<T> {
         let mut shed = Vec::new();
         while self
             .bound
-            .exceeded(self.queue.len(), self.server.busy(now) + self.queue.work())
+            .exceeded(self.queue.len(), self.server.busy(now) + self.queue.limited_work())
         {
             let queued_work = self.queue.work();
             let Some(entry) = self.queue.shed() else { break };
@@ -231,6 +231,25 @@ mod tests {
     }
 
     #[test]
+    fn waiting_sign_up_does_not_displace_messages() {
+        // A send takes 20 ms and a sign-up 40 ms, of the 100 ms that a call may wait.
+        let mut controller = AdmissionController::new(&capacity(50), &Protections::default());
+        let now = 1000 * MS;
+        controller.offer(Class::SignUp, None, (), now);
+        assert_eq!(controller.next(now), Some(Dequeued::Serve(())));
+        let classes = [
+            Class::SignUp,
+            Class::Send,
+            Class::Send,
+            Class::Send,
+            Class::SignUp,
+            Class::Send,
+        ];
+        let shed = classes.map(|class| controller.offer(class, None, (), now).len());
+        assert_eq!(shed, [0, 0, 0, 0, 1, 1]);
+    }
+
+    #[test]
     fn unlimited_capacity_never_queues() {
         let mut controller = AdmissionController::new(&capacity(0), &Protections::default());
         for n in 0..1000 {
@@ -269,7 +288,7 @@ mod tests {
                     answered += 1;
                 }
                 let waiting: usize = controller.counts().map(|(_, _, waiting)| waiting).sum();
-                prop_assert!(waiting <= 8 && (waiting <= 1 || controller.work() <= 100 * MS));
+                prop_assert!(waiting <= 8 && (waiting <= 1 || controller.queue.limited_work() <= 100 * MS));
             }
             prop_assert_eq!(answered + controller.drain().len(), offered);
         }

@@ -97,9 +97,25 @@ impl<T> Queue<T> {
         Some(entry)
     }
 
-    /// Removes the call to shed: the newest of the lowest class that exceeds its share. A class's only call is spared
-    /// if possible, so that a class whose share is less than one call still makes progress.
+    /// Returns the work that counts against the queue's limit. It leaves out the spared calls of classes below the one that
+    /// would be shed, or a single sign-up would take the place of several messages.
+    pub(crate) fn limited_work(&self) -> Duration {
+        let lower = self.lane_to_shed().map_or(0, |lane| lane + 1)..Class::COUNT;
+        let spared = lower.filter(|lane| self.waiting[*lane].len() == 1);
+        self.work() - spared.map(|lane| self.work[lane]).sum::<Duration>()
+    }
+
+    /// Removes the newest call of the class to shed.
     pub(crate) fn shed(&mut self) -> Option<Entry<T>> {
+        let lane = self.lane_to_shed()?;
+        let entry = self.waiting[lane].pop_back()?;
+        self.work[lane] = self.work[lane].saturating_sub(entry.time);
+        Some(entry)
+    }
+
+    /// Returns the lowest class that exceeds its share. A class's only call is spared if possible, so that a class whose
+    /// share is less than one call still makes progress.
+    fn lane_to_shed(&self) -> Option<usize> {
         let all = self.work();
         let weights: u32 = Class::ALL.into_iter().map(Class::weight).sum();
         let above = |lane: &usize| {
@@ -107,10 +123,7 @@ impl<T> Queue<T> {
             self.waiting[*lane].len() > 1 && self.work[*lane] * weights >= all * weight
         };
         let lowest = || (0..Class::COUNT).rev().find(|lane| !self.waiting[*lane].is_empty());
-        let lane = (0..Class::COUNT).rev().find(above).or_else(lowest)?;
-        let entry = self.waiting[lane].pop_back()?;
-        self.work[lane] = self.work[lane].saturating_sub(entry.time);
-        Some(entry)
+        (0..Class::COUNT).rev().find(above).or_else(lowest)
     }
 
     const fn lane(&self, class: Class) -> usize {
