@@ -1,0 +1,479 @@
+//! Draws a scenario and its script from a seed, and computes the true metrics. It uses no code of the harness.
+//!
+//! All times are in milliseconds.
+
+use std::fmt::Write as _;
+
+use rand::{RngExt as _, SeedableRng as _, seq::IndexedRandom as _};
+use rand_chacha::ChaCha8Rng;
+
+/// The time that a healthy target takes to answer, and then to deliver.
+pub(crate) const SERVICE: f64 = 2.0;
+/// About the latency limit that the harness derives from that, if the scenario sets none.
+const DEFAULT_LIMIT: f64 = 25.0;
+/// A timeout that no effect reaches.
+const PATIENT: f64 = 60_000.0;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Kind {
+    Server,
+    Store,
+    Broker,
+}
+
+/// The traffic that an effect applies to.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Scope {
+    All,
+    /// Every key, but not the probe's.
+    Load,
+    Key(u32),
+    Node(u32),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Effect {
+    Nothing,
+    Refuse,
+    /// Refuses this many of every ten operations.
+    Errors(u32),
+    /// Holds operations until the window ends.
+    Hold,
+    Delay(f64),
+    /// Holds deliveries, and then makes one per this interval until it has caught up.
+    Backlog(f64),
+    /// Acknowledges writes and drops them.
+    Lose,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Fault {
+    /// Since the start of the disturb phase.
+    pub(crate) at: f64,
+    pub(crate) lasts: f64,
+    pub(crate) effect: Effect,
+    pub(crate) scope: Scope,
+    /// Whether it acts on the way to the consumer, after the acknowledgement.
+    pub(crate) on_delivery: bool,
+    /// When the effect applies, since the injection. It may begin late, outlast the heal and relapse.
+    pub(crate) windows: Vec<(f64, f64)>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Budget {
+    pub(crate) class: &'static str,
+    /// `run`, `every` or a fault's id.
+    pub(crate) fault: String,
+    pub(crate) metric: &'static str,
+    pub(crate) limit: f64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Script {
+    pub(crate) seed: u64,
+    pub(crate) kind: Kind,
+    pub(crate) nodes: u32,
+    keys: u32,
+    rate: f64,
+    poisson: bool,
+    probe: Option<f64>,
+    timeout: f64,
+    success_percent: f64,
+    p99: Option<f64>,
+    stable_for: f64,
+    settle_timeout: f64,
+    pub(crate) faults: Vec<Fault>,
+    pub(crate) budgets: Vec<Budget>,
+}
+
+/// An operation in the target's own log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Served {
+    pub(crate) arrived: f64,
+    pub(crate) is_acknowledged: bool,
+    pub(crate) is_lost: bool,
+    pub(crate) delivered: Option<f64>,
+}
+
+/// What the target saw of a run.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Log {
+    /// When each fault was injected.
+    pub(crate) injected: Vec<f64>,
+    pub(crate) served: Vec<Served>,
+}
+
+/// The values that a metric's definition allows, and the widest interval that is still useful.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Truth {
+    pub(crate) low: f64,
+    pub(crate) high: f64,
+    pub(crate) width_max: f64,
+}
+
+pub(crate) const METRICS: [&str; 8] = [
+    "downtime",
+    "worst_gap",
+    "time_to_recover",
+    "time_to_recover_after_heal",
+    "time_to_first_success",
+    "time_to_first_success_after_heal",
+    "time_to_impact",
+    "drained",
+];
+
+pub(crate) fn fault_id(index: usize) -> String {
+    format!("{}-misbehave", index + 1)
+}
+
+fn pick<T: Copy>(rng: &mut ChaCha8Rng, choices: &[T]) -> T {
+    *choices.choose(rng).expect("there are choices")
+}
+
+fn between(rng: &mut ChaCha8Rng, low: u32, high: u32) -> f64 {
+    f64::from(rng.random_range(low..high))
+}
+
+impl Script {
+    pub(crate) fn new(seed: u64) -> Self {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut script = Self {
+            seed,
+            kind: pick(rng, &[Kind::Server, Kind::Store, Kind::Broker, Kind::Broker]),
+            nodes: pick(rng, &[1, 2, 3, 4]),
+            keys: pick(rng, &[1, 2, 3, 4, 6, 12, 30]),
+            rate: between(rng, 30, 70),
+            poisson: rng.random_bool(0.2),
+            probe: pick(rng, &[None, None, Some(10.0), Some(40.0)]),
+            timeout: pick(rng, &[1500.0, PATIENT]),
+            success_percent: pick(rng, &[50.0, 80.0, 95.0, 99.0, 99.9]),
+            p99: pick(rng, &[None, Some(100.0), Some(250.0), Some(1000.0)]),
+            stable_for: pick(rng, &[1000.0, 2000.0, 2000.0, 5000.0]),
+            settle_timeout: pick(rng, &[12_000.0, 60_000.0]),
+            faults: Vec::new(),
+            budgets: Vec::new(),
+        };
+        let (count, mut at) = (pick(rng, &[1, 1, 2, 3]), between(rng, 100, 900));
+        for index in 0..count {
+            let fault = script.draw_fault(rng, at, index + 1 == count);
+            at += fault.lasts.max(fault.end()) + between(rng, 3000, 4000);
+            script.faults.push(fault);
+        }
+        for _ in 0..pick(rng, &[1, 2, 4]) {
+            let class = pick(rng, script.classes());
+            let selectors = [
+                "run".to_owned(),
+                "every".to_owned(),
+                fault_id(rng.random_range(0..count)),
+            ];
+            script.budgets.push(Budget {
+                class,
+                fault: selectors[rng.random_range(0..3)].clone(),
+                metric: pick(rng, &METRICS[..5]),
+                limit: pick(rng, &[300.0, 1000.0, 3000.0, 10_000.0, 100_000.0]),
+            });
+        }
+        script
+    }
+
+    fn draw_fault(&self, rng: &mut ChaCha8Rng, at: f64, is_last: bool) -> Fault {
+        let on_delivery = self.kind == Kind::Broker && rng.random_bool(0.6);
+        let (key, node) = (rng.random_range(0..self.keys), rng.random_range(0..self.nodes));
+        let mut scope = match self.kind {
+            Kind::Server => pick(rng, &[Scope::All, Scope::All, Scope::Node(node)]),
+            _ => pick(rng, &[Scope::All, Scope::Load, Scope::Key(key), Scope::Node(node)]),
+        };
+        let (delay, errors) = (self.limit() + between(rng, 300, 700), pick(rng, &[1, 3, 5, 9]));
+        let mut effects = vec![Effect::Nothing, Effect::Hold, Effect::Hold];
+        if on_delivery || self.timeout == PATIENT {
+            effects.push(Effect::Delay(delay));
+        } else if matches!(scope, Scope::Node(_)) {
+            // After a failure, clients avoid the node, so the script alone would not give the truth.
+            scope = Scope::All;
+        }
+        if on_delivery && is_last {
+            effects.push(Effect::Backlog(self.spacing(scope) * pick(rng, &[0.3, 0.5, 0.8])));
+        }
+        if !on_delivery && !matches!(scope, Scope::Node(_)) {
+            effects.extend([Effect::Refuse; 2]);
+        }
+        if !on_delivery && scope == Scope::All {
+            effects.extend([Effect::Errors(errors); 2]);
+        }
+        if is_last && (on_delivery || self.kind == Kind::Store) {
+            effects.push(Effect::Lose);
+        }
+        let effect = pick(rng, &effects);
+        // Long enough to meet several operations, beyond those that wait within the latency limit.
+        let least = match effect {
+            Effect::Errors(_) => 2000.0,
+            Effect::Delay(delay) => delay + 200.0,
+            _ => self.limit() + 300.0,
+        } + self.spacing(scope) * if self.poisson { 16.0 } else { 6.0 };
+        let begins = pick(rng, &[0.0, 0.0, 700.0, 1500.0]);
+        let length = least + between(rng, 0, 2000);
+        let mut windows = vec![(begins, begins + length)];
+        if effect == Effect::Refuse && scope == Scope::All && rng.random_bool(0.4) {
+            // A lenient success ratio tolerates so short an outage.
+            windows = vec![(0.0, between(rng, 30, 400))];
+        } else if !matches!(effect, Effect::Backlog(_) | Effect::Errors(_)) && rng.random_bool(0.25) {
+            let relapse = begins + length + between(rng, 1400, 1800) + 2.0 * self.spacing(scope);
+            windows.push((relapse, relapse + least));
+        }
+        Fault {
+            at,
+            lasts: (windows[0].1 * pick(rng, &[0.5, 1.0, 1.0, 1.5])).round(),
+            effect,
+            scope,
+            on_delivery,
+            windows,
+        }
+    }
+
+    /// Returns the same script with one setting made stricter.
+    pub(crate) fn stricter(&self) -> Self {
+        let mut stricter = self.clone();
+        match (self.seed / 3 % 3, self.p99) {
+            (0, Some(p99)) => stricter.p99 = Some(p99 / 2.0),
+            (1, _) => stricter.success_percent = 100.0 - (100.0 - self.success_percent) / 5.0,
+            _ => (stricter.stable_for, stricter.settle_timeout) = (self.stable_for * 5.0, 60_000.0),
+        }
+        stricter
+    }
+
+    pub(crate) const fn classes(&self) -> &'static [&'static str] {
+        match self.kind {
+            Kind::Server => &["request"],
+            Kind::Store => &["put"],
+            Kind::Broker => &["put", "deliver"],
+        }
+    }
+
+    /// Returns the scenario. Its one SLO measures the success ratio during the first fault, and always holds.
+    pub(crate) fn yaml(&self, target: u64) -> String {
+        let class = self.classes()[0];
+        let load = match self.kind {
+            Kind::Server => format!("request: {{ sessions: {} }}", self.keys),
+            _ => format!("put: {{ keys: {} }}", self.keys),
+        };
+        let rate = match self.poisson {
+            true => format!("{{ poisson: {}/s }}", self.rate),
+            false => format!("{}/s", self.rate),
+        };
+        let probe = self.probe.map(|rate| format!(", probe: {rate}/s")).unwrap_or_default();
+        let (mut require, mut steps, mut budgets) = (String::new(), String::new(), String::new());
+        for class in self.classes() {
+            write!(require, "'{class}.success >= {:.3}%', ", self.success_percent).unwrap();
+            require.extend(self.p99.map(|p99| format!("'{class}.p99 < {p99}ms', ")));
+        }
+        for (index, Fault { at, lasts, .. }) in self.faults.iter().enumerate() {
+            writeln!(
+                steps,
+                "  - {{ at: {at:.0}ms, misbehave: {index}, heal_after: {lasts}ms }}"
+            )
+            .unwrap();
+        }
+        for it in &self.budgets {
+            write!(
+                budgets,
+                "'{}[fault:{}].{} < {}ms', ",
+                it.class, it.fault, it.metric, it.limit
+            )
+            .unwrap();
+        }
+        format!(
+            "version: 2
+name: known-truth
+description: A generated scenario.
+seed: {}
+system: {{ kind: known_truth, nodes: 1, target: {target} }}
+load:
+  - {{ {load}, rate: {rate}, timeout: {}ms, retry: {{ attempts: 1, base: 1ms, cap: 1ms }}{probe} }}
+steady_state: {{ for: 2s, require: [{require}] }}
+steps:
+{steps}settle: {{ stable_for: {}ms, timeout: {}ms }}
+drain_timeout: 2m
+validity: {{ min_operations: 1 }}
+expect:
+  recovery: [{budgets}]
+  slo: ['{class}[system:main,fault:1-misbehave].success >= 0%']
+",
+            self.seed, self.timeout, self.stable_for, self.settle_timeout
+        )
+    }
+
+    fn limit(&self) -> f64 {
+        self.p99.unwrap_or(DEFAULT_LIMIT)
+    }
+
+    /// Returns the mean interval between the operations in `scope`.
+    fn spacing(&self, scope: Scope) -> f64 {
+        let all = self.rate + self.probe.unwrap_or(0.0);
+        1000.0
+            / match scope {
+                Scope::All => all,
+                Scope::Load => self.rate,
+                Scope::Key(_) => self.rate / f64::from(self.keys),
+                // A node may have only one of the sessions.
+                Scope::Node(_) if self.kind == Kind::Server => self.rate / f64::from(2 * self.nodes),
+                Scope::Node(_) => all / f64::from(self.nodes),
+            }
+    }
+
+    /// Returns whether the load went on long enough to show the end of every effect, and a stable time after it.
+    pub(crate) fn is_complete(&self, log: &Log) -> bool {
+        let load_end = log.served.last().map_or(0.0, |it| it.arrived);
+        let late = log
+            .served
+            .iter()
+            .filter_map(|it| it.delivered.filter(|at| at - it.arrived > self.limit()));
+        let ends = self
+            .faults
+            .iter()
+            .zip(&log.injected)
+            .map(|(fault, at)| at + fault.end());
+        ends.chain(late).all(|end| end + self.stable_for + 500.0 < load_end)
+    }
+
+    /// Returns the truth of `metric` for the faults that `selector` names, unless the script does not determine it.
+    pub(crate) fn truth(&self, log: &Log, class: &str, selector: &str, metric: &str) -> Option<Truth> {
+        let all = 0..self.faults.len();
+        if let Some(index) = all.clone().find(|index| fault_id(*index) == selector) {
+            return self.truth_of(log, class, index, metric);
+        }
+        let each: Option<Vec<Truth>> = all.map(|index| self.truth_of(log, class, index, metric)).collect();
+        let worst = |a: Truth, b: Truth| Truth {
+            low: a.low.max(b.low),
+            high: a.high.max(b.high),
+            width_max: a.width_max.max(b.width_max),
+        };
+        let shifted = |(index, it): (usize, Truth)| {
+            let shift = |ms: f64| {
+                if ms > 0.0 {
+                    ms + log.injected[index] - log.injected[0]
+                } else {
+                    0.0
+                }
+            };
+            Truth {
+                low: shift(it.low),
+                high: shift(it.high),
+                width_max: it.width_max + shift(it.high) - it.high - (shift(it.low) - it.low),
+            }
+        };
+        let mut each = each?.into_iter();
+        match (selector, metric) {
+            ("every", _) | (_, "worst_gap" | "time_to_first_success") => each.reduce(worst),
+            (_, "downtime") => each.reduce(|a, b| Truth {
+                low: a.low + b.low,
+                high: a.high + b.high,
+                width_max: a.width_max + b.width_max,
+            }),
+            (_, "time_to_recover") => each.enumerate().map(shifted).reduce(worst),
+            (_, "time_to_impact") => None,
+            _ => each.next_back(),
+        }
+    }
+
+    fn truth_of(&self, log: &Log, class: &str, index: usize, metric: &str) -> Option<Truth> {
+        let (fault, injected) = (&self.faults[index], log.injected[index]);
+        let is_delivery = class == "deliver";
+        let effect = match fault.effect {
+            _ if fault.on_delivery && !is_delivery => Effect::Nothing,
+            Effect::Lose if !is_delivery => Effect::Nothing,
+            effect => effect,
+        };
+        // An edge is known to within the spacing of the operations that meet it. Random arrivals leave longer holes.
+        let (scope, holes) = (
+            if effect == Effect::Nothing {
+                Scope::Load
+            } else {
+                fault.scope
+            },
+            1.0 + 4.0 * f64::from(self.poisson),
+        );
+        let spacing = self.spacing(scope).max(self.probe.map_or(0.0, |rate| 1000.0 / rate)) * holes;
+        let edge = match effect {
+            Effect::Errors(of_ten) => spacing * 200.0 / f64::from(of_ten),
+            _ => spacing * 5.0 + 50.0,
+        };
+        let range = |low: f64, high: f64, edges: usize| Truth {
+            low: low.max(0.0),
+            high: high.max(0.0),
+            width_max: edge * 2.0 * f64::from(u8::try_from(edges).unwrap()) + high.max(0.0) - low.max(0.0),
+        };
+        let exact = |value: f64| Some(range(value, value, 1));
+        if metric == "drained" && !is_delivery {
+            return None;
+        }
+        if effect == Effect::Nothing {
+            return exact(0.0).filter(|_| metric != "time_to_impact");
+        }
+        // The last delivery of this fault that took longer than `limit`.
+        let last_late = |limit: f64| {
+            let next = log.injected.get(index + 1).copied().unwrap_or(f64::INFINITY);
+            let own = log
+                .served
+                .iter()
+                .filter(|it| (injected..next - 2.0 * SERVICE).contains(&it.arrived));
+            let late = own.filter_map(|it| it.delivered.filter(|at| at - it.arrived > limit));
+            late.fold(injected, f64::max) - injected
+        };
+        let ((begin, first_end), end) = (fault.windows[0], fault.end());
+        // A backlog serves the keys and nodes one after another.
+        let turn = match effect {
+            Effect::Backlog(interval) => interval * f64::from(2 * self.keys + 4 * self.nodes) * holes,
+            _ => 0.0,
+        };
+        let first_served = |since: f64, edges| range(first_end - since, first_end + turn - since, edges);
+        let lengths = fault.windows.iter().map(|(from, to)| to - from);
+        let (total, edges) = (lengths.sum::<f64>(), 2 * fault.windows.len());
+        let is_total = matches!(
+            effect,
+            Effect::Refuse | Effect::Hold | Effect::Lose | Effect::Backlog(_)
+        );
+        // The limits of the last outage's end.
+        let (soonest, latest) = match effect {
+            // The scenario tolerates these, or nearly so.
+            Effect::Errors(of_ten) if f64::from(of_ten) * 10.0 < 1.7 * (100.0 - self.success_percent) => (begin, end),
+            Effect::Backlog(_) => (last_late(self.limit() + 20.0), last_late(self.limit() - 5.0)),
+            _ => (end, end),
+        };
+        let recovered = |since: f64| range(if soonest == begin { 0.0 } else { soonest - since }, latest - since, 1);
+        match (metric, effect) {
+            ("downtime", _) => Some(range(total + soonest - end, total + latest - end, edges)),
+            ("time_to_recover", _) => Some(recovered(0.0)),
+            ("time_to_recover_after_heal", _) => Some(recovered(fault.lasts)),
+            ("worst_gap", Effect::Delay(delay)) => Some(range(delay, delay + SERVICE, 2)),
+            ("worst_gap", Effect::Errors(_)) => Some(range(0.0, end - begin, 2)),
+            ("worst_gap", _) => Some(first_served(begin, 2)),
+            ("time_to_first_success", _) if is_total => Some(first_served(0.0, 1)),
+            ("time_to_first_success_after_heal", _) if is_total && begin + edge < fault.lasts => {
+                let is_relapsed = fault.windows.get(1).is_some_and(|(from, _)| from - edge < fault.lasts);
+                Some(first_served(fault.lasts, 1)).filter(|_| !is_relapsed)
+            }
+            ("time_to_impact", Effect::Refuse) if first_end - begin > edge => exact(begin),
+            ("time_to_impact", Effect::Hold | Effect::Delay(_)) => {
+                Some(range(begin + self.limit() - 5.0, begin + self.limit() + 5.0, 1))
+            }
+            ("drained", _) if !fault.on_delivery => Some(range(0.0, last_late(10.0) - fault.lasts, 1)),
+            ("drained", Effect::Hold | Effect::Delay(_) | Effect::Backlog(_)) => {
+                // The backlog is back at its steady level while the last few messages are still on their way.
+                let soonest = last_late(4.0 * spacing).min(last_late(10.0) - 3.0 * spacing);
+                let last = last_late(10.0);
+                Some(range(
+                    if effect == Effect::Hold { last } else { soonest } - fault.lasts,
+                    last - fault.lasts,
+                    1,
+                ))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Fault {
+    fn end(&self) -> f64 {
+        self.windows[self.windows.len() - 1].1
+    }
+}

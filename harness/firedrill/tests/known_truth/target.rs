@@ -1,0 +1,426 @@
+//! A system that follows a [`Script`], with the fault and the backend that let the controller run it in virtual time.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::Path,
+    sync::{Arc, Mutex, OnceLock},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use firedrill::{
+    backend::{
+        Backend, BackendError, BackendInfo, Capability, CleanupReport, Direction, LinkId, LinkRule, NodeSignal,
+        NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, register_backend,
+    },
+    base::{Nanos, RunClock, lock},
+    fault::{
+        FaultGroup, FaultKind, FaultKindInfo, Injector, InjectorContext, InjectorError, ResolveContext, ResolvedFault,
+        SpecError, register_fault,
+    },
+    history::{Class, ProcessEvent, ReadItem},
+    register_system,
+    scenario::{Findings, Scenario, SystemEntry, SystemInfo, SystemSettings},
+    system::{System, SystemError, WorkloadContext},
+    target::{self, Topology},
+    workload::{
+        Balancer, LoadSpec, Route, Workload,
+        client::{AttemptResult, CallFailure, Consumer, MessageSink, OpClient, Put},
+        items::{ItemConfig, ItemWorkload},
+        payload,
+    },
+};
+use rand::{SeedableRng as _, seq::SliceRandom as _};
+use rand_chacha::ChaCha8Rng;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::broadcast;
+
+use crate::script::{Effect, Kind, Log, SERVICE, Scope, Script, Served};
+
+/// The targets of the runs in progress, by the number in their scenario.
+pub(crate) static TARGETS: Mutex<BTreeMap<u64, Arc<Target>>> = Mutex::new(BTreeMap::new());
+
+pub(crate) struct Target {
+    script: Script,
+    balancer: Balancer,
+    clock: OnceLock<RunClock>,
+    sink: OnceLock<MessageSink>,
+    state: Mutex<State>,
+}
+
+struct State {
+    log: Log,
+    stored: BTreeMap<String, Vec<ReadItem>>,
+    undelivered: usize,
+    /// When the last message of the backlog is delivered.
+    backlog_until: f64,
+    /// Which of the next operations fail, if only some do.
+    failures: Vec<bool>,
+    rng: ChaCha8Rng,
+}
+
+impl Target {
+    pub(crate) fn new(script: &Script) -> Self {
+        Self {
+            script: script.clone(),
+            balancer: Balancer::new((0..script.nodes).map(|node| node.to_string())),
+            clock: OnceLock::new(),
+            sink: OnceLock::new(),
+            state: Mutex::new(State {
+                log: Log::default(),
+                stored: BTreeMap::new(),
+                undelivered: 0,
+                backlog_until: 0.0,
+                failures: Vec::new(),
+                rng: ChaCha8Rng::seed_from_u64(script.seed),
+            }),
+        }
+    }
+
+    pub(crate) fn log(&self) -> Log {
+        lock(&self.state).log.clone()
+    }
+
+    fn now(&self) -> f64 {
+        self.clock.wait().now().as_millis_f64()
+    }
+
+    async fn sleep_until(&self, ms: f64) {
+        let at = Nanos::from_duration(Duration::from_secs_f64(ms / 1e3));
+        self.clock.wait().sleep_until(at).await;
+    }
+
+    /// Returns when an operation that arrives `now` gets through a stage, or the effect that stops it.
+    fn pass(&self, now: f64, on_delivery: bool, node: u32, log: &str) -> Result<f64, Effect> {
+        let state = &mut *lock(&self.state);
+        let latest = state.log.injected.len().checked_sub(1);
+        let Some((fault, injected)) = latest.map(|it| (&self.script.faults[it], state.log.injected[it])) else {
+            return Ok(now + SERVICE);
+        };
+        let key = log.strip_prefix("l:0-").and_then(|key| key.parse().ok());
+        let in_scope = match fault.scope {
+            Scope::All => true,
+            Scope::Load => key.is_some(),
+            Scope::Key(own) => key == Some(own),
+            Scope::Node(own) => node == own,
+        };
+        if !in_scope || fault.on_delivery != on_delivery {
+            return Ok(now + SERVICE);
+        }
+        let mut windows = fault.windows.iter().map(|(from, to)| injected + from..injected + to);
+        match (fault.effect, windows.find(|window| window.contains(&now))) {
+            (Effect::Backlog(interval), window) if window.is_some() || now < state.backlog_until => {
+                let free = state.backlog_until + interval;
+                state.backlog_until = window.map_or(free, |it| it.end.max(free));
+                Ok(state.backlog_until)
+            }
+            (_, None) | (Effect::Nothing, _) => Ok(now + SERVICE),
+            (Effect::Hold, Some(window)) => Ok(window.end.max(now + SERVICE)),
+            (Effect::Delay(delay), _) => Ok(now + delay),
+            (Effect::Errors(of_ten), _) => {
+                if state.failures.is_empty() {
+                    state.failures.extend((0..10).map(|it| it < of_ten));
+                    state.failures.shuffle(&mut state.rng);
+                }
+                match state.failures.pop() {
+                    Some(true) => Err(Effect::Refuse),
+                    _ => Ok(now + SERVICE),
+                }
+            }
+            (effect, _) => Err(effect),
+        }
+    }
+
+    async fn serve(self: &Arc<Self>, put: Option<&Put>, route: &Route) -> AttemptResult<()> {
+        let pick = self.balancer.pick(route).expect("there is a node");
+        let name = route.take_node().expect("the balancer sets it");
+        route.set_node(&name);
+        let (arrived, node) = (self.now(), name.parse().expect("a node's name is its number"));
+        let log = put.map_or("", |put| &put.log);
+        let mut served = Served {
+            arrived,
+            is_acknowledged: false,
+            is_lost: false,
+            delivered: None,
+        };
+        // Without a put, a store or broker sees only health checks.
+        let entry = (put.is_some() || self.script.kind == Kind::Server).then(|| {
+            let all = &mut lock(&self.state).log.served;
+            all.push(served);
+            all.len() - 1
+        });
+        match self.pass(arrived, false, node, log) {
+            Ok(at) => self.sleep_until(at).await,
+            Err(Effect::Lose) => served.is_lost = put.is_some(),
+            Err(_) => return AttemptResult::failed(CallFailure::refused("refused")),
+        }
+        served.is_acknowledged = true;
+        match put {
+            Some(put) if self.script.kind == Kind::Broker => {
+                served.delivered = self.pass(self.now(), true, node, log).ok();
+                served.is_lost = served.delivered.is_none();
+                served.delivered.inspect(|at| self.deliver(put.clone(), *at));
+            }
+            Some(put) if !served.is_lost => self.store(put),
+            _ => {}
+        }
+        entry.inspect(|entry| lock(&self.state).log.served[*entry] = served);
+        pick.succeeded();
+        AttemptResult::ok((), Some(name))
+    }
+
+    fn store(&self, put: &Put) {
+        let mut state = lock(&self.state);
+        let items = state.stored.entry(put.log.clone()).or_default();
+        items.push(ReadItem {
+            position: items.len() as u64 + 1,
+            author: 0,
+            item: Some(put.item),
+            hash: payload::hash(&put.body),
+        });
+    }
+
+    fn deliver(self: &Arc<Self>, put: Put, at: f64) {
+        lock(&self.state).undelivered += 1;
+        let target = Arc::clone(self);
+        tokio::spawn(async move {
+            target.sleep_until(at).await;
+            target.sink.wait()(put.log, &put.body, None);
+            lock(&target.state).undelivered -= 1;
+        });
+    }
+}
+
+#[async_trait]
+impl Consumer for Target {
+    fn subscribe(&self, sink: MessageSink) {
+        self.sink.get_or_init(|| sink);
+    }
+
+    async fn is_drained(&self) -> bool {
+        lock(&self.state).undelivered == 0
+    }
+}
+
+struct Client(Arc<Target>);
+
+#[async_trait]
+impl OpClient for Client {
+    fn balancer(&self) -> Option<&Balancer> {
+        Some(&self.0.balancer)
+    }
+
+    fn reads(&self) -> bool {
+        self.0.script.kind == Kind::Store
+    }
+
+    fn consumer(&self) -> Option<Arc<dyn Consumer>> {
+        (self.0.script.kind == Kind::Broker).then(|| Arc::clone(&self.0) as _)
+    }
+
+    async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
+        self.0.serve(Some(put), route).await.map(|()| None)
+    }
+
+    async fn request(&self, route: &Route) -> AttemptResult<()> {
+        self.0.serve(None, route).await
+    }
+
+    async fn fence(&self, _: Duration) -> AttemptResult<()> {
+        AttemptResult::ok((), None)
+    }
+
+    async fn read(&self, log: &str, _: Duration) -> AttemptResult<Vec<ReadItem>> {
+        AttemptResult::ok(lock(&self.0.state).stored.get(log).cloned().unwrap_or_default(), None)
+    }
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+struct Settings {
+    target: u64,
+}
+
+impl SystemSettings for Settings {
+    fn validate(&self, _: &SystemEntry, _: &Scenario, _: &str, _: &mut Findings<'_>) {}
+
+    fn plan(&self, _: &str, _: &SystemEntry, _: &Scenario) -> serde_json::Result<Value> {
+        let guarantee = json!({ "exactly_once": true, "ordered": false });
+        Ok(json!({ "target": self.target, "driver": { "guarantee": guarantee } }))
+    }
+
+    fn has_consumer(&self) -> bool {
+        lock(&TARGETS)[&self.target].script.kind == Kind::Broker
+    }
+}
+
+register_system!(
+    Settings,
+    SystemInfo {
+        name: "known_truth",
+        description: "follows a generated script",
+        loads: &[Class::Put, Class::Request],
+        build: |spec, _, _| {
+            let settings: Settings = spec.kind.settings().expect("the plan has them");
+            let target = Arc::clone(&lock(&TARGETS)[&settings.target]);
+            Ok(Box::new(Scripted(target, Topology::default())))
+        },
+        describe: |_| String::new(),
+        node_main: None,
+    }
+);
+
+struct Scripted(Arc<Target>, Topology);
+
+#[async_trait]
+impl System for Scripted {
+    fn name(&self) -> &str {
+        "main"
+    }
+
+    fn kind(&self) -> &'static str {
+        "known_truth"
+    }
+
+    fn topology(&self) -> &Topology {
+        &self.1
+    }
+
+    async fn layout(&mut self, _: &dyn Backend, _: &Path) -> Result<(), SystemError> {
+        Ok(())
+    }
+
+    fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
+        Err(SystemError::Invalid(format!("{node} is not a process")))
+    }
+
+    fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
+        self.0.clock.get_or_init(|| context.clock);
+        Ok(Box::new(ItemWorkload::new(ItemConfig {
+            system: self.name().to_owned(),
+            number: context.number,
+            loads: loads.to_vec(),
+            client: Arc::new(Client(Arc::clone(&self.0))),
+            labels: BTreeMap::new(),
+            recorder: context.recorder,
+            clock: context.clock,
+            streams: context.streams,
+        })?))
+    }
+}
+
+/// Starts the script's next fault. The parameter is its index.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+struct Misbehave(usize);
+
+register_fault!(Misbehave);
+
+impl FaultKind for Misbehave {
+    const INFO: FaultKindInfo = FaultKindInfo {
+        name: "misbehave",
+        group: FaultGroup::Dependency,
+        summary: "starts a fault of the script",
+        evidence: "the target's log",
+        example: "misbehave: 0",
+        needs: &[],
+        heals: true,
+    };
+
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
+        Ok(())
+    }
+
+    fn targets(&self) -> Vec<&target::Target> {
+        Vec::new()
+    }
+
+    fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        Ok(ResolvedFault::custom(self.clone(), vec!["script".to_owned()]))
+    }
+}
+
+#[async_trait]
+impl Injector for Misbehave {
+    async fn set(&self, context: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
+        let Scripted(target, _) = context.system.downcast_ref().ok_or("not a scripted system")?;
+        lock(&target.state).log.injected.extend(active.then(|| target.now()));
+        Ok(String::new())
+    }
+
+    async fn verify(&self, context: InjectorContext<'_>, _: bool) -> Result<String, InjectorError> {
+        let Scripted(target, _) = context.system.downcast_ref().ok_or("not a scripted system")?;
+        match lock(&target.state).log.injected.len() == self.0 + 1 {
+            true => Ok("the target follows this fault".to_owned()),
+            false => Err("the target follows another fault".into()),
+        }
+    }
+}
+
+/// A backend without processes or links. It makes the controller use virtual time.
+struct InMemory(broadcast::Sender<ProcessEvent>);
+
+register_backend!(BackendInfo {
+    name: "memory",
+    description: "runs a scripted system in virtual time",
+    capabilities: &[],
+    missing: |_| None,
+    missing_for_links: || None,
+    start: |_| Box::pin(async { Ok(Arc::new(InMemory(broadcast::Sender::new(1))) as Arc<dyn Backend>) }),
+    disks: false,
+    images: false,
+    existing: false,
+    simulates: &["known_truth"],
+    clean_up_run: |_, _, _| Box::pin(async { CleanupReport::default() }),
+});
+
+fn refused<T>() -> Result<T, BackendError> {
+    Err(BackendError::Limit("there are no processes or links".to_owned()))
+}
+
+#[async_trait]
+impl Backend for InMemory {
+    fn name(&self) -> &'static str {
+        "memory"
+    }
+    fn capabilities(&self) -> BTreeSet<Capability> {
+        BTreeSet::new()
+    }
+    fn links(&self) -> Vec<LinkId> {
+        Vec::new()
+    }
+    fn running(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+    fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
+        self.0.subscribe()
+    }
+    async fn tear_down(&self) -> Result<TearDownReport, BackendError> {
+        Ok(TearDownReport::default())
+    }
+    async fn reserve(&self, _: &str, _: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
+        refused()
+    }
+    async fn open_link(&self, _: LinkId, _: SocketAddr) -> Result<SocketAddr, BackendError> {
+        refused()
+    }
+    async fn start(&self, _: &NodeSpec) -> Result<Started, BackendError> {
+        refused()
+    }
+    async fn signal(&self, _: &[String], _: NodeSignal) -> Result<Vec<SignalEvidence>, BackendError> {
+        refused()
+    }
+    async fn set_rules(&self, _: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
+        refused()
+    }
+    async fn traffic(&self, _: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
+        refused()
+    }
+    async fn reset_link(&self, _: &LinkId) -> Result<usize, BackendError> {
+        refused()
+    }
+    async fn probe_links(&self, _: &[LinkId], _: usize, _: Duration) -> Result<Vec<ProbeResult>, BackendError> {
+        refused()
+    }
+}
