@@ -51,7 +51,7 @@ impl Unit {
             Self::Millis => {
                 let sign = if value < 0.0 { "-" } else { "" };
                 let value = rounded(value.abs());
-                format!("{sign}{}", Measurement::Value { value, bound: 0.0 }.human())
+                format!("{sign}{}", Measurement::count(value).human())
             }
             Self::Count => rounded(value).to_string(),
             Self::UserSeconds => format!("{value:.1} user-s"),

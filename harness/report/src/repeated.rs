@@ -95,8 +95,7 @@ impl FaultDistribution {
             let [Some(low), Some(value), Some(high)] = [&lower, self, &upper].map(|it| it.quantile_ms(fraction)) else {
                 return (name, Measurement::Never);
             };
-            let bound = ((value - low).max(high - value) * 1000.0).round() / 1000.0;
-            (name, Measurement::Value { value, bound })
+            (name, Measurement::count(value).including(low).including(high))
         })
     }
 
@@ -128,7 +127,7 @@ pub(crate) fn repeated<'a>(history: &'a History, rows: impl Iterator<Item = &'a 
         let (system, kind, class, rows) = ((*system).to_owned(), (*kind).to_owned(), *class, rows.clone());
         METRICS.map(move |(label, figure, read)| {
             let value_of = |row: &&Row| match read(row) {
-                Measurement::Value { value, bound } => Some((Some(value), bound)),
+                Measurement::Value { value, below, above } => Some((Some(value), below.max(above))),
                 Measurement::Never => Some((None, 0.0)),
                 Measurement::None | Measurement::Unresolved => None,
             };

@@ -59,9 +59,9 @@ impl Calibration {
         };
         let error = (value - truth).abs();
         // Allow for floating-point rounding.
-        if error > bound + 1e-9 {
+        if metric.low() > Some(truth + 1e-6) || metric.high() < Some(truth - 1e-6) {
             self.failures
-                .push(format!("{of}: {name} measured {value}, bound {bound}, actual {truth}"));
+                .push(format!("{of}: {name} measured {metric:?}, actual {truth}"));
         }
         let usage = self.usage.entry(name).or_default();
         usage.readings += 1;
@@ -444,10 +444,7 @@ fn check_client_metrics(
     longest.sort_by(f64::total_cmp);
     let gaps = row.client_gap_ms.as_ref().expect("clients did something");
     assert_eq!(gaps.clients, longest.len(), "{outage}");
-    let metric = |value| Measurement::Value {
-        value,
-        bound: gaps.bound_ms,
-    };
+    let metric = |value| Measurement::symmetric(value, gaps.bound_ms);
     let median = longest[longest.len().div_ceil(2) - 1];
     all.check_metric("client_gap p50", &metric(gaps.p50_ms), median, outage);
     let most = longest.last().copied().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! The deliveries that a history expects: one per item and recipient device.
 
-use super::{CommitStatus, Item, Name, SystemView};
+use super::{CommitStatus, Item, SystemView};
 use crate::base::{Nanos, sort_nearly_sorted};
 
 const NEVER: Nanos = Nanos(u64::MAX);
@@ -20,17 +20,11 @@ pub struct Delivery<'a> {
     pub delivered: Option<Nanos>,
 }
 
-impl<'a> Delivery<'a> {
+impl Delivery<'_> {
     /// Returns whether the message was committed, so that it must be delivered.
     #[must_use]
     pub fn is_due(&self) -> bool {
         self.item.commit_status == CommitStatus::Committed
-    }
-
-    /// Returns the log that the probe writes to, if the probe sent the message.
-    #[must_use]
-    pub fn probed_log(&self) -> Option<&'a Name> {
-        self.item.probe.then_some(&self.item.log)
     }
 }
 

@@ -28,8 +28,8 @@ impl PartialOrd<Duration> for MeasuredTime {
         let limit = millis(*limit);
         match self.0 {
             Measurement::Never => Some(Ordering::Greater),
-            Measurement::Value { value, bound } if value + bound < limit => Some(Ordering::Less),
-            Measurement::Value { value, bound } if value - bound > limit => Some(Ordering::Greater),
+            Measurement::Value { value, above, .. } if value + above < limit => Some(Ordering::Less),
+            Measurement::Value { value, below, .. } if value - below > limit => Some(Ordering::Greater),
             Measurement::Value { .. } | Measurement::Unresolved | Measurement::None => None,
         }
     }
@@ -37,10 +37,7 @@ impl PartialOrd<Duration> for MeasuredTime {
 
 impl fmt::Display for MeasuredTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Measurement::Value { bound, .. } => f.pad(&format!("{} ± {bound} ms", self.0.human())),
-            other => f.pad(&other.human()),
-        }
+        f.pad(&self.0.with_bound())
     }
 }
 
@@ -113,7 +110,7 @@ mod tests {
     use super::*;
 
     fn measured(value: f64, bound: f64) -> MeasuredTime {
-        MeasuredTime(Measurement::Value { value, bound })
+        MeasuredTime(Measurement::symmetric(value, bound))
     }
 
     #[test]
@@ -153,7 +150,7 @@ mod tests {
 
     #[test]
     fn display_includes_error_bound() {
-        assert_eq!(measured(812.0, 7.0).to_string(), "812 ms ± 7 ms");
+        assert_eq!(measured(812.0, 7.0).to_string(), "812 ± 7 ms");
         assert_eq!(MeasuredTime(Measurement::Never).to_string(), "never");
     }
 }

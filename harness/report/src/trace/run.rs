@@ -205,9 +205,9 @@ fn recovery_attributes(span: &mut Span, row: &Row) {
     for metric in METRICS.iter().filter(|metric| metric.scope == Scope::Recovery) {
         let name = format!("firedrill.recovery.{}", metric.name);
         match row.metric(metric.name) {
-            Some(Measurement::Value { value, bound }) if metric.unit == Unit::Millis => {
+            Some(Measurement::Value { value, below, above }) if metric.unit == Unit::Millis => {
                 span.set(format!("{name}_ms"), *value);
-                span.set(format!("{name}_bound_ms"), *bound);
+                span.set(format!("{name}_bound_ms"), below.max(*above));
             }
             Some(Measurement::Value { value, .. }) => span.set(name, *value),
             Some(Measurement::Never) => unfinished.push(metric.name),

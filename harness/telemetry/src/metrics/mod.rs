@@ -153,9 +153,9 @@ impl RunMetrics {
                 _ if metric.name == "downtime" && row.time_to_recover_ms == Measurement::Never => {
                     registry.set(&UNFINISHED, &values, 1.0);
                 }
-                Some(Measurement::Value { value, bound }) => {
+                Some(Measurement::Value { value, below, above }) => {
                     registry.set(&RECOVERY, &values, value / 1e3);
-                    registry.set(&RECOVERY_BOUND, &values, bound / 1e3);
+                    registry.set(&RECOVERY_BOUND, &values, below.max(*above) / 1e3);
                     registry.set(&UNFINISHED, &values, 0.0);
                 }
                 Some(Measurement::Never | Measurement::Unresolved) => registry.set(&UNFINISHED, &values, 1.0),
