@@ -2,7 +2,7 @@
 
 use std::{process::Output, time::Duration};
 
-use firedrill::{check::Verdict, recovery::Measurement, report, scenario};
+use firedrill::{check::Verdict, report, scenario};
 use serde_json::json;
 
 use crate::{
