@@ -144,9 +144,9 @@ impl Overload {
         starved.map(Interval::length_ms).sum::<f64>() / self.sampled_ms
     }
 
-    /// Returns whether the run was starved for so long that the system may never have had a chance to recover.
+    /// Returns whether the run lost so much time that the system may never have had a chance to recover.
     pub(crate) fn is_severe(&self) -> bool {
-        self.starved_share() >= 0.5
+        self.intervals.iter().map(|it| it.lost_ms).sum::<f64>() >= self.sampled_ms / 2.0
     }
 
     /// Returns the most that the host may have added to a time that was measured as `span_ms`.

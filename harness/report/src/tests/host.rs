@@ -125,6 +125,23 @@ fn slow_answers_on_an_overloaded_host_are_not_a_long_outage() {
 }
 
 #[test]
+fn only_a_severe_overload_excuses_a_system_that_never_recovers() {
+    let liveness = |run_queue_ms| {
+        let sample = HostSample {
+            run_queue_ms: Some(run_queue_ms),
+            ..busy(1.8)
+        };
+        let analysis = on_host(&script(), NEARLY_MET, &sample, |events| {
+            let late = each(events, op_mut).filter(|op| op.intended >= Nanos::from_millis(5000));
+            late.for_each(|op| op.outcome = Outcome::Unknown);
+        });
+        let finding = analysis.findings.iter().find(|it| it.name == "liveness");
+        finding.unwrap().verdict
+    };
+    assert_eq!([100.0, 300.0].map(liveness), [Verdict::Fail, Verdict::Unknown]);
+}
+
+#[test]
 fn consequences_of_an_overload_are_folded() {
     let kinds = [HarnessKind::Stalled, HarnessKind::NotDrained, HarnessKind::NotFenced];
     let analysis = on_host(&script(), NEARLY_MET, &starved(), |it| it.extend(kinds.map(harness)));
