@@ -181,7 +181,11 @@ fn host_trials() -> Vec<Trial> {
     }
     vec![
         named!(no_fuse.as_ref(), disk::power_loss_drops_only_unsynced_data, process),
-        named!(no_fuse.as_ref(), disk::power_loss_counts_mapped_pages_and_no_write_of_the_start, process),
+        named!(
+            no_fuse.as_ref(),
+            disk::power_loss_counts_mapped_pages_and_no_write_of_the_start,
+            process
+        ),
         named!(None, disk::failed_mount_leaves_no_node, process),
         named!(None, http::node_that_restarts_broken_fails_the_run),
         named!(None, http::load_returns_to_a_restarted_node),
