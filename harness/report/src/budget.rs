@@ -311,7 +311,7 @@ fn selected_windows(history: &History, expr: &Expr) -> Vec<Range<Nanos>> {
         id => fault.id == id,
     });
     let whole_run = (expr.fault() == RUN).then_some(Nanos(0)..end);
-    let windows = selected.filter_map(|fault| Some(fault.effective?..fault.healed.unwrap_or(end)));
+    let windows = selected.filter_map(|fault| Some(fault.effective?..fault.ended().unwrap_or(end)));
     windows.chain(whole_run).collect()
 }
 

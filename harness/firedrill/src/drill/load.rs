@@ -73,7 +73,9 @@ macro_rules! traffic {
         impl Traffic for $Type {
             fn entry(self) -> Value {
                 let mut entry = self.entry;
-                entry.insert($key.to_owned(), Value::Object(self.what));
+                if let Value::Object(own) = entry.entry($key).or_insert_with(|| Value::Object(Map::new())) {
+                    own.extend(self.what);
+                }
                 Value::Object(entry)
             }
         }

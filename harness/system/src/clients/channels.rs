@@ -54,15 +54,13 @@ where
 /// Returns whether the call was never written, or the node declared it unprocessed (RFC 9113, section 8.7).
 fn is_unprocessed(status: &Status) -> bool {
     let causes = std::iter::successors(status.source(), |cause| (*cause).source());
-    causes
-        .filter_map(|cause| cause.downcast_ref::<hyper::Error>())
-        .any(|error| {
-            // hyper does not export the type of HTTP/2 errors. Only streams beyond a GOAWAY's last id get the first.
-            let http2 = error.source().map(ToString::to_string).unwrap_or_default();
-            error.is_canceled()
-                || http2.starts_with("connection error received")
-                || http2.starts_with("stream error received: refused stream")
-        })
+    let mut errors = causes.filter_map(|cause| cause.downcast_ref::<hyper::Error>());
+    errors.any(|error| {
+        // Only streams beyond the last id of a GOAWAY get it as their error.
+        let is_refused = |it: &h2::Error| it.is_go_away() || it.reason() == Some(h2::Reason::REFUSED_STREAM);
+        let http2 = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
+        error.is_canceled() || http2.is_some_and(|it| it.is_remote() && is_refused(it))
+    })
 }
 
 /// Wraps a message in a request that carries the current attempt's trace context.
