@@ -112,6 +112,8 @@ impl ChatOverGrpc {
             },
             EntryPoint::Gateways(gateways) => match gateways.traced_endpoint(lane, traceparent).await {
                 Ok(gateway) => {
+                    // Just before the workload's own deadline, so that the pool learns of a silent gateway.
+                    let timeout = timeout - timeout / 100;
                     let client = gateway.client.with_timeout(timeout).with_silence_max(SILENCE_MAX);
                     CallClient {
                         client: traced(client, traceparent),

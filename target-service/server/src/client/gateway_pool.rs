@@ -7,7 +7,9 @@ use std::{
 
 use chat_state::env::Clock;
 
-use super::{CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient, propagation::Propagation};
+use super::{
+    CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient, UnknownCause, propagation::Propagation,
+};
 use crate::discovery::{GatewayEndpoint, Lookup, Resolver, ResolverOptions};
 
 /// The node id under which a gateway is stored in its client's channels.
@@ -139,11 +141,17 @@ impl GatewayPool {
         GatewayConnection { endpoint, client }
     }
 
-    /// Records the outcome of an attempt. An endpoint that could not be connected to is avoided for a while. A refusal
-    /// that the gateway forwarded does not count against it.
+    /// Records the outcome of an attempt. An endpoint that could not be connected to, or did not answer in time, is avoided
+    /// for a while. A refusal that the gateway forwarded does not count against it.
     pub fn record_outcome<T>(&self, endpoint: &GatewayEndpoint, outcome: &Result<T, CallError>) {
         match outcome {
-            Err(CallError::NotSent(_)) => self.resolver().mark_failed(&endpoint.name, self.clock.now()),
+            Err(
+                CallError::NotSent(_)
+                | CallError::Unknown {
+                    cause: UnknownCause::Deadline,
+                    ..
+                },
+            ) => self.resolver().mark_failed(&endpoint.name, self.clock.now()),
             Ok(_) | Err(CallError::Refused(_)) => self.resolver().mark_working(&endpoint.name),
             Err(CallError::Unknown { .. }) => {}
         }
