@@ -7,6 +7,7 @@ cut nothing off, and respond to hover and zoom. Each chart.svg, and those in doc
 
 import argparse
 import json
+import math
 import pathlib
 import re
 import struct
@@ -61,6 +62,9 @@ def time_problem(text, values):
         return None if text == "not measured" else "expected not measured"
     worst = max(value for value, _ in values)
     low, high = (max(limits[side] for _, limits in values) for side in (0, 1))
+    if worst == 0:
+        expected = f"≤ {math.ceil(high / 10) / 100:.2f} s" if high >= 1000 else f"≤ {math.ceil(high)} ms"
+        return None if text == expected else f"expected {expected}"
     match = re.fullmatch(r"([\d.]+)(?: ± ([\d.]+))? (m?s)(?: \[([\d.]+), ([\d.]+)\])?", text)
     if match and bool(match[2]) != bool(match[4]):
         # Seconds have two decimals, and the errors are rounded up to cover that.

@@ -157,13 +157,19 @@ impl Measurement {
     }
 
     /// Formats a time with its error, rounded outwards: `20 ± 13 ms`, `3.04 ± 0.05 s`, `never`. If `±` would mislead,
-    /// the limits follow the value: `100 ms [40, 900]`.
+    /// the limits follow the value: `100 ms [40, 900]`. Zero shows only its upper limit: `≤ 14 ms`.
     #[must_use]
     pub fn with_bound(&self) -> String {
         let (Some(value), Some(bound), Some(low), Some(high)) = (self.value(), self.bound(), self.low(), self.high())
         else {
             return self.human();
         };
+        if value == 0.0 {
+            return match high >= 1000.0 {
+                true => format!("≤ {:.2} s", (high / 10.0).ceil() / 100.0),
+                false => format!("≤ {} ms", high.ceil()),
+            };
+        }
         let is_lopsided = bound > value || (bound > value / 20.0 && bound > 2.0 * (value - low).min(high - value));
         let centis = (value / 10.0).round();
         match (value >= 1000.0, is_lopsided) {
@@ -240,6 +246,7 @@ mod tests {
         assert_eq!(shown(50_000.0, 100.0, 900.0), "50.00 ± 0.90 s");
         assert_eq!(shown(10_000.0, 500.0, 9000.0), "10.00 s [9.50, 19.00]");
         assert_eq!(shown(40.0, 120.0, 120.0), "40 ms [0, 160]");
+        assert_eq!(shown(0.0, 14.0, 14.0), "≤ 14 ms");
         assert_eq!(shown(400.0, 20.0, 30.0), "400 ± 30 ms");
     }
 

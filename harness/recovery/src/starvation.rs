@@ -22,6 +22,9 @@ const NEIGHBOURS: usize = 12;
 /// How many operations away a neighbour may be. If the nearest are all good, these give a finer estimate.
 const NEIGHBOURHOOD: usize = 100;
 
+/// This many operations that wait at once are steady traffic.
+const STEADY_MIN: usize = 4;
+
 /// What the operations of a series have in common.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Key<'a> {
@@ -287,7 +290,11 @@ impl<'a> OneSeries<'a, '_> {
                 let (previous, next) = ends(gap_of(first.intended));
                 let given_up = waiting.iter().map(|s| s.done).max().unwrap_or(last.done);
                 let to = next.map_or(given_up, |it| it.done.min(given_up));
-                let most = self.idle.min(to.since(first.intended));
+                // The wait of a few slow operations is known exactly. Only steady traffic or failures show an interruption
+                // that may reach beyond them.
+                let operations = waiting.chunk_by(|a, b| a.intended == b.intended).count();
+                let is_interrupted = operations >= STEADY_MIN || !first.ok;
+                let most = self.idle.min(to.since(first.intended)) * u32::from(is_interrupted);
                 let direct = self.starvation(first, (first.intended, to), next);
                 found.push(Starvation {
                     before: previous.map_or(most, |at| first.intended.since(at).min(most)),

@@ -81,7 +81,10 @@ fn budget(budget: &BudgetResult) -> wire::Budget {
 fn measurement(measurement: Measurement) -> wire::Measurement {
     use wire::{NotMeasured, measurement::Result};
     let result = match measurement {
-        Measurement::Value { value, below, above } => Result::Measured(wire::Interval { value, bound: below.max(above) }),
+        Measurement::Value { value, below, above } => Result::Measured(wire::Interval {
+            value,
+            bound: below.max(above),
+        }),
         Measurement::None => Result::NotMeasured(NotMeasured::NotApplicable.into()),
         Measurement::Never => Result::NotMeasured(NotMeasured::Never.into()),
         Measurement::Unresolved => Result::NotMeasured(NotMeasured::Unresolved.into()),
