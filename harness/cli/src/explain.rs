@@ -195,7 +195,7 @@ fn metric_text(name: &str) -> Option<String> {
         Unit::Count => format!("send.{name} <= 3"),
     };
     let sections = match metric.scope {
-        Scope::Service => "steady_state.require (success, p50, p99) and expect.slo",
+        Scope::Service => "steady_state.require (success, p99) and expect.slo",
         Scope::Recovery => "expect.recovery",
         Scope::Operation => "expect.operations",
     };

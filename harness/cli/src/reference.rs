@@ -58,7 +58,7 @@ pub(crate) fn markdown() -> String {
                 Unit::Count => "number",
             };
             let sections = match metric.scope {
-                Scope::Service if matches!(metric.name, "success" | "p50" | "p99") => "steady_state, slo",
+                Scope::Service if matches!(metric.name, "success" | "p99") => "steady_state, slo",
                 Scope::Service => "slo",
                 Scope::Recovery => "recovery",
                 Scope::Operation => "operations",

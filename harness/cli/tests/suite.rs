@@ -161,7 +161,7 @@ fn kept_run_dir(output: &str) -> PathBuf {
 fn keeps_only_non_passing_runs_and_prints_reproduce_command() {
     let kill = small("  - at: 500ms\n    kill: { leader_of: { shard: 0 } }\n    heal_after: 1s");
     let never = kill
-        .replace("send.success >= 99%", "send.p50 < 0ms")
+        .replace("send.success >= 99%", "send.p99 < 0ms")
         .replace("timeout: 60s", "timeout: 2s");
     // Unique across concurrent and earlier test runs.
     let name = format!("passes-{}", std::process::id());

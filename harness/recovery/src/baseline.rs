@@ -53,8 +53,15 @@ impl Baseline {
         let success = count(latencies.len()) / count(operations);
         let p99 = firedrill_core::base::stats::percentile(&latencies, 99)?;
         let configured = configured(history, system, class, group);
+        // A failed write counts as a failed delivery, so deliveries cannot do better than writes that fail at times.
+        let writes = [Class::Put, Class::Send]
+            .into_iter()
+            .filter(|_| class == Class::Deliver && success < 1.0);
+        let inherited = writes
+            .filter_map(|it| self::configured(history, system, it, group).0)
+            .reduce(f64::min);
         Some(Self {
-            success_min: configured.0.unwrap_or_else(|| success.min(SUCCESS_MIN)),
+            success_min: configured.0.or(inherited).unwrap_or_else(|| success.min(SUCCESS_MIN)),
             p99_max: configured.1.unwrap_or_else(|| default_limit(p99)) + history.facts.latency_margin,
             success,
             p99: p99 + history.facts.latency_margin,

@@ -32,7 +32,7 @@ pub(crate) const WINDOW: Duration = Duration::from_secs(2);
 pub(crate) const BLIP_MAX: Duration = Duration::from_millis(250);
 
 /// A healthy interval this long inside an outage is uptime, even if it is shorter than `stable_for`.
-const UPTIME_MIN: Duration = Duration::from_secs(1);
+pub(crate) const UPTIME_MIN: Duration = Duration::from_secs(1);
 
 /// An interval outside the baseline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,11 +140,19 @@ impl<'a> PrefixSums<'a> {
         let failed = (self.failed_before[end] - self.failed_before[at]) as usize;
         let slow = (self.slow_before[end] - self.slow_before[at]) as usize;
         // A window cut short by the end of the load tolerates as many slow operations as the last complete one.
-        // Otherwise a single one would start an outage that has no time left to end. Failures get no such allowance:
-        // they may be the start of an outage that outlasts the load.
+        // Otherwise a single one would start an outage that has no time left to end. Failures get that allowance only
+        // if the steady phase had some too: they may be the start of an outage that outlasts the load.
         let start = self.samples[at].intended.min(self.load_end.minus(WINDOW));
         let full = || end - self.samples[..at].partition_point(|s| s.intended < start);
-        Some(failed <= tolerated(operations, success_min) && slow <= full() / 100)
+        let allowed = tolerated(
+            if self.baseline.success < 1.0 {
+                full()
+            } else {
+                operations
+            },
+            success_min,
+        );
+        Some(failed <= allowed && slow <= full() / 100)
     }
 
     fn whole(&self, at: usize) -> bool {
@@ -574,6 +582,17 @@ mod tests {
         let samples = generate(4, 20_000, |at| at >= 19_700);
         let found = outages(&samples, &lenient, HOLD, Nanos::from_millis(20_000));
         assert!(matches!(found[..], [Outage { to: None, .. }]), "{found:?}");
+    }
+
+    #[test]
+    fn usual_errors_at_the_end_of_the_load_are_no_outage() {
+        let noisy = Baseline {
+            success_min: 0.8,
+            success: 0.92,
+            ..baseline()
+        };
+        let samples = generate(4, 20_000, |at| at % 48 == 0 || [19_956, 19_980].contains(&at));
+        assert_eq!(outages(&samples, &noisy, HOLD, Nanos::from_millis(20_000)), []);
     }
 
     #[test]

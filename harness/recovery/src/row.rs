@@ -44,7 +44,7 @@ pub struct Row {
     pub time_to_full_recovery_ms: Measurement,
     /// Time from the heal until the status page reports all clear.
     pub all_clear_after_heal_ms: Measurement,
-    /// The longest interval between two probe successes.
+    /// The longest time in which a shard, key, session, recipient or node got no success.
     pub worst_gap_ms: Measurement,
     /// Total time outside the baseline.
     pub downtime_ms: Measurement,

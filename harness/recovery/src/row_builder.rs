@@ -434,7 +434,7 @@ impl RowBuilder<'_> {
     /// Extends `first_success`, a time since `origin`, until the series that starved beyond it are served too.
     fn with_starved(&self, episode: &Episode, origin: Nanos, first_success: Measurement) -> Measurement {
         let starved = self.series.during(episode);
-        let starved = starved.filter(|it| it.is_specific && it.to > origin && is_affected(episode, it.first));
+        let starved = starved.filter(|it| it.is_interruption && it.to > origin && is_affected(episode, it.first));
         starved.fold(first_success, |time, it| {
             let Some(waited) = time.value().map(|ms| Duration::from_secs_f64(ms / 1e3)) else {
                 return time;

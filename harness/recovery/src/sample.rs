@@ -33,9 +33,8 @@ pub struct Sample<'a> {
     pub log: Option<&'a Name>,
     /// The node that it was first sent to or, for a delivery, that acknowledged the message.
     pub node: Option<&'a Name>,
-    /// Since when the system is known to have had it: the start of the successful attempt or, for a delivery, the
-    /// acknowledgement.
-    pub accepted: Option<Nanos>,
+    /// Since when it waited for the system: its first attempt or, for a delivery, the acknowledgement.
+    pub waiting_since: Option<Nanos>,
     /// When its client first saw an error, even if a retry succeeded.
     pub first_error: Option<Nanos>,
     /// The harness's lag in sending the first attempt or in recording the outcome.
@@ -153,7 +152,7 @@ pub(crate) fn samples_of<'a>(
             probe: o.probe,
             log: system.items.get(&o.id).map(|item| &item.log),
             node: o.node.as_ref(),
-            accepted: o.served().then_some(o.decided_sent),
+            waiting_since: Some(o.sent),
             first_error: o.first_error,
             lag: (lag(o).unwrap_or_default() + harness_lag.driver_delay_at(o.sent).min(o.done.since(o.sent)))
                 .max(harness_lag.known_lag_at(o.done).min(o.latency())),
@@ -191,7 +190,7 @@ fn deliveries<'a>(
                 probe: d.item.probe,
                 log: Some(&d.item.log),
                 node: d.item.acked_by.as_ref(),
-                accepted: d.item.acked,
+                waiting_since: d.item.acked,
                 first_error: None,
                 lag: record_lag.max(d.item.sent.since(d.item.intended) + driver_delay),
             }

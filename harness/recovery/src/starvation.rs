@@ -4,7 +4,7 @@
 //! A series may be sparse, so a few bad operations in a row can be chance. They count as one interruption only if that
 //! is improbable, given how the other operations on their shard fared at the same times.
 
-use std::{ops::Range, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use firedrill_core::base::{LookupMap, Nanos, millis};
 
@@ -13,7 +13,7 @@ use crate::{
     episode::Episode,
     gaps::{IDLE_SPACINGS, is_watched},
     measurement::Measurement,
-    outage::{BLIP_MAX, MISS_PROBABILITY, Outage, following, until_served},
+    outage::{BLIP_MAX, MISS_PROBABILITY, Outage, UPTIME_MIN, following, until_served},
     sample::{Sample, count},
 };
 
@@ -22,6 +22,12 @@ const NEIGHBOURS: usize = 12;
 /// How many operations away a neighbour may be. If the nearest are all good, these give a finer estimate.
 const NEIGHBOURHOOD: usize = 100;
 
+/// The probability with which a starved series is assumed to have its next operation flagged too.
+const PERSISTENCE: f64 = 0.99;
+/// How much likelier than chance that must make an incident's operations.
+const PERSISTENT_ODDS: f64 = 1e6;
+/// If this share of a shard's operations is flagged, the interruption is the shard's.
+const GENERAL_MIN: f64 = 0.9;
 /// This many operations that wait at once are steady traffic.
 const STEADY_MIN: usize = 4;
 
@@ -33,16 +39,88 @@ enum Key<'a> {
     Node(&'a str),
     /// A shard's operations other than the probe's.
     Load(&'a str),
+    /// A log's operations through one node.
+    Path(&'a str, &'a str),
+    Shard(&'a str),
 }
 
-fn keys<'a>(sample: &Sample<'a>) -> [Option<Key<'a>>; 4] {
+/// The number of kinds of [`Key`].
+const KINDS: usize = 6;
+
+fn keys<'a>(sample: &Sample<'a>) -> [Option<Key<'a>>; KINDS] {
     [
         sample.log.map(|log| Key::Log(log)),
         Some(Key::Session(sample.session)),
         sample.node.map(|node| Key::Node(node)),
         (!sample.probe).then(|| Key::Load(sample.needs)),
+        sample.log.zip(sample.node).map(|(log, node)| Key::Path(log, node)),
+        Some(Key::Shard(sample.needs)),
     ]
 }
+
+/// The operations that something went wrong with.
+struct Flags {
+    of: Vec<bool>,
+    /// The incident of each flagged operation. One lasts while a shard has such operations at least every second.
+    incidents: Vec<u32>,
+    /// For each incident and kind of series, whether the same series were flagged again and again.
+    is_persistent: Vec<[bool; KINDS]>,
+}
+
+impl Flags {
+    /// Flags the samples. If many series starve together, each looks like chance beside the others. A sequential
+    /// likelihood-ratio test (Page, "Continuous inspection schemes", Biometrika 41, 1954) tells that from random errors.
+    fn new(samples: &[Sample<'_>], shards: &Shards<'_>, is_flagged: impl Fn(&Sample<'_>) -> bool) -> Self {
+        let of: Vec<bool> = samples.iter().map(is_flagged).collect();
+        let (mut incidents, mut is_persistent) = (vec![0; samples.len()], Vec::new());
+        for shard in shards.values() {
+            let share = |near: &[usize]| count(near.iter().filter(|it| of[**it]).count()) / count(near.len().max(1));
+            let (mut latest, mut flagged, mut evidence) = (None, LookupMap::default(), [0.0; KINDS]);
+            for (position, &index) in shard.iter().enumerate() {
+                let sample = &samples[index];
+                if latest.is_none_or(|at| sample.intended.since(at) >= UPTIME_MIN) {
+                    if !of[index] {
+                        continue;
+                    }
+                    (flagged, evidence) = Default::default();
+                    is_persistent.push([false; KINDS]);
+                }
+                let (earlier, later) = (
+                    &shard[position.saturating_sub(NEIGHBOURS)..position],
+                    &shard[position + 1..],
+                );
+                let chance = share(earlier).max(share(&later[..later.len().min(NEIGHBOURS)]));
+                let chance = chance.clamp(0.5 / count(NEIGHBOURS), PERSISTENCE);
+                let ratio = match of[index] {
+                    true => PERSISTENCE / chance,
+                    false => (1.0 - PERSISTENCE) / (1.0 - chance),
+                };
+                let incident = is_persistent.len() - 1;
+                for (kind, key) in keys(sample).into_iter().enumerate() {
+                    let previous = match of[index] {
+                        true => flagged.insert(key, sample.intended),
+                        false => flagged.remove(&key),
+                    };
+                    if key.is_some() && previous.is_some_and(|at| at < sample.intended) {
+                        evidence[kind] = (evidence[kind] + ratio.ln()).max(0.0);
+                        is_persistent[incident][kind] |= evidence[kind] > PERSISTENT_ODDS.ln();
+                    }
+                }
+                if of[index] {
+                    (latest, incidents[index]) = (Some(sample.intended), u32::try_from(incident).unwrap_or(0));
+                }
+            }
+        }
+        Self {
+            of,
+            incidents,
+            is_persistent,
+        }
+    }
+}
+
+/// The indexes of each shard's samples.
+type Shards<'a> = BTreeMap<&'a str, Vec<usize>>;
 
 /// An interval in which the operations of one series waited or failed, and none succeeded.
 #[derive(Clone, Copy, Debug)]
@@ -55,8 +133,8 @@ pub(crate) struct Starvation<'a> {
     before: Duration,
     sooner: Duration,
     later: Duration,
-    /// Whether it is more than one waiting operation, or the share of a failure that all series had.
-    pub(crate) is_specific: bool,
+    /// Whether it shows that the service was interrupted, and not only that an operation was slow.
+    pub(crate) is_interruption: bool,
     /// Whether a success ended it.
     pub(crate) is_over: bool,
 }
@@ -82,13 +160,12 @@ pub(crate) struct Series<'a> {
 impl<'a> Series<'a> {
     /// Examines `samples`, which must be sorted by `intended`.
     pub(crate) fn of(samples: &'a [Sample<'a>], baseline: &Baseline) -> Self {
-        let held: Vec<bool> = samples.iter().map(|s| baseline.is_held(s)).collect();
-        let bad: Vec<bool> = samples.iter().map(|s| baseline.is_bad(s)).collect();
-        let (mut numbers, mut affected) = (LookupMap::default(), Vec::<(Key<'_>, Vec<usize>)>::new());
-        let held_samples = samples.iter().zip(&held).filter(|(_, held)| **held);
-        for key in held_samples.flat_map(|(sample, _)| keys(sample)).flatten() {
+        let (mut numbers, mut affected) = (LookupMap::default(), Vec::<(Key<'_>, Vec<usize>, usize)>::new());
+        let held = samples.iter().filter(|s| baseline.is_held(s));
+        for (kind, key) in held.flat_map(|sample| keys(sample).into_iter().enumerate()) {
+            let Some(key) = key else { continue };
             numbers.entry(key).or_insert_with(|| {
-                affected.push((key, Vec::new()));
+                affected.push((key, Vec::new(), kind));
                 affected.len() - 1
             });
         }
@@ -96,14 +173,16 @@ impl<'a> Series<'a> {
         if affected.is_empty() {
             return found;
         }
-        let mut shards: LookupMap<&str, Vec<usize>> = LookupMap::default();
+        let mut shards = Shards::new();
         for (index, sample) in samples.iter().enumerate() {
             shards.entry(sample.needs).or_default().push(index);
             for number in keys(sample).iter().flatten().filter_map(|key| numbers.get(key)) {
                 affected[*number].1.push(index);
             }
         }
-        for (key, indexes) in affected {
+        let held = Flags::new(samples, &shards, |s| baseline.is_held(s));
+        let bad = Flags::new(samples, &shards, |s| baseline.is_bad(s));
+        for (key, indexes, kind) in affected {
             let times = indexes.iter().map(|index| samples[*index].intended);
             let span = times.clone().next_back().zip(times.clone().next());
             let span = span.map_or(Duration::ZERO, |(last, first)| last.since(first));
@@ -111,6 +190,7 @@ impl<'a> Series<'a> {
                 samples,
                 shards: &shards,
                 key,
+                kind,
                 idle: span.mul_f64(f64::from(IDLE_SPACINGS) / count(indexes.len())),
                 indexes,
                 baseline,
@@ -163,9 +243,10 @@ impl<'a> Series<'a> {
 
 struct OneSeries<'a, 'b> {
     samples: &'a [Sample<'a>],
-    /// The indexes of each shard's samples.
-    shards: &'b LookupMap<&'a str, Vec<usize>>,
+    shards: &'b Shards<'a>,
     key: Key<'a>,
+    /// The position of `key` in [`keys`].
+    kind: usize,
     /// The indexes of its own samples.
     indexes: Vec<usize>,
     /// After a pause this long, nothing is known about the series. A node gets no load while it is out of service.
@@ -179,28 +260,33 @@ impl<'a> OneSeries<'a, '_> {
     }
 
     /// Returns the positions of each unbroken run of flagged operations, and whether chance fails to explain it.
-    fn runs(&self, flags: &[bool]) -> impl Iterator<Item = (Range<usize>, bool)> {
+    fn runs(&self, flags: &Flags) -> impl Iterator<Item = (Range<usize>, bool)> {
         let continues = |a: &usize, b: &usize| {
-            flags[*a] && flags[*b] && self.samples[*b].intended.since(self.samples[*a].done) <= self.idle
+            flags.of[*a] && flags.of[*b] && self.samples[*b].intended.since(self.samples[*a].done) <= self.idle
         };
         let mut end = 0;
         self.indexes.chunk_by(continues).filter_map(move |run| {
             end += run.len();
-            flags[run[0]].then(|| (end - run.len()..end, self.is_improbable(run, flags)))
+            flags.of[run[0]].then(|| (end - run.len()..end, self.is_improbable(run, flags)))
         })
     }
 
-    fn is_improbable(&self, run: &[usize], flags: &[bool]) -> bool {
+    fn is_improbable(&self, run: &[usize], flags: &Flags) -> bool {
         let (first, last) = (&self.samples[run[0]], &self.samples[run[run.len() - 1]]);
         // A short pause of one process delays consecutive operations, which is no rarer than delaying one.
-        if first.intended == last.intended || last.done.since(first.intended) < BLIP_MAX {
+        let is_brief = first.intended == last.intended || last.done.since(first.intended) < BLIP_MAX;
+        if is_brief || matches!(self.key, Key::Shard(_)) {
             return false;
+        }
+        let incident = flags.incidents[run[0]];
+        if flags.is_persistent[incident as usize][self.kind] && incident == flags.incidents[run[run.len() - 1]] {
+            return true;
         }
         let mut probability = 1.0;
         // The deliveries of one message are one piece of evidence.
         let mut operations = run.chunk_by(|a, b| self.samples[*a].intended == self.samples[*b].intended);
         operations.any(|same| {
-            probability *= self.flagged_share_around(same[0], flags);
+            probability *= self.flagged_share_around(same[0], &flags.of);
             probability < MISS_PROBABILITY
         })
     }
@@ -225,7 +311,7 @@ impl<'a> OneSeries<'a, '_> {
         (a.0 + b.0 + 0.5) / (a.1 + b.1 + 0.5)
     }
 
-    fn outages(&self, bad: &[bool]) -> impl Iterator<Item = Outage> {
+    fn outages(&self, bad: &Flags) -> impl Iterator<Item = Outage> {
         let improbable = self.runs(bad).filter(|(run, is_improbable)| {
             *is_improbable
                 && run
@@ -247,7 +333,7 @@ impl<'a> OneSeries<'a, '_> {
         })
     }
 
-    fn starvations(&self, held: &[bool], found: &mut Vec<Starvation<'a>>) {
+    fn starvations(&self, held: &Flags, found: &mut Vec<Starvation<'a>>) {
         let all = (0..self.indexes.len()).map(|position| self.at(position));
         let mut successes: Vec<&Sample<'_>> = all.filter(|s| s.ok).collect();
         successes.sort_by_key(|s| s.done);
@@ -260,9 +346,11 @@ impl<'a> OneSeries<'a, '_> {
         };
         for (run, is_improbable) in self.runs(held) {
             let run: Vec<&Sample<'_>> = run.map(|position| self.at(position)).collect();
-            // The system has accepted such an operation, so its wait needs no further evidence.
+            // The wait of a single operation needs no further evidence.
             let mut last_gap = None;
-            for (sample, accepted) in run.iter().filter_map(|s| Some((*s, s.accepted?))) {
+            let waited = run.iter().filter_map(|s| Some((*s, s.waiting_since?)));
+            // Paths are so many that each slow operation would have one to itself.
+            for (sample, accepted) in waited.filter(|_| !matches!(self.key, Key::Path(..))) {
                 let last = sample.ok.then(|| gap_of(Nanos(sample.done.0.saturating_sub(1))));
                 for gap in [gap_of(accepted)].into_iter().chain(last) {
                     let (previous, next) = ends(gap);
@@ -274,8 +362,8 @@ impl<'a> OneSeries<'a, '_> {
                             .is_none_or(|it| it.0 != gap || it.1 > from)
                     {
                         let mut waited = self.starvation(sample, (from, to), next);
-                        // A message that was lost did not wait for the next success.
-                        if !sample.ok && next.is_some() {
+                        // An operation that was lost or timed out did not wait for the next success.
+                        if !sample.ok && to < sample.done {
                             waited.sooner = to.since(from);
                         }
                         found.push(waited);
@@ -293,11 +381,17 @@ impl<'a> OneSeries<'a, '_> {
                 // The wait of a few slow operations is known exactly. Only steady traffic or failures show an interruption
                 // that may reach beyond them.
                 let operations = waiting.chunk_by(|a, b| a.intended == b.intended).count();
-                let is_interrupted = operations >= STEADY_MIN || !first.ok;
-                let most = self.idle.min(to.since(first.intended)) * u32::from(is_interrupted);
+                let most = |edge: &Sample<'_>| {
+                    let index = self.samples.partition_point(|s| s.intended < edge.intended);
+                    let own = self.indexes[self.indexes.partition_point(|it| *it < index)];
+                    let is_own = self.flagged_share_around(own, &held.of) < GENERAL_MIN;
+                    let reaches = is_own && (operations >= STEADY_MIN || !first.ok);
+                    self.idle.min(to.since(first.intended)) * u32::from(reaches)
+                };
+                let (early, late) = (most(first), most(last));
                 let direct = self.starvation(first, (first.intended, to), next);
                 found.push(Starvation {
-                    before: previous.map_or(most, |at| first.intended.since(at).min(most)),
+                    before: previous.map_or(early, |at| first.intended.since(at).min(early)),
                     // An operation that timed out may have waited long after the service had returned.
                     sooner: direct.sooner
                         + if last.ok {
@@ -305,8 +399,8 @@ impl<'a> OneSeries<'a, '_> {
                         } else {
                             to.since(last.intended)
                         },
-                    later: direct.later + next.map_or(most, |it| it.done.since(to).min(most)),
-                    is_specific: true,
+                    later: direct.later + next.map_or(late, |it| it.done.since(to).min(late)),
+                    is_interruption: true,
                     ..direct
                 });
             }
@@ -327,7 +421,7 @@ impl<'a> OneSeries<'a, '_> {
             before: Duration::ZERO,
             sooner: self.baseline.normal_latency() + lag,
             later: lag,
-            is_specific: false,
+            is_interruption: matches!(self.key, Key::Shard(_)),
             is_over: next.is_some(),
         }
     }
@@ -335,8 +429,10 @@ impl<'a> OneSeries<'a, '_> {
 
 #[cfg(test)]
 mod tests {
+    use rand::Rng as _;
+
     use super::*;
-    use crate::tests::{at, episode, sample};
+    use crate::tests::{at, episode, name, sample};
 
     const BASELINE: Baseline = Baseline {
         success_min: 0.95,
@@ -352,7 +448,6 @@ mod tests {
             let mut sample = sample(number * 10, 2, true);
             sample.session = number % sessions;
             change(number * 10, &mut sample);
-            sample.accepted = sample.accepted.filter(|_| sample.ok);
             sample
         };
         (0..2000).map(operation).collect()
@@ -391,6 +486,43 @@ mod tests {
             "{low} {high}"
         );
         assert_eq!(outages, 1);
+    }
+
+    #[test]
+    fn half_of_the_sessions_do_not_excuse_each_other() {
+        let samples = traffic(100, |ms, sample| {
+            sample.ok = sample.session % 2 == 0 || !(3000..9000).contains(&ms)
+        });
+        let (low, high, _) = found(&samples);
+        assert!(
+            (4900.0..=6000.0).contains(&low) && (6000.0..7100.0).contains(&high),
+            "{low} {high}"
+        );
+    }
+
+    #[test]
+    fn random_errors_are_not_persistent() {
+        let rng = std::cell::RefCell::new(firedrill_core::base::RngStreams::new(1).stream("errors"));
+        let samples = traffic(100, |_, sample| {
+            sample.ok = !rng.borrow_mut().next_u32().is_multiple_of(12)
+        });
+        let shards = Shards::from([("", (0..samples.len()).collect())]);
+        let flags = Flags::new(&samples, &shards, |s| !s.ok);
+        assert!(!flags.is_persistent.as_flattened().contains(&true));
+    }
+
+    #[test]
+    fn one_key_can_starve_at_one_node() {
+        let (logs, nodes) = (["a", "b"].map(name), ["n1", "n2", "n3"].map(name));
+        let mut samples = traffic(1, |ms, sample| {
+            if ms % 60 == 0 && (3000..9000).contains(&ms) {
+                sample.done = at(9000);
+            }
+        });
+        for (number, sample) in samples.iter_mut().enumerate() {
+            (sample.log, sample.node) = (Some(logs[number % 2]), Some(nodes[number % 3]));
+        }
+        assert!(found(&samples).0 > 5900.0);
     }
 
     #[test]

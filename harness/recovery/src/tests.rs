@@ -36,7 +36,7 @@ pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample<'static> {
         probe: false,
         log: None,
         node: None,
-        accepted: ok.then_some(at(ms)),
+        waiting_since: Some(at(ms)),
         first_error: None,
         lag: Duration::ZERO,
     }

@@ -126,7 +126,23 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
                     it.node == disk.node && before.contains(&it.at) && it.groups().iter().any(|group| !group.leader)
                 })
         };
-        let mut unused: Vec<&DiskPowerLoss> = disks.iter().copied().filter(is_unused).collect();
+        // If no node kept its power, writes that began after the last one to any disk cannot have survived on them.
+        let last_write = disks.iter().filter_map(|it| it.last_write).max().unwrap_or(steady);
+        let later = system.items.values().filter(|it| it.sent > last_write);
+        let is_total = system
+            .processes
+            .iter()
+            .all(|it| disks.iter().any(|disk| disk.node == it.node));
+        let is_bypassed = is_total
+            && later
+                .filter(|it| it.acked.is_some_and(|at| before.contains(&at)))
+                .count()
+                >= WRITES_MIN;
+        let mut unused: Vec<&DiskPowerLoss> = disks
+            .iter()
+            .copied()
+            .filter(|it| is_bypassed || is_unused(it))
+            .collect();
         if unused.len() < disks.len() {
             unused.retain(holds_data);
         }

@@ -185,7 +185,7 @@ pub const METRICS: &[MetricDef] = &[
         "worst_gap",
         Unit::Millis,
         Scope::Recovery,
-        "longest interval between two successes of the fixed-rate probe on the affected shard",
+        "longest time in which a shard, key, session, recipient or node got no success",
     ),
     metric(
         "downtime",

@@ -57,7 +57,7 @@ pub struct Recovery {
     pub time_to_first_success: MeasuredTime,
     /// Time until the end of the last relapse.
     pub time_to_recover: MeasuredTime,
-    /// Longest interval between two successful probes.
+    /// Longest time in which a shard, key, session, recipient or node got no success.
     pub worst_gap: MeasuredTime,
     /// Total time outside the baseline.
     pub downtime: MeasuredTime,

@@ -7,6 +7,7 @@ mod script;
 mod target;
 
 use std::{
+    collections::BTreeSet,
     ops::Range,
     sync::{
         Arc,
@@ -117,6 +118,19 @@ impl Run {
         }
     }
 
+    /// Every key goes through every node, and the load goes on while deliveries are overdue.
+    fn check_load(&self, problems: &mut Vec<String>) {
+        let (script, served) = (&self.script, &self.log.served);
+        let pairs: Vec<(u32, u32)> = served.iter().filter_map(|it| Some((it.key?, it.node))).collect();
+        let (wanted, met) = ((script.keys * script.nodes) as usize, BTreeSet::from_iter(&pairs).len());
+        if pairs.len() >= 4 * wanted && met < wanted {
+            problems.push(format!("only {met} of {wanted} pairs of a key and a node were used"));
+        }
+        if script.must_complete() && !script.is_complete(&self.log) {
+            problems.push("the load ended while deliveries were overdue".to_owned());
+        }
+    }
+
     /// A true violation never passes, and a healthy system never fails.
     fn check_verdict(&self, problems: &mut Vec<String>) {
         let (script, log, exit) = (&self.script, &self.log, self.outcome.exit_code);
@@ -183,6 +197,7 @@ async fn check_seeds(first: usize) {
             let mut problems = Vec::new();
             run.check_metrics(&mut problems);
             run.check_counts(&mut problems);
+            run.check_load(&mut problems);
             run.check_verdict(&mut problems);
             if index > 0 {
                 runs[0].check_against(run, &mut problems);

@@ -28,6 +28,8 @@ pub(crate) enum Scope {
     /// Every key, but not the probe's.
     Load,
     Key(u32),
+    /// The keys below this one.
+    Range(u32),
     Node(u32),
 }
 
@@ -73,7 +75,7 @@ pub(crate) struct Script {
     pub(crate) seed: u64,
     pub(crate) kind: Kind,
     pub(crate) nodes: u32,
-    keys: u32,
+    pub(crate) keys: u32,
     rate: f64,
     poisson: bool,
     probe: Option<f64>,
@@ -90,6 +92,9 @@ pub(crate) struct Script {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Served {
     pub(crate) arrived: f64,
+    /// `None` for a request or a probe.
+    pub(crate) key: Option<u32>,
+    pub(crate) node: u32,
     pub(crate) is_acknowledged: bool,
     pub(crate) is_lost: bool,
     pub(crate) delivered: Option<f64>,
@@ -183,6 +188,9 @@ impl Script {
             Kind::Server => pick(rng, &[Scope::All, Scope::All, Scope::Node(node)]),
             _ => pick(rng, &[Scope::All, Scope::Load, Scope::Key(key), Scope::Node(node)]),
         };
+        if scope == Scope::Key(key) && key > 1 && self.seed % 2 == 1 {
+            scope = Scope::Range(key.min(self.keys * 2 / 3));
+        }
         let (delay, errors) = (self.limit() + between(rng, 300, 700), pick(rng, &[1, 3, 5, 9]));
         let mut effects = vec![Effect::Nothing, Effect::Hold, Effect::Hold];
         if on_delivery || self.timeout == PATIENT {
@@ -313,7 +321,7 @@ expect:
             / match scope {
                 Scope::All => all,
                 Scope::Load => self.rate,
-                Scope::Key(_) => self.rate / f64::from(self.keys),
+                Scope::Key(_) | Scope::Range(_) => self.rate / f64::from(self.keys),
                 // A node may have only one of the sessions.
                 Scope::Node(_) if self.kind == Kind::Server => self.rate / f64::from(2 * self.nodes),
                 Scope::Node(_) => all / f64::from(self.nodes),
@@ -333,6 +341,17 @@ expect:
             .zip(&log.injected)
             .map(|(fault, at)| at + fault.end());
         ends.chain(late).all(|end| end + self.stable_for + 500.0 < load_end)
+    }
+
+    /// Returns whether deliveries are overdue from the last heal until the script ends, so that the load must go on.
+    pub(crate) fn must_complete(&self) -> bool {
+        let last = &self.faults[self.faults.len() - 1];
+        let overdue = last.windows[0].0 + self.limit().max(1000.0) + self.spacing(last.scope);
+        let is_one_stall = last.on_delivery && last.effect == Effect::Hold && last.windows.len() == 1;
+        is_one_stall
+            && !self.poisson
+            && overdue < last.lasts
+            && last.end() + 4.0 * self.stable_for < self.settle_timeout
     }
 
     /// Returns the truth of `metric` for the faults that `selector` names, unless the script does not determine it.

@@ -40,6 +40,9 @@ use tokio::sync::broadcast;
 
 use crate::script::{Effect, Kind, Log, SERVICE, Scope, Script, Served};
 
+/// When a broker's consumer is ready, in milliseconds since the start of the run.
+const SUBSCRIBED: f64 = 250.0;
+
 /// The targets of the runs in progress, by the number in their scenario.
 pub(crate) static TARGETS: Mutex<BTreeMap<u64, Arc<Target>>> = Mutex::new(BTreeMap::new());
 
@@ -94,17 +97,17 @@ impl Target {
     }
 
     /// Returns when an operation that arrives `now` gets through a stage, or the effect that stops it.
-    fn pass(&self, now: f64, on_delivery: bool, node: u32, log: &str) -> Result<f64, Effect> {
+    fn pass(&self, now: f64, on_delivery: bool, Served { key, node, .. }: Served) -> Result<f64, Effect> {
         let state = &mut *lock(&self.state);
         let latest = state.log.injected.len().checked_sub(1);
         let Some((fault, injected)) = latest.map(|it| (&self.script.faults[it], state.log.injected[it])) else {
             return Ok(now + SERVICE);
         };
-        let key = log.strip_prefix("l:0-").and_then(|key| key.parse().ok());
         let in_scope = match fault.scope {
             Scope::All => true,
             Scope::Load => key.is_some(),
             Scope::Key(own) => key == Some(own),
+            Scope::Range(end) => key.is_some_and(|key| key < end),
             Scope::Node(own) => node == own,
         };
         if !in_scope || fault.on_delivery != on_delivery {
@@ -138,10 +141,10 @@ impl Target {
         let pick = self.balancer.pick(route).expect("there is a node");
         let name = route.take_node().expect("the balancer sets it");
         route.set_node(&name);
-        let (arrived, node) = (self.now(), name.parse().expect("a node's name is its number"));
-        let log = put.map_or("", |put| &put.log);
         let mut served = Served {
-            arrived,
+            arrived: self.now(),
+            key: put.and_then(|put| put.log.strip_prefix("l:0-")?.parse().ok()),
+            node: name.parse().expect("a node's name is its number"),
             is_acknowledged: false,
             is_lost: false,
             delivered: None,
@@ -152,15 +155,17 @@ impl Target {
             all.push(served);
             all.len() - 1
         });
-        match self.pass(arrived, false, node, log) {
+        match self.pass(served.arrived, false, served) {
             Ok(at) => self.sleep_until(at).await,
             Err(Effect::Lose) => served.is_lost = put.is_some(),
             Err(_) => return AttemptResult::failed(CallFailure::refused("refused")),
         }
         served.is_acknowledged = true;
         match put {
+            // A broker rightly drops what is published before its consumer has subscribed.
+            Some(_) if self.script.kind == Kind::Broker && served.arrived < SUBSCRIBED => {}
             Some(put) if self.script.kind == Kind::Broker => {
-                served.delivered = self.pass(self.now(), true, node, log).ok();
+                served.delivered = self.pass(self.now(), true, served).ok();
                 served.is_lost = served.delivered.is_none();
                 served.delivered.inspect(|at| self.deliver(put.clone(), *at));
             }

@@ -96,6 +96,8 @@ fn power_loss_must_meet_the_data() {
         // A file written before the load, and a heartbeat file.
         (vec![power_loss("n1", Some(200), 1 << 20)], Some("n1")),
         (vec![power_loss("n1", Some(4990), 40)], Some("n1")),
+        // A manifest that was written during the load.
+        (vec![power_loss("n1", Some(4500), 1 << 20)], Some("n1")),
         (vec![power_loss("n1", None, 0), used("n2")], Some("n1")),
         (
             vec![used("n1"), power_loss("follower", None, 0), follower],

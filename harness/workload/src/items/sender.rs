@@ -186,19 +186,26 @@ fn sessions_of(load: &LoadSpec) -> u64 {
     }
 }
 
-/// Returns the node, modulo `nodes`, for operation `turn`, whose key is `turn % keys`.
+fn gcd(a: u64, b: u64) -> u64 {
+    if b == 0 { a } else { gcd(b, a % b) }
+}
+
+/// Returns the key of operation `turn`. Each comes once in `keys` turns, and neighbouring keys are far apart, so that a
+/// failing range of keys does not look like a flapping service.
+fn key_turn(turn: u64, keys: u64) -> u64 {
+    let stride = (keys * 5 / 8..).find(|stride| gcd(*stride, keys) == 1);
+    turn % keys * stride.unwrap_or(1) % keys
+}
+
+/// Returns the node, modulo `nodes`, for operation `turn`, whose key repeats after `keys` turns.
 ///
 /// If the two numbers share a factor, taking both in turn repeats before every pair has occurred. So a node is used twice
 /// in a row after each such cycle. Every key then meets every node once in `keys * nodes` turns, and no node waits for
 /// more than `nodes + 1`.
 fn node_turn(turn: u64, keys: u64, nodes: u64) -> u64 {
-    let (mut gcd, mut rest) = (keys, nodes);
-    while rest > 0 {
-        (gcd, rest) = (rest, gcd % rest);
-    }
-    match gcd {
+    match gcd(keys, nodes) {
         1 => turn,
-        _ => turn - turn / (keys / gcd * nodes),
+        gcd => turn - turn / (keys / gcd * nodes),
     }
 }
 
@@ -231,7 +238,7 @@ impl Sender {
         let turn = self.turn;
         self.turn += 1;
         let id = shared.engine.next_id();
-        let key = turn % u64::from(load.users.max(1));
+        let key = key_turn(turn, u64::from(load.users.max(1)));
         let (session, log) = match &self.probe {
             Some((number, _, log)) => (*number, log.clone()),
             None => {

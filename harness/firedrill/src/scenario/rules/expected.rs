@@ -1,7 +1,10 @@
 //! Validates the steady state, thresholds and selected checks.
 
 use firedrill_check as check;
-use firedrill_core::base::{Exit, Expr, HumanDuration, did_you_mean, expr::Scope};
+use firedrill_core::base::{
+    Exit, Expr, HumanDuration, did_you_mean,
+    expr::{Op, Scope},
+};
 
 use super::{
     findings::Findings,
@@ -15,16 +18,15 @@ pub(super) fn steady(scenario: &Scenario, findings: &mut Findings<'_>) {
     for (i, expr) in steady.require.iter().enumerate() {
         let path = format!("steady_state.require[{i}]");
         expression(scenario, expr, Scope::Service, &path, findings);
-        // Only these metrics are available during the run, and only across all clients of a system.
-        if !matches!(expr.metric.name, "success" | "p50" | "p99") {
-            findings.add(
-                &path,
-                format!(
-                    "`{}` is only available after the run; use success, p50 or p99 here",
-                    expr.metric.name
-                ),
-            );
-        }
+        // The conditions become the baseline, which has a lowest success ratio and a highest p99 for all clients.
+        let is_at_most = matches!(expr.op, Op::Less | Op::LessOrEqual);
+        let is_limit = matches!((expr.metric.name, is_at_most), ("success", false) | ("p99", true));
+        findings.check(is_limit, &path, || {
+            format!(
+                "`{}` cannot define a baseline; use `success >=` or `p99 <` here, or move it to `expect.slo`",
+                expr.text
+            )
+        });
         if let Some(key) = expr.select.keys().find(|key| *key != "system") {
             findings.add(
                 &path,
