@@ -333,12 +333,24 @@ impl Outages {
     /// Finds the outages for the success ratio `success_min`, and adds those of single series.
     pub(crate) fn of(sums: &PrefixSums<'_>, success_min: f64, of_series: &[Outage], fault_starts: &[Nanos]) -> Self {
         let whole = find(sums, success_min);
-        let pieces = split(&whole, sums, fault_starts);
+        let range = |it: &Outage| sums.index(it.from)..it.to.map_or(sums.samples.len(), |to| sums.index(to));
+        let mut of_series = merge(Vec::new(), of_series, u64::min);
+        for outage in &mut of_series {
+            // The operations of many series together locate an edge better than those of one.
+            let (from_bound, to_bound) = sums.bounds(&range(outage));
+            (outage.from_bound, outage.to_bound) = (outage.from_bound.min(from_bound), outage.to_bound.min(to_bound));
+        }
+        // To a window, a series that fails completely looks like random errors, whose edges and pauses are uncertain.
+        let is_of_series = |index: usize| {
+            let begun = &of_series[..of_series.partition_point(|it| it.from <= sums.samples[index].intended)];
+            begun
+                .last()
+                .is_some_and(|it| it.to.is_none_or(|to| sums.samples[index].intended < to))
+        };
+        let mut pieces = split(&whole, sums, fault_starts);
+        pieces.retain(|piece| !range(piece).filter(|index| sums.bad[*index]).all(is_of_series));
         let pieces = merge(pieces, &failure_runs(sums, success_min, fault_starts), u64::max);
-        // To a window, a series that fails completely looks like random errors. Its own spacing gives the true bound.
-        let mut pieces = merge(pieces, &merge(Vec::new(), of_series, u64::min), |_, of_series| {
-            of_series
-        });
+        let mut pieces = merge(pieces, &of_series, |_, of_series| of_series);
         for index in 0..pieces.len() {
             let next = pieces.get(index + 1).map_or(sums.load_end, |it| it.from);
             sums.release(&mut pieces[index], next);

@@ -435,21 +435,25 @@ impl RowBuilder<'_> {
     fn with_starved(&self, episode: &Episode, origin: Nanos, first_success: Measurement) -> Measurement {
         let starved = self.series.during(episode);
         let starved = starved.filter(|it| it.is_interruption && it.to > origin && is_affected(episode, it.first));
-        starved.fold(first_success, |time, it| {
-            let Some(waited) = time.value().map(|ms| Duration::from_secs_f64(ms / 1e3)) else {
-                return time;
-            };
-            // As for the whole shard, a later interruption counts only if it dwarfs the first.
-            let is_active = episode.healed.is_none_or(|healed| it.from < healed);
-            let is_first = origin == episode.effective && (is_active || waited.is_zero());
-            let counts =
-                it.from <= origin.plus(waited) || (is_first && it.to.since(it.from) > BLIP_MAX.max(2 * waited));
-            match (counts, !it.is_over && it.to.plus(WINDOW) > self.history.load_end()) {
-                (false, _) => time,
-                (true, false) => time.longer(it.end_since(origin)),
-                (true, true) => Measurement::Never,
+        let Some(mut waited) = first_success.value().map(|ms| Duration::from_secs_f64(ms / 1e3)) else {
+            return first_success;
+        };
+        let mut time = first_success;
+        for it in starved {
+            if it.from > origin.plus(waited) {
+                // As for the whole shard, a later interruption counts only if it dwarfs the first.
+                let is_active = waited.is_zero() || episode.healed.is_none_or(|healed| it.from < healed);
+                if origin != episode.effective || !is_active || it.to.since(it.from) <= BLIP_MAX.max(2 * waited) {
+                    continue;
+                }
+                waited = it.to.since(origin);
             }
-        })
+            if !it.is_over && it.to.plus(WINDOW) > self.history.load_end() {
+                return Measurement::Never;
+            }
+            time = time.longer(it.end_since(origin));
+        }
+        time
     }
 
     fn first_ok_after_heal(&self, episode: &Episode, clock: Option<Nanos>, impact: &Measurement) -> Measurement {

@@ -37,6 +37,8 @@ pub struct Sample<'a> {
     pub waiting_since: Option<Nanos>,
     /// When its client first saw an error, even if a retry succeeded.
     pub first_error: Option<Nanos>,
+    /// When its client last saw one.
+    pub last_error: Option<Nanos>,
     /// The harness's lag in sending the first attempt or in recording the outcome.
     pub lag: Duration,
 }
@@ -154,6 +156,7 @@ pub(crate) fn samples_of<'a>(
             node: o.node.as_ref(),
             waiting_since: Some(o.sent),
             first_error: o.first_error,
+            last_error: o.last_error,
             lag: (lag(o).unwrap_or_default() + harness_lag.driver_delay_at(o.sent).min(o.done.since(o.sent)))
                 .max(harness_lag.known_lag_at(o.done).min(o.latency())),
         })
@@ -192,6 +195,7 @@ fn deliveries<'a>(
                 node: d.item.acked_by.as_ref(),
                 waiting_since: d.item.acked,
                 first_error: None,
+                last_error: None,
                 lag: record_lag.max(d.item.sent.since(d.item.intended) + driver_delay),
             }
         })

@@ -286,18 +286,19 @@ impl<'a> OneSeries<'a, '_> {
         // The deliveries of one message are one piece of evidence.
         let mut operations = run.chunk_by(|a, b| self.samples[*a].intended == self.samples[*b].intended);
         operations.any(|same| {
-            probability *= self.flagged_share_around(same[0], &flags.of);
+            probability *= self.flagged_share_around(same[0], &flags.of, true);
             probability < MISS_PROBABILITY
         })
     }
 
     /// Estimates the probability that an operation of another series was flagged at the time of sample `index`.
-    fn flagged_share_around(&self, index: usize, flags: &[bool]) -> f64 {
+    fn flagged_share_around(&self, index: usize, flags: &[bool], with_probes: bool) -> f64 {
         let shard = &self.shards[self.samples[index].needs.as_str()];
         let (earlier, later) = shard.split_at(shard.partition_point(|it| *it < index));
         let tally = |side: &mut dyn Iterator<Item = &usize>, most| {
             let near = side.take(NEIGHBOURHOOD);
             let others = near.filter(|it| !keys(&self.samples[**it]).contains(&Some(self.key)));
+            let others = others.filter(|it| with_probes || !self.samples[**it].probe);
             let tally = |(flagged, all), it: &usize| (flagged + f64::from(u8::from(flags[*it])), all + 1.0);
             others.take(most).fold((0.0, 0.0), tally)
         };
@@ -351,11 +352,14 @@ impl<'a> OneSeries<'a, '_> {
             let waited = run.iter().filter_map(|s| Some((*s, s.waiting_since?)));
             // Paths are so many that each slow operation would have one to itself.
             for (sample, accepted) in waited.filter(|_| !matches!(self.key, Key::Path(..))) {
-                let last = sample.ok.then(|| gap_of(Nanos(sample.done.0.saturating_sub(1))));
+                // The back-off before a retry that succeeds at once is the client's own delay.
+                let is_prompt = sample.done.since(sample.sent) <= self.baseline.normal_latency();
+                let until = sample.last_error.filter(|_| is_prompt).unwrap_or(sample.done);
+                let last = sample.ok.then(|| gap_of(Nanos(until.0.saturating_sub(1))));
                 for gap in [gap_of(accepted)].into_iter().chain(last) {
                     let (previous, next) = ends(gap);
                     let from = previous.unwrap_or_default().max(accepted);
-                    let to = next.map_or(sample.done, |it| it.done.min(sample.done));
+                    let to = next.map_or(until, |it| it.done.min(until));
                     if to.since(from) > self.baseline.normal_latency()
                         && last_gap
                             .replace((gap, from))
@@ -363,7 +367,7 @@ impl<'a> OneSeries<'a, '_> {
                     {
                         let mut waited = self.starvation(sample, (from, to), next);
                         // An operation that was lost or timed out did not wait for the next success.
-                        if !sample.ok && to < sample.done {
+                        if (!sample.ok || sample.last_error.is_some()) && to < until {
                             waited.sooner = to.since(from);
                         }
                         found.push(waited);
@@ -384,7 +388,8 @@ impl<'a> OneSeries<'a, '_> {
                 let most = |edge: &Sample<'_>| {
                     let index = self.samples.partition_point(|s| s.intended < edge.intended);
                     let own = self.indexes[self.indexes.partition_point(|it| *it < index)];
-                    let is_own = self.flagged_share_around(own, &held.of) < GENERAL_MIN;
+                    let with_probes = edge.probe || matches!(self.key, Key::Load(_));
+                    let is_own = self.flagged_share_around(own, &held.of, with_probes) < GENERAL_MIN;
                     let reaches = is_own && (operations >= STEADY_MIN || !first.ok);
                     self.idle.min(to.since(first.intended)) * u32::from(reaches)
                 };
@@ -471,6 +476,20 @@ mod tests {
         let (low, high, _) = found(&samples);
         assert!(
             (5950.0..=6000.0).contains(&low) && (6000.0..6050.0).contains(&high),
+            "{low} {high}"
+        );
+    }
+
+    #[test]
+    fn retries_count_as_waiting_up_to_the_last_error() {
+        let samples = traffic(1000, |ms, sample| {
+            if ms == 5000 {
+                (sample.last_error, sample.sent, sample.done) = (Some(at(9000)), at(10_998), at(11_000));
+            }
+        });
+        let (low, high, _) = found(&samples);
+        assert!(
+            (3950.0..=4000.0).contains(&low) && (4000.0..4050.0).contains(&high),
             "{low} {high}"
         );
     }

@@ -38,6 +38,7 @@ pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample<'static> {
         node: None,
         waiting_since: Some(at(ms)),
         first_error: None,
+        last_error: None,
         lag: Duration::ZERO,
     }
 }

@@ -179,7 +179,7 @@ mod tests {
         // The smallest value may be as high as 25 ms, which would make it the median.
         assert_eq!(
             three.format_stats(),
-            "min 10 ± 15 ms  median 20 ± 5 ms  p95 never  max never"
+            "min 10 ms [0, 22]  median 20 ms [18, 25]  p95 never  max never"
         );
     }
 }

@@ -399,7 +399,7 @@ fn distribution_and_per_fault_budget_count_bursts_but_not_their_parent() {
         [each_burst.verdict, combined.verdict],
         [BudgetVerdict::Pass, BudgetVerdict::Fail]
     );
-    assert!(close.why.contains(" ms is too close to the limit"), "{close:?}");
+    assert!(close.why.starts_with("800 ms ["), "{close:?}");
 }
 
 #[test]
@@ -514,18 +514,16 @@ fn too_few_operations_to_show_recovery_is_inconclusive() {
 fn budget_within_error_bound_is_inconclusive() {
     let measured = analyze_script(&script());
     let row = measured.rows().find(|r| r.is_summary() && r.class == "send").unwrap();
-    let (steady, bound) = (
-        row.time_to_recover_ms.value().unwrap(),
-        row.time_to_recover_ms.bound().unwrap(),
-    );
+    let time = row.time_to_recover_ms;
+    let [low, high] = [time.low(), time.high()].map(Option::unwrap);
     let verdict = |limit_ms: f64| {
         let budget = json!([format!("send.time_to_recover < {}ms", limit_ms.round())]);
         analyze_script(&with_plan(script(), "/expect/recovery", budget)).budgets[0].verdict
     };
-    assert_eq!(verdict(steady + bound + 1.0), BudgetVerdict::Pass);
-    assert_eq!(verdict(steady + bound / 2.0), BudgetVerdict::Unknown);
-    assert_eq!(verdict(steady - bound / 2.0), BudgetVerdict::Unknown);
-    assert_eq!(verdict(steady - bound - 1.0), BudgetVerdict::Fail);
+    assert_eq!(verdict(high + 1.0), BudgetVerdict::Pass);
+    assert_eq!(verdict(high - 1.0), BudgetVerdict::Unknown);
+    assert_eq!(verdict(low + 1.0), BudgetVerdict::Unknown);
+    assert_eq!(verdict(low - 1.0), BudgetVerdict::Fail);
 }
 
 #[test]

@@ -38,6 +38,8 @@ pub struct LogicalOp {
     pub error: Option<Name>,
     /// When the first unserved attempt ended, even if a later one succeeded.
     pub first_error: Option<Nanos>,
+    /// When the last such attempt ended.
+    pub last_error: Option<Nanos>,
 }
 
 /// Whether a write took effect, as far as the history shows.
@@ -108,6 +110,7 @@ fn served(outcome: Outcome, error: Option<&str>) -> bool {
 
 impl LogicalOp {
     pub(super) fn new(attempt: &Attempt) -> Self {
+        let error = (!served(attempt.outcome, attempt.error.as_deref())).then_some(attempt.done);
         Self {
             id: attempt.id,
             class: attempt.class,
@@ -122,7 +125,8 @@ impl LogicalOp {
             outcome: attempt.outcome,
             attempts: 1,
             error: attempt.error.clone(),
-            first_error: (!served(attempt.outcome, attempt.error.as_deref())).then_some(attempt.done),
+            first_error: error,
+            last_error: error,
         }
     }
 
@@ -133,6 +137,7 @@ impl LogicalOp {
         self.intended = self.intended.min(attempt.intended);
         if !served(attempt.outcome, attempt.error.as_deref()) {
             self.first_error.get_or_insert(attempt.done);
+            self.last_error = Some(attempt.done);
         }
         if self.outcome == Outcome::Ok {
             return;

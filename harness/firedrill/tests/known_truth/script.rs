@@ -441,7 +441,7 @@ expect:
         let ((begin, first_end), end) = (fault.windows[0], fault.end());
         // A backlog serves the keys and nodes one after another.
         let turn = match effect {
-            Effect::Backlog(interval) => interval * f64::from(2 * self.keys + 4 * self.nodes) * holes,
+            Effect::Backlog(interval) => interval * f64::from(2 * (self.keys + 2) * self.nodes) * holes,
             _ => 0.0,
         };
         let first_served = |since: f64, edges| range(first_end - since, first_end + turn - since, edges);

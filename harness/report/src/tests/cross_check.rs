@@ -89,6 +89,7 @@ fn power_loss(node: &str, last_write_ms: Option<u64>, bytes_written: u64) -> Eve
 #[test]
 fn power_loss_must_meet_the_data() {
     let used = |node| power_loss(node, Some(4990), 1 << 20);
+    let manifest = |nodes: &[&str]| Vec::from_iter(nodes.iter().map(|it| power_loss(it, Some(4500), 1 << 20)));
     let follower = Event::Observed(build::observed(3000, "follower", Some(build::status(|_| {}))));
     for (events, missed) in [
         (vec![used("n1")], None),
@@ -96,8 +97,9 @@ fn power_loss_must_meet_the_data() {
         // A file written before the load, and a heartbeat file.
         (vec![power_loss("n1", Some(200), 1 << 20)], Some("n1")),
         (vec![power_loss("n1", Some(4990), 40)], Some("n1")),
-        // A manifest that was written during the load.
-        (vec![power_loss("n1", Some(4500), 1 << 20)], Some("n1")),
+        // A manifest that was written during the load. If other nodes kept their power, they may have held the writes.
+        (manifest(&["n1", "n2", "n3"]), Some("n1, n2, n3")),
+        (manifest(&["n1"]), None),
         (vec![power_loss("n1", None, 0), used("n2")], Some("n1")),
         (
             vec![used("n1"), power_loss("follower", None, 0), follower],
