@@ -241,7 +241,13 @@ impl<'a> PrefixSums<'a> {
         let last = last.map(|index| &self.samples[index]);
         let last = last.take_while(|s| s.intended.plus(allowed.max(WINDOW)) >= to);
         let done = |s: &Sample<'_>| s.done.min(limit);
-        let served = last.clone().filter(|s| s.ok).map(done).max().unwrap_or(to);
+        // When a retried operation succeeds depends on its back-off.
+        let served = last
+            .clone()
+            .filter(|s| s.ok && s.last_error.is_none())
+            .map(done)
+            .max()
+            .unwrap_or(to);
         let released = last.map(done).max().unwrap_or(to).min(to.plus(allowed));
         let later = self.samples[end..].iter().zip(self.samples.iter().skip(end + 1));
         let later = later.take_while(|(s, _)| s.intended < released.max(served));

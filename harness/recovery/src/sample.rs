@@ -37,7 +37,7 @@ pub struct Sample<'a> {
     pub waiting_since: Option<Nanos>,
     /// When its client first saw an error, even if a retry succeeded.
     pub first_error: Option<Nanos>,
-    /// When its client last saw one.
+    /// When its client last saw one. For a delivery of a retried message, at the latest its acknowledgement.
     pub last_error: Option<Nanos>,
     /// The harness's lag in sending the first attempt or in recording the outcome.
     pub lag: Duration,
@@ -195,7 +195,7 @@ fn deliveries<'a>(
                 node: d.item.acked_by.as_ref(),
                 waiting_since: d.item.acked,
                 first_error: None,
-                last_error: None,
+                last_error: d.item.acked.filter(|_| d.item.attempts > 1),
                 lag: record_lag.max(d.item.sent.since(d.item.intended) + driver_delay),
             }
         })

@@ -155,7 +155,13 @@ impl Run {
             .budgets
             .last()
             .is_some_and(|it| it.actual.value().is_some());
-        if is_lossy != (exit == 7) || (must_pass && exit != 0) || ![0, 5, 6, 7].contains(&exit) {
+        // A node that still fails when the load ends violates `node-recovery`.
+        let may_violate = is_lossy || !script.is_complete(log);
+        if (is_lossy && exit != 7)
+            || (exit == 7 && !may_violate)
+            || (must_pass && exit != 0)
+            || ![0, 5, 6, 7].contains(&exit)
+        {
             problems.push(format!("exit code {exit}: {:?}", self.outcome.reasons));
         }
         // The load may end before a late effect begins, but not in the middle of one.

@@ -444,7 +444,7 @@ expect:
             Effect::Backlog(interval) => interval * f64::from(2 * (self.keys + 2) * self.nodes) * holes,
             _ => 0.0,
         };
-        let first_served = |since: f64, edges| range(first_end - since, first_end + turn - since, edges);
+        let first_served = |since: f64, edges| range(first_end - since, (first_end - since).max(0.0) + turn, edges);
         let lengths = fault.windows.iter().map(|(from, to)| to - from);
         let (total, edges) = (lengths.sum::<f64>(), 2 * fault.windows.len());
         let is_total = matches!(
