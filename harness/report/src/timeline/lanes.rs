@@ -181,8 +181,8 @@ fn preceding_fault<'a>(
 
 fn outage_bar(history: &History, mut outage: Outage, fault: Option<&FaultWindow>) -> Bar {
     // As in `downtime`, an outage starts no earlier than its fault.
-    if let Some(at) = fault.and_then(|it| it.effective).filter(|at| *at > outage.from) {
-        (outage.from, outage.from_bound) = (at, outage.from_bound.min(at.0 - outage.from.0));
+    if let Some(at) = fault.and_then(|it| it.effective) {
+        (outage.from, outage.from_bound) = (at.max(outage.from), outage.from_bound.min(at.0.abs_diff(outage.from.0)));
     }
     let to = outage.end(history.load_end());
     let bound = outage.from_bound.saturating_add(outage.to_bound);
