@@ -9,7 +9,10 @@ from firedrill import Failed
 
 def kill_under_load(firedrill, *options):
     command = [os.environ["KV_STORE"], "--listen", "{listen:client}", "--data", "{dir}/data", *options]
-    cluster = firedrill.cluster({"kind": "command", "nodes": 1, "command": command, "ready": {"http": "/healthz"}})
+    cluster = firedrill.cluster(
+        {"kind": "command", "nodes": 1, "command": command, "ready": {"http": "/healthz"}},
+        steady_state={"require": ["put.success >= 99%", "put.p99 < 500ms"]},
+    )
     items = f"http://{cluster.address('n1')}/items"
 
     def put(item):

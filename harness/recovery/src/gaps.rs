@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::{
     episode::{Episode, REACTION, RUN},
-    harness_lag::{CATCH_UP, HarnessLag},
+    harness_lag::{CATCH_UP, HarnessLag, STALL_THRESHOLD},
     measurement::Measurement,
     sample::Sample,
     sample_index::SampleIndex,
@@ -59,10 +59,10 @@ pub(crate) fn client_gaps(episode: &Episode, samples: &SampleIndex<'_>, late: &H
             *known = (*known).max((sample.latency(), sample.lag.max(record_lag)));
         }
     }
-    let bound = millis(longest.values().map(|(_, lag)| *lag).max()?);
+    let bound = millis(longest.values().map(|(_, lag)| *lag).max()? + STALL_THRESHOLD);
     let mut all_ms: Vec<f64> = longest
         .into_values()
-        .filter_map(|(wait, _)| Measurement::millis(millis(wait), bound).value())
+        .filter_map(|(wait, _)| Measurement::millis(millis(wait), 0.0).value())
         .collect();
     all_ms.sort_by(f64::total_cmp);
     let rank = |percent| firedrill_core::base::stats::percentile(&all_ms, percent);

@@ -12,7 +12,7 @@ use firedrill_core::{
 };
 
 /// A lag of at least this much exceeds the timer resolution and indicates a stall.
-const STALL_THRESHOLD: Duration = Duration::from_millis(2);
+pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(2);
 /// The workload reports a stall this long, which makes the run inconclusive.
 const UNDETECTED_MAX: Duration = Duration::from_millis(500);
 /// Time allowed after a stall for processing everything that was delayed.

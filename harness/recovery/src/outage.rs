@@ -355,7 +355,18 @@ impl Outages {
         };
         let mut pieces = split(&whole, sums, fault_starts);
         pieces.retain(|piece| !range(piece).filter(|index| sums.bad[*index]).all(is_of_series));
-        let pieces = merge(pieces, &failure_runs(sums, success_min, fault_starts), u64::max);
+        let mut pieces = merge(pieces, &failure_runs(sums, success_min, fault_starts), u64::max);
+        // A run of failures just beyond an uncertain edge is part of that outage, not a relapse.
+        pieces.dedup_by(|next, piece| {
+            let pause = piece.end(next.from)..=next.from.plus(sums.baseline.p99_max.max(BLIP_MAX));
+            let is_same =
+                next.from.since(*pause.start()) < UPTIME_MIN && !fault_starts.iter().any(|at| pause.contains(at));
+            if is_same {
+                (piece.to, piece.to_bound) = (next.to, next.to_bound.max(piece.to_bound));
+                piece.from_bound = piece.from_bound.max(next.from_bound);
+            }
+            is_same
+        });
         let mut pieces = merge(pieces, &of_series, |_, of_series| of_series);
         for index in 0..pieces.len() {
             let next = pieces.get(index + 1).map_or(sums.load_end, |it| it.from);

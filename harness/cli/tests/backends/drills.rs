@@ -98,7 +98,9 @@ fn image_cluster(image: &str) -> Builder {
 }
 
 async fn killed_leader_is_replaced(backend: &str) -> Result {
-    let cluster = service(backend).start().await?;
+    // By default, a busy host's delays after the heal would be a relapse that the wait for recovery did not see.
+    let baseline = serde_json::json!({ "require": ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"], "timeout": "60s" });
+    let cluster = service(backend).scenario("steady_state", baseline).start().await?;
     let load = cluster.load(SendMessages::per_second(60).users(20)).start().await?;
     load.steady(secs(1)).await?;
     let fault = cluster.kill(Target::Leader).await?;
