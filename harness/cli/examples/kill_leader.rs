@@ -5,7 +5,9 @@
 use firedrill::drill::{Result, SendMessages, Target, secs};
 
 pub(crate) async fn killed_leader_is_replaced() -> Result {
-    let cluster = firedrill_chat::cluster().nodes(3).start().await?; // torn down on drop, panic and Ctrl-C
+    let baseline = serde_json::json!({ "require": ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"] });
+    let system = firedrill_chat::cluster().nodes(3).scenario("steady_state", baseline);
+    let cluster = system.start().await?; // torn down on drop, panic and Ctrl-C
     let load = cluster.load(SendMessages::per_second(60)).start().await?; // open loop
     load.steady(secs(3)).await?; // Err(Inconclusive) if it never gets steady
     let fault = cluster.kill(Target::Leader).await?; // returns once the fault took effect

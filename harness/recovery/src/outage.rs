@@ -355,19 +355,25 @@ impl Outages {
         };
         let mut pieces = split(&whole, sums, fault_starts);
         pieces.retain(|piece| !range(piece).filter(|index| sums.bad[*index]).all(is_of_series));
-        let mut pieces = merge(pieces, &failure_runs(sums, success_min, fault_starts), u64::max);
-        // A run of failures just beyond an uncertain edge is part of that outage, not a relapse.
+        pieces.extend(failure_runs(sums, success_min, fault_starts));
+        pieces.sort_by_key(|it| it.from);
+        // A run of failures near an uncertain edge is part of that outage. It is no relapse, and makes the edge no surer.
         pieces.dedup_by(|next, piece| {
-            let pause = piece.end(next.from)..=next.from.plus(sums.baseline.p99_max.max(BLIP_MAX));
-            let is_same =
-                next.from.since(*pause.start()) < UPTIME_MIN && !fault_starts.iter().any(|at| pause.contains(at));
-            if is_same {
-                (piece.to, piece.to_bound) = (next.to, next.to_bound.max(piece.to_bound));
+            let end = piece.end(Nanos(u64::MAX));
+            let pause = end..=next.from.plus(sums.baseline.p99_max.max(BLIP_MAX));
+            let is_near = next.from.since(end) < UPTIME_MIN && !fault_starts.iter().any(|at| pause.contains(at));
+            if next.from >= end && !is_near {
+                return false;
+            }
+            if next.from >= end || next.from == piece.from {
                 piece.from_bound = piece.from_bound.max(next.from_bound);
             }
-            is_same
+            if next.end(Nanos(u64::MAX)) >= end {
+                (piece.to, piece.to_bound) = (next.to, next.to_bound.max(piece.to_bound));
+            }
+            true
         });
-        let mut pieces = merge(pieces, &of_series, |_, of_series| of_series);
+        pieces = merge(pieces, &of_series, |_, of_series| of_series);
         for index in 0..pieces.len() {
             let next = pieces.get(index + 1).map_or(sums.load_end, |it| it.from);
             sums.release(&mut pieces[index], next);

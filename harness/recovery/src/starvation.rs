@@ -369,6 +369,8 @@ impl<'a> OneSeries<'a, '_> {
                         // An operation that was lost or timed out did not wait for the next success.
                         if (!sample.ok || sample.last_error.is_some()) && to < until {
                             waited.sooner = to.since(from);
+                        } else if !sample.ok && next.is_some() {
+                            waited.sooner += sample.done.since(sample.sent);
                         }
                         found.push(waited);
                     }

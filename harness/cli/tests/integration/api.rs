@@ -26,7 +26,10 @@ const ECHO: &str = "FIREDRILL_TEST_ECHO";
 const WAITS: &str = "FIREDRILL_TEST_WAITS";
 
 fn service() -> Builder {
+    // By default, a busy host's delays after a heal would be a relapse that the wait for recovery did not see.
+    let baseline = serde_json::json!({ "require": ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"], "timeout": "60s" });
     firedrill_chat::cluster()
+        .scenario("steady_state", baseline)
         .field("shards", 2)
         .lag_p99(secs(1))
         .hold(secs(1))
