@@ -203,7 +203,11 @@ impl<'a> PrefixSums<'a> {
         let distance = |index| Duration::from_nanos(at(index).0.abs_diff(at(edge).0));
         let outside = match edge == within.start {
             true => edge.saturating_sub(by_chance),
-            false => edge + by_chance - 1,
+            false => {
+                // A tolerated failure just after the change point may still belong to the outage.
+                let stray = (edge..(edge + by_chance).min(last)).rfind(|index| self.service_bad[*index]);
+                stray.map_or(edge, |index| index + 1) + by_chance - 1
+            }
         };
         // A few scattered bad operations say little about their rate, but are no reason to suspect a long outage.
         let unseen = distance(outside).min(at(within.end).since(at(within.start)) / 2);
