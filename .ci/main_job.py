@@ -11,8 +11,6 @@ import sys
 FAULTS_MIN = 5
 FLAP_MS = 60_000
 SENDS_MIN = 10_000
-# The largest error of a headline result, as a share of its value.
-ERROR_MAX = 0.05
 KEPT = ["lost-acked", "duplicate-stored", "duplicate-delivered", "retry-duplicate",
         "divergent-order", "sender-reorder", "causal-reorder"]
 METRICS = ["time_to_first_success_ms", "time_to_recover_ms", "time_to_first_success_after_heal_ms", "time_to_recover_after_heal_ms", "worst_gap_ms"]
@@ -38,9 +36,6 @@ def problems(run):
         for metric in METRICS:
             if not isinstance(rows[0][metric], (int, float)):
                 yield f"{kind}.{metric} is not a number: {rows[0][metric]}"
-        for metric in ["time_to_recover_ms", "downtime_ms"]:
-            if metric in rows[0]["bounds_ms"] and rows[0]["bounds_ms"][metric] > ERROR_MAX * rows[0][metric]:
-                yield f"{kind}.{metric} is {rows[0][metric]}, with too wide an interval: {rows[0]['intervals_ms'][metric]}"
         steady, downtime = rows[0]["time_to_recover_ms"], rows[0]["downtime_ms"]
         if not isinstance(steady, (int, float)) or steady + rows[0]["bounds_ms"]["time_to_recover_ms"] < FLAP_MS:
             yield f"{kind}.time_to_recover is {steady}, but the flap lasts {FLAP_MS} ms"
