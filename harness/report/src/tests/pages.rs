@@ -87,7 +87,10 @@ fn outage_starts_no_earlier_than_its_fault() {
     };
     let downtime = &answers(&analysis)[1].values;
     let downtime = &downtime.iter().find(|it| it.scope == "send").unwrap().text;
-    assert_eq!((*from, label), (5000.0, &format!("outage after kill: {downtime}")));
+    // The bar adds the bounds of both edges on either side, so only the lengths are equal.
+    let (length, _) = downtime.split_once(" ± ").unwrap();
+    assert_eq!(*from, 5000.0);
+    assert!(label.starts_with(&format!("outage after kill: {length} ± ")), "{label}");
 }
 
 #[test]
