@@ -6,8 +6,8 @@ use firedrill_check::{DataLoss, describe::timestamp};
 use firedrill_core::{
     base::Nanos,
     history::{
-        Attempt, ClockError, DiskPowerLoss, History, NodeUnreachable, Outcome, Phase, PodRestart, ProcessChange,
-        SystemView, Unreachable,
+        Attempt, ClockError, DiskPowerLoss, DiskRecovery, History, NodeUnreachable, Outcome, Phase, PodRestart,
+        ProcessChange, SystemView, Unreachable,
     },
 };
 
@@ -133,11 +133,11 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
             .processes
             .iter()
             .all(|it| disks.iter().any(|disk| disk.node == it.node));
-        let is_bypassed = is_total
-            && later
-                .filter(|it| it.acked.is_some_and(|at| before.contains(&at)))
-                .count()
-                >= WRITES_MIN;
+        let later = later.filter(|it| it.acked.is_some_and(|at| before.contains(&at)));
+        // Nor can any have, if no node read them back. The disks then hold something else, such as logs.
+        let recoveries = || system.events::<DiskRecovery>();
+        let is_unread = recoveries().count() >= disks.len() && recoveries().all(|it| !it.read_disk);
+        let is_bypassed = is_total && (later.count() >= WRITES_MIN || is_unread);
         let mut unused: Vec<&DiskPowerLoss> = disks
             .iter()
             .copied()
@@ -146,7 +146,18 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
         if unused.len() < disks.len() {
             unused.retain(holds_data);
         }
-        if writes >= WRITES_MIN && !unused.is_empty() {
+        let mut outside = recoveries().filter(|it| {
+            it.outside_bytes >= writes as u64 * RECORD_BYTES_MIN && disks.iter().any(|disk| disk.node == it.node)
+        });
+        if writes < WRITES_MIN {
+            continue;
+        }
+        if let Some((node, file)) = outside.find_map(|it| Some((&it.node, it.outside_file.as_ref()?))) {
+            problems.push(format!(
+                "fault {fault} missed the data of {node}: it wrote {file} under load and read it back after the \
+                 restart; keep that file in `{{disk}}`"
+            ));
+        } else if !unused.is_empty() {
             let nodes: Vec<&str> = unused.iter().map(|it| &*it.node).collect();
             problems.push(format!(
                 "fault {fault} missed the data of {}: {writes} writes were acknowledged before it, and the disk did \

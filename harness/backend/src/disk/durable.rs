@@ -80,7 +80,9 @@ impl Volatile {
                 } else {
                     linked.insert((meta.dev(), meta.ino()), ino);
                 }
-                self.nodes.insert(ino, Inode::new(kind, Attr::of(&meta)));
+                let mut inode = Inode::new(kind, Attr::of(&meta));
+                inode.mtime_at_mount = Some(inode.attr.mtime);
+                self.nodes.insert(ino, inode);
                 self.add_scanned_entry(ino, place, false);
             }
         }

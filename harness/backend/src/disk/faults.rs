@@ -2,8 +2,9 @@
 
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     sync::{Arc, Condvar, Mutex, mpsc::sync_channel},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use firedrill_core::base::{Nanos, RunClock, lock};
@@ -12,6 +13,8 @@ use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::{outside::OutsideFiles, volatile::wall_clock};
 
 /// Maximum calls per disk that wait on a thread of their own. Further ones hold up a FUSE thread.
 pub(super) const WAITING_MAX: u16 = 512;
@@ -71,6 +74,15 @@ pub struct DiskWrites {
     pub bytes: u64,
 }
 
+/// Where a node found its data after its power losses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecoverySource {
+    /// Whether it read a file from its disk that it had changed since it first became ready.
+    pub read_disk: bool,
+    /// The largest such file that it read from outside its disk, and the bytes of all those.
+    pub outside: Option<(PathBuf, u64)>,
+}
+
 /// The active faults of one disk, by id, and the writes that a power loss can meet.
 #[derive(Debug, Default)]
 pub struct DiskFaults {
@@ -88,6 +100,19 @@ struct State {
     /// Set while writes are counted.
     clock: Option<RunClock>,
     writes: DiskWrites,
+    /// When the node first and last became ready.
+    ready: Option<(SystemTime, SystemTime)>,
+    /// Set by the first power loss.
+    recovery: Option<RecoverySource>,
+    outside: OutsideFiles,
+}
+
+impl State {
+    fn check_outside(&mut self) {
+        if let (Some(recovery), Some(read)) = (&mut self.recovery, self.outside.read_again()) {
+            recovery.outside = recovery.outside.take().filter(|it| it.1 > read.1).or(Some(read));
+        }
+    }
 }
 
 /// The delays that apply to one call.
@@ -134,7 +159,42 @@ impl DiskFaults {
 
     /// Starts counting writes, or stops if `clock` is `None`.
     pub(crate) fn count_writes(&self, clock: Option<RunClock>) {
-        lock(&self.state).clock = clock;
+        let mut state = lock(&self.state);
+        state.clock = clock;
+        if clock.is_some() {
+            let now = wall_clock();
+            state.ready = Some((state.ready.map_or(now, |it| it.0), now));
+        }
+    }
+
+    /// Returns when the node last became ready.
+    pub(crate) fn ready_since(&self) -> Option<SystemTime> {
+        lock(&self.state).ready.map(|it| it.1)
+    }
+
+    /// Returns where the node has found its data so far, or `None` if it never lost power.
+    #[must_use]
+    pub fn recovery_source(&self) -> Option<RecoverySource> {
+        let mut state = lock(&self.state);
+        state.check_outside();
+        state.recovery.clone()
+    }
+
+    /// Notes a power loss, which leaves the files in `outside` intact.
+    pub(crate) fn lost_power(&self, outside: OutsideFiles) {
+        let mut state = lock(&self.state);
+        state.check_outside();
+        state.recovery.get_or_insert_default();
+        state.outside = outside;
+    }
+
+    /// Notes a read of a file that had the time `modified` when the disk was mounted.
+    pub(super) fn read_durable(&self, modified: SystemTime) {
+        let mut state = lock(&self.state);
+        let is_data = state.ready.is_some_and(|(first, _)| modified > first);
+        if let Some(recovery) = &mut state.recovery {
+            recovery.read_disk |= is_data;
+        }
     }
 
     pub(crate) fn wrote(&self, bytes: u64) {

@@ -61,6 +61,8 @@ pub(super) fn since_epoch(s: i64, ns: i64) -> SystemTime {
 pub(super) struct Inode {
     pub(super) kind: Kind,
     pub(super) attr: Attr,
+    /// Its modification time when the disk was mounted, if it existed then.
+    pub(super) mtime_at_mount: Option<SystemTime>,
     /// Whether the attributes differ from those of the backing file.
     pub(super) attr_changed: bool,
     /// The link count. For a directory, this includes itself and its subdirectories.
@@ -81,6 +83,7 @@ impl Inode {
             links: if matches!(kind, Kind::Dir { .. }) { 2 } else { 1 },
             kind,
             attr,
+            mtime_at_mount: None,
             attr_changed: false,
             lookups: 0,
             open: 0,

@@ -28,6 +28,7 @@
 //! - `volatile`: the state that programs see.
 //! - `durable`: persistence to the backing directory.
 //! - `power`: power loss.
+//! - `outside`: data that a power loss cannot reach.
 //! - `faults`: delays, errors and a full disk.
 //! - `serve`: FUSE request handlers.
 //! - `mount`: mounting, unmounting and finding mounts.
@@ -45,6 +46,7 @@ mod holes;
 mod inode;
 mod mount;
 mod namespace;
+mod outside;
 mod power;
 #[cfg(feature = "fuse")]
 mod serve;
@@ -75,7 +77,8 @@ mod serve {
 mod tests;
 mod volatile;
 
-pub use faults::{DiskCall, DiskFault, DiskFaults, DiskHits, DiskWrites};
+pub use faults::{DiskCall, DiskFault, DiskFaults, DiskHits, DiskWrites, RecoverySource};
 pub use mount::{DiskSpec, FuseUnavailable, MountedDisk, available, mounted_by, unmount};
+pub(crate) use outside::OutsideFiles;
 pub use power::{Disk, PowerLoss};
 pub use volatile::Unsynced;

@@ -416,8 +416,15 @@ impl Filesystem for Server {
         reply: ReplyData,
     ) {
         let size = usize::try_from(size).unwrap_or(usize::MAX);
+        let faults = Arc::clone(&self.faults);
         self.admit(DiskCall::Read, move |disk| {
-            match disk.and_then(|disk| disk.with(|disk| disk.read(ino.0, offset, size))) {
+            let read = |disk: &mut Volatile| {
+                if let Some(modified) = disk.node(ino.0)?.mtime_at_mount {
+                    faults.read_durable(modified);
+                }
+                disk.read(ino.0, offset, size)
+            };
+            match disk.and_then(|disk| disk.with(read)) {
                 Ok(bytes) => reply.data(&bytes),
                 Err(errno) => reply.error(code(errno)),
             }

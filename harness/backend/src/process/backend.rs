@@ -360,8 +360,8 @@ impl Backend for ProcessBackend {
 
     fn file_written_outside(&self, node: &NodeSpec) -> Option<PathBuf> {
         let own = [&node.dir, &self.config.logs].map(|dir| dir.canonicalize().unwrap_or_else(|_| dir.clone()));
-        let mut files = self.pids(&node.name).ok()?.into_iter().flat_map(open_files::writable);
-        files.find(|file| !own.iter().any(|dir| file.starts_with(dir)))
+        let mut pids = self.pids(&node.name).ok()?.into_iter();
+        pids.find_map(|pid| open_files::writable(pid, &own).next())
     }
 
     fn running(&self) -> BTreeSet<String> {
@@ -379,6 +379,7 @@ impl Backend for ProcessBackend {
         let mut mapped = BTreeMap::new();
         if signal == NodeSignal::PowerLoss {
             for (node, (process, _)) in nodes.iter().zip(&found) {
+                self.disks.watch_outside(node, process, &self.config.logs).await;
                 mapped.insert(node.clone(), self.disks.dirty_mapped_bytes(node, process).await);
             }
         }

@@ -3,16 +3,17 @@
 
 use std::{
     collections::BTreeMap,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use firedrill_core::base::{RunClock, lock};
 
-use super::child::Process;
+use super::{child::Process, open_files};
 use crate::{
     BackendError, NodeSignal, NodeSpec,
-    disk::{DiskFaults, DiskSpec, MountedDisk, PowerLoss, Unsynced},
+    disk::{DiskFaults, DiskSpec, MountedDisk, OutsideFiles, PowerLoss, Unsynced},
     journal::{Journal, JournalAction},
     procfs,
 };
@@ -32,6 +33,8 @@ pub(super) struct Disks {
 struct Entry {
     disk: MountedDisk,
     spec: DiskSpec,
+    /// The node's working directory.
+    dir: PathBuf,
     /// Journal sequence number of the mount.
     seq: u64,
     /// The bytes of dirty mapped pages when the node became ready.
@@ -67,6 +70,7 @@ impl Disks {
                     Entry {
                         disk,
                         spec,
+                        dir: node.dir.clone(),
                         seq,
                         mapped_when_ready: 0,
                     },
@@ -100,14 +104,43 @@ impl Disks {
         };
         let process = Arc::clone(process);
         let count = tokio::task::spawn_blocking(move || {
-            // Resolving the mount point itself would call this process's own FUSE server.
-            let mount = mount.parent()?.canonicalize().ok()?.join(mount.file_name()?);
+            let mount = resolve(&mount)?;
             // Forked processes share their mappings, so a sum would count pages twice.
             let pids = process.pids().into_iter();
             pids.map(|pid| procfs::dirty_mapped_bytes(pid, &mount)).max()
         });
         let counted = tokio::time::timeout(MAPPINGS_TIMEOUT, count).await;
         counted.ok().and_then(Result::ok).flatten().unwrap_or(0)
+    }
+
+    /// Starts watching the files that `process` has changed outside the disk of `node` and outside `logs`. Call this
+    /// before a power loss.
+    pub(super) async fn watch_outside(&self, node: &str, process: &Arc<Process>, logs: &Path) {
+        let paths = |it: &Entry| {
+            (
+                it.dir.clone(),
+                [&it.spec.mount, &it.spec.backing, logs].map(Path::to_owned),
+            )
+        };
+        let (Some((dir, excluded)), Ok(faults)) = (lock(&self.mounted).get(node).map(paths), self.faults(node)) else {
+            return;
+        };
+        let (process, since) = (Arc::clone(process), faults.ready_since());
+        let watch = tokio::task::spawn_blocking(move || {
+            let excluded: Vec<PathBuf> = excluded.iter().filter_map(|it| resolve(it)).collect();
+            let open = process
+                .pids()
+                .into_iter()
+                .flat_map(|pid| open_files::writable(pid, &excluded));
+            Some(OutsideFiles::watch(
+                open.collect(),
+                &dir.canonicalize().ok()?,
+                &excluded,
+                since?,
+            ))
+        });
+        let files = tokio::time::timeout(MAPPINGS_TIMEOUT, watch).await;
+        faults.lost_power(files.ok().and_then(Result::ok).flatten().unwrap_or_default());
     }
 
     /// Returns the faults of the disk of `node`.
@@ -176,6 +209,11 @@ impl Disks {
             .map(|error| error.to_string())
             .collect()
     }
+}
+
+/// Resolves the parent of `path`. Resolving a mount point itself would call this process's own FUSE server.
+fn resolve(path: &Path) -> Option<PathBuf> {
+    Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
 }
 
 /// A power loss in progress, until [`Outage::killed`] is called.

@@ -51,6 +51,33 @@ pub struct DiskPowerLoss {
     pub bytes_written: u64,
 }
 
+/// Where a node found its data after it had lost power. Recorded at the end of the run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskRecovery {
+    /// The system.
+    pub system: String,
+    /// The node.
+    pub node: String,
+    /// When this was recorded.
+    pub at: Nanos,
+    /// Whether it read a file from its disk that it had changed since it first became ready.
+    pub read_disk: bool,
+    /// The largest such file that it read from outside its disk.
+    pub outside_file: Option<String>,
+    /// The bytes of all such files outside its disk.
+    pub outside_bytes: u64,
+}
+
+impl CustomEvent for DiskRecovery {
+    fn at(&self) -> Nanos {
+        self.at
+    }
+
+    fn system(&self) -> &str {
+        &self.system
+    }
+}
+
 impl CustomEvent for NodeUnreachable {
     fn at(&self) -> Nanos {
         self.at
@@ -73,3 +100,4 @@ impl CustomEvent for DiskPowerLoss {
 
 crate::register_payload!(NodeUnreachable as CustomEvent, "node_unreachable");
 crate::register_payload!(DiskPowerLoss as CustomEvent, "disk_power_loss");
+crate::register_payload!(DiskRecovery as CustomEvent, "disk_recovery");

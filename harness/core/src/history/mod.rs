@@ -58,7 +58,7 @@ pub use driver::{CONSUMER, ConsumerDrained, DriverDelay, Guarantee};
 pub use event::*;
 pub use extension::{HistoryExtension, RegisteredExtension, is_application_error};
 pub use facts::{HOLD, LAG_P99_MS_MAX, LoadFacts, PHASE_OPERATIONS_MIN, RunFacts, SHED_RATIO_MAX};
-pub use fault_effects::{DiskPowerLoss, NodeUnreachable, Unreachable};
+pub use fault_effects::{DiskPowerLoss, DiskRecovery, NodeUnreachable, Unreachable};
 pub use host::HostSample;
 pub use items::{CommitStatus, Item, Items, LogicalOp};
 pub use late_ack::LateAck;

@@ -8,7 +8,7 @@ use firedrill_backend::{
 };
 use firedrill_core::{
     base::Nanos,
-    history::{DiskPowerLoss, Event},
+    history::{DiskPowerLoss, DiskRecovery, Event},
     target::NodeName,
 };
 
@@ -88,6 +88,24 @@ impl Shared {
                 at,
                 last_write: last,
                 bytes_written: bytes,
+            }));
+        }
+    }
+
+    /// Records where each node that lost power has found its data.
+    pub(super) fn record_recovery_sources(&self) {
+        for node in self.nodes.backend.running() {
+            let Ok(Some(source)) = self.nodes.backend.disk_faults(&node).map(|it| it.recovery_source()) else {
+                continue;
+            };
+            let (file, bytes) = source.outside.unzip();
+            self.recorder.record(Event::custom(DiskRecovery {
+                system: self.nodes.system.name().to_owned(),
+                node,
+                at: self.clock.now(),
+                read_disk: source.read_disk,
+                outside_file: file.map(|it| it.display().to_string()),
+                outside_bytes: bytes.unwrap_or(0),
             }));
         }
     }

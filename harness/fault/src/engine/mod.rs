@@ -338,6 +338,11 @@ impl Engine {
         healed.await?
     }
 
+    /// Records where each running node that lost power has found its data. Call this after the final read.
+    pub fn record_recovery_sources(&self) {
+        self.shared.record_recovery_sources();
+    }
+
     /// Heals all active faults, newest first.
     ///
     /// # Errors

@@ -351,6 +351,7 @@ impl Deployment {
         self.workload.shut_down().await;
         self.stop_observing.send_replace(true);
         while self.observers.join_next().await.is_some() {}
+        self.engine.record_recovery_sources();
         let mut teardown = self.backend.tear_down().await;
         // A start that was in progress when the run stopped finds the backend closed. Wait for it, then tear down again
         // to remove any journal entries and resources that it did not undo itself.

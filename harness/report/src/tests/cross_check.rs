@@ -1,6 +1,6 @@
 //! Tests of runs whose clients contradict the evidence of a fault.
 
-use firedrill_core::history::{DiskPowerLoss, NodeUnreachable, Unreachable};
+use firedrill_core::history::{DiskPowerLoss, DiskRecovery, NodeUnreachable, Unreachable};
 
 use super::*;
 
@@ -86,8 +86,23 @@ fn power_loss(node: &str, last_write_ms: Option<u64>, bytes_written: u64) -> Eve
     })
 }
 
+fn recovery(node: &str, read_disk: bool, outside_bytes: u64) -> Event {
+    Event::custom(DiskRecovery {
+        system: "main".to_owned(),
+        node: node.to_owned(),
+        at: Nanos::from_millis(9000),
+        read_disk,
+        outside_file: (outside_bytes > 0).then(|| "wal".to_owned()),
+        outside_bytes,
+    })
+}
+
 #[test]
 fn power_loss_must_meet_the_data() {
+    let restarted = |read_disk: [bool; 3]| {
+        let nodes = ["n1", "n2", "n3"].into_iter().zip(read_disk);
+        Vec::from_iter(nodes.flat_map(|(it, read)| [power_loss(it, Some(4990), 1 << 20), recovery(it, read, 0)]))
+    };
     let used = |node| power_loss(node, Some(4990), 1 << 20);
     let manifest = |nodes: &[&str]| Vec::from_iter(nodes.iter().map(|it| power_loss(it, Some(4500), 1 << 20)));
     let follower = Event::Observed(build::observed(3000, "follower", Some(build::status(|_| {}))));
@@ -107,6 +122,13 @@ fn power_loss_must_meet_the_data() {
         ),
         (vec![used("n1"), power_loss("sentinel", None, 0)], None),
         (vec![power_loss("sentinel", None, 0)], Some("sentinel")),
+        // A busy log file on the disk. A single node may have lost all of its data and copied it from the others.
+        (restarted([false; 3]), Some("n1, n2, n3")),
+        (restarted([false, true, false]), None),
+        (vec![used("n1"), recovery("n1", false, 0)], None),
+        (vec![used("n1"), recovery("n1", true, 1 << 20)], Some("n1")),
+        // A small state file.
+        (vec![used("n1"), recovery("n1", true, 30)], None),
     ] {
         let reasons = run(Some("n1"), &events).reasons;
         let found = reasons
