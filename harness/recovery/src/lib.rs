@@ -35,7 +35,7 @@ pub use baseline::Baseline;
 pub use episode::{Episode, RUN, episodes};
 pub use gaps::ClientGaps;
 pub use measurement::Measurement;
-pub use outage::{OPERATIONS_MIN, Outage};
+pub use outage::{BLIP_MAX, OPERATIONS_MIN, Outage};
 pub use recover::{SystemRecovery, THRESHOLDS, analyze_recovery, rows, rows_of};
 pub use row::Row;
 pub use sample::{ALL_CLIENTS, Sample, classes, groups, samples};

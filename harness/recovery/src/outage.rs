@@ -29,7 +29,7 @@ pub(crate) const MISS_PROBABILITY: f64 = 1e-4;
 pub(crate) const WINDOW: Duration = Duration::from_secs(2);
 
 /// An interruption up to this long can come from the host's scheduling instead of from the fault.
-pub(crate) const BLIP_MAX: Duration = Duration::from_millis(250);
+pub const BLIP_MAX: Duration = Duration::from_millis(250);
 
 /// A healthy interval this long inside an outage is uptime, even if it is shorter than `stable_for`.
 pub(crate) const UPTIME_MIN: Duration = Duration::from_secs(1);
@@ -234,6 +234,13 @@ impl<'a> PrefixSums<'a> {
         self.samples.partition_point(|s| s.intended < at)
     }
 
+    /// Returns the time between the operations that were scheduled before and after `at`.
+    fn spacing_at(&self, at: Nanos) -> Duration {
+        let next = self.index(at);
+        let time = |index: usize| self.samples.get(index).map_or(self.load_end, |s| s.intended);
+        time(next).since(time(next.saturating_sub(1)))
+    }
+
     /// Moves the end of `outage`, but not past `limit`, behind the operations that it held up within the latency limit.
     /// Otherwise a stall would seem to end early by that limit.
     fn release(&self, outage: &mut Outage, limit: Nanos) {
@@ -265,9 +272,15 @@ impl<'a> PrefixSums<'a> {
                 to = next.intended.min(limit).max(to);
             }
         }
-        outage.to = Some(to);
+        // The held operations show how far the outage went on, which uses up that much of the uncertainty.
+        let (bound, normal) = (Duration::from_nanos(outage.to_bound), self.baseline.normal_latency());
+        let moved = to.since(outage.to.replace(to).unwrap_or(to));
+        let lag = self.samples.get(self.index(to)).map_or(Duration::ZERO, |s| s.lag);
+        let bound = bound
+            .saturating_sub(moved)
+            .max(bound.min(normal + lag + self.spacing_at(to)));
         // An operation that was held only briefly looks normal.
-        outage.to_bound += Nanos::from_duration(released.since(to).min(self.baseline.normal_latency())).0;
+        outage.to_bound = Nanos::from_duration(bound + released.since(to).min(normal)).0;
     }
 
     /// Extends `(first, last)` to the outage's nearest operation that was bad because of the service. Operations in
@@ -427,9 +440,10 @@ fn failure_runs(sums: &PrefixSums<'_>, success_min: f64, fault_starts: &[Nanos])
     for samples in shards.values() {
         let operations = samples.chunk_by(|a, b| a.intended == b.intended);
         let operations: Vec<_> = operations.map(|same| (same[0], same.iter().any(|s| s.ok))).collect();
-        let least = (MISS_PROBABILITY / count(operations.len()))
-            .log(1.0 - success_min)
-            .max(2.0);
+        let least = match 1.0 - success_min {
+            1.0.. => f64::INFINITY,
+            allowed => (MISS_PROBABILITY / count(operations.len())).log(allowed).max(2.0),
+        };
         let mut end = 0;
         // A shard's traffic may be sparse, so that two failures belong to different outages.
         for run in operations.chunk_by(|a, b| !a.1 && !b.1 && b.0.intended.since(a.0.intended) < UPTIME_MIN) {

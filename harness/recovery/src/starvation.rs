@@ -397,15 +397,11 @@ impl<'a> OneSeries<'a, '_> {
                 };
                 let (early, late) = (most(first), most(last));
                 let direct = self.starvation(first, (first.intended, to), next);
+                // An operation that timed out may have waited long after the service had returned.
+                let is_end_seen = last.ok || waiting.iter().any(|s| s.ok && s.last_error.is_none());
                 found.push(Starvation {
                     before: previous.map_or(early, |at| first.intended.since(at).min(early)),
-                    // An operation that timed out may have waited long after the service had returned.
-                    sooner: direct.sooner
-                        + if last.ok {
-                            Duration::ZERO
-                        } else {
-                            to.since(last.intended)
-                        },
+                    sooner: direct.sooner + to.since(last.intended) * u32::from(!is_end_seen),
                     later: direct.later + next.map_or(late, |it| it.done.since(to).min(late)),
                     is_interruption: true,
                     ..direct
@@ -480,6 +476,20 @@ mod tests {
             (5950.0..=6000.0).contains(&low) && (6000.0..6050.0).contains(&high),
             "{low} {high}"
         );
+    }
+
+    #[test]
+    fn waiting_operations_show_the_end_although_the_last_one_failed() {
+        let samples = traffic(50, |ms, sample| match (sample.session, ms) {
+            (0, 3000..5000) => sample.done = at(9000),
+            (0, 5000) => sample.ok = false,
+            (0, 5001..9000) => sample.session = 1,
+            _ => {}
+        });
+        let series = Series::of(&samples, &BASELINE);
+        let ends = series.all().iter().filter(|it| it.is_interruption && it.to == at(9000));
+        let earliest = ends.filter_map(|it| it.end_since(at(0)).low()).reduce(f64::min);
+        assert!(earliest > Some(8900.0), "{earliest:?}");
     }
 
     #[test]

@@ -365,7 +365,13 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
                 "{count} more likely consequences of the overload are listed in run.json"
             ));
         }
-        listed.insert(0, format!("{cause}; repeat the run on a quieter host"));
+        let is_decided = failures.iter().any(|it| matches!(it.0, Exit::Budget | Exit::Violation));
+        let remedy = if is_decided {
+            ""
+        } else {
+            "; repeat the run on a quieter host"
+        };
+        listed.insert(0, format!("{cause}{remedy}"));
         failures.extend(listed.into_iter().map(|reason| (Exit::Inconclusive, reason)));
     }
     analysis.host_warnings = overload.into_iter().chain(lag).collect();

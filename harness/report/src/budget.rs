@@ -107,7 +107,14 @@ fn evaluate_budget(
             .filter(|(row, measurement)| {
                 *measurement != Measurement::None || row.time_to_impact_ms != Measurement::None
             })
-            .map(|(_, measurement)| measurement)
+            .map(|(row, measurement)| {
+                // The downtime of an outage that outlasted the run is only a lower bound.
+                let is_open = expr.metric.name == "downtime" && row.time_to_recover_ms == Measurement::Never;
+                match measurement.low() {
+                    Some(low) if is_open && is_at_most(expr) == expr.holds(low) => Measurement::Unresolved,
+                    _ => measurement,
+                }
+            })
             .collect(),
         Scope::Service => systems
             .flat_map(|(name, _)| service_metrics(history, name, expr))

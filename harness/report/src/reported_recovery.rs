@@ -3,13 +3,13 @@
 //! A wait for recovery can end before the fault has had its effect, or before a relapse. The test has then asserted on
 //! numbers that the run contradicts.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use firedrill_core::{
     base::{Nanos, millis},
     history::{Class, CustomEvent, HarnessKind, register_payload},
 };
-use firedrill_recovery::{ALL_CLIENTS, Measurement, Row};
+use firedrill_recovery::{ALL_CLIENTS, BLIP_MAX, Measurement, Row};
 use serde::{Deserialize, Serialize};
 
 use crate::RunAnalysis;
@@ -23,8 +23,6 @@ const METRICS: [&str; 6] = [
     "failover",
     "time_to_impact",
 ];
-/// An interruption up to this long can come from the host's scheduling.
-const BLIP_MAX: Duration = Duration::from_millis(250);
 
 /// What a wait for recovery returned for one operation class.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

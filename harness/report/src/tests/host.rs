@@ -112,6 +112,23 @@ fn overload_changes_neither_a_clear_failure_nor_a_pass_nor_a_violation() {
 }
 
 #[test]
+fn downtime_that_outlasts_the_run_decides_only_what_a_lower_bound_can() {
+    let stays_down = Script {
+        outages: vec![OutageSpec::ms(5000, 60_000, Effect::Refuse)],
+        ..script()
+    };
+    for (budget, verdict) in [
+        ("send.downtime < 1m", BudgetVerdict::Unknown),
+        ("send.downtime > 1m", BudgetVerdict::Unknown),
+        ("send.downtime < 1s", BudgetVerdict::Fail),
+        ("send.downtime > 1s", BudgetVerdict::Pass),
+    ] {
+        let analysis = on_host(&stays_down, budget, &busy(0.0), |_| {});
+        assert_eq!(analysis.budgets[0].verdict, verdict, "{budget}");
+    }
+}
+
+#[test]
 fn slow_answers_on_an_overloaded_host_are_not_a_long_outage() {
     let slow = Script {
         outages: vec![OutageSpec::ms(5000, 12_000, Effect::Slow(40.0))],
