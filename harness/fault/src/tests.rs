@@ -210,6 +210,7 @@ fn invalid_faults_are_rejected_with_a_remedy() {
         ),
         ("undrain_zone: { zone: mars }", "no zone `mars`"),
         ("undrain_zone: { zone: a, stages: 0 }", "use 1 to 100"),
+        ("undrain_zone: { zone: a, pause: 1s }", "`pause: 1s` has no effect"),
         ("add_nodes: { nodes: [] }", "selects none"),
         ("add_nodes: { nodes: [n3, n3] }", "listed twice"),
         ("add_nodes: { nodes: [n9] }", "no node `n9`"),
@@ -219,6 +220,10 @@ fn invalid_faults_are_rejected_with_a_remedy() {
             "is not a phase",
         ),
         ("spread_leaders: { throttle: { moves_max: 0 } }", "use 1 to 8"),
+        (
+            "spread_leaders: { throttle: { bytes_per_second: 4096 } }",
+            "copies no data",
+        ),
         ("wipe: { on: { node: n9 } }", "the nodes are n1"),
         ("backup: { on: { node: n9 } }", "the nodes are n1"),
         ("backup: { throttle: { bytes_per_second: 1000 } }", "at least 1024"),

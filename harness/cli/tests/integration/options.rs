@@ -133,6 +133,14 @@ fn settings_without_an_effect_are_rejected() {
             "never occurs",
         ),
         ("expect: { standby_nodes: [n2] }", "no node `n2`"),
+        (
+            "steps: [{ at: 1s, rolling_restart: { batch: zone, gate: none } }]",
+            "`batch: zone` needs zones",
+        ),
+        (
+            "steps: [{ at: 1s, remove_nodes: { nodes: [n1], any_zone: true } }]",
+            "`any_zone: true` has no effect",
+        ),
     ] {
         check(&start, line, expected);
     }
@@ -149,6 +157,18 @@ fn settings_without_an_effect_are_rejected() {
         &start,
         "system: { kind: scripted, nodes: 1, outages: [], stop_timeout: 1s }",
         "no processes",
+    );
+    let guarantee = command("driver: [driver], guarantee: [at_least_once]");
+    check(&start, &guarantee, "no effect without a `put` load");
+    check(
+        &start,
+        "system: { kind: scripted, nodes: 1, outages: [], zones: [a] }",
+        "`zones: [a]` has no effect",
+    );
+    check(
+        &format!("{HEADER}load: [{{ send: {{ users: 10 }}, rate: 1/s }}]\n"),
+        "system: { kind: messaging, nodes: 3, login_limit: 90/s, disable_protections: [login_limit] }",
+        "`login_limit: 90/s` has no effect",
     );
     for (keys, expected) in [
         ("env: { A: b }", "the disk is unused"),

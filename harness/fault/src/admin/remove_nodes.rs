@@ -44,6 +44,12 @@ impl FaultKind for RemoveNodes {
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         check_node_list(&self.nodes, topology)?;
         if topology.external.is_some() {
+            if self.any_zone {
+                return Err(SpecError::Invalid(
+                    "`any_zone: true` has no effect, because a system of kind command places its replicas; remove it"
+                        .to_owned(),
+                ));
+            }
             return self.options().check_procedure(LEAVE_PHASES);
         }
         if let Some(member) = self

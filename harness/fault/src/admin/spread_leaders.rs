@@ -31,6 +31,11 @@ impl FaultKind for SpreadLeaders {
     };
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
+        if let Some(bytes) = self.throttle.and_then(|throttle| throttle.bytes_per_second) {
+            return Err(SpecError::Invalid(format!(
+                "`bytes_per_second: {bytes}` has no effect, because moving a leader copies no data; use `moves_max`"
+            )));
+        }
         self.options().check(LEADERS_PHASES)
     }
 

@@ -51,6 +51,11 @@ impl FaultKind for UndrainZone {
                 "`stages: {stages}` is out of range; use 1 to {STAGES_MAX}"
             )));
         }
+        if let (Some(pause), None | Some(1)) = (self.pause, self.stages) {
+            return Err(SpecError::Invalid(format!(
+                "`pause: {pause}` has no effect with one stage; set `stages` to 2 or more, or remove it"
+            )));
+        }
         self.options().check(FILL_PHASES)
     }
 

@@ -36,6 +36,11 @@ impl RolloutOptions<'_> {
         if let Some(on) = self.on {
             target::check(on, topology)?;
         }
+        if self.batch_size == BatchSize::Zone && topology.nodes.iter().all(|node| node.zone.is_empty()) {
+            return Err(SpecError::Invalid(
+                "`batch: zone` needs zones; add `zones` to the system, or use a percentage".to_owned(),
+            ));
+        }
         self.gate.check()?;
         check_timeout(self.common.timeout)?;
         if let Some(RolloutThrottle { pause }) = self.throttle

@@ -103,6 +103,9 @@ impl FaultKind for StopAll {
             Some(pause) if pause > PAUSE_MAX => {
                 invalid(format!("`pause: {pause}` is too long; use at most {PAUSE_MAX}"))
             }
+            Some(pause) if stages.len() == 1 => invalid(format!(
+                "`pause: {pause}` has no effect, because all processes start in one stage; remove it"
+            )),
             _ => Ok(()),
         }
     }
@@ -175,6 +178,8 @@ mod tests {
             ("{ start: [nodes, all] }", &["gw-1"], "exactly once"),
             ("{ start: [nodes, gateways] }", &[], "there are none"),
             ("{ pause: 1h }", &[], "at most"),
+            ("{ pause: 1s }", &[], "`pause: 1s` has no effect"),
+            ("{ start: [all], pause: 1s }", &["gw-1"], "`pause: 1s` has no effect"),
         ] {
             let error = steps(yaml, gateways).unwrap_err();
             assert!(error.contains(expected), "{yaml}: {error}");

@@ -6,7 +6,7 @@ use firedrill::scenario::{Findings, Name, Scenario, SystemEntry};
 use firedrill_core::base::{HumanDuration, did_you_mean};
 
 use super::{
-    entry::{MessagingEntry, SHARDS, messaging_systems},
+    entry::{MessagingEntry, Protection, SHARDS, messaging_systems},
     injected_bugs::{InjectedBugs, STATUS_PAGE_BUG, injected_bugs},
     spec::RELEASES,
 };
@@ -259,6 +259,18 @@ fn overload(system: &MessagingEntry, common: &SystemEntry, path: &str, findings:
                 common.nodes.count()
             )
         });
+    }
+    if let Some(limit) = system.login_limit {
+        let disabled = system.disable_protections.as_deref().unwrap_or_default();
+        findings.check(
+            !disabled.contains(&Protection::LoginLimit),
+            &format!("{path}.login_limit"),
+            || {
+                format!(
+                    "`login_limit: {limit}` has no effect, because `disable_protections` lists it; remove one of them"
+                )
+            },
+        );
     }
     if let Some(ramp) = &system.login_ramp {
         let path = format!("{path}.login_ramp");

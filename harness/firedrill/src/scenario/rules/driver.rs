@@ -1,7 +1,7 @@
 //! Validates the `driver` and `guarantee` keys of a system.
 
-use super::findings::Findings;
-use crate::scenario::{GuaranteeEntry, SystemEntry};
+use super::{findings::Findings, loads::classes};
+use crate::scenario::{GuaranteeEntry, Scenario, SystemEntry};
 
 pub(super) fn driver(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
     if let Some(command) = &system.driver {
@@ -24,4 +24,24 @@ pub(super) fn driver(system: &SystemEntry, path: &str, findings: &mut Findings<'
             "list either `at_least_once` or `exactly_once`, and optionally `ordered`".to_owned()
         });
     }
+}
+
+/// Checks that a `guarantee` of the system called `name` has puts to apply to.
+pub(super) fn guarantee_applies(
+    scenario: &Scenario,
+    name: &str,
+    system: &SystemEntry,
+    path: &str,
+    findings: &mut Findings<'_>,
+) {
+    let Some(entries) = &system.guarantee else { return };
+    // A cluster or a preset may leave the load to others.
+    let applies = scenario.load.is_empty() || classes(scenario, name, system).contains("put");
+    findings.check(applies || system.driver.is_none(), &format!("{path}.guarantee"), || {
+        format!(
+            "`guarantee: {}` has no effect without a `put` load on this system; add one, or remove the key \
+             (`guarantee: null` removes a preset's)",
+            serde_json::json!(entries)
+        )
+    });
 }

@@ -123,6 +123,7 @@ pub(super) fn systems(scenario: &Scenario, own_client: bool, findings: &mut Find
             "system".to_owned()
         };
         one_system(system, own_client, &path, findings);
+        super::driver::guarantee_applies(scenario, name, system, &path, findings);
         if let Some(settings) = system.registered_settings() {
             settings.validate(system, scenario, &path, findings);
         }
@@ -181,6 +182,10 @@ fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut
         });
     }
     if let Some(zones) = &system.zones {
+        findings.check(system.kind != SystemKind::Scripted, &format!("{path}.zones"), || {
+            let zones = Vec::from_iter(zones.iter().map(Name::as_str)).join(", ");
+            format!("`zones: [{zones}]` has no effect, because a scripted system has no processes; remove it")
+        });
         let distinct = zones.iter().collect::<BTreeSet<_>>().len();
         findings.check(distinct == zones.len(), &format!("{path}.zones"), || {
             "a zone is given twice; keep one".to_owned()
