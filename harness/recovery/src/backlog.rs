@@ -7,10 +7,12 @@ use firedrill_core::{
     history::{Delivery, Phase, SystemView},
 };
 
-use crate::{episode::Episode, measurement::Measurement, status::StatusContext};
+use crate::{episode::Episode, harness_lag::STALL_THRESHOLD, measurement::Measurement, status::StatusContext};
 
 /// A backlog that forms after the heal counts if it lasts this long and exceeds twice the usual level. Less is jitter.
 const BACKLOG_MIN: Duration = Duration::from_millis(250);
+/// A single message counts if it waits this long, and twice as long as any in the steady phase.
+const OVERDUE_MIN: Duration = Duration::from_secs(1);
 const NEVER: Nanos = Nanos(u64::MAX);
 
 /// Returns the number of pending deliveries after each change, counting those that `member` accepts.
@@ -104,9 +106,15 @@ pub(crate) fn drained(context: &StatusContext<'_>, episode: &Episode, backlog: O
     }
     // Count every message up to the first one after the heal that is delivered with normal latency.
     let before_heal = deliveries.partition_point(|(acked, _)| *acked <= healed);
-    let delayed = deliveries[before_heal..]
-        .iter()
-        .take_while(|(acked, shown)| *acked < episode.horizon && shown.since(*acked) > backlog.usual_delay);
+    let after_heal = deliveries[before_heal..].iter().take_while(|it| it.0 < episode.horizon);
+    let delayed = after_heal
+        .clone()
+        .take_while(|(acked, shown)| shown.since(*acked) > backlog.usual_delay + STALL_THRESHOLD);
+    // One stalled key among many hardly raises the level.
+    let limit = OVERDUE_MIN.max(2 * backlog.usual_delay);
+    let overdue = after_heal.filter(|(acked, shown)| {
+        *shown != NEVER && shown.since(*acked) > limit && !episode.superseded(acked.plus(limit))
+    });
     let last_delivery = backlog.latest_delivery[..before_heal + delayed.count()].last();
     let begun = backlog
         .excursions
@@ -117,12 +125,14 @@ pub(crate) fn drained(context: &StatusContext<'_>, episode: &Episode, backlog: O
     });
     let ends = last_delivery
         .into_iter()
+        .chain(overdue.map(|(_, shown)| shown))
         .chain(last_excursion.map(|(_, until, _)| until));
     match ends.copied().fold(healed, Nanos::max) {
         NEVER => Measurement::Never,
         drained => {
             // A delivery is recorded after it happened. The next message could have been late too, had there been one.
             let next = deliveries.get(deliveries.partition_point(|(acked, _)| *acked < drained));
+            let next = next.filter(|_| drained > healed);
             let unseen = next.map_or(Duration::ZERO, |(acked, _)| acked.since(drained).min(BACKLOG_MIN));
             let lag = Nanos(context.harness_lag.at(drained)).as_millis_f64();
             Measurement::interval(

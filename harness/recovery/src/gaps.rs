@@ -256,11 +256,9 @@ impl<'a> Traffic<'a> {
                     .since(self.samples[index.checked_sub(1)?].intended),
             )
         };
-        let holes = begin
-            .operation
-            .zip(end.operation)
-            .and_then(|(a, b)| Some(hole(a + 1)? + hole(b)?));
-        let below = millis(holes.unwrap_or_default().max(2 * spacing) + end.latency.min(spacing) + late);
+        let beside = [begin.operation.map(|it| it + 1), end.operation].into_iter().flatten();
+        let holes: Duration = beside.map(|it| hole(it).unwrap_or(end.at.since(begin.at))).sum();
+        let below = millis(holes.max(2 * spacing) + end.latency.min(spacing) + late);
         let above = millis(begin.latency.min(spacing) + late);
         Some(Measurement::interval(millis(end.at.since(begin.at)), below, above))
     }

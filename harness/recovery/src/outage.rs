@@ -10,7 +10,7 @@
 //! An operation that the generator sent late may be slow for that reason alone. An edge's error bound therefore
 //! includes the lag of nearby operations, and extends to the nearest operation that was bad because of the service.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, ops::Range, time::Duration};
 
 use firedrill_core::base::Nanos;
 
@@ -262,23 +262,23 @@ impl<'a> PrefixSums<'a> {
         let released = last.map(done).max().unwrap_or(to).min(to.plus(allowed));
         let later = self.samples[end..].iter().zip(self.samples.iter().skip(end + 1));
         let later = later.take_while(|(s, _)| s.intended < released.max(served));
+        let mut is_seen = false;
         for (sample, next) in later.filter(|(s, _)| s.ok && self.baseline.is_held(s)) {
             // An operation whose wait is short beside its distance from the outage is unrelated.
             let (distance, waited) = (sample.intended.since(to), sample.latency());
             let together = Duration::from_nanos(sample.done.0.abs_diff(served.0)) <= self.baseline.normal_latency();
             if together && distance <= 4 * waited {
-                to = served.max(to);
+                (to, is_seen) = (served.max(to), true);
             } else if distance <= waited && sample.intended < released {
                 to = next.intended.min(limit).max(to);
             }
         }
-        // The held operations show how far the outage went on, which uses up that much of the uncertainty.
+        // Operations that were served together show how far the outage went on, which uses up that much of the bound.
         let (bound, normal) = (Duration::from_nanos(outage.to_bound), self.baseline.normal_latency());
-        let moved = to.since(outage.to.replace(to).unwrap_or(to));
+        let moved = to.since(outage.to.replace(to).unwrap_or(to)) * u32::from(is_seen);
         let lag = self.samples.get(self.index(to)).map_or(Duration::ZERO, |s| s.lag);
-        let bound = bound
-            .saturating_sub(moved)
-            .max(bound.min(normal + lag + self.spacing_at(to)));
+        let least = bound.min(normal + lag).max(self.spacing_at(to) + lag);
+        let bound = bound.saturating_sub(moved).max(least);
         // An operation that was held only briefly looks normal.
         outage.to_bound = Nanos::from_duration(bound + released.since(to).min(normal)).0;
     }
@@ -357,7 +357,7 @@ impl Outages {
     pub(crate) fn of(sums: &PrefixSums<'_>, success_min: f64, of_series: &[Outage], fault_starts: &[Nanos]) -> Self {
         let whole = find(sums, success_min);
         let range = |it: &Outage| sums.index(it.from)..it.to.map_or(sums.samples.len(), |to| sums.index(to));
-        let mut of_series = merge(Vec::new(), of_series, u64::min);
+        let mut of_series = union(of_series.to_vec(), sums.load_end);
         for outage in &mut of_series {
             // The operations of many series together locate an edge better than those of one.
             let (from_bound, to_bound) = sums.bounds(&range(outage));
@@ -406,6 +406,18 @@ impl Outages {
     }
 }
 
+/// Returns the union of the outages of single series. An edge that several share gets its bound from the longest: a
+/// series that is only partly affected can have a good operation during the outage.
+fn union(mut outages: Vec<Outage>, load_end: Nanos) -> Vec<Outage> {
+    outages.sort_by_key(|it| (Reverse(it.end(load_end).since(it.from)), it.from_bound, it.to_bound));
+    let (mut starts, mut ends) = (BTreeMap::new(), BTreeMap::new());
+    for it in &mut outages {
+        it.from_bound = *starts.entry(it.from).or_insert(it.from_bound);
+        it.to_bound = *ends.entry(it.to).or_insert(it.to_bound);
+    }
+    merge(outages, &[], u64::min)
+}
+
 /// Returns the union of two lists of outages. Each edge keeps the bound of the outage that it comes from, and `pick`
 /// chooses between the bounds of a shared edge.
 fn merge(mut outages: Vec<Outage>, others: &[Outage], pick: fn(u64, u64) -> u64) -> Vec<Outage> {
@@ -427,8 +439,8 @@ fn merge(mut outages: Vec<Outage>, others: &[Outage], pick: fn(u64, u64) -> u64)
     outages
 }
 
-/// Returns the runs of failures on one shard that the allowed error rate does not explain, or that begin with a fault
-/// after a steady phase without failures. A window may tolerate them.
+/// Returns the runs of failures on one shard that the allowed error rate does not explain. After a steady phase without
+/// failures, those that begin with a fault or outlast a blip count too. A window may tolerate them.
 fn failure_runs(sums: &PrefixSums<'_>, success_min: f64, fault_starts: &[Nanos]) -> Vec<Outage> {
     let mut shards: BTreeMap<&str, Vec<&Sample<'_>>> = BTreeMap::new();
     if sums.failed_before.last() > Some(&0) {
@@ -452,8 +464,9 @@ fn failure_runs(sums: &PrefixSums<'_>, success_min: f64, fault_starts: &[Nanos])
             let (first, is_ok) = run[0];
             let begun = &fault_starts[..fault_starts.partition_point(|start| *start <= first.done)];
             let is_direct = begun.last().is_some_and(|start| first.intended <= start.plus(BLIP_MAX));
-            if count(run.len()) >= least || (!is_ok && is_direct && sums.baseline.success >= 1.0) {
-                let (last, after) = (run[run.len() - 1].0, operations[end.min(operations.len() - 1)].0);
+            let (last, after) = (run[run.len() - 1].0, operations[end.min(operations.len() - 1)].0);
+            let is_long = run.len() >= OPERATIONS_MIN && last.intended.since(first.intended) > BLIP_MAX;
+            if count(run.len()) >= least || (!is_ok && (is_direct || is_long) && sums.baseline.success >= 1.0) {
                 let bound = |unseen: Duration, lag| Nanos::from_duration(unseen.min(UPTIME_MIN) + lag).0;
                 found.push(Outage {
                     from: first.intended,

@@ -251,8 +251,17 @@ impl RowBuilder<'_> {
         let (Some(baseline), Some(slices)) = (self.baseline, slices) else {
             return Measurement::Unresolved;
         };
-        let covers = |start: Option<Nanos>, s: &Sample<'_>| start.is_some_and(|from| from <= s.intended);
-        let inside_outage = |s: &Sample<'_>| covers(next_start(slices, s.intended, |o| (o.from, o.to)), s);
+        let inside_outage = |s: &Sample<'_>| {
+            // A slice starts no earlier than the effect, which an operation in flight can meet too.
+            let is_caught =
+                s.intended.plus(s.lag + baseline.normal_latency()) >= episode.effective && self.is_in_outage(s);
+            let at = if is_caught {
+                s.intended.max(episode.effective)
+            } else {
+                s.intended
+            };
+            next_start(slices, at, |o| (o.from, o.to)).is_some_and(|from| from <= at)
+        };
         let elsewhere = |s: &Sample<'_>| episode.caused_by_later(baseline.onset(s), s.done) || self.is_in_outage(s);
         let edge = slices.first().map_or(0, |o| o.edge_bound);
         self.index
@@ -438,12 +447,12 @@ impl RowBuilder<'_> {
         let Some(mut waited) = first_success.value().map(|ms| Duration::from_secs_f64(ms / 1e3)) else {
             return first_success;
         };
-        let mut time = first_success;
+        let (mut time, mut longest) = (first_success, waited);
         for it in starved {
             if it.from > origin.plus(waited) {
                 // As for the whole shard, a later interruption counts only if it dwarfs the first.
                 let is_active = waited.is_zero() || episode.healed.is_none_or(|healed| it.from < healed);
-                if origin != episode.effective || !is_active || it.to.since(it.from) <= BLIP_MAX.max(2 * waited) {
+                if origin != episode.effective || !is_active || it.to.since(it.from) <= BLIP_MAX.max(2 * longest) {
                     continue;
                 }
                 waited = it.to.since(origin);
@@ -451,7 +460,7 @@ impl RowBuilder<'_> {
             if !it.is_over && it.to.plus(WINDOW) > self.history.load_end() {
                 return Measurement::Never;
             }
-            time = time.longer(it.end_since(origin));
+            (time, longest) = (time.longer(it.end_since(origin)), longest.max(it.to.since(origin)));
         }
         time
     }

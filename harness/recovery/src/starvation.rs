@@ -4,7 +4,7 @@
 //! A series may be sparse, so a few bad operations in a row can be chance. They count as one interruption only if that
 //! is improbable, given how the other operations on their shard fared at the same times.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, ops::Range, time::Duration};
 
 use firedrill_core::base::{LookupMap, Nanos, millis};
 
@@ -66,6 +66,20 @@ struct Flags {
     /// For each incident and kind of series, whether the same series were flagged again and again.
     is_persistent: Vec<[bool; KINDS]>,
 }
+
+/// What an unbroken run of flagged operations shows.
+#[derive(Clone, Copy, PartialEq)]
+enum Evidence {
+    Chance,
+    /// It is part of a denser series' run, which gives its edges better.
+    Contained,
+    /// Separate runs of denser series explain it. Between them, the series had no operation.
+    Ambiguous,
+    Interruption,
+}
+
+/// The first and last sample of each interruption found so far, by series.
+type Interruptions<'a> = LookupMap<Key<'a>, Vec<(usize, usize)>>;
 
 impl Flags {
     /// Flags the samples. If many series starve together, each looks like chance beside the others. A sequential
@@ -182,6 +196,8 @@ impl<'a> Series<'a> {
         }
         let held = Flags::new(samples, &shards, |s| baseline.is_held(s));
         let bad = Flags::new(samples, &shards, |s| baseline.is_bad(s));
+        let (mut bad_runs, mut held_runs) = Default::default();
+        affected.sort_by_key(|(_, indexes, kind)| Reverse((indexes.len(), *kind)));
         for (key, indexes, kind) in affected {
             let times = indexes.iter().map(|index| samples[*index].intended);
             let span = times.clone().next_back().zip(times.clone().next());
@@ -195,8 +211,8 @@ impl<'a> Series<'a> {
                 indexes,
                 baseline,
             };
-            found.outages.extend(one.outages(&bad));
-            one.starvations(&held, &mut found.starvations);
+            found.outages.extend(one.outages(one.runs(&bad, &mut bad_runs)));
+            one.starvations(one.runs(&held, &mut held_runs), &held, &mut found.starvations);
         }
         found.starvations.sort_by_key(|it| it.from);
         let latest_end = found.starvations.iter().scan(Nanos(0), |latest, it| {
@@ -259,16 +275,54 @@ impl<'a> OneSeries<'a, '_> {
         &self.samples[self.indexes[position]]
     }
 
-    /// Returns the positions of each unbroken run of flagged operations, and whether chance fails to explain it.
-    fn runs(&self, flags: &Flags) -> impl Iterator<Item = (Range<usize>, bool)> {
+    /// Returns the positions of each unbroken run of flagged operations, and what it shows. Adds them to `known`, which
+    /// has those of the denser series.
+    fn runs(&self, flags: &Flags, known: &mut Interruptions<'a>) -> Vec<(Range<usize>, Evidence)> {
         let continues = |a: &usize, b: &usize| {
             flags.of[*a] && flags.of[*b] && self.samples[*b].intended.since(self.samples[*a].done) <= self.idle
         };
-        let mut end = 0;
-        self.indexes.chunk_by(continues).filter_map(move |run| {
+        let (mut end, mut runs, mut own) = (0, Vec::new(), Vec::new());
+        for run in self.indexes.chunk_by(continues) {
             end += run.len();
-            flags.of[run[0]].then(|| (end - run.len()..end, self.is_improbable(run, flags)))
-        })
+            if flags.of[run[0]] {
+                let evidence = self.evidence(run, flags, known);
+                if evidence == Evidence::Interruption || matches!(self.key, Key::Shard(_)) {
+                    own.push((run[0], run[run.len() - 1]));
+                }
+                runs.push((end - run.len()..end, evidence));
+            }
+        }
+        known.insert(self.key, own);
+        runs
+    }
+
+    fn evidence(&self, run: &[usize], flags: &Flags, known: &Interruptions<'a>) -> Evidence {
+        let around = |index: usize| {
+            keys(&self.samples[index]).into_iter().flatten().filter_map(move |key| {
+                let runs = known.get(&key)?;
+                let (first, last) = *runs.get(runs.partition_point(|it| it.1 < index))?;
+                (first <= index).then_some((key, first, last))
+            })
+        };
+        let contains_run = |(key, _, last)| {
+            run.iter()
+                .all(|it| *it <= last && keys(&self.samples[*it]).contains(&Some(key)))
+        };
+        if around(run[0]).any(contains_run) {
+            return Evidence::Contained;
+        }
+        if !self.is_improbable(run, flags) {
+            return Evidence::Chance;
+        }
+        // An interruption this long would have met the series anyway.
+        let explains = |(key, first, last): (Key<'_>, usize, usize)| {
+            let length = self.samples[last].intended.since(self.samples[first].intended);
+            !matches!(key, Key::Shard(_)) && length >= self.idle / IDLE_SPACINGS
+        };
+        match matches!(self.key, Key::Path(..)) && run.iter().all(|it| around(*it).any(explains)) {
+            true => Evidence::Ambiguous,
+            false => Evidence::Interruption,
+        }
     }
 
     fn is_improbable(&self, run: &[usize], flags: &Flags) -> bool {
@@ -312,9 +366,9 @@ impl<'a> OneSeries<'a, '_> {
         (a.0 + b.0 + 0.5) / (a.1 + b.1 + 0.5)
     }
 
-    fn outages(&self, bad: &Flags) -> impl Iterator<Item = Outage> {
-        let improbable = self.runs(bad).filter(|(run, is_improbable)| {
-            *is_improbable
+    fn outages(&self, runs: Vec<(Range<usize>, Evidence)>) -> impl Iterator<Item = Outage> {
+        let improbable = runs.into_iter().filter(|(run, evidence)| {
+            *evidence == Evidence::Interruption
                 && run
                     .clone()
                     .any(|position| !self.baseline.is_harness_lag(self.at(position)))
@@ -334,7 +388,7 @@ impl<'a> OneSeries<'a, '_> {
         })
     }
 
-    fn starvations(&self, held: &Flags, found: &mut Vec<Starvation<'a>>) {
+    fn starvations(&self, runs: Vec<(Range<usize>, Evidence)>, held: &Flags, found: &mut Vec<Starvation<'a>>) {
         let all = (0..self.indexes.len()).map(|position| self.at(position));
         let mut successes: Vec<&Sample<'_>> = all.filter(|s| s.ok).collect();
         successes.sort_by_key(|s| s.done);
@@ -345,11 +399,16 @@ impl<'a> OneSeries<'a, '_> {
                 successes.get(gap).copied(),
             )
         };
-        for (run, is_improbable) in self.runs(held) {
+        for (run, evidence) in runs {
             let run: Vec<&Sample<'_>> = run.map(|position| self.at(position)).collect();
             // The wait of a single operation needs no further evidence.
             let mut last_gap = None;
-            let waited = run.iter().filter_map(|s| Some((*s, s.waiting_since?)));
+            // One that is never answered says no more than the denser series does.
+            let is_informative = |s: &&&Sample<'_>| s.ok || evidence != Evidence::Contained;
+            let waited = run
+                .iter()
+                .filter(is_informative)
+                .filter_map(|s| Some((*s, s.waiting_since?)));
             // Paths are so many that each slow operation would have one to itself.
             for (sample, accepted) in waited.filter(|_| !matches!(self.key, Key::Path(..))) {
                 // The back-off before a retry that succeeds at once is the client's own delay.
@@ -376,7 +435,7 @@ impl<'a> OneSeries<'a, '_> {
                     }
                 }
             }
-            if !is_improbable {
+            if matches!(evidence, Evidence::Chance | Evidence::Contained) {
                 continue;
             }
             for waiting in run.chunk_by(|a, b| gap_of(a.intended) == gap_of(b.intended)) {
@@ -401,7 +460,10 @@ impl<'a> OneSeries<'a, '_> {
                 let is_end_seen = last.ok || waiting.iter().any(|s| s.ok && s.last_error.is_none());
                 found.push(Starvation {
                     before: previous.map_or(early, |at| first.intended.since(at).min(early)),
-                    sooner: direct.sooner + to.since(last.intended) * u32::from(!is_end_seen),
+                    sooner: match evidence {
+                        Evidence::Ambiguous => to.since(first.intended),
+                        _ => direct.sooner + to.since(last.intended) * u32::from(!is_end_seen),
+                    },
                     later: direct.later + next.map_or(late, |it| it.done.since(to).min(late)),
                     is_interruption: true,
                     ..direct

@@ -17,6 +17,7 @@ use std::{
 
 use firedrill::{
     base::lock,
+    check::Verdict,
     controller::{Controller, RunOutcome, RunResults, StartRequest},
     recovery::Measurement,
     report::BudgetVerdict,
@@ -180,7 +181,13 @@ impl Run {
                 problems.push(format!("{class}[{fault}].{name} fell from {lenient:?} to {strict:?}"));
             }
         }
-        if [6, 7].contains(&self.outcome.exit_code) && stricter.outcome.exit_code == 0 {
+        // A longer run may see a node recover that still failed when this one ended.
+        let findings = self.results.findings.iter().filter(|it| it.verdict == Verdict::Fail);
+        let has_failed = self.results.budgets.iter().any(|it| it.verdict == BudgetVerdict::Fail)
+            || findings
+                .map(|it| it.name)
+                .any(|it| it != "node-recovery" || self.script.is_complete(&self.log));
+        if has_failed && stricter.outcome.exit_code == 0 {
             problems.push(format!("a stricter setting passed despite {:?}", self.outcome.reasons));
         }
     }

@@ -200,7 +200,10 @@ impl Script {
             scope = Scope::All;
         }
         if on_delivery && is_last {
-            effects.push(Effect::Backlog(self.spacing(scope) * pick(rng, &[0.3, 0.5, 0.8])));
+            // Faster than the messages of all affected keys arrive, or it would never catch up.
+            let keys = if let Scope::Range(keys) = scope { keys } else { 1 };
+            let spacing = self.spacing(scope) / f64::from(keys);
+            effects.push(Effect::Backlog(spacing * pick(rng, &[0.3, 0.5, 0.8])));
         }
         if !on_delivery && !matches!(scope, Scope::Node(_)) {
             effects.extend([Effect::Refuse; 2]);
