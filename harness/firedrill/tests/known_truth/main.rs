@@ -26,6 +26,10 @@ use script::{Kind, Log, METRICS, Script, fault_id};
 use target::{TARGETS, Target};
 
 const SEEDS: Range<u64> = 0..200;
+/// Later seeds with a rare shape, such as a relapse on a sparse key or a backlog that outlasts the load.
+const RARE_SEEDS: [u64; 16] = [
+    605, 674, 703, 996, 2030, 2100, 2155, 2397, 2580, 2947, 3582, 3599, 6414, 6678, 9338, 9601,
+];
 /// Timers in virtual time fire on whole milliseconds, and a success takes the service time.
 const RESOLUTION: f64 = 8.0;
 
@@ -195,12 +199,12 @@ impl Run {
 
 /// Checks every second seed, starting with `first`.
 async fn check_seeds(first: usize) {
-    let seeds = std::env::var("FIREDRILL_SEEDS").map_or(SEEDS, |text| {
+    let seeds = std::env::var("FIREDRILL_SEEDS").map_or(Vec::from_iter(SEEDS.chain(RARE_SEEDS)), |text| {
         let (from, to) = text.split_once("..").expect("FIREDRILL_SEEDS has the form 0..10000");
-        from.parse().unwrap()..to.parse().unwrap()
+        (from.parse().unwrap()..to.parse().unwrap()).collect()
     });
     let (mut failed, mut complete, mut count) = (Vec::new(), 0, 0);
-    for seed in seeds.skip(first).step_by(2) {
+    for seed in seeds.into_iter().skip(first).step_by(2) {
         let script = Script::new(seed);
         let mut runs = vec![Run::of(script.clone()).await];
         if seed % 3 == 0 {
