@@ -449,7 +449,7 @@ impl RowBuilder<'_> {
         };
         let (mut time, mut longest) = (first_success, waited);
         for it in starved {
-            if it.from > origin.plus(waited) {
+            if it.from.minus(it.before) > origin.plus(waited) {
                 // As for the whole shard, a later interruption counts only if it dwarfs the first.
                 let is_active = waited.is_zero() || episode.healed.is_none_or(|healed| it.from < healed);
                 if origin != episode.effective || !is_active || it.to.since(it.from) <= BLIP_MAX.max(2 * longest) {

@@ -47,13 +47,14 @@ enum Key<'a> {
 /// The number of kinds of [`Key`].
 const KINDS: usize = 6;
 
+/// Returns the series of an operation, from the narrowest to the widest.
 fn keys<'a>(sample: &Sample<'a>) -> [Option<Key<'a>>; KINDS] {
     [
+        sample.log.zip(sample.node).map(|(log, node)| Key::Path(log, node)),
         sample.log.map(|log| Key::Log(log)),
         Some(Key::Session(sample.session)),
         sample.node.map(|node| Key::Node(node)),
         (!sample.probe).then(|| Key::Load(sample.needs)),
-        sample.log.zip(sample.node).map(|(log, node)| Key::Path(log, node)),
         Some(Key::Shard(sample.needs)),
     ]
 }
@@ -144,7 +145,7 @@ pub(crate) struct Starvation<'a> {
     pub(crate) from: Nanos,
     pub(crate) to: Nanos,
     /// How much earlier it may have begun, and how much earlier or later it may have ended.
-    before: Duration,
+    pub(crate) before: Duration,
     sooner: Duration,
     later: Duration,
     /// Whether it shows that the service was interrupted, and not only that an operation was slow.

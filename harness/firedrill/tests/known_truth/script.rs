@@ -231,9 +231,14 @@ impl Script {
             let relapse = begins + length + between(rng, 1400, 1800) + 2.0 * self.spacing(scope);
             windows.push((relapse, relapse + least));
         }
+        let lasts = (windows[0].1 * pick(rng, &[0.5, 1.0, 1.0, 1.5])).round();
+        if on_delivery && is_last && effect == Effect::Hold && windows.len() == 1 && self.seed.is_multiple_of(2) {
+            // The stall outlasts the time that a healthy system takes to settle.
+            windows[0].1 = windows[0].1.max(lasts) + 3.0 * self.stable_for;
+        }
         Fault {
             at,
-            lasts: (windows[0].1 * pick(rng, &[0.5, 1.0, 1.0, 1.5])).round(),
+            lasts,
             effect,
             scope,
             on_delivery,
