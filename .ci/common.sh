@@ -56,7 +56,8 @@ install_tools() {
   docker build --quiet --network host --tag firedrill-redis:local docker/redis
 }
 
-build_drivers() { cargo build --locked --manifest-path drivers/Cargo.toml --target-dir "$CARGO_TARGET_DIR/drivers"; }
+# drivers COMMAND [OPTION]...: runs a Cargo command in the drivers' workspace.
+drivers() { cargo "$1" --locked --manifest-path drivers/Cargo.toml --target-dir "$CARGO_TARGET_DIR/drivers" "${@:2}"; }
 
 # when_idle COMMAND... &: runs it in the background, on processor time that nothing else wants.
 when_idle() {
@@ -74,15 +75,11 @@ remove_idle_group() {
   done
 }
 
-# Every chat scenario, negative control and matrix cell in virtual time.
-simulate_all() {
-  local chat matrix failed=0
-  "$firedrill" matrix --backend sim --out "$out/matrix" >"$out/matrix.log" 2>&1 & matrix=$!
-  mapfile -t chat < <(grep -l 'kind: messaging' scenarios/{outages,mitigations,overload,migration,fault,social,negative}/*.yaml)
-  scenarios sim --backend sim --jobs 2 --timeout 3000 "${chat[@]}" || failed=1
-  wait "$matrix" || failed=1
-  tail -n 40 "$out/matrix.log"
-  return "$failed"
+# simulate FILE...: runs the chat scenarios among the files in virtual time.
+simulate() {
+  local chat
+  mapfile -t chat < <(grep -l 'kind: messaging' "$@")
+  scenarios sim --backend sim --jobs 2 --timeout 3000 "${chat[@]}"
 }
 
 # assert_lacks BACKEND: the README's build has no optional backends, and must say how to get one.

@@ -11,6 +11,7 @@ import sys
 FAULTS_MIN = 5
 FLAP_MS = 60_000
 SENDS_MIN = 10_000
+BOUND_SHARE_MAX = 0.05
 KEPT = ["lost-acked", "duplicate-stored", "duplicate-delivered", "retry-duplicate",
         "divergent-order", "sender-reorder", "causal-reorder"]
 METRICS = ["time_to_first_success_ms", "time_to_recover_ms", "time_to_first_success_after_heal_ms", "time_to_recover_after_heal_ms", "worst_gap_ms"]
@@ -39,6 +40,10 @@ def problems(run):
         steady, downtime = rows[0]["time_to_recover_ms"], rows[0]["downtime_ms"]
         if not isinstance(steady, (int, float)) or steady + rows[0]["bounds_ms"]["time_to_recover_ms"] < FLAP_MS:
             yield f"{kind}.time_to_recover is {steady}, but the flap lasts {FLAP_MS} ms"
+        # On processes, the bounds include the host's delays.
+        for metric in ["time_to_recover_ms", "downtime_ms"] if run["backend"] == "sim" else []:
+            if rows[0]["bounds_ms"][metric] > BOUND_SHARE_MAX * rows[0][metric]:
+                yield f"{kind}.{metric} is {rows[0][metric]} ± {rows[0]['bounds_ms'][metric]}, which is too wide"
         # On a slow host, delivery latency can stay above its baseline from one burst to the next.
         if kind == "send" and (not isinstance(downtime, (int, float)) or not FLAP_MS / 2 < downtime < FLAP_MS):
             yield f"{kind}.downtime is {downtime}, but the network is cut for 60 % of {FLAP_MS} ms"
