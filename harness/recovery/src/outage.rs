@@ -25,6 +25,9 @@ pub const OPERATIONS_MIN: usize = 10;
 /// The allowed probability that an edge lies outside its error bound.
 pub(crate) const MISS_PROBABILITY: f64 = 1e-4;
 
+/// How many operations on each side show what chance could do at a time.
+pub(crate) const NEIGHBOURHOOD: usize = 100;
+
 /// The interval over which the success ratio and the p99 are compared with the baseline.
 pub(crate) const WINDOW: Duration = Duration::from_secs(2);
 
@@ -439,8 +442,8 @@ fn merge(mut outages: Vec<Outage>, others: &[Outage], pick: fn(u64, u64) -> u64)
     outages
 }
 
-/// Returns the runs of failures on one shard that the allowed error rate does not explain. After a steady phase without
-/// failures, those that begin with a fault or outlast a blip count too. A window may tolerate them.
+/// Returns the runs of failures on one shard that random errors do not explain, or that begin with a fault after a
+/// steady phase without failures. A window may tolerate them.
 fn failure_runs(sums: &PrefixSums<'_>, success_min: f64, fault_starts: &[Nanos]) -> Vec<Outage> {
     let mut shards: BTreeMap<&str, Vec<&Sample<'_>>> = BTreeMap::new();
     if sums.failed_before.last() > Some(&0) {
@@ -452,9 +455,19 @@ fn failure_runs(sums: &PrefixSums<'_>, success_min: f64, fault_starts: &[Nanos])
     for samples in shards.values() {
         let operations = samples.chunk_by(|a, b| a.intended == b.intended);
         let operations: Vec<_> = operations.map(|same| (same[0], same.iter().any(|s| s.ok))).collect();
-        let least = match 1.0 - success_min {
-            1.0.. => f64::INFINITY,
-            allowed => (MISS_PROBABILITY / count(operations.len())).log(allowed).max(2.0),
+        // Random errors follow a success as often as they occur. Counted this way, other bursts excuse little.
+        let error_rate = |near: &[(&Sample<'_>, bool)]| {
+            let after_success = near.windows(2).filter(|pair| pair[0].1);
+            count(after_success.clone().filter(|pair| !pair[1].1).count() + 1) / count(after_success.count() + 2)
+        };
+        let is_improbable = |run: Range<usize>| {
+            let earlier = error_rate(&operations[run.start.saturating_sub(NEIGHBOURHOOD)..run.start]);
+            let later = error_rate(&operations[run.end..operations.len().min(run.end + NEIGHBOURHOOD)]);
+            let rate = earlier
+                .max(later)
+                .max(1.0 - sums.baseline.success)
+                .min(1.0 - success_min);
+            rate.powf(count(run.len())) <= MISS_PROBABILITY / count(operations.len())
         };
         let mut end = 0;
         // A shard's traffic may be sparse, so that two failures belong to different outages.
@@ -465,8 +478,8 @@ fn failure_runs(sums: &PrefixSums<'_>, success_min: f64, fault_starts: &[Nanos])
             let begun = &fault_starts[..fault_starts.partition_point(|start| *start <= first.done)];
             let is_direct = begun.last().is_some_and(|start| first.intended <= start.plus(BLIP_MAX));
             let (last, after) = (run[run.len() - 1].0, operations[end.min(operations.len() - 1)].0);
-            let is_long = run.len() >= OPERATIONS_MIN && last.intended.since(first.intended) > BLIP_MAX;
-            if count(run.len()) >= least || (!is_ok && (is_direct || is_long) && sums.baseline.success >= 1.0) {
+            let is_direct = is_direct && !is_ok && sums.baseline.success >= 1.0;
+            if is_direct || (run.len() > 1 && is_improbable(end - run.len()..end)) {
                 let bound = |unseen: Duration, lag| Nanos::from_duration(unseen.min(UPTIME_MIN) + lag).0;
                 found.push(Outage {
                     from: first.intended,
@@ -627,6 +640,17 @@ mod tests {
                 (13_000.0, Some(14_000.0))
             ]
         );
+    }
+
+    #[test]
+    fn short_bursts_of_failures_are_outages_under_a_lenient_ratio() {
+        let runs = |bad: fn(u64) -> bool| {
+            let samples = generate(20, 20_000, |at| (5000..8000).contains(&at) && bad(at));
+            let sums = PrefixSums::new(&samples, &baseline(), HOLD, Nanos::from_millis(20_000));
+            failure_runs(&sums, 0.5, &[]).len()
+        };
+        assert_eq!(runs(|at| at % 600 < 200), 5);
+        assert_eq!(runs(|at| at % 100 < 40), 0);
     }
 
     #[test]

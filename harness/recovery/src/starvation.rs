@@ -13,14 +13,13 @@ use crate::{
     episode::Episode,
     gaps::{IDLE_SPACINGS, is_watched},
     measurement::Measurement,
-    outage::{BLIP_MAX, MISS_PROBABILITY, Outage, UPTIME_MIN, following, until_served},
+    outage::{BLIP_MAX, MISS_PROBABILITY, NEIGHBOURHOOD, Outage, UPTIME_MIN, following, until_served},
     sample::{Sample, count},
 };
 
-/// The operations of other series, on each side of an operation, that show how the shard fared at that time.
+/// The operations of other series, on each side of an operation, that show how the shard fared at that time. If
+/// they are all good, those in the [`NEIGHBOURHOOD`] give a finer estimate.
 const NEIGHBOURS: usize = 12;
-/// How many operations away a neighbour may be. If the nearest are all good, these give a finer estimate.
-const NEIGHBOURHOOD: usize = 100;
 
 /// The probability with which a starved series is assumed to have its next operation flagged too.
 const PERSISTENCE: f64 = 0.99;

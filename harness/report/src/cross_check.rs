@@ -106,6 +106,7 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
     for loss in system.events::<DiskPowerLoss>() {
         by_fault.entry(&loss.fault).or_default().push(loss);
     }
+    let recoveries = || system.events::<DiskRecovery>();
     let mut problems = Vec::new();
     for (fault, disks) in by_fault {
         let before = steady..disks[0].at;
@@ -117,7 +118,10 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
         }
         let acknowledged = |disk: &DiskPowerLoss| by_node.get(&*disk.node).copied().unwrap_or(0);
         let is_unused = |disk: &&DiskPowerLoss| {
-            disk.last_write < Some(steady) || disk.bytes_written < acknowledged(disk) * RECORD_BYTES_MIN
+            disk.last_write < Some(steady)
+                || disk.bytes_written < acknowledged(disk) * RECORD_BYTES_MIN
+                // A node that keeps its data there looks for it after the restart, even if all of it is gone.
+                || recoveries().any(|it| it.node == disk.node && !it.searched_disk)
         };
         let holds_data = |disk: &&DiskPowerLoss| {
             let mut statuses = system.observed.iter();
@@ -135,7 +139,6 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
             .all(|it| disks.iter().any(|disk| disk.node == it.node));
         let later = later.filter(|it| it.acked.is_some_and(|at| before.contains(&at)));
         // Nor can any have, if no node read them back. The disks then hold something else, such as logs.
-        let recoveries = || system.events::<DiskRecovery>();
         let is_unread = recoveries().count() >= disks.len() && recoveries().all(|it| !it.read_disk);
         let is_bypassed = is_total && (later.count() >= WRITES_MIN || is_unread);
         let mut unused: Vec<&DiskPowerLoss> = disks
@@ -161,7 +164,8 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
             let nodes: Vec<&str> = unused.iter().map(|it| &*it.node).collect();
             problems.push(format!(
                 "fault {fault} missed the data of {}: {writes} writes were acknowledged before it, and the disk did \
-                 not receive them; keep the node's data in `{{disk}}`, or use `kill` for a node that stores nothing",
+                 not receive them, or they were never read back from it; keep the node's data in `{{disk}}`, \
+                 or use `kill` for a node that stores nothing",
                 nodes.join(", ")
             ));
         }

@@ -77,6 +77,8 @@ pub struct DiskWrites {
 /// Where a node found its data after its power losses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoverySource {
+    /// Whether it listed a directory of its disk, or opened a file there for reading.
+    pub searched_disk: bool,
     /// Whether it read a file from its disk that it had changed since it first became ready.
     pub read_disk: bool,
     /// The largest such file that it read from outside its disk, and the bytes of all those.
@@ -186,6 +188,13 @@ impl DiskFaults {
         state.check_outside();
         state.recovery.get_or_insert_default();
         state.outside = outside;
+    }
+
+    /// Notes that a directory or a file was opened with these flags of open(2).
+    pub(super) fn opened(&self, flags: i32) {
+        if let Some(recovery) = &mut lock(&self.state).recovery {
+            recovery.searched_disk |= flags & nix::libc::O_ACCMODE != nix::libc::O_WRONLY;
+        }
     }
 
     /// Notes a read of a file that had the time `modified` when the disk was mounted.

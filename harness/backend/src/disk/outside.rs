@@ -3,11 +3,11 @@
 //! A node may write its logs anywhere. What tells data from a log is that the node reads it again.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     fs,
     mem::MaybeUninit,
-    os::fd::OwnedFd,
-    path::{Path, PathBuf},
+    os::{fd::OwnedFd, unix::fs::MetadataExt as _},
+    path::PathBuf,
     time::SystemTime,
 };
 
@@ -35,23 +35,31 @@ struct File {
 }
 
 impl OutsideFiles {
-    /// Watches the files that changed after `since`: those in `open`, and those below `dir` but not below `excluded`.
-    pub(crate) fn watch(open: Vec<PathBuf>, dir: &Path, excluded: &[PathBuf], since: SystemTime) -> Self {
-        let is_outside = |path: &Path| !excluded.iter().any(|it| path.starts_with(it));
-        let mut paths: BTreeSet<PathBuf> = open.into_iter().collect();
-        let (mut dirs, mut budget) = (vec![dir.to_owned()], 0..ENTRIES_MAX);
-        while let Some(dir) = dirs.pop() {
-            for (entry, _) in fs::read_dir(dir).into_iter().flatten().flatten().zip(&mut budget) {
-                match is_outside(&entry.path()).then(|| entry.file_type()) {
-                    Some(Ok(kind)) if kind.is_dir() => dirs.push(entry.path()),
-                    Some(Ok(kind)) if kind.is_file() => drop(paths.insert(entry.path())),
-                    _ => {}
-                }
+    /// Watches the files at or below `roots` that changed after `since`, except those below `excluded`. The first roots
+    /// are searched first. Symbolic links are followed.
+    pub(crate) fn watch(roots: Vec<PathBuf>, excluded: &[PathBuf], since: SystemTime) -> Self {
+        let is_outside = |path: &PathBuf| !excluded.iter().any(|it| path.starts_with(it));
+        let (mut queue, mut paths) = (VecDeque::from(roots), BTreeSet::new());
+        for _ in 0..ENTRIES_MAX {
+            let Some(path) = queue.pop_front() else { break };
+            // Checked before it is resolved too, because that would call this process's own FUSE server.
+            let target = Some(path).filter(is_outside).and_then(|it| match fs::read_link(&it) {
+                Ok(target) => Some(it.parent()?.join(target)).filter(is_outside),
+                Err(_) => Some(it),
+            });
+            let Some(path) = target.and_then(|it| it.canonicalize().ok()).filter(is_outside) else {
+                continue;
+            };
+            // Other programs also write to a directory like /tmp, which is sticky.
+            let is_private = fs::metadata(&path).is_ok_and(|it| it.is_dir() && it.mode() & 0o1000 == 0);
+            if paths.insert(path.clone()) && is_private {
+                let entries = fs::read_dir(path).into_iter().flatten().flatten();
+                entries.take(ENTRIES_MAX).for_each(|it| queue.push_front(it.path()));
             }
         }
         let inotify = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok();
         let file = |path: PathBuf| {
-            let meta = fs::metadata(&path).ok()?;
+            let meta = fs::metadata(&path).ok().filter(fs::Metadata::is_file)?;
             let modified = meta.modified().ok().filter(|at| *at > since)?;
             let watch = |fd| inotify::add_watch(fd, &path, WatchFlags::ACCESS | WatchFlags::ONESHOT).ok();
             Some(File {
@@ -114,8 +122,14 @@ mod tests {
         }
         let config = fs::File::options().write(true).open(path("node/config")).unwrap();
         config.set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        let (open, excluded) = (vec![path("elsewhere")], [path("node/disk")]);
-        let mut files = OutsideFiles::watch(open, &path("node"), &excluded, SystemTime::UNIX_EPOCH);
+        for (link, target) in [
+            ("node/link", "elsewhere"),
+            ("node/loop", "node"),
+            ("node/data", "node/disk"),
+        ] {
+            std::os::unix::fs::symlink(path(target), path(link)).unwrap();
+        }
+        let mut files = OutsideFiles::watch(vec![path("node")], &[path("node/disk")], SystemTime::UNIX_EPOCH);
         let mut log = fs::File::options().append(true).open(path("node/log")).unwrap();
         log.write_all(b"restarted").unwrap();
         assert_eq!(files.read_again(), None);

@@ -367,7 +367,8 @@ impl Filesystem for Server {
         self.entry(reply, |disk| disk.link(ino.0, parent.0, name).map(|()| ino.0));
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        self.faults.opened(flags.0);
         let opened = self.disk.with(|disk| {
             disk.node_mut(ino.0)?.open += 1;
             Ok(())
@@ -386,9 +387,10 @@ impl Filesystem for Server {
         name: &OsStr,
         mode: u32,
         umask: u32,
-        _: i32,
+        flags: i32,
         reply: ReplyCreate,
     ) {
+        self.faults.opened(flags);
         let create_attrs = create_attrs(request, mode, umask);
         let created = self.disk.with(|disk| {
             self.faults.allocate()?;
@@ -485,7 +487,8 @@ impl Filesystem for Server {
         self.sync_inode(ino, data_only, reply);
     }
 
-    fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn opendir(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        self.faults.opened(flags.0);
         match self.list(ino.0) {
             Ok(entries) => {
                 let handle = self.handles.fetch_add(1, Ordering::Relaxed);

@@ -33,8 +33,8 @@ pub(super) struct Disks {
 struct Entry {
     disk: MountedDisk,
     spec: DiskSpec,
-    /// The node's working directory.
-    dir: PathBuf,
+    /// See [`likely_data_paths`].
+    paths: Vec<PathBuf>,
     /// Journal sequence number of the mount.
     seq: u64,
     /// The bytes of dirty mapped pages when the node became ready.
@@ -70,7 +70,7 @@ impl Disks {
                     Entry {
                         disk,
                         spec,
-                        dir: node.dir.clone(),
+                        paths: likely_data_paths(node),
                         seq,
                         mapped_when_ready: 0,
                     },
@@ -116,28 +116,22 @@ impl Disks {
     /// Starts watching the files that `process` has changed outside the disk of `node` and outside `logs`. Call this
     /// before a power loss.
     pub(super) async fn watch_outside(&self, node: &str, process: &Arc<Process>, logs: &Path) {
-        let paths = |it: &Entry| {
-            (
-                it.dir.clone(),
-                [&it.spec.mount, &it.spec.backing, logs].map(Path::to_owned),
-            )
+        let (paths, excluded) = {
+            let mounted = lock(&self.mounted);
+            let disks = mounted.values().flat_map(|it| [&*it.spec.mount, &it.spec.backing]);
+            let excluded: Vec<PathBuf> = disks.chain([logs]).map(Path::to_owned).collect();
+            (mounted.get(node).map(|it| it.paths.clone()), excluded)
         };
-        let (Some((dir, excluded)), Ok(faults)) = (lock(&self.mounted).get(node).map(paths), self.faults(node)) else {
+        let (Some(paths), Ok(faults)) = (paths, self.faults(node)) else {
             return;
         };
         let (process, since) = (Arc::clone(process), faults.ready_since());
         let watch = tokio::task::spawn_blocking(move || {
-            let excluded: Vec<PathBuf> = excluded.iter().filter_map(|it| resolve(it)).collect();
-            let open = process
-                .pids()
-                .into_iter()
-                .flat_map(|pid| open_files::writable(pid, &excluded));
-            Some(OutsideFiles::watch(
-                open.collect(),
-                &dir.canonicalize().ok()?,
-                &excluded,
-                since?,
-            ))
+            let resolved: Vec<PathBuf> = excluded.iter().filter_map(|it| resolve(it)).collect();
+            let excluded = [excluded, resolved].concat();
+            let pids = process.pids().into_iter();
+            let open = pids.flat_map(|pid| open_files::writable(pid, &excluded));
+            Some(OutsideFiles::watch(open.chain(paths).collect(), &excluded, since?))
         });
         let files = tokio::time::timeout(MAPPINGS_TIMEOUT, watch).await;
         faults.lost_power(files.ok().and_then(Result::ok).flatten().unwrap_or_default());
@@ -209,6 +203,17 @@ impl Disks {
             .map(|error| error.to_string())
             .collect()
     }
+}
+
+/// Returns the node's working directory, and the paths in its arguments and environment other than those above it.
+fn likely_data_paths(node: &NodeSpec) -> Vec<PathBuf> {
+    let words = node.args.iter().chain(node.env.values());
+    let words = words.flat_map(|it| it.split(|c: char| c.is_whitespace() || "=,:;\"'".contains(c)));
+    let named = words
+        .filter(|it| it.starts_with(['/', '.']))
+        .map(|it| node.dir.join(it));
+    let named = named.filter(|it| !node.dir.starts_with(it) && !it.ends_with(".."));
+    [node.dir.clone()].into_iter().chain(named).collect()
 }
 
 /// Resolves the parent of `path`. Resolving a mount point itself would call this process's own FUSE server.

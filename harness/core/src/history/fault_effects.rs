@@ -60,6 +60,8 @@ pub struct DiskRecovery {
     pub node: String,
     /// When this was recorded.
     pub at: Nanos,
+    /// Whether it listed a directory of its disk, or opened a file there for reading.
+    pub searched_disk: bool,
     /// Whether it read a file from its disk that it had changed since it first became ready.
     pub read_disk: bool,
     /// The largest such file that it read from outside its disk.

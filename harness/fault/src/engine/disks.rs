@@ -103,6 +103,7 @@ impl Shared {
                 system: self.nodes.system.name().to_owned(),
                 node,
                 at: self.clock.now(),
+                searched_disk: source.searched_disk,
                 read_disk: source.read_disk,
                 outside_file: file.map(|it| it.display().to_string()),
                 outside_bytes: bytes.unwrap_or(0),

@@ -185,7 +185,7 @@ pub struct ExpectEntry {
     /// For a negative scenario: the expected exit code. It does not affect how the run is checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<u8>,
-    /// For a negative scenario: checks that must all be violated.
+    /// For a negative scenario: checks that must all be violated. Like `exit`, this is for test suites.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub violates: Vec<String>,
 }

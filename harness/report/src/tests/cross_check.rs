@@ -88,6 +88,7 @@ fn power_loss(node: &str, last_write_ms: Option<u64>, bytes_written: u64) -> Eve
 
 fn recovery(node: &str, read_disk: bool, outside_bytes: u64) -> Event {
     Event::custom(DiskRecovery {
+        searched_disk: node != "logger",
         system: "main".to_owned(),
         node: node.to_owned(),
         at: Nanos::from_millis(9000),
@@ -127,6 +128,7 @@ fn power_loss_must_meet_the_data() {
         (restarted([false, true, false]), None),
         (vec![used("n1"), recovery("n1", false, 0)], None),
         (vec![used("n1"), recovery("n1", true, 1 << 20)], Some("n1")),
+        (vec![used("logger"), recovery("logger", false, 0)], Some("logger")),
         // A small state file.
         (vec![used("n1"), recovery("n1", true, 30)], None),
     ] {
