@@ -27,8 +27,8 @@ use crate::{
     host::{self, BoxFuture, Listener},
 };
 
-/// Number of gRPC worker threads.
-const GRPC_THREADS: usize = 2;
+/// Maximum gRPC worker threads. They get half of the processors, because more would only wake each other.
+const GRPC_THREADS_MAX: usize = 2;
 /// Time allowed for a graceful stop beyond the configured leader transfer time. The loop must persist every shard's
 /// state, possibly on a busy disk.
 const STOP_SLACK: Duration = Duration::from_secs(15);
@@ -271,8 +271,9 @@ impl Serving {
 
 /// Creates the gRPC runtime.
 pub(super) fn grpc_runtime() -> Result<Runtime, StartError> {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
     Builder::new_multi_thread()
-        .worker_threads(GRPC_THREADS)
+        .worker_threads((processors / 2).clamp(1, GRPC_THREADS_MAX))
         .thread_name("grpc")
         .enable_all()
         .build()
