@@ -444,6 +444,11 @@ impl RowBuilder<'_> {
     fn with_starved(&self, episode: &Episode, origin: Nanos, first_success: Measurement) -> Measurement {
         let starved = self.series.during(episode);
         let starved = starved.filter(|it| it.is_interruption && it.to > origin && is_affected(episode, it.first));
+        // Operations in flight when the next fault starts were scheduled before it.
+        let starved = starved.filter(|it| {
+            self.baseline
+                .is_none_or(|baseline| !episode.superseded(baseline.onset(it.first)))
+        });
         let Some(mut waited) = first_success.value().map(|ms| Duration::from_secs_f64(ms / 1e3)) else {
             return first_success;
         };

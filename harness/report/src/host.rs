@@ -19,8 +19,10 @@ use crate::{
     load::{LoadSummary, load_operations},
 };
 
-/// The share of the processors that other programs must use. One busy processor of two leaves enough.
+/// The share of the processors that other programs must use. One busy processor of two usually leaves enough.
 const OTHERS_MIN: f64 = 0.65;
+/// That share if the rest is not enough, so that a thread of the run waits most of the time.
+const OTHERS_MIN_IF_WAITING: f64 = 0.25;
 const PRESSURE_MIN: f64 = 0.25;
 const STEAL_MIN: f64 = 0.2;
 const DISK_LATENCY_MS_MIN: f64 = 100.0;
@@ -71,7 +73,9 @@ fn cpu_delay_ms(sample: &HostSample) -> Option<f64> {
         .or(sample.run_queue_ms.map(|it| it / length_ms(sample)))?;
     // The scheduler shares the processors among sessions, so many busy threads may get no more than one does.
     let is_crowded = sample.other_threads > Some(sample.processors);
-    let is_busy = is_crowded || sample.other_processors? >= f64::from(sample.processors) * OTHERS_MIN;
+    let is_waiting = sample.run_queue_ms > Some(length_ms(sample) / 2.0);
+    let share = if is_waiting { OTHERS_MIN_IF_WAITING } else { OTHERS_MIN };
+    let is_busy = is_crowded || sample.other_processors? >= f64::from(sample.processors) * share;
     (is_busy && pressure >= PRESSURE_MIN).then(|| sample.run_queue_ms.unwrap_or(pressure * length_ms(sample)))
 }
 

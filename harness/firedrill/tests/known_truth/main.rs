@@ -27,8 +27,8 @@ use target::{TARGETS, Target};
 
 const SEEDS: Range<u64> = 0..200;
 /// Later seeds with a rare shape, such as a relapse on a sparse key or a backlog that outlasts the load.
-const RARE_SEEDS: [u64; 18] = [
-    466, 605, 674, 703, 805, 996, 2030, 2100, 2155, 2397, 2580, 2947, 3582, 3599, 6414, 6678, 9338, 9601,
+const RARE_SEEDS: [u64; 19] = [
+    466, 605, 674, 703, 805, 996, 2030, 2100, 2155, 2397, 2580, 2947, 3582, 3599, 6414, 6678, 8174, 9338, 9601,
 ];
 /// Timers in virtual time fire on whole milliseconds, and a success takes the service time.
 const RESOLUTION: f64 = 8.0;

@@ -64,6 +64,13 @@ fn budget_that_the_host_may_have_broken_is_inconclusive() {
         (without_pressure, "other programs used 1.8 of 2 processors"),
         (
             HostSample {
+                run_queue_ms: Some(300.0),
+                ..busy(0.6)
+            },
+            "other programs used 0.6 of 2 processors (CPU pressure 90 %)",
+        ),
+        (
+            HostSample {
                 steal: 0.4,
                 ..busy(0.0)
             },
