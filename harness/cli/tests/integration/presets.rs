@@ -143,12 +143,13 @@ fn preset_file_is_relative_to_the_file_that_names_it() {
     let base_file = write("shared/base.yaml", base);
     let ours = write("shared/ours.yaml", "system: { preset: base.yaml, nodes: 4 }");
     let header = "version: 2\nname: x\ndescription: X.\n";
+    let outages = "outages: [{ at: 5s, for: 2s, effect: dead }]";
     let file = write(
         "x.yaml",
-        &format!("{header}system: {{ preset: shared/ours.yaml, zones: [a] }}"),
+        &format!("{header}system: {{ preset: shared/ours.yaml, {outages} }}"),
     );
     let loaded = scenario::load(file.as_ref()).unwrap();
-    let inline = format!("{header}{}", base.replace("nodes: 2", "nodes: 4, zones: [a]"));
+    let inline = format!("{header}{}", base.replace("2, outages: []", &format!("4, {outages}")));
     assert_eq!(loaded.scenario, scenario::read("x.yaml", &inline).unwrap().scenario);
     let elsewhere = scenario::read("/nowhere/x.yaml", &loaded.standalone_text()).unwrap();
     assert_eq!(elsewhere.scenario, loaded.scenario);
