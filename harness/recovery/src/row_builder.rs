@@ -101,6 +101,11 @@ pub(crate) fn tolerated(
     let mut longest: BTreeMap<usize, (Nanos, Duration)> = BTreeMap::new();
     for (at, length) in failures.chain(starved) {
         if next_start(outages, at, |it| (it.from, it.to)).is_none_or(|from| from > at) {
+            // What lies in an outage is counted there.
+            let end = at.plus(length);
+            let later = &outages[outages.partition_point(|it| it.from <= at)..];
+            let overlaps = later.iter().take_while(|it| it.from < end);
+            let length = length.saturating_sub(overlaps.map(|it| it.end(end).min(end).since(it.from)).sum());
             let known = longest
                 .entry(fault_starts.partition_point(|start| *start <= at))
                 .or_default();

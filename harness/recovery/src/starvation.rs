@@ -555,6 +555,24 @@ mod tests {
     }
 
     #[test]
+    fn wait_that_runs_into_an_outage_is_not_counted_twice() {
+        let samples = traffic(1000, |ms, sample| {
+            if ms == 5000 {
+                sample.done = at(11_000);
+            }
+        });
+        let outage = Outage {
+            from: at(5100),
+            to: Some(at(11_000)),
+            from_bound: 0,
+            to_bound: 0,
+        };
+        let series = Series::of(&samples, &BASELINE);
+        let tolerated = crate::row_builder::tolerated(&samples, &BASELINE, &series, &[outage], &[at(1000)]);
+        assert_eq!(tolerated, [(at(5000), Duration::from_millis(100))]);
+    }
+
+    #[test]
     fn retries_count_as_waiting_up_to_the_last_error() {
         let samples = traffic(1000, |ms, sample| {
             if ms == 5000 {
