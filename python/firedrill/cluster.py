@@ -55,6 +55,8 @@ class Cluster:
     def start_load(self, function, *, rate, read_back=None, timeout=2):
         """Calls `function(id)` `rate` times per second, each in its own thread, until `finish`.
 
+        Returns once the baseline is measured, so that a fault follows at once. Raises `Inconclusive` if there is none.
+
         Returning counts as acknowledged and raising `Rejected` as failed. Any other exception, returning False and taking
         more than `timeout` seconds leave the outcome unknown. If `function` stores `id`, pass `read_back`, which returns
         all stored ids. A write that is acknowledged after its timeout must be among them too.
@@ -65,6 +67,7 @@ class Cluster:
         schedule = self._call("StartCallerLoad", rate=rate, writes=read_back is not None)
         self._has_load, self._read_back = True, read_back
         self._load = Load(function, schedule, timeout, self._now, self._submit)
+        self.wait_steady()
 
     def write(self, function):
         """Calls `function(id)` once, to store a new id, and returns whether it was acknowledged.
@@ -79,7 +82,10 @@ class Cluster:
         return operation.outcome == cluster_pb2.OUTCOME_OK
 
     def wait_steady(self):
-        """Waits for the baseline. The first fault does this by itself. Raises `Inconclusive` if there is none."""
+        """Waits for the baseline. `start_load` and the first fault do this by themselves.
+
+        Raises `Inconclusive` if there is none.
+        """
         if not self._is_steady:
             self._call("WaitForSteadyState", timeout=None)
             self._is_steady = True
