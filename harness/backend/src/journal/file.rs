@@ -46,8 +46,11 @@ struct OpenFile {
 /// everything marked with a run's id, so two runs must never share one.
 #[must_use]
 pub fn unique_run(name: &str) -> String {
-    let since_boot = RunClock::start().origin_monotonic_ns();
-    format!("{name}-{}-{since_boot}", std::process::id())
+    // Two threads can read the same time.
+    static LAST: Mutex<u64> = Mutex::new(0);
+    let mut last = lock(&LAST);
+    *last = RunClock::start().origin_monotonic_ns().max(*last + 1);
+    format!("{name}-{}-{last}", std::process::id())
 }
 
 impl Journal {
