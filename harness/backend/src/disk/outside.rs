@@ -55,6 +55,7 @@ impl OutsideFiles {
             if paths.insert(path.clone()) && is_private {
                 let entries = fs::read_dir(path).into_iter().flatten().flatten();
                 entries.take(ENTRIES_MAX).for_each(|it| queue.push_front(it.path()));
+                queue.truncate(ENTRIES_MAX);
             }
         }
         let inotify = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok();

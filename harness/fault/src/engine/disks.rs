@@ -94,7 +94,10 @@ impl Shared {
 
     /// Records where each node that lost power has found its data.
     pub(super) fn record_recovery_sources(&self) {
-        for node in self.nodes.backend.running() {
+        // A node may have been stopped or removed since its restart.
+        let mut nodes = self.nodes.backend.running();
+        nodes.extend(self.nodes.system.topology().nodes.iter().map(|it| it.name.clone()));
+        for node in nodes {
             let Ok(Some(source)) = self.nodes.backend.disk_faults(&node).map(|it| it.recovery_source()) else {
                 continue;
             };

@@ -338,7 +338,7 @@ impl Engine {
         healed.await?
     }
 
-    /// Records where each running node that lost power has found its data. Call this after the final read.
+    /// Records where each node that lost power has found its data. Call this after the final read.
     pub fn record_recovery_sources(&self) {
         self.shared.record_recovery_sources();
     }
