@@ -85,7 +85,7 @@ simulate() {
 # assert_lacks BACKEND: the README's build has no optional backends, and must say how to get one.
 assert_lacks() {
   local code=0
-  "$firedrill" run --backend "$1" scenarios/fault/leader-kill.yaml 2>"$out/refusal" || code=$?
+  "$firedrill" run --backend "$1" scenarios/chat/fault/leader-kill.yaml 2>"$out/refusal" || code=$?
   [ "$code" = 4 ] && grep -qe "--features $1" "$out/refusal" || { cat "$out/refusal"; return 1; }
 }
 

@@ -36,7 +36,7 @@ def etcd_pods():
 @case
 def leader_kill(cluster):
     cluster.install()
-    run = cluster.run("fault/leader-kill")
+    run = cluster.run("chat/fault/leader-kill")
     result = run.ends(0, "sent SIGKILL")
     [restart] = result["pod_restarts"]
     assert restart["held_ms"] > 3500 and restart["scheduling_and_start_ms"] > 0, restart
@@ -48,7 +48,7 @@ def leader_kill(cluster):
 @case
 def partition(cluster):
     cluster.install()
-    run = cluster.run("fault/majority-partition")
+    run = cluster.run("chat/fault/majority-partition")
     run.prints("did not arrive").until("a rule in a pod", cluster.faults)
     result = run.ends(0)
     gap = max(row["worst_gap_ms"] or 0 for row in result["recovery"] if row["class"] == "send")
@@ -123,7 +123,7 @@ def mutual_tls(cluster):
 def faults(cluster):
     cluster.install()
     cluster.reset_etcd()
-    cluster.run("fault/one-way-partition").ends(0, "were blocked")
+    cluster.run("chat/fault/one-way-partition").ends(0, "were blocked")
     run = on_etcd(
         cluster,
         "{ at: 1s, freeze: leader, heal_after: 3s }",
@@ -247,7 +247,7 @@ def outage(cluster):
 @case
 def shard_migration(cluster):
     cluster.install()
-    cluster.run("migration/move-shard").ends(0)
+    cluster.run("chat/migration/move-shard").ends(0)
 
 
 @case
@@ -265,7 +265,7 @@ def crashes(cluster):
         lambda: on_etcd(cluster, f"{{ at: 0s, freeze: {on_follower}, heal_after: 60s }}").prints("is frozen"),
         lambda: on_etcd(cluster, f"{{ at: 0s, isolate: {{ target: {on_follower} }}, heal_after: 60s }}").prints("did not arrive"),
         lambda: on_etcd(cluster, "{ at: 0s, bandwidth: { from: all, to: all, bytes_per_second: 99000 }, heal_after: 60s }").prints("throttled"),
-        lambda: cluster.run("fault/leader-freeze", ("heal_after: 4s", "heal_after: 60s")).prints("is frozen"),
+        lambda: cluster.run("chat/fault/leader-freeze", ("heal_after: 4s", "heal_after: 60s")).prints("is frozen"),
         lambda: cluster.run("kubernetes/chat-drain-host").prints("evict n"),
     ]
     undo_times = []

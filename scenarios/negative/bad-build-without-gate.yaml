@@ -2,7 +2,7 @@
 version: 2
 name: bad-build-without-gate
 description: >-
-  Must fail. The build from bad-build-stopped reaches every node without a health gate, and all sends fail, as in May
+  Must fail. The build from bad-build-rolled-back reaches every node without a health gate, and all sends fail, as in May
   2017.
 seed: 1
 system: { kind: messaging, nodes: 3, shards: 3 }

@@ -38,7 +38,7 @@ scope:
     - no acknowledged message is lost, duplicated or reordered
   not_covered:
     - the command and the audit that passed it; only their effect is modelled
-    - the 30-fold load on external DNS resolvers and its effect on other platforms (see overload/shared-directory.yaml)
+    - the 30-fold load on external DNS resolvers and its effect on other platforms (see chat/overload/shared-directory.yaml)
     - power draw and caches of data centres that return from idle
     - one of the three services recovering last
     - partial service within a zone

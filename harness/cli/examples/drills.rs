@@ -6,6 +6,6 @@
 use firedrill_chat as _;
 
 pub(crate) fn main() -> std::process::ExitCode {
-    let dir = std::env::var_os("DRILLS").unwrap_or_else(|| "scenarios/fault".into());
+    let dir = std::env::var_os("DRILLS").unwrap_or_else(|| "scenarios/chat/fault".into());
     firedrill::suite::directory(dir)
 }

@@ -57,7 +57,7 @@ Start here:
                                             reproduce the 2014 WhatsApp outage
   firedrill doctor                          check this machine's prerequisites
   firedrill list scenarios                  list the available scenarios
-  firedrill plan scenarios/fault/leader-kill.yaml
+  firedrill plan scenarios/chat/fault/leader-kill.yaml
                                             show the timeline without running it
   firedrill explain leader-kill             describe a scenario, fault, check or metric
   firedrill new my-drill                    create a commented scenario file

@@ -49,7 +49,7 @@ Examples:
                                             run it in the cluster of your kubeconfig; see docs/kubernetes.md
   firedrill run leader-kill --metrics-listen 127.0.0.1:9464
                                             let Prometheus scrape the run; OTEL_EXPORTER_OTLP_ENDPOINT exports traces
-  firedrill run scenarios/fault/*.yaml --format github
+  firedrill run scenarios/chat/fault/*.yaml --format github
                                             in CI: annotate the failed expectation of each run that did not pass,
                                             and add all runs to the job summary
 

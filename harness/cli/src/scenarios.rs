@@ -22,8 +22,10 @@ pub(crate) static BUILT_IN: OnceLock<&Dir<'static>> = OnceLock::new();
 
 /// Returns the paths of the built-in scenarios.
 pub(crate) fn built_in() -> Vec<PathBuf> {
-    let groups = BUILT_IN.get().into_iter().flat_map(|root| root.dirs());
-    let groups = groups.filter(|group| !group.path().ends_with(scenario::PRESETS_DIR));
+    let mut groups: Vec<&Dir<'_>> = BUILT_IN.get().into_iter().flat_map(|root| root.dirs()).collect();
+    groups.retain(|group| !group.path().ends_with(scenario::PRESETS_DIR));
+    let subgroups = groups.iter().flat_map(|group| group.dirs());
+    let groups = groups.iter().copied().chain(subgroups);
     let paths = groups.flat_map(Dir::files).map(|file| file.path());
     let scenarios = paths.filter(|path| path.extension().is_some_and(|extension| extension == "yaml"));
     scenarios

@@ -30,7 +30,7 @@ Examples:
                                                   accept callers from other machines
   grpcurl -plaintext 127.0.0.1:7414 list          gRPC reflection and health checks need no token
 
-  firedrill run --controller http://127.0.0.1:7414 scenarios/fault/leader-kill.yaml
+  firedrill run --controller http://127.0.0.1:7414 scenarios/chat/fault/leader-kill.yaml
                                                   run a scenario on this controller
 
 Callers need a bearer token. They can start the chat service and what the --allow options name. Runs are written below

@@ -16,7 +16,7 @@ use crate::{
 
 const EXAMPLES: &str = "\
 Examples:
-  firedrill validate scenarios/fault/leader-kill.yaml
+  firedrill validate scenarios/chat/fault/leader-kill.yaml
   firedrill validate scenarios/                 validate every .yaml file below scenarios/
   firedrill validate --format github my/*.yaml  annotate errors in a pull request
 

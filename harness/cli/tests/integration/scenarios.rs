@@ -328,7 +328,7 @@ fn every_fault_has_a_scenario() {
 
 #[test]
 fn every_operation_has_a_migration_scenario() {
-    let scenarios = ["migration", "systems", "kubernetes"].map(of);
+    let scenarios = ["chat/migration", "systems", "kubernetes"].map(of);
     let steps = scenarios
         .iter()
         .flatten()
@@ -342,6 +342,6 @@ fn every_operation_has_a_migration_scenario() {
         .collect();
     assert!(
         missing.is_empty(),
-        "no scenario in migration/, systems/ or kubernetes/ has {missing:?}"
+        "no scenario in chat/migration/, systems/ or kubernetes/ has {missing:?}"
     );
 }

@@ -39,7 +39,7 @@ fn revert(mitigation: &mut SystemEntry, outage: &SystemEntry, key: &str) -> bool
 /// Each mitigation, its outage, and the system key that it changes.
 const MITIGATIONS: &[(&str, &str, Option<&str>)] = &[
     ("whatsapp-2014-two-networks", "whatsapp-2014-vlan", None),
-    ("whatsapp-2014-migration-taken-back", "whatsapp-2014-migration", None),
+    ("whatsapp-2014-migration-aborted", "whatsapp-2014-migration", None),
     ("whatsapp-2014-digests", COLD_START, Some("registry")),
     ("whatsapp-2017-health-gate", "whatsapp-2017-bad-update", None),
     (
@@ -47,7 +47,7 @@ const MITIGATIONS: &[(&str, &str, Option<&str>)] = &[
         "whatsapp-2017-latest-version",
         None,
     ),
-    ("telegram-2021-way-around", "telegram-2021-surge", Some("discovery")),
+    ("telegram-2021-reroute", "telegram-2021-surge", Some("discovery")),
 ];
 
 #[test]
