@@ -12,7 +12,7 @@ use chat_state::{
     placement,
     storage::StorageError,
 };
-use firedrill_proto::chat::v1::{BeginGenerationCommand, Command, Goodbye, command, peer_message::Message};
+use firedrill_proto::chat::v1::{BeginGenerationCommand, Command, ShutdownNotice, command, peer_message::Message};
 use rand::RngExt as _;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -430,11 +430,11 @@ impl Node {
         let tried = BTreeMap::new();
         self.stopping = Some(Stopping { until, tried });
         for peer in self.config.others() {
-            let notice = Goodbye {
+            let notice = ShutdownNotice {
                 stopping: true,
-                ..Goodbye::default()
+                ..ShutdownNotice::default()
             };
-            self.net.send(peer, 0, Message::Goodbye(notice));
+            self.net.send(peer, 0, Message::ShutdownNotice(notice));
         }
         self.transfer_leaderships(now);
     }
@@ -505,7 +505,7 @@ impl Node {
         self.stopping.as_ref().is_some_and(|stopping| stopping.until <= now)
     }
 
-    /// Sends `Goodbye` for the groups that this node still leads, and persists everything.
+    /// Sends `ShutdownNotice` for the groups that this node still leads, and persists everything.
     fn close(&mut self) -> Result<(), NodeError> {
         let led = self.replicas_mut().filter(|(_, replica, _)| replica.is_leader());
         let led: Vec<_> = led
@@ -513,11 +513,11 @@ impl Node {
             .collect();
         for (id, term, voters) in led {
             for peer in voters.into_iter().filter(|peer| *peer != self.config.node) {
-                let goodbye = Goodbye {
+                let shutdown_notice = ShutdownNotice {
                     term,
-                    ..Goodbye::default()
+                    ..ShutdownNotice::default()
                 };
-                self.net.send(peer, id, Message::Goodbye(goodbye));
+                self.net.send(peer, id, Message::ShutdownNotice(shutdown_notice));
             }
         }
         self.net.flush(&*self.transport);

@@ -311,10 +311,10 @@ impl Cluster {
     }
 
     /// Applies a scheduled action, and counts it if it took effect.
-    pub(crate) fn act(&self, act: &Action) {
-        self.world.trace.event(format_args!("{act:?}"));
+    pub(crate) fn action(&self, action: &Action) {
+        self.world.trace.event(format_args!("{action:?}"));
         let nodes = self.options.nodes;
-        let took_effect = match act {
+        let took_effect = match action {
             Action::Heal => {
                 self.world.net.heal();
                 true
@@ -369,7 +369,7 @@ impl Cluster {
             Action::Stop(victim) => self.stop(self.resolve(*victim)),
         };
         if took_effect {
-            *self.inner.borrow_mut().fault_counts.entry(act.kind()).or_default() += 1;
+            *self.inner.borrow_mut().fault_counts.entry(action.kind()).or_default() += 1;
         }
     }
 

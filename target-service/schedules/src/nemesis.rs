@@ -83,7 +83,7 @@ pub struct Step {
     /// Time since the start of the run.
     pub at: Duration,
     /// The action.
-    pub act: Action,
+    pub action: Action,
 }
 
 /// Returns a schedule up to `end` for `nodes` nodes (ids from 1) and `shards` shards. The caller must heal any
@@ -93,10 +93,10 @@ pub fn schedule(rng: &mut ChaCha8Rng, nodes: u64, shards: u32, end: Duration) ->
     let mut steps = Vec::new();
     let mut at = Duration::from_millis(rng.random_range(400..1500));
     while at < end {
-        let act = act(rng, nodes, shards);
+        let action = action(rng, nodes, shards);
         // Usually restart stopped nodes soon, or little else would be tested.
         let restart = matches!(
-            act,
+            action,
             Action::Crash(_)
                 | Action::PowerLoss(_)
                 | Action::CutPower(..)
@@ -104,12 +104,12 @@ pub fn schedule(rng: &mut ChaCha8Rng, nodes: u64, shards: u32, end: Duration) ->
                 | Action::FailSync(_)
                 | Action::Stop(_)
         );
-        steps.push(Step { at, act });
+        steps.push(Step { at, action });
         if restart && rng.random_bool(0.7) {
             let after = rng.random_range(1..1200);
             steps.push(Step {
                 at: at + Duration::from_millis(after),
-                act: Action::Restart,
+                action: Action::Restart,
             });
         }
         at += Duration::from_millis(rng.random_range(20..900));
@@ -118,7 +118,7 @@ pub fn schedule(rng: &mut ChaCha8Rng, nodes: u64, shards: u32, end: Duration) ->
     steps
 }
 
-fn act(rng: &mut ChaCha8Rng, nodes: u64, shards: u32) -> Action {
+fn action(rng: &mut ChaCha8Rng, nodes: u64, shards: u32) -> Action {
     let node = rng.random_range(1..=nodes);
     let victim = if rng.random_bool(0.5) {
         Victim::LeaderOf(rng.random_range(0..shards))
@@ -165,7 +165,7 @@ mod tests {
         let make = |seed| schedule(&mut Streams::new(seed).stream("nemesis"), 3, 2, end);
         assert_eq!(make(7), make(7));
         assert_ne!(make(7), make(8));
-        let kinds: BTreeSet<_> = (0..40).flat_map(make).map(|step| step.act.kind()).collect();
+        let kinds: BTreeSet<_> = (0..40).flat_map(make).map(|step| step.action.kind()).collect();
         assert_eq!(kinds.len(), 16, "{kinds:?}");
     }
 }

@@ -107,7 +107,7 @@ async fn run(options: &SimOptions) -> Outcome {
     let mut nemesis = streams.stream("nemesis");
     for step in schedule(&mut nemesis, options.nodes, options.shards, options.faults) {
         clock.sleep_until(step.at).await;
-        cluster.act(&step.act);
+        cluster.action(&step.action);
     }
     // Liveness phase: heal everything, then require convergence.
     trace.event(format_args!("faults end"));

@@ -48,7 +48,7 @@ impl Attachment {
         Self {
             phone_suffix,
             last_move: moves.filter_map(|it| Some(it.operation.as_ref()?.id)).max(),
-            last_handoff: placements.flat_map(|it| &it.hand_overs).map(|it| it.id).max(),
+            last_handoff: placements.flat_map(|it| &it.handoffs).map(|it| it.id).max(),
         }
     }
 
@@ -191,7 +191,7 @@ fn is_migrating(placement: &PlacementStatus) -> bool {
     let migrations = placement.migrations.iter().filter_map(|it| it.migration.as_ref());
     let mut phases = (moves.map(|it| it.phase()))
         .chain(migrations.map(|it| it.phase()))
-        .chain(placement.hand_overs.iter().map(|it| it.phase()));
+        .chain(placement.handoffs.iter().map(|it| it.phase()));
     phases.any(|phase| !matches!(phase, OperationPhase::Done | OperationPhase::Aborted))
 }
 

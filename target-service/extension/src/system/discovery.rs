@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use firedrill_core::base::RunClock;
-use firedrill_proto::chat::v1::{DistortRequest, DistortionKind};
+use firedrill_proto::chat::v1::{OverrideKind, SetOverrideRequest};
 use firedrill_system::SystemError;
 use target_service::{client::DiscoveryServiceClient, discovery::Answer};
 
@@ -25,29 +25,29 @@ pub(super) async fn set(
     discovery: &DiscoveryServiceClient,
     response_override: Option<&DiscoveryOverride>,
 ) -> Result<String, SystemError> {
-    let mut request = DistortRequest {
-        for_ms: u64::try_from(FAULT_DURATION_MAX.as_millis()).unwrap_or(u64::MAX),
-        ..DistortRequest::default()
+    let mut request = SetOverrideRequest {
+        duration_ms: u64::try_from(FAULT_DURATION_MAX.as_millis()).unwrap_or(u64::MAX),
+        ..SetOverrideRequest::default()
     };
     let kind = match response_override {
-        None => DistortionKind::None,
-        Some(DiscoveryOverride::Empty) => DistortionKind::Empty,
-        Some(DiscoveryOverride::Stale) => DistortionKind::Stale,
+        None => OverrideKind::None,
+        Some(DiscoveryOverride::Empty) => OverrideKind::Empty,
+        Some(DiscoveryOverride::Stale) => OverrideKind::Stale,
         Some(DiscoveryOverride::Poison) => {
             DEAD_ADDRESS.clone_into(&mut request.address);
-            DistortionKind::Poison
+            OverrideKind::Poison
         }
         Some(DiscoveryOverride::Without(names)) => {
             request.names.clone_from(names);
-            DistortionKind::Without
+            OverrideKind::Without
         }
         Some(DiscoveryOverride::Ttl(ttl)) => {
             request.ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-            DistortionKind::Ttl
+            OverrideKind::Ttl
         }
     };
     request.kind = kind.into();
-    let result = discovery.distort(request).await;
+    let result = discovery.set_override(request).await;
     result.map_err(|error| SystemError::context("the discovery service rejected the request", error))?;
     Ok(format!("the discovery service was set to {}", kind.as_str_name()))
 }
@@ -63,7 +63,7 @@ pub(super) async fn verify(
         let observed = match (discovery.resolve().await, discovery.status().await) {
             (Ok(answer), Ok(status)) => {
                 let description = describe(&answer);
-                if matches_override(response_override, &answer, status.distortion(), status.live) {
+                if matches_override(response_override, &answer, status.active_override(), status.live) {
                     return Ok(description);
                 }
                 description
@@ -104,20 +104,20 @@ pub(super) async fn wait_until_listed(
 fn matches_override(
     response_override: Option<&DiscoveryOverride>,
     answer: &Answer,
-    kind: DistortionKind,
+    kind: OverrideKind,
     live: u64,
 ) -> bool {
     let endpoints = &answer.endpoints;
     match response_override {
-        None => kind == DistortionKind::None && (live == 0 || !endpoints.is_empty()),
+        None => kind == OverrideKind::None && (live == 0 || !endpoints.is_empty()),
         Some(DiscoveryOverride::Empty) => endpoints.is_empty(),
-        Some(DiscoveryOverride::Stale) => kind == DistortionKind::Stale,
+        Some(DiscoveryOverride::Stale) => kind == OverrideKind::Stale,
         Some(DiscoveryOverride::Poison) => {
             !endpoints.is_empty() && endpoints.iter().all(|endpoint| endpoint.address == DEAD_ADDRESS)
         }
         Some(DiscoveryOverride::Without(names)) => {
             let without: BTreeSet<&String> = names.iter().collect();
-            kind == DistortionKind::Without && endpoints.iter().all(|endpoint| !without.contains(&endpoint.name))
+            kind == OverrideKind::Without && endpoints.iter().all(|endpoint| !without.contains(&endpoint.name))
         }
         Some(DiscoveryOverride::Ttl(ttl)) => answer.ttl == *ttl,
     }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use firedrill_proto::chat::v1::{AcquitRequest, OpenRequest, OpenResponse, PresenceRequest, Thread as WireThread};
+use firedrill_proto::chat::v1::{
+    OpenRequest, OpenResponse, PresenceRequest, Thread as WireThread, UpdateReceiptRequest,
+};
 use firedrill_workload::client::AttemptResult;
 
 use super::{
@@ -34,14 +36,14 @@ impl InboxClient for ChatOverGrpc {
         timeout: Duration,
     ) -> AttemptResult<Marks> {
         let entry = self.call_client(lane_of(caller), timeout).await;
-        let request = AcquitRequest {
+        let request = UpdateReceiptRequest {
             caller: Some(wire_caller(caller)),
             conversation,
             delivered,
             read,
             epoch: 0,
         };
-        self.attempt_result(&entry, entry.client.acquit(request).await, |response| Marks {
+        self.attempt_result(&entry, entry.client.update_receipt(request).await, |response| Marks {
             delivered: response.delivered,
             read: response.read,
             unread: response.unread,
@@ -59,7 +61,7 @@ impl InboxClient for ChatOverGrpc {
             let devices = response.devices.iter().map(|device| OnlineStatus {
                 device: device.device,
                 online: device.online,
-                owed: device.owed,
+                owed: device.unacknowledged,
             });
             devices.collect()
         })

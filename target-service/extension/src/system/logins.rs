@@ -91,7 +91,7 @@ pub(super) async fn verify(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>
 fn matches_request(limit: &LoginLimitStatus, wanted: &RampLoginsRequest) -> bool {
     let same = |one: f64, other: f64| (one - other).abs() <= RATE_TOLERANCE;
     if wanted.configured {
-        return !limit.by_operator && limit.over_ms == 0 && same(limit.per_second, limit.configured_per_second.into());
+        return !limit.overridden && limit.over_ms == 0 && same(limit.per_second, limit.configured_per_second.into());
     }
     let reported = (limit.from_per_second, limit.to_per_second, limit.over_ms);
     let requested = (wanted.from_per_second, wanted.to_per_second, wanted.over_ms);
@@ -101,14 +101,14 @@ fn matches_request(limit: &LoginLimitStatus, wanted: &RampLoginsRequest) -> bool
         let (from, to) = (f64::from(limit.from_per_second), f64::from(limit.to_per_second));
         (to - from).mul_add(share, from)
     };
-    let (one, other) = (at(limit.passed_ms), at(limit.passed_ms + 1));
+    let (one, other) = (at(limit.elapsed_ms), at(limit.elapsed_ms + 1));
     let on_the_line =
         limit.per_second >= one.min(other) - RATE_TOLERANCE && limit.per_second <= one.max(other) + RATE_TOLERANCE;
-    limit.by_operator && reported == requested && on_the_line
+    limit.overridden && reported == requested && on_the_line
 }
 
 fn describe(limit: &LoginLimitStatus) -> String {
-    let source = if limit.by_operator {
+    let source = if limit.overridden {
         "an operator"
     } else {
         "its configuration"
@@ -120,7 +120,7 @@ fn describe(limit: &LoginLimitStatus) -> String {
     let (from, to) = (limit.from_per_second, limit.to_per_second);
     format!(
         "admits {rate}, {} of {} ms into the ramp from {from}/s to {to}/s set by {source}",
-        limit.passed_ms, limit.over_ms
+        limit.elapsed_ms, limit.over_ms
     )
 }
 
@@ -149,11 +149,11 @@ mod tests {
             from_per_second: 2,
             to_per_second: 21,
             over_ms: 10_000,
-            passed_ms: 5000,
-            by_operator: true,
+            elapsed_ms: 5000,
+            overridden: true,
             configured_per_second: 40,
-            let_in: 3,
-            turned_away: 4,
+            admitted: 3,
+            deferred: 4,
         }
     }
 
@@ -174,13 +174,13 @@ mod tests {
         assert!(matches_request(&mid_ramp(), &requested));
         let end = LoginLimitStatus {
             per_second: 21.0,
-            passed_ms: 10_000,
+            elapsed_ms: 10_000,
             ..mid_ramp()
         };
         assert!(matches_request(&end, &requested));
         for mismatch in [
             LoginLimitStatus {
-                by_operator: false,
+                overridden: false,
                 ..mid_ramp()
             },
             LoginLimitStatus {
@@ -212,15 +212,15 @@ mod tests {
             from_per_second: 40,
             to_per_second: 40,
             over_ms: 0,
-            passed_ms: 0,
-            by_operator: false,
+            elapsed_ms: 0,
+            overridden: false,
             ..mid_ramp()
         };
         assert!(matches_request(&over, &reset));
         for mismatch in [
             mid_ramp(),
             LoginLimitStatus {
-                by_operator: true,
+                overridden: true,
                 ..over
             },
             LoginLimitStatus {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use firedrill_core::{base::RunClock, target::NodeName};
 use firedrill_proto::chat::v1::{
     AddNodes, DrainNodes, DrainZone, MigrationGoal, MoveCluster, MoveLeader, MoveReplicaRequest, MoveShards,
-    NodeAddress, Place, Rebalance, RemoveNodes, ReturnZone, RollOut, RollOutStage, SplitShard, SpreadLeaders,
+    NodeAddress, NodeSelector, Rebalance, RemoveNodes, ReturnZone, RollOut, RollOutStage, SplitShard, SpreadLeaders,
     StartOperationRequest, Throttle as Limits, migration_goal::Goal as Asked, start_operation_request::Operation,
 };
 use target_service::{
@@ -203,8 +203,8 @@ fn limits(throttle: Throttle) -> Limits {
     }
 }
 
-fn place(nodes: &[NodeName]) -> Result<Place, SystemError> {
-    Ok(Place {
+fn place(nodes: &[NodeName]) -> Result<NodeSelector, SystemError> {
+    Ok(NodeSelector {
         nodes: ids(nodes)?,
         zone: String::new(),
     })

@@ -11,8 +11,8 @@ use firedrill_core::{
     target::{NodeName, group_of},
 };
 use firedrill_proto::chat::v1::{
-    BackupStatus, ClusterMove, Migration, MigrationStatus, OperationPhase, OperationStatus, PlacementOperation,
-    PlacementStatus, Role, SlotHandOver, StatusResponse, migration_goal::Goal,
+    BackupStatus, ClusterMove, HandoffOperation, Migration, MigrationStatus, OperationPhase, OperationStatus,
+    PlacementOperation, PlacementStatus, Role, StatusResponse, migration_goal::Goal,
 };
 use target_service::client::Client;
 use tokio::task::JoinSet;
@@ -98,7 +98,7 @@ enum FoundOperation<'a> {
     Move(&'a OperationStatus, &'a PlacementOperation),
     Migration(&'a MigrationStatus, &'a Migration),
     Cluster(&'a ClusterMove),
-    Handoff(&'a SlotHandOver),
+    Handoff(&'a HandoffOperation),
 }
 
 fn find_operation(placement: &PlacementStatus, number: u64) -> Option<FoundOperation<'_>> {
@@ -106,7 +106,7 @@ fn find_operation(placement: &PlacementStatus, number: u64) -> Option<FoundOpera
     let mut moves = moves.filter_map(|it| Some(FoundOperation::Move(it, it.operation.as_ref()?)));
     let many = placement.migrations.iter();
     let mut many = many.filter_map(|it| Some(FoundOperation::Migration(it, it.migration.as_ref()?)));
-    let mut slots = placement.hand_overs.iter().map(FoundOperation::Handoff);
+    let mut slots = placement.handoffs.iter().map(FoundOperation::Handoff);
     let own = |known: &FoundOperation<'_>| match known {
         FoundOperation::Move(_, it) => it.id == number,
         FoundOperation::Migration(_, it) => it.id == number,
@@ -189,7 +189,7 @@ fn of_migration(
         },
         source,
         target,
-        waits_for: Some(status.waits_for.clone()).filter(|why| !why.is_empty()),
+        waits_for: Some(status.blocked_on.clone()).filter(|why| !why.is_empty()),
         ended: ended(node_report, it.id, it.phase(), &it.reason),
         ..OperationProgress::default()
     }
@@ -217,9 +217,9 @@ fn of_cluster(node_reports: &[NodeReport], node_report: &NodeReport, it: &Cluste
 
 /// Returns the progress of a handoff. Items are the records copied to the target, and the total is known only once all
 /// are copied.
-fn of_handoff(node_reports: &[NodeReport], node_report: &NodeReport, it: &SlotHandOver) -> OperationProgress {
+fn of_handoff(node_reports: &[NodeReport], node_report: &NodeReport, it: &HandoffOperation) -> OperationProgress {
     let mut reported = node_report.placement.slot_reports.iter();
-    let reported = reported.find(|reported| (reported.shard, reported.hand_over) == (it.from_shard, it.id));
+    let reported = reported.find(|reported| (reported.shard, reported.handoff_id) == (it.from_shard, it.id));
     let records = reported.map_or(0, |reported| reported.records).max(it.records);
     let counted = it.records > 0 || reported.is_some_and(|reported| reported.copied);
     let marked = it.phases.last().map_or(0, |mark| mark.bytes);
@@ -271,9 +271,12 @@ fn sources_and_targets(
     if !running.is_empty() {
         return of_moves(&running);
     }
-    if !it.wishes.is_empty() {
-        let from = it.wishes.iter().filter_map(|wish| leader_of(node_reports, wish.shard));
-        let to = it.wishes.iter().map(|wish| wish.to);
+    if !it.leader_transfers.is_empty() {
+        let from = it
+            .leader_transfers
+            .iter()
+            .filter_map(|transfer| leader_of(node_reports, transfer.shard));
+        let to = it.leader_transfers.iter().map(|transfer| transfer.to);
         return (from.collect(), names(to.collect()));
     }
     let goal_nodes = names(it.nodes.clone());
@@ -324,7 +327,7 @@ fn ended(node_report: &NodeReport, number: u64, phase: OperationPhase, reason: &
 #[cfg(test)]
 mod tests {
     use firedrill_proto::chat::v1::{
-        AddNodes, DrainNodes, LeaderWish, MigrationGoal, MoveReport, MoveShards, PhaseMark, Rebalance, ReturnZone,
+        AddNodes, DrainNodes, LeaderTransfer, MigrationGoal, MoveReport, MoveShards, PhaseStart, Rebalance, ReturnZone,
         SlotReport, SpreadLeaders,
     };
 
@@ -432,7 +435,7 @@ mod tests {
         let mut leader = node_report("n2", 9, true, operations);
         leader.placement.migrations = vec![MigrationStatus {
             migration: Some(migration),
-            waits_for: "shard 1 has no target".to_owned(),
+            blocked_on: "shard 1 has no target".to_owned(),
         }];
         leader.led.insert(1, 4);
         let mut former = node_report("n5", 6, false, Vec::new());
@@ -496,7 +499,7 @@ mod tests {
             Goal::SpreadLeaders(SpreadLeaders::default()),
             OperationPhase::MoveLeaders,
         );
-        spread.wishes = vec![LeaderWish { shard: 1, to: 5 }];
+        spread.leader_transfers = vec![LeaderTransfer { shard: 1, to: 5 }];
         let progress = migration_progress(spread, Vec::new());
         assert_eq!(progress.phase, "move_leaders");
         assert_eq!(
@@ -532,13 +535,13 @@ mod tests {
     }
 
     /// Returns the progress of handoff 7 from shard 1 to shard 2, as reported by the placement leader and a follower.
-    fn handoff_progress(hand_over: SlotHandOver, reported: Vec<SlotReport>) -> OperationProgress {
+    fn handoff_progress(handoff: HandoffOperation, reported: Vec<SlotReport>) -> OperationProgress {
         let mut leader = node_report("n2", 9, true, Vec::new());
-        leader.placement.hand_overs = vec![SlotHandOver {
+        leader.placement.handoffs = vec![HandoffOperation {
             id: 7,
             from_shard: 1,
             to_shard: 2,
-            ..hand_over
+            ..handoff
         }];
         let mut follower = NodeReport {
             placement: PlacementStatus {
@@ -555,17 +558,17 @@ mod tests {
 
     #[test]
     fn handoff_source_and_target_are_shard_leaders() {
-        let report = |shard, hand_over, copied| SlotReport {
+        let report = |shard, handoff_id, copied| SlotReport {
             shard,
-            hand_over,
+            handoff_id,
             records: 40,
             bytes: 9000,
             copied,
             ..SlotReport::default()
         };
-        let copying = || SlotHandOver {
+        let copying = || HandoffOperation {
             phase: OperationPhase::Copy.into(),
-            ..SlotHandOver::default()
+            ..HandoffOperation::default()
         };
         // Reports from another shard or for an earlier handoff are ignored.
         let progress = handoff_progress(copying(), vec![report(2, 7, true), report(1, 7, false)]);
@@ -582,14 +585,14 @@ mod tests {
             amounts(handoff_progress(copying(), vec![report(1, 6, true)]).done),
             (0, 0, 0)
         );
-        let over = SlotHandOver {
+        let over = HandoffOperation {
             phase: OperationPhase::Done.into(),
             records: 44,
-            phases: vec![PhaseMark {
+            phases: vec![PhaseStart {
                 bytes: 9500,
-                ..PhaseMark::default()
+                ..PhaseStart::default()
             }],
-            ..SlotHandOver::default()
+            ..HandoffOperation::default()
         };
         let progress = handoff_progress(over, Vec::new());
         assert_eq!(amounts(progress.done), (44, 44, 9500));

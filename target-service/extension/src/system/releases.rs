@@ -13,7 +13,7 @@ use super::{SystemError, nodes::read_config};
 /// Returns the release that a node's status reports.
 pub(super) fn from_status(status: &StatusResponse) -> String {
     if status.build.is_empty() || status.build == Build::Good.as_str() {
-        return match status.protocol_most {
+        return match status.protocol_max {
             0 => String::new(),
             most => most.to_string(),
         };
@@ -55,8 +55,8 @@ mod tests {
         for release in RELEASES {
             let (protocol, build) = settings(release).unwrap();
             let status = StatusResponse {
-                protocol_least: 1,
-                protocol_most: protocol,
+                protocol_min: 1,
+                protocol_max: protocol,
                 build: build.as_str().to_owned(),
                 ..StatusResponse::default()
             };

@@ -111,7 +111,7 @@ async fn poll_discovery(
             recorder.record(Event::custom(DiscoverySample {
                 at: clock.now(),
                 system: system.name().to_owned(),
-                answers: status.asked,
+                answers: status.queries,
             }));
         }
         if !wait_for_next_poll(clock, asked.plus(interval), &mut stop).await {

@@ -50,8 +50,8 @@ fn successors(status: &PlacementStatus) -> Vec<String> {
 }
 
 /// Returns the handoffs for which both shards have reported record counts and digests.
-fn hand_overs(status: &PlacementStatus) -> Vec<ShardHandoff> {
-    let all = status.hand_overs.iter();
+fn handoffs(status: &PlacementStatus) -> Vec<ShardHandoff> {
+    let all = status.handoffs.iter();
     let counted = all.filter(|it| (it.records, it.digest_source, it.digest_target) != (0, 0, 0));
     counted
         .map(|it| ShardHandoff {
@@ -70,7 +70,7 @@ fn placement(status: &PlacementStatus) -> Placement {
     Placement {
         epoch: status.epoch,
         successors: successors(status),
-        hand_overs: hand_overs(status),
+        hand_overs: handoffs(status),
         moves: operations
             .map(|it| Move {
                 id: it.id,
@@ -116,22 +116,22 @@ fn gauges(status: &StatusResponse) -> BTreeMap<String, f64> {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_proto::chat::v1::{QueueStatus, ShardStatus, SlotHandOver};
+    use firedrill_proto::chat::v1::{HandoffOperation, QueueStatus, ShardStatus};
 
     use super::*;
 
     #[test]
     fn handoff_is_reported_once_counted() {
-        let hand_over = |id, records, digest_target| SlotHandOver {
+        let handoff = |id, records, digest_target| HandoffOperation {
             id,
             from_shard: 1,
             records,
             digest_source: records * 11,
             digest_target,
-            ..SlotHandOver::default()
+            ..HandoffOperation::default()
         };
         let translated = placement(&PlacementStatus {
-            hand_overs: vec![hand_over(4, 0, 0), hand_over(5, 7, 78)],
+            handoffs: vec![handoff(4, 0, 0), handoff(5, 7, 78)],
             ..PlacementStatus::default()
         });
         let wanted = ShardHandoff {

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr, path::PathBuf, time::Duration};
 
-use firedrill_proto::chat::v1::{Said, SayRequest, status_page_client::StatusPageClient};
+use firedrill_proto::chat::v1::{GetStatusRequest, ServiceHealth, status_page_client::StatusPageClient};
 use target_service::{
     edge::{PAGE_INJECTED_BUG, PageConfig},
     grpc::Connector,
@@ -76,18 +76,18 @@ impl StatusPagePoller {
     /// Returns the page's report, or `None` if it does not respond in time.
     pub(super) async fn poll(&self) -> Option<StatusPageReport> {
         let mut client = self.0.clone();
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, client.say(SayRequest {})).await;
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, client.get_status(GetStatusRequest {})).await;
         let response = response.ok()?.ok()?.into_inner();
-        let level = match response.said() {
-            Said::AllClear => PageHealth::AllClear,
-            Said::Degraded => PageHealth::Degraded,
-            Said::Down => PageHealth::Down,
-            Said::Unknown | Said::Unspecified => PageHealth::Unknown,
+        let level = match response.health() {
+            ServiceHealth::AllClear => PageHealth::AllClear,
+            ServiceHealth::Degraded => PageHealth::Degraded,
+            ServiceHealth::Down => PageHealth::Down,
+            ServiceHealth::Unknown | ServiceHealth::Unspecified => PageHealth::Unknown,
         };
         Some(StatusPageReport {
             said: level,
             sessions: response.sessions,
-            sessions_before: response.sessions_before,
+            sessions_before: response.baseline_sessions,
             backlog: response.backlog,
             reasons: response.reasons,
         })

@@ -100,8 +100,8 @@ impl ClusterMonitor {
     /// Returns how long a migration has been in its current phase and stage.
     pub(crate) fn time_in_phase(&mut self, migration: &Migration, now: Duration) -> Duration {
         let entered = self.entered.entry(migration.id).or_insert((0, now));
-        if entered.0 != migration.began {
-            *entered = (migration.began, now);
+        if entered.0 != migration.start_version {
+            *entered = (migration.start_version, now);
             self.progressed_at.insert(migration.id, now);
         }
         now.saturating_sub(entered.1)

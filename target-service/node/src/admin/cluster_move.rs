@@ -13,7 +13,8 @@ use chat_state::{
 use firedrill_proto::chat::v1::{
     AbortMove, AdvanceCluster, BackupAction, BackupPhase, BackupRequest, ClusterMove, ClusterReport, MoveCluster,
     NodeAddress, OperationPhase, PlacementMap, PlacementReport, PlannedStep, RetireCommand, Route, RoutesResponse,
-    ShardSum, StartOperationResponse, Throttle, cluster_report::Stage, command, placement_command::Command as Decision,
+    ShardDigest, StartOperationResponse, Throttle, cluster_report::Stage, command,
+    placement_command::Command as Decision,
 };
 
 use crate::{
@@ -50,7 +51,7 @@ pub(crate) fn successor(it: &ClusterMove) -> Successor {
         operation: it.id,
         cluster: it.cluster.clone(),
         initial_members,
-        digests: it.sums.iter().map(|sum| (sum.shard, sum.digest)).collect(),
+        digests: it.digests.iter().map(|sum| (sum.shard, sum.digest)).collect(),
     }
 }
 
@@ -151,11 +152,16 @@ impl Node {
                 && stops.is_some_and(|stops| !stops || retired != it.id);
             let busy = shard.pending.values().any(|it| matches!(it.waiting, Waiter::Retire));
             if requested && !busy && shard.leader_term.is_some() && !shard.replica.is_transferring() {
-                let serve_on = stops == Some(false);
-                tracing::info!(shard = id, operation = it.id, serve_on, "proposing cluster move step");
+                let keep_serving = stops == Some(false);
+                tracing::info!(
+                    shard = id,
+                    operation = it.id,
+                    keep_serving,
+                    "proposing cluster move step"
+                );
                 let retire = command::Command::Retire(RetireCommand {
                     operation: it.id,
-                    serve_on,
+                    keep_serving,
                 });
                 let retire = Self::command(&mut self.stamper, self.config.node, &self.clock, retire);
                 shard.propose(retire, Waiter::Retire);
@@ -256,7 +262,7 @@ impl Node {
         if let Some(writer) = running.filter(|writer| is_copy(it, writer.id(), writer.attempt())) {
             return match writer.is_caught_up() {
                 true if writer.shards().all(stopped) => Stage::Drained,
-                _ if writer.phase() == chat_state::backup::Phase::Following => Stage::Follows,
+                _ if writer.phase() == chat_state::backup::Phase::Following => Stage::Following,
                 _ => Stage::Unspecified,
             };
         }
@@ -274,7 +280,7 @@ impl Node {
         let shards = || self.shards.iter().map(|(id, shard)| (*id, shard));
         let stopped = shards().filter_map(|(id, shard)| {
             let (operation, digest) = shard.frozen_digest?;
-            (operation == it.id).then_some(ShardSum { shard: id, digest })
+            (operation == it.id).then_some(ShardDigest { shard: id, digest })
         });
         let old =
             shards().find(|(_, shard)| shard.leader_term.is_some() && shard.machine.version() < CLUSTER_MOVE_VERSION);
@@ -290,7 +296,7 @@ impl Node {
         Some(ClusterReport {
             operation: it.id,
             stopped: stopped.collect(),
-            serve_on: shards()
+            keep_serving: shards()
                 .filter(|(_, shard)| {
                     let never_stopped = shard.leader_term.is_some() && shard.machine.version() < CLUSTER_MOVE_VERSION;
                     shard.machine.last_aborted_move() >= it.id || never_stopped
@@ -421,16 +427,16 @@ impl PlacementReplica {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_proto::chat::v1::PhaseMark;
+    use firedrill_proto::chat::v1::PhaseStart;
 
     use super::*;
 
     #[test]
     fn freeze_duration_survives_leader_change() {
-        let mark = |phase: OperationPhase, at_ms| PhaseMark {
+        let mark = |phase: OperationPhase, at_ms| PhaseStart {
             phase: phase.into(),
             at_ms,
-            ..PhaseMark::default()
+            ..PhaseStart::default()
         };
         let mut it = ClusterMove {
             phases: vec![mark(OperationPhase::Copy, 1000)],

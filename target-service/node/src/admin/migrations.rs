@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use chat_state::placement::{self, Layout, NextMove, Obstacle, Reply};
 use firedrill_proto::chat::v1::{
-    AbortMove, AdvanceMigration, BeginMigration, BeginMove, Migration, MigrationGoal, NoteNodes, OperationPhase,
-    PlacementCommand, PlacementNode, PlannedStep, StartOperationRequest, StartOperationResponse, Throttle,
+    AbortMove, AdvanceMigration, BeginMigration, BeginMove, Migration, MigrationGoal, OperationPhase, PlacementCommand,
+    PlacementNode, PlannedStep, SetNodeZones, StartOperationRequest, StartOperationResponse, Throttle,
     migration_goal::Goal, placement_command::Command, start_operation_request::Operation,
 };
 
@@ -151,8 +151,8 @@ impl PlacementReplica {
                 goal: Some(requested),
                 throttle: Some(throttle),
                 items_total: first as u64,
-                remembers: true,
-                turns: Vec::new(),
+                records_node_states: true,
+                restarts: Vec::new(),
             })),
         })
     }
@@ -188,7 +188,7 @@ impl PlacementReplica {
         if !zones.is_empty() {
             let node = |(node, zone)| PlacementNode { node, zone, state: 0 };
             let nodes = zones.into_iter().map(node).collect();
-            self.propose(Command::Note(NoteNodes { nodes }), PlacementWaiter::Advance(0));
+            self.propose(Command::SetZones(SetNodeZones { nodes }), PlacementWaiter::Advance(0));
         }
         self.monitor.prune(self.machine.map());
         self.drive_cluster(now);
@@ -265,18 +265,18 @@ impl PlacementReplica {
                 ),
             })));
         }
-        let advance = |items_more: usize| {
+        let advance = |items_added: usize| {
             Ok(Some(Command::AdvanceMigration(AdvanceMigration {
                 migration: id,
                 from: phase.into(),
                 stage: migration.stage,
-                items_more: items_more as u64,
+                items_added: items_added as u64,
             })))
         };
         match phase {
             OperationPhase::HandOver => {
                 let mut nodes = migration.nodes.iter();
-                let quiet = nodes.all(|node| self.monitor.leads_nothing(*node, migration.began, now));
+                let quiet = nodes.all(|node| self.monitor.leads_nothing(*node, migration.start_version, now));
                 match quiet || idle >= LEADER_TRANSFER_TIMEOUT {
                     true => advance(0),
                     false => Ok(None),

@@ -124,8 +124,8 @@ impl Node {
                 snapshots_in: self.incoming.len() as u64,
             }),
             admission: Some(self.admission_status()),
-            protocol_least: self.config.versions.speaks().least(),
-            protocol_most: self.config.versions.speaks().most(),
+            protocol_min: self.config.versions.speaks().least(),
+            protocol_max: self.config.versions.speaks().most(),
             build: self.config.versions.build.as_str().to_owned(),
             backup: self.backups.status(),
             backup_refused: self

@@ -364,7 +364,7 @@ impl Node {
             operation: Some(operation.clone()),
         };
         let migration = |migration: &Migration| MigrationStatus {
-            waits_for: placement
+            blocked_on: placement
                 .and_then(|placement| placement.monitor.waits.get(&migration.id).cloned())
                 .unwrap_or_default(),
             migration: Some(migration.clone()),
@@ -380,7 +380,7 @@ impl Node {
             migrations: self.map.migrations.iter().map(migration).collect(),
             time_ms: self.map.time_ms,
             slots: self.map.slots.clone(),
-            hand_overs: self.map.hand_overs.clone(),
+            handoffs: self.map.handoffs.clone(),
             cluster_move: self.map.cluster_move.clone(),
             slot_reports: placement.map(|placement| placement.slot_reports()).unwrap_or_default(),
         }

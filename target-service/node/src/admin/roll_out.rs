@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chat_state::placement;
 use firedrill_proto::chat::v1::{
-    AdvanceMigration, BeginMigration, Migration, MigrationGoal, NodeTurn, NodesTurned, OperationPhase, RollOut,
+    AdvanceMigration, BeginMigration, Migration, MigrationGoal, NodeRestart, NodesRestarted, OperationPhase, RollOut,
     StartOperationResponse, migration_goal::Goal, placement_command::Command,
 };
 
@@ -22,14 +22,14 @@ impl PlacementReplica {
         dry_run: bool,
         now: Duration,
     ) -> Answer<Result<Command, StartOperationResponse>> {
-        let mut turns = placement::turns(roll_out);
-        for turn in &mut turns {
-            let Some((release, started_ms)) = self.monitor.start_of(turn.node, now) else {
-                let message = format!("node {} has not reported recently: start it first", turn.node);
+        let mut restarts = placement::restarts(roll_out);
+        for restart in &mut restarts {
+            let Some((release, started_ms)) = self.monitor.start_of(restart.node, now) else {
+                let message = format!("node {} has not reported recently: start it first", restart.node);
                 return Err(self.refusal(Reason::Invalid, message));
             };
-            (turn.release, turn.started_ms) = (release.to_owned(), started_ms);
-            placement::can_spare(self.machine.map(), turn.node, &|node| self.monitor.is_up(node, now))
+            (restart.release, restart.started_ms) = (release.to_owned(), started_ms);
+            placement::can_spare(self.machine.map(), restart.node, &|node| self.monitor.is_up(node, now))
                 .map_err(|obstacle| self.refusal(Reason::Invalid, obstacle.to_string()))?;
         }
         // A placement replica that does not support rollouts would compute a different map.
@@ -44,15 +44,15 @@ impl PlacementReplica {
         }
         Ok(match dry_run {
             true => Err(StartOperationResponse {
-                turns,
+                restarts,
                 ..StartOperationResponse::default()
             }),
             false => Ok(Command::BeginMigration(BeginMigration {
                 goal: Some(MigrationGoal {
                     goal: Some(Goal::RollOut(roll_out.clone())),
                 }),
-                items_total: turns.len() as u64,
-                turns,
+                items_total: restarts.len() as u64,
+                restarts,
                 ..BeginMigration::default()
             })),
         })
@@ -66,15 +66,15 @@ impl PlacementReplica {
         now: Duration,
     ) -> Option<Command> {
         let id = migration.id;
-        let has_restarted = |turn: &&NodeTurn| {
-            let start = self.monitor.start_of(turn.node, now);
+        let has_restarted = |restart: &&NodeRestart| {
+            let start = self.monitor.start_of(restart.node, now);
             let fits = |release: &str| roll_out.to.is_empty() || roll_out.to == release;
-            !turn.done && start.is_some_and(|(release, at)| at != turn.started_ms && fits(release))
+            !restart.done && start.is_some_and(|(release, at)| at != restart.started_ms && fits(release))
         };
-        let restarted = migration.turns.iter().filter(has_restarted);
-        let nodes: Vec<u64> = restarted.map(|turn| turn.node).collect();
+        let restarted = migration.restarts.iter().filter(has_restarted);
+        let nodes: Vec<u64> = restarted.map(|restart| restart.node).collect();
         if !nodes.is_empty() {
-            return Some(Command::Turned(NodesTurned { migration: id, nodes }));
+            return Some(Command::Restarted(NodesRestarted { migration: id, nodes }));
         }
         let leaders = self.monitor.leaders(now);
         let up = |node: u64| self.monitor.is_up(node, now);
@@ -95,7 +95,7 @@ impl PlacementReplica {
             migration: id,
             from: migration.phase,
             stage: migration.stage,
-            items_more: 0,
+            items_added: 0,
         }))
     }
 }

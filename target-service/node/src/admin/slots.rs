@@ -10,9 +10,9 @@ use chat_state::{
     placement::{self, SlotsNext},
 };
 use firedrill_proto::chat::v1::{
-    AbortMove, BeginSlots, LearnSlots, MovedSlot, OperationPhase, PlacementMap, PlacementReport, SlotCommand,
-    SlotHandOver, SlotReport, SlotStage, SplitShard, StartOperationResponse, Throttle, command,
-    placement_command::Command as Decision, slot_command::Act,
+    AbortMove, BeginHandoff, HandoffOperation, MovedSlot, OperationPhase, PlacementMap, PlacementReport,
+    RecoverHandoffs, SlotCommand, SlotReport, SlotStage, SplitShard, StartOperationResponse, Throttle, command,
+    placement_command::Command as Decision, slot_command::Action,
 };
 
 use crate::{
@@ -37,33 +37,33 @@ const CHANGED_RECORDS_MAX: u64 = 256;
 
 /// Returns the step that the leader of `shard` should propose next. `too_long` means that the freeze has exceeded its
 /// limit.
-fn next_act(shard: u32, state: Option<&SlotState>, map: &PlacementMap, too_long: bool) -> Option<Act> {
+fn next_act(shard: u32, state: Option<&SlotState>, map: &PlacementMap, too_long: bool) -> Option<Action> {
     let active = placement::moving_slots(map).filter(|it| it.from_shard == shard);
     let known = state.map_or(0, |it| it.id);
     let Some(state) = state.filter(|it| it.id >= active.map_or(0, |it| it.id)) else {
         // The active handoff has not started in this shard's log.
         return match active?.phase() {
-            OperationPhase::Copy => Some(Act::Begin),
-            OperationPhase::Aborting => Some(Act::GiveUp),
+            OperationPhase::Copy => Some(Action::Begin),
+            OperationPhase::Aborting => Some(Action::Abort),
             _ => None,
         };
     };
     let same = active.filter(|it| it.id == known);
     // The map is recent enough to include this handoff but does not, so it was abandoned.
     let unwanted = same.is_none() && map.last_operation >= known;
-    let phase = same.map(SlotHandOver::phase);
+    let phase = same.map(HandoffOperation::phase);
     let over = unwanted || phase == Some(OperationPhase::Aborting);
     match state.stage {
-        SlotStage::SourceCopying if over => Some(Act::GiveUp),
-        SlotStage::SourceFrozen | SlotStage::SourceSealed if over || too_long => Some(Act::GiveUp),
+        SlotStage::SourceCopying if over => Some(Action::Abort),
+        SlotStage::SourceFrozen | SlotStage::SourceSealed if over || too_long => Some(Action::Abort),
         SlotStage::SourceCopying => match phase {
-            Some(OperationPhase::Copy) => Some(Act::Step),
-            Some(OperationPhase::Freeze | OperationPhase::CutOver) => Some(Act::FreezeSlots),
+            Some(OperationPhase::Copy) => Some(Action::Step),
+            Some(OperationPhase::Freeze | OperationPhase::CutOver) => Some(Action::FreezeSlots),
             _ => None,
         },
-        SlotStage::SourceSealed if phase == Some(OperationPhase::CutOver) => Some(Act::Disown),
+        SlotStage::SourceSealed if phase == Some(OperationPhase::CutOver) => Some(Action::Disown),
         SlotStage::SourceFrozen | SlotStage::SourceCleaning | SlotStage::TargetDropping if state.can_step => {
-            Some(Act::Step)
+            Some(Action::Step)
         }
         _ => None,
     }
@@ -93,7 +93,7 @@ impl Shard {
         let since = self.handoff_pacer.copying_since.unwrap_or(now);
         let late = copying && now.saturating_sub(since) > COPY_TIMEOUT;
         Some(SlotReport {
-            hand_over: state.id,
+            handoff_id: state.id,
             stage: state.stage.into(),
             records: state.totals.0,
             digest: state.totals.1,
@@ -136,11 +136,11 @@ impl Node {
             if busy || shard.replica.is_transferring() {
                 continue;
             }
-            let Some(act) = next_act(id, state.as_ref(), &self.map, too_long) else {
+            let Some(action) = next_act(id, state.as_ref(), &self.map, too_long) else {
                 continue;
             };
             let active = placement::moving_slots(&self.map).filter(|it| it.from_shard == id);
-            if let (Act::Step, Some(state)) = (act, &state)
+            if let (Action::Step, Some(state)) = (action, &state)
                 && matches!(state.stage, SlotStage::SourceCopying | SlotStage::SourceFrozen)
             {
                 let rate = match state.stage {
@@ -153,29 +153,29 @@ impl Node {
                     continue;
                 }
             }
-            let fresh = matches!(act, Act::Begin)
+            let fresh = matches!(action, Action::Begin)
                 || state
                     .as_ref()
                     .is_none_or(|it| active.is_some_and(|active| active.id > it.id));
             let command = SlotCommand {
-                hand_over: match (&state, active) {
+                handoff_id: match (&state, active) {
                     (Some(state), _) if !fresh => state.id,
                     (_, active) => active.map_or(0, |it| it.id),
                 },
-                act: act.into(),
+                action: action.into(),
                 to_shard: active.map_or(0, |it| it.to_shard),
-                slots: match act {
-                    Act::Begin => active.map(|it| it.slots.clone()).unwrap_or_default(),
+                slots: match action {
+                    Action::Begin => active.map(|it| it.slots.clone()).unwrap_or_default(),
                     _ => Vec::new(),
                 },
                 bytes: STEP_BYTES,
                 freeze_ms_max: active.map_or(0, |it| it.freeze_ms_max),
             };
-            if act != Act::Step {
+            if action != Action::Step {
                 tracing::info!(
                     shard = id,
-                    ?act,
-                    hand_over = command.hand_over,
+                    ?action,
+                    handoff_id = command.handoff_id,
                     "proposing slot handoff step"
                 );
             }
@@ -199,7 +199,7 @@ impl PlacementReplica {
         dry_run: bool,
     ) -> Answer<Result<Decision, StartOperationResponse>> {
         self.admit()?;
-        let begin = BeginSlots {
+        let begin = BeginHandoff {
             from_shard: request.shard,
             to_shard: request.to,
             slots: request.slots.clone(),
@@ -217,7 +217,7 @@ impl PlacementReplica {
                 slots,
                 ..StartOperationResponse::default()
             }),
-            Err(slots) => Ok(Decision::BeginSlots(BeginSlots { slots, ..begin })),
+            Err(slots) => Ok(Decision::BeginHandoff(BeginHandoff { slots, ..begin })),
         })
     }
 
@@ -245,7 +245,7 @@ impl PlacementReplica {
         }
         let map = self.machine.map();
         let Some(active) = placement::moving_slots(map) else {
-            return self.learn_slots();
+            return self.recover_handoffs();
         };
         let latest = |shard: u32| self.slot_reports_by_shard.get(&shard).map(|(_, latest)| latest);
         let next = placement::next_for_slots(active, latest(active.from_shard), latest(active.to_shard));
@@ -256,25 +256,25 @@ impl PlacementReplica {
         let abort = |reason| AbortMove { operation: id, reason };
         let decision = match next {
             SlotsNext::Wait => return,
-            SlotsNext::Advance(advance) => Decision::AdvanceSlots(advance),
+            SlotsNext::Advance(advance) => Decision::AdvanceHandoff(advance),
             SlotsNext::Abort(reason) => Decision::Abort(abort(reason)),
-            SlotsNext::SourceAborted(reason) => Decision::SlotsGivenUp(abort(reason)),
+            SlotsNext::SourceAborted(reason) => Decision::HandoffAborted(abort(reason)),
         };
         self.propose(decision, Decided::Advance(id));
     }
 
     /// Adds handoffs to the map that shards restored from a backup know and the map does not.
-    fn learn_slots(&mut self) {
+    fn recover_handoffs(&mut self) {
         let map = self.machine.map();
         let latest = || self.slot_reports_by_shard.values().map(|(_, latest)| latest);
-        let last_operation = latest().map(|it| it.hand_over).max().unwrap_or(0);
+        let last_operation = latest().map(|it| it.handoff_id).max().unwrap_or(0);
         let number = |slot: u32| map.slots.iter().find(|it| it.slot == slot).map_or(0, |it| it.number);
         let owned = latest().flat_map(|it| &it.owned);
         let slots: Vec<MovedSlot> = owned.filter(|it| it.number > number(it.slot)).copied().collect();
         if (slots.is_empty() && last_operation <= map.last_operation) || self.is_busy(0) {
             return;
         }
-        let learn = LearnSlots { slots, last_operation };
-        self.propose(Decision::LearnSlots(learn), Decided::Advance(0));
+        let learn = RecoverHandoffs { slots, last_operation };
+        self.propose(Decision::RecoverHandoffs(learn), Decided::Advance(0));
     }
 }

@@ -26,8 +26,8 @@ impl Node {
         let speaks = self.config.versions.speaks();
         for peer in self.config.others() {
             let hello = Hello {
-                least: speaks.least,
-                most: speaks.most,
+                min_version: speaks.least,
+                max_version: speaks.most,
                 build: self.config.versions.build.as_str().to_owned(),
             };
             self.net.send(peer, 0, Message::Hello(hello));
@@ -35,8 +35,8 @@ impl Node {
     }
 
     pub(crate) fn hello(&mut self, from: u64, hello: &Hello) {
-        let Some(announced) = Protocols::new(hello.least, hello.most) else {
-            let value = format!("{} to {}", hello.least, hello.most);
+        let Some(announced) = Protocols::new(hello.min_version, hello.max_version) else {
+            let value = format!("{} to {}", hello.min_version, hello.max_version);
             let what = "peer's protocol version range";
             return self.malformed(from, &chat_state::consensus::Malformed { what, value });
         };

@@ -37,7 +37,7 @@ pub(crate) struct LoginLimit {
     /// The configured rate. 0 means unlimited.
     configured: u32,
     /// Whether an operator set the current limit.
-    by_operator: bool,
+    overridden: bool,
     /// Number of logins admitted.
     admitted: u64,
     rejected: u64,
@@ -69,7 +69,7 @@ impl LoginLimit {
             filled_at: Duration::ZERO,
             last_retry_at: Duration::ZERO,
             configured: per_second,
-            by_operator: false,
+            overridden: false,
             admitted: 0,
             rejected: 0,
         }
@@ -99,7 +99,7 @@ impl LoginLimit {
             return Err(RampError::ToUnlimited { from, over });
         }
         self.ramp((from, to), over, now);
-        self.by_operator = true;
+        self.overridden = true;
         Ok(())
     }
 
@@ -111,7 +111,7 @@ impl LoginLimit {
         (self.began, self.over, self.filled_at) = (now, Duration::ZERO, now);
         self.tokens = self.tokens.min(self.burst);
         self.last_retry_at = self.last_retry_at.min(now);
-        self.by_operator = false;
+        self.overridden = false;
     }
 
     /// Returns the current limit and counters.
@@ -127,11 +127,11 @@ impl LoginLimit {
             from_per_second: self.from as u32,
             to_per_second: self.to as u32,
             over_ms: ms(self.over),
-            passed_ms: ms(now.saturating_sub(self.began).min(self.over)),
-            by_operator: self.by_operator,
+            elapsed_ms: ms(now.saturating_sub(self.began).min(self.over)),
+            overridden: self.overridden,
             configured_per_second: self.configured,
-            let_in: self.admitted,
-            turned_away: self.rejected,
+            admitted: self.admitted,
+            deferred: self.rejected,
         }
     }
 
@@ -291,25 +291,25 @@ mod tests {
             (status.from_per_second, status.to_per_second, status.over_ms),
             (10, 20, 10_000)
         );
-        assert_eq!((status.passed_ms, status.configured_per_second), (5000, 100));
+        assert_eq!((status.elapsed_ms, status.configured_per_second), (5000, 100));
         assert!(
-            status.by_operator && (status.per_second - 15.0).abs() < 1e-9,
+            status.overridden && (status.per_second - 15.0).abs() < 1e-9,
             "{status:?}"
         );
         let got_in = admitted(&mut limit, 6000, 7000);
         let status = limit.status(at(30_000));
         assert_eq!(
-            (status.let_in, status.turned_away),
+            (status.admitted, status.deferred),
             (got_in as u64, 1000 - got_in as u64)
         );
-        assert_eq!((status.passed_ms, status.per_second), (10_000, 20.0));
+        assert_eq!((status.elapsed_ms, status.per_second), (10_000, 20.0));
 
         limit
             .apply_request(&RESTORE_CONFIGURED, at(30_000))
             .expect("valid request");
         let status = limit.status(at(30_001));
         assert_eq!(
-            (status.per_second, status.over_ms, status.by_operator),
+            (status.per_second, status.over_ms, status.overridden),
             (100.0, 0, false)
         );
         // The saved burst plus one second at the configured rate.

@@ -1,5 +1,5 @@
 //! Fast failover for a leader that is known to be gone: its connection closed and a new one was refused, or it sent
-//! `Goodbye`.
+//! `ShutdownNotice`.
 //!
 //! Followers campaign without waiting for the lease to expire, staggered in id order to avoid split votes. A follower
 //! that rejects a candidate because its own log is longer campaigns immediately. A failed fast campaign is not

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use chat_state::placement::{self, Obstacle};
 use firedrill_proto::chat::v1::{
-    AbortMove, AdvanceMigration, FulfilWish, LeaderWish, Migration, OperationPhase, PlacementMap, WishLeader,
-    migration_goal::Goal, placement_command::Command,
+    AbortMove, AdvanceMigration, BeginLeaderTransfer, EndLeaderTransfer, LeaderTransfer, Migration, OperationPhase,
+    PlacementMap, migration_goal::Goal, placement_command::Command,
 };
 
 use crate::admin::placement_replica::PlacementReplica;
@@ -19,9 +19,9 @@ enum NextTransfer {
     /// No further transfer is needed.
     Nothing,
     /// This transfer is needed.
-    Wish(LeaderWish),
+    BeginTransfer(LeaderTransfer),
     /// This transfer is needed, but the given migration is already moving that shard's leader.
-    Blocked(LeaderWish, u64),
+    Blocked(LeaderTransfer, u64),
     /// The goal can no longer be reached.
     Impossible(String),
 }
@@ -45,7 +45,7 @@ fn next_transfer(
                     it.shard, it.to
                 ));
             }
-            (leaders.get(&it.shard) != Some(&it.to)).then_some(LeaderWish {
+            (leaders.get(&it.shard) != Some(&it.to)).then_some(LeaderTransfer {
                 shard: it.shard,
                 to: it.to,
             })
@@ -53,20 +53,25 @@ fn next_transfer(
         _ => {
             // Treat requested transfers as complete.
             let mut expected_leaders = leaders.clone();
-            expected_leaders.extend(migration.wishes.iter().map(|wish| (wish.shard, wish.to)));
+            expected_leaders.extend(
+                migration
+                    .leader_transfers
+                    .iter()
+                    .map(|transfer| (transfer.shard, transfer.to)),
+            );
             placement::next_leader(map, &expected_leaders, up)
         }
     };
-    let Some(wish) = more else {
+    let Some(transfer) = more else {
         return NextTransfer::Nothing;
     };
-    if migration.wishes.iter().any(|own| own.shard == wish.shard) {
+    if migration.leader_transfers.iter().any(|own| own.shard == transfer.shard) {
         return NextTransfer::Nothing;
     }
     let mut others = map.migrations.iter().filter(|it| placement::migration_is_active(it));
-    match others.find(|it| it.wishes.iter().any(|other| other.shard == wish.shard)) {
-        Some(other) => NextTransfer::Blocked(wish, other.id),
-        None => NextTransfer::Wish(wish),
+    match others.find(|it| it.leader_transfers.iter().any(|other| other.shard == transfer.shard)) {
+        Some(other) => NextTransfer::Blocked(transfer, other.id),
+        None => NextTransfer::BeginTransfer(transfer),
     }
 }
 
@@ -80,18 +85,18 @@ impl PlacementReplica {
     ) -> Result<Option<Command>, Obstacle> {
         let id = migration.id;
         let leaders = self.monitor.leaders(now);
-        for wish in &migration.wishes {
+        for transfer in &migration.leader_transfers {
             let since = *self
                 .monitor
                 .transfer_requested_at
-                .entry((wish.shard, wish.to))
+                .entry((transfer.shard, transfer.to))
                 .or_insert(now);
-            let completed = leaders.get(&wish.shard) == Some(&wish.to);
+            let completed = leaders.get(&transfer.shard) == Some(&transfer.to);
             if completed || now.saturating_sub(since) >= TRANSFER_TIMEOUT {
-                return Ok(Some(Command::Fulfil(FulfilWish {
+                return Ok(Some(Command::EndTransfer(EndLeaderTransfer {
                     migration: id,
-                    wish: Some(*wish),
-                    given_up: !completed,
+                    transfer: Some(*transfer),
+                    abandoned: !completed,
                 })));
             }
         }
@@ -103,23 +108,25 @@ impl PlacementReplica {
             false => NextTransfer::Nothing,
         };
         match next_transfer {
-            NextTransfer::Wish(wish) if migration.wishes.len() < placement::moves_max(migration) as usize => {
-                Ok(Some(Command::Wish(WishLeader {
+            NextTransfer::BeginTransfer(transfer)
+                if migration.leader_transfers.len() < placement::moves_max(migration) as usize =>
+            {
+                Ok(Some(Command::BeginTransfer(BeginLeaderTransfer {
                     migration: id,
-                    wish: Some(wish),
+                    transfer: Some(transfer),
                 })))
             }
             NextTransfer::Impossible(reason) => Ok(Some(Command::Abort(AbortMove { operation: id, reason }))),
-            _ if !migration.wishes.is_empty() => Ok(None),
-            NextTransfer::Blocked(wish, other) => Err(Obstacle(format!(
+            _ if !migration.leader_transfers.is_empty() => Ok(None),
+            NextTransfer::Blocked(transfer, other) => Err(Obstacle(format!(
                 "operation {other} is transferring the leadership of shard {}, which should go to node {}",
-                wish.shard, wish.to
+                transfer.shard, transfer.to
             ))),
             _ => Ok(Some(Command::AdvanceMigration(AdvanceMigration {
                 migration: id,
                 from: OperationPhase::MoveLeaders.into(),
                 stage: migration.stage,
-                items_more: 0,
+                items_added: 0,
             }))),
         }
     }
@@ -146,20 +153,20 @@ mod tests {
         let next_for = |map: &PlacementMap, leader: u64| {
             next_transfer(map, (&own, &goal), &BTreeMap::from([(0, leader)]), &|_| true)
         };
-        let wish = LeaderWish { shard: 0, to: 2 };
-        assert_eq!(next_for(&map, 1), NextTransfer::Wish(wish));
+        let transfer = LeaderTransfer { shard: 0, to: 2 };
+        assert_eq!(next_for(&map, 1), NextTransfer::BeginTransfer(transfer));
         assert_eq!(next_for(&map, 2), NextTransfer::Nothing);
         map.migrations.push(Migration {
             id: 6,
             phase: OperationPhase::MoveLeaders.into(),
-            wishes: vec![LeaderWish { shard: 0, to: 3 }],
+            leader_transfers: vec![LeaderTransfer { shard: 0, to: 3 }],
             ..Migration::default()
         });
-        assert_eq!(next_for(&map, 1), NextTransfer::Blocked(wish, 6));
+        assert_eq!(next_for(&map, 1), NextTransfer::Blocked(transfer, 6));
         map.migrations[0].phase = OperationPhase::Done.into();
         assert_eq!(
             next_for(&map, 1),
-            NextTransfer::Wish(wish),
+            NextTransfer::BeginTransfer(transfer),
             "a finished migration blocks nothing"
         );
         map.shards[0].members = vec![1, 3];

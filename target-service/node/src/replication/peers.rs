@@ -2,7 +2,7 @@
 
 use chat_state::{chat::validate::OUTBOX_BYTES_MAX, consensus::Malformed, placement};
 use firedrill_proto::chat::v1::{
-    Goodbye, OutboxAck, OutboxBatch, PeerMessage, RaftMessage, RaftMessageKind, TraceTag, peer_message::Message,
+    OutboxAck, OutboxBatch, PeerMessage, RaftMessage, RaftMessageKind, ShutdownNotice, TraceTag, peer_message::Message,
 };
 use prost::Message as _;
 
@@ -90,8 +90,10 @@ impl Node {
                 return self.on_snapshot_chunk(from, message.shard, chunk);
             }
             Some(Message::SnapshotAck(ack)) => return self.on_snapshot_ack(from, message.shard, &ack),
-            Some(Message::Goodbye(goodbye)) if goodbye.stopping => self.on_peer_stopping(from),
-            Some(Message::Goodbye(goodbye)) => self.goodbye(from, message.shard, goodbye),
+            Some(Message::ShutdownNotice(shutdown_notice)) if shutdown_notice.stopping => self.on_peer_stopping(from),
+            Some(Message::ShutdownNotice(shutdown_notice)) => {
+                self.shutdown_notice(from, message.shard, shutdown_notice)
+            }
             Some(Message::Map(map)) => return self.on_map(from, map),
             Some(Message::Report(report)) => self.on_placement_report(from, report),
             Some(Message::SnapshotChunk(_)) | None => self.malformed(
@@ -183,11 +185,14 @@ impl Node {
         pumped.map_err(|source| NodeError::Chat { shard, source })
     }
 
-    fn goodbye(&mut self, from: u64, shard: u32, goodbye: Goodbye) {
+    fn shutdown_notice(&mut self, from: u64, shard: u32, shutdown_notice: ShutdownNotice) {
         let now = self.clock.now();
-        let (timing, who) = (self.config.timing.clone(), (self.config.node, from, goodbye.successor));
+        let (timing, who) = (
+            self.config.timing.clone(),
+            (self.config.node, from, shutdown_notice.successor),
+        );
         let held = self.replicas_mut().find(|(id, ..)| *id == shard);
-        if let Some((_, replica, failover)) = held.filter(|(_, replica, _)| replica.term() == goodbye.term) {
+        if let Some((_, replica, failover)) = held.filter(|(_, replica, _)| replica.term() == shutdown_notice.term) {
             failover.arm(who, &replica.voters(), RaftView::of(replica), &timing, now);
         }
     }

@@ -94,7 +94,7 @@ impl Node {
                     phone: request.phone,
                     verified: self.config.verification.required,
                     code: request.code,
-                    steady_ms: self.stamper.steady_ms(self.clock.wall_ms(), self.clock.now()),
+                    monotonic_ms: self.stamper.monotonic_ms(self.clock.wall_ms(), self.clock.now()),
                 };
                 self.propose(target, command::Command::SignUp(command), waiting);
             }
@@ -150,8 +150,8 @@ impl Node {
                     Err(refusal) => self.answer(to, Err(refusal)),
                 }
             }
-            Request::Acquit(request, to) => {
-                let waiting = Waiter::Acquit(to);
+            Request::UpdateReceipt(request, to) => {
+                let waiting = Waiter::UpdateReceipt(to);
                 let caller = request.caller.unwrap_or_default();
                 let target = self.target_for_user(caller.user, request.epoch, deadline);
                 if let Err(refused) = validate::own_device(caller.user, caller.device, target.shard, shards) {

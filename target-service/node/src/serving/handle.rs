@@ -12,15 +12,15 @@ use std::{
 use async_trait::async_trait;
 use chat_state::env::Clock;
 use firedrill_proto::chat::v1::{
-    AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AcquitRequest,
-    AcquitResponse, AuditRequest, AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest,
-    ChangeGroupResponse, ContactsRequest, ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse,
-    HistoryRequest, HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse,
-    MoveReplicaRequest, MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse,
-    PeerMessage, PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest,
-    RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetVerificationRequest,
-    SetVerificationResponse, SignUpRequest, SignUpResponse, StartOperationRequest, StartOperationResponse,
-    StatusRequest, StatusResponse, SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse,
+    AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
+    AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
+    ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest, HistoryResponse,
+    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, MoveReplicaRequest,
+    MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse, PeerMessage,
+    PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse,
+    RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse,
+    SignUpRequest, SignUpResponse, StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse,
+    SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -256,9 +256,9 @@ impl ClientApi for NodeHandle {
         self.submit(call, |reply| Request::Sync(request, reply)).await
     }
 
-    async fn acquit(&self, mut request: AcquitRequest, call: Call) -> Answer<AcquitResponse> {
+    async fn update_receipt(&self, mut request: UpdateReceiptRequest, call: Call) -> Answer<UpdateReceiptResponse> {
         self.seal.caller(&mut request.caller);
-        self.submit(call, |reply| Request::Acquit(request, reply)).await
+        self.submit(call, |reply| Request::UpdateReceipt(request, reply)).await
     }
 
     async fn import_contacts(&self, mut request: ImportContactsRequest, call: Call) -> Answer<ImportContactsResponse> {

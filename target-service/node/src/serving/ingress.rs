@@ -139,7 +139,7 @@ impl Node {
         );
         Ok(RampLoginsResponse {
             per_second,
-            in_force: Some(self.logins.status(now)),
+            current: Some(self.logins.status(now)),
         })
     }
 
@@ -167,7 +167,7 @@ impl Node {
             classes: classes.collect(),
             logins_per_second: self.logins.rate(now),
             login_limit: on.login_limit.then(|| self.logins.status(now)),
-            switched_off: switches.iter().filter(|it| !it.1).map(|it| it.0.to_owned()).collect(),
+            disabled_protections: switches.iter().filter(|it| !it.1).map(|it| it.0.to_owned()).collect(),
         }
     }
 }

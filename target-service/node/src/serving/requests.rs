@@ -5,15 +5,15 @@
 
 use chat_state::chat::ids;
 use firedrill_proto::chat::v1::{
-    AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AcquitRequest,
-    AcquitResponse, AuditRequest, AuditResponse, BackupRequest, BackupResponse, Caller, ChangeGroupRequest,
-    ChangeGroupResponse, ContactsRequest, ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse,
-    HistoryRequest, HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse,
-    MoveReplicaRequest, MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse,
-    PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse,
-    RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse,
-    SignUpRequest, SignUpResponse, StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse,
-    SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse,
+    AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
+    AuditResponse, BackupRequest, BackupResponse, Caller, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
+    ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest, HistoryResponse,
+    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, MoveReplicaRequest,
+    MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse, PresenceRequest,
+    PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse, RoutesRequest,
+    RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse, SignUpRequest,
+    SignUpResponse, StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse, SubscribeRequest,
+    TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
 };
 
 use crate::{
@@ -111,7 +111,7 @@ requests! {
     Presence(PresenceRequest) -> PresenceResponse, "presence", Some(Class::Sync), |it| RoutingKey::User(it.user);
     Open(OpenRequest) -> OpenResponse, "open", Some(Class::Sync), |it| user(&it.caller);
     Sync(OpenRequest) -> OpenResponse, "sync", Some(Class::Sync), |it| user(&it.caller);
-    Acquit(AcquitRequest) -> AcquitResponse, "acquit", Some(Class::Acknowledge), |it| user(&it.caller);
+    UpdateReceipt(UpdateReceiptRequest) -> UpdateReceiptResponse, "update_receipt", Some(Class::Acknowledge), |it| user(&it.caller);
     ImportContacts(ImportContactsRequest) -> ImportContactsResponse, "import_contacts", Some(Class::SignUp), |it| user(&it.caller);
     Contacts(ContactsRequest) -> ContactsResponse, "contacts", Some(Class::Sync), |it| user(&it.caller);
     ChangeGroup(ChangeGroupRequest) -> ChangeGroupResponse, "change_group", Some(Class::Send), group;

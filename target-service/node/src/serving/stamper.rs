@@ -7,7 +7,7 @@
 //! That cap is too low only after all nodes were down. Log time then catches up with the wall clock at no more than
 //! [`CATCH_UP`] times real time. A wrong clock pulls it ahead at the same rate, so a day's client ids last 24 minutes,
 //! which is enough for retried sends. A verification code would expire while the user types it, so commands about codes
-//! also carry a time that advances at the real rate ([`ProposalStamper::steady_ms`]).
+//! also carry a time that advances at the real rate ([`ProposalStamper::monotonic_ms`]).
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ impl ProposalStamper {
 
     /// Returns a time that advances with the monotonic clock. It starts from the wall clock at the first call, so two
     /// nodes differ by their clock skew at that point.
-    pub(crate) fn steady_ms(&mut self, wall_ms: u64, now: Duration) -> u64 {
+    pub(crate) fn monotonic_ms(&mut self, wall_ms: u64, now: Duration) -> u64 {
         let began_ms = *self.began_ms.get_or_insert(wall_ms.saturating_sub(ms(now)));
         began_ms.saturating_add(ms(now))
     }

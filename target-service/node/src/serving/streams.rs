@@ -225,8 +225,8 @@ impl Streams {
         DevicePresence {
             device: device.1,
             online,
-            alive_ms_ago: silent.map(|silent| u64::try_from(silent.as_millis()).unwrap_or(u64::MAX)),
-            owed: state.last_sequence - state.acknowledged,
+            idle_ms: silent.map(|silent| u64::try_from(silent.as_millis()).unwrap_or(u64::MAX)),
+            unacknowledged: state.last_sequence - state.acknowledged,
         }
     }
 

@@ -121,7 +121,7 @@ impl Node {
                     let command = IssueCodeCommand {
                         phone: issue_code.phone,
                         code,
-                        steady_ms: self.stamper.steady_ms(self.clock.wall_ms(), now),
+                        monotonic_ms: self.stamper.monotonic_ms(self.clock.wall_ms(), now),
                     };
                     self.call_trace = issue_code.trace;
                     self.propose(target, command::Command::IssueCode(command), waiter);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use chat_state::chat::{NO_SESSION, Refused, Reply};
 use firedrill_proto::chat::v1::{
-    AcknowledgeResponse, AcquitResponse, ChangeGroupResponse, FenceResponse, ImportContactsResponse,
-    OpenSessionResponse, RequestCodeResponse, SendResponse, SignUpResponse,
+    AcknowledgeResponse, ChangeGroupResponse, FenceResponse, ImportContactsResponse, OpenSessionResponse,
+    RequestCodeResponse, SendResponse, SignUpResponse, UpdateReceiptResponse,
 };
 
 use crate::serving::answer::{RETRY_BUSY, Reason, Refusal, Reply as To};
@@ -20,7 +20,7 @@ pub(crate) enum Waiter {
     SignUp(To<SignUpResponse>),
     OpenSession(To<OpenSessionResponse>),
     Send(To<SendResponse>),
-    Acquit(To<AcquitResponse>),
+    UpdateReceipt(To<UpdateReceiptResponse>),
     ImportContacts(To<ImportContactsResponse>),
     ChangeGroup(To<ChangeGroupResponse>),
     Acknowledge(To<AcknowledgeResponse>),
@@ -60,7 +60,7 @@ impl Waiter {
             Self::SignUp(_) => "sign_up",
             Self::OpenSession(_) => "open_session",
             Self::Send(_) => "send",
-            Self::Acquit(_) => "acquit",
+            Self::UpdateReceipt(_) => "update_receipt",
             Self::ImportContacts(_) => "import_contacts",
             Self::ChangeGroup(_) => "change_group",
             Self::Acknowledge(_) => "acknowledge",
@@ -100,7 +100,7 @@ impl Waiter {
             Self::SignUp(to) => to.is_closed(),
             Self::OpenSession(to) => to.is_closed(),
             Self::Send(to) => to.is_closed(),
-            Self::Acquit(to) => to.is_closed(),
+            Self::UpdateReceipt(to) => to.is_closed(),
             Self::ImportContacts(to) => to.is_closed(),
             Self::ChangeGroup(to) => to.is_closed(),
             Self::Acknowledge(to) => to.is_closed(),
@@ -125,7 +125,7 @@ impl Waiter {
             Self::SignUp(to) => drop(to.send(Err(refusal))),
             Self::OpenSession(to) => drop(to.send(Err(refusal))),
             Self::Send(to) => drop(to.send(Err(refusal))),
-            Self::Acquit(to) => drop(to.send(Err(refusal))),
+            Self::UpdateReceipt(to) => drop(to.send(Err(refusal))),
             Self::ImportContacts(to) => drop(to.send(Err(refusal))),
             Self::ChangeGroup(to) => drop(to.send(Err(refusal))),
             Self::Acknowledge(to) => drop(to.send(Err(refusal))),
@@ -180,13 +180,13 @@ impl Waiter {
                 repeated,
             }))),
             (
-                Self::Acquit(to),
+                Self::UpdateReceipt(to),
                 Reply::Receipted {
                     delivered,
                     read,
                     unread,
                 },
-            ) => drop(to.send(Ok(AcquitResponse {
+            ) => drop(to.send(Ok(UpdateReceiptResponse {
                 delivered,
                 read,
                 unread,

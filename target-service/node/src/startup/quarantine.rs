@@ -7,7 +7,7 @@
 //! manually leads to the same error, or to serving damaged data.
 
 use chat_state::storage::StorageError;
-use firedrill_proto::chat::v1::{Goodbye, peer_message::Message};
+use firedrill_proto::chat::v1::{ShutdownNotice, peer_message::Message};
 
 use crate::{error::NodeError, startup::quarantine_marker::Quarantined, state::Node};
 
@@ -32,11 +32,11 @@ impl Node {
                 .into_iter()
                 .filter(|node| *node != self.config.node);
             for peer in others {
-                let goodbye = Goodbye {
+                let shutdown_notice = ShutdownNotice {
                     term: shard.replica.term(),
-                    ..Goodbye::default()
+                    ..ShutdownNotice::default()
                 };
-                self.net.send(peer, id, Message::Goodbye(goodbye));
+                self.net.send(peer, id, Message::ShutdownNotice(shutdown_notice));
             }
         }
         shard.step_down();

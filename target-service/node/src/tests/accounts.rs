@@ -131,7 +131,7 @@ async fn presence(cluster: &Cluster, of: &TestUser) -> Vec<(u32, bool, u64)> {
     };
     let answer = rpc!(cluster, presence, request).await;
     let devices = answer.devices.into_iter();
-    devices.map(|it| (it.device, it.online, it.owed)).collect()
+    devices.map(|it| (it.device, it.online, it.unacknowledged)).collect()
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 use chat_state::chat::ids;
 use firedrill_proto::chat::v1::{
     AbortOperationRequest, AddNodes, DrainNodes, DrainZone, Migration, MigrationGoal, MigrationStatus, MoveLeader,
-    MoveShards, NodeState, OperationPhase, Place, PlacementStatus, PlannedStep, Rebalance, RemoveNodes, ReturnZone,
-    RoutesRequest, SendRequest, SpreadLeaders, StartOperationRequest, StartOperationResponse, Throttle,
+    MoveShards, NodeSelector, NodeState, OperationPhase, PlacementStatus, PlannedStep, Rebalance, RemoveNodes,
+    ReturnZone, RoutesRequest, SendRequest, SpreadLeaders, StartOperationRequest, StartOperationResponse, Throttle,
     migration_goal::Goal, start_operation_request::Operation,
 };
 
@@ -134,9 +134,9 @@ pub(super) fn drain_zone(zone: &str) -> Goal {
     Goal::DrainZone(DrainZone { zone, any_zone: false })
 }
 
-fn place(nodes: &[u64]) -> Option<Place> {
+fn place(nodes: &[u64]) -> Option<NodeSelector> {
     let (nodes, zone) = (nodes.to_vec(), String::new());
-    Some(Place { nodes, zone })
+    Some(NodeSelector { nodes, zone })
 }
 
 fn drain(nodes: &[u64]) -> Goal {
@@ -390,13 +390,13 @@ async fn added_nodes_get_replicas_and_removal_is_permanent() {
 }
 
 /// Returns what a migration is waiting for, according to the placement leader.
-pub(super) async fn waits_for(cluster: &Cluster, id: u64) -> Option<String> {
+pub(super) async fn blocked_on(cluster: &Cluster, id: u64) -> Option<String> {
     for node in cluster.nodes() {
         let status = cluster.status(node).await.ok()?;
         let mut migrations = status.placement.unwrap().migrations.into_iter();
         let is_it = |it: &MigrationStatus| it.migration.as_ref().is_some_and(|it| it.id == id);
         match migrations.find(is_it) {
-            Some(it) if !it.waits_for.is_empty() => return Some(it.waits_for),
+            Some(it) if !it.blocked_on.is_empty() => return Some(it.blocked_on),
             _ => {}
         }
     }
@@ -424,7 +424,7 @@ async fn add_nodes_aborts_if_the_spare_stays_down() {
     cluster.clock.sleep(Duration::from_secs(4)).await;
     rpc!(cluster, abort_operation, AbortOperationRequest { operation: first }).await;
     let why = cluster
-        .until("reason to wait", async || waits_for(&cluster, id).await)
+        .until("reason to wait", async || blocked_on(&cluster, id).await)
         .await;
     assert!(why.contains("node 4 should receive shard"), "{why}");
     cluster.clock.sleep(Duration::from_secs(61)).await;

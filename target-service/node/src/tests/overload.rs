@@ -196,11 +196,11 @@ async fn operator_ramp_applies_until_reverted() {
         configured: false,
     };
     let answer = handle.ramp_logins(ramp, default_call()).await.unwrap();
-    assert_eq!((answer.per_second, answer.in_force), (40.0, Some(limit().await)));
+    assert_eq!((answer.per_second, answer.current), (40.0, Some(limit().await)));
     cluster.clock.sleep(Duration::from_secs(5)).await;
     let current = limit().await;
     assert_eq!(
-        (current.per_second, current.passed_ms, current.by_operator),
+        (current.per_second, current.elapsed_ms, current.overridden),
         (7.0, 5000, true)
     );
     let back = RampLoginsRequest {
@@ -210,7 +210,7 @@ async fn operator_ramp_applies_until_reverted() {
     handle.ramp_logins(back, default_call()).await.unwrap();
     let current = limit().await;
     assert_eq!(
-        (current.per_second, current.configured_per_second, current.by_operator),
+        (current.per_second, current.configured_per_second, current.overridden),
         (40.0, 40, false)
     );
 }

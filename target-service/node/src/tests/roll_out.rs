@@ -6,7 +6,7 @@ use firedrill_proto::chat::v1::{OperationPhase, RollOut, RollOutStage, Throttle,
 
 use super::{
     cluster::Cluster,
-    migrations::{done, migration, rejected, request_migration, start, waits_for},
+    migrations::{blocked_on, done, migration, rejected, request_migration, start},
     versions::restart_as,
 };
 
@@ -27,9 +27,12 @@ async fn rollout_counts_restarts_with_the_target_release() {
     let planned = request_migration(&cluster, goal.clone(), Throttle::default(), true)
         .await
         .unwrap();
-    let turns = planned.turns.iter().map(|it| (it.stage, it.node, it.release.as_str()));
-    let turns: Vec<_> = turns.collect();
-    assert_eq!(turns, [(1, 1, "1"), (2, 2, "1"), (2, 3, "1")]);
+    let restarts = planned
+        .restarts
+        .iter()
+        .map(|it| (it.stage, it.node, it.release.as_str()));
+    let restarts: Vec<_> = restarts.collect();
+    assert_eq!(restarts, [(1, 1, "1"), (2, 2, "1"), (2, 3, "1")]);
     assert!(migration(&cluster, 1).await.is_none(), "a dry run starts nothing");
     let id = start(&cluster, goal.clone()).await;
     assert_eq!(start(&cluster, goal).await, id, "repeating the request is idempotent");
@@ -37,7 +40,7 @@ async fn rollout_counts_restarts_with_the_target_release() {
     for (node, protocol, restarted) in [(1, 1, 0), (1, 2, 1), (2, 2, 2), (3, 2, 3)] {
         let next = cluster
             .until("restart request", async || {
-                waits_for(&cluster, id)
+                blocked_on(&cluster, id)
                     .await
                     .filter(|why| why.contains("is to be restarted"))
             })

@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use chat_state::chat::ids;
 use firedrill_proto::chat::v1::{
-    AbortOperationRequest, HistoryRequest, OperationPhase, RoutesRequest, SendRequest, SlotHandOver, SplitShard,
+    AbortOperationRequest, HandoffOperation, HistoryRequest, OperationPhase, RoutesRequest, SendRequest, SplitShard,
     StartOperationRequest, StartOperationResponse, Throttle, start_operation_request::Operation,
 };
 
@@ -42,12 +42,12 @@ fn first_to_second() -> SplitShard {
     }
 }
 
-async fn handoff(cluster: &Cluster, id: u64) -> SlotHandOver {
-    let known = placement(cluster).await.hand_overs;
+async fn handoff(cluster: &Cluster, id: u64) -> HandoffOperation {
+    let known = placement(cluster).await.handoffs;
     known.into_iter().find(|it| it.id == id).unwrap_or_default()
 }
 
-async fn wait_for_phase(cluster: &Cluster, id: u64, phases: &[OperationPhase]) -> SlotHandOver {
+async fn wait_for_phase(cluster: &Cluster, id: u64, phases: &[OperationPhase]) -> HandoffOperation {
     cluster
         .until("expected phase", async || {
             let it = handoff(cluster, id).await;
@@ -102,10 +102,7 @@ async fn half_of_the_slots_move_under_writes() {
     let pairs = pairs_in_slots(&cluster, &planned.slots).await;
     let mut epoch = 1;
     send_while_slots_move(&cluster, &mut epoch, &pairs, 1).await;
-    assert!(
-        placement(&cluster).await.hand_overs.is_empty(),
-        "a dry run does nothing"
-    );
+    assert!(placement(&cluster).await.handoffs.is_empty(), "a dry run does nothing");
     let id = split(&cluster, first_to_second(), 0, false).await.unwrap().operation;
     assert_eq!(
         split(&cluster, first_to_second(), 0, false).await.unwrap().operation,

@@ -146,7 +146,7 @@ async fn all_version_pairs_negotiate_or_report_mismatch() {
                     (None, Ok(_)) => panic!("{speaks} and {own} have no common version"),
                 }
                 let status = cluster.status(node).await.unwrap();
-                assert_eq!((status.protocol_least, status.protocol_most), (1, own.most()));
+                assert_eq!((status.protocol_min, status.protocol_max), (1, own.most()));
             }
         }
     }

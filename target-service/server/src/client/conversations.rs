@@ -2,9 +2,9 @@
 
 use chat_state::chat::ids;
 use firedrill_proto::chat::v1::{
-    AcquitRequest, AcquitResponse, AuditRequest, AuditResponse, ChangeGroupRequest, ChangeGroupResponse,
-    ContactsRequest, ContactsResponse, GroupChangeKind, HistoryRequest, HistoryResponse, ImportContactsRequest,
-    ImportContactsResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse,
+    AuditRequest, AuditResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest, ContactsResponse,
+    GroupChangeKind, HistoryRequest, HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest,
+    MembersResponse, OpenRequest, OpenResponse, UpdateReceiptRequest, UpdateReceiptResponse,
 };
 
 use super::{Client, calls::Attempt};
@@ -46,10 +46,11 @@ impl Client {
 
     /// Sends a receipt, which advances the user's delivered and read marks in a conversation. Sets the request's
     /// `epoch`.
-    pub async fn acquit(&self, request: AcquitRequest) -> Attempt<AcquitResponse> {
+    pub async fn update_receipt(&self, request: UpdateReceiptRequest) -> Attempt<UpdateReceiptResponse> {
         let shard = self.router().shard_of_user(request.caller.unwrap_or_default().user);
-        let request = |epoch| AcquitRequest { epoch, ..request };
-        self.call_leader(shard, "/chat.v1.Messaging/Acquit", request).await
+        let request = |epoch| UpdateReceiptRequest { epoch, ..request };
+        self.call_leader(shard, "/chat.v1.Messaging/UpdateReceipt", request)
+            .await
     }
 
     /// Adds phone numbers to the user's address book. Sets the request's `epoch`.

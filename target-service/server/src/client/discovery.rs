@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use firedrill_proto::chat::v1::{
-    DirectoryStatusRequest, DirectoryStatusResponse, DistortRequest, GatewayDoor, PublishRequest, ResolveRequest,
-    ResolveResponse, WithdrawRequest, discovery_client::DiscoveryClient,
+    DiscoveryStatusRequest, DiscoveryStatusResponse, GatewayAddress, PublishRequest, ResolveRequest, ResolveResponse,
+    SetOverrideRequest, WithdrawRequest, discovery_client::DiscoveryClient,
 };
 use tonic::{
     Request,
@@ -86,7 +86,7 @@ impl DiscoveryServiceClient {
     /// Fails if the attempt fails or is refused.
     pub async fn publish(&self, publication: &Publication) -> Result<(), CallError> {
         let request = PublishRequest {
-            door: Some(GatewayDoor {
+            endpoint: Some(GatewayAddress {
                 name: publication.name.clone(),
                 zone: publication.zone.clone(),
                 address: publication.address.clone(),
@@ -120,10 +120,10 @@ impl DiscoveryServiceClient {
     ///
     /// # Errors
     /// Fails if the attempt fails or is refused.
-    pub async fn distort(&self, request: DistortRequest) -> Result<(), CallError> {
+    pub async fn set_override(&self, request: SetOverrideRequest) -> Result<(), CallError> {
         let service = self.service.clone();
-        let request = DistortRequest { service, ..request };
-        with_deadline(self.timeout, self.client().distort(request))
+        let request = SetOverrideRequest { service, ..request };
+        with_deadline(self.timeout, self.client().set_override(request))
             .await
             .map(drop)
     }
@@ -132,22 +132,22 @@ impl DiscoveryServiceClient {
     ///
     /// # Errors
     /// Fails if the attempt fails.
-    pub async fn status(&self) -> Result<DirectoryStatusResponse, CallError> {
+    pub async fn status(&self) -> Result<DiscoveryStatusResponse, CallError> {
         let service = self.service.clone();
-        let request = Request::new(DirectoryStatusRequest { service });
-        with_deadline(self.timeout, self.client().directory_status(request)).await
+        let request = Request::new(DiscoveryStatusRequest { service });
+        with_deadline(self.timeout, self.client().discovery_status(request)).await
     }
 }
 
 fn answer_from_wire(answer: ResolveResponse) -> Answer {
-    let endpoint = |endpoint: GatewayDoor| GatewayEndpoint {
+    let endpoint = |endpoint: GatewayAddress| GatewayEndpoint {
         name: endpoint.name,
         zone: endpoint.zone,
         address: endpoint.address,
     };
     Answer {
-        endpoints: answer.doors.into_iter().map(endpoint).collect(),
+        endpoints: answer.endpoints.into_iter().map(endpoint).collect(),
         ttl: Duration::from_millis(answer.ttl_ms).min(TTL_MAX),
-        last_known: answer.kept,
+        last_known: answer.last_known,
     }
 }

@@ -25,7 +25,7 @@ pub use health::{Announcement, HealthRule, ParseHealthRuleError, Publisher, Publ
 pub use queue::QueryQueue;
 pub use readmission::Readmission;
 pub use resolver::{Lookup, Resolver, ResolverOptions};
-pub use table::{DiscoveryCounts, DiscoveryOptions, DiscoveryTable, Distortion, PublishError};
+pub use table::{DiscoveryCounts, DiscoveryOptions, DiscoveryTable, Override, PublishError};
 
 use std::time::Duration;
 

@@ -38,7 +38,7 @@ impl Default for DiscoveryOptions {
 
 /// An injected fault that changes the answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Distortion {
+pub enum Override {
     /// Returns no endpoints.
     Empty,
     /// Returns the endpoints from when the fault began, ignoring later changes.
@@ -94,7 +94,7 @@ pub struct DiscoveryCounts {
     /// Queries answered.
     pub queries: u64,
     /// Empty answers.
-    pub answered_empty: u64,
+    pub empty_responses: u64,
     /// Publications accepted, including renewals.
     pub published: u64,
     /// Withdrawals that removed an endpoint.
@@ -117,7 +117,7 @@ struct Record {
 pub struct DiscoveryTable {
     options: DiscoveryOptions,
     held: BTreeMap<String, Record>,
-    distorted: Option<(Distortion, Duration)>,
+    overridden: Option<(Override, Duration)>,
     frozen: Vec<GatewayEndpoint>,
     counts: DiscoveryCounts,
 }
@@ -129,7 +129,7 @@ impl DiscoveryTable {
         Self {
             options,
             held: BTreeMap::new(),
-            distorted: None,
+            overridden: None,
             frozen: Vec::new(),
             counts: DiscoveryCounts::default(),
         }
@@ -228,7 +228,7 @@ impl DiscoveryTable {
         self.counts.queries += 1;
         let answer = self.peek(now);
         if answer.endpoints.is_empty() {
-            self.counts.answered_empty += 1;
+            self.counts.empty_responses += 1;
         }
         answer
     }
@@ -237,18 +237,18 @@ impl DiscoveryTable {
     #[must_use]
     pub fn peek(&self, now: Duration) -> Answer {
         let (mut endpoints, last_known) = self.current_endpoints(now);
-        match self.distortion(now) {
-            None | Some(Distortion::Ttl(_)) => {}
-            Some(Distortion::Empty) => endpoints.clear(),
-            Some(Distortion::Stale) => endpoints.clone_from(&self.frozen),
-            Some(Distortion::Poison(address)) => {
+        match self.active_override(now) {
+            None | Some(Override::Ttl(_)) => {}
+            Some(Override::Empty) => endpoints.clear(),
+            Some(Override::Stale) => endpoints.clone_from(&self.frozen),
+            Some(Override::Poison(address)) => {
                 for endpoint in &mut endpoints {
                     endpoint.address.clone_from(address);
                 }
             }
-            Some(Distortion::Without(names)) => endpoints.retain(|endpoint| !names.contains(&endpoint.name)),
+            Some(Override::Without(names)) => endpoints.retain(|endpoint| !names.contains(&endpoint.name)),
         }
-        let ttl = if let Some(Distortion::Ttl(ttl)) = self.distortion(now) {
+        let ttl = if let Some(Override::Ttl(ttl)) = self.active_override(now) {
             *ttl
         } else if endpoints.is_empty() {
             self.options.negative_ttl
@@ -283,21 +283,22 @@ impl DiscoveryTable {
         (last, last_known)
     }
 
-    /// Returns the active distortion.
+    /// Returns the active override.
     #[must_use]
-    pub fn distortion(&self, now: Duration) -> Option<&Distortion> {
-        let (distortion, until) = self.distorted.as_ref()?;
-        (now < *until).then_some(distortion)
+    pub fn active_override(&self, now: Duration) -> Option<&Override> {
+        let (active_override, until) = self.overridden.as_ref()?;
+        (now < *until).then_some(active_override)
     }
 
-    /// Distorts answers until `until`, replacing any active distortion; `None` clears it. Renewing `Stale` keeps the
+    /// Overrides answers until `until`, replacing any active override; `None` clears it. Renewing `Stale` keeps the
     /// original snapshot.
-    pub fn distort(&mut self, distortion: Option<Distortion>, until: Duration, now: Duration) {
-        let is_renewal = distortion == Some(Distortion::Stale) && self.distortion(now) == Some(&Distortion::Stale);
+    pub fn set_override(&mut self, active_override: Option<Override>, until: Duration, now: Duration) {
+        let is_renewal =
+            active_override == Some(Override::Stale) && self.active_override(now) == Some(&Override::Stale);
         if !is_renewal {
             self.frozen = self.current_endpoints(now).0;
         }
-        self.distorted = distortion.map(|distortion| (distortion, until));
+        self.overridden = active_override.map(|active_override| (active_override, until));
     }
 
     /// Returns the counters.

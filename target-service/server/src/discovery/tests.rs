@@ -52,7 +52,7 @@ fn lease_expires_unless_renewed() {
     assert_eq!(names(&table.resolve(at(1000))), ["a"]);
     let empty = table.resolve(at(1900));
     assert_eq!((empty.endpoints.len(), empty.ttl), (0, at(200)));
-    assert_eq!(table.counts().answered_empty, 1);
+    assert_eq!(table.counts().empty_responses, 1);
 }
 
 #[test]
@@ -131,29 +131,29 @@ fn keep_last_returns_expired_but_not_withdrawn() {
 }
 
 #[test]
-fn distortions_expire() {
+fn overrides_expire() {
     let mut table = table(false);
     table.publish(&publication_of("a", "x", 1), at(0)).unwrap();
-    table.distort(Some(Distortion::Empty), at(100), at(10));
+    table.set_override(Some(Override::Empty), at(100), at(10));
     assert!(table.peek(at(99)).endpoints.is_empty());
     assert_eq!(table.peek(at(100)).endpoints.len(), 1);
-    table.distort(Some(Distortion::Poison("nowhere:9".to_owned())), at(300), at(200));
+    table.set_override(Some(Override::Poison("nowhere:9".to_owned())), at(300), at(200));
     assert_eq!(table.peek(at(250)).endpoints[0].address, "nowhere:9");
-    table.distort(Some(Distortion::Without(["a".to_owned()].into())), at(300), at(260));
+    table.set_override(Some(Override::Without(["a".to_owned()].into())), at(300), at(260));
     assert!(table.peek(at(270)).endpoints.is_empty());
     let true_ttl = table.peek(at(300)).ttl;
-    table.distort(Some(Distortion::Ttl(at(77))), at(300), at(280));
+    table.set_override(Some(Override::Ttl(at(77))), at(300), at(280));
     assert_eq!(
         (names(&table.peek(at(290))), table.peek(at(290)).ttl),
         (vec!["a"], at(77))
     );
     assert_ne!(true_ttl, at(77));
-    table.distort(Some(Distortion::Stale), at(900), at(300));
+    table.set_override(Some(Override::Stale), at(900), at(300));
     table.withdraw("a", 1).unwrap();
     // Renewing the fault keeps the original snapshot.
-    table.distort(Some(Distortion::Stale), at(950), at(400));
+    table.set_override(Some(Override::Stale), at(950), at(400));
     assert_eq!(names(&table.peek(at(940))), ["a"]);
-    table.distort(None, at(0), at(941));
+    table.set_override(None, at(0), at(941));
     assert!(table.peek(at(942)).endpoints.is_empty());
 }
 

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, convert::identity, sync::Mutex, time::Duration}
 
 use chat_state::env::Clock;
 use firedrill_proto::chat::v1::{
-    DirectoryStatusRequest, DirectoryStatusResponse, DistortRequest, DistortResponse, DistortionKind, GatewayDoor,
-    PublishRequest, PublishResponse, ResolveRequest, ResolveResponse, WithdrawRequest, WithdrawResponse,
+    DiscoveryStatusRequest, DiscoveryStatusResponse, GatewayAddress, OverrideKind, PublishRequest, PublishResponse,
+    ResolveRequest, ResolveResponse, SetOverrideRequest, SetOverrideResponse, WithdrawRequest, WithdrawResponse,
     discovery_server::{Discovery, DiscoveryServer, SERVICE_NAME},
 };
 use tokio::sync::watch;
@@ -14,13 +14,13 @@ use tonic_health::ServingStatus;
 
 use super::{DiscoveryConfig, lock, signalled};
 use crate::{
-    discovery::{DiscoveryTable, Distortion, GatewayEndpoint, Publication, PublishError, QueryQueue},
+    discovery::{DiscoveryTable, GatewayEndpoint, Override, Publication, PublishError, QueryQueue},
     grpc::{ServeError, ServerCall, listen},
     host::Listener,
 };
 
-/// Maximum duration of a distortion, which bounds how long a fault can outlive its injector.
-const DISTORTION_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Maximum duration of an override, which bounds how long a fault can outlive its injector.
+const OVERRIDE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Maximum request size, in bytes.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of HTTP/2 streams per connection.
@@ -71,15 +71,15 @@ impl DiscoveryService {
             self.clock.sleep_until(self.clock.now() + wait).await;
         }
         let answer = lock(table).resolve(self.clock.now());
-        let endpoint = |endpoint: GatewayEndpoint| GatewayDoor {
+        let endpoint = |endpoint: GatewayEndpoint| GatewayAddress {
             name: endpoint.name,
             zone: endpoint.zone,
             address: endpoint.address,
         };
         Ok(Response::new(ResolveResponse {
-            doors: answer.endpoints.into_iter().map(endpoint).collect(),
+            endpoints: answer.endpoints.into_iter().map(endpoint).collect(),
             ttl_ms: millis(answer.ttl),
-            kept: answer.last_known,
+            last_known: answer.last_known,
         }))
     }
 
@@ -115,8 +115,8 @@ impl Discovery for DiscoveryService {
     async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<PublishResponse>, Status> {
         let request = request.into_inner();
         let endpoint = request
-            .door
-            .ok_or_else(|| Status::invalid_argument("the request has no gateway endpoint (`door`)"))?;
+            .endpoint
+            .ok_or_else(|| Status::invalid_argument("the request has no gateway endpoint"))?;
         let publication = Publication {
             name: endpoint.name,
             zone: endpoint.zone,
@@ -144,60 +144,63 @@ impl Discovery for DiscoveryService {
             .map_err(|error| publish_error_status(&error))
     }
 
-    async fn distort(&self, request: Request<DistortRequest>) -> Result<Response<DistortResponse>, Status> {
+    async fn set_override(
+        &self,
+        request: Request<SetOverrideRequest>,
+    ) -> Result<Response<SetOverrideResponse>, Status> {
         let request = request.into_inner();
-        let duration = Duration::from_millis(request.for_ms);
-        let kind = DistortionKind::try_from(request.kind)
-            .map_err(|_| Status::invalid_argument(format!("unknown distortion kind {}", request.kind)))?;
-        let distortion = match kind {
-            DistortionKind::None => None,
-            DistortionKind::Empty => Some(Distortion::Empty),
-            DistortionKind::Stale => Some(Distortion::Stale),
-            DistortionKind::Poison if request.address.is_empty() => {
+        let duration = Duration::from_millis(request.duration_ms);
+        let kind = OverrideKind::try_from(request.kind)
+            .map_err(|_| Status::invalid_argument(format!("unknown override kind {}", request.kind)))?;
+        let active_override = match kind {
+            OverrideKind::None => None,
+            OverrideKind::Empty => Some(Override::Empty),
+            OverrideKind::Stale => Some(Override::Stale),
+            OverrideKind::Poison if request.address.is_empty() => {
                 return Err(Status::invalid_argument("a poisoned answer needs an address"));
             }
-            DistortionKind::Poison => Some(Distortion::Poison(request.address)),
-            DistortionKind::Without => Some(Distortion::Without(request.names.into_iter().collect())),
-            DistortionKind::Ttl if request.ttl_ms == 0 => {
+            OverrideKind::Poison => Some(Override::Poison(request.address)),
+            OverrideKind::Without => Some(Override::Without(request.names.into_iter().collect())),
+            OverrideKind::Ttl if request.ttl_ms == 0 => {
                 return Err(Status::invalid_argument("ttl_ms is 0, but must be positive"));
             }
-            DistortionKind::Ttl => Some(Distortion::Ttl(Duration::from_millis(request.ttl_ms))),
+            OverrideKind::Ttl => Some(Override::Ttl(Duration::from_millis(request.ttl_ms))),
         };
-        if distortion.is_some() && (duration.is_zero() || duration > DISTORTION_MAX) {
+        if active_override.is_some() && (duration.is_zero() || duration > OVERRIDE_MAX) {
             return Err(Status::invalid_argument(format!(
                 "for_ms is {}, but must be from 1 to {} ms",
-                request.for_ms,
-                DISTORTION_MAX.as_millis()
+                request.duration_ms,
+                OVERRIDE_MAX.as_millis()
             )));
         }
         let now = self.clock.now();
-        lock(self.table_of(&request.service)?).distort(distortion, now + duration, now);
-        Ok(Response::new(DistortResponse {}))
+        lock(self.table_of(&request.service)?).set_override(active_override, now + duration, now);
+        Ok(Response::new(SetOverrideResponse {}))
     }
 
-    async fn directory_status(
+    async fn discovery_status(
         &self,
-        request: Request<DirectoryStatusRequest>,
-    ) -> Result<Response<DirectoryStatusResponse>, Status> {
+        request: Request<DiscoveryStatusRequest>,
+    ) -> Result<Response<DiscoveryStatusResponse>, Status> {
         let now = self.clock.now();
         let table = lock(self.table_of(&request.get_ref().service)?);
         let counts = table.counts();
-        let distortion = match table.distortion(now) {
-            None => DistortionKind::None,
-            Some(Distortion::Empty) => DistortionKind::Empty,
-            Some(Distortion::Stale) => DistortionKind::Stale,
-            Some(Distortion::Poison(_)) => DistortionKind::Poison,
-            Some(Distortion::Without(_)) => DistortionKind::Without,
-            Some(Distortion::Ttl(_)) => DistortionKind::Ttl,
+        let active_override = match table.active_override(now) {
+            None => OverrideKind::None,
+            Some(Override::Empty) => OverrideKind::Empty,
+            Some(Override::Stale) => OverrideKind::Stale,
+            Some(Override::Poison(_)) => OverrideKind::Poison,
+            Some(Override::Without(_)) => OverrideKind::Without,
+            Some(Override::Ttl(_)) => OverrideKind::Ttl,
         };
-        Ok(Response::new(DirectoryStatusResponse {
+        Ok(Response::new(DiscoveryStatusResponse {
             live: table.live(now) as u64,
-            asked: counts.queries,
-            answered_empty: counts.answered_empty,
+            queries: counts.queries,
+            empty_responses: counts.empty_responses,
             published: counts.published,
             withdrawn: counts.withdrawn,
             refused: counts.refused,
-            distortion: distortion.into(),
+            active_override: active_override.into(),
         }))
     }
 }

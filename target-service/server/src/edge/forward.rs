@@ -19,15 +19,16 @@ use async_trait::async_trait;
 use chat_node::{Answer, Call, ClientApi, Reason, Refusal, Subscription};
 use chat_state::env::Clock;
 use firedrill_proto::chat::v1::{
-    AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AcquitRequest,
-    AcquitResponse, AuditRequest, AuditResponse, BackupRequest, BackupResponse, Caller, ChangeGroupRequest,
-    ChangeGroupResponse, ContactsRequest, ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse,
-    HistoryRequest, HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse,
-    MoveReplicaRequest, MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse,
-    PresenceRequest, PresenceResponse, QueueStatus, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest,
-    RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetVerificationRequest,
-    SetVerificationResponse, SignUpRequest, SignUpResponse, StartOperationRequest, StartOperationResponse,
-    StatusRequest, StatusResponse, SubscribeEvent, SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse,
+    AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
+    AuditResponse, BackupRequest, BackupResponse, Caller, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
+    ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest, HistoryResponse,
+    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, MoveReplicaRequest,
+    MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse, PresenceRequest,
+    PresenceResponse, QueueStatus, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse,
+    RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse,
+    SignUpRequest, SignUpResponse, StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse,
+    SubscribeEvent, SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest,
+    UpdateReceiptResponse,
 };
 use tokio::sync::{mpsc, watch};
 use xxhash_rust::xxh3::xxh3_64;
@@ -289,8 +290,8 @@ impl ClientApi for Forwarder {
         self.forward(user(request.caller), call, attempt).await
     }
 
-    async fn acquit(&self, request: AcquitRequest, call: Call) -> Answer<AcquitResponse> {
-        let attempt = |store: Client| async move { store.acquit(request).await };
+    async fn update_receipt(&self, request: UpdateReceiptRequest, call: Call) -> Answer<UpdateReceiptResponse> {
+        let attempt = |store: Client| async move { store.update_receipt(request).await };
         self.forward(user(request.caller), call, attempt).await
     }
 

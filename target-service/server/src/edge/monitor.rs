@@ -142,7 +142,7 @@ impl Monitor {
             // Evaluate after every round, even without readers, because the hold period needs continuous evaluation.
             let now = self.clock.now();
             let report = lock(&self.board).evaluate(now);
-            tracing::debug!(said = %report.status, reasons = ?report.reasons, "evaluated the status");
+            tracing::debug!(status = %report.status, reasons = ?report.reasons, "evaluated the status");
             self.save_baseline().await;
             self.clock.sleep_until(started + self.interval).await;
         }
@@ -150,7 +150,7 @@ impl Monitor {
 
     /// Persists the session baseline on a blocking thread.
     async fn save_baseline(&mut self) {
-        let (mut baseline, before) = (self.baseline.clone(), lock(&self.board).sessions_before());
+        let (mut baseline, before) = (self.baseline.clone(), lock(&self.board).baseline_sessions());
         let saved = crate::host::blocking(move || {
             baseline.save(before);
             baseline

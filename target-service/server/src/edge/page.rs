@@ -8,7 +8,7 @@ use std::{
 
 use chat_state::env::{Clock, Disk};
 use firedrill_proto::chat::v1::{
-    RebaseRequest, RebaseResponse, Said as WireStatus, SayRequest, SayResponse,
+    GetStatusRequest, GetStatusResponse, ResetBaselineRequest, ResetBaselineResponse, ServiceHealth as WireStatus,
     status_page_server::{SERVICE_NAME, StatusPage, StatusPageServer},
 };
 use tokio::sync::watch;
@@ -67,26 +67,29 @@ const fn status_to_wire(status: ServiceStatus) -> WireStatus {
 
 #[tonic::async_trait]
 impl StatusPage for StatusPageService {
-    async fn say(&self, request: Request<SayRequest>) -> Result<Response<SayResponse>, Status> {
-        let observed = ServerCall::start("chat.v1.StatusPage/Say", request.metadata());
+    async fn get_status(&self, request: Request<GetStatusRequest>) -> Result<Response<GetStatusResponse>, Status> {
+        let observed = ServerCall::start("chat.v1.StatusPage/GetStatus", request.metadata());
         let now = self.clock.now();
         let report = lock(&self.board).evaluate(now);
         let ago = |at| u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
-        observed.finish(Ok(Response::new(SayResponse {
-            said: status_to_wire(report.status).into(),
-            seen_ms_ago: report.as_of.map(ago),
+        observed.finish(Ok(Response::new(GetStatusResponse {
+            health: status_to_wire(report.status).into(),
+            age_ms: report.as_of.map(ago),
             sessions: report.sessions,
-            sessions_before: report.sessions_before,
+            baseline_sessions: report.baseline_sessions,
             backlog: report.backlog,
             reasons: report.reasons,
         })))
     }
 
-    async fn rebase(&self, _: Request<RebaseRequest>) -> Result<Response<RebaseResponse>, Status> {
-        match lock(&self.board).rebase(self.clock.now()) {
+    async fn reset_baseline(
+        &self,
+        _: Request<ResetBaselineRequest>,
+    ) -> Result<Response<ResetBaselineResponse>, Status> {
+        match lock(&self.board).reset_baseline(self.clock.now()) {
             Some(sessions) => {
                 tracing::info!(sessions, "an operator reset the session baseline");
-                Ok(Response::new(RebaseResponse {}))
+                Ok(Response::new(ResetBaselineResponse {}))
             }
             None => Err(Status::failed_precondition(
                 "the current session count is unknown: not every gateway has reported recently",

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use firedrill_proto::chat::v1::{
-    RegistryAnswer, RegistryEnvelope, RegistryNews, RegistryNewsList, RegistrySession, RegistryStamp, RegistryStamps,
-    registry_envelope::Body as Wire,
+    RegistryDigest, RegistryDigestReply, RegistryEnvelope, RegistrySession, RegistryUpdate, RegistryUpdates,
+    RegistryVersion, registry_envelope::Body as Wire,
 };
 
 use crate::registry::{Body, Envelope, MemberId, Stamp, Update};
@@ -16,16 +16,16 @@ pub(super) fn to_wire(envelopes: &[Envelope]) -> Vec<RegistryEnvelope> {
     let mut position = 0;
     let envelopes = envelopes.iter().map(|envelope| {
         position += 1;
-        if let Body::Update(news) = &envelope.body
-            && !news.is_empty()
+        if let Body::Update(updates) = &envelope.body
+            && !updates.is_empty()
         {
-            let first = *earlier.entry(news.as_ptr()).or_insert(position);
+            let first = *earlier.entry(updates.as_ptr()).or_insert(position);
             if first < position {
                 return RegistryEnvelope {
                     from: envelope.from,
                     to: envelope.to,
                     body: None,
-                    same_as: first,
+                    duplicate_of: first,
                 };
             }
         }
@@ -44,12 +44,12 @@ pub(super) fn from_wire(envelopes: Vec<RegistryEnvelope>) -> Vec<Envelope> {
             return Some(Envelope {
                 from: envelope.from,
                 to: envelope.to,
-                body: Body::Update(earlier.get(&envelope.same_as)?.clone()),
+                body: Body::Update(earlier.get(&envelope.duplicate_of)?.clone()),
             });
         }
         let envelope = one_from_wire(envelope)?;
-        if let Body::Update(news) = &envelope.body {
-            earlier.insert(position, news.clone());
+        if let Body::Update(updates) = &envelope.body {
+            earlier.insert(position, updates.clone());
         }
         Some(envelope)
     });
@@ -58,20 +58,20 @@ pub(super) fn from_wire(envelopes: Vec<RegistryEnvelope>) -> Vec<Envelope> {
 
 fn one_to_wire(envelope: &Envelope) -> RegistryEnvelope {
     let body = match &envelope.body {
-        Body::Digest(digest) => Wire::Digest(RegistryStamps { stamps: stamps(digest) }),
-        Body::Answer { news, lacking } => Wire::Answer(RegistryAnswer {
-            news: news.iter().map(update_to_wire).collect(),
-            lacking: stamps(lacking),
+        Body::Digest(digest) => Wire::Digest(RegistryDigest { stamps: stamps(digest) }),
+        Body::Answer { updates, outdated } => Wire::Answer(RegistryDigestReply {
+            updates: updates.iter().map(update_to_wire).collect(),
+            outdated: stamps(outdated),
         }),
-        Body::Update(news) => Wire::News(RegistryNewsList {
-            news: news.iter().map(update_to_wire).collect(),
+        Body::Update(updates) => Wire::Updates(RegistryUpdates {
+            updates: updates.iter().map(update_to_wire).collect(),
         }),
     };
     RegistryEnvelope {
         from: envelope.from,
         to: envelope.to,
         body: Some(body),
-        same_as: 0,
+        duplicate_of: 0,
     }
 }
 
@@ -80,10 +80,10 @@ fn one_from_wire(envelope: RegistryEnvelope) -> Option<Envelope> {
     let body = match envelope.body? {
         Wire::Digest(digest) => Body::Digest(stamps_from_wire(digest.stamps)),
         Wire::Answer(answer) => Body::Answer {
-            news: answer.news.into_iter().filter_map(update_from_wire).collect(),
-            lacking: stamps_from_wire(answer.lacking),
+            updates: answer.updates.into_iter().filter_map(update_from_wire).collect(),
+            outdated: stamps_from_wire(answer.outdated),
         },
-        Wire::News(list) => Body::Update(list.news.into_iter().filter_map(update_from_wire).collect()),
+        Wire::Updates(list) => Body::Update(list.updates.into_iter().filter_map(update_from_wire).collect()),
     };
     Some(Envelope {
         from: envelope.from,
@@ -92,36 +92,36 @@ fn one_from_wire(envelope: RegistryEnvelope) -> Option<Envelope> {
     })
 }
 
-fn stamps(stamps: &BTreeMap<MemberId, Stamp>) -> Vec<RegistryStamp> {
+fn stamps(stamps: &BTreeMap<MemberId, Stamp>) -> Vec<RegistryVersion> {
     stamps
         .iter()
         .map(|(member, stamp)| stamp_to_wire(*member, *stamp))
         .collect()
 }
 
-const fn stamp_to_wire(member: MemberId, stamp: Stamp) -> RegistryStamp {
-    RegistryStamp {
+const fn stamp_to_wire(member: MemberId, stamp: Stamp) -> RegistryVersion {
+    RegistryVersion {
         member,
         incarnation: stamp.incarnation,
         version: stamp.version,
     }
 }
 
-const fn stamp_from_wire(stamp: &RegistryStamp) -> Stamp {
+const fn stamp_from_wire(stamp: &RegistryVersion) -> Stamp {
     Stamp {
         incarnation: stamp.incarnation,
         version: stamp.version,
     }
 }
 
-fn stamps_from_wire(stamps: Vec<RegistryStamp>) -> BTreeMap<MemberId, Stamp> {
+fn stamps_from_wire(stamps: Vec<RegistryVersion>) -> BTreeMap<MemberId, Stamp> {
     stamps
         .iter()
         .map(|stamp| (stamp.member, stamp_from_wire(stamp)))
         .collect()
 }
 
-fn update_to_wire(news: &Update) -> RegistryNews {
+fn update_to_wire(updates: &Update) -> RegistryUpdate {
     let sessions = |sessions: &BTreeMap<u64, u64>| {
         let sessions = sessions.iter();
         sessions
@@ -131,16 +131,16 @@ fn update_to_wire(news: &Update) -> RegistryNews {
             })
             .collect()
     };
-    RegistryNews {
-        owner: Some(stamp_to_wire(news.owner, news.stamp)),
-        since: news.since,
-        opened: sessions(&news.opened),
-        ended: sessions(&news.ended),
+    RegistryUpdate {
+        owner: Some(stamp_to_wire(updates.owner, updates.stamp)),
+        since: updates.since,
+        opened: sessions(&updates.opened),
+        ended: sessions(&updates.ended),
     }
 }
 
-fn update_from_wire(news: RegistryNews) -> Option<Update> {
-    let owner = news.owner?;
+fn update_from_wire(updates: RegistryUpdate) -> Option<Update> {
+    let owner = updates.owner?;
     let sessions = |sessions: Vec<RegistrySession>| {
         sessions
             .into_iter()
@@ -150,9 +150,9 @@ fn update_from_wire(news: RegistryNews) -> Option<Update> {
     Some(Update {
         owner: owner.member,
         stamp: stamp_from_wire(&owner),
-        since: news.since,
-        opened: sessions(news.opened),
-        ended: sessions(news.ended),
+        since: updates.since,
+        opened: sessions(updates.opened),
+        ended: sessions(updates.ended),
     })
 }
 
@@ -162,7 +162,7 @@ mod tests {
 
     use super::*;
 
-    fn news() -> impl Strategy<Value = Update> {
+    fn updates() -> impl Strategy<Value = Update> {
         let sessions = || proptest::collection::btree_map(any::<u64>(), any::<u64>(), 0..5);
         let stamp = (any::<u64>(), any::<u64>());
         (any::<u32>(), stamp, any::<Option<u64>>(), sessions(), sessions()).prop_map(
@@ -179,11 +179,11 @@ mod tests {
     fn bodies() -> impl Strategy<Value = Body> {
         let stamp = || (any::<u64>(), any::<u64>()).prop_map(|(incarnation, version)| Stamp { incarnation, version });
         let stamps = move || proptest::collection::btree_map(any::<u32>(), stamp(), 0..5);
-        let list = || proptest::collection::vec(news(), 0..4);
+        let list = || proptest::collection::vec(updates(), 0..4);
         prop_oneof![
             stamps().prop_map(Body::Digest),
-            (list(), stamps()).prop_map(|(news, lacking)| Body::Answer { news, lacking }),
-            list().prop_map(|news| Body::Update(news.into())),
+            (list(), stamps()).prop_map(|(updates, outdated)| Body::Answer { updates, outdated }),
+            list().prop_map(|updates| Body::Update(updates.into())),
         ]
     }
 
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn broadcast_is_encoded_once() {
-        let news: Arc<[Update]> = Arc::from([Update {
+        let updates: Arc<[Update]> = Arc::from([Update {
             owner: 1,
             stamp: Stamp::default(),
             since: None,
@@ -209,10 +209,10 @@ mod tests {
         let to = |to| Envelope {
             from: 1,
             to,
-            body: Body::Update(news.clone()),
+            body: Body::Update(updates.clone()),
         };
         let wire = to_wire(&[to(2), to(3), to(4)]);
-        let bodies: Vec<(bool, u32)> = wire.iter().map(|it| (it.body.is_some(), it.same_as)).collect();
+        let bodies: Vec<(bool, u32)> = wire.iter().map(|it| (it.body.is_some(), it.duplicate_of)).collect();
         assert_eq!(bodies, [(true, 0), (false, 1), (false, 1)]);
         assert_eq!(from_wire(wire), [to(2), to(3), to(4)]);
     }
@@ -221,8 +221,8 @@ mod tests {
     fn skips_unknown_and_ownerless_messages() {
         assert_eq!(from_wire(vec![RegistryEnvelope::default()]), []);
         let ownerless = RegistryEnvelope {
-            body: Some(Wire::News(RegistryNewsList {
-                news: vec![RegistryNews::default()],
+            body: Some(Wire::Updates(RegistryUpdates {
+                updates: vec![RegistryUpdate::default()],
             })),
             ..RegistryEnvelope::default()
         };

@@ -13,12 +13,12 @@ use chat_node::{
     messaging_attributes, number_attribute,
 };
 use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, AcknowledgeResponse, AcquitRequest, AcquitResponse, ChangeGroupRequest, ChangeGroupResponse,
-    ContactsRequest, ContactsResponse, HistoryRequest, HistoryResponse, ImportContactsRequest, ImportContactsResponse,
-    MembersRequest, MembersResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse,
-    PresenceRequest, PresenceResponse, RequestCodeRequest, RequestCodeResponse, RoutesRequest, RoutesResponse,
-    SendRequest, SendResponse, SignUpRequest, SignUpResponse, SubscribeEvent, SubscribeRequest,
-    messaging_server::Messaging,
+    AcknowledgeRequest, AcknowledgeResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
+    ContactsResponse, HistoryRequest, HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest,
+    MembersResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse, PresenceRequest,
+    PresenceResponse, RequestCodeRequest, RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest,
+    SendResponse, SignUpRequest, SignUpResponse, SubscribeEvent, SubscribeRequest, UpdateReceiptRequest,
+    UpdateReceiptResponse, messaging_server::Messaging,
 };
 use opentelemetry::KeyValue;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -213,8 +213,9 @@ impl Messaging for ClientFrontend {
         self.call("chat.v1.Messaging/Sync", request, ClientApi::sync).await
     }
 
-    async fn acquit(&self, request: Request<AcquitRequest>) -> Reply<AcquitResponse> {
-        self.call("chat.v1.Messaging/Acquit", request, ClientApi::acquit).await
+    async fn update_receipt(&self, request: Request<UpdateReceiptRequest>) -> Reply<UpdateReceiptResponse> {
+        self.call("chat.v1.Messaging/UpdateReceipt", request, ClientApi::update_receipt)
+            .await
     }
 
     async fn import_contacts(&self, request: Request<ImportContactsRequest>) -> Reply<ImportContactsResponse> {

@@ -29,7 +29,7 @@ const POLLED: [&str; 4] = [
     "chat.v1.Admin/Status",
     "chat.v1.Admin/Audit",
     "chat.v1.Discovery/Resolve",
-    "chat.v1.StatusPage/Say",
+    "chat.v1.StatusPage/GetStatus",
 ];
 
 static DURATION: LazyLock<Histogram<f64>> = LazyLock::new(chat_node::rpc_duration);

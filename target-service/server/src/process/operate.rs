@@ -8,9 +8,10 @@ use chat_node::Reason;
 use chat_state::env::Clock;
 use clap::Parser;
 use firedrill_proto::chat::v1::{
-    AddNodes, DrainNodes, DrainZone, MigrationGoal, MoveLeader, MoveReplicaRequest, MoveShards, OperationPhase, Place,
-    PlacementStatus, Rebalance, RemoveNodes, ReturnZone, Role, RollOut, RollOutStage, SplitShard, SpreadLeaders,
-    StartOperationRequest, StartOperationResponse, Throttle, migration_goal::Goal, start_operation_request::Operation,
+    AddNodes, DrainNodes, DrainZone, MigrationGoal, MoveLeader, MoveReplicaRequest, MoveShards, NodeSelector,
+    OperationPhase, PlacementStatus, Rebalance, RemoveNodes, ReturnZone, Role, RollOut, RollOutStage, SplitShard,
+    SpreadLeaders, StartOperationRequest, StartOperationResponse, Throttle, migration_goal::Goal,
+    start_operation_request::Operation,
 };
 
 use super::{
@@ -184,9 +185,9 @@ enum OperationKind {
     },
 }
 
-fn place(nodes: &[u64], zone: Option<&String>) -> Option<Place> {
+fn place(nodes: &[u64], zone: Option<&String>) -> Option<NodeSelector> {
     let named = !nodes.is_empty() || zone.is_some();
-    named.then(|| Place {
+    named.then(|| NodeSelector {
         nodes: nodes.to_vec(),
         zone: zone.cloned().unwrap_or_default(),
     })
@@ -508,12 +509,12 @@ fn plan(answer: &StartOperationResponse) -> String {
         ),
     });
     let slots = answer.slots.iter().map(|slot| format!("slot {slot} moves"));
-    let turns = answer.turns.iter().map(|it| {
+    let restarts = answer.restarts.iter().map(|it| {
         let (node, release, stage) = (it.node, &it.release, it.stage);
         format!("node {node}, now on release {release}, is restarted in stage {stage}")
     });
     let mut lines: Vec<String> = (1..)
-        .zip(steps.chain(slots).chain(turns))
+        .zip(steps.chain(slots).chain(restarts))
         .map(|(at, step)| format!("{at}. {step}"))
         .collect();
     let running = answer.operation;

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use firedrill_proto::chat::v1::{
-    Migration, MigrationStatus, MoveReport, NodeTurn, OperationPhase, OperationStatus, PhaseMark, Place,
-    PlacementOperation, PlacementStatus, SlotHandOver, migration_goal::Goal,
+    HandoffOperation, Migration, MigrationStatus, MoveReport, NodeRestart, NodeSelector, OperationPhase,
+    OperationStatus, PhaseStart, PlacementOperation, PlacementStatus, migration_goal::Goal,
 };
 
 /// Maximum number of finished operations listed.
@@ -32,7 +32,7 @@ impl OperationSummary {
     pub(super) fn all(placement: &PlacementStatus) -> Vec<Self> {
         let moves = placement.operations.iter().filter_map(summarize_move);
         let migrations = placement.migrations.iter().filter_map(summarize_migration);
-        let slots = placement.hand_overs.iter().map(summarize_split);
+        let slots = placement.handoffs.iter().map(summarize_split);
         let mut all: Vec<Self> = moves.chain(migrations).chain(slots).collect();
         all.sort_by_key(|summary| summary.id);
         all
@@ -92,7 +92,7 @@ fn time_of_day(ms: u64) -> String {
     format!("{:02}:{:02}:{:02} UTC", s / 3600, s / 60 % 60, s % 60)
 }
 
-fn last(phases: &[PhaseMark]) -> PhaseMark {
+fn last(phases: &[PhaseStart]) -> PhaseStart {
     phases.last().copied().unwrap_or_default()
 }
 
@@ -145,7 +145,7 @@ fn move_wait_reason(it: &PlacementOperation, report: Option<&MoveReport>) -> Str
 fn summarize_migration(status: &MigrationStatus) -> Option<OperationSummary> {
     let it = status.migration.as_ref()?;
     let ended = matches!(it.phase(), OperationPhase::Done | OperationPhase::Aborted);
-    let why = match (ended, status.waits_for.as_str()) {
+    let why = match (ended, status.blocked_on.as_str()) {
         (true, _) => it.reason.clone(),
         (false, "") if it.phase() == OperationPhase::Aborting => format!("its moves must end: {}", it.reason),
         (false, waits) => waits.to_owned(),
@@ -154,9 +154,9 @@ fn summarize_migration(status: &MigrationStatus) -> Option<OperationSummary> {
         id: it.id,
         phase: it.phase(),
         description: goal(it),
-        progress: match it.turns.is_empty() {
+        progress: match it.restarts.is_empty() {
             true => format!("{} of {} moved, {} bytes sent", it.items_done, it.items_total, it.bytes),
-            false => restart_progress(&it.turns),
+            false => restart_progress(&it.restarts),
         },
         since_ms: last(&it.phases).at_ms,
         why,
@@ -165,12 +165,20 @@ fn summarize_migration(status: &MigrationStatus) -> Option<OperationSummary> {
 }
 
 /// Formats the progress of a rolling restart, with the remaining nodes.
-fn restart_progress(turns: &[NodeTurn]) -> String {
-    let left: Vec<u64> = turns.iter().filter(|turn| !turn.done).map(|turn| turn.node).collect();
-    let done = turns.len() - left.len();
+fn restart_progress(restarts: &[NodeRestart]) -> String {
+    let left: Vec<u64> = restarts
+        .iter()
+        .filter(|restart| !restart.done)
+        .map(|restart| restart.node)
+        .collect();
+    let done = restarts.len() - left.len();
     match left.is_empty() {
         true => format!("all {done} restarted"),
-        false => format!("{done} of {} restarted, nodes {} are left", turns.len(), numbers(&left)),
+        false => format!(
+            "{done} of {} restarted, nodes {} are left",
+            restarts.len(),
+            numbers(&left)
+        ),
     }
 }
 
@@ -179,7 +187,7 @@ fn numbers<T: ToString>(numbers: &[T]) -> String {
     numbers.join(", ")
 }
 
-fn place(place: Option<&Place>) -> String {
+fn place(place: Option<&NodeSelector>) -> String {
     match place {
         None => "everywhere".to_owned(),
         Some(place) if place.nodes.is_empty() => format!("zone {}", place.zone),
@@ -223,7 +231,7 @@ fn goal(migration: &Migration) -> String {
     }
 }
 
-fn summarize_split(it: &SlotHandOver) -> OperationSummary {
+fn summarize_split(it: &HandoffOperation) -> OperationSummary {
     let mark = last(&it.phases);
     let (from, to) = (it.from_shard, it.to_shard);
     let why = match it.phase() {
@@ -252,12 +260,12 @@ mod tests {
 
     use super::*;
 
-    fn mark(phase: OperationPhase) -> Vec<PhaseMark> {
-        vec![PhaseMark {
+    fn mark(phase: OperationPhase) -> Vec<PhaseStart> {
+        vec![PhaseStart {
             phase: phase.into(),
             at_ms: 1_700_000_003_000,
             bytes: 70,
-            ..PhaseMark::default()
+            ..PhaseStart::default()
         }]
     }
 
@@ -301,23 +309,23 @@ mod tests {
             phases: mark(OperationPhase::MoveReplicas),
             ..Migration::default()
         };
-        let split = SlotHandOver {
+        let split = HandoffOperation {
             id: 9,
             to_shard: 1,
             slots: vec![0, 2],
             phase: OperationPhase::Aborted.into(),
             reason: "an operator asked for it".to_owned(),
             phases: mark(OperationPhase::Aborted),
-            ..SlotHandOver::default()
+            ..HandoffOperation::default()
         };
         let placement = PlacementStatus {
             leader: 2,
             operations: vec![catching_up],
             migrations: vec![MigrationStatus {
                 migration: Some(drain),
-                waits_for: "node 4 is down".to_owned(),
+                blocked_on: "node 4 is down".to_owned(),
             }],
-            hand_overs: vec![split],
+            handoffs: vec![split],
             ..PlacementStatus::default()
         };
         let expected = "\
@@ -333,16 +341,16 @@ operation 9  2 slots from shard 0 to shard 1: aborted since 22:13:23 UTC, 0 reco
 
     #[test]
     fn rolling_restart_lists_remaining_nodes() {
-        let turn = |node, done| NodeTurn {
+        let restart = |node, done| NodeRestart {
             node,
             done,
-            ..NodeTurn::default()
+            ..NodeRestart::default()
         };
         assert_eq!(
-            restart_progress(&[turn(1, true), turn(2, false), turn(3, false)]),
+            restart_progress(&[restart(1, true), restart(2, false), restart(3, false)]),
             "1 of 3 restarted, nodes 2, 3 are left"
         );
-        assert_eq!(restart_progress(&[turn(1, true)]), "all 1 restarted");
+        assert_eq!(restart_progress(&[restart(1, true)]), "all 1 restarted");
     }
 
     #[test]

@@ -82,8 +82,8 @@ fn page(status: &StatusResponse) -> String {
         status.zone,
         status.version,
         status.build,
-        status.protocol_least,
-        status.protocol_most,
+        status.protocol_min,
+        status.protocol_max,
         status.map_epoch,
         status.uptime_ms as f64 / 1000.0,
         if status.injected_bugs.is_empty() {

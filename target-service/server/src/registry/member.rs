@@ -194,10 +194,10 @@ impl Member {
         self.rounds_left = members.next_power_of_two().ilog2() + self.options.extra_rounds;
     }
 
-    fn broadcast(&mut self, news: &Arc<[Update]>) {
+    fn broadcast(&mut self, updates: &Arc<[Update]>) {
         let to: Vec<MemberId> = self.connected.iter().copied().collect();
         for to in to {
-            self.send(to, Body::Update(news.clone()));
+            self.send(to, Body::Update(updates.clone()));
         }
     }
 
@@ -266,8 +266,8 @@ impl Member {
         }
         self.idle = 0;
         if let Some(last_sent) = self.unsent_since.take() {
-            let news = self.own().since(self.id, last_sent);
-            self.broadcast(&Arc::from([news]));
+            let updates = self.own().since(self.id, last_sent);
+            self.broadcast(&Arc::from([updates]));
         }
     }
 
@@ -283,23 +283,23 @@ impl Member {
                 if let Some(observed) = theirs.get(&self.id) {
                     self.supersede(*observed);
                 }
-                let mut news = Vec::new();
-                let mut lacking = BTreeMap::new();
+                let mut updates = Vec::new();
+                let mut outdated = BTreeMap::new();
                 for (id, copy) in &self.copies {
                     let has = theirs.get(id).copied().unwrap_or_default();
                     if copy.stamp() > has {
-                        news.push(copy.since(*id, has));
+                        updates.push(copy.since(*id, has));
                     } else if copy.stamp() < has {
-                        lacking.insert(*id, copy.stamp());
+                        outdated.insert(*id, copy.stamp());
                     }
                 }
-                if !news.is_empty() || !lacking.is_empty() {
-                    self.send(from, Body::Answer { news, lacking });
+                if !updates.is_empty() || !outdated.is_empty() {
+                    self.send(from, Body::Answer { updates, outdated });
                 }
             }
-            Body::Answer { news, lacking } => {
-                self.apply_updates(news);
-                let missing: Vec<Update> = lacking
+            Body::Answer { updates, outdated } => {
+                self.apply_updates(updates);
+                let missing: Vec<Update> = outdated
                     .iter()
                     .filter_map(|(id, has)| {
                         let copy = self.copies.get(id)?;
@@ -310,7 +310,7 @@ impl Member {
                     self.send(from, Body::Update(missing.into()));
                 }
             }
-            Body::Update(news) => self.apply_updates(news),
+            Body::Update(updates) => self.apply_updates(updates),
         }
     }
 
@@ -326,14 +326,14 @@ impl Member {
         }
     }
 
-    fn apply_updates(&mut self, news: &[Update]) {
+    fn apply_updates(&mut self, updates: &[Update]) {
         let mut changed = false;
-        for news in news {
+        for updates in updates {
             // A member is the only authority on its own sessions.
-            if news.owner != self.id
-                && let Some(copy) = self.copies.get_mut(&news.owner)
+            if updates.owner != self.id
+                && let Some(copy) = self.copies.get_mut(&updates.owner)
             {
-                changed |= copy.apply(news);
+                changed |= copy.apply(updates);
             }
         }
         if changed {

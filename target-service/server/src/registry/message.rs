@@ -36,9 +36,9 @@ pub enum Body {
     /// The reply to a digest.
     Answer {
         /// Updates that the digest's sender lacks.
-        news: Vec<Update>,
+        updates: Vec<Update>,
         /// The responder's stamps for the copies in which it is behind.
-        lacking: BTreeMap<MemberId, Stamp>,
+        outdated: BTreeMap<MemberId, Stamp>,
     },
     /// Updates that the receiver lacks, or a naive broadcast. Shared, because it may have many recipients.
     Update(Arc<[Update]>),
@@ -59,23 +59,27 @@ impl Body {
     /// Returns the number of stamps and sessions, which determines the cost of transfer and processing.
     #[must_use]
     pub fn entries(&self) -> usize {
-        let count =
-            |news: &[Update]| -> usize { news.iter().map(|news| 1 + news.opened.len() + news.ended.len()).sum() };
+        let count = |updates: &[Update]| -> usize {
+            updates
+                .iter()
+                .map(|updates| 1 + updates.opened.len() + updates.ended.len())
+                .sum()
+        };
         match self {
             Self::Digest(stamps) => stamps.len(),
-            Self::Answer { news, lacking } => count(news) + lacking.len(),
-            Self::Update(news) => count(news),
+            Self::Answer { updates, outdated } => count(updates) + outdated.len(),
+            Self::Update(updates) => count(updates),
         }
     }
 
     /// Returns the number of full copies, as opposed to deltas.
     #[must_use]
     pub fn copies(&self) -> usize {
-        let count_full = |news: &[Update]| news.iter().filter(|news| news.since.is_none()).count();
+        let count_full = |updates: &[Update]| updates.iter().filter(|updates| updates.since.is_none()).count();
         match self {
             Self::Digest(_) => 0,
-            Self::Answer { news, .. } => count_full(news),
-            Self::Update(news) => count_full(news),
+            Self::Answer { updates, .. } => count_full(updates),
+            Self::Update(updates) => count_full(updates),
         }
     }
 }

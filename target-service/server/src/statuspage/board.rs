@@ -107,7 +107,7 @@ pub struct StatusReport {
     /// Connected sessions, if all gateways have reported recently.
     pub sessions: Option<u64>,
     /// The baseline: connected sessions when the service was last healthy.
-    pub sessions_before: u64,
+    pub baseline_sessions: u64,
     /// Undelivered entries, if all nodes have reported recently.
     pub backlog: Option<u64>,
     /// Descriptions of what is failing or unknown.
@@ -149,7 +149,7 @@ pub struct StatusBoard {
     /// The result of each shard's probe through the user path.
     probes: Observations<()>,
     /// The session baseline, or `None` if it is unknown.
-    sessions_before: Option<u64>,
+    baseline_sessions: Option<u64>,
     /// When the baseline was last updated in the current healthy period.
     lowered_at: Option<Duration>,
     healthy_since: Option<Duration>,
@@ -172,7 +172,7 @@ impl StatusBoard {
             nodes: unobserved(nodes),
             gateways: unobserved(gateways),
             probes: unobserved(shards),
-            sessions_before: Some(0),
+            baseline_sessions: Some(0),
             lowered_at: None,
             healthy_since: None,
         }
@@ -180,13 +180,13 @@ impl StatusBoard {
 
     /// Returns the session baseline. While it is `None`, there is no all-clear.
     #[must_use]
-    pub const fn sessions_before(&self) -> Option<u64> {
-        self.sessions_before
+    pub const fn baseline_sessions(&self) -> Option<u64> {
+        self.baseline_sessions
     }
 
-    /// Restores the [`StatusBoard::sessions_before`] of an earlier incarnation. A new board starts at 0.
-    pub const fn restore_baseline(&mut self, sessions_before: Option<u64>) {
-        self.sessions_before = sessions_before;
+    /// Restores the [`StatusBoard::baseline_sessions`] of an earlier incarnation. A new board starts at 0.
+    pub const fn restore_baseline(&mut self, baseline_sessions: Option<u64>) {
+        self.baseline_sessions = baseline_sessions;
     }
 
     /// Records a node's backlog, or the error from polling it.
@@ -206,9 +206,9 @@ impl StatusBoard {
 
     /// Resets the baseline to the current session count and returns it, for when users have left permanently. Returns
     /// `None` and changes nothing if a gateway has not reported recently.
-    pub fn rebase(&mut self, now: Duration) -> Option<u64> {
+    pub fn reset_baseline(&mut self, now: Duration) -> Option<u64> {
         let connected = self.total(&self.gateways, now)?;
-        self.sessions_before = Some(connected);
+        self.baseline_sessions = Some(connected);
         Some(connected)
     }
 
@@ -256,8 +256,8 @@ impl StatusBoard {
         let (sessions, backlog) = (self.total(&self.gateways, now), self.total(&self.nodes, now));
         if self.applies_all_criteria() {
             self.check_totals(sessions, backlog, &mut failures);
-            if self.sessions_before.is_none() {
-                unknown.push("the session baseline is unknown; an operator must rebase it".to_owned());
+            if self.baseline_sessions.is_none() {
+                unknown.push("the session baseline is unknown; an operator must reset it".to_owned());
             }
         }
         let status = if self.all_probes_fail(now) {
@@ -286,7 +286,7 @@ impl StatusBoard {
             status,
             as_of: oldest.flatten(),
             sessions,
-            sessions_before: self.sessions_before.unwrap_or(0),
+            baseline_sessions: self.baseline_sessions.unwrap_or(0),
             backlog,
             reasons: failures,
         }
@@ -304,7 +304,7 @@ impl StatusBoard {
         if let Some(connected) = sessions
             && connected < self.required_sessions()
         {
-            let before = self.sessions_before.unwrap_or(0);
+            let before = self.baseline_sessions.unwrap_or(0);
             failures.push(format!("{connected} of {before} sessions are connected"));
         }
         if let Some(pending) = backlog
@@ -317,12 +317,12 @@ impl StatusBoard {
 
     /// Updates the baseline while the service is healthy.
     fn update_baseline(&mut self, connected: u64, now: Duration) {
-        let before = self.sessions_before.unwrap_or(0);
+        let before = self.baseline_sessions.unwrap_or(0);
         let since = *self.lowered_at.get_or_insert(now);
         if connected < before && now.saturating_sub(since) < BASELINE_DECAY_INTERVAL {
             return;
         }
-        self.sessions_before = Some(connected.max(before - before / 100));
+        self.baseline_sessions = Some(connected.max(before - before / 100));
         self.lowered_at = Some(now);
     }
 
@@ -334,7 +334,7 @@ impl StatusBoard {
         reason = "a fraction of a count far below 2^53, rounded up"
     )]
     fn required_sessions(&self) -> u64 {
-        (self.sessions_before.unwrap_or(0) as f64 * self.options.sessions_ratio.clamp(0.0, 1.0)).ceil() as u64
+        (self.baseline_sessions.unwrap_or(0) as f64 * self.options.sessions_ratio.clamp(0.0, 1.0)).ceil() as u64
     }
 
     /// Returns whether a recent probe failed for every shard.

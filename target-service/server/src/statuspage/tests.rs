@@ -182,7 +182,7 @@ fn empty_board_stays_unknown() {
 }
 
 #[test]
-fn large_session_drop_needs_rebase() {
+fn large_session_drop_needs_reset() {
     let mut board = healthy_board(Rule::Full);
     let slowly = ServiceState {
         sessions: 99,
@@ -202,7 +202,7 @@ fn large_session_drop_needs_rebase() {
             ServiceStatus::Degraded
         );
     }
-    board.rebase(at(99_000));
+    board.reset_baseline(at(99_000));
     assert_eq!(
         observe_and_evaluate(&mut board, gone, at(99_500)).status,
         ServiceStatus::Unknown
@@ -234,7 +234,7 @@ fn detects_session_leak_but_tolerates_churn() {
             "{second} s: {slow:?}"
         );
     }
-    let before = gone.sessions_before().unwrap();
+    let before = gone.baseline_sessions().unwrap();
     assert!((71_000..72_500).contains(&before), "the baseline follows: {before}");
 }
 
@@ -242,14 +242,14 @@ fn detects_session_leak_but_tolerates_churn() {
 fn restarted_page_uses_saved_baseline_or_reports_unknown() {
     let back = ServiceState { sessions: 0, ..HEALTHY };
     let mut known = board(Rule::Full);
-    known.restore_baseline(healthy_board(Rule::Full).sessions_before());
+    known.restore_baseline(healthy_board(Rule::Full).baseline_sessions());
     let mut unknown = board(Rule::Full);
     unknown.restore_baseline(None);
     for second in 0..10 {
         let now = at(second * 1000);
         let said = observe_and_evaluate(&mut known, back, now);
         assert_eq!(
-            (said.status, said.sessions_before),
+            (said.status, said.baseline_sessions),
             (ServiceStatus::Degraded, 100),
             "no sessions are back"
         );
@@ -264,12 +264,12 @@ fn restarted_page_uses_saved_baseline_or_reports_unknown() {
         ServiceStatus::AllClear
     );
     assert_eq!(
-        unknown.rebase(at(20_000)),
+        unknown.reset_baseline(at(20_000)),
         None,
-        "rebase fails while gateways are silent"
+        "a reset fails while gateways are silent"
     );
     observe(&mut unknown, HEALTHY, at(20_000));
-    assert_eq!(unknown.rebase(at(20_000)), Some(100));
+    assert_eq!(unknown.reset_baseline(at(20_000)), Some(100));
     observe_and_evaluate(&mut unknown, HEALTHY, at(20_000));
     assert_eq!(
         observe_and_evaluate(&mut unknown, HEALTHY, at(22_000)).status,
@@ -404,7 +404,7 @@ proptest! {
                 let (when, state) = seen.expect("there was an observation");
                 prop_assert!(now - when <= at(3000));
                 prop_assert!(state.nodes && state.gateways && state.probes && state.backlog <= 5, "{state:?}");
-                prop_assert!(state.sessions >= before.sessions_before * 99 / 100);
+                prop_assert!(state.sessions >= before.baseline_sessions * 99 / 100);
             }
             prop_assert!(before.status == ServiceStatus::AllClear || !before.reasons.is_empty());
         }

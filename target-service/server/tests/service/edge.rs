@@ -4,10 +4,10 @@
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, Caller, Delivery, DistortRequest, DistortionKind, GatewayStatusRequest, GatewayStatusResponse,
-    PresenceRequest, RegistryBatch, Role, Said, SayRequest, SayResponse, SendRequest, SubscribeRequest,
-    gateway_client::GatewayClient, registry_client::RegistryClient, status_page_client::StatusPageClient,
-    subscribe_event::Event,
+    AcknowledgeRequest, Caller, Delivery, GatewayStatusRequest, GatewayStatusResponse, GetStatusRequest,
+    GetStatusResponse, OverrideKind, PresenceRequest, RegistryBatch, Role, SendRequest, ServiceHealth,
+    SetOverrideRequest, SubscribeRequest, gateway_client::GatewayClient, registry_client::RegistryClient,
+    status_page_client::StatusPageClient, subscribe_event::Event,
 };
 use target_service::{
     client::{
@@ -194,7 +194,7 @@ impl Rig {
 
     async fn names(&self) -> Vec<String> {
         let answer = self.directory.resolve().await.unwrap();
-        answer.endpoints.into_iter().map(|door| door.name).collect()
+        answer.endpoints.into_iter().map(|endpoint| endpoint.name).collect()
     }
 
     async fn gateway(&self, zone: &str) -> GatewayStatusResponse {
@@ -207,9 +207,9 @@ impl Rig {
             .into_inner()
     }
 
-    async fn page_status(&self) -> SayResponse {
+    async fn page_status(&self) -> GetStatusResponse {
         let mut page = StatusPageClient::connect(self.page.clone()).await.unwrap();
-        page.say(SayRequest {}).await.unwrap().into_inner()
+        page.get_status(GetStatusRequest {}).await.unwrap().into_inner()
     }
 
     /// Polls until `condition` holds, and panics after [`TIMEOUT`].
@@ -229,8 +229,8 @@ impl Rig {
         self.until(&format!("{gateways} gateways are listed"), listed).await;
     }
 
-    async fn until_page_says(&self, status: Said) {
-        let says = async |rig: &Self| rig.page_status().await.said() == status;
+    async fn until_page_reports(&self, status: ServiceHealth) {
+        let says = async |rig: &Self| rig.page_status().await.health() == status;
         self.until(&format!("the page says {status:?}"), says).await;
     }
 
@@ -246,7 +246,7 @@ impl Rig {
     /// Waits until both gateways are listed and the status page reports all clear.
     async fn wait_until_healthy(&self) {
         self.until("both gateways are listed and the page is all clear", async |rig| {
-            rig.names().await.len() == 2 && rig.page_status().await.said() == Said::AllClear
+            rig.names().await.len() == 2 && rig.page_status().await.health() == ServiceHealth::AllClear
         })
         .await;
     }
@@ -267,7 +267,7 @@ struct TestUser {
     user: u64,
     session: u64,
     client: Client,
-    door: GatewayEndpoint,
+    endpoint: GatewayEndpoint,
     events: Subscription,
 }
 
@@ -292,7 +292,7 @@ async fn connect_user(gateway_pool: &GatewayPool, phone: &str) -> TestUser {
         user,
         session,
         client,
-        door: through.endpoint,
+        endpoint: through.endpoint,
         events,
     }
 }
@@ -363,7 +363,7 @@ fn clients_use_local_gateway_and_sessions_are_shared() {
         let rig = Rig::start(HealthRule::FailStatic).await;
         let ann = connect_user(&rig.gateway_pool("a"), "+4912345001").await;
         let mut bob = connect_user(&rig.gateway_pool("b"), "+4912345002").await;
-        assert_eq!((&*ann.door.name, &*bob.door.name), ("gw-a", "gw-b"));
+        assert_eq!((&*ann.endpoint.name, &*bob.endpoint.name), ("gw-a", "gw-b"));
 
         assert_eq!(ann.send(bob.user, 1).await, Ok(1));
         let delivery = bob.next_delivery().await;
@@ -533,7 +533,7 @@ fn discovery_services_share_only_the_queue() {
         let [own, shop, unknown] = ["", "shop", "bank"]
             .map(|service| DiscoveryServiceClient::new(&at.to_string(), TIMEOUT).for_service(service));
 
-        let door = Publication {
+        let endpoint = Publication {
             name: "gw-1".to_owned(),
             zone: String::new(),
             address: "127.0.0.1:1".to_owned(),
@@ -541,10 +541,10 @@ fn discovery_services_share_only_the_queue() {
             lease: TIMEOUT,
             healthy: true,
         };
-        own.publish(&door).await.unwrap();
-        shop.publish(&door).await.unwrap();
+        own.publish(&endpoint).await.unwrap();
+        shop.publish(&endpoint).await.unwrap();
         own.withdraw("gw-1", 1).await.unwrap();
-        let refused = unknown.publish(&door).await.unwrap_err().to_string();
+        let refused = unknown.publish(&endpoint).await.unwrap_err().to_string();
         assert!(refused.contains("unknown service `bank`"), "{refused}");
 
         let clock = Clock::system();
@@ -557,37 +557,42 @@ fn discovery_services_share_only_the_queue() {
             "the second query must queue behind the first"
         );
         let counted = shop.status().await.unwrap();
-        assert_eq!((counted.asked, counted.withdrawn), (1, 0));
+        assert_eq!((counted.queries, counted.withdrawn), (1, 0));
     });
 }
 
 #[test]
-fn discovery_distorts_and_rejects_old_incarnation() {
+fn discovery_applies_overrides_and_rejects_old_incarnation() {
     run(async {
         let rig = Rig::start(HealthRule::FailStatic).await;
-        let distort = async |kind: DistortionKind, address: &str, for_ms: u64| {
-            let request = DistortRequest {
+        let set_override = async |kind: OverrideKind, address: &str, duration_ms: u64| {
+            let request = SetOverrideRequest {
                 kind: kind.into(),
                 address: address.to_owned(),
-                for_ms,
-                ..DistortRequest::default()
+                duration_ms,
+                ..SetOverrideRequest::default()
             };
-            rig.directory.distort(request).await
+            rig.directory.set_override(request).await
         };
-        distort(DistortionKind::Empty, "", 60_000).await.unwrap();
+        set_override(OverrideKind::Empty, "", 60_000).await.unwrap();
         assert!(rig.names().await.is_empty());
-        distort(DistortionKind::Poison, "127.0.0.1:1", 60_000).await.unwrap();
+        set_override(OverrideKind::Poison, "127.0.0.1:1", 60_000).await.unwrap();
         let poisoned = rig.directory.resolve().await.unwrap();
-        assert!(poisoned.endpoints.iter().all(|door| door.address == "127.0.0.1:1"));
+        assert!(
+            poisoned
+                .endpoints
+                .iter()
+                .all(|endpoint| endpoint.address == "127.0.0.1:1")
+        );
         // Nothing listens at the poisoned address, so the call is definitely not sent. The other endpoint is poisoned
         // too.
         let through = rig.gateway_pool("a").endpoint(1).await.unwrap();
         let outcome = through.client.refresh_routes().await;
         assert!(matches!(outcome, Err(CallError::NotSent(_))), "{outcome:?}");
-        distort(DistortionKind::None, "", 0).await.unwrap();
+        set_override(OverrideKind::None, "", 0).await.unwrap();
         assert_eq!(rig.names().await.len(), 2);
-        assert!(distort(DistortionKind::Empty, "", 0).await.is_err());
-        assert!(distort(DistortionKind::Poison, "", 1000).await.is_err());
+        assert!(set_override(OverrideKind::Empty, "", 0).await.is_err());
+        assert!(set_override(OverrideKind::Poison, "", 1000).await.is_err());
         let late = Publication {
             name: "gw-a".to_owned(),
             zone: "a".to_owned(),
@@ -606,21 +611,22 @@ fn discovery_distorts_and_rejects_old_incarnation() {
 fn status_page_tracks_health_and_survives_outage() {
     run(async {
         let mut rig = Rig::start(HealthRule::On).await;
-        let condition = async |rig: &Rig, expected_status: Said| rig.page_status().await.said() == expected_status;
-        rig.until_page_says(Said::AllClear).await;
+        let condition =
+            async |rig: &Rig, expected_status: ServiceHealth| rig.page_status().await.health() == expected_status;
+        rig.until_page_reports(ServiceHealth::AllClear).await;
         let ann = connect_user(&rig.gateway_pool("a"), "+4912345006").await;
         rig.until("the page counts the session", async |rig| {
             let statement = rig.page_status().await;
-            statement.said() == Said::AllClear && statement.sessions_before == 1
+            statement.health() == ServiceHealth::AllClear && statement.baseline_sessions == 1
         })
         .await;
 
         rig.node_link.cut(true);
-        rig.until_page_says(Said::Down).await;
+        rig.until_page_reports(ServiceHealth::Down).await;
         rig.node_link.cut(false);
         rig.until("the outage ends", async |rig| {
             let names = rig.names().await;
-            !names.is_empty() && !condition(rig, Said::Down).await
+            !names.is_empty() && !condition(rig, ServiceHealth::Down).await
         })
         .await;
         // All processes are healthy, but a previous session has not reconnected.
@@ -635,9 +641,9 @@ fn status_page_tracks_health_and_survives_outage() {
                 .any(|reason| reason.contains("0 of 1 sessions are connected"))
         })
         .await;
-        assert!(!condition(&rig, Said::AllClear).await);
+        assert!(!condition(&rig, ServiceHealth::AllClear).await);
         let back = connect_user(&rig.gateway_pool("a"), "+4912345006").await;
-        rig.until_page_says(Said::AllClear).await;
+        rig.until_page_reports(ServiceHealth::AllClear).await;
 
         // The page keeps responding after everything that it monitors has died.
         drop(back);
@@ -646,7 +652,7 @@ fn status_page_tracks_health_and_survives_outage() {
         for gateway in std::mem::take(&mut rig.gateways).into_values() {
             gateway.ended.abort();
         }
-        rig.until_page_says(Said::Down).await;
+        rig.until_page_reports(ServiceHealth::Down).await;
         rig.until("the page names the failed node", async |rig| {
             let reasons = rig.page_status().await.reasons;
             reasons.iter().any(|reason| reason.starts_with("node n1"))

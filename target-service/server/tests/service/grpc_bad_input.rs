@@ -5,10 +5,10 @@ mod operators;
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, AcquitRequest, AuditRequest, Caller, ChangeGroupRequest, ContactsRequest, DigestRequest,
-    FenceRequest, GroupChangeKind, HistoryRequest, ImportContactsRequest, MembersRequest, OpenRequest,
-    OpenSessionRequest, PresenceRequest, RampLoginsRequest, SendRequest, SignUpRequest, StatusRequest,
-    SubscribeRequest, admin_client::AdminClient, messaging_client::MessagingClient,
+    AcknowledgeRequest, AuditRequest, Caller, ChangeGroupRequest, ContactsRequest, DigestRequest, FenceRequest,
+    GroupChangeKind, HistoryRequest, ImportContactsRequest, MembersRequest, OpenRequest, OpenSessionRequest,
+    PresenceRequest, RampLoginsRequest, SendRequest, SignUpRequest, StatusRequest, SubscribeRequest,
+    UpdateReceiptRequest, admin_client::AdminClient, messaging_client::MessagingClient,
 };
 use rand::RngExt as _;
 use target_service::{
@@ -232,13 +232,13 @@ fn out_of_order_requests_never_regress_state() {
         }
         // A position beyond the end, then one below the current position.
         for mark in [99, 1] {
-            let read = AcquitRequest {
+            let read = UpdateReceiptRequest {
                 caller: Some(bob.caller()),
                 conversation,
                 read: mark,
-                ..AcquitRequest::default()
+                ..UpdateReceiptRequest::default()
             };
-            let marks = it.messaging.acquit(read).await.unwrap().into_inner();
+            let marks = it.messaging.update_receipt(read).await.unwrap().into_inner();
             assert_eq!((marks.delivered, marks.read, marks.unread), (2, 2, 0), "{mark}");
         }
         let acknowledge = |sequence| AcknowledgeRequest {
@@ -349,13 +349,16 @@ fn non_member_cannot_access_conversation() {
             epoch: 0,
         };
         assert_eq!(reason(it.messaging.members(members).await), Reason::NotMember);
-        let acquit = AcquitRequest {
+        let update_receipt = UpdateReceiptRequest {
             caller: Some(eve.caller()),
             conversation: group,
             read: 1,
-            ..AcquitRequest::default()
+            ..UpdateReceiptRequest::default()
         };
-        assert_eq!(reason(it.messaging.acquit(acquit).await), Reason::NoSuchConversation);
+        assert_eq!(
+            reason(it.messaging.update_receipt(update_receipt).await),
+            Reason::NoSuchConversation
+        );
         let audit = AuditRequest {
             conversation: group,
             ..AuditRequest::default()
@@ -474,14 +477,14 @@ fn random_requests_get_defined_errors() {
                 1 => messaging.sync(open).await.map(drop),
                 2 => {
                     let (conversation, delivered, read) = (a, b, c);
-                    let request = AcquitRequest {
+                    let request = UpdateReceiptRequest {
                         caller,
                         conversation,
                         delivered,
                         read,
                         epoch: 0,
                     };
-                    messaging.acquit(request).await.map(drop)
+                    messaging.update_receipt(request).await.map(drop)
                 }
                 3 => {
                     let request = ChangeGroupRequest {

@@ -9,16 +9,16 @@ use std::{
 };
 
 use firedrill_proto::chat::v1::{
-    AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AcquitRequest,
-    AcquitResponse, AuditRequest, AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest,
-    ChangeGroupResponse, ContactsRequest, ContactsResponse, Delivery, DigestRequest, DigestResponse, FenceRequest,
-    FenceResponse, HistoryRequest, HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest,
-    MembersResponse, MoveReplicaRequest, MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest,
-    OpenSessionResponse, Position, PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse,
-    RequestCodeRequest, RequestCodeResponse, Route, RoutesRequest, RoutesResponse, SendRequest, SendResponse,
-    SetVerificationRequest, SetVerificationResponse, SignUpRequest, SignUpResponse, StartOperationRequest,
-    StartOperationResponse, StatusRequest, StatusResponse, SubscribeEvent, SubscribeRequest, TransferLeaderRequest,
-    TransferLeaderResponse, messaging_client::MessagingClient, subscribe_event::Event,
+    AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
+    AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
+    ContactsResponse, Delivery, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest,
+    HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse,
+    MoveReplicaRequest, MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse,
+    Position, PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest,
+    RequestCodeResponse, Route, RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetVerificationRequest,
+    SetVerificationResponse, SignUpRequest, SignUpResponse, StartOperationRequest, StartOperationResponse,
+    StatusRequest, StatusResponse, SubscribeEvent, SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse,
+    UpdateReceiptRequest, UpdateReceiptResponse, messaging_client::MessagingClient, subscribe_event::Event,
 };
 use target_service::{
     client::{CallError, ChannelOptions, Channels, Client, StreamEnd, UnknownCause},
@@ -127,8 +127,8 @@ impl ClientApi for StubNode {
         Ok(OpenResponse::default())
     }
 
-    async fn acquit(&self, _: AcquitRequest, _: Call) -> Answer<AcquitResponse> {
-        Ok(AcquitResponse::default())
+    async fn update_receipt(&self, _: UpdateReceiptRequest, _: Call) -> Answer<UpdateReceiptResponse> {
+        Ok(UpdateReceiptResponse::default())
     }
 
     async fn import_contacts(&self, _: ImportContactsRequest, _: Call) -> Answer<ImportContactsResponse> {

@@ -129,7 +129,7 @@ mod tests {
     fn history(steps: &[(u8, u32, u32)]) -> History {
         let mut history = History::default();
         let mut now: BTreeMap<u32, BTreeMap<u32, OutboxPositions>> = BTreeMap::new();
-        for (step, &(act, a, b)) in steps.iter().enumerate() {
+        for (step, &(action, a, b)) in steps.iter().enumerate() {
             let (a, b) = (a % SHARDS, b % SHARDS);
             if a == b {
                 continue;
@@ -137,7 +137,7 @@ mod tests {
             let theirs = now.get(&b).and_then(|of| of.get(&a)).copied().unwrap_or_default();
             let own = now.entry(a).or_default().entry(b).or_default();
             own.other = b;
-            match act % 3 {
+            match action % 3 {
                 0 => own.posted += 1,
                 1 => own.accepted = theirs.posted,
                 _ => own.trimmed = theirs.accepted,

@@ -199,7 +199,7 @@ pub(super) struct Code {
     pub(super) tries: u32,
     /// The issue time on the proposer's own clock. Set since protocol version 2.
     #[prost(uint64, tag = "4")]
-    pub(super) steady_ms: u64,
+    pub(super) monotonic_ms: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

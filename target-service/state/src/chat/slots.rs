@@ -72,7 +72,7 @@ pub const fn is_active(stage: SlotStage) -> bool {
         stage,
         SlotStage::Unspecified
             | SlotStage::SourceDone
-            | SlotStage::SourceGivenUp
+            | SlotStage::SourceAborted
             | SlotStage::TargetOwns
             | SlotStage::TargetDropped
     )
@@ -125,7 +125,7 @@ pub(super) fn next_transferable_key(key: &[u8]) -> Option<Vec<u8>> {
 
 /// Converts a record to the form in which the target stores it.
 pub(super) fn to_slot_record(key: &[u8], value: Option<Vec<u8>>) -> Result<SlotRecord, ChatError> {
-    let gone = value.is_none();
+    let deleted = value.is_none();
     let value = value.unwrap_or_default();
     let mut key = key.to_vec();
     if key.first() == Some(&(Space::Dedup as u8)) {
@@ -141,7 +141,7 @@ pub(super) fn to_slot_record(key: &[u8], value: Option<Vec<u8>>) -> Result<SlotR
     Ok(SlotRecord {
         key: key.into(),
         value: value.into(),
-        gone,
+        deleted,
     })
 }
 

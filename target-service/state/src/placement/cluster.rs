@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_proto::chat::v1::{
-    AdvanceCluster, ClusterMove, ClusterReport, OperationPhase, PhaseMark, PlacementMap, ShardSum,
+    AdvanceCluster, ClusterMove, ClusterReport, OperationPhase, PhaseStart, PlacementMap, ShardDigest,
     cluster_report::Stage, placement_command::Command,
 };
 
@@ -91,10 +91,10 @@ pub fn next_for_cluster(it: &ClusterMove, shards: u32, given: &BTreeMap<u64, Clu
         let mut writers = it.writers.iter().map(|writer| relevant.get(writer));
         writers.all(|report| report.is_some_and(|report| report.copy >= stage.into()))
     };
-    let mut sums: BTreeMap<u32, u64> = BTreeMap::new();
+    let mut digests: BTreeMap<u32, u64> = BTreeMap::new();
     let mut differ = None;
     for sum in relevant.values().flat_map(|report| &report.stopped) {
-        if *sums.entry(sum.shard).or_insert(sum.digest) != sum.digest {
+        if *digests.entry(sum.shard).or_insert(sum.digest) != sum.digest {
             differ = Some(sum.shard);
         }
     }
@@ -110,21 +110,23 @@ pub fn next_for_cluster(it: &ClusterMove, shards: u32, given: &BTreeMap<u64, Clu
     }
     let mut all = 0..shards;
     let ended = match it.phase() {
-        OperationPhase::Copy => writers_reached(Stage::Follows),
-        OperationPhase::Freeze => all.all(|shard| sums.contains_key(&shard)),
+        OperationPhase::Copy => writers_reached(Stage::Following),
+        OperationPhase::Freeze => all.all(|shard| digests.contains_key(&shard)),
         OperationPhase::Drain => writers_reached(Stage::Drained),
         OperationPhase::Certify => writers_reached(Stage::Certified),
-        OperationPhase::Aborting => all.all(|shard| relevant.values().any(|report| report.serve_on.contains(&shard))),
+        OperationPhase::Aborting => {
+            all.all(|shard| relevant.values().any(|report| report.keep_serving.contains(&shard)))
+        }
         _ => false,
     };
     if !ended {
         return ClusterNext::Wait;
     }
-    let sums = sums.into_iter().map(|(shard, digest)| ShardSum { shard, digest });
+    let digests = digests.into_iter().map(|(shard, digest)| ShardDigest { shard, digest });
     ClusterNext::Advance(AdvanceCluster {
         operation: it.id,
         from: it.phase,
-        sums: sums.collect(),
+        digests: digests.collect(),
         bytes: relevant.values().map(|report| report.bytes).sum(),
         writers: Vec::new(),
     })
@@ -136,7 +138,7 @@ impl Machine {
         let it = self.map().cluster_move.as_ref()?;
         let begins = matches!(
             command,
-            Command::Begin(_) | Command::BeginMigration(_) | Command::BeginSlots(_)
+            Command::Begin(_) | Command::BeginMigration(_) | Command::BeginHandoff(_)
         );
         match it.phase() {
             _ if !begins => None,
@@ -231,7 +233,7 @@ impl Machine {
                 given => given,
             },
             reason: String::new(),
-            sums: Vec::new(),
+            digests: Vec::new(),
             phases: Vec::new(),
             ..request
         };
@@ -263,7 +265,7 @@ impl Machine {
             None => it.writers = advance.writers,
         }
         if next == Some(OperationPhase::Drain) {
-            it.sums = advance.sums;
+            it.digests = advance.digests;
         }
         let it = it.clone();
         map.version = index;
@@ -299,10 +301,10 @@ fn moved_message(it: &ClusterMove) -> String {
 fn enter(it: &mut ClusterMove, phase: OperationPhase, bytes: u64, at_ms: u64) {
     it.phase = phase.into();
     let before = it.phases.last().map_or(0, |mark| mark.bytes);
-    it.phases.push(PhaseMark {
+    it.phases.push(PhaseStart {
         phase: phase.into(),
         at_ms,
         bytes: bytes.max(before),
-        ..PhaseMark::default()
+        ..PhaseStart::default()
     });
 }

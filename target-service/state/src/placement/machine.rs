@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use firedrill_proto::chat::v1::{
-    AdvanceOperation, BeginMove, ClusterMove, FormerMember, Migration, NodeState, OperationPhase, PhaseMark,
-    PlacementCommand, PlacementMap, PlacementNode, PlacementOperation, PlacementSnapshot, ShardPlacement, SlotHandOver,
+    AdvanceOperation, BeginMove, ClusterMove, FormerMember, HandoffOperation, Migration, NodeState, OperationPhase,
+    PhaseStart, PlacementCommand, PlacementMap, PlacementNode, PlacementOperation, PlacementSnapshot, ShardPlacement,
     placement_command::Command,
 };
 use prost::Message as _;
@@ -30,7 +30,7 @@ pub enum Reply {
     /// The affected migration.
     Migration(Box<Migration>),
     /// The affected slot handoff.
-    Slots(Box<SlotHandOver>),
+    Slots(Box<HandoffOperation>),
     /// The affected cluster move.
     Cluster(Box<ClusterMove>),
     /// The request is invalid; retrying will not help.
@@ -119,18 +119,18 @@ impl Machine {
             Some(Command::Abort(abort)) => self.abort(abort.operation, abort.reason, index),
             Some(Command::BeginMigration(begin)) => self.begin_migration(begin, index),
             Some(Command::AdvanceMigration(advance)) => self.advance_migration(&advance, index),
-            Some(Command::Wish(wish)) => self.wish(&wish, index),
-            Some(Command::Fulfil(report)) => self.complete_leader_request(&report, index),
-            Some(Command::Note(note)) => self.record_zones(&note, index),
-            Some(Command::BeginSlots(begin)) => self.begin_slots(&begin, index),
-            Some(Command::AdvanceSlots(advance)) => self.advance_slots(&advance, index),
-            Some(Command::SlotsGivenUp(given_up)) => {
-                self.record_source_abort(given_up.operation, given_up.reason, index)
+            Some(Command::BeginTransfer(transfer)) => self.transfer(&transfer, index),
+            Some(Command::EndTransfer(report)) => self.complete_leader_request(&report, index),
+            Some(Command::SetZones(note)) => self.record_zones(&note, index),
+            Some(Command::BeginHandoff(begin)) => self.begin_handoff(&begin, index),
+            Some(Command::AdvanceHandoff(advance)) => self.advance_handoff(&advance, index),
+            Some(Command::HandoffAborted(abandoned)) => {
+                self.record_source_abort(abandoned.operation, abandoned.reason, index)
             }
-            Some(Command::LearnSlots(learn)) => self.learn_slots(&learn, index),
+            Some(Command::RecoverHandoffs(learn)) => self.recover_handoffs(&learn, index),
             Some(Command::BeginCluster(request)) => self.begin_cluster(request, index),
             Some(Command::AdvanceCluster(advance)) => self.advance_cluster(advance, index),
-            Some(Command::Turned(report)) => self.mark_restarted(&report, index),
+            Some(Command::Restarted(report)) => self.mark_restarted(&report, index),
             None => Reply::Nothing,
         }
     }
@@ -205,7 +205,7 @@ impl Machine {
             shard: begin.shard,
             from: begin.from,
             to: begin.to,
-            began: index,
+            start_version: index,
             migration: begin.migration,
             bytes_per_second: begin.bytes_per_second,
             ..PlacementOperation::default()
@@ -240,7 +240,7 @@ impl Machine {
         let next = match operation.phase() {
             OperationPhase::AddLearner => OperationPhase::CatchUp,
             OperationPhase::CatchUp if advance.digest_source != advance.digest_target => {
-                operation.began = index;
+                operation.start_version = index;
                 operation.reason = format!(
                     "the state of node {} differs from the shard leader's: at entry {} their digests are \
                      {:#018x} and {:#018x}",
@@ -297,7 +297,7 @@ impl Machine {
         if self.map.migrations.iter().any(|it| it.id == id) {
             return self.abort_migration(id, reason, index).unwrap_or(Reply::Nothing);
         }
-        if self.map.hand_overs.iter().any(|it| it.id == id) {
+        if self.map.handoffs.iter().any(|it| it.id == id) {
             return self.abort_slots(id, reason, index).unwrap_or(Reply::Nothing);
         }
         if self.map.cluster_move.as_ref().is_some_and(|it| it.id == id) {
@@ -311,7 +311,7 @@ impl Machine {
             OperationPhase::AddLearner | OperationPhase::CatchUp => {
                 let bytes = operation.phases.last().map_or(0, |mark| mark.bytes);
                 enter(operation, OperationPhase::Aborting, bytes, time_ms);
-                operation.began = index;
+                operation.start_version = index;
                 operation.reason = reason;
                 let operation = operation.clone();
                 self.map.version = index;
@@ -372,10 +372,10 @@ impl Machine {
 fn enter(operation: &mut PlacementOperation, phase: OperationPhase, bytes: u64, at_ms: u64) {
     operation.phase = phase.into();
     let before = operation.phases.last().map_or(0, |mark| mark.bytes);
-    operation.phases.push(PhaseMark {
+    operation.phases.push(PhaseStart {
         phase: phase.into(),
         at_ms,
         bytes: bytes.max(before),
-        ..PhaseMark::default()
+        ..PhaseStart::default()
     });
 }

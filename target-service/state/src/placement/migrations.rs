@@ -1,8 +1,9 @@
 //! Migrations in the placement state machine: how they start, advance through phases and finish.
 
 use firedrill_proto::chat::v1::{
-    AdvanceMigration, BeginMigration, FulfilWish, LeaderWish, Migration, MigrationGoal, NodeState, NoteNodes,
-    OperationPhase, PhaseMark, PlacementMap, PlacementNode, PlacementOperation, WishLeader, migration_goal::Goal,
+    AdvanceMigration, BeginLeaderTransfer, BeginMigration, EndLeaderTransfer, LeaderTransfer, Migration, MigrationGoal,
+    NodeState, OperationPhase, PhaseStart, PlacementMap, PlacementNode, PlacementOperation, SetNodeZones,
+    migration_goal::Goal,
 };
 
 use super::{
@@ -38,12 +39,15 @@ pub fn children(map: &PlacementMap, migration: u64) -> impl Iterator<Item = &Pla
 /// Returns the leader that a running migration has requested for a shard.
 #[must_use]
 pub fn requested_leader(map: &PlacementMap, shard: u32) -> Option<u64> {
-    let wishes = map
+    let leader_transfers = map
         .migrations
         .iter()
         .filter(|it| migration_is_active(it))
-        .flat_map(|it| &it.wishes);
-    wishes.filter(|wish| wish.shard == shard).map(|wish| wish.to).next()
+        .flat_map(|it| &it.leader_transfers);
+    leader_transfers
+        .filter(|transfer| transfer.shard == shard)
+        .map(|transfer| transfer.to)
+        .next()
 }
 
 const fn first_phase(goal: &Goal) -> OperationPhase {
@@ -217,7 +221,7 @@ impl Machine {
         let mut before = Vec::new();
         for node in &nodes {
             let it = entry(map, *node);
-            if begin.remembers {
+            if begin.records_node_states {
                 before.push(it.clone());
             }
             it.state = new_state.into();
@@ -230,7 +234,7 @@ impl Machine {
             items_total: begin.items_total,
             nodes,
             before,
-            turns: begin.turns,
+            restarts: begin.restarts,
             stage: 1,
             ..Migration::default()
         };
@@ -270,7 +274,7 @@ impl Machine {
         let Some(wanted) = goal(migration).cloned() else {
             return Reply::Nothing;
         };
-        if busy || (from == OperationPhase::MoveLeaders && !migration.wishes.is_empty()) {
+        if busy || (from == OperationPhase::MoveLeaders && !migration.leader_transfers.is_empty()) {
             return Reply::Nothing;
         }
         if from == OperationPhase::RestartNodes && roll_out::next(migration).is_some() {
@@ -295,7 +299,7 @@ impl Machine {
         if next == OperationPhase::Done && drained && migration.nodes.iter().any(|node| layout.holds_any(*node)) {
             return Reply::Nothing;
         }
-        migration.items_total += advance.items_more;
+        migration.items_total += advance.items_added;
         enter(migration, next, index, time_ms);
         let migration = migration.clone();
         let map = self.map_mut();
@@ -323,7 +327,7 @@ impl Machine {
             OperationPhase::Aborting | OperationPhase::Aborted => {}
             _ => {
                 migration.reason = reason;
-                migration.wishes.clear();
+                migration.leader_transfers.clear();
                 enter(migration, OperationPhase::Aborting, index, time_ms);
             }
         }
@@ -356,37 +360,37 @@ impl Machine {
         }
     }
 
-    pub(super) fn wish(&mut self, request: &WishLeader, index: u64) -> Reply {
-        let Some(wish) = request.wish else {
+    pub(super) fn transfer(&mut self, request: &BeginLeaderTransfer, index: u64) -> Reply {
+        let Some(transfer) = request.transfer else {
             return Reply::Nothing;
         };
-        let already_requested = requested_leader(self.map(), wish.shard).is_some();
-        let is_member = self.map().shards.get(wish.shard as usize);
-        let is_member = is_member.is_some_and(|placed| placed.members.contains(&wish.to));
+        let already_requested = requested_leader(self.map(), transfer.shard).is_some();
+        let is_member = self.map().shards.get(transfer.shard as usize);
+        let is_member = is_member.is_some_and(|placed| placed.members.contains(&transfer.to));
         let Some(migration) = self.running(request.migration) else {
             return Reply::Nothing;
         };
-        let below_limit = migration.wishes.len() < moves_max(migration) as usize;
+        let below_limit = migration.leader_transfers.len() < moves_max(migration) as usize;
         if already_requested || !is_member || !below_limit || migration.phase() != OperationPhase::MoveLeaders {
             return Reply::Nothing;
         }
-        migration.wishes.push(wish);
+        migration.leader_transfers.push(transfer);
         let migration = migration.clone();
         self.map_mut().version = index;
         Reply::Migration(Box::new(migration))
     }
 
-    pub(super) fn complete_leader_request(&mut self, report: &FulfilWish, index: u64) -> Reply {
-        let (wish, given_up) = (report.wish.unwrap_or_default(), report.given_up);
+    pub(super) fn complete_leader_request(&mut self, report: &EndLeaderTransfer, index: u64) -> Reply {
+        let (transfer, abandoned) = (report.transfer.unwrap_or_default(), report.abandoned);
         let Some(migration) = self.running(report.migration) else {
             return Reply::Nothing;
         };
-        let before = migration.wishes.len();
-        migration.wishes.retain(|it: &LeaderWish| *it != wish);
-        if migration.wishes.len() == before {
+        let before = migration.leader_transfers.len();
+        migration.leader_transfers.retain(|it: &LeaderTransfer| *it != transfer);
+        if migration.leader_transfers.len() == before {
             return Reply::Nothing;
         }
-        match given_up {
+        match abandoned {
             true => migration.failures += 1,
             false => migration.items_done += 1,
         }
@@ -395,7 +399,7 @@ impl Machine {
         Reply::Migration(Box::new(migration))
     }
 
-    pub(super) fn record_zones(&mut self, noted: &NoteNodes, index: u64) -> Reply {
+    pub(super) fn record_zones(&mut self, noted: &SetNodeZones, index: u64) -> Reply {
         for it in &noted.nodes {
             entry(self.map_mut(), it.node).zone.clone_from(&it.zone);
         }
@@ -418,8 +422,8 @@ fn state_after_abort(map: &PlacementMap, (wanted, before): (&Goal, &[PlacementNo
 
 fn enter(migration: &mut Migration, phase: OperationPhase, index: u64, at_ms: u64) {
     migration.phase = phase.into();
-    migration.began = index;
-    migration.phases.push(PhaseMark {
+    migration.start_version = index;
+    migration.phases.push(PhaseStart {
         phase: phase.into(),
         at_ms,
         bytes: migration.bytes,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_proto::chat::v1::{NodeState, OperationPhase, Place, PlacementMap, PlacementNode};
+use firedrill_proto::chat::v1::{NodeSelector, NodeState, OperationPhase, PlacementMap, PlacementNode};
 
 use super::{active, is_active};
 
@@ -52,7 +52,7 @@ pub(super) fn in_zone(map: &PlacementMap, zone: &str) -> Vec<u64> {
 
 /// Returns the nodes that `place` selects.
 #[must_use]
-pub(super) fn nodes_of_place(map: &PlacementMap, place: &Place) -> BTreeSet<u64> {
+pub(super) fn nodes_of_place(map: &PlacementMap, place: &NodeSelector) -> BTreeSet<u64> {
     let zone = (!place.zone.is_empty()).then(|| in_zone(map, &place.zone));
     place.nodes.iter().copied().chain(zone.into_iter().flatten()).collect()
 }

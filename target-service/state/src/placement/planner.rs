@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_proto::chat::v1::{
-    LeaderWish, MoveShards, NodeState, Place, PlacementMap, PlannedStep, migration_goal::Goal,
+    LeaderTransfer, MoveShards, NodeSelector, NodeState, PlacementMap, PlannedStep, migration_goal::Goal,
 };
 
 use super::{
@@ -93,7 +93,7 @@ pub fn next_relocation(
 
 /// Returns whether `moving` takes replicas off `node`.
 fn is_emptied(map: &PlacementMap, moving: &MoveShards, node: u64) -> bool {
-    let in_place = |place: &Place| nodes_of_place(map, place).contains(&node);
+    let in_place = |place: &NodeSelector| nodes_of_place(map, place).contains(&node);
     moving.from.as_ref().is_none_or(in_place) && !moving.to.as_ref().is_some_and(in_place)
 }
 
@@ -268,7 +268,7 @@ fn balance(map: &PlacementMap, layout: &Layout, up: IsUp<'_>) -> NextMove {
 
 /// Returns the next leader transfer that evens out leaders across zones, and across nodes within a zone.
 #[must_use]
-pub fn next_leader(map: &PlacementMap, leaders: &BTreeMap<u32, u64>, up: IsUp<'_>) -> Option<LeaderWish> {
+pub fn next_leader(map: &PlacementMap, leaders: &BTreeMap<u32, u64>, up: IsUp<'_>) -> Option<LeaderTransfer> {
     let (mut by_zone, mut by_node) = (BTreeMap::<&str, usize>::new(), BTreeMap::<u64, usize>::new());
     for leader in leaders.values() {
         *by_zone.entry(zone(map, *leader)).or_default() += 1;
@@ -294,7 +294,7 @@ pub fn next_leader(map: &PlacementMap, leaders: &BTreeMap<u32, u64>, up: IsUp<'_
                 continue;
             }
             if best.is_none_or(|(best_gain, _)| (zones, nodes) > best_gain) {
-                best = Some(((zones, nodes), LeaderWish { shard, to }));
+                best = Some(((zones, nodes), LeaderTransfer { shard, to }));
             }
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_proto::chat::v1::{
-    Migration, NodeTurn, NodesTurned, OperationPhase, PlacementMap, RollOut, migration_goal::Goal,
+    Migration, NodeRestart, NodesRestarted, OperationPhase, PlacementMap, RollOut, migration_goal::Goal,
 };
 
 use super::{
@@ -45,22 +45,22 @@ pub(super) fn check(request: &RollOut) -> Result<(), RollOutError> {
 
 /// Returns a rollout's restarts in order, without the nodes' current state.
 #[must_use]
-pub fn turns(request: &RollOut) -> Vec<NodeTurn> {
-    let mut turns = Vec::new();
+pub fn restarts(request: &RollOut) -> Vec<NodeRestart> {
+    let mut restarts = Vec::new();
     for (stage, it) in (1..).zip(&request.stages) {
-        turns.extend(it.nodes.iter().map(|&node| NodeTurn {
+        restarts.extend(it.nodes.iter().map(|&node| NodeRestart {
             node,
             stage,
-            ..NodeTurn::default()
+            ..NodeRestart::default()
         }));
     }
-    turns
+    restarts
 }
 
 /// Returns the next pending restart of the current stage.
-pub(super) fn next(migration: &Migration) -> Option<&NodeTurn> {
-    let mut turns = migration.turns.iter();
-    turns.find(|turn| !turn.done && turn.stage <= migration.stage)
+pub(super) fn next(migration: &Migration) -> Option<&NodeRestart> {
+    let mut restarts = migration.restarts.iter();
+    restarts.find(|restart| !restart.done && restart.stage <= migration.stage)
 }
 
 /// Checks that a node can be restarted: each of its shards keeps a live majority without it or, if it is too small for
@@ -93,7 +93,7 @@ pub fn roll_out_blocker(
     leaders: &BTreeMap<u32, u64>,
     up: IsUp<'_>,
 ) -> Option<String> {
-    if let Some(NodeTurn { node, .. }) = next(migration) {
+    if let Some(NodeRestart { node, .. }) = next(migration) {
         let release = match goal(migration) {
             Some(Goal::RollOut(it)) if !it.to.is_empty() => format!(" as release {}", it.to),
             _ => String::new(),
@@ -106,7 +106,7 @@ pub fn roll_out_blocker(
     if migration.phase() != OperationPhase::Settle {
         return None;
     }
-    if let Some(down) = migration.turns.iter().find(|turn| !up(turn.node)) {
+    if let Some(down) = migration.restarts.iter().find(|restart| !up(restart.node)) {
         return Some(format!("node {} has not reported recently", down.node));
     }
     let mut shards = (0_u32..).zip(&map.shards).map(|(shard, _)| shard);
@@ -116,13 +116,13 @@ pub fn roll_out_blocker(
 
 impl Machine {
     /// Marks nodes as restarted, regardless of their stage.
-    pub(super) fn mark_restarted(&mut self, report: &NodesTurned, index: u64) -> Reply {
+    pub(super) fn mark_restarted(&mut self, report: &NodesRestarted, index: u64) -> Reply {
         let Some(migration) = self.running(report.migration) else {
             return Reply::Nothing;
         };
-        for turn in &mut migration.turns {
-            if !turn.done && report.nodes.contains(&turn.node) {
-                turn.done = true;
+        for restart in &mut migration.restarts {
+            if !restart.done && report.nodes.contains(&restart.node) {
+                restart.done = true;
                 migration.items_done += 1;
             }
         }
@@ -152,7 +152,7 @@ mod tests {
 
     fn begin(machine: &mut Machine, request: RollOut) -> Reply {
         let begin = BeginMigration {
-            turns: turns(&request),
+            restarts: restarts(&request),
             goal: Some(MigrationGoal {
                 goal: Some(Goal::RollOut(request)),
             }),
@@ -177,7 +177,7 @@ mod tests {
             migration: it.id,
             from: it.phase,
             stage: it.stage,
-            items_more: 0,
+            items_added: 0,
         };
         apply(machine, Command::AdvanceMigration(advance));
         let it = &machine.map().migrations[0];
@@ -208,7 +208,7 @@ mod tests {
         );
         for (node, after) in [(1, (RestartNodes, 1)), (2, (Settle, 1))] {
             let nodes = vec![node];
-            apply(&mut machine, Command::Turned(NodesTurned { migration: 1, nodes }));
+            apply(&mut machine, Command::Restarted(NodesRestarted { migration: 1, nodes }));
             assert_eq!(advance(&mut machine), after);
         }
         let roll_out_blocker = |machine: &Machine, led: &[(u32, u64)], down: u64| {

@@ -4,8 +4,8 @@
 //! owns the slots.
 
 use firedrill_proto::chat::v1::{
-    AdvanceSlots, BeginSlots, LearnSlots, MovedSlot, OperationPhase, PhaseMark, PlacementMap, SlotHandOver, SlotReport,
-    SlotStage,
+    AdvanceHandoff, BeginHandoff, HandoffOperation, MovedSlot, OperationPhase, PhaseStart, PlacementMap,
+    RecoverHandoffs, SlotReport, SlotStage,
 };
 
 use super::machine::{Machine, Reply};
@@ -24,14 +24,14 @@ const HANDOFF_VERSION: u32 = 2;
 
 /// Returns whether a handoff is in progress.
 #[must_use]
-pub fn handoff_is_active(handoff: &SlotHandOver) -> bool {
+pub fn handoff_is_active(handoff: &HandoffOperation) -> bool {
     !matches!(handoff.phase(), OperationPhase::Done | OperationPhase::Aborted)
 }
 
 /// Returns the handoff in progress.
 #[must_use]
-pub fn moving_slots(map: &PlacementMap) -> Option<&SlotHandOver> {
-    map.hand_overs.iter().find(|it| handoff_is_active(it))
+pub fn moving_slots(map: &PlacementMap) -> Option<&HandoffOperation> {
+    map.handoffs.iter().find(|it| handoff_is_active(it))
 }
 
 /// Returns the shard that owns a slot according to the map.
@@ -51,7 +51,7 @@ pub enum SlotsNext {
     /// Keep waiting.
     Wait,
     /// The current phase is complete.
-    Advance(AdvanceSlots),
+    Advance(AdvanceHandoff),
     /// The handoff must be aborted.
     Abort(String),
     /// The source has already aborted it.
@@ -60,18 +60,22 @@ pub enum SlotsNext {
 
 /// Returns the next action for a handoff, given the latest reports of its source and target.
 #[must_use]
-pub fn next_for_slots(handoff: &SlotHandOver, source: Option<&SlotReport>, target: Option<&SlotReport>) -> SlotsNext {
+pub fn next_for_slots(
+    handoff: &HandoffOperation,
+    source: Option<&SlotReport>,
+    target: Option<&SlotReport>,
+) -> SlotsNext {
     let id = handoff.id;
     let (Some(source), Some(target)) = (source, target) else {
         return SlotsNext::Wait;
     };
-    let at = |report: &SlotReport| match report.hand_over == id {
+    let at = |report: &SlotReport| match report.handoff_id == id {
         true => report.stage(),
         false => SlotStage::Unspecified,
     };
     let (from, to) = (at(source), at(target));
-    let advance = SlotsNext::Advance(AdvanceSlots {
-        hand_over: id,
+    let advance = SlotsNext::Advance(AdvanceHandoff {
+        handoff_id: id,
         from: handoff.phase,
         records: source.records,
         digest_source: source.digest,
@@ -86,8 +90,8 @@ pub fn next_for_slots(handoff: &SlotHandOver, source: Option<&SlotReport>, targe
     match handoff.phase() {
         OperationPhase::Prepare => {
             for report in [source, target] {
-                if report.hand_over >= id {
-                    let (shard, used) = (report.shard, report.hand_over);
+                if report.handoff_id >= id {
+                    let (shard, used) = (report.shard, report.handoff_id);
                     return SlotsNext::Abort(format!("shard {shard} has already seen handoff {used}: try again"));
                 }
                 if report.version < HANDOFF_VERSION {
@@ -100,7 +104,7 @@ pub fn next_for_slots(handoff: &SlotHandOver, source: Option<&SlotReport>, targe
             }
             advance_if(true)
         }
-        OperationPhase::Copy | OperationPhase::Freeze | OperationPhase::CutOver if from == SlotStage::SourceGivenUp => {
+        OperationPhase::Copy | OperationPhase::Freeze | OperationPhase::CutOver if from == SlotStage::SourceAborted => {
             SlotsNext::SourceAborted(
                 "the source aborted: the freeze took too long, or too many records changed".to_owned(),
             )
@@ -112,11 +116,11 @@ pub fn next_for_slots(handoff: &SlotHandOver, source: Option<&SlotReport>, targe
         OperationPhase::CutOver => advance_if(to == SlotStage::TargetOwns),
         OperationPhase::Clean => advance_if(from == SlotStage::SourceDone),
         OperationPhase::Aborting => {
-            let began = handoff.phases.iter().any(|mark| mark.phase() == OperationPhase::Copy);
+            let has_begun = handoff.phases.iter().any(|mark| mark.phase() == OperationPhase::Copy);
             let ended = [source, target]
                 .iter()
-                .all(|it| it.hand_over >= id && !is_active_stage(it.stage()));
-            advance_if(!began || ended)
+                .all(|it| it.handoff_id >= id && !is_active_stage(it.stage()));
+            advance_if(!has_begun || ended)
         }
         _ => SlotsNext::Wait,
     }
@@ -127,7 +131,7 @@ impl Machine {
     ///
     /// # Errors
     /// Returns the rejection.
-    pub fn check_slots(&self, begin: &BeginSlots) -> Result<Result<&SlotHandOver, Vec<u32>>, Reply> {
+    pub fn check_slots(&self, begin: &BeginHandoff) -> Result<Result<&HandoffOperation, Vec<u32>>, Reply> {
         let map = self.map();
         let shards = u32::try_from(map.shards.len()).unwrap_or(u32::MAX);
         let invalid = |message: String| Err(Reply::Invalid(message));
@@ -177,7 +181,7 @@ impl Machine {
         Ok(Err(slots))
     }
 
-    pub(super) fn begin_slots(&mut self, begin: &BeginSlots, index: u64) -> Reply {
+    pub(super) fn begin_handoff(&mut self, begin: &BeginHandoff, index: u64) -> Reply {
         let slots = match self.check_slots(begin) {
             Ok(Ok(current)) => return Reply::Slots(Box::new(current.clone())),
             Ok(Err(slots)) => slots,
@@ -185,7 +189,7 @@ impl Machine {
         };
         let map = self.map_mut();
         map.last_operation += 1;
-        let mut handoff = SlotHandOver {
+        let mut handoff = HandoffOperation {
             id: map.last_operation,
             from_shard: begin.from_shard,
             to_shard: begin.to_shard,
@@ -196,21 +200,21 @@ impl Machine {
             } else {
                 begin.freeze_ms_max
             },
-            ..SlotHandOver::default()
+            ..HandoffOperation::default()
         };
         enter(&mut handoff, OperationPhase::Prepare, 0, map.time_ms);
-        map.hand_overs.push(handoff.clone());
+        map.handoffs.push(handoff.clone());
         map.version = index;
-        let surplus = map.hand_overs.len().saturating_sub(ENDED_MAX + 1);
-        map.hand_overs.drain(..surplus);
+        let surplus = map.handoffs.len().saturating_sub(ENDED_MAX + 1);
+        map.handoffs.drain(..surplus);
         Reply::Slots(Box::new(handoff))
     }
 
-    pub(super) fn advance_slots(&mut self, advance: &AdvanceSlots, index: u64) -> Reply {
+    pub(super) fn advance_handoff(&mut self, advance: &AdvanceHandoff, index: u64) -> Reply {
         let map = self.map_mut();
         let time_ms = map.time_ms;
-        let mut handoffs = map.hand_overs.iter_mut();
-        let Some(current) = handoffs.find(|it| it.id == advance.hand_over && it.phase == advance.from) else {
+        let mut handoffs = map.handoffs.iter_mut();
+        let Some(current) = handoffs.find(|it| it.id == advance.handoff_id && it.phase == advance.from) else {
             return Reply::Nothing;
         };
         let next = match current.phase() {
@@ -252,7 +256,7 @@ impl Machine {
     pub(super) fn abort_slots(&mut self, id: u64, reason: String, index: u64) -> Option<Reply> {
         let map = self.map_mut();
         let time_ms = map.time_ms;
-        let current = map.hand_overs.iter_mut().find(|it| it.id == id)?;
+        let current = map.handoffs.iter_mut().find(|it| it.id == id)?;
         Some(match current.phase() {
             OperationPhase::Aborting | OperationPhase::Aborted => Reply::Slots(Box::new(current.clone())),
             // From CUT_OVER on, only the source knows whether it has given up ownership.
@@ -275,7 +279,7 @@ impl Machine {
     pub(super) fn record_source_abort(&mut self, id: u64, reason: String, index: u64) -> Reply {
         let map = self.map_mut();
         let time_ms = map.time_ms;
-        let mut handoffs = map.hand_overs.iter_mut();
+        let mut handoffs = map.handoffs.iter_mut();
         let Some(current) = handoffs.find(|it| it.id == id && it.phase() == OperationPhase::CutOver) else {
             return self.abort_slots(id, reason, index).unwrap_or(Reply::Nothing);
         };
@@ -286,7 +290,7 @@ impl Machine {
         Reply::Slots(Box::new(current))
     }
 
-    pub(super) fn learn_slots(&mut self, learn: &LearnSlots, index: u64) -> Reply {
+    pub(super) fn recover_handoffs(&mut self, learn: &RecoverHandoffs, index: u64) -> Reply {
         let map = self.map_mut();
         let (shards, last) = (map.shards.len(), map.last_operation);
         map.last_operation = last.max(learn.last_operation);
@@ -324,13 +328,13 @@ fn assign_slots(map: &mut PlacementMap, slots: impl Iterator<Item = MovedSlot>) 
     map.slots.sort_unstable_by_key(|it| it.slot);
 }
 
-fn enter(handoff: &mut SlotHandOver, phase: OperationPhase, bytes: u64, at_ms: u64) {
+fn enter(handoff: &mut HandoffOperation, phase: OperationPhase, bytes: u64, at_ms: u64) {
     handoff.phase = phase.into();
     let before = handoff.phases.last().map_or(0, |mark| mark.bytes);
-    handoff.phases.push(PhaseMark {
+    handoff.phases.push(PhaseStart {
         phase: phase.into(),
         at_ms,
         bytes: bytes.max(before),
-        ..PhaseMark::default()
+        ..PhaseStart::default()
     });
 }

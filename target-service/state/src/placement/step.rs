@@ -56,7 +56,7 @@ pub fn next_step(
         };
     };
     let (from, to) = (operation.from, operation.to);
-    let current = members.version >= operation.began;
+    let current = members.version >= operation.start_version;
     let change = match operation.phase() {
         OperationPhase::AddLearner if current && members.learners.contains(&to) => return Step::Nothing,
         OperationPhase::AddLearner => {
@@ -84,7 +84,7 @@ pub fn phase_complete(operation: &PlacementOperation, report: &MoveReport) -> bo
     let Some(members) = &report.members else {
         return false;
     };
-    if operation.id != report.operation || members.version < operation.began {
+    if operation.id != report.operation || members.version < operation.start_version {
         return false;
     }
     let joint = !members.voters_outgoing.is_empty();

@@ -2,7 +2,7 @@
 
 use firedrill_proto::chat::v1::{
     AbortMove, AddNodes, AdvanceMigration, AdvanceOperation, BeginMigration, BeginMove, ConfState, MigrationGoal,
-    MoveReport, MoveShards, NodeState, OperationPhase, Place, PlacementCommand, PlacementNode, RemoveNodes,
+    MoveReport, MoveShards, NodeSelector, NodeState, OperationPhase, PlacementCommand, PlacementNode, RemoveNodes,
     migration_goal::Goal, placement_command::Command,
 };
 use proptest::prelude::*;
@@ -284,7 +284,7 @@ fn snapshot_round_trips_and_detects_corruption() {
 fn aborted_drain_restores_node_states() {
     let states = |machine: &Machine| [3, 4, 5].map(|node| state(machine.map(), node));
     let original = [NodeState::Placeable, NodeState::Spare, NodeState::Drained];
-    for remembers in [true, false] {
+    for records_node_states in [true, false] {
         let mut machine = machine();
         let noted = |node, state: NodeState| PlacementNode {
             node,
@@ -298,7 +298,7 @@ fn aborted_drain_restores_node_states() {
         let goal = Goal::RemoveNodes(RemoveNodes { nodes, any_zone: true });
         let begin = BeginMigration {
             goal: Some(MigrationGoal { goal: Some(goal) }),
-            remembers,
+            records_node_states,
             ..BeginMigration::default()
         };
         machine.apply(1, 1, command(Command::BeginMigration(begin)));
@@ -308,12 +308,16 @@ fn aborted_drain_restores_node_states() {
             migration: 1,
             from: OperationPhase::Aborting.into(),
             stage: 1,
-            items_more: 0,
+            items_added: 0,
         };
         machine.apply(3, 1, command(Command::AdvanceMigration(ends)));
         // A migration that did not record previous states keeps the old behaviour on all replicas.
-        let ended = if remembers { original } else { [NodeState::Placeable; 3] };
-        assert_eq!(states(&machine), ended, "remembers: {remembers}");
+        let ended = if records_node_states {
+            original
+        } else {
+            [NodeState::Placeable; 3]
+        };
+        assert_eq!(states(&machine), ended, "remembers: {records_node_states}");
     }
 }
 
@@ -326,9 +330,9 @@ fn will_leave_holds_while_migration_runs() {
     let leaving = |machine: &Machine, shard| [1, 2, 3, 4].map(|node| will_leave(machine.map(), shard, node));
     let (none_leave, zone_a) = ([false; 4], [true, true, false, false]);
     let place = |zone: &str| {
-        Some(Place {
+        Some(NodeSelector {
             zone: zone.to_owned(),
-            ..Place::default()
+            ..NodeSelector::default()
         })
     };
     // An empty list means all shards.
@@ -346,7 +350,7 @@ fn will_leave_holds_while_migration_runs() {
             migration: number,
             from: OperationPhase::MoveReplicas.into(),
             stage: 1,
-            items_more: 0,
+            items_added: 0,
         };
         assert_eq!([0, 1, 2].map(|shard| leaving(&machine, shard)), [none_leave; 3]);
         machine.apply(2 * number, 1, command(Command::BeginMigration(begin)));
@@ -423,32 +427,33 @@ proptest! {
 
 mod slots {
     use firedrill_proto::chat::v1::{
-        AdvanceSlots, BeginSlots, LearnSlots, MovedSlot, OperationPhase as Phase, SlotHandOver, SlotReport, SlotStage,
+        AdvanceHandoff, BeginHandoff, HandoffOperation, MovedSlot, OperationPhase as Phase, RecoverHandoffs,
+        SlotReport, SlotStage,
     };
 
     use super::{super::*, Command, abort, command, machine};
 
-    fn begin(from_shard: u32, to_shard: u32) -> BeginSlots {
-        BeginSlots {
+    fn begin(from_shard: u32, to_shard: u32) -> BeginHandoff {
+        BeginHandoff {
             from_shard,
             to_shard,
-            ..BeginSlots::default()
+            ..BeginHandoff::default()
         }
     }
 
-    fn start_handoff(machine: &mut Machine, begin: BeginSlots) -> SlotHandOver {
+    fn start_handoff(machine: &mut Machine, begin: BeginHandoff) -> HandoffOperation {
         let (index, _) = machine.applied();
-        match machine.apply(index + 1, 1, command(Command::BeginSlots(begin))) {
+        match machine.apply(index + 1, 1, command(Command::BeginHandoff(begin))) {
             Reply::Slots(it) => *it,
             other => panic!("{other:?}"),
         }
     }
 
-    fn report(shard: u32, hand_over: u64, stage: SlotStage) -> SlotReport {
+    fn report(shard: u32, handoff_id: u64, stage: SlotStage) -> SlotReport {
         SlotReport {
             shard,
             version: 2,
-            hand_over,
+            handoff_id,
             stage: stage.into(),
             records: 7,
             digest: 99,
@@ -459,21 +464,21 @@ mod slots {
 
     /// Advances a handoff with the reports of both sides and returns its phase.
     fn feed_reports(machine: &mut Machine, source: &SlotReport, target: &SlotReport) -> Phase {
-        let running = machine.map().hand_overs.last().unwrap().clone();
+        let running = machine.map().handoffs.last().unwrap().clone();
         let (index, _) = machine.applied();
         match next_for_slots(&running, Some(source), Some(target)) {
             SlotsNext::Wait => {}
-            SlotsNext::Advance(it) => drop(machine.apply(index + 1, 1, command(Command::AdvanceSlots(it)))),
+            SlotsNext::Advance(it) => drop(machine.apply(index + 1, 1, command(Command::AdvanceHandoff(it)))),
             SlotsNext::Abort(_) => drop(machine.apply(index + 1, 1, abort(running.id))),
             SlotsNext::SourceAborted(reason) => {
-                let given_up = firedrill_proto::chat::v1::AbortMove {
+                let abandoned = firedrill_proto::chat::v1::AbortMove {
                     operation: running.id,
                     reason,
                 };
-                machine.apply(index + 1, 1, command(Command::SlotsGivenUp(given_up)));
+                machine.apply(index + 1, 1, command(Command::HandoffAborted(abandoned)));
             }
         }
-        machine.map().hand_overs.last().unwrap().phase()
+        machine.map().handoffs.last().unwrap().phase()
     }
 
     #[test]
@@ -514,7 +519,7 @@ mod slots {
             (slot_owner(map, 0), slot_owner(map, 21), slot_owner(map, 25)),
             (0, 0, 1)
         );
-        let ended = map.hand_overs.last().unwrap();
+        let ended = map.handoffs.last().unwrap();
         assert_eq!((ended.records, ended.digest_source), (7, ended.digest_target));
         // The remaining slots can be halved again.
         assert_eq!(start_handoff(&mut machine, begin(0, 1)).slots, [12, 15, 18, 21]);
@@ -523,7 +528,7 @@ mod slots {
     #[test]
     fn mismatch_freeze_timeout_or_old_version_aborts() {
         use SlotStage::{
-            SourceCopying, SourceGivenUp, SourceSealed, TargetDropped, TargetReceiving, TargetSealed, Unspecified,
+            SourceAborted, SourceCopying, SourceSealed, TargetDropped, TargetReceiving, TargetSealed, Unspecified,
         };
         for what in ["checksum", "late", "version"] {
             let mut machine = machine();
@@ -559,36 +564,36 @@ mod slots {
                 assert!(matches!(request, Reply::Invalid(_)), "{request:?}");
                 // The source's freeze timed out before it learned that it may give up ownership.
                 assert_eq!(
-                    feed_reports(&mut machine, &report(0, id, SourceGivenUp), &target),
+                    feed_reports(&mut machine, &report(0, id, SourceAborted), &target),
                     Phase::Aborting
                 );
             } else {
                 assert_eq!(after, Phase::Aborting);
                 // The record keeps both sides' totals for diagnosis.
-                let it = machine.map().hand_overs.last().unwrap();
+                let it = machine.map().handoffs.last().unwrap();
                 assert_eq!((it.records, it.digest_source, it.digest_target), (7, 99, 0));
                 assert!(it.reason.contains("differ"), "{}", it.reason);
                 let mut machine = machine.clone();
-                let forged = AdvanceSlots {
-                    hand_over: id,
+                let forged = AdvanceHandoff {
+                    handoff_id: id,
                     from: Phase::Freeze.into(),
                     digest_source: 1,
                     digest_target: 2,
-                    ..AdvanceSlots::default()
+                    ..AdvanceHandoff::default()
                 };
                 assert_eq!(
-                    machine.apply(60, 1, command(Command::AdvanceSlots(forged))),
+                    machine.apply(60, 1, command(Command::AdvanceHandoff(forged))),
                     Reply::Nothing
                 );
             }
-            let given_up = report(0, id, SourceGivenUp);
+            let abandoned = report(0, id, SourceAborted);
             assert_eq!(
-                feed_reports(&mut machine, &given_up, &target),
+                feed_reports(&mut machine, &abandoned, &target),
                 Phase::Aborting,
                 "the target has to drop it"
             );
             assert_eq!(
-                feed_reports(&mut machine, &given_up, &report(1, id, TargetDropped)),
+                feed_reports(&mut machine, &abandoned, &report(1, id, TargetDropped)),
                 Phase::Aborted
             );
             assert_eq!(slot_owner(machine.map(), 24), 0);
@@ -599,11 +604,11 @@ mod slots {
     #[test]
     fn invalid_handoffs_are_rejected_with_reason() {
         let mut machine = machine();
-        let refused = |machine: &Machine, begin: BeginSlots| match machine.check_slots(&begin) {
+        let refused = |machine: &Machine, begin: BeginHandoff| match machine.check_slots(&begin) {
             Err(Reply::Invalid(why) | Reply::Busy(why)) => why,
             other => panic!("{other:?}"),
         };
-        let with = |slots: Vec<u32>, freeze_ms_max| BeginSlots {
+        let with = |slots: Vec<u32>, freeze_ms_max| BeginHandoff {
             slots,
             freeze_ms_max,
             ..begin(0, 1)
@@ -636,7 +641,8 @@ mod slots {
             number,
             since_epoch: 0,
         };
-        let learn = |slots, last_operation| command(Command::LearnSlots(LearnSlots { slots, last_operation }));
+        let learn =
+            |slots, last_operation| command(Command::RecoverHandoffs(RecoverHandoffs { slots, last_operation }));
         machine.apply(1, 1, learn(vec![slot(5, 2)], 9));
         assert_eq!((slot_owner(machine.map(), 3), machine.map().epoch), (2, 5));
         machine.apply(2, 1, learn(vec![slot(4, 1)], 0));

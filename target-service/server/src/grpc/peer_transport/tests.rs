@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Mutex};
 
 use chat_node::{Identity, Protocols};
 use chat_state::env::SimDisk;
-use firedrill_proto::chat::v1::{Goodbye, PeerFrame, peer_message::Message};
+use firedrill_proto::chat::v1::{PeerFrame, ShutdownNotice, peer_message::Message};
 use tokio::{
     net::TcpListener,
     sync::{mpsc, oneshot},
@@ -25,7 +25,7 @@ struct ChannelSink(mpsc::UnboundedSender<SinkEvent>);
 impl PeerSink for ChannelSink {
     fn deliver(&self, from: u64, messages: Vec<PeerMessage>) {
         let term = |message: PeerMessage| match message.message {
-            Some(Message::Goodbye(goodbye)) => goodbye.term,
+            Some(Message::ShutdownNotice(shutdown_notice)) => shutdown_notice.term,
             other => panic!("unexpected message: {other:?}"),
         };
         let _ = self
@@ -41,9 +41,9 @@ impl PeerSink for ChannelSink {
 fn message(term: u64) -> PeerMessage {
     PeerMessage {
         shard: 0,
-        message: Some(Message::Goodbye(Goodbye {
+        message: Some(Message::ShutdownNotice(ShutdownNotice {
             term,
-            ..Goodbye::default()
+            ..ShutdownNotice::default()
         })),
         traces: Vec::new(),
     }

@@ -4,8 +4,8 @@ use std::fmt::Debug;
 
 use firedrill_proto::chat::v1::{
     AbortOperationRequest, AddNodes, BackupAction, BackupRequest, DrainNodes, FenceRequest, MigrationGoal, MoveCluster,
-    MoveLeader, MoveReplicaRequest, MoveShards, Place, PlacementStatus, Rebalance, RemoveNodes, ReturnZone, RollOut,
-    RollOutStage, SplitShard, StartOperationRequest, StatusRequest, Throttle, TransferLeaderRequest,
+    MoveLeader, MoveReplicaRequest, MoveShards, NodeSelector, PlacementStatus, Rebalance, RemoveNodes, ReturnZone,
+    RollOut, RollOutStage, SplitShard, StartOperationRequest, StatusRequest, Throttle, TransferLeaderRequest,
     migration_goal::Goal, start_operation_request::Operation,
 };
 use rand::RngExt as _;
@@ -49,11 +49,11 @@ async fn assert_no_operations(it: &mut SingleNode) {
     let PlacementStatus {
         operations,
         migrations,
-        hand_overs,
+        handoffs,
         cluster_move,
         ..
     } = status.placement.unwrap();
-    let begun = (operations.len(), migrations.len(), hand_overs.len(), cluster_move);
+    let begun = (operations.len(), migrations.len(), handoffs.len(), cluster_move);
     assert_eq!(begun, (0, 0, 0, None));
 }
 
@@ -167,7 +167,7 @@ fn random_admin_requests_get_defined_errors() {
             let (a, b, c) = (any(), any(), any());
             let (shard, to, nodes, any_zone) = ((a % 4) as u32, (b % 4) as u32, vec![b, c], true);
             let place = |node| {
-                Some(Place {
+                Some(NodeSelector {
                     nodes: vec![node],
                     zone: String::new(),
                 })

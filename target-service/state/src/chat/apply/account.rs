@@ -24,7 +24,7 @@ impl Applier<'_> {
     pub(super) fn sign_up(&mut self, command: &SignUpCommand) -> Step<Reply> {
         let phone = granted!(validate::sign_up(&command.phone, self.meta.shard, self.meta.shards));
         if command.verified {
-            granted!(self.check_code(&phone, &command.code, command.steady_ms)?);
+            granted!(self.check_code(&phone, &command.code, command.monotonic_ms)?);
         }
         let by_phone = Key::account_by_phone(&phone);
         let known: Option<Mark> = store::get(&self.table, &by_phone)?;

@@ -26,14 +26,14 @@ impl Applier<'_> {
     pub(super) fn issue_code(&mut self, command: &IssueCodeCommand) -> Step<Reply> {
         let phone = granted!(validate::sign_up(&command.phone, self.meta.shard, self.meta.shards));
         granted!(validate::code(&command.code));
-        self.remove_expired_codes(command.steady_ms)?;
+        self.remove_expired_codes(command.monotonic_ms)?;
         self.remove_code(&phone)?;
         let now = self.meta.time_ms;
         let record = Code {
             code: command.code.clone(),
             issued_ms: now,
             tries: 0,
-            steady_ms: if self.is_v2() { command.steady_ms } else { 0 },
+            monotonic_ms: if self.is_v2() { command.monotonic_ms } else { 0 },
         };
         store::put(&mut self.table, &Key::code(&phone), &record)?;
         store::put(&mut self.table, &Key::code_by_time(now, &phone), &Present {})?;
@@ -45,12 +45,12 @@ impl Applier<'_> {
 
     /// Checks `code` against the one sent to `phone`. A code can be reused until it expires, so a retried sign-up gets
     /// the same reply. Wrong attempts are counted; this is the only rejection that changes the state.
-    pub(super) fn check_code(&mut self, phone: &str, code: &str, steady_ms: u64) -> Step<()> {
+    pub(super) fn check_code(&mut self, phone: &str, code: &str, monotonic_ms: u64) -> Step<()> {
         let key = Key::code(phone);
         let Some(mut record) = store::get::<Code>(&self.table, &key)? else {
             return Ok(Err(Refused::WrongCode));
         };
-        if self.is_expired(&record, steady_ms) || record.tries >= TRIES_MAX {
+        if self.is_expired(&record, monotonic_ms) || record.tries >= TRIES_MAX {
             return Ok(Err(Refused::WrongCode));
         }
         if record.code == code {
@@ -61,16 +61,16 @@ impl Applier<'_> {
         Ok(Err(Refused::WrongCode))
     }
 
-    /// Returns whether a code has expired, given the proposer's own time `steady_ms`.
+    /// Returns whether a code has expired, given the proposer's own time `monotonic_ms`.
     ///
     /// Log time decides, but while it catches up with the wall clock, ten minutes of it pass in ten seconds, so the
     /// proposers' time must agree. That time can differ between nodes by days, so it counts only while log time could
     /// still be ahead.
-    fn is_expired(&self, code: &Code, steady_ms: u64) -> bool {
+    fn is_expired(&self, code: &Code, monotonic_ms: u64) -> bool {
         let lifetime = self.settings.code_ms;
         let by_log = self.meta.time_ms.saturating_sub(code.issued_ms);
         let upper_bound = lifetime.saturating_mul(validate::LOG_PACE_MAX.into());
-        let by_proposers = steady_ms.saturating_sub(code.steady_ms);
+        let by_proposers = monotonic_ms.saturating_sub(code.monotonic_ms);
         by_log > lifetime && (!self.is_v2() || by_proposers > lifetime || by_log > upper_bound)
     }
 
@@ -83,7 +83,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn remove_expired_codes(&mut self, steady_ms: u64) -> Result<(), ChatError> {
+    fn remove_expired_codes(&mut self, monotonic_ms: u64) -> Result<(), ChatError> {
         let Some(until) = self.meta.time_ms.checked_sub(self.settings.code_ms + 1) else {
             return Ok(());
         };
@@ -96,7 +96,7 @@ impl Applier<'_> {
                 return Err(store::corrupt(&by_time, "not a phone number"));
             };
             let code: Option<Code> = store::get(&self.table, &Key::code(phone))?;
-            if code.is_some_and(|code| self.is_expired(&code, steady_ms)) {
+            if code.is_some_and(|code| self.is_expired(&code, monotonic_ms)) {
                 self.remove_code(phone)?;
             }
         }

@@ -121,7 +121,7 @@ impl Applier<'_> {
                 what: "a cluster move requires protocol version 2",
             });
         }
-        if command.serve_on {
+        if command.keep_serving {
             self.meta.served_on = self.meta.served_on.max(command.operation);
         }
         // A proposer that missed the abort may send the retire command again.

@@ -24,17 +24,21 @@ const fn acknowledged(acknowledged: u64) -> Reply {
     Reply::Acknowledged { acknowledged }
 }
 
-fn issue_code(phone: &str, code: &str, steady_ms: u64) -> Kind {
+fn issue_code(phone: &str, code: &str, monotonic_ms: u64) -> Kind {
     let (phone, code) = (phone.to_owned(), code.to_owned());
-    Kind::IssueCode(IssueCodeCommand { phone, code, steady_ms })
+    Kind::IssueCode(IssueCodeCommand {
+        phone,
+        code,
+        monotonic_ms,
+    })
 }
 
-fn sign_up_verified(phone: &str, code: &str, steady_ms: u64) -> Kind {
+fn sign_up_verified(phone: &str, code: &str, monotonic_ms: u64) -> Kind {
     Kind::SignUp(SignUpCommand {
         phone: phone.to_owned(),
         code: code.to_owned(),
         verified: true,
-        steady_ms,
+        monotonic_ms,
     })
 }
 
@@ -283,8 +287,8 @@ fn code_is_valid_after_long_idle_period() {
 #[test]
 fn code_survives_log_time_catch_up_then_expires() {
     const MINUTE_MS: u64 = 60 * 1000;
-    let issue = |phone: &str, steady_ms| issue_code(phone, "123456", steady_ms);
-    let sign_up = |steady_ms| sign_up_verified("5550001", "123456", steady_ms);
+    let issue = |phone: &str, monotonic_ms| issue_code(phone, "123456", monotonic_ms);
+    let sign_up = |monotonic_ms| sign_up_verified("5550001", "123456", monotonic_ms);
     let wrong = Reply::Refused(Refused::WrongCode);
     let issued = 10_000 * MINUTE_MS;
     for version in [1, 2] {

@@ -5,8 +5,11 @@ use firedrill_proto::chat::v1::{RetireCommand, command::Command as Kind};
 use super::support::{Shard, open, send, sign_up};
 use crate::chat::{Refused, Reply};
 
-fn retire(operation: u64, serve_on: bool) -> Kind {
-    Kind::Retire(RetireCommand { operation, serve_on })
+fn retire(operation: u64, keep_serving: bool) -> Kind {
+    Kind::Retire(RetireCommand {
+        operation,
+        keep_serving,
+    })
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_proto::chat::v1::{
     AcceptOutboxCommand, GroupChangeKind, GroupCommand, SlotCommand, SlotStage, command::Command as Kind,
-    slot_command::Act,
+    slot_command::Action,
 };
 use rand::{RngExt as _, seq::IndexedRandom as _};
 use rand_chacha::ChaCha8Rng;
@@ -172,10 +172,10 @@ impl World {
         panic!("the outboxes never drain");
     }
 
-    fn act(&mut self, shard: u32, act: Act, bytes: u64) -> Reply {
+    fn action(&mut self, shard: u32, action: Action, bytes: u64) -> Reply {
         self.shards[shard as usize].run(Kind::Slots(SlotCommand {
-            hand_over: self.handoff,
-            act: act.into(),
+            handoff_id: self.handoff,
+            action: action.into(),
             to_shard: 1,
             slots: slots_of(0)[8..].to_vec(),
             bytes,
@@ -199,13 +199,13 @@ impl World {
     fn step(&mut self) {
         let bytes = [1, 200, 2000].choose(&mut self.rng).copied().unwrap();
         match self.rng.random_range(0..20) {
-            0 => drop(self.act(0, Act::Begin, 0)),
-            1 if self.rng.random_bool(0.3) => drop(self.act(0, Act::FreezeSlots, 0)),
-            2 if self.sealed() => drop(self.act(0, Act::Disown, 0)),
-            3 if self.rng.random_bool(0.1) => drop(self.act(0, Act::GiveUp, 0)),
+            0 => drop(self.action(0, Action::Begin, 0)),
+            1 if self.rng.random_bool(0.3) => drop(self.action(0, Action::FreezeSlots, 0)),
+            2 if self.sealed() => drop(self.action(0, Action::Disown, 0)),
+            3 if self.rng.random_bool(0.1) => drop(self.action(0, Action::Abort, 0)),
             _ => {
-                self.act(0, Act::Step, bytes);
-                self.act(1, Act::Step, bytes);
+                self.action(0, Action::Step, bytes);
+                self.action(1, Action::Step, bytes);
             }
         }
     }
@@ -215,15 +215,15 @@ impl World {
         for _ in 0..1000 {
             self.deliver_all();
             match self.stage(0) {
-                SlotStage::SourceCopying => drop(self.act(0, Act::FreezeSlots, 0)),
-                SlotStage::SourceSealed => drop(self.act(0, Act::Disown, 0)),
-                SlotStage::SourceDone | SlotStage::SourceGivenUp | SlotStage::Unspecified => break,
+                SlotStage::SourceCopying => drop(self.action(0, Action::FreezeSlots, 0)),
+                SlotStage::SourceSealed => drop(self.action(0, Action::Disown, 0)),
+                SlotStage::SourceDone | SlotStage::SourceAborted | SlotStage::Unspecified => break,
                 _ => {}
             }
-            self.act(0, Act::Step, 1000);
+            self.action(0, Action::Step, 1000);
         }
         for _ in 0..100 {
-            self.act(1, Act::Step, 1000);
+            self.action(1, Action::Step, 1000);
         }
         self.deliver_all();
     }
@@ -322,7 +322,10 @@ fn run_seed(seed: u64, bug: Option<InjectedBug>) -> (BTreeSet<&'static str>, Slo
     let mut world = World::new(seed, bug);
     world.run_random(60);
     world.handoff = 1;
-    assert_eq!(world.act(0, Act::Begin, 0), Reply::Slots(SlotStage::SourceCopying));
+    assert_eq!(
+        world.action(0, Action::Begin, 0),
+        Reply::Slots(SlotStage::SourceCopying)
+    );
     world.run_random(300);
     world.finish_handoff();
     let ended = world.stage(0);
@@ -367,7 +370,7 @@ fn each_handoff_bug_violates_its_invariant() {
             let mut world = World::new(*seed, Some(bug));
             world.run_random(100);
             world.handoff = 1;
-            world.act(0, Act::Begin, 0);
+            world.action(0, Action::Begin, 0);
             world.finish_handoff();
             world.check_invariants();
             world.violations.contains(invariant)
@@ -401,7 +404,7 @@ fn moved_client_ids_stay_distinct_from_targets_own() {
     answer(&mut world, to, "a");
     answer(&mut world, other, "b");
     world.handoff = 1;
-    world.act(0, Act::Begin, 0);
+    world.action(0, Action::Begin, 0);
     world.finish_handoff();
     assert_eq!(world.stage(1), SlotStage::TargetOwns);
     for (to, body) in [(to, "a"), (other, "b")] {
@@ -439,7 +442,7 @@ fn freeze_rejects_sends_until_abort() {
     let mut world = World::new(2, None);
     world.run_random(200);
     world.handoff = 4;
-    world.act(0, Act::Begin, 0);
+    world.action(0, Action::Begin, 0);
     let key = *world
         .sent
         .iter()
@@ -448,7 +451,7 @@ fn freeze_rejects_sends_until_abort() {
         .0;
     let (from, to, _) = world.sent[&key];
     assert!(world.run_on_all(&send(from, to, 1000, "while it copies")).is_some());
-    world.act(0, Act::FreezeSlots, 0);
+    world.action(0, Action::FreezeSlots, 0);
     let froze = world.shards[0].time_ms;
     world.shards[0].time_ms += 700;
     assert_eq!(world.run_on_all(&send(from, to, 1001, "frozen")), None);
@@ -459,16 +462,16 @@ fn freeze_rejects_sends_until_abort() {
     );
     let conversation = ids::conversation_id(from.0, to);
     assert_eq!(world.home_of(conversation), Some(0), "reads are allowed while frozen");
-    world.act(0, Act::GiveUp, 0);
+    world.action(0, Action::Abort, 0);
     assert!(world.run_on_all(&send(from, to, 1001, "frozen")).is_some());
     world.finish_handoff();
     assert_eq!(
         (world.stage(0), world.stage(1)),
-        (SlotStage::SourceGivenUp, SlotStage::TargetDropped)
+        (SlotStage::SourceAborted, SlotStage::TargetDropped)
     );
     // Late commands have no effect.
-    for act in [Act::Begin, Act::FreezeSlots, Act::Disown, Act::Step] {
-        assert_eq!(world.act(0, act, 100), Reply::Slots(SlotStage::SourceGivenUp));
+    for action in [Action::Begin, Action::FreezeSlots, Action::Disown, Action::Step] {
+        assert_eq!(world.action(0, action, 100), Reply::Slots(SlotStage::SourceAborted));
     }
     assert_eq!(world.home_of(conversation), Some(0));
 }
@@ -478,9 +481,9 @@ fn fenced_session_stays_fenced_after_handoff() {
     let mut world = World::new(3, None);
     world.run_random(50);
     world.handoff = 1;
-    world.act(0, Act::Begin, 0);
+    world.action(0, Action::Begin, 0);
     for _ in 0..100 {
-        world.act(0, Act::Step, 1000);
+        world.action(0, Action::Step, 1000);
     }
     let sessions: Vec<u64> = world.clients.iter().map(|client| client.2).collect();
     world.shards[0].run(fence(&sessions));
@@ -522,9 +525,9 @@ fn group_moves_with_members_and_removal_list() {
         .unwrap();
     world.run_on_all(&send_message(ann, 20_000)).unwrap();
     world.handoff = 1;
-    world.act(0, Act::Begin, 0);
+    world.action(0, Action::Begin, 0);
     for _ in 0..50 {
-        world.act(0, Act::Step, 1000);
+        world.action(0, Action::Step, 1000);
     }
     // These records were already copied, so they must be resent.
     world

@@ -11,7 +11,7 @@
 mod source;
 mod target;
 
-use firedrill_proto::chat::v1::{SlotCommand, SlotStage, slot_command::Act};
+use firedrill_proto::chat::v1::{SlotCommand, SlotStage, slot_command::Action};
 use redb::ReadableTable as _;
 
 use super::{Applier, Step};
@@ -44,18 +44,20 @@ impl Applier<'_> {
             }));
         }
         let record = self.load_handoff()?;
-        let same = record.id == command.hand_over;
-        match (command.act(), record.stage()) {
-            (Act::Begin, _) => return self.begin_handoff(record, command),
-            (Act::Step, SlotStage::SourceCopying | SlotStage::SourceFrozen) if same => {
+        let same = record.id == command.handoff_id;
+        match (command.action(), record.stage()) {
+            (Action::Begin, _) => return self.begin_handoff(record, command),
+            (Action::Step, SlotStage::SourceCopying | SlotStage::SourceFrozen) if same => {
                 self.send_batch(record, command.bytes)?
             }
-            (Act::Step, SlotStage::SourceCleaning | SlotStage::TargetDropping) if same => self.delete_batch(record)?,
-            (Act::FreezeSlots, SlotStage::SourceCopying) if same => {
+            (Action::Step, SlotStage::SourceCleaning | SlotStage::TargetDropping) if same => {
+                self.delete_batch(record)?
+            }
+            (Action::FreezeSlots, SlotStage::SourceCopying) if same => {
                 self.freeze(record, command.freeze_ms_max, time_ms)?
             }
-            (Act::Disown, SlotStage::SourceSealed) if same => self.disown(record)?,
-            (Act::GiveUp, _) => self.abort_handoff(record, command)?,
+            (Action::Disown, SlotStage::SourceSealed) if same => self.disown(record)?,
+            (Action::Abort, _) => self.abort_handoff(record, command)?,
             _ => {}
         }
         Ok(Ok(Reply::Slots(self.load_handoff()?.stage())))

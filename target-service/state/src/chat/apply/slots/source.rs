@@ -26,7 +26,7 @@ const CHANGED_MAX: u64 = 100_000;
 
 impl Applier<'_> {
     pub(super) fn begin_handoff(&mut self, before: SlotHandoff, command: &SlotCommand) -> Step<Reply> {
-        if command.hand_over <= before.id || slots::is_active(before.stage()) {
+        if command.handoff_id <= before.id || slots::is_active(before.stage()) {
             return Ok(Ok(Reply::Slots(before.stage())));
         }
         let malformed = |what| Ok(Err(Refused::Malformed { what }));
@@ -41,7 +41,7 @@ impl Applier<'_> {
             }
         }
         let mut record = SlotHandoff {
-            id: command.hand_over,
+            id: command.handoff_id,
             peer: command.to_shard,
             slots: command.slots.clone(),
             ..SlotHandoff::default()
@@ -194,23 +194,23 @@ impl Applier<'_> {
             record.stage(),
             SlotStage::SourceCopying | SlotStage::SourceFrozen | SlotStage::SourceSealed
         );
-        if record.id == command.hand_over && abortable {
+        if record.id == command.handoff_id && abortable {
             let changed = store::scan::<Present>(&self.table, &Key::all_changed(), usize::MAX, usize::MAX)?;
             for (key, _) in changed {
                 store::remove(&mut self.table, &Key::raw(key))?;
             }
             record.changed = 0;
-        } else if record.id < command.hand_over && !slots::is_active(record.stage()) {
+        } else if record.id < command.handoff_id && !slots::is_active(record.stage()) {
             // The handoff has not started here; prevent it from starting later.
             record = SlotHandoff {
-                id: command.hand_over,
+                id: command.handoff_id,
                 peer: command.to_shard,
                 ..SlotHandoff::default()
             };
         } else {
             return Ok(());
         }
-        record.set_stage(SlotStage::SourceGivenUp);
+        record.set_stage(SlotStage::SourceAborted);
         self.post_to_target(&record, Kind::Drop, SlotItem::default())?;
         self.release_parked(&mut record)?;
         self.store_handoff(&record)
@@ -219,7 +219,7 @@ impl Applier<'_> {
     /// Posts the items parked during the freeze to the slots' current owner.
     fn release_parked(&mut self, record: &mut SlotHandoff) -> Result<(), ChatError> {
         let to = match record.stage() {
-            SlotStage::SourceGivenUp => self.meta.shard,
+            SlotStage::SourceAborted => self.meta.shard,
             _ => record.peer,
         };
         for (key, item) in store::scan::<OutboxItem>(&self.table, &Key::all_parked(), usize::MAX, usize::MAX)? {
@@ -259,7 +259,7 @@ impl Applier<'_> {
 
     fn auto_abort(&mut self, record: SlotHandoff) -> Result<(), ChatError> {
         let command = SlotCommand {
-            hand_over: record.id,
+            handoff_id: record.id,
             ..SlotCommand::default()
         };
         self.abort_handoff(record, &command)
@@ -304,7 +304,7 @@ impl Applier<'_> {
 
     fn post_to_target(&mut self, record: &SlotHandoff, kind: Kind, item: SlotItem) -> Result<(), ChatError> {
         let slots = SlotItem {
-            hand_over: record.id,
+            handoff_id: record.id,
             kind: kind.into(),
             ..item
         };

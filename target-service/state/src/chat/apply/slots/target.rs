@@ -20,13 +20,13 @@ impl Applier<'_> {
         item: &SlotItem,
     ) -> Result<AcceptResult, ChatError> {
         let mut record = self.load_handoff()?;
-        let same = (record.id, record.peer) == (item.hand_over, from_shard);
+        let same = (record.id, record.peer) == (item.handoff_id, from_shard);
         let receiving = matches!(record.stage(), SlotStage::TargetReceiving | SlotStage::TargetSealed);
-        let free = record.id < item.hand_over && !slots::is_active(record.stage());
+        let free = record.id < item.handoff_id && !slots::is_active(record.stage());
         match item.kind() {
             Kind::Begun if free => {
                 record = SlotHandoff {
-                    id: item.hand_over,
+                    id: item.handoff_id,
                     peer: from_shard,
                     slots: item.slots.clone(),
                     ..SlotHandoff::default()
@@ -59,7 +59,7 @@ impl Applier<'_> {
             }
             Kind::Drop if free => {
                 record = SlotHandoff {
-                    id: item.hand_over,
+                    id: item.handoff_id,
                     peer: from_shard,
                     ..SlotHandoff::default()
                 };
@@ -86,7 +86,7 @@ impl Applier<'_> {
             handoff.digest = handoff.digest.wrapping_sub(hash(&with_value(it, before.clone())));
             self.remove_record(&it.key, &before)?;
         }
-        if it.gone {
+        if it.deleted {
             return Ok(());
         }
         store::put_raw(&mut self.table, &key, &it.value)?;
@@ -123,6 +123,6 @@ fn with_value(it: &SlotRecord, value: Vec<u8>) -> SlotRecord {
     SlotRecord {
         key: it.key.clone(),
         value: value.into(),
-        gone: false,
+        deleted: false,
     }
 }
