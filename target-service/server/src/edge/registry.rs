@@ -305,8 +305,8 @@ impl RegistryLoop {
                     None => return,
                 },
                 () = std::future::ready(()), if has_work => {
-                    let cost = self.host.process_next().unwrap_or_default();
-                    self.copies_left -= i64::try_from(cost.copies).unwrap_or(i64::MAX / 2);
+                    let copies = self.host.process_next().unwrap_or_default();
+                    self.copies_left -= i64::try_from(copies).unwrap_or(i64::MAX / 2);
                 }
             }
             self.send();

@@ -27,15 +27,6 @@ pub struct HostStatus {
     pub sent: u64,
 }
 
-/// The cost of processing one message.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Cost {
-    /// Number of stamps and sessions in the message.
-    pub entries: usize,
-    /// Number of full session-set copies in the message.
-    pub copies: usize,
-}
-
 /// The members of one process.
 #[derive(Debug)]
 pub struct Host {
@@ -64,17 +55,6 @@ impl Host {
         let own: Vec<MemberId> = host.members.keys().copied().collect();
         host.link(&own, true);
         host
-    }
-
-    /// Returns the ids of the members.
-    pub fn ids(&self) -> impl Iterator<Item = MemberId> {
-        self.members.keys().copied()
-    }
-
-    /// Returns member `id` if it is on this host.
-    #[must_use]
-    pub fn member(&self, id: MemberId) -> Option<&Member> {
-        self.members.get(&id)
     }
 
     /// Opens a session at one of the members. Returns false if that member is at its limit.
@@ -119,17 +99,15 @@ impl Host {
         true
     }
 
-    /// Processes the oldest queued message and returns its cost, or `None` if the queue is empty.
-    pub fn process_next(&mut self) -> Option<Cost> {
+    /// Processes the oldest queued message and returns its number of full session-set copies, or `None` if the queue is
+    /// empty.
+    pub fn process_next(&mut self) -> Option<usize> {
         let Envelope { from, to, body } = self.queue.pop_front()?;
         self.received += 1;
         if let Some(member) = self.members.get_mut(&to) {
             member.receive(from, &body);
         }
-        Some(Cost {
-            entries: body.entries(),
-            copies: body.copies(),
-        })
+        Some(body.copies())
     }
 
     /// Returns the queue length.

@@ -3,14 +3,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    str::FromStr,
     sync::Arc,
 };
 
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     MemberId,
@@ -56,22 +54,6 @@ impl Mode {
 impl fmt::Display for Mode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
-    }
-}
-
-/// The text is not a [`Mode`].
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid registry mode {name:?}; expected digests or naive")]
-pub struct ParseModeError {
-    name: String,
-}
-
-impl FromStr for Mode {
-    type Err = ParseModeError;
-
-    fn from_str(name: &str) -> Result<Self, Self::Err> {
-        let found = Self::ALL.into_iter().find(|mode| mode.as_str() == name);
-        found.ok_or_else(|| ParseModeError { name: name.to_owned() })
     }
 }
 
@@ -328,12 +310,12 @@ impl Member {
 
     fn apply_updates(&mut self, updates: &[Update]) {
         let mut changed = false;
-        for updates in updates {
+        for update in updates {
             // A member is the only authority on its own sessions.
-            if updates.owner != self.id
-                && let Some(copy) = self.copies.get_mut(&updates.owner)
+            if update.owner != self.id
+                && let Some(copy) = self.copies.get_mut(&update.owner)
             {
-                changed |= copy.apply(updates);
+                changed |= copy.apply(update);
             }
         }
         if changed {
@@ -350,8 +332,8 @@ impl Member {
     }
 
     /// Returns the member that holds `session`, among this one and its reachable peers.
-    #[must_use]
-    pub fn holder(&self, session: u64) -> Option<MemberId> {
+    #[cfg(test)]
+    pub(super) fn holder(&self, session: u64) -> Option<MemberId> {
         let holds = |id: &&MemberId| {
             self.copies
                 .get(*id)
@@ -376,15 +358,9 @@ impl Member {
             .sum()
     }
 
-    /// Returns whether the member has nothing to send except idle digests.
-    #[must_use]
-    pub fn is_quiet(&self) -> bool {
-        self.rounds_left == 0 && self.unsent_since.is_none() && self.out.is_empty()
-    }
-
     /// Returns a hash of all copies, which is equal for members with the same state.
-    #[must_use]
-    pub fn fingerprint(&self) -> u64 {
+    #[cfg(test)]
+    pub(super) fn fingerprint(&self) -> u64 {
         let mut bytes = Vec::new();
         for (id, copy) in &self.copies {
             for number in [u64::from(*id), copy.stamp().incarnation, copy.stamp().version] {
@@ -394,6 +370,6 @@ impl Member {
                 bytes.extend(session.to_be_bytes());
             }
         }
-        xxh3_64(&bytes)
+        xxhash_rust::xxh3::xxh3_64(&bytes)
     }
 }

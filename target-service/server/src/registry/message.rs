@@ -56,22 +56,6 @@ pub struct Envelope {
 }
 
 impl Body {
-    /// Returns the number of stamps and sessions, which determines the cost of transfer and processing.
-    #[must_use]
-    pub fn entries(&self) -> usize {
-        let count = |updates: &[Update]| -> usize {
-            updates
-                .iter()
-                .map(|updates| 1 + updates.opened.len() + updates.ended.len())
-                .sum()
-        };
-        match self {
-            Self::Digest(stamps) => stamps.len(),
-            Self::Answer { updates, outdated } => count(updates) + outdated.len(),
-            Self::Update(updates) => count(updates),
-        }
-    }
-
     /// Returns the number of full copies, as opposed to deltas.
     #[must_use]
     pub fn copies(&self) -> usize {

@@ -12,11 +12,8 @@
 //!   broadcasts. Only a full stop and a staggered start end it.
 //!
 //! [`Member`] and [`Host`] (a process with several members and one bounded queue) are pure state machines that take
-//! time and randomness as inputs. [`flap`] simulates a flapping network, and [`growth`] estimates how its cost grows
-//! with n.
+//! time and randomness as inputs.
 
-pub mod flap;
-pub mod growth;
 mod host;
 mod member;
 mod message;
@@ -24,8 +21,8 @@ mod session_set;
 #[cfg(test)]
 mod tests;
 
-pub use host::{Cost, Host, HostStatus};
-pub use member::{Member, MemberOptions, Mode, ParseModeError};
+pub use host::{Host, HostStatus};
+pub use member::{Member, MemberOptions, Mode};
 pub use message::{Body, Envelope, Stamp, Update};
 
 /// Identifies a member of the registry.

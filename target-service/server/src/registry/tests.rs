@@ -5,12 +5,7 @@ use std::collections::BTreeSet;
 use chat_state::env::Streams;
 use proptest::prelude::*;
 
-use super::{
-    flap::{ColdStart, Flap, FlapResult},
-    *,
-};
-
-const SIZES: [u32; 5] = [8, 16, 24, 32, 48];
+use super::*;
 
 fn member(id: MemberId, members: u32, incarnation: u64, mode: Mode) -> Member {
     let options = MemberOptions {
@@ -152,66 +147,26 @@ fn sends_full_copy_after_tombstones_are_pruned() {
     assert_eq!(members[0].fingerprint(), members[1].fingerprint());
 }
 
-fn message_counts(mode: Mode, seed: u64) -> Vec<(u32, u64)> {
-    let count = |members| {
-        let result = flap::run(Flap {
-            sessions: 4,
-            ..Flap::new(mode, members, seed)
-        });
-        assert!(
-            result.agreed_ms.is_some(),
-            "{members} members, {mode}, seed {seed}: {result:?}"
-        );
-        (members, result.messages)
+/// Returns the number of messages that `size` members send after they all reconnect.
+fn heal_cost(mode: Mode, size: u32) -> usize {
+    let mut members: Vec<Member> = (0..size).map(|id| member(id, size, 1, mode)).collect();
+    mesh(&mut members);
+    let round = |_| {
+        members.iter_mut().for_each(Member::tick);
+        deliver_all(&mut members)
     };
-    SIZES.map(count).into()
+    let messages = (0..12).map(round).sum();
+    assert!(members.iter().all(|it| it.fingerprint() == members[0].fingerprint()));
+    messages
 }
 
 /// Digests scale at most quadratically, and the naive mode worse.
 #[test]
 fn heal_cost_is_superquadratic_only_in_naive_mode() {
-    let naive = message_counts(Mode::Naive, 1);
-    let steep = growth::exponent(&naive).unwrap();
-    assert!(steep > 2.5, "naive grows with n^{steep:.2}: {naive:?}");
-    for seed in [1, 2, 3] {
-        let digests = message_counts(Mode::Digests, seed);
-        let flat = growth::exponent(&digests).unwrap();
-        assert!(flat <= 2.0, "digests grow with n^{flat:.2}: {digests:?}");
-        assert!(
-            digests.iter().zip(&naive).all(|(few, many)| few.1 < many.1),
-            "{digests:?} {naive:?}"
-        );
-    }
-}
-
-#[test]
-fn simulation_is_deterministic() {
-    let of = |seed| -> FlapResult { flap::run(Flap::new(Mode::Digests, 16, seed)) };
-    assert_eq!(of(5), of(5));
-    assert_ne!(of(5).fingerprint, of(6).fingerprint);
-}
-
-/// With the same small queues, the naive mode overflows them and the digest mode does not.
-#[test]
-fn only_naive_mode_overflows_small_queues() {
-    let narrow = |mode| {
-        flap::run(Flap {
-            queue_max: 128,
-            flaps: 3,
-            sessions: 4,
-            ..Flap::new(mode, 32, 4)
-        })
-    };
-    let (naive, digests) = (narrow(Mode::Naive), narrow(Mode::Digests));
-    assert!(naive.queue_peak == 128 && naive.dropped > 100, "{naive:?}");
-    assert!(digests.agreed_ms.is_some() && digests.dropped == 0, "{digests:?}");
-    assert!(digests.messages * 10 < naive.messages, "{digests:?} {naive:?}");
-    // With tiny queues, digests are dropped too, but later rounds repair that.
-    let tiny = flap::run(Flap {
-        queue_max: 2,
-        ..Flap::new(Mode::Digests, 32, 4)
-    });
-    assert!(tiny.dropped > 0 && tiny.agreed_ms.is_some(), "{tiny:?}");
+    let growth = |mode| heal_cost(mode, 32) / heal_cost(mode, 8);
+    // Four times the members: 16 would be quadratic, and 64 cubic.
+    assert!(growth(Mode::Naive) > 32);
+    assert!(growth(Mode::Digests) < 16);
 }
 
 #[test]
@@ -225,53 +180,6 @@ fn only_digest_mode_repairs_lost_messages() {
         assert!(!members[1].drain().is_empty(), "{mode}: a message was dropped");
         rounds(&mut members, 40);
         assert_eq!(members[0].holder(5), found, "{mode}");
-    }
-}
-
-/// Returns a flap with three members per host. Each host queues 400 messages and processes 4800 full copies per second.
-fn storm(mode: Mode, members: u32, seed: u64) -> Flap {
-    Flap {
-        per_host: 3,
-        queue_max: 400,
-        copy_us: 208,
-        sessions: 4,
-        duration_ms: 15_000,
-        ..Flap::new(mode, members, seed)
-    }
-}
-
-/// Reproduces February 2014: the network heals, but the registry does not recover.
-#[test]
-fn large_naive_registry_never_settles_after_heal() {
-    let settled = |result: FlapResult| result.settled_ms.is_some_and(|ms| ms < 3000);
-    for seed in [1, 2, 3] {
-        let naive = flap::run(storm(Mode::Naive, 18, seed));
-        assert_eq!(naive.settled_ms, None, "{naive:?}");
-        assert!(naive.queue_peak == 400 && naive.dropped > 1000, "{naive:?}");
-        let digests = flap::run(storm(Mode::Digests, 18, seed));
-        assert!(settled(digests) && digests.dropped == 0, "{digests:?}");
-        let few = flap::run(storm(Mode::Naive, 9, seed));
-        assert!(settled(few), "{few:?}");
-    }
-}
-
-/// A full stop with a staggered start ends the storm. A simultaneous start causes another.
-#[test]
-fn staggered_restart_settles_naive_registry() {
-    for seed in [1, 2, 3] {
-        let started = |pause_ms| {
-            let cold_start = Some(ColdStart {
-                after_ms: 3000,
-                pause_ms,
-            });
-            flap::run(Flap {
-                cold_start,
-                ..storm(Mode::Naive, 18, seed)
-            })
-        };
-        let (ordered, at_once) = (started(2000), started(0));
-        assert!(ordered.settled_ms.is_some_and(|ms| ms < 5000), "{ordered:?}");
-        assert_eq!(at_once.settled_ms, None, "{at_once:?}");
     }
 }
 
