@@ -37,8 +37,8 @@ mod telemetry;
 #[cfg(test)]
 mod tests;
 
-pub use admin::restore::{Progress, RestoreError, RestoreSummary, dry_run_restore, restore};
-pub use admin::wipe::{WipeError, check_removable, check_wipe, wipe};
+pub use admin::restore::{Progress, RestoreError, RestoreSummary, restore};
+pub use admin::wipe::{WipeError, wipe};
 pub use admission::{Capacity, Costs, LoginRamp, Protections};
 pub use chat_state::injected_bug::{InjectedBug, InjectedBugs};
 pub use config::{Bounds, CATCH_UP_BYTES_MAX, NodeConfig, Retention, Timing, Verification, WHOLE_STATE_BYTES_MAX};

@@ -104,7 +104,6 @@ fn request(admin_operation: &AdminOperation, channels: &Channels) -> Result<Star
                 shard: shard(group)?,
                 from: id(from)?,
                 to: id(to)?,
-                dry_run: false,
             };
             (Operation::MoveReplica(moved), rate_limit(bytes_per_second))
         }
@@ -150,7 +149,6 @@ fn request(admin_operation: &AdminOperation, channels: &Channels) -> Result<Star
     Ok(StartOperationRequest {
         operation: Some(operation),
         throttle,
-        dry_run: false,
     })
 }
 
@@ -261,7 +259,6 @@ mod tests {
         let Some(Operation::Migration(MigrationGoal { goal: Some(goal) })) = encoded.operation else {
             panic!("not a migration: {encoded:?}")
         };
-        assert!(!encoded.dry_run);
         (goal, encoded.throttle.unwrap())
     }
 

@@ -67,32 +67,14 @@ impl Node {
                 self.backups
                     .record_outcome(Err(WriterError::Aborted("the backup was aborted".to_owned())));
             }
-            BackupAction::BackupDryRun => return self.dry_run_backup(request),
             BackupAction::Unspecified => {
-                let message = "the backup action must be START, FINISH, ABORT or DRY_RUN";
+                let message = "the backup action must be START, FINISH or ABORT";
                 return Err(Refusal::new(Reason::Invalid, message));
             }
         }
         Ok(BackupResponse {
             status: self.backups.status(),
         })
-    }
-
-    /// Returns what a backup started now would contain.
-    fn dry_run_backup(&self, request: &BackupRequest) -> Answer<BackupResponse> {
-        let disk = self.available_backup_disk()?;
-        let exists = Manifest::exists(&*disk, &request.id).map_err(|error| unusable(&error))?;
-        if exists {
-            let error = WriterError::Exists(request.id.clone());
-            return Err(Refusal::new(Reason::Invalid, error.to_string()));
-        }
-        let status = BackupStatus {
-            id: request.id.clone(),
-            attempt: request.attempt,
-            shards: u32::try_from(self.shards.len()).unwrap_or(u32::MAX),
-            ..BackupStatus::default()
-        };
-        Ok(BackupResponse { status: Some(status) })
     }
 
     /// Returns the backup disk if a backup can start.

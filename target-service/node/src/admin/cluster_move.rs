@@ -12,14 +12,13 @@ use chat_state::{
 };
 use firedrill_proto::chat::v1::{
     AbortMove, AdvanceCluster, BackupAction, BackupPhase, BackupRequest, ClusterMove, ClusterReport, MoveCluster,
-    NodeAddress, OperationPhase, PlacementMap, PlacementReport, PlannedStep, RetireCommand, Route, RoutesResponse,
-    ShardDigest, StartOperationResponse, Throttle, cluster_report::Stage, command,
-    placement_command::Command as Decision,
+    OperationPhase, PlacementReport, RetireCommand, Route, RoutesResponse, ShardDigest, Throttle,
+    cluster_report::Stage, command, placement_command::Command as Decision,
 };
 
 use crate::{
     admin::{
-        placement_replica::{PlacementReplica, PlacementWaiter as Decided, started},
+        placement_replica::{PlacementReplica, PlacementWaiter as Decided, Start},
         restore::epoch_after_restore,
     },
     error::NodeError,
@@ -63,24 +62,6 @@ fn copy_id(operation: u64) -> String {
 /// Returns whether a backup is this move's copy. An operator's backup may have the same id.
 fn is_copy(it: &ClusterMove, id: &str, attempt: u64) -> bool {
     id == copy_id(it.id) && attempt == it.id
-}
-
-/// Returns which writer copies each shard for each initial member of the successor.
-fn planned_copies(map: &PlacementMap, writers: &[u64], initial_members: &[NodeAddress]) -> Vec<PlannedStep> {
-    let shards = (0_u32..).zip(&map.shards);
-    let from = shards.filter_map(|(shard, placed)| {
-        let writer = writers.iter().find(|node| placed.members.contains(node))?;
-        Some((shard, *writer))
-    });
-    let steps = from.flat_map(|(shard, from)| {
-        initial_members.iter().map(move |member| PlannedStep {
-            shard,
-            from,
-            to: member.node,
-            leadership: false,
-        })
-    });
-    steps.collect()
 }
 
 /// Returns how long the move has been frozen at wall-clock time `wall_ms`.
@@ -314,14 +295,8 @@ impl Node {
 }
 
 impl PlacementReplica {
-    /// Starts a cluster move, or returns the planned copies for a dry run.
-    pub(crate) fn start_cluster(
-        &self,
-        requested: MoveCluster,
-        throttle: Throttle,
-        dry_run: bool,
-        now: Duration,
-    ) -> Answer<Result<Decision, StartOperationResponse>> {
+    /// Starts a cluster move.
+    pub(crate) fn start_cluster(&self, requested: MoveCluster, throttle: Throttle, now: Duration) -> Answer<Start> {
         self.admit_warmed_up(now)?;
         let requested = ClusterMove {
             cluster: requested.cluster,
@@ -342,20 +317,17 @@ impl PlacementReplica {
             .check_cluster(&requested)
             .map_err(|reply| self.refused(reply))?;
         if let Some(known) = known {
-            return Ok(Err(started(known.id)));
+            return Ok(Start::Running(known.id));
         }
         let map = self.machine.map();
         let writers = match placement::writers(map, &|node| self.monitor.is_up(node, now)) {
             Ok(writers) => writers,
             Err(shard) => return invalid(format!("no node that holds shard {shard} has reported recently")),
         };
-        Ok(match dry_run {
-            true => Err(StartOperationResponse {
-                steps: planned_copies(map, &writers, &requested.nodes),
-                ..StartOperationResponse::default()
-            }),
-            false => Ok(Decision::BeginCluster(ClusterMove { writers, ..requested })),
-        })
+        Ok(Start::Propose(Decision::BeginCluster(ClusterMove {
+            writers,
+            ..requested
+        })))
     }
 
     /// Records a node's report on the active move and advances the move if possible.

@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use chat_state::placement::{self, Layout, NextMove, Obstacle, Reply};
+use chat_state::placement::{self, Layout, NextMove, Obstacle, PlannedMoves, Reply};
 use firedrill_proto::chat::v1::{
     AbortMove, AdvanceMigration, BeginMigration, BeginMove, Migration, MigrationGoal, OperationPhase, PlacementCommand,
-    PlacementNode, PlannedStep, SetNodeZones, StartOperationRequest, StartOperationResponse, Throttle,
-    migration_goal::Goal, placement_command::Command, start_operation_request::Operation,
+    PlacementNode, SetNodeZones, StartOperationRequest, StartOperationResponse, Throttle, migration_goal::Goal,
+    placement_command::Command, start_operation_request::Operation,
 };
 
 use crate::{
-    admin::placement_replica::{PlacementReplica, PlacementWaiter, started},
+    admin::placement_replica::{PlacementReplica, PlacementWaiter, Start},
     serving::answer::{Answer, Reason, Reply as To},
 };
 
@@ -41,9 +41,8 @@ fn named_nodes(goal: &Goal) -> Vec<u64> {
 }
 
 impl PlacementReplica {
-    /// Starts an operation, or returns its plan for a dry run.
+    /// Starts an operation.
     pub(crate) fn start(&mut self, request: StartOperationRequest, now: Duration, to: To<StartOperationResponse>) {
-        let dry_run = request.dry_run;
         let throttle = request.throttle.unwrap_or_default();
         let begun = match request.operation {
             _ if (1..THROTTLE_MIN).contains(&throttle.bytes_per_second) => {
@@ -62,51 +61,32 @@ impl PlacementReplica {
                     migration: 0,
                     bytes_per_second: throttle.bytes_per_second,
                 };
-                self.start_move(&begin, dry_run || requested.dry_run)
+                self.start_move(&begin)
             }
-            Some(Operation::SplitShard(requested)) => self.start_slots(&requested, throttle, dry_run),
-            Some(Operation::MoveCluster(requested)) => self.start_cluster(requested, throttle, dry_run, now),
-            Some(Operation::Migration(goal)) => self.start_migration(goal, throttle, dry_run, now),
+            Some(Operation::SplitShard(requested)) => self.start_slots(&requested, throttle),
+            Some(Operation::MoveCluster(requested)) => self.start_cluster(requested, throttle, now),
+            Some(Operation::Migration(goal)) => self.start_migration(goal, throttle, now),
             None => Err(self.refusal(Reason::Invalid, "the request names no operation")),
         };
         match begun {
-            Ok(Ok(command)) => self.propose(command, PlacementWaiter::Start(to)),
-            Ok(Err(answer)) => drop(to.send(Ok(answer))),
+            Ok(Start::Propose(command)) => self.propose(command, PlacementWaiter::Start(to)),
+            Ok(Start::Running(operation)) => drop(to.send(Ok(StartOperationResponse { operation }))),
             Err(refusal) => drop(to.send(Err(refusal))),
         }
     }
 
-    fn start_move(&self, begin: &BeginMove, dry_run: bool) -> Answer<Result<Command, StartOperationResponse>> {
+    fn start_move(&self, begin: &BeginMove) -> Answer<Start> {
         self.admit()?;
         let active = self.machine.check(begin).map_err(|reply| self.refused(reply))?;
-        let step = PlannedStep {
-            shard: begin.shard,
-            from: begin.from,
-            to: begin.to,
-            leadership: false,
-        };
-        Ok(match active {
-            None if !dry_run => Ok(Command::Begin(*begin)),
-            active => Err(StartOperationResponse {
-                operation: active.map_or(0, |it| it.id),
-                steps: vec![step],
-                ..StartOperationResponse::default()
-            }),
-        })
+        Ok(active.map_or(Start::Propose(Command::Begin(*begin)), |it| Start::Running(it.id)))
     }
 
-    fn start_migration(
-        &self,
-        requested: MigrationGoal,
-        throttle: Throttle,
-        dry_run: bool,
-        now: Duration,
-    ) -> Answer<Result<Command, StartOperationResponse>> {
+    fn start_migration(&self, requested: MigrationGoal, throttle: Throttle, now: Duration) -> Answer<Start> {
         self.admit_warmed_up(now)?;
         let invalid = |message: String| Err(self.refusal(Reason::Invalid, message));
         let nodes = match self.machine.check_migration(&requested) {
             Ok(Ok(active)) => {
-                return Ok(Err(started(active.id)));
+                return Ok(Start::Running(active.id));
             }
             Ok(Err(nodes)) => nodes,
             Err(reply) => return Err(self.refused(reply)),
@@ -118,7 +98,7 @@ impl PlacementReplica {
             return invalid(format!("node {unknown} is not in this cluster"));
         }
         if let Goal::RollOut(it) = goal {
-            return self.start_roll_out(it, dry_run, now);
+            return self.start_roll_out(it, now);
         }
         if let (Goal::RemoveNodes(_), Some(member)) = (goal, nodes.iter().find(|node| self.members.contains(node))) {
             let members = &self.members;
@@ -131,30 +111,22 @@ impl PlacementReplica {
         if let (Goal::AddNodes(_), Some(silent)) = (goal, nodes.iter().find(|node| !self.monitor.is_up(**node, now))) {
             return invalid(format!("node {silent} has not reported recently: start it first"));
         }
-        let steps = self
+        let moves = self
             .plan(&requested, goal, &nodes, now)
             .map_err(|obstacle| self.refusal(Reason::Invalid, obstacle.to_string()))?;
-        if steps.is_empty() && matches!(goal, Goal::MoveShards(_)) {
+        if moves.replicas == 0 && matches!(goal, Goal::MoveShards(_)) {
             return invalid("the shards are already in place: there is nothing to move".to_owned());
         }
-        let replicas = steps.iter().filter(|step| !step.leadership).count();
         let first = match goal {
-            Goal::SpreadLeaders(_) | Goal::MoveLeader(_) => steps.len(),
-            _ => replicas,
+            Goal::SpreadLeaders(_) | Goal::MoveLeader(_) => moves.leaders,
+            _ => moves.replicas,
         };
-        Ok(match dry_run {
-            true => Err(StartOperationResponse {
-                steps,
-                ..StartOperationResponse::default()
-            }),
-            false => Ok(Command::BeginMigration(BeginMigration {
-                goal: Some(requested),
-                throttle: Some(throttle),
-                items_total: first as u64,
-                records_node_states: true,
-                restarts: Vec::new(),
-            })),
-        })
+        Ok(Start::Propose(Command::BeginMigration(BeginMigration {
+            goal: Some(requested),
+            throttle: Some(throttle),
+            items_total: first as u64,
+            restarts: Vec::new(),
+        })))
     }
 
     fn plan(
@@ -163,7 +135,7 @@ impl PlacementReplica {
         goal: &Goal,
         nodes: &[u64],
         now: Duration,
-    ) -> Result<Vec<PlannedStep>, Obstacle> {
+    ) -> Result<PlannedMoves, Obstacle> {
         let mut trial = self.machine.clone();
         let begin = BeginMigration {
             goal: Some(requested.clone()),
@@ -348,6 +320,6 @@ impl PlacementReplica {
             Reply::Cluster(it) => it.id,
             reply => return drop(to.send(Err(self.refused(reply)))),
         };
-        drop(to.send(Ok(started(operation))));
+        drop(to.send(Ok(StartOperationResponse { operation })));
     }
 }

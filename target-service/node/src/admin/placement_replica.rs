@@ -11,9 +11,8 @@ use chat_state::{
     placement::{self, Machine, Reply},
 };
 use firedrill_proto::chat::v1::{
-    AbortMove, AbortOperationRequest, AbortOperationResponse, AdvanceOperation, BeginMove, ClusterReport, LogEntry,
-    MoveReplicaRequest, MoveReplicaResponse, MoveReport, OperationPhase, PlacementCommand, PlacementReport, SlotReport,
-    StartOperationResponse, placement_command::Command,
+    AbortMove, AbortOperationRequest, AbortOperationResponse, AdvanceOperation, ClusterReport, LogEntry, MoveReport,
+    OperationPhase, PlacementCommand, PlacementReport, SlotReport, StartOperationResponse, placement_command::Command,
 };
 use prost::Message as _;
 
@@ -33,7 +32,6 @@ const PENDING_MAX: usize = 64;
 /// The party waiting for the outcome of a command.
 #[derive(Debug)]
 pub(crate) enum PlacementWaiter {
-    Move(To<MoveReplicaResponse>),
     Start(To<StartOperationResponse>),
     Abort(To<AbortOperationResponse>),
     /// The leader itself, advancing an operation or migration.
@@ -44,7 +42,6 @@ impl PlacementWaiter {
     fn refuse(self, refusal: Refusal) {
         // Send errors are ignored, here and below: the caller may have gone away.
         match self {
-            Self::Move(to) => drop(to.send(Err(refusal))),
             Self::Start(to) => drop(to.send(Err(refusal))),
             Self::Abort(to) => drop(to.send(Err(refusal))),
             Self::Advance(_) => {}
@@ -174,25 +171,6 @@ impl PlacementReplica {
                 self.refusal(Reason::NotLeader, "leadership is changing")
                     .with_retry_after(RETRY_BUSY),
             ),
-        }
-    }
-
-    /// Starts a replica move, or only validates it for a dry run.
-    pub(crate) fn move_replica(&mut self, request: &MoveReplicaRequest, to: To<MoveReplicaResponse>) {
-        let begin = BeginMove {
-            shard: request.shard,
-            from: request.from,
-            to: request.to,
-            ..BeginMove::default()
-        };
-        let checked = self.admit().and_then(|()| match self.machine.check(&begin) {
-            Ok(active) => Ok(active.map_or(0, |operation| operation.id)),
-            Err(reply) => Err(self.refused(reply)),
-        });
-        match checked {
-            Ok(0) if !request.dry_run => self.propose(Command::Begin(begin), PlacementWaiter::Move(to)),
-            Ok(operation) => drop(to.send(Ok(MoveReplicaResponse { operation }))),
-            Err(refusal) => drop(to.send(Err(refusal))),
         }
     }
 
@@ -367,9 +345,6 @@ impl PlacementReplica {
     fn answer(&self, waiter: PlacementWaiter, reply: Reply) {
         let aborted = |to: To<AbortOperationResponse>, phase| drop(to.send(Ok(AbortOperationResponse { phase })));
         match (waiter, reply) {
-            (PlacementWaiter::Move(to), Reply::Operation(it)) => {
-                drop(to.send(Ok(MoveReplicaResponse { operation: it.id })))
-            }
             (PlacementWaiter::Start(to), reply) => self.reply_started(to, reply),
             (PlacementWaiter::Abort(to), Reply::Migration(it)) => aborted(to, it.phase),
             (PlacementWaiter::Abort(to), Reply::Cluster(it)) => aborted(to, it.phase),
@@ -416,10 +391,10 @@ pub(crate) enum ReportAction {
     Forward(u64),
 }
 
-/// Returns the response for an operation that has started.
-pub(crate) fn started(operation: u64) -> StartOperationResponse {
-    StartOperationResponse {
-        operation,
-        ..StartOperationResponse::default()
-    }
+/// What a valid request for an operation leads to.
+pub(crate) enum Start {
+    /// This command begins the operation.
+    Propose(Command),
+    /// The same operation is already running under this id.
+    Running(u64),
 }

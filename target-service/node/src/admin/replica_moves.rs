@@ -8,9 +8,9 @@ use chat_state::{
     placement::{self, Step},
 };
 use firedrill_proto::chat::v1::{
-    LedShard, Migration, MigrationStatus, MoveReplicaRequest, MoveReplicaResponse, MoveReport, OperationPhase,
-    OperationStatus, PlacementMap, PlacementOperation, PlacementReport, PlacementStatus, StartOperationRequest,
-    StartOperationResponse, peer_message::Message, start_operation_request::Operation,
+    LedShard, Migration, MigrationStatus, MoveReport, OperationPhase, OperationStatus, PlacementMap,
+    PlacementOperation, PlacementReport, PlacementStatus, StartOperationRequest, StartOperationResponse,
+    peer_message::Message, start_operation_request::Operation,
 };
 
 use crate::{
@@ -313,17 +313,6 @@ impl Node {
         };
         for node in to {
             self.net.send(node, PLACEMENT, Message::Map(map.clone()));
-        }
-    }
-
-    pub(crate) fn move_replica(&mut self, request: &MoveReplicaRequest, to: To<MoveReplicaResponse>) {
-        if !self.config.peers.contains_key(&request.to) {
-            let message = format!("node {} is not in this cluster", request.to);
-            return self.answer(to, Err(Refusal::new(Reason::Invalid, message)));
-        }
-        match &mut self.placement {
-            Some(placement) => placement.move_replica(request, to),
-            None => self.answer(to, Err(self.not_placement_member())),
         }
     }
 

@@ -3,7 +3,6 @@
 //! Each initial member restores independently from the same backup and reaches the same state. The identity file is
 //! written last. Until then no node can start in the directory, and a new attempt starts from scratch.
 
-mod dry_run;
 mod error;
 mod share;
 
@@ -27,7 +26,6 @@ use crate::{
     startup::{data_dir, identity::Identity, recover},
 };
 
-pub use dry_run::dry_run_restore;
 pub use error::RestoreError;
 pub use share::Progress;
 

@@ -6,22 +6,17 @@ use std::time::Duration;
 use chat_state::placement;
 use firedrill_proto::chat::v1::{
     AdvanceMigration, BeginMigration, Migration, MigrationGoal, NodeRestart, NodesRestarted, OperationPhase, RollOut,
-    StartOperationResponse, migration_goal::Goal, placement_command::Command,
+    migration_goal::Goal, placement_command::Command,
 };
 
 use crate::{
-    admin::placement_replica::PlacementReplica,
+    admin::placement_replica::{PlacementReplica, Start},
     serving::answer::{Answer, Reason},
 };
 
 impl PlacementReplica {
-    /// Validates and starts a rollout, or returns the restart order for a dry run.
-    pub(crate) fn start_roll_out(
-        &self,
-        roll_out: &RollOut,
-        dry_run: bool,
-        now: Duration,
-    ) -> Answer<Result<Command, StartOperationResponse>> {
+    /// Validates and starts a rollout.
+    pub(crate) fn start_roll_out(&self, roll_out: &RollOut, now: Duration) -> Answer<Start> {
         let mut restarts = placement::restarts(roll_out);
         for restart in &mut restarts {
             let Some((release, started_ms)) = self.monitor.start_of(restart.node, now) else {
@@ -42,20 +37,14 @@ impl PlacementReplica {
             let message = format!("node {member} is a member of the placement group and does not report its release");
             return Err(self.refusal(Reason::Invalid, message));
         }
-        Ok(match dry_run {
-            true => Err(StartOperationResponse {
-                restarts,
-                ..StartOperationResponse::default()
+        Ok(Start::Propose(Command::BeginMigration(BeginMigration {
+            goal: Some(MigrationGoal {
+                goal: Some(Goal::RollOut(roll_out.clone())),
             }),
-            false => Ok(Command::BeginMigration(BeginMigration {
-                goal: Some(MigrationGoal {
-                    goal: Some(Goal::RollOut(roll_out.clone())),
-                }),
-                items_total: restarts.len() as u64,
-                restarts,
-                ..BeginMigration::default()
-            })),
-        })
+            items_total: restarts.len() as u64,
+            restarts,
+            ..BeginMigration::default()
+        })))
     }
 
     /// Returns the rollout's next command. A rollout never times out while waiting for a restart.

@@ -11,14 +11,14 @@ use chat_state::{
 };
 use firedrill_proto::chat::v1::{
     AbortMove, BeginHandoff, HandoffOperation, MovedSlot, OperationPhase, PlacementMap, PlacementReport,
-    RecoverHandoffs, SlotCommand, SlotReport, SlotStage, SplitShard, StartOperationResponse, Throttle, command,
+    RecoverHandoffs, SlotCommand, SlotReport, SlotStage, SplitShard, Throttle, command,
     placement_command::Command as Decision, slot_command::Action,
 };
 
 use crate::{
     admin::{
         handoff_pacer::COPY_TIMEOUT,
-        placement_replica::{PlacementReplica, PlacementWaiter as Decided},
+        placement_replica::{PlacementReplica, PlacementWaiter as Decided, Start},
     },
     error::NodeError,
     replication::shard::Shard,
@@ -191,13 +191,8 @@ impl Node {
 }
 
 impl PlacementReplica {
-    /// Starts a handoff, or returns the slots that would move for a dry run.
-    pub(crate) fn start_slots(
-        &self,
-        request: &SplitShard,
-        throttle: Throttle,
-        dry_run: bool,
-    ) -> Answer<Result<Decision, StartOperationResponse>> {
+    /// Starts a handoff.
+    pub(crate) fn start_slots(&self, request: &SplitShard, throttle: Throttle) -> Answer<Start> {
         self.admit()?;
         let begin = BeginHandoff {
             from_shard: request.shard,
@@ -208,16 +203,8 @@ impl PlacementReplica {
         };
         let checked = self.machine.check_slots(&begin).map_err(|reply| self.refused(reply))?;
         Ok(match checked {
-            Ok(active) => Err(StartOperationResponse {
-                operation: active.id,
-                slots: active.slots.clone(),
-                ..StartOperationResponse::default()
-            }),
-            Err(slots) if dry_run => Err(StartOperationResponse {
-                slots,
-                ..StartOperationResponse::default()
-            }),
-            Err(slots) => Ok(Decision::BeginHandoff(BeginHandoff { slots, ..begin })),
+            Ok(active) => Start::Running(active.id),
+            Err(slots) => Start::Propose(Decision::BeginHandoff(BeginHandoff { slots, ..begin })),
         })
     }
 

@@ -71,7 +71,7 @@ pub enum WipeError {
 ///
 /// # Errors
 /// Returns the first group that would not.
-pub fn check_removable(config: &NodeConfig, others: &[StatusResponse]) -> Result<(), WipeError> {
+pub(crate) fn check_removable(config: &NodeConfig, others: &[StatusResponse]) -> Result<(), WipeError> {
     let me = config.node;
     if let Some(foreign) = others.iter().find(|status| status.cluster != config.cluster) {
         return Err(WipeError::ForeignNode {
@@ -131,7 +131,7 @@ fn check_quorum(what: &str, me: u64, voters: &BTreeSet<u64>, left: &BTreeSet<u64
 ///
 /// # Errors
 /// Returns the error with which [`wipe`] would refuse.
-pub fn check_wipe(config: &NodeConfig, disk: &dyn Disk, others: &[StatusResponse]) -> Result<(), WipeError> {
+fn check_wipe(config: &NodeConfig, disk: &dyn Disk, others: &[StatusResponse]) -> Result<(), WipeError> {
     let has_identity = Identity::exists(disk)?;
     if has_identity {
         Identity::read(config, disk)?;

@@ -7,12 +7,12 @@ use firedrill_proto::chat::v1::{
     AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
     AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
     ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest, HistoryResponse,
-    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, MoveReplicaRequest,
-    MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse, PresenceRequest,
-    PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse, RoutesRequest,
-    RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse, SignUpRequest,
-    SignUpResponse, StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse, SubscribeEvent,
-    SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
+    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse,
+    OpenSessionRequest, OpenSessionResponse, PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse,
+    RequestCodeRequest, RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest, SendResponse,
+    SetVerificationRequest, SetVerificationResponse, SignUpRequest, SignUpResponse, StartOperationRequest,
+    StartOperationResponse, StatusRequest, StatusResponse, SubscribeEvent, SubscribeRequest, TransferLeaderRequest,
+    TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
 };
 use tokio::sync::mpsc;
 
@@ -103,9 +103,7 @@ pub trait ClientApi: Send + Sync + 'static {
     async fn fence(&self, request: FenceRequest, call: Call) -> Answer<FenceResponse>;
     /// Sets the delay and failure mode of this node's SMS provider stub.
     async fn set_verification(&self, request: SetVerificationRequest, call: Call) -> Answer<SetVerificationResponse>;
-    /// Starts moving one replica of a shard. This node must lead the placement group.
-    async fn move_replica(&self, request: MoveReplicaRequest, call: Call) -> Answer<MoveReplicaResponse>;
-    /// Starts a placement operation, or returns its plan for a dry run.
+    /// Starts a placement operation.
     async fn start_operation(&self, request: StartOperationRequest, call: Call) -> Answer<StartOperationResponse>;
     /// Aborts an operation and leaves the source serving. This node must lead the placement group.
     async fn abort_operation(&self, request: AbortOperationRequest, call: Call) -> Answer<AbortOperationResponse>;

@@ -243,7 +243,6 @@ impl Node {
                 let before = self.set_verification(&request);
                 self.answer(to, Ok(before));
             }
-            Request::MoveReplica(request, to) => self.move_replica(&request, to),
             Request::StartOperation(request, to) => self.start_operation(request, to),
             Request::AbortOperation(request, to) => match &mut self.placement {
                 Some(council) => council.abort(request, to),

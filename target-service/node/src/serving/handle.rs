@@ -15,12 +15,12 @@ use firedrill_proto::chat::v1::{
     AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
     AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
     ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest, HistoryResponse,
-    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, MoveReplicaRequest,
-    MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse, PeerMessage,
-    PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse,
-    RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse,
-    SignUpRequest, SignUpResponse, StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse,
-    SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
+    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse,
+    OpenSessionRequest, OpenSessionResponse, PeerMessage, PresenceRequest, PresenceResponse, RampLoginsRequest,
+    RampLoginsResponse, RequestCodeRequest, RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest,
+    SendResponse, SetVerificationRequest, SetVerificationResponse, SignUpRequest, SignUpResponse,
+    StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse, SubscribeRequest,
+    TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -309,10 +309,6 @@ impl ClientApi for NodeHandle {
 
     async fn set_verification(&self, request: SetVerificationRequest, call: Call) -> Answer<SetVerificationResponse> {
         self.submit(call, |to| Request::SetVerification(request, to)).await
-    }
-
-    async fn move_replica(&self, request: MoveReplicaRequest, call: Call) -> Answer<MoveReplicaResponse> {
-        self.submit(call, |reply| Request::MoveReplica(request, reply)).await
     }
 
     async fn start_operation(&self, request: StartOperationRequest, call: Call) -> Answer<StartOperationResponse> {

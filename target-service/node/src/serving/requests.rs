@@ -8,12 +8,12 @@ use firedrill_proto::chat::v1::{
     AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
     AuditResponse, BackupRequest, BackupResponse, Caller, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
     ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest, HistoryResponse,
-    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, MoveReplicaRequest,
-    MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse, PresenceRequest,
-    PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse, RoutesRequest,
-    RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse, SignUpRequest,
-    SignUpResponse, StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse, SubscribeRequest,
-    TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
+    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse,
+    OpenSessionRequest, OpenSessionResponse, PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse,
+    RequestCodeRequest, RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest, SendResponse,
+    SetVerificationRequest, SetVerificationResponse, SignUpRequest, SignUpResponse, StartOperationRequest,
+    StartOperationResponse, StatusRequest, StatusResponse, SubscribeRequest, TransferLeaderRequest,
+    TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
 };
 
 use crate::{
@@ -126,7 +126,6 @@ requests! {
     RampLogins(RampLoginsRequest) -> RampLoginsResponse, "ramp_logins", None, |_| RoutingKey::Unrouted;
     Backup(BackupRequest) -> BackupResponse, "backup", None, |_| RoutingKey::Unrouted;
     Digest(DigestRequest) -> DigestResponse, "digest", None, |_| RoutingKey::Unrouted;
-    MoveReplica(MoveReplicaRequest) -> MoveReplicaResponse, "move_replica", None, |_| RoutingKey::Unrouted;
     StartOperation(StartOperationRequest) -> StartOperationResponse, "start_operation", None, |_| RoutingKey::Unrouted;
     AbortOperation(AbortOperationRequest) -> AbortOperationResponse, "abort_operation", None, |_| RoutingKey::Unrouted;
 }

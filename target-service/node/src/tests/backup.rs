@@ -17,8 +17,7 @@ use super::{
     replica_moves::begin,
 };
 use crate::{
-    Answer, ClientApi as _, NodeConfig, NodeHandle, Reason, RestoreError, RestoreSummary, dry_run_restore, restore,
-    router::Router,
+    Answer, ClientApi as _, NodeConfig, NodeHandle, Reason, RestoreError, RestoreSummary, restore, router::Router,
 };
 
 const SHARDS: u32 = 2;
@@ -125,9 +124,7 @@ async fn restore_cluster(old: &Cluster, shares: &[&SimDisk]) -> Cluster {
         let disk = SimDisk::new();
         // A leftover from an earlier incarnation, which the restore must remove.
         disk.create("peers").unwrap().append(b"2 = 99\n").unwrap();
-        let planned = dry_run_restore(&attached(shares), config, Some(&disk.attach())).unwrap();
         let it = restored(config, shares, &disk).await.unwrap();
-        assert_eq!(it, planned, "the restore differs from its dry run");
         let ends = first.get_or_insert_with(|| it.clone()).ends.clone();
         assert_eq!(it.ends, ends, "all nodes restore the same cut");
         assert!(!disk.exists("peers").unwrap());

@@ -37,11 +37,11 @@ async fn at_placement_leader<T>(cluster: &Cluster, ask: impl AsyncFn(NodeHandle)
 }
 
 async fn begin(cluster: &Cluster, name: &str, bytes_per_second: u64) -> Answer<u64> {
-    let answer = start(cluster, name, bytes_per_second, false).await;
+    let answer = start(cluster, name, bytes_per_second).await;
     answer.map(|answer| answer.operation)
 }
 
-async fn start(cluster: &Cluster, name: &str, rate: u64, dry_run: bool) -> Answer<StartOperationResponse> {
+async fn start(cluster: &Cluster, name: &str, rate: u64) -> Answer<StartOperationResponse> {
     let nodes = NEW.map(|node| NodeAddress {
         node,
         address: format!("new-{node}:7001"),
@@ -56,7 +56,6 @@ async fn start(cluster: &Cluster, name: &str, rate: u64, dry_run: bool) -> Answe
             bytes_per_second: rate,
             moves_max: 0,
         }),
-        dry_run,
     };
     at_placement_leader(cluster, async |node| {
         node.start_operation(request.clone(), default_call()).await
@@ -218,17 +217,6 @@ async fn successor_gets_all_data_and_old_cluster_redirects() {
     for shard in 0..SHARDS {
         new.converge(shard).await;
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn dry_run_lists_copies_and_changes_nothing() {
-    let cluster = Cluster::start(3, SHARDS, with_key);
-    let answer = start(&cluster, "new", 0, true).await.unwrap();
-    let planned: Vec<(u32, u64)> = answer.steps.iter().map(|step| (step.shard, step.to)).collect();
-    assert_eq!(planned, [(0, 4), (0, 5), (0, 6), (1, 4), (1, 5), (1, 6)]);
-    assert!(answer.steps.iter().all(|step| (1..=3).contains(&step.from)));
-    assert_eq!(answer.operation, 0);
-    assert_eq!(placement(&cluster).await.cluster_move, None);
 }
 
 #[tokio::test(start_paused = true)]

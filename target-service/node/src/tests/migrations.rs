@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 use chat_state::chat::ids;
 use firedrill_proto::chat::v1::{
     AbortOperationRequest, AddNodes, DrainNodes, DrainZone, Migration, MigrationGoal, MigrationStatus, MoveLeader,
-    MoveShards, NodeSelector, NodeState, OperationPhase, PlacementStatus, PlannedStep, Rebalance, RemoveNodes,
-    ReturnZone, RoutesRequest, SendRequest, SpreadLeaders, StartOperationRequest, StartOperationResponse, Throttle,
+    MoveShards, NodeSelector, NodeState, OperationPhase, PlacementStatus, Rebalance, RemoveNodes, ReturnZone,
+    RoutesRequest, SendRequest, SpreadLeaders, StartOperationRequest, StartOperationResponse, Throttle,
     migration_goal::Goal, start_operation_request::Operation,
 };
 
@@ -31,12 +31,10 @@ pub(super) async fn request_migration(
     cluster: &Cluster,
     goal: Goal,
     throttle: Throttle,
-    dry_run: bool,
 ) -> Answer<StartOperationResponse> {
     let request = StartOperationRequest {
         operation: Some(Operation::Migration(MigrationGoal { goal: Some(goal) })),
         throttle: Some(throttle),
-        dry_run,
     };
     let ask = async |node: NodeHandle| node.start_operation(request.clone(), default_call()).await;
     let retry = |refusal: &Refusal| matches!(refusal.reason, Reason::NotLeader | Reason::Overloaded);
@@ -52,19 +50,13 @@ pub(super) async fn start_throttled(cluster: &Cluster, goal: Goal, moves_max: u3
         moves_max,
         ..Throttle::default()
     };
-    let started = request_migration(cluster, goal, throttle, false).await;
+    let started = request_migration(cluster, goal, throttle).await;
     started.unwrap().operation
 }
 
-pub(super) async fn rejected(cluster: &Cluster, goal: Goal, dry_run: bool) -> Refusal {
-    let answer = request_migration(cluster, goal, Throttle::default(), dry_run).await;
+pub(super) async fn rejected(cluster: &Cluster, goal: Goal) -> Refusal {
+    let answer = request_migration(cluster, goal, Throttle::default()).await;
     answer.unwrap_err()
-}
-
-async fn plan(cluster: &Cluster, goal: Goal) -> Answer<Vec<PlannedStep>> {
-    let answer = request_migration(cluster, goal, Throttle::default(), true).await?;
-    assert_eq!(answer.operation, 0);
-    Ok(answer.steps)
 }
 
 /// Returns the placement status of the node with the newest map.
@@ -230,13 +222,7 @@ async fn drain_empties_node_without_failing_sends() {
     let pairs = pair_per_shard(&cluster, 4).await;
     let mut epoch = 0;
     send_all(&cluster, &mut epoch, &pairs, 1).await;
-    let planned = plan(&cluster, drain(&[2])).await.unwrap();
-    assert!(
-        planned
-            .iter()
-            .all(|step| step.from == 2 && step.to != 2 && !step.leadership)
-    );
-    assert_eq!(state(&cluster, 2).await, NodeState::Placeable, "a dry run does nothing");
+    let held = held_and_led(&cluster, 2).await.0.len();
     let id = start(&cluster, drain(&[2])).await;
     assert_eq!(
         start(&cluster, drain(&[2])).await,
@@ -245,7 +231,7 @@ async fn drain_empties_node_without_failing_sends() {
     );
     let n = send_until_done(&cluster, &mut epoch, &pairs, id).await;
     let ended = done(&cluster, id).await;
-    assert_eq!(ended.items_done, planned.len() as u64);
+    assert_eq!(ended.items_done, held as u64);
     assert_eq!(ended.items_total, ended.items_done);
     let phases: Vec<_> = ended.phases.iter().map(|mark| mark.phase()).collect();
     assert_eq!(
@@ -266,7 +252,7 @@ async fn drain_empties_node_without_failing_sends() {
         .await;
     assert!(zones(&cluster).await.iter().all(|zones| zones.len() >= 2));
     send_all(&cluster, &mut epoch, &pairs, n + 1).await;
-    let refused = rejected(&cluster, drain(&[2]), false).await;
+    let refused = rejected(&cluster, drain(&[2])).await;
     assert!(refused.message.contains("node 2 is drained"), "{refused}");
 }
 
@@ -355,7 +341,7 @@ async fn added_nodes_get_replicas_and_removal_is_permanent() {
     cluster.crash(5, true);
     cluster.clock.sleep(Duration::from_secs(4)).await;
     let add = |nodes: &[u64]| Goal::AddNodes(AddNodes { nodes: nodes.to_vec() });
-    let refused = rejected(&cluster, add(&[4, 5]), false).await;
+    let refused = rejected(&cluster, add(&[4, 5])).await;
     assert!(
         refused.message.contains("node 5 has not reported recently"),
         "{refused}"
@@ -376,7 +362,7 @@ async fn added_nodes_get_replicas_and_removal_is_permanent() {
             any_zone: false,
         })
     };
-    let refused = rejected(&cluster, remove(1), false).await;
+    let refused = rejected(&cluster, remove(1)).await;
     assert!(
         refused.message.contains("is a member of the placement group"),
         "{refused}"
@@ -384,7 +370,7 @@ async fn added_nodes_get_replicas_and_removal_is_permanent() {
     let id = start(&cluster, remove(5)).await;
     done(&cluster, id).await;
     assert_eq!(state(&cluster, 5).await, NodeState::Removed);
-    let refused = rejected(&cluster, add(&[5]), false).await;
+    let refused = rejected(&cluster, add(&[5])).await;
     assert!(refused.message.contains("cannot be reused"), "{refused}");
     send_all(&cluster, &mut epoch, &pairs, 2).await;
 }
@@ -453,8 +439,6 @@ async fn leaders_move_and_spread_without_failing_sends() {
         done(&cluster, id).await;
     }
     assert_eq!(held_and_led(&cluster, 1).await.1, 6);
-    let planned = plan(&cluster, Goal::SpreadLeaders(SpreadLeaders {})).await.unwrap();
-    assert_eq!(planned.len(), 4, "{planned:?}");
     let id = start(&cluster, Goal::SpreadLeaders(SpreadLeaders {})).await;
     send_until_done(&cluster, &mut epoch, &pairs, id).await;
     assert_eq!(migration(&cluster, id).await.unwrap().items_done, 4);
@@ -474,14 +458,13 @@ async fn shards_move_with_all_their_replicas() {
         from: None,
         to: place(&[4, 5, 6]),
     });
-    assert_eq!(plan(&cluster, goal.clone()).await.unwrap().len(), 3);
     let id = start(&cluster, goal.clone()).await;
     let n = send_until_done(&cluster, &mut epoch, &pairs, id).await;
     assert_eq!(migration(&cluster, id).await.unwrap().items_done, 3);
     let routes = rpc!(cluster, routes, RoutesRequest {}).await;
     assert_eq!(routes.routes[0].nodes, [4, 5, 6]);
     send_all(&cluster, &mut epoch, &pairs, n + 1).await;
-    let refused = rejected(&cluster, goal, false).await;
+    let refused = rejected(&cluster, goal).await;
     assert!(refused.message.contains("nothing to move"), "{refused}");
 }
 
@@ -523,7 +506,7 @@ async fn impossible_migration_is_refused_with_reason() {
     cluster.leader(1).await;
     cluster.clock.sleep(Duration::from_secs(2)).await;
     let refused = async |cluster: &Cluster, goal| {
-        let refusal = rejected(cluster, goal, true).await;
+        let refusal = rejected(cluster, goal).await;
         assert_eq!(refusal.reason, Reason::Invalid, "{refusal}");
         refusal.message
     };
@@ -535,10 +518,8 @@ async fn impossible_migration_is_refused_with_reason() {
     assert!(refused(&cluster, zone).await.contains("zone \"x\" has no known node"));
     let away = Goal::MoveLeader(MoveLeader { shard: 0, to: 4 });
     assert!(refused(&cluster, away).await.contains("not by node 4"));
-    assert!(
-        plan(&cluster, Goal::Rebalance(Rebalance {})).await.unwrap().is_empty(),
-        "already balanced"
-    );
+    let id = start(&cluster, Goal::Rebalance(Rebalance {})).await;
+    assert_eq!(done(&cluster, id).await.items_total, 0, "already balanced");
     // Two of shard 1's three replicas are down, so it cannot move.
     let mut cluster = Cluster::start(6, 2, zoned);
     cluster.leader(1).await;

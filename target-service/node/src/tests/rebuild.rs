@@ -8,7 +8,7 @@ use super::{
     cluster::{Cluster, assert_sequence},
     replica_moves::{begin, ended, held_by},
 };
-use crate::{WipeError, check_removable};
+use crate::{WipeError, admin::wipe::check_removable};
 
 async fn statuses(cluster: &Cluster, nodes: &[u64]) -> Vec<StatusResponse> {
     let mut responses = Vec::new();

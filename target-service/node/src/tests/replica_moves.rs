@@ -5,6 +5,7 @@ use std::time::Duration;
 use chat_state::{chat::ids, env::Disk as _};
 use firedrill_proto::chat::v1::{
     AbortOperationRequest, AuditRequest, DigestRequest, MoveReplicaRequest, OperationPhase, SendRequest,
+    StartOperationRequest, start_operation_request::Operation,
 };
 
 use super::cluster::{Cluster, TestUser, assert_sequence, default_call, not_leader, rpc};
@@ -22,18 +23,16 @@ pub(super) fn compacting(config: &mut NodeConfig) {
     config.retention.keep_behind = 2;
 }
 
-fn move_request(from: u64, to: u64) -> MoveReplicaRequest {
-    MoveReplicaRequest {
-        shard: 0,
-        from,
-        to,
-        dry_run: false,
+fn move_request(from: u64, to: u64) -> StartOperationRequest {
+    StartOperationRequest {
+        operation: Some(Operation::MoveReplica(MoveReplicaRequest { shard: 0, from, to })),
+        throttle: None,
     }
 }
 
 pub(super) async fn begin(cluster: &Cluster, from: u64, to: u64) -> u64 {
     let request = move_request(from, to);
-    rpc!(cluster, move_replica, request).await.operation
+    rpc!(cluster, start_operation, request).await.operation
 }
 
 /// Returns an operation's phase on the node with the newest map.
@@ -350,7 +349,7 @@ async fn sole_replica_cannot_return_to_initial_member() {
     }
     held_by(&cluster, &[2]).await;
     let request = move_request(2, 1);
-    let ask = async |node: NodeHandle| node.move_replica(request, default_call()).await;
+    let ask = async |node: NodeHandle| node.start_operation(request.clone(), default_call()).await;
     let refused = cluster.decision(|it| it.reason != Reason::Invalid, ask).await;
     let refused = refused.unwrap_err();
     assert!(refused.message.contains("only initial member of shard 0"), "{refused}");
@@ -371,27 +370,14 @@ async fn move_to_dead_target_times_out() {
 async fn invalid_move_is_refused() {
     let cluster = Cluster::start(4, 1, spread);
     cluster.leader(0).await;
-    let ask = async |from, to, dry_run| {
-        let request = MoveReplicaRequest {
-            dry_run,
-            ..move_request(from, to)
-        };
-        let ask = async |node: NodeHandle| node.move_replica(request, default_call()).await;
+    let ask = async |from, to| {
+        let request = move_request(from, to);
+        let ask = async |node: NodeHandle| node.start_operation(request.clone(), default_call()).await;
         cluster.decision(not_leader, ask).await
     };
     for (from, to) in [(4, 1), (1, 2), (1, 9)] {
-        assert_eq!(
-            ask(from, to, false).await.unwrap_err().reason,
-            Reason::Invalid,
-            "{from} {to}"
-        );
+        assert_eq!(ask(from, to).await.unwrap_err().reason, Reason::Invalid, "{from} {to}");
     }
-    assert_eq!(ask(1, 4, true).await.unwrap().operation, 0);
-    assert_eq!(
-        phase(&cluster, 1).await,
-        OperationPhase::Unspecified,
-        "a dry run does nothing"
-    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,11 +2,11 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use firedrill_proto::chat::v1::{OperationPhase, RollOut, RollOutStage, Throttle, migration_goal::Goal};
+use firedrill_proto::chat::v1::{OperationPhase, RollOut, RollOutStage, migration_goal::Goal};
 
 use super::{
     cluster::Cluster,
-    migrations::{blocked_on, done, migration, rejected, request_migration, start},
+    migrations::{blocked_on, done, migration, rejected, start},
     versions::restart_as,
 };
 
@@ -24,16 +24,6 @@ async fn rollout_counts_restarts_with_the_target_release() {
     let mut cluster = Cluster::start(3, 2, |config| config.versions.protocol = 1);
     cluster.clock.sleep(Duration::from_secs(3)).await;
     let goal = roll_out(&[&[1], &[2, 3]], "2");
-    let planned = request_migration(&cluster, goal.clone(), Throttle::default(), true)
-        .await
-        .unwrap();
-    let restarts = planned
-        .restarts
-        .iter()
-        .map(|it| (it.stage, it.node, it.release.as_str()));
-    let restarts: Vec<_> = restarts.collect();
-    assert_eq!(restarts, [(1, 1, "1"), (2, 2, "1"), (2, 3, "1")]);
-    assert!(migration(&cluster, 1).await.is_none(), "a dry run starts nothing");
     let id = start(&cluster, goal.clone()).await;
     assert_eq!(start(&cluster, goal).await, id, "repeating the request is idempotent");
     // Every node restarts, including the placement leader. Node 1 first comes back with its old release.
@@ -53,6 +43,8 @@ async fn rollout_counts_restarts_with_the_target_release() {
         cluster.until("expected restart count", counted).await;
     }
     let ended = done(&cluster, id).await;
+    let restarts = ended.restarts.iter().map(|it| (it.stage, it.node, it.release.as_str()));
+    assert_eq!(restarts.collect::<Vec<_>>(), [(1, 1, "1"), (2, 2, "1"), (2, 3, "1")]);
     let phases = ended.phases.iter().map(|mark| (mark.phase(), mark.stage));
     let phases: Vec<_> = phases.collect();
     let stage = |stage: u32| [(OperationPhase::RestartNodes, stage), (OperationPhase::Settle, stage)];
@@ -73,7 +65,7 @@ async fn rollout_is_refused_if_quorum_is_at_risk() {
         (3, "node 3 has not reported recently"),
     ] {
         let goal = roll_out(&[&[node]], "");
-        let refused = rejected(&cluster, goal, true).await;
+        let refused = rejected(&cluster, goal).await;
         assert!(refused.message.contains(why), "{refused}");
     }
 }

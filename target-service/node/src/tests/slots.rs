@@ -15,20 +15,16 @@ use super::{
 use crate::{Answer, ClientApi as _, NodeHandle, Reason};
 
 const SHARDS: u32 = 2;
+/// The upper half of the slots of shard 0, which a split hands off by default.
+const MOVED: [u32; 8] = [16, 18, 20, 22, 24, 26, 28, 30];
 
-async fn split(
-    cluster: &Cluster,
-    split_shard: SplitShard,
-    bytes_per_second: u64,
-    dry_run: bool,
-) -> Answer<StartOperationResponse> {
+async fn split(cluster: &Cluster, split_shard: SplitShard, bytes_per_second: u64) -> Answer<StartOperationResponse> {
     let request = StartOperationRequest {
         operation: Some(Operation::SplitShard(split_shard)),
         throttle: Some(Throttle {
             bytes_per_second,
             moves_max: 0,
         }),
-        dry_run,
     };
     let ask = async |node: NodeHandle| node.start_operation(request.clone(), default_call()).await;
     cluster.decision(not_leader, ask).await
@@ -97,15 +93,12 @@ pub(super) async fn wait_for_version_2(cluster: &Cluster) {
 async fn half_of_the_slots_move_under_writes() {
     let cluster = Cluster::start(3, SHARDS, |_| {});
     wait_for_version_2(&cluster).await;
-    let planned = split(&cluster, first_to_second(), 0, true).await.unwrap();
-    assert_eq!((planned.operation, planned.slots.len()), (0, 8));
-    let pairs = pairs_in_slots(&cluster, &planned.slots).await;
+    let pairs = pairs_in_slots(&cluster, &MOVED).await;
     let mut epoch = 1;
     send_while_slots_move(&cluster, &mut epoch, &pairs, 1).await;
-    assert!(placement(&cluster).await.handoffs.is_empty(), "a dry run does nothing");
-    let id = split(&cluster, first_to_second(), 0, false).await.unwrap().operation;
+    let id = split(&cluster, first_to_second(), 0).await.unwrap().operation;
     assert_eq!(
-        split(&cluster, first_to_second(), 0, false).await.unwrap().operation,
+        split(&cluster, first_to_second(), 0).await.unwrap().operation,
         id,
         "repeating the request is idempotent"
     );
@@ -138,7 +131,7 @@ async fn half_of_the_slots_move_under_writes() {
             .iter()
             .all(|it| it.shard == 1 && it.since_epoch == routes.epoch)
     );
-    assert_eq!(routes.slots.iter().map(|it| it.slot).collect::<Vec<_>>(), planned.slots);
+    assert_eq!(routes.slots.iter().map(|it| it.slot).collect::<Vec<_>>(), MOVED);
     // Deduplication state has moved too, and a read with an old route is refused.
     let (a, b) = &pairs[0];
     let again = SendRequest {
@@ -164,13 +157,12 @@ async fn half_of_the_slots_move_under_writes() {
 async fn handoff_can_be_aborted_during_copy() {
     let cluster = Cluster::start(3, SHARDS, |_| {});
     wait_for_version_2(&cluster).await;
-    let slots = split(&cluster, first_to_second(), 0, true).await.unwrap().slots;
-    let pairs = pairs_in_slots(&cluster, &slots).await;
+    let pairs = pairs_in_slots(&cluster, &MOVED).await;
     let mut epoch = 1;
     for n in 1..20 {
         send_while_slots_move(&cluster, &mut epoch, &pairs, n).await;
     }
-    let id = split(&cluster, first_to_second(), 1024, false).await.unwrap().operation;
+    let id = split(&cluster, first_to_second(), 1024).await.unwrap().operation;
     wait_for_phase(&cluster, id, &[OperationPhase::Copy]).await;
     let phase = rpc!(cluster, abort_operation, AbortOperationRequest { operation: id })
         .await
@@ -188,13 +180,13 @@ async fn handoff_can_be_aborted_during_copy() {
             SplitShard {
                 shard: 1,
                 to: 0,
-                slots,
+                slots: MOVED.into(),
                 ..SplitShard::default()
             },
             22,
         ),
     ] {
-        let id = split(&cluster, split_shard, 0, false).await.unwrap().operation;
+        let id = split(&cluster, split_shard, 0).await.unwrap().operation;
         wait_for_phase(&cluster, id, &[OperationPhase::Done]).await;
         send_while_slots_move(&cluster, &mut epoch, &pairs, at).await;
     }
@@ -204,12 +196,11 @@ async fn handoff_can_be_aborted_during_copy() {
 async fn freeze_does_not_time_out_when_log_time_lags() {
     let cluster = Cluster::start(3, SHARDS, |_| {});
     wait_for_version_2(&cluster).await;
-    let slots = split(&cluster, first_to_second(), 0, true).await.unwrap().slots;
-    let pairs = pairs_in_slots(&cluster, &slots).await;
+    let pairs = pairs_in_slots(&cluster, &MOVED).await;
     send_while_slots_move(&cluster, &mut 1, &pairs, 1).await;
     // Simulate all nodes having been down for days.
     cluster.wall_ms.fetch_add(3 * 24 * 60 * 60 * 1000, Ordering::Relaxed);
-    let id = split(&cluster, first_to_second(), 0, false).await.unwrap().operation;
+    let id = split(&cluster, first_to_second(), 0).await.unwrap().operation;
     let ended = wait_for_phase(&cluster, id, &[OperationPhase::Aborted, OperationPhase::Done]).await;
     assert_eq!(ended.phase(), OperationPhase::Done, "{}", ended.reason);
 }
@@ -218,17 +209,16 @@ async fn freeze_does_not_time_out_when_log_time_lags() {
 async fn invalid_handoff_changes_nothing() {
     let cluster = Cluster::start(3, SHARDS, |_| {});
     wait_for_version_2(&cluster).await;
-    let slots = split(&cluster, first_to_second(), 0, true).await.unwrap().slots;
-    let pairs = pairs_in_slots(&cluster, &slots).await;
+    let pairs = pairs_in_slots(&cluster, &MOVED).await;
     let mut epoch = 1;
     send_while_slots_move(&cluster, &mut epoch, &pairs, 1).await;
     let too_short = SplitShard {
         freeze_ms_max: 5,
         ..first_to_second()
     };
-    let refused = split(&cluster, too_short, 0, false).await.unwrap_err();
+    let refused = split(&cluster, too_short, 0).await.unwrap_err();
     assert_eq!(refused.reason, Reason::Invalid, "{refused}");
-    let slow = split(&cluster, first_to_second(), 10, false).await.unwrap_err();
+    let slow = split(&cluster, first_to_second(), 10).await.unwrap_err();
     assert_eq!(slow.reason, Reason::Invalid, "{slow}");
     cluster.clock.sleep(Duration::from_millis(10)).await;
     assert_eq!(send_while_slots_move(&cluster, &mut epoch, &pairs, 2).await, 0);

@@ -1,23 +1,13 @@
 //! Admin RPCs for shard placement.
 
 use firedrill_proto::chat::v1::{
-    AbortOperationRequest, AbortOperationResponse, MoveReplicaRequest, MoveReplicaResponse, StartOperationRequest,
-    StartOperationResponse,
+    AbortOperationRequest, AbortOperationResponse, StartOperationRequest, StartOperationResponse,
 };
 
 use super::{calls::Client, error::CallError};
 
 impl Client {
-    /// Asks `node`, which should lead the placement group, to start moving one replica. A refusal names the leader if
-    /// the node knows it.
-    ///
-    /// # Errors
-    /// Fails if the attempt fails.
-    pub async fn move_replica(&self, node: u64, request: MoveReplicaRequest) -> Result<MoveReplicaResponse, CallError> {
-        self.call_node(node, "/chat.v1.Admin/MoveReplica", request).await
-    }
-
-    /// Asks `node`, which should lead the placement group, to start or dry-run an operation. A refusal names the leader
+    /// Asks `node`, which should lead the placement group, to start an operation. A refusal names the leader
     /// if the node knows it.
     ///
     /// # Errors

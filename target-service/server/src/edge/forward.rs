@@ -22,13 +22,12 @@ use firedrill_proto::chat::v1::{
     AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
     AuditResponse, BackupRequest, BackupResponse, Caller, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
     ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest, HistoryResponse,
-    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, MoveReplicaRequest,
-    MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse, PresenceRequest,
-    PresenceResponse, QueueStatus, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse,
-    RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse,
-    SignUpRequest, SignUpResponse, StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse,
-    SubscribeEvent, SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest,
-    UpdateReceiptResponse,
+    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse,
+    OpenSessionRequest, OpenSessionResponse, PresenceRequest, PresenceResponse, QueueStatus, RampLoginsRequest,
+    RampLoginsResponse, RequestCodeRequest, RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest,
+    SendResponse, SetVerificationRequest, SetVerificationResponse, SignUpRequest, SignUpResponse,
+    StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse, SubscribeEvent, SubscribeRequest,
+    TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
 };
 use tokio::sync::{mpsc, watch};
 use xxhash_rust::xxh3::xxh3_64;
@@ -359,10 +358,6 @@ impl ClientApi for Forwarder {
     }
 
     async fn set_verification(&self, _: SetVerificationRequest, _: Call) -> Answer<SetVerificationResponse> {
-        reject_admin_call()
-    }
-
-    async fn move_replica(&self, _: MoveReplicaRequest, _: Call) -> Answer<MoveReplicaResponse> {
         reject_admin_call()
     }
 

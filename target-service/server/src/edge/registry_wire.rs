@@ -226,7 +226,6 @@ mod tests {
             })),
             ..RegistryEnvelope::default()
         };
-        let entries: Vec<usize> = from_wire(vec![ownerless]).iter().map(|it| it.body.entries()).collect();
-        assert_eq!(entries, [0]);
+        assert_eq!(from_wire(vec![ownerless])[0].body, Body::Update([].into()));
     }
 }

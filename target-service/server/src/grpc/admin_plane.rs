@@ -6,10 +6,9 @@ use std::sync::Arc;
 use chat_node::ClientApi;
 use firedrill_proto::chat::v1::{
     AbortOperationRequest, AbortOperationResponse, AuditRequest, AuditResponse, BackupRequest, BackupResponse,
-    DigestRequest, DigestResponse, FenceRequest, FenceResponse, MoveReplicaRequest, MoveReplicaResponse,
-    RampLoginsRequest, RampLoginsResponse, SetVerificationRequest, SetVerificationResponse, StartOperationRequest,
-    StartOperationResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
-    admin_server::Admin,
+    DigestRequest, DigestResponse, FenceRequest, FenceResponse, RampLoginsRequest, RampLoginsResponse,
+    SetVerificationRequest, SetVerificationResponse, StartOperationRequest, StartOperationResponse, StatusRequest,
+    StatusResponse, TransferLeaderRequest, TransferLeaderResponse, admin_server::Admin,
 };
 use tonic::Request;
 
@@ -47,12 +46,6 @@ impl Admin for AdminPlane {
     async fn set_verification(&self, request: Request<SetVerificationRequest>) -> Reply<SetVerificationResponse> {
         self.0
             .call("chat.v1.Admin/SetVerification", request, ClientApi::set_verification)
-            .await
-    }
-
-    async fn move_replica(&self, request: Request<MoveReplicaRequest>) -> Reply<MoveReplicaResponse> {
-        self.0
-            .call("chat.v1.Admin/MoveReplica", request, ClientApi::move_replica)
             .await
     }
 

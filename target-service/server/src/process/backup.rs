@@ -1,7 +1,7 @@
 //! `target-service backup --id ID --at ADDR...`: makes running nodes back up their shards concurrently, and waits for
 //! them.
 
-use std::{collections::BTreeMap, ffi::OsString, fmt::Write as _, ops::Range, process::ExitCode, time::Duration};
+use std::{collections::BTreeMap, ffi::OsString, ops::Range, process::ExitCode, time::Duration};
 
 use chat_state::env::Clock;
 use clap::Parser;
@@ -33,9 +33,6 @@ struct Backup {
     /// Write limit per node in bytes per second; 0 uses each node's `backup_bytes_per_second`
     #[arg(long, value_name = "BYTES", default_value_t = 0)]
     bytes_per_second: u64,
-    /// Only show which node would write which shards, or why the backup cannot be taken
-    #[arg(long)]
-    dry_run: bool,
     /// Timeout of the whole backup, in seconds
     #[arg(long, value_name = "S", default_value_t = 3600, value_parser = clap::value_parser!(u64).range(1..=604_800))]
     within_s: u64,
@@ -67,7 +64,7 @@ enum BackupError {
     },
 }
 
-/// Takes the backup, or only checks it with `dry_run`. Returns the text to print.
+/// Takes the backup. Returns the text to print.
 async fn take_backup(it: &Backup) -> Result<String, BackupError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(it.within_s);
@@ -102,19 +99,6 @@ async fn take_backup(it: &Backup) -> Result<String, BackupError> {
         let answer = client.backup(at, request).await.map_err(|error| failed(&at, error))?;
         Ok::<BackupStatus, BackupError>(answer.status.unwrap_or_default())
     };
-    if it.dry_run {
-        let mut output = format!("dry run of backup {}; nothing was started:", it.id);
-        for (at, status) in writers.zip(&initial) {
-            ask(at, BackupAction::BackupDryRun, &[]).await?;
-            let shards: Vec<u32> = status.shards.iter().map(|shard| shard.shard).collect();
-            let _ = write!(
-                output,
-                "\n  node {} ({}) writes shards {shards:?}",
-                status.node, addresses[&at]
-            );
-        }
-        return Ok(output);
-    }
     for at in writers.clone() {
         ask(at, BackupAction::BackupStart, &backup_points(&initial)).await?;
     }

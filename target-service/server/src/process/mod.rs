@@ -13,9 +13,6 @@ mod edge;
 mod exit;
 mod lifecycle;
 mod logs;
-mod move_cluster;
-mod operate;
-mod operation_summary;
 mod restore;
 mod running;
 mod serve;
@@ -23,7 +20,6 @@ mod setup;
 mod simulated;
 mod status;
 mod telemetry;
-mod wipe;
 
 pub use args::Args;
 pub use edge::{Edge, EdgeArgs};

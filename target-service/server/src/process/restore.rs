@@ -13,7 +13,7 @@ use std::{
     sync::Arc,
 };
 
-use chat_node::{NodeConfig, Progress, RestoreSummary, dry_run_restore, restore};
+use chat_node::{NodeConfig, Progress, RestoreSummary, restore};
 use chat_state::env::{Clock, Disk, RealDisk};
 use clap::Parser;
 
@@ -37,9 +37,6 @@ struct Restore {
     /// Backup directory, BACKUP_DIR/node-N/ID; repeat it if several nodes wrote the backup
     #[arg(long, value_name = "DIR", required = true)]
     from: Vec<PathBuf>,
-    /// Only read the backup and show what would be restored
-    #[arg(long)]
-    dry_run: bool,
     /// Read limit in bytes per second, or 0 for none; overrides the file's `backup_bytes_per_second`
     #[arg(long, value_name = "BYTES")]
     bytes_per_second: Option<u64>,
@@ -55,9 +52,8 @@ pub(super) fn run(args: Vec<OsString>) -> ExitCode {
         let ends = ends.collect::<Vec<_>>().join(" ");
         let _ = writeln!(
             io::stdout(),
-            "{} {} at node {}: shards {:?}, {} entries replayed; these indexes must match on every initial \
+            "restored {} at node {}: shards {:?}, {} entries replayed; these indexes must match on every initial \
                  member: {ends}",
-            if it.dry_run { "would restore" } else { "restored" },
             restored.id,
             config.node,
             restored.held,
@@ -73,12 +69,6 @@ async fn execute(it: &Restore, config: &NodeConfig) -> Result<RestoreSummary, Bo
     let mut from: Vec<Arc<dyn Disk>> = Vec::new();
     for dir in &it.from {
         from.push(Arc::new(RealDisk::existing(dir)?));
-    }
-    if it.dry_run {
-        let existing = config.data_dir.exists().then(|| RealDisk::existing(&config.data_dir));
-        let disk = existing.transpose()?;
-        let disk = disk.as_ref().map(|disk| disk as &dyn Disk);
-        return Ok(dry_run_restore(&from, config, disk)?);
     }
     let disk = RealDisk::open(&config.data_dir)?;
     let mut reported_bytes = 0;

@@ -14,14 +14,9 @@ use super::{
 /// Help for the admin subcommands, which are dispatched before these arguments are parsed.
 pub(super) const ADMIN_HELP: &str = "\
 Admin commands, each with its own --help:
-  target-service status        show a node's status and the active operations
-  target-service start         start an operation that moves shards, replicas or leaders; --dry-run shows its plan
-  target-service watch         follow an operation until it ends
-  target-service abort         abort an operation, leaving the source serving
-  target-service backup        back up a running cluster
-  target-service restore       restore an initial member from a backup
-  target-service move-cluster  replace a running cluster with a new one
-  target-service wipe          erase the data directory of a node that the cluster no longer needs";
+  target-service status   show a node's status and the active operations
+  target-service backup   back up a running cluster
+  target-service restore  restore an initial member from a backup";
 
 /// Runs a node of a replicated messaging service, or one of its edge processes.
 #[derive(Debug, Parser)]
@@ -73,47 +68,24 @@ shards = 2
 2 = "127.0.0.1:7102"
 "#;
 
-    fn args(dir: &Path, text: &str, extra_args: &[&str]) -> Args {
+    fn args(dir: &Path, text: &str) -> Args {
         let file = dir.join("node.toml");
         fs::write(&file, text).unwrap();
-        let mut line = vec!["target-service", "--config", file.to_str().unwrap()];
-        line.extend(extra_args);
+        let line = ["target-service", "--config", file.to_str().unwrap()];
         Command::try_parse_from(line).unwrap().args.unwrap()
-    }
-
-    #[test]
-    fn arguments_override_the_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let extra_args = [
-            "--node",
-            "2",
-            "--data-dir",
-            "elsewhere",
-            "--client-listen",
-            "127.0.0.1:1",
-        ];
-        let config = args(dir.path(), TEXT, &extra_args).node_config().unwrap();
-        assert_eq!(config.node, 2);
-        assert_eq!(config.data_dir, Path::new("elsewhere"));
-        assert_eq!(config.client_listen.port(), 1);
-        assert_eq!(config.peer_listen.port(), 7101);
     }
 
     #[test]
     fn errors_name_the_file_and_the_value() {
         let dir = tempfile::tempdir().unwrap();
-        for (text, extra_args, expected) in [
-            (TEXT, &["--node", "9"][..], "9"),
-            ("shards = 2", &[], "node.toml"),
-            (&TEXT.replace("shards = 2", "shards = 0"), &[], "shards is 0"),
+        for (text, expected) in [
+            ("shards = 2", "node.toml"),
+            (&TEXT.replace("shards = 2", "shards = 0"), "shards is 0"),
         ] {
-            let error = args(dir.path(), text, extra_args)
-                .node_config()
-                .unwrap_err()
-                .to_string();
+            let error = args(dir.path(), text).node_config().unwrap_err().to_string();
             assert!(error.contains(expected) && error.contains("node.toml"), "{error}");
         }
-        let mut absent = args(dir.path(), TEXT, &[]);
+        let mut absent = args(dir.path(), TEXT);
         absent.config = dir.path().join("absent.toml");
         assert!(absent.node_config().unwrap_err().to_string().contains("absent.toml"));
     }

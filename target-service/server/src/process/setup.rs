@@ -16,9 +16,6 @@ pub enum SetupError {
     /// This configuration file has this many bytes, which exceeds the limit.
     #[error("{file}: the file has {1} bytes, but the limit is {CONFIG_BYTES_MAX}", file = .0.display())]
     TooLarge(PathBuf, u64),
-    /// The command line makes this configuration file invalid.
-    #[error("{file}, with command-line overrides: {1}", file = .0.display())]
-    Overrides(PathBuf, #[source] chat_node::ConfigError),
     /// The data directory cannot be opened.
     #[error("data_dir is {dir}: {1}", dir = .0.display())]
     DataDir(PathBuf, #[source] Box<chat_state::env::DiskError>),

@@ -12,7 +12,7 @@ use std::{
 use clap::Parser;
 use firedrill_proto::chat::v1::StatusResponse;
 
-use super::{backup, exit::run_admin, move_cluster, operate, operation_summary, restore, serve::run_from_args, wipe};
+use super::{backup, exit::run_admin, restore, serve::run_from_args};
 use crate::client::{ChannelOptions, Channels, Client};
 
 /// Exit code for a node that did not answer.
@@ -34,16 +34,7 @@ struct StatusArgs {
 type Subcommand = fn(Vec<OsString>) -> ExitCode;
 
 /// The admin subcommands by name.
-const SUBCOMMANDS: [(&str, Subcommand); 8] = [
-    ("status", show),
-    ("start", operate::start),
-    ("watch", operate::watch),
-    ("abort", operate::abort),
-    ("backup", backup::run),
-    ("restore", restore::run),
-    ("move-cluster", move_cluster::run),
-    ("wipe", wipe::run),
-];
+const SUBCOMMANDS: [(&str, Subcommand); 3] = [("status", show), ("backup", backup::run), ("restore", restore::run)];
 
 /// Runs the admin subcommand named by the first argument, or else [`run_from_args`].
 pub fn main_from_args<I>(args: I) -> ExitCode
@@ -135,20 +126,21 @@ fn page(status: &StatusResponse) -> String {
         );
     }
     if let Some(placement) = &status.placement {
-        out.push_str(&operation_summary::lines(status.node, placement));
-    }
-    if let Some(it) = status
-        .placement
-        .as_ref()
-        .and_then(|placement| placement.cluster_move.as_ref())
-    {
-        let _ = writeln!(
-            out,
-            "moves   to cluster {:?}: {} {}",
-            it.cluster,
-            it.phase().as_str_name().to_lowercase(),
-            it.reason
-        );
+        let moves = placement.operations.iter().filter_map(|it| it.operation.as_ref());
+        let migrations = placement.migrations.iter().filter_map(|it| it.migration.as_ref());
+        let operations = moves
+            .map(|it| (it.id, "replica move", it.phase()))
+            .chain(migrations.map(|it| (it.id, "migration", it.phase())))
+            .chain(placement.handoffs.iter().map(|it| (it.id, "slot handoff", it.phase())))
+            .chain(
+                placement
+                    .cluster_move
+                    .iter()
+                    .map(|it| (it.id, "cluster move", it.phase())),
+            );
+        for (id, kind, phase) in operations {
+            let _ = writeln!(out, "operation {id}: {kind}, {}", phase.as_str_name().to_lowercase());
+        }
     }
     for found in &status.quarantined {
         let at = if found.at.is_empty() { "" } else { " at " };

@@ -1,5 +1,4 @@
-//! Tests the `backup`, `restore` and `wipe` commands: online backup, restore after losing the data directory, and
-//! refusal to wipe the only replica.
+//! Tests the `backup` and `restore` commands: an online backup, and a restore after losing the data directory.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -42,28 +41,14 @@ fn sign_up(client: &str, phone: &str) -> (u64, bool) {
 }
 
 #[test]
-fn backup_restores_and_only_replica_is_not_wiped() {
+fn backup_restores_a_lost_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     let client = free_address();
     let file = config(dir.path(), &client);
     let node = Running::node(&file, &["--bootstrap"]);
     let users: Vec<(u64, bool)> = ["15550001", "15550002"].map(|phone| sign_up(&client, phone)).into();
-    expect_cli(
-        &["backup", "--id", "first", "--at", &client, "--dry-run"],
-        0,
-        "writes shards [0, 1]",
-    );
-    assert!(
-        !dir.path().join("backups/node-1/first").exists(),
-        "a dry run must not write a backup"
-    );
     let (code, output) = run_cli(&["backup", "--id", "first", "--at", &client]);
     assert_eq!(code, Some(0), "{output}");
-    expect_cli(
-        &["backup", "--id", "first", "--at", &client, "--dry-run"],
-        69,
-        "choose another id",
-    );
     expect_cli(
         &["status", "--addr", &client],
         0,
@@ -77,27 +62,13 @@ fn backup_restores_and_only_replica_is_not_wiped() {
         "invalid backup id",
     );
 
-    // The data directory of a running node cannot be wiped.
-    let wipe = ["wipe", "--config", &file, "--node", "1", "--ask", &client];
-    expect_cli(&wipe, 70, "another process is using this data directory");
     drop(node);
-    expect_cli(&wipe[..5], 70, "no queried node holds shard 0");
     let from = dir.path().join("backups/node-1/first");
     let restore = ["restore", "--config", &file, "--from", from.to_str().unwrap()];
     expect_cli(&restore, 70, "a node identity");
 
     fs::remove_dir_all(dir.path().join("data")).unwrap();
-    let (code, dry_run_output) = run_cli(&[&restore[..], &["--dry-run"]].concat());
-    assert!(
-        code == Some(0) && dry_run_output.contains("would restore first at node 1"),
-        "{dry_run_output}"
-    );
-    assert!(
-        !dir.path().join("data").exists(),
-        "a dry run must not create the data directory"
-    );
-    let output = expect_cli(&restore, 0, "restored first at node 1");
-    assert_eq!(dry_run_output.replace("would restore", "restored"), output);
+    expect_cli(&restore, 0, "restored first at node 1");
     let _node = Running::node(&file, &[]);
     for (phone, (user, _)) in ["15550001", "15550002"].into_iter().zip(users) {
         assert_eq!(
@@ -109,7 +80,7 @@ fn backup_restores_and_only_replica_is_not_wiped() {
 }
 
 #[test]
-fn invalid_restore_and_wipe_report_the_cause() {
+fn invalid_restore_reports_the_cause() {
     let dir = tempfile::tempdir().unwrap();
     let file = config(dir.path(), &free_address());
     let nowhere = dir.path().join("nowhere");
@@ -119,14 +90,4 @@ fn invalid_restore_and_wipe_report_the_cause() {
         "nowhere",
     );
     expect_cli(&["restore", "--config", &file], 2, "--from");
-    expect_cli(
-        &["wipe", "--config", &file, "--node", "1", "--dry-run"],
-        70,
-        "has no identity",
-    );
-    assert!(
-        !dir.path().join("data").exists(),
-        "a dry run must not create the data directory"
-    );
-    expect_cli(&["wipe", "--config", &file], 2, "--node");
 }

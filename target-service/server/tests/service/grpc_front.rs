@@ -12,13 +12,13 @@ use firedrill_proto::chat::v1::{
     AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
     AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
     ContactsResponse, Delivery, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest,
-    HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse,
-    MoveReplicaRequest, MoveReplicaResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse,
-    Position, PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest,
-    RequestCodeResponse, Route, RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetVerificationRequest,
-    SetVerificationResponse, SignUpRequest, SignUpResponse, StartOperationRequest, StartOperationResponse,
-    StatusRequest, StatusResponse, SubscribeEvent, SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse,
-    UpdateReceiptRequest, UpdateReceiptResponse, messaging_client::MessagingClient, subscribe_event::Event,
+    HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, OpenRequest,
+    OpenResponse, OpenSessionRequest, OpenSessionResponse, Position, PresenceRequest, PresenceResponse,
+    RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse, Route, RoutesRequest,
+    RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse, SignUpRequest,
+    SignUpResponse, StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse, SubscribeEvent,
+    SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
+    messaging_client::MessagingClient, subscribe_event::Event,
 };
 use target_service::{
     client::{CallError, ChannelOptions, Channels, Client, StreamEnd, UnknownCause},
@@ -183,10 +183,6 @@ impl ClientApi for StubNode {
 
     async fn fence(&self, _: FenceRequest, _: Call) -> Answer<FenceResponse> {
         Err(Refusal::new(Reason::StaleRoute, "an old map"))
-    }
-
-    async fn move_replica(&self, _: MoveReplicaRequest, _: Call) -> Answer<MoveReplicaResponse> {
-        Ok(MoveReplicaResponse::default())
     }
 
     async fn start_operation(&self, _: StartOperationRequest, _: Call) -> Answer<StartOperationResponse> {

@@ -96,8 +96,6 @@ fn invalid_config_exits_2_and_names_the_cause() {
     let file = config(dir.path(), &address);
     expect_exit(&["--config", &file], 2, &["client_listen", &address]);
 
-    expect_exit(&["--config", &file, "--node", "7"], 2, &["node is 7", "node.toml"]);
-
     let absent = dir.path().join("absent.toml");
     expect_exit(&["--config", absent.to_str().unwrap()], 2, &["absent.toml"]);
 

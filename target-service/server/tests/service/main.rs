@@ -8,7 +8,6 @@ mod grpc_bad_input;
 mod grpc_cluster;
 mod grpc_front;
 mod grpc_process;
-mod operate_process;
 mod overload;
 mod program;
 mod telemetry;

@@ -221,9 +221,7 @@ impl Machine {
         let mut before = Vec::new();
         for node in &nodes {
             let it = entry(map, *node);
-            if begin.records_node_states {
-                before.push(it.clone());
-            }
+            before.push(it.clone());
             it.state = new_state.into();
         }
         map.last_operation += 1;
@@ -308,7 +306,7 @@ impl Machine {
             let new_state = match (next, &wanted) {
                 (OperationPhase::Done, Goal::RemoveNodes(_)) => NodeState::Removed,
                 (OperationPhase::Done, Goal::DrainNodes(_) | Goal::DrainZone(_)) => NodeState::Drained,
-                (OperationPhase::Aborted, _) => state_after_abort(map, (&wanted, &migration.before), node),
+                (OperationPhase::Aborted, _) => state_after_abort(map, &migration.before, node),
                 _ => continue,
             };
             entry(map, node).state = new_state.into();
@@ -409,13 +407,11 @@ impl Machine {
 }
 
 /// Returns a node's state after an aborted migration: placeable if it holds replicas, otherwise its previous state.
-fn state_after_abort(map: &PlacementMap, (wanted, before): (&Goal, &[PlacementNode]), node: u64) -> NodeState {
+fn state_after_abort(map: &PlacementMap, before: &[PlacementNode], node: u64) -> NodeState {
     let noted = before.iter().find(|it| it.node == node).map(PlacementNode::state);
-    match (wanted, noted) {
-        (_, Some(NodeState::Unspecified)) => NodeState::Spare,
-        (_, Some(noted)) if !is_used(map, node) => noted,
-        (Goal::AddNodes(_), None) if !is_used(map, node) => NodeState::Spare,
-        (Goal::ReturnZone(_), None) if !is_used(map, node) => NodeState::Drained,
+    match noted {
+        Some(NodeState::Unspecified) => NodeState::Spare,
+        Some(noted) if !is_used(map, node) => noted,
         _ => NodeState::Placeable,
     }
 }

@@ -27,7 +27,9 @@ pub use goals::{bytes_per_second, goal, goal_name, migration_is_active, moves_ma
 pub use machine::{Machine, OPERATIONS_MAX, Reply, SnapshotError, initial_map};
 pub use migrations::{FAILURES_MAX, children, requested_leader};
 pub use nodes::{Layout, is_leaving, state, zone};
-pub use planner::{NextMove, Obstacle, Relocation, next_leader, next_relocation, plan_migration, will_leave};
+pub use planner::{
+    NextMove, Obstacle, PlannedMoves, Relocation, next_leader, next_relocation, plan_migration, will_leave,
+};
 pub use roll_out::{can_spare, restarts, roll_out_blocker};
 pub use slots::{SlotsNext, handoff_is_active, moving_slots, next_for_slots, slot_owner};
 pub use step::{Step, active, holds, is_active, next_step, phase_complete};

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_proto::chat::v1::{
-    LeaderTransfer, MoveShards, NodeSelector, NodeState, PlacementMap, PlannedStep, migration_goal::Goal,
+    LeaderTransfer, MoveShards, NodeSelector, NodeState, PlacementMap, migration_goal::Goal,
 };
 
 use super::{
@@ -306,7 +306,16 @@ fn imbalance<K: Ord>(counts: &BTreeMap<K, usize>, more: K, less: K) -> usize {
     of(&more).saturating_sub(of(&less))
 }
 
-/// Returns all steps that a migration would take from the current state, replica moves first.
+/// The number of moves that a migration needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PlannedMoves {
+    /// Replicas to move.
+    pub replicas: usize,
+    /// Leaderships to transfer.
+    pub leaders: usize,
+}
+
+/// Counts the moves that a migration would make from the current state.
 ///
 /// # Errors
 /// Fails if a replica must move but cannot.
@@ -316,10 +325,10 @@ pub fn plan_migration(
     nodes: &[u64],
     leaders: &BTreeMap<u32, u64>,
     up: IsUp<'_>,
-) -> Result<Vec<PlannedStep>, Obstacle> {
+) -> Result<PlannedMoves, Obstacle> {
     let mut map = map.clone();
     let mut leaders = leaders.clone();
-    let mut steps = Vec::new();
+    let mut moves = PlannedMoves::default();
     // Assume that running operations have finished.
     let layout = Layout::of(&map);
     map.operations.clear();
@@ -328,7 +337,7 @@ pub fn plan_migration(
     }
     let moves_max = map.shards.len() * (map.nodes.len() + 8);
     while let NextMove::Move(it) = next_relocation(&map, &Layout::of(&map), goal, nodes, up)? {
-        if steps.len() >= moves_max {
+        if moves.replicas >= moves_max {
             return Err(Obstacle(format!("it would take more than {moves_max} moves")));
         }
         let members = &mut map.shards[it.shard as usize].members;
@@ -337,34 +346,17 @@ pub fn plan_migration(
         if leaders.get(&it.shard) == Some(&it.from) {
             leaders.remove(&it.shard);
         }
-        steps.push(PlannedStep {
-            shard: it.shard,
-            from: it.from,
-            to: it.to,
-            leadership: false,
-        });
+        moves.replicas += 1;
     }
     if matches!(goal, Goal::SpreadLeaders(_) | Goal::AddNodes(_) | Goal::ReturnZone(_)) {
         for _ in 0..moves_max {
             let Some(transfer) = next_leader(&map, &leaders, up) else {
                 break;
             };
-            let from = leaders.insert(transfer.shard, transfer.to).unwrap_or_default();
-            steps.push(PlannedStep {
-                shard: transfer.shard,
-                from,
-                to: transfer.to,
-                leadership: true,
-            });
+            leaders.insert(transfer.shard, transfer.to);
+            moves.leaders += 1;
         }
     }
-    if let Goal::MoveLeader(it) = goal {
-        steps.push(PlannedStep {
-            shard: it.shard,
-            from: leaders.get(&it.shard).copied().unwrap_or_default(),
-            to: it.to,
-            leadership: true,
-        });
-    }
-    Ok(steps)
+    moves.leaders += usize::from(matches!(goal, Goal::MoveLeader(_)));
+    Ok(moves)
 }

@@ -284,41 +284,33 @@ fn snapshot_round_trips_and_detects_corruption() {
 fn aborted_drain_restores_node_states() {
     let states = |machine: &Machine| [3, 4, 5].map(|node| state(machine.map(), node));
     let original = [NodeState::Placeable, NodeState::Spare, NodeState::Drained];
-    for records_node_states in [true, false] {
-        let mut machine = machine();
-        let noted = |node, state: NodeState| PlacementNode {
-            node,
-            zone: "a".to_owned(),
-            state: state.into(),
-        };
-        machine.map_mut().nodes.push(noted(4, NodeState::Spare));
-        machine.map_mut().nodes.push(noted(5, NodeState::Drained));
-        assert_eq!(states(&machine), original);
-        let nodes = vec![3, 4, 5];
-        let goal = Goal::RemoveNodes(RemoveNodes { nodes, any_zone: true });
-        let begin = BeginMigration {
-            goal: Some(MigrationGoal { goal: Some(goal) }),
-            records_node_states,
-            ..BeginMigration::default()
-        };
-        machine.apply(1, 1, command(Command::BeginMigration(begin)));
-        assert_eq!(states(&machine), [NodeState::Draining; 3]);
-        machine.apply(2, 1, abort(1));
-        let ends = AdvanceMigration {
-            migration: 1,
-            from: OperationPhase::Aborting.into(),
-            stage: 1,
-            items_added: 0,
-        };
-        machine.apply(3, 1, command(Command::AdvanceMigration(ends)));
-        // A migration that did not record previous states keeps the old behaviour on all replicas.
-        let ended = if records_node_states {
-            original
-        } else {
-            [NodeState::Placeable; 3]
-        };
-        assert_eq!(states(&machine), ended, "remembers: {records_node_states}");
-    }
+    let mut machine = machine();
+    let noted = |node, state: NodeState| PlacementNode {
+        node,
+        zone: "a".to_owned(),
+        state: state.into(),
+    };
+    machine.map_mut().nodes.push(noted(4, NodeState::Spare));
+    machine.map_mut().nodes.push(noted(5, NodeState::Drained));
+    assert_eq!(states(&machine), original);
+    let nodes = vec![3, 4, 5];
+    let goal = Goal::RemoveNodes(RemoveNodes { nodes, any_zone: true });
+    let begin = BeginMigration {
+        goal: Some(MigrationGoal { goal: Some(goal) }),
+
+        ..BeginMigration::default()
+    };
+    machine.apply(1, 1, command(Command::BeginMigration(begin)));
+    assert_eq!(states(&machine), [NodeState::Draining; 3]);
+    machine.apply(2, 1, abort(1));
+    let ends = AdvanceMigration {
+        migration: 1,
+        from: OperationPhase::Aborting.into(),
+        stage: 1,
+        items_added: 0,
+    };
+    machine.apply(3, 1, command(Command::AdvanceMigration(ends)));
+    assert_eq!(states(&machine), original);
 }
 
 #[test]

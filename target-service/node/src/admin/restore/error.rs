@@ -1,7 +1,7 @@
 //! The error type of a restore.
 
 use chat_state::{
-    backup::{CheckError, ManifestError, cut::NoCut},
+    backup::{ManifestError, cut::NoCut},
     chat::ChatError,
     env::DiskError,
 };
@@ -35,9 +35,6 @@ pub enum RestoreError {
     /// The shares do not match each other or this cluster.
     #[error("{0}")]
     Incompatible(String),
-    /// The backup failed the verification of a dry run.
-    #[error(transparent)]
-    Unverified(#[from] CheckError),
     /// The shares were taken at different times.
     #[error("the backup is torn: {0}; take it again on all nodes at the same time")]
     Torn(#[from] NoCut),

@@ -4,8 +4,8 @@ use std::fmt::Debug;
 
 use firedrill_proto::chat::v1::{
     AbortOperationRequest, AddNodes, BackupAction, BackupRequest, DrainNodes, FenceRequest, MigrationGoal, MoveCluster,
-    MoveLeader, MoveReplicaRequest, MoveShards, NodeSelector, PlacementStatus, Rebalance, RemoveNodes, ReturnZone,
-    RollOut, RollOutStage, SplitShard, StartOperationRequest, StatusRequest, Throttle, TransferLeaderRequest,
+    MoveLeader, MoveReplicaRequest, MoveShards, NodeSelector, PlacementStatus, RemoveNodes, ReturnZone, RollOut,
+    RollOutStage, SplitShard, StartOperationRequest, StatusRequest, Throttle, TransferLeaderRequest,
     migration_goal::Goal, start_operation_request::Operation,
 };
 use rand::RngExt as _;
@@ -25,13 +25,10 @@ fn start_request(operation: Operation) -> StartOperationRequest {
     }
 }
 
-/// Waits until the placement group has a leader that knows which nodes are up.
+/// Waits until the node leads the placement group and knows which nodes are up.
 async fn wait_for_placement_leader(it: &mut SingleNode) {
-    let probe = StartOperationRequest {
-        dry_run: true,
-        ..start_request(migration(Goal::Rebalance(Rebalance {})))
-    };
-    while it.admin.start_operation(probe.clone()).await.is_err() {
+    let invalid = start_request(Operation::Migration(MigrationGoal::default()));
+    while reason(it.admin.start_operation(invalid.clone()).await) != Reason::Invalid {
         tokio::task::yield_now().await;
     }
 }
@@ -61,14 +58,7 @@ async fn assert_no_operations(it: &mut SingleNode) {
 fn invalid_operations_are_refused_with_reason() {
     with_node(async |mut it| {
         wait_for_placement_leader(&mut it).await;
-        let moves = |shard, to| {
-            Operation::MoveReplica(MoveReplicaRequest {
-                shard,
-                from: 1,
-                to,
-                dry_run: false,
-            })
-        };
+        let moves = |shard, to| Operation::MoveReplica(MoveReplicaRequest { shard, from: 1, to });
         let splits = |shard, to| {
             Operation::SplitShard(SplitShard {
                 shard,
@@ -173,12 +163,7 @@ fn random_admin_requests_get_defined_errors() {
                 })
             };
             let operation = match round % 8 {
-                0 => Operation::MoveReplica(MoveReplicaRequest {
-                    shard,
-                    from: b,
-                    to: c,
-                    dry_run: true,
-                }),
+                0 => Operation::MoveReplica(MoveReplicaRequest { shard, from: b, to: c }),
                 1 => Operation::SplitShard(SplitShard {
                     shard,
                     to,
@@ -206,8 +191,6 @@ fn random_admin_requests_get_defined_errors() {
                     bytes_per_second: a,
                     moves_max: to,
                 }),
-                // Use a dry run, so that valid requests do not change the cluster for later rounds.
-                dry_run: true,
             };
             let fence = FenceRequest {
                 shard,
@@ -230,7 +213,6 @@ fn random_admin_requests_get_defined_errors() {
             }
         }
         assert!(refused > 200, "too few requests were refused: {refused}");
-        assert_no_operations(&mut it).await;
         it.test_user("20000001").await;
     });
 }
