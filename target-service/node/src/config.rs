@@ -32,18 +32,8 @@ pub struct Timing {
     pub election_ms_min: u64,
     /// Maximum election timeout.
     pub election_ms_max: u64,
-    /// Delay between the campaigns of successive followers after a closed connection shows that the leader died.
-    pub fast_campaign_stagger_ms: u64,
-    /// Minimum interval between such fast campaigns, per shard and node.
-    pub fast_campaign_every_ms: u64,
-    /// Interval between heartbeats on a device's stream.
-    pub stream_heartbeat_ms: u64,
-    /// Time after which an unacknowledged outbox batch is resent.
-    pub outbox_resend_ms: u64,
     /// How long a device with an open stream counts as online after its last activity.
     pub presence_ms: u64,
-    /// Maximum time that a graceful stop waits for leader transfers.
-    pub stop_ms_max: u64,
 }
 
 impl Default for Timing {
@@ -53,15 +43,19 @@ impl Default for Timing {
             heartbeat_ms: 50,
             election_ms_min: 300,
             election_ms_max: 600,
-            fast_campaign_stagger_ms: 20,
-            fast_campaign_every_ms: 200,
-            stream_heartbeat_ms: 1000,
-            outbox_resend_ms: 150,
             presence_ms: 10_000,
-            stop_ms_max: 1000,
         }
     }
 }
+
+/// Time after which an unacknowledged outbox batch or snapshot chunk is resent.
+pub(crate) const RESEND_AFTER: Duration = Duration::from_millis(150);
+
+/// Maximum time that a graceful stop waits for leader transfers.
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Maximum number of open device streams on a node.
+pub(crate) const STREAMS_MAX: usize = 20_000;
 
 /// Maximum bytes of entries in flight to one follower of one shard. Raft merges them into one message, and the per-peer
 /// queue, which all shards share, holds twice this amount.
@@ -75,29 +69,8 @@ pub const WHOLE_STATE_BYTES_MAX: usize = 127 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Bounds {
-    /// Client and operator calls queued for the event loop.
-    pub inbox: usize,
-    /// Batches of peer messages queued for the event loop. Excess batches are dropped.
-    pub peer_inbox: usize,
-    /// Bytes of peer messages queued for the event loop. Excess batches are dropped, but an empty queue accepts a batch
-    /// of any size.
-    pub peer_inbox_bytes: usize,
     /// Pending proposals per shard.
     pub proposals_per_shard: usize,
-    /// Linearizable reads awaiting confirmation, per shard.
-    pub reads_per_shard: usize,
-    /// Open device streams on this node.
-    pub streams: usize,
-    /// Events queued in one device's stream before pushing pauses.
-    pub stream_queue: usize,
-    /// Bytes of uncommitted proposals per shard.
-    pub uncommitted_bytes: u64,
-    /// Messages in flight per peer and shard.
-    pub inflight_messages: usize,
-    /// Bytes of entries in one message to a peer.
-    pub message_bytes: u64,
-    /// Items in one outbox batch.
-    pub outbox_batch: usize,
     /// Unacknowledged bytes in flight per outbox. Data stored per recipient counts once for each. A single larger item
     /// is sent alone.
     pub outbox_bytes: usize,
@@ -116,17 +89,7 @@ pub struct Bounds {
 impl Default for Bounds {
     fn default() -> Self {
         Self {
-            inbox: 4096,
-            peer_inbox: 4096,
-            peer_inbox_bytes: 64 << 20,
             proposals_per_shard: 2048,
-            reads_per_shard: 4096,
-            streams: 20_000,
-            stream_queue: 64,
-            uncommitted_bytes: 16 << 20,
-            inflight_messages: 16,
-            message_bytes: 128 << 10,
-            outbox_batch: 128,
             outbox_bytes: 1 << 20,
             group_members: GROUP_MEMBERS_MAX,
             syncs_per_second: 50,
@@ -138,31 +101,13 @@ impl Default for Bounds {
 }
 
 /// Phone number verification at sign-up.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Verification {
     /// Whether sign-up requires a verification code. Must be the same on every node.
     pub required: bool,
     /// Simulated delay of sending a code, in milliseconds.
     pub delay_ms: u64,
-    /// Makes the SMS provider stub fail every request.
-    pub failing: bool,
-    /// Timeout for sending a code, in milliseconds.
-    pub patience_ms: u64,
-    /// Maximum codes in flight on this node. Further requests are rejected immediately.
-    pub waiting_max: usize,
-}
-
-impl Default for Verification {
-    fn default() -> Self {
-        Self {
-            required: false,
-            delay_ms: 0,
-            failing: false,
-            patience_ms: 3000,
-            waiting_max: 1024,
-        }
-    }
 }
 
 /// Log retention, checkpoints and snapshots.
@@ -224,7 +169,7 @@ pub struct NodeConfig {
     pub peers: BTreeMap<u64, SocketAddr>,
     /// The cluster's initial members. Must never change. Defaults to all of `peers`. A node added later is listed only
     /// in `peers`, and holds nothing until replicas are moved to it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty", alias = "founders")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub initial_members: Vec<u64>,
     /// Whether an initial member with an empty data directory may bootstrap a new cluster. This cannot be set in the
     /// file, where it would still apply after a disk loss. Request it for a single start with `--bootstrap` or
@@ -267,7 +212,7 @@ pub struct NodeConfig {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub session_key: String,
     /// Injected bugs, joined by `+`.
-    #[serde(default, skip_serializing_if = "InjectedBugs::is_empty", alias = "plant")]
+    #[serde(default, skip_serializing_if = "InjectedBugs::is_empty")]
     pub inject_bug: InjectedBugs,
     /// Keeps unsynced writes in process memory, so that a crash loses them as a power loss would.
     #[serde(default)]
@@ -430,34 +375,15 @@ impl NodeConfig {
         self.timing.check()?;
         self.capacity.check()?;
         self.versions.check()?;
-        for (key, value) in [
-            ("bounds.inbox", bounds.inbox),
-            ("bounds.peer_inbox", bounds.peer_inbox),
-            ("bounds.proposals_per_shard", bounds.proposals_per_shard),
-            ("bounds.reads_per_shard", bounds.reads_per_shard),
-            ("bounds.streams", bounds.streams),
-            ("bounds.stream_queue", bounds.stream_queue),
-            ("bounds.inflight_messages", bounds.inflight_messages),
-            ("bounds.outbox_batch", bounds.outbox_batch),
-            ("verification.waiting_max", self.verification.waiting_max),
-        ] {
-            require((1..=1 << 20).contains(&value), key, value, "between 1 and 1048576")?;
-        }
         let valid = (1..=GROUP_MEMBERS_MAX).contains(&bounds.group_members);
         require(valid, "bounds.group_members", bounds.group_members, "between 1 and 200")?;
-        let catch_up = bounds.message_bytes * bounds.inflight_messages as u64;
-        let value = format!("{catch_up} bytes in {} messages", bounds.inflight_messages);
-        let remedy = "at most 2097152 bytes in bounds.inflight_messages messages, which is half of the per-peer queue";
-        require(catch_up <= CATCH_UP_BYTES_MAX, "bounds.message_bytes", value, remedy)?;
-        let (bytes, remedy) = (bounds.uncommitted_bytes, "at least bounds.message_bytes");
-        require(bytes >= bounds.message_bytes, "bounds.uncommitted_bytes", bytes, remedy)?;
         for (key, value) in [
             ("state.dedup_ms", self.state.dedup_ms),
             ("state.outbox_max", self.state.outbox_max),
             ("state.stream_max", self.state.stream_max),
             ("state.pending_max", self.state.pending_max),
             ("bounds.outbox_bytes", bounds.outbox_bytes as u64),
-            ("bounds.peer_inbox_bytes", bounds.peer_inbox_bytes as u64),
+            ("bounds.proposals_per_shard", bounds.proposals_per_shard as u64),
             ("retention.checkpoint_every", retention.checkpoint_every),
             ("retention.checkpoint_bytes", retention.checkpoint_bytes),
         ] {
@@ -492,8 +418,7 @@ impl NodeConfig {
             ("state.dead_letters_max", dead_letters_max),
         ];
         let numbers = numbers.map(|(key, value)| (key.to_owned(), value.to_string()));
-        // Peers and backup manifests know this setting by its former name.
-        let members = ("founders".to_owned(), initial_members.join(","));
+        let members = ("initial_members".to_owned(), initial_members.join(","));
         // Shard leaders handle sign-ups, so one node that requires no code would bypass verification for the cluster.
         let codes = (
             "verification.required".to_owned(),
@@ -531,9 +456,7 @@ impl Timing {
         let remedy = "at least two heartbeats";
         require(min >= 2 * heartbeat, "timing.election_ms_min", min, remedy)?;
         let remedy = "at least election_ms_min plus two ticks: without a spread, candidates collide forever";
-        require(max >= min + 2 * tick, "timing.election_ms_max", max, remedy)?;
-        let valid = self.stream_heartbeat_ms != 0 && self.outbox_resend_ms != 0;
-        require(valid, "timing.stream_heartbeat_ms or outbox_resend_ms", 0, "at least 1")
+        require(max >= min + 2 * tick, "timing.election_ms_max", max, remedy)
     }
 
     /// Returns the length of a tick.
@@ -589,15 +512,7 @@ shards = 4
             ),
             ("[peers]", "[timing]\nelection_ms_min = 60\n[peers]", "two heartbeats"),
             ("[peers]", "[timing]\nelection_ms_max = 300\n[peers]", "collide"),
-            ("[peers]", "[bounds]\nstream_queue = 0\n[peers]", "stream_queue"),
-            (
-                "[peers]",
-                "[bounds]\ninflight_messages = 128\n[peers]",
-                "half of the per-peer queue",
-            ),
             ("[peers]", "[state]\noutbox_max = 0\n[peers]", "state.outbox_max"),
-            ("[peers]", "[capacity]\nqueue_ms = 0\n[peers]", "capacity.queue_ms"),
-            ("[peers]", "[capacity.costs]\nsend = 0\n[peers]", "capacity.costs.send"),
             ("[peers]", "[protections]\nhope = true\n[peers]", "hope"),
         ] {
             let error = NodeConfig::parse(&TEXT.replace(from, to)).unwrap_err().to_string();
@@ -628,14 +543,5 @@ shards = 4
             chat_state::injected_bug::InjectedBug::AckBeforeDurable.into()
         );
         assert!(NodeConfig::parse(TEXT).unwrap().inject_bug.is_empty());
-    }
-
-    #[test]
-    fn former_keys_are_aliases() {
-        let parse =
-            |keys: &str| NodeConfig::parse(&TEXT.replace("shards = 4", &format!("shards = 4\n{keys}"))).unwrap();
-        let config = parse("founders = [1]\nplant = \"stale\"");
-        assert_eq!(config.initial_members, [1]);
-        assert_eq!(config, parse("initial_members = [1]\ninject_bug = \"stale\""));
     }
 }

@@ -39,9 +39,11 @@ mod tests;
 
 pub use admin::restore::{Progress, RestoreError, RestoreSummary, restore};
 pub use admin::wipe::{WipeError, wipe};
-pub use admission::{Capacity, Costs, LoginRamp, Protections};
+pub use admission::{Capacity, LoginRamp, Protections};
 pub use chat_state::injected_bug::{InjectedBug, InjectedBugs};
-pub use config::{Bounds, CATCH_UP_BYTES_MAX, NodeConfig, Retention, Timing, Verification, WHOLE_STATE_BYTES_MAX};
+pub use config::{
+    Bounds, CATCH_UP_BYTES_MAX, NodeConfig, Retention, STOP_TIMEOUT, Timing, Verification, WHOLE_STATE_BYTES_MAX,
+};
 pub use config_error::ConfigError;
 pub use error::NodeError;
 pub use protocol::{Build, PROTOCOL_HEADER, Protocols, Versions};

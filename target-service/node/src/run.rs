@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     admin::{backup_state::Backups, replica_moves::REPORT_TICKS},
     admission::{AdmissionController, LoginLimit},
-    config::NodeConfig,
+    config::{NodeConfig, RESEND_AFTER, STOP_TIMEOUT},
     error::NodeError,
     protocol::PeerVersions,
     replication::{
@@ -222,7 +222,7 @@ impl Node {
             outgoing: Outgoing::new(
                 config.retention.chunk_bytes,
                 config.retention.snapshot_bytes_per_second,
-                Duration::from_millis(config.timing.outbox_resend_ms),
+                RESEND_AFTER,
             ),
             incoming: Incoming::default(),
             stamper,
@@ -425,7 +425,7 @@ impl Node {
             return;
         }
         let now = self.clock.now();
-        let until = now + Duration::from_millis(self.config.timing.stop_ms_max);
+        let until = now + STOP_TIMEOUT;
         tracing::info!("stopping");
         let tried = BTreeMap::new();
         self.stopping = Some(Stopping { until, tried });
@@ -439,10 +439,10 @@ impl Node {
         self.transfer_leaderships(now);
     }
 
-    /// Records that a peer is stopping, which excludes it as a transfer target for `stop_ms_max`.
+    /// Records that a peer is stopping, which excludes it as a transfer target for [`STOP_TIMEOUT`].
     pub(crate) fn on_peer_stopping(&mut self, peer: u64) {
         let now = self.clock.now();
-        let until = now + Duration::from_millis(self.config.timing.stop_ms_max);
+        let until = now + STOP_TIMEOUT;
         self.peers_stopping.insert(peer, until);
         self.transfer_leaderships(now);
     }

@@ -15,7 +15,6 @@ use firedrill_backend::{Backend, BoxError, Endpoint, LinkId, NodeSpec, Plane, Re
 use firedrill_core::target::NodeName;
 use target_service::{
     client::{ChannelOptions, DiscoveryServiceClient, GatewayPool},
-    discovery::ResolverOptions,
     edge::{ConfigError, DiscoveryConfig, GatewayConfig},
     host,
 };
@@ -61,8 +60,8 @@ impl EdgeLayout {
     pub(super) fn gateway_pool(&self, group: &str) -> Option<GatewayPool> {
         let (directory, addresses) = self.client_links.get(group)?;
         let directory = DiscoveryServiceClient::new(directory, DISCOVERY_TIMEOUT).for_service(&self.service);
-        let (resolver_options, options) = (ResolverOptions::default(), ChannelOptions::default());
-        let gateway_pool = GatewayPool::new(directory, group, resolver_options, options, host::clock());
+
+        let gateway_pool = GatewayPool::new(directory, group, ChannelOptions::default(), host::clock());
         Some(gateway_pool.with_address_map(addresses.clone()))
     }
 }

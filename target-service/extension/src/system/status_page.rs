@@ -16,8 +16,6 @@ use crate::history::{PageHealth, StatusPageReport};
 
 /// The status page's process name.
 pub(super) const PAGE: &str = "status-page";
-/// The phone number of the page's own account, which no user of a run has.
-const PHONE: &str = "+997000000002";
 /// Timeout for a status page query.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -44,7 +42,7 @@ pub(super) fn text(spec: &MessagingSpec, page: StatusPageSpec, inputs: &PageInpu
     let PageInputs { listen, directory, .. } = inputs;
     let (shards, backlog_threshold) = (spec.shards, page.backlog_threshold);
     let mut text = format!(
-        "listen = \"{listen}\"\ndirectory = \"{directory}\"\nshards = {shards}\nbacklog_calm = {backlog_threshold}\nphone = \"{PHONE}\"\n\
+        "listen = \"{listen}\"\ndirectory = \"{directory}\"\nshards = {shards}\nbacklog_calm = {backlog_threshold}\n\
          service = \"{}\"\ndata_dir = \"{}\"\n",
         inputs.service,
         inputs.data_dir.display()

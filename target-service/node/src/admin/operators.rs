@@ -9,6 +9,7 @@ use firedrill_proto::chat::v1::{
 };
 
 use crate::{
+    config::STREAMS_MAX,
     replication::shard::Shard,
     serving::{
         answer::{Answer, RETRY_BUSY, Reason, Refusal},
@@ -110,7 +111,7 @@ impl Node {
                 proposals: proposals as u64,
                 proposals_max: (self.config.bounds.proposals_per_shard * self.shards.len()) as u64,
                 streams: streams as u64,
-                streams_max: self.config.bounds.streams as u64,
+                streams_max: STREAMS_MAX as u64,
                 refused: self.refused + refused_early,
             }),
             storage: Some(StorageStatus {

@@ -50,7 +50,7 @@ pub(crate) const fn is_restored_epoch(epoch: u64) -> bool {
 }
 
 /// Cluster-wide settings that may differ from the backup's. Changing `session_key` forces all devices to log in again.
-const CHANGEABLE_KEYS: [&str; 3] = ["founders", "session_key", "verification.required"];
+const CHANGEABLE_KEYS: [&str; 3] = ["initial_members", "session_key", "verification.required"];
 
 /// Summary of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,5 @@
 //! The priority classes of client calls.
 
-use super::settings::Costs;
-
 /// A class of client calls, highest priority first. Replication has no class because it never queues.
 ///
 /// Connected users are served before new ones. Acknowledgements come first because they free space and cost almost
@@ -55,13 +53,11 @@ impl Class {
     }
 
     /// Returns the cost of one call, in percent of a send.
-    pub(crate) const fn cost_percent(self, costs: &Costs) -> u32 {
+    pub(crate) const fn cost_percent(self) -> u32 {
         match self {
-            Self::Acknowledge => costs.acknowledge,
-            Self::Send => costs.send,
-            Self::Login => costs.login,
-            Self::Sync => costs.sync,
-            Self::SignUp => costs.sign_up,
+            Self::Acknowledge => 5,
+            Self::Send | Self::Login | Self::Sync => 100,
+            Self::SignUp => 200,
         }
     }
 }

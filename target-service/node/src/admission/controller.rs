@@ -12,6 +12,9 @@ use super::{
     settings::{Capacity, Protections},
 };
 
+/// Maximum queueing delay before calls are rejected.
+const WAIT_MAX: Duration = Duration::from_millis(100);
+
 /// Why a call was shed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShedReason {
@@ -55,13 +58,12 @@ impl<T> AdmissionController<T> {
     /// Creates a controller for a node with the given capacity.
     pub(crate) fn new(capacity: &Capacity, protections: &Protections) -> Self {
         let server = Server::new(capacity.per_second);
-        let wait_max = Duration::from_millis(capacity.queue_ms);
         Self {
             server,
             queue: Queue::new(protections.priorities),
-            bound: QueueLimit::new(protections.admission.then_some(wait_max), capacity.queue_calls),
+            bound: QueueLimit::new(protections.admission.then_some(WAIT_MAX), capacity.queue_calls),
             deadlines: Deadlines::new(protections.deadlines),
-            times: Class::ALL.map(|class| server.time_for(class.cost_percent(&capacity.costs))),
+            times: Class::ALL.map(|class| server.time_for(class.cost_percent())),
             counters: Counters::default(),
         }
     }
@@ -156,7 +158,6 @@ mod tests {
         Capacity {
             per_second,
             queue_calls: 4096,
-            ..Capacity::default()
         }
     }
 

@@ -28,4 +28,4 @@ pub(crate) use class::Class;
 pub(crate) use controller::{AdmissionController, Dequeued, Shed, ShedReason};
 pub(crate) use fanout::InFlight;
 pub(crate) use login::LoginLimit;
-pub use settings::{Capacity, Costs, LoginRamp, Protections};
+pub use settings::{Capacity, LoginRamp, Protections};

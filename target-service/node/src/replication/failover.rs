@@ -10,7 +10,10 @@ use std::time::Duration;
 use chat_state::consensus::Replica;
 use firedrill_proto::chat::v1::Role;
 
-use crate::config::Timing;
+/// Delay between the campaigns of successive followers.
+const STAGGER_MS: u64 = 20;
+/// Minimum interval between fast campaigns, per shard and node.
+const CAMPAIGN_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Armed {
@@ -48,25 +51,17 @@ impl RaftView {
 
 impl Failover {
     /// Schedules a campaign if `dead` was the leader and `me` is a voter. `first` campaigns first if it is a voter.
-    pub(crate) fn arm(
-        &mut self,
-        (me, dead, first): (u64, u64, u64),
-        voters: &[u64],
-        view: RaftView,
-        timing: &Timing,
-        now: Duration,
-    ) {
+    pub(crate) fn arm(&mut self, (me, dead, first): (u64, u64, u64), voters: &[u64], view: RaftView, now: Duration) {
         if view.role != Role::Follower || view.leader != dead || self.armed.is_some() {
             return;
         }
-        let every = Duration::from_millis(timing.fast_campaign_every_ms);
-        if self.last.is_some_and(|last| now < last + every) {
+        if self.last.is_some_and(|last| now < last + CAMPAIGN_INTERVAL_MIN) {
             return;
         }
         let mut order: Vec<u64> = voters.iter().copied().filter(|id| *id != dead).collect();
         order.sort_by_key(|id| (*id != first, *id));
         if let Some(rank) = order.iter().position(|id| *id == me) {
-            let wait = timing.fast_campaign_stagger_ms.saturating_mul(rank as u64);
+            let wait = STAGGER_MS.saturating_mul(rank as u64);
             self.armed = Some(Armed {
                 dead,
                 term: view.term,
@@ -122,13 +117,7 @@ mod tests {
 
     fn armed(me: u64, dead: u64, first: u64) -> Failover {
         let mut plan = Failover::default();
-        plan.arm(
-            (me, dead, first),
-            &VOTERS,
-            follower(5, 3, 3),
-            &Timing::default(),
-            ms(1000),
-        );
+        plan.arm((me, dead, first), &VOTERS, follower(5, 3, 3), ms(1000));
         plan
     }
 
@@ -167,9 +156,9 @@ mod tests {
     fn campaigns_are_rate_limited() {
         let mut plan = armed(1, 3, 0);
         assert!(plan.due(follower(5, 3, 3), ms(1000)));
-        plan.arm((1, 3, 0), &VOTERS, follower(6, 3, 0), &Timing::default(), ms(1199));
+        plan.arm((1, 3, 0), &VOTERS, follower(6, 3, 0), ms(1199));
         assert_eq!(plan.due_at(), None);
-        plan.arm((1, 3, 0), &VOTERS, follower(6, 3, 0), &Timing::default(), ms(1200));
+        plan.arm((1, 3, 0), &VOTERS, follower(6, 3, 0), ms(1200));
         assert_eq!(plan.due_at(), Some(ms(1200)));
     }
 }

@@ -63,10 +63,10 @@ impl Node {
                 self.peers_stopping.remove(&peer);
                 self.peers.forget(peer);
                 let now = self.clock.now();
-                let (timing, who) = (self.config.timing.clone(), (self.config.node, peer, 0));
+                let who = (self.config.node, peer, 0);
                 for (_, replica, failover) in self.replicas_mut() {
                     let (voters, view) = (replica.voters(), RaftView::of(replica));
-                    failover.arm(who, &voters, view, &timing, now);
+                    failover.arm(who, &voters, view, now);
                     replica.unreachable(peer);
                 }
             }
@@ -187,13 +187,10 @@ impl Node {
 
     fn shutdown_notice(&mut self, from: u64, shard: u32, shutdown_notice: ShutdownNotice) {
         let now = self.clock.now();
-        let (timing, who) = (
-            self.config.timing.clone(),
-            (self.config.node, from, shutdown_notice.successor),
-        );
+        let who = (self.config.node, from, shutdown_notice.successor);
         let held = self.replicas_mut().find(|(id, ..)| *id == shard);
         if let Some((_, replica, failover)) = held.filter(|(_, replica, _)| replica.term() == shutdown_notice.term) {
-            failover.arm(who, &replica.voters(), RaftView::of(replica), &timing, now);
+            failover.arm(who, &replica.voters(), RaftView::of(replica), now);
         }
     }
 

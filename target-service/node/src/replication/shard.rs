@@ -20,7 +20,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::{
     admin::{comparison_state::Comparison, handoff_pacer::HandoffPacer},
-    config::NodeConfig,
+    config::{NodeConfig, RESEND_AFTER},
     replication::{
         catch_up::CatchUp,
         digest_queue::Digests,
@@ -42,6 +42,13 @@ use crate::{
         span::Span,
     },
 };
+
+/// Interval between heartbeats on a device's stream.
+const STREAM_HEARTBEAT: Duration = Duration::from_secs(1);
+/// Events queued in one device's stream before pushing pauses.
+const STREAM_QUEUE_MAX: usize = 64;
+/// Items in one outbox batch.
+const OUTBOX_BATCH_MAX: usize = 128;
 
 /// Bytes of state processed per tick. This takes a few milliseconds at most, and exceeds what is sent in one tick.
 pub(crate) const SNAPSHOT_STEP_BYTES: usize = 512 << 10;
@@ -166,10 +173,8 @@ impl Shard {
         epoch: u64,
         rng: ChaCha8Rng,
     ) -> Self {
-        let heartbeat = Duration::from_millis(config.timing.stream_heartbeat_ms);
-        let resend = Duration::from_millis(config.timing.outbox_resend_ms);
         let presence = Duration::from_millis(config.timing.presence_ms);
-        let streams = Streams::new(id, config.bounds.stream_queue, heartbeat, presence, rng);
+        let streams = Streams::new(id, STREAM_QUEUE_MAX, STREAM_HEARTBEAT, presence, rng);
         let streams = streams.with_bugs(config.inject_bug);
         Self {
             id,
@@ -191,9 +196,9 @@ impl Shard {
             streams,
             outbox: Outbox::new(
                 id,
-                config.bounds.outbox_batch,
+                OUTBOX_BATCH_MAX,
                 config.protections.fanout.then_some(config.bounds.outbox_bytes),
-                resend,
+                RESEND_AFTER,
             ),
             intake: BTreeMap::new(),
             failover: Failover::default(),

@@ -13,6 +13,7 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     admin::restore::is_restored_epoch,
+    config::STREAMS_MAX,
     protocol::Build,
     replication::shard::{PendingRead, Shard},
     serving::{
@@ -26,6 +27,9 @@ use crate::{
     state::Node,
     telemetry::entries::Parent,
 };
+
+/// Linearizable reads awaiting confirmation, per shard.
+const READS_MAX: usize = 4096;
 
 /// The target shard, route epoch and deadline of a call.
 #[derive(Clone, Copy)]
@@ -366,7 +370,7 @@ impl Node {
         }
         let (bound, waiting, what) = match proposes {
             true => (self.config.bounds.proposals_per_shard, shard.pending.len(), "proposals"),
-            false => (self.config.bounds.reads_per_shard, shard.reads(), "reads"),
+            false => (READS_MAX, shard.reads(), "reads"),
         };
         if waiting >= bound {
             let message = format!("{waiting} {what} are already pending on shard {}", target.shard);
@@ -485,7 +489,7 @@ impl Node {
 
     fn check_stream_limit(&self) -> Answer<()> {
         let streams: usize = self.shards.values().map(|shard| shard.streams.len()).sum();
-        if streams < self.config.bounds.streams {
+        if streams < STREAMS_MAX {
             return Ok(());
         }
         let message = format!("this node already has {streams} open streams");

@@ -37,6 +37,13 @@ use crate::{
     telemetry::metrics::CallMetrics,
 };
 
+/// Calls queued for the event loop. Excess calls are rejected.
+const CALLS_MAX: usize = 4096;
+/// Batches and bytes of peer messages queued for the event loop. Excess batches are dropped, but an empty queue accepts
+/// a batch of any size.
+const PEER_BATCHES_MAX: usize = 4096;
+const PEER_BYTES_MAX: usize = 64 << 20;
+
 /// Retry delay when the call queue is full: roughly the time needed to drain it.
 const RETRY_FULL: Duration = Duration::from_millis(200);
 
@@ -61,8 +68,8 @@ pub struct NodeHandle {
 /// [`crate::run`]. `clock` must be the one passed to `run`.
 #[must_use]
 pub fn channel(config: &NodeConfig, clock: Clock) -> (NodeHandle, Inbox) {
-    let (calls, calls_in) = mpsc::channel(config.bounds.inbox);
-    let (peers, peers_in) = mpsc::channel(config.bounds.peer_inbox);
+    let (calls, calls_in) = mpsc::channel(CALLS_MAX);
+    let (peers, peers_in) = mpsc::channel(PEER_BATCHES_MAX);
     let (stop, stop_in) = mpsc::channel(1);
     let refused = Arc::new(AtomicU64::new(0));
     let handle = NodeHandle {
@@ -73,14 +80,14 @@ pub fn channel(config: &NodeConfig, clock: Clock) -> (NodeHandle, Inbox) {
         speaks: config.versions.speaks(),
         refused: refused.clone(),
         dropped: Arc::default(),
-        peer_budget: ByteBudget::new(config.bounds.peer_inbox_bytes),
+        peer_budget: ByteBudget::new(PEER_BYTES_MAX),
         operations: CallMetrics::default(),
         seal: SessionSeal::new(config),
         verification_required: config.verification.required,
     };
     let inbox = Inbox {
         calls: calls_in,
-        calls_max: config.bounds.inbox,
+        calls_max: CALLS_MAX,
         peers: peers_in,
         stop: stop_in,
         refused,

@@ -163,7 +163,6 @@ impl Node {
         AdmissionStatus {
             per_second: self.config.capacity.per_second,
             queue_ms: u64::try_from(self.admission.work().as_millis()).unwrap_or(u64::MAX),
-            queue_ms_max: self.config.capacity.queue_ms,
             classes: classes.collect(),
             logins_per_second: self.logins.rate(now),
             login_limit: on.login_limit.then(|| self.logins.status(now)),

@@ -16,6 +16,11 @@ use crate::{
     telemetry::span::TraceContext,
 };
 
+/// Timeout for sending a code.
+const SEND_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum codes in flight. Further requests are rejected immediately.
+const IN_FLIGHT_MAX: usize = 1024;
+
 /// Retry delay while the provider is down.
 const RETRY_DOWN: Duration = Duration::from_secs(1);
 
@@ -35,8 +40,6 @@ pub(crate) struct CodeRequest {
 pub(crate) struct SmsProviderStub {
     delay: Duration,
     failing: bool,
-    timeout: Duration,
-    waiting_max: usize,
     rng: ChaCha8Rng,
     next: u64,
     /// Pending requests by completion time, with whether each will succeed.
@@ -47,9 +50,7 @@ impl SmsProviderStub {
     pub(crate) fn new(config: &Verification, rng: ChaCha8Rng) -> Self {
         Self {
             delay: Duration::from_millis(config.delay_ms),
-            failing: config.failing,
-            timeout: Duration::from_millis(config.patience_ms),
-            waiting_max: config.waiting_max,
+            failing: false,
             rng,
             next: 0,
             in_flight: BTreeMap::new(),
@@ -65,14 +66,14 @@ impl SmsProviderStub {
 
     /// Starts sending a code, or rejects the request if too many are pending.
     pub(crate) fn send_code(&mut self, request: CodeRequest, now: Duration) {
-        if self.in_flight.len() >= self.waiting_max {
+        if self.in_flight.len() >= IN_FLIGHT_MAX {
             let message = format!("{} verification codes are already being sent", self.in_flight.len());
             let refusal = Refusal::new(Reason::Overloaded, message).with_retry_after(RETRY_DOWN);
             return drop(request.to.send(Err(refusal)));
         }
         self.next += 1;
-        let succeeds = !self.failing && self.delay <= self.timeout;
-        let at = now + self.delay.min(self.timeout);
+        let succeeds = !self.failing && self.delay <= SEND_TIMEOUT;
+        let at = now + self.delay.min(SEND_TIMEOUT);
         self.in_flight.insert((at, self.next), (request, succeeds));
     }
 
@@ -96,7 +97,7 @@ impl SmsProviderStub {
             }
             let message = format!(
                 "the verification code was not delivered within {:?}",
-                self.timeout.min(self.delay)
+                SEND_TIMEOUT.min(self.delay)
             );
             drop(request.to.send(Err(
                 Refusal::new(Reason::VerificationDown, message).with_retry_after(RETRY_DOWN),
@@ -157,14 +158,15 @@ mod tests {
         let ms = Duration::from_millis;
         let mut provider = provider(&Verification {
             delay_ms: 60_000,
-            patience_ms: 1000,
-            waiting_max: 1,
             ..Verification::default()
         });
         let mut late = send_code(&mut provider, 0);
+        for _ in 1..IN_FLIGHT_MAX {
+            send_code(&mut provider, 0);
+        }
         let mut crowded = send_code(&mut provider, 0);
         assert_eq!(crowded.try_recv().unwrap().unwrap_err().reason, Reason::Overloaded);
-        assert!(provider.next_delivered(ms(1000)).is_none());
+        assert!(provider.next_delivered(SEND_TIMEOUT).is_none());
         assert_eq!(late.try_recv().unwrap().unwrap_err().reason, Reason::VerificationDown);
         drop(send_code(&mut provider, 2000));
         assert!(

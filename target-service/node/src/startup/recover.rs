@@ -17,12 +17,17 @@ use firedrill_proto::chat::v1::{ConfState, PlacementMap};
 
 use crate::{
     admin::placement_replica::PlacementReplica,
-    config::{NodeConfig, Timing},
+    config::{CATCH_UP_BYTES_MAX, NodeConfig, Timing},
     error::NodeError,
     replication::shard::Shard,
     serving::routes::{PLACEMENT, Routes, placement_nodes},
     startup::data_dir::{LOG_DIR, STATE_DIR, state_file},
 };
+
+/// Messages in flight per peer and shard.
+const INFLIGHT_MESSAGES: u32 = 16;
+/// Bytes of uncommitted proposals per shard.
+const UNCOMMITTED_BYTES_MAX: u64 = 16 << 20;
 
 /// Files of the newest known shard map and of the placement group's state.
 const MAP_FILE: &str = "state/placement-map";
@@ -288,9 +293,9 @@ pub(crate) fn tuning(config: &NodeConfig) -> Tuning {
     Tuning {
         heartbeat_ticks: ticks(heartbeat_ms),
         election_ticks: least..ticks(election_ms_max).max(least + 1),
-        inflight_messages: config.bounds.inflight_messages,
-        message_bytes: config.bounds.message_bytes,
-        uncommitted_bytes: config.bounds.uncommitted_bytes,
+        inflight_messages: INFLIGHT_MESSAGES as usize,
+        message_bytes: CATCH_UP_BYTES_MAX / u64::from(INFLIGHT_MESSAGES),
+        uncommitted_bytes: UNCOMMITTED_BYTES_MAX,
         snapshot_ticks: ticks(4 * election_ms_max) as u64,
     }
 }

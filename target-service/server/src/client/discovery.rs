@@ -148,6 +148,5 @@ fn answer_from_wire(answer: ResolveResponse) -> Answer {
     Answer {
         endpoints: answer.endpoints.into_iter().map(endpoint).collect(),
         ttl: Duration::from_millis(answer.ttl_ms).min(TTL_MAX),
-        last_known: answer.last_known,
     }
 }

@@ -10,7 +10,7 @@ use chat_state::env::Clock;
 use super::{
     CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient, UnknownCause, propagation::Propagation,
 };
-use crate::discovery::{GatewayEndpoint, Lookup, Resolver, ResolverOptions};
+use crate::discovery::{GatewayEndpoint, Lookup, Resolver};
 
 /// The node id under which a gateway is stored in its client's channels.
 const GATEWAY: u64 = 1;
@@ -40,18 +40,12 @@ pub struct GatewayPool {
 impl GatewayPool {
     /// Creates a pool for clients in `zone`.
     #[must_use]
-    pub fn new(
-        discovery: DiscoveryServiceClient,
-        zone: &str,
-        resolver_options: ResolverOptions,
-        options: ChannelOptions,
-        clock: Clock,
-    ) -> Self {
+    pub fn new(discovery: DiscoveryServiceClient, zone: &str, options: ChannelOptions, clock: Clock) -> Self {
         Self {
             discovery,
             clock,
             options,
-            resolver: Arc::new(Mutex::new(Resolver::new(zone, resolver_options))),
+            resolver: Arc::new(Mutex::new(Resolver::new(zone))),
             query_lock: Arc::default(),
             clients: Arc::default(),
             address_map: Arc::default(),

@@ -21,10 +21,10 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use health::{Announcement, HealthRule, ParseHealthRuleError, Publisher, PublisherOptions};
+pub use health::{Announcement, HealthRule, Publisher, PublisherOptions};
 pub use queue::QueryQueue;
 pub use readmission::Readmission;
-pub use resolver::{Lookup, Resolver, ResolverOptions};
+pub use resolver::{Lookup, Resolver};
 pub use table::{DiscoveryCounts, DiscoveryOptions, DiscoveryTable, Override, PublishError};
 
 use std::time::Duration;
@@ -64,6 +64,4 @@ pub struct Answer {
     pub endpoints: Vec<GatewayEndpoint>,
     /// How long the answer may be cached.
     pub ttl: Duration,
-    /// Whether all leases have expired and these are the last known endpoints.
-    pub last_known: bool,
 }

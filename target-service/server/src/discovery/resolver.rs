@@ -6,29 +6,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Answer, GatewayEndpoint};
 
-/// Cache settings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ResolverOptions {
-    /// Upper limit applied to the TTL of any answer.
-    pub ttl_max: Duration,
-    /// How long a failed query is cached.
-    pub failure_ttl: Duration,
-    /// Keep using the previous endpoints while queries fail. An empty answer still replaces them.
-    pub serve_stale: bool,
-    /// How long an endpoint that failed is ranked last.
-    pub avoid_for: Duration,
-}
-
-impl Default for ResolverOptions {
-    fn default() -> Self {
-        Self {
-            ttl_max: Duration::from_secs(3600),
-            failure_ttl: Duration::from_secs(1),
-            serve_stale: false,
-            avoid_for: Duration::from_secs(2),
-        }
-    }
-}
+/// Upper limit applied to the TTL of any answer.
+const TTL_MAX: Duration = Duration::from_secs(3600);
+/// How long a failed query is cached.
+const FAILURE_TTL: Duration = Duration::from_secs(1);
+/// How long an endpoint that failed is ranked last.
+const AVOID_FOR: Duration = Duration::from_secs(2);
 
 /// The result of a cache lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +31,6 @@ pub enum Lookup {
 #[derive(Clone, Debug)]
 pub struct Resolver {
     zone: String,
-    options: ResolverOptions,
     endpoints: Vec<GatewayEndpoint>,
     /// When the cache entry expires. `None` before the first query.
     until: Option<Duration>,
@@ -59,10 +41,9 @@ pub struct Resolver {
 impl Resolver {
     /// Creates an empty cache for clients in `zone`.
     #[must_use]
-    pub fn new(zone: &str, options: ResolverOptions) -> Self {
+    pub fn new(zone: &str) -> Self {
         Self {
             zone: zone.to_owned(),
-            options,
             endpoints: Vec::new(),
             until: None,
             failed: BTreeMap::new(),
@@ -97,7 +78,7 @@ impl Resolver {
     /// Caches an answer.
     pub fn record_answer(&mut self, answer: Answer, now: Duration) {
         self.query_count += 1;
-        self.until = Some(now + answer.ttl.min(self.options.ttl_max));
+        self.until = Some(now + answer.ttl.min(TTL_MAX));
         self.endpoints = answer.endpoints;
         let endpoints = &self.endpoints;
         self.failed
@@ -107,16 +88,14 @@ impl Resolver {
     /// Caches a failed query.
     pub fn record_no_answer(&mut self, now: Duration) {
         self.query_count += 1;
-        self.until = Some(now + self.options.failure_ttl);
-        if !self.options.serve_stale {
-            self.endpoints.clear();
-        }
+        self.until = Some(now + FAILURE_TTL);
+        self.endpoints.clear();
     }
 
     /// Records that a connection to gateway `name` failed.
     pub fn mark_failed(&mut self, name: &str, now: Duration) {
         if self.endpoints.iter().any(|endpoint| endpoint.name == name) {
-            self.failed.insert(name.to_owned(), now + self.options.avoid_for);
+            self.failed.insert(name.to_owned(), now + AVOID_FOR);
         }
     }
 

@@ -15,9 +15,6 @@ pub struct DiscoveryOptions {
     pub ttl: Duration,
     /// TTL of an empty answer.
     pub negative_ttl: Duration,
-    /// If all leases have expired, return the expired endpoints instead of an empty answer. Gateways that withdrew are
-    /// excluded.
-    pub keep_last: bool,
     /// Maximum number of records, including expired ones.
     pub names_max: usize,
     /// Maximum lease duration.
@@ -29,7 +26,6 @@ impl Default for DiscoveryOptions {
         Self {
             ttl: Duration::from_secs(10),
             negative_ttl: Duration::from_secs(5),
-            keep_last: false,
             names_max: 1024,
             lease_max: Duration::from_secs(3600),
         }
@@ -236,7 +232,7 @@ impl DiscoveryTable {
     /// Returns what [`DiscoveryTable::resolve`] would, without counting a query.
     #[must_use]
     pub fn peek(&self, now: Duration) -> Answer {
-        let (mut endpoints, last_known) = self.current_endpoints(now);
+        let mut endpoints = self.current_endpoints(now);
         match self.active_override(now) {
             None | Some(Override::Ttl(_)) => {}
             Some(Override::Empty) => endpoints.clear(),
@@ -255,32 +251,19 @@ impl DiscoveryTable {
         } else {
             self.options.ttl
         };
-        Answer {
-            endpoints,
-            ttl,
-            last_known,
-        }
+        Answer { endpoints, ttl }
     }
 
-    /// Returns the healthy leased endpoints, or all leased ones if none is healthy. With `keep_last`, falls back to the
-    /// expired ones and sets the flag.
-    fn current_endpoints(&self, now: Duration) -> (Vec<GatewayEndpoint>, bool) {
-        let live = |held: &&Record| held.expires.is_some_and(|expires| now < expires);
-        let endpoints = |keep: &dyn Fn(&&Record) -> bool| -> Vec<GatewayEndpoint> {
-            let held = self.held.values().filter(|held| keep(held));
-            held.map(|held| held.endpoint.clone()).collect()
+    /// Returns the healthy leased endpoints, or all leased ones if none is healthy.
+    fn current_endpoints(&self, now: Duration) -> Vec<GatewayEndpoint> {
+        let live = || {
+            self.held
+                .values()
+                .filter(|held| held.expires.is_some_and(|expires| now < expires))
         };
-        let healthy = endpoints(&|held| live(held) && held.healthy);
-        if !healthy.is_empty() {
-            return (healthy, false);
-        }
-        let any = endpoints(&live);
-        if !any.is_empty() || !self.options.keep_last {
-            return (any, false);
-        }
-        let last = endpoints(&|held| held.expires.is_some());
-        let last_known = !last.is_empty();
-        (last, last_known)
+        let any_healthy = live().any(|held| held.healthy);
+        let listed = live().filter(|held| held.healthy || !any_healthy);
+        listed.map(|held| held.endpoint.clone()).collect()
     }
 
     /// Returns the active override.
@@ -296,7 +279,7 @@ impl DiscoveryTable {
         let is_renewal =
             active_override == Some(Override::Stale) && self.active_override(now) == Some(&Override::Stale);
         if !is_renewal {
-            self.frozen = self.current_endpoints(now).0;
+            self.frozen = self.current_endpoints(now);
         }
         self.overridden = active_override.map(|active_override| (active_override, until));
     }

@@ -21,11 +21,10 @@ fn publication_of(name: &str, zone: &str, generation: u64) -> Publication {
     }
 }
 
-fn table(keep_last: bool) -> DiscoveryTable {
+fn table() -> DiscoveryTable {
     DiscoveryTable::new(DiscoveryOptions {
         ttl: at(500),
         negative_ttl: at(200),
-        keep_last,
         names_max: 4,
         ..DiscoveryOptions::default()
     })
@@ -44,7 +43,7 @@ fn first(lookup: &Lookup) -> &str {
 
 #[test]
 fn lease_expires_unless_renewed() {
-    let mut table = table(false);
+    let mut table = table();
     table.publish(&publication_of("a", "x", 1), at(0)).unwrap();
     table.publish(&publication_of("b", "x", 1), at(0)).unwrap();
     table.publish(&publication_of("a", "x", 1), at(900)).unwrap();
@@ -57,7 +56,7 @@ fn lease_expires_unless_renewed() {
 
 #[test]
 fn stale_generation_cannot_publish_or_withdraw() {
-    let mut table = table(false);
+    let mut table = table();
     table.publish(&publication_of("a", "x", 7), at(0)).unwrap();
     let stale = table.withdraw("a", 6).unwrap_err();
     assert!(stale.to_string().contains("generation 7"), "{stale}");
@@ -73,7 +72,7 @@ fn stale_generation_cannot_publish_or_withdraw() {
 
 #[test]
 fn rejects_invalid_or_excess_publications() {
-    let mut table = table(false);
+    let mut table = table();
     let wrong = [
         Publication {
             name: String::new(),
@@ -107,7 +106,7 @@ fn rejects_invalid_or_excess_publications() {
 
 #[test]
 fn unhealthy_gateways_are_only_a_fallback() {
-    let mut table = table(false);
+    let mut table = table();
     let sick = |name| Publication {
         healthy: false,
         ..publication_of(name, "x", 1)
@@ -120,19 +119,8 @@ fn unhealthy_gateways_are_only_a_fallback() {
 }
 
 #[test]
-fn keep_last_returns_expired_but_not_withdrawn() {
-    let mut table = table(true);
-    table.publish(&publication_of("a", "x", 1), at(0)).unwrap();
-    table.publish(&publication_of("b", "x", 1), at(0)).unwrap();
-    table.withdraw("b", 1).unwrap();
-    let answer = table.resolve(at(60_000));
-    assert_eq!((names(&answer), answer.last_known), (vec!["a"], true));
-    assert_eq!(table.live(at(60_000)), 0);
-}
-
-#[test]
 fn overrides_expire() {
-    let mut table = table(false);
+    let mut table = table();
     table.publish(&publication_of("a", "x", 1), at(0)).unwrap();
     table.set_override(Some(Override::Empty), at(100), at(10));
     assert!(table.peek(at(99)).endpoints.is_empty());
@@ -159,14 +147,8 @@ fn overrides_expire() {
 
 #[test]
 fn caches_normal_empty_and_failed_answers() {
-    let mut table = table(false);
-    let mut cache = Resolver::new(
-        "x",
-        ResolverOptions {
-            failure_ttl: at(50),
-            ..ResolverOptions::default()
-        },
-    );
+    let mut table = table();
+    let mut cache = Resolver::new("x");
     assert_eq!(cache.lookup(0, at(0)), Lookup::Miss);
     cache.record_answer(table.resolve(at(0)), at(0));
     // The gateway registers just after the query and stays invisible for the negative TTL.
@@ -179,34 +161,18 @@ fn caches_normal_empty_and_failed_answers() {
     assert_eq!(first(&cache.lookup(0, at(699))), "a");
     assert_eq!(cache.lookup(0, at(700)), Lookup::Miss);
     cache.record_no_answer(at(700));
-    assert_eq!(cache.lookup(0, at(749)), Lookup::Unavailable { until: at(750) });
-    assert_eq!(cache.lookup(0, at(750)), Lookup::Miss);
+    assert_eq!(cache.lookup(0, at(1699)), Lookup::Unavailable { until: at(1700) });
+    assert_eq!(cache.lookup(0, at(1700)), Lookup::Miss);
     assert_eq!(cache.query_count(), 3);
 }
 
 #[test]
-fn serve_stale_survives_failure_but_not_empty_answer() {
-    let options = ResolverOptions {
-        serve_stale: true,
-        ..ResolverOptions::default()
-    };
-    let mut cache = Resolver::new("x", options);
-    let mut table = table(false);
-    table.publish(&publication_of("a", "x", 1), at(0)).unwrap();
-    cache.record_answer(table.resolve(at(0)), at(0));
-    cache.record_no_answer(at(500));
-    assert_eq!(first(&cache.lookup(0, at(501))), "a");
-    cache.record_answer(table.resolve(at(2000)), at(2000));
-    assert!(matches!(cache.lookup(0, at(2001)), Lookup::Unavailable { .. }));
-}
-
-#[test]
 fn prefers_own_zone_and_fails_over() {
-    let mut table = table(false);
+    let mut table = table();
     for (name, zone) in [("a1", "a"), ("a2", "a"), ("b1", "b")] {
         table.publish(&publication_of(name, zone, 1), at(0)).unwrap();
     }
-    let mut cache = Resolver::new("b", ResolverOptions::default());
+    let mut cache = Resolver::new("b");
     cache.record_answer(table.resolve(at(0)), at(0));
     assert!((0..50).all(|lane| first(&cache.lookup(lane, at(1))) == "b1"));
     cache.mark_failed("b1", at(1));
@@ -225,17 +191,16 @@ fn prefers_own_zone_and_fails_over() {
 }
 
 /// Simulates one gateway for a minute in 100 ms steps. The store is unreachable from 10 s to 30 s.
-fn simulate_minute(rule: HealthRule, name: &str, readmit_over: Duration) -> Vec<(u64, Announcement)> {
+fn simulate_minute(rule: HealthRule) -> Vec<(u64, Announcement)> {
     let options = PublisherOptions {
         rule,
-        readmit_over,
         ..PublisherOptions::default()
     };
-    let mut publisher = Publisher::new(name, options);
+    let mut publisher = Publisher::new(options);
     let mut announcements = Vec::new();
     for tick in 0..600 {
         let (ms, now) = (tick * 100, at(tick * 100));
-        publisher.record_probe(!(10_000..30_000).contains(&ms), now);
+        publisher.record_probe(!(10_000..30_000).contains(&ms));
         if let Some(announcement) = publisher.announcement(now) {
             announcements.push((ms, announcement));
             publisher.record_accepted(announcement, now);
@@ -246,7 +211,7 @@ fn simulate_minute(rule: HealthRule, name: &str, readmit_over: Duration) -> Vec<
 
 #[test]
 fn rule_on_withdraws_while_store_is_unreachable() {
-    let announcements = simulate_minute(HealthRule::On, "a", Duration::ZERO);
+    let announcements = simulate_minute(HealthRule::On);
     let withdrawn: Vec<u64> = announcements
         .iter()
         .filter(|(_, announcement)| *announcement == Announcement::Withdraw)
@@ -264,7 +229,7 @@ fn rule_on_withdraws_while_store_is_unreachable() {
 #[test]
 fn off_and_fail_static_never_withdraw() {
     for (rule, sick) in [(HealthRule::Off, true), (HealthRule::FailStatic, false)] {
-        let announcements = simulate_minute(rule, "a", Duration::ZERO);
+        let announcements = simulate_minute(rule);
         assert!(
             announcements
                 .iter()
@@ -284,27 +249,10 @@ fn off_and_fail_static_never_withdraw() {
 }
 
 #[test]
-fn gateway_return_is_staggered_by_name() {
-    let over = at(20_000);
-    let back = |name: &str| {
-        simulate_minute(HealthRule::On, name, over)
-            .into_iter()
-            .find(|(ms, _)| *ms > 10_200)
-            .unwrap()
-            .0
-    };
-    let mut times: Vec<u64> = (0..10).map(|i| back(&format!("gw{i}"))).collect();
-    assert!(times.iter().all(|ms| (30_100..=50_200).contains(ms)), "{times:?}");
-    assert_eq!(back("gw3"), times[3]);
-    times.sort_unstable();
-    assert!(times[9] - times[0] > 5000, "too little spread: {times:?}");
-}
-
-#[test]
 fn unaccepted_announcement_is_retried_at_bounded_rate() {
-    let mut publisher = Publisher::new("a", PublisherOptions::default());
-    publisher.record_probe(true, at(0));
-    publisher.record_probe(true, at(0));
+    let mut publisher = Publisher::new(PublisherOptions::default());
+    publisher.record_probe(true);
+    publisher.record_probe(true);
     let publication_of = (0..3000).filter(|ms| publisher.announcement(at(*ms)).is_some()).count();
     assert_eq!(publication_of, 4, "every 750 ms");
 }
@@ -317,24 +265,23 @@ fn only_rule_on_causes_total_discovery_outage() {
         (HealthRule::Off, false),
         (HealthRule::FailStatic, false),
     ] {
-        let mut table = table(false);
+        let mut table = table();
         let mut gateways: Vec<_> = (0..4)
             .map(|i| {
                 let options = PublisherOptions {
                     rule,
                     renew_every: at(300),
-                    ..PublisherOptions::default()
                 };
-                (format!("gw{i}"), Publisher::new(&format!("gw{i}"), options))
+                (format!("gw{i}"), Publisher::new(options))
             })
             .collect();
-        let mut cache = Resolver::new("x", ResolverOptions::default());
+        let mut cache = Resolver::new("x");
         let (mut dark_from, mut dark_to) = (None, None);
         for tick in 0..400_u64 {
             let now = at(tick * 50);
             let cut = (5000..12_000).contains(&(tick * 50));
             for (name, publisher) in &mut gateways {
-                publisher.record_probe(!cut, now);
+                publisher.record_probe(!cut);
                 let Some(announcement) = publisher.announcement(now) else {
                     continue;
                 };
@@ -379,7 +326,7 @@ proptest! {
     fn table_matches_reference_model(
         acts in proptest::collection::vec((0_u8..3, 0_usize..3, 1_u64..4, 1_u64..400, any::<bool>()), 1..60),
     ) {
-        let mut table = table(false);
+        let mut table = table();
         let mut model: std::collections::BTreeMap<String, (u64, Option<Duration>)> = std::collections::BTreeMap::new();
         let mut now = Duration::ZERO;
         for (kind, gateway, generation, delay_ms, healthy) in acts {
@@ -409,7 +356,7 @@ proptest! {
     fn cache_queries_once_per_ttl(
         steps in proptest::collection::vec((1_u64..300, 0_u8..3), 1..80),
     ) {
-        let mut cache = Resolver::new("x", ResolverOptions { failure_ttl: at(100), ..ResolverOptions::default() });
+        let mut cache = Resolver::new("x");
         let endpoint = GatewayEndpoint { name: "a".to_owned(), zone: String::new(), address: "a:1".to_owned() };
         let (mut now, mut until) = (Duration::ZERO, None);
         for (delay_ms, kind) in steps {
@@ -419,10 +366,10 @@ proptest! {
             if !fresh {
                 match kind {
                     0 => cache.record_no_answer(now),
-                    1 => cache.record_answer(Answer { endpoints: vec![], ttl: at(200), last_known: false }, now),
-                    _ => cache.record_answer(Answer { endpoints: vec![endpoint.clone()], ttl: at(400), last_known: false }, now),
+                    1 => cache.record_answer(Answer { endpoints: vec![], ttl: at(200) }, now),
+                    _ => cache.record_answer(Answer { endpoints: vec![endpoint.clone()], ttl: at(400) }, now),
                 }
-                until = Some(now + [at(100), at(200), at(400)][usize::from(kind)]);
+                until = Some(now + [at(1000), at(200), at(400)][usize::from(kind)]);
                 let holds = matches!(cache.lookup(1, now), Lookup::Endpoints(_));
                 prop_assert_eq!(holds, kind == 2);
             }

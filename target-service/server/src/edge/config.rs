@@ -10,6 +10,8 @@ use crate::{
     statuspage::{BoardOptions, Rule},
 };
 
+/// Maximum number of device streams on a gateway. Further ones are refused.
+pub(super) const SESSIONS_MAX: usize = 100_000;
 /// Maximum number of registry members per process.
 const MEMBERS_MAX: u32 = 64;
 /// Maximum value of any duration setting, in milliseconds (one day).
@@ -78,8 +80,6 @@ pub struct RegistryConfig {
     pub queue: usize,
     /// Interval between a member's gossip rounds.
     pub round_ms: u64,
-    /// Number of full session-set copies that each member may process per round. It limits the registry's CPU use.
-    pub copies: u32,
 }
 
 impl Default for RegistryConfig {
@@ -89,7 +89,6 @@ impl Default for RegistryConfig {
             members: 4,
             queue: 4096,
             round_ms: 50,
-            copies: 80,
         }
     }
 }
@@ -107,9 +106,6 @@ pub struct GatewayConfig {
     pub client_listen: SocketAddr,
     /// Listen address for other gateways and for status queries.
     pub peer_listen: SocketAddr,
-    /// The address that clients dial (`host:port`). Defaults to `client_listen`.
-    #[serde(default)]
-    pub advertise: Option<String>,
     /// Address of the discovery service (`host:port`). Without it, the gateway does not register.
     #[serde(default)]
     pub directory: Option<String>,
@@ -125,18 +121,9 @@ pub struct GatewayConfig {
     /// Interval between store probes, and the timeout of each.
     #[serde(default = "probe_ms")]
     pub probe_ms: u64,
-    /// Period over which withdrawn gateways stagger their return after a store outage.
-    #[serde(default)]
-    pub readmit_over_ms: u64,
     /// Period over which users are readmitted after a store outage. 0 admits all at once.
     #[serde(default)]
     pub admit_over_ms: u64,
-    /// Maximum number of device streams. Further ones are refused.
-    #[serde(default = "sessions_max")]
-    pub sessions_max: usize,
-    /// Upper limit on a call's timeout, regardless of the caller's deadline.
-    #[serde(default = "call_ms_max")]
-    pub call_ms_max: u64,
     /// Idle timeout of a stream from a node. Nodes send a heartbeat every second.
     #[serde(default = "silence_ms_max")]
     pub silence_ms_max: u64,
@@ -159,12 +146,6 @@ const fn lease_ms() -> u64 {
 const fn probe_ms() -> u64 {
     500
 }
-const fn sessions_max() -> usize {
-    100_000
-}
-const fn call_ms_max() -> u64 {
-    10_000
-}
 const fn silence_ms_max() -> u64 {
     4_000
 }
@@ -174,10 +155,8 @@ impl GatewayConfig {
         check_durations(&[
             ("lease_ms", self.lease_ms),
             ("probe_ms", self.probe_ms),
-            ("call_ms_max", self.call_ms_max),
             ("silence_ms_max", self.silence_ms_max),
             ("registry.round_ms", self.registry.round_ms),
-            ("readmit_over_ms", self.readmit_over_ms.max(1)),
             ("admit_over_ms", self.admit_over_ms.max(1)),
         ])?;
         if self.name.is_empty() {
@@ -195,12 +174,6 @@ impl GatewayConfig {
         }
         if self.registry.queue == 0 {
             return Err(ConfigError::Zero("registry.queue"));
-        }
-        if self.registry.copies == 0 {
-            return Err(ConfigError::Zero("registry.copies"));
-        }
-        if self.sessions_max == 0 {
-            return Err(ConfigError::Zero("sessions_max"));
         }
         Ok(())
     }
@@ -234,8 +207,6 @@ impl GatewayConfig {
         PublisherOptions {
             rule: self.health_rule,
             renew_every: Duration::from_millis(self.lease_ms) / 3,
-            readmit_over: Duration::from_millis(self.readmit_over_ms),
-            ..PublisherOptions::default()
         }
     }
 }
@@ -252,15 +223,9 @@ pub struct DiscoveryConfig {
     /// TTL of an empty answer.
     #[serde(default = "negative_ttl_ms")]
     pub negative_ttl_ms: u64,
-    /// If all leases have expired, return the expired endpoints instead of an empty answer.
-    #[serde(default)]
-    pub keep_last: bool,
     /// Queries answered per second, over all services. Unlimited by default.
     #[serde(default)]
     pub answers_per_second: Option<NonZeroU32>,
-    /// Maximum queueing delay of a query. One that would wait longer is refused.
-    #[serde(default = "queue_ms")]
-    pub queue_ms: u64,
     /// Additional services that share this discovery service, by name.
     #[serde(default)]
     pub guests: BTreeMap<String, GuestConfig>,
@@ -278,9 +243,6 @@ pub struct GuestConfig {
     pub negative_ttl_ms: u64,
 }
 
-const fn queue_ms() -> u64 {
-    1_000
-}
 const fn ttl_ms() -> u64 {
     10_000
 }
@@ -299,11 +261,7 @@ impl DiscoveryConfig {
                 (&format!("guests.{name}.negative_ttl_ms"), guest.negative_ttl_ms),
             ])?;
         }
-        check_durations(&[
-            ("ttl_ms", self.ttl_ms),
-            ("negative_ttl_ms", self.negative_ttl_ms),
-            ("queue_ms", self.queue_ms),
-        ])
+        check_durations(&[("ttl_ms", self.ttl_ms), ("negative_ttl_ms", self.negative_ttl_ms)])
     }
 
     /// Parses and validates TOML text.
@@ -320,7 +278,6 @@ impl DiscoveryConfig {
         let options = |ttl_ms, negative_ttl_ms| DiscoveryOptions {
             ttl: Duration::from_millis(ttl_ms),
             negative_ttl: Duration::from_millis(negative_ttl_ms),
-            keep_last: self.keep_last,
             ..DiscoveryOptions::default()
         };
         let primary = ("", options(self.ttl_ms, self.negative_ttl_ms));
@@ -361,19 +318,14 @@ pub struct PageConfig {
     #[serde(default = "hold_ms")]
     pub hold_ms: u64,
     /// Largest backlog that still counts as healthy.
-    #[serde(default = "backlog_calm")]
-    pub backlog_calm: u64,
-    /// An otherwise unused phone number for the canary account, which sends messages to itself. Without it, the page
-    /// only reads and cannot detect that sends fail.
-    #[serde(default)]
-    pub phone: Option<String>,
+    #[serde(default = "backlog_threshold")]
+    pub backlog_threshold: u64,
     /// Directory in which the page persists its session baseline. Without it, a page that starts during an outage takes
     /// the current session count as the baseline.
     #[serde(default)]
     pub data_dir: Option<std::path::PathBuf>,
-    /// Injected bug. With `false-all-clear`, the page reports an all-clear as soon as every process answers. Requires a
-    /// build with injected bugs.
-    #[serde(default, alias = "plant")]
+    /// Injected bug. With `false-all-clear`, the page reports an all-clear as soon as every process answers.
+    #[serde(default)]
     pub inject_bug: Option<String>,
 }
 
@@ -389,7 +341,7 @@ const fn fresh_ms() -> u64 {
 const fn hold_ms() -> u64 {
     2_000
 }
-const fn backlog_calm() -> u64 {
+const fn backlog_threshold() -> u64 {
     50
 }
 
@@ -434,7 +386,7 @@ impl PageConfig {
         BoardOptions {
             fresh_for: Duration::from_millis(self.fresh_ms),
             hold: Duration::from_millis(self.hold_ms),
-            backlog_threshold: self.backlog_calm,
+            backlog_threshold: self.backlog_threshold,
             rule: self.rule(),
             ..BoardOptions::default()
         }

@@ -21,6 +21,8 @@ use crate::{
 
 /// Maximum duration of an override, which bounds how long a fault can outlive its injector.
 const OVERRIDE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Maximum queueing delay of a query. One that would wait longer is refused.
+const QUERY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Maximum request size, in bytes.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of HTTP/2 streams per connection.
@@ -39,10 +41,9 @@ pub async fn serve_discovery(
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter.set_service_status(SERVICE_NAME, ServingStatus::Serving).await;
     let empty = |(name, options): (&str, _)| (name.to_owned(), Mutex::new(DiscoveryTable::new(options)));
-    let wait_max = Duration::from_millis(config.queue_ms);
     let handler = DiscoveryService {
         services: config.services().map(empty).collect(),
-        queue: Mutex::new(QueryQueue::new(config.answers_per_second, wait_max)),
+        queue: Mutex::new(QueryQueue::new(config.answers_per_second, QUERY_WAIT_MAX)),
         clock,
     };
     let server = Server::builder()
@@ -79,7 +80,6 @@ impl DiscoveryService {
         Ok(Response::new(ResolveResponse {
             endpoints: answer.endpoints.into_iter().map(endpoint).collect(),
             ttl_ms: millis(answer.ttl),
-            last_known: answer.last_known,
         }))
     }
 
@@ -168,7 +168,7 @@ impl Discovery for DiscoveryService {
         };
         if active_override.is_some() && (duration.is_zero() || duration > OVERRIDE_MAX) {
             return Err(Status::invalid_argument(format!(
-                "for_ms is {}, but must be from 1 to {} ms",
+                "duration_ms is {}, but must be from 1 to {} ms",
                 request.duration_ms,
                 OVERRIDE_MAX.as_millis()
             )));

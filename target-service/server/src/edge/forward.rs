@@ -32,12 +32,14 @@ use firedrill_proto::chat::v1::{
 use tokio::sync::{mpsc, watch};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{VERSION, lock, registry::Registry, signalled};
+use super::{VERSION, config::SESSIONS_MAX, lock, registry::Registry, signalled};
 use crate::{
     client::{Attempt, CallError, Client, StreamEnd, Subscription as Upstream},
     discovery::Readmission,
 };
 
+/// Upper limit on a call's timeout, regardless of the caller's deadline.
+const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of attempts per call, including redirects.
 const ATTEMPTS_MAX: u32 = 3;
 /// Retry delay for an unreachable store. An election is normally over by then.
@@ -53,11 +55,9 @@ pub(super) struct Forwarder {
     pub(super) registry: Registry,
     pub(super) clock: Clock,
     pub(super) zone: String,
-    pub(super) call_max: Duration,
     pub(super) sessions: Arc<AtomicUsize>,
     /// Staggers admission after a store outage.
     pub(super) readmission: Arc<Mutex<Readmission>>,
-    pub(super) sessions_max: usize,
     pub(super) lane: AtomicU64,
     /// Set when the gateway shuts down.
     pub(super) closing: watch::Receiver<bool>,
@@ -119,7 +119,7 @@ impl Forwarder {
         F: Future<Output = Attempt<T>>,
     {
         self.admit(user_id)?;
-        let timeout = call.timeout.unwrap_or(self.call_max).min(self.call_max);
+        let timeout = call.timeout.unwrap_or(CALL_TIMEOUT_MAX).min(CALL_TIMEOUT_MAX);
         let deadline = self.clock.now() + timeout;
         let lane = self.lane.fetch_add(1, Ordering::Relaxed);
         let mut last_error = CallError::NotSent("the deadline had passed".to_owned());
@@ -158,10 +158,10 @@ impl Forwarder {
     fn place(&self) -> Answer<SessionSlot> {
         let in_use = self.sessions.fetch_add(1, Ordering::Relaxed);
         let place = SessionSlot(self.sessions.clone());
-        if in_use < self.sessions_max {
+        if in_use < SESSIONS_MAX {
             return Ok(place);
         }
-        let full = format!("the gateway is at its limit of {} sessions", self.sessions_max);
+        let full = format!("the gateway is at its limit of {SESSIONS_MAX} sessions");
         Err(Refusal::new(Reason::Overloaded, full).with_retry_after(RETRY_FULL))
     }
 }
@@ -323,7 +323,7 @@ impl ClientApi for Forwarder {
     }
 
     async fn routes(&self, _: RoutesRequest, call: Call) -> Answer<RoutesResponse> {
-        let timeout = call.timeout.unwrap_or(self.call_max).min(self.call_max);
+        let timeout = call.timeout.unwrap_or(CALL_TIMEOUT_MAX).min(CALL_TIMEOUT_MAX);
         // Rotate the first node, so that a frozen one cannot block every request.
         let lane = self.lane.fetch_add(1, Ordering::Relaxed);
         let store = self.store.on_lane(lane).with_timeout(timeout);
@@ -338,7 +338,7 @@ impl ClientApi for Forwarder {
             uptime_ms: u64::try_from(self.clock.now().as_millis()).unwrap_or(u64::MAX),
             queues: Some(QueueStatus {
                 streams: self.sessions.load(Ordering::Relaxed) as u64,
-                streams_max: self.sessions_max as u64,
+                streams_max: SESSIONS_MAX as u64,
                 ..QueueStatus::default()
             }),
             ..StatusResponse::default()

@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status, service::Routes, transport::Server};
 
 use super::{
     GatewayConfig, VERSION,
+    config::SESSIONS_MAX,
     forward::Forwarder,
     lock,
     publish::{RegistrationState, keep_published},
@@ -68,11 +69,10 @@ pub async fn serve_gateway(
     let registration = Arc::new(Mutex::new(RegistrationState::default()));
     let readmission = Readmission::over(Duration::from_millis(config.admit_over_ms));
     let readmission = Arc::new(Mutex::new(readmission));
-    let advertised = config.advertise.clone();
     let publication = Publication {
         name: config.name.clone(),
         zone: config.zone.clone(),
-        address: advertised.map_or_else(|| clients.local_addr().map(|at| at.to_string()), Ok)?,
+        address: clients.local_addr()?.to_string(),
         generation,
         lease: Duration::from_millis(config.lease_ms),
         healthy: true,
@@ -80,7 +80,7 @@ pub async fn serve_gateway(
     let publishing = tokio::spawn(host::task(keep_published(
         store.clone(),
         discovery.clone(),
-        Publisher::new(&config.name, config.publisher_options()),
+        Publisher::new(config.publisher_options()),
         publication,
         Duration::from_millis(config.probe_ms),
         clock.clone(),
@@ -93,10 +93,8 @@ pub async fn serve_gateway(
         registry: registry.clone(),
         clock: clock.clone(),
         zone: config.zone.clone(),
-        call_max: Duration::from_millis(config.call_ms_max),
         sessions: sessions.clone(),
         readmission,
-        sessions_max: config.sessions_max,
         lane: AtomicU64::new(0),
         closing: closing.clone(),
     });
@@ -187,7 +185,7 @@ impl Gateway for PeerServices {
             zone: self.config.zone.clone(),
             version: VERSION.to_owned(),
             sessions: self.sessions.load(Ordering::Relaxed) as u64,
-            sessions_max: self.config.sessions_max as u64,
+            sessions_max: SESSIONS_MAX as u64,
             reaches_store: registration.store_reachable,
             health_rule: self.config.health_rule.as_str().to_owned(),
             published: registration.published,

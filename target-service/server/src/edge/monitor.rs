@@ -17,11 +17,13 @@ use tonic::transport::{Channel, Endpoint};
 use super::{PageConfig, baseline::Baseline, lock};
 use crate::{
     client::{Attempt, CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient, GatewayPool, Router},
-    discovery::{GatewayEndpoint, ResolverOptions},
+    discovery::GatewayEndpoint,
     grpc::Connector,
     statuspage::{PollError, StatusBoard},
 };
 
+/// Phone number of the canary account, which no load uses.
+const PHONE: &str = "+997000000002";
 /// Device id of the canary account.
 const DEVICE: u32 = 1;
 /// Candidate group ids to try per shard. Far more than needed to hit a shard's last remaining slot.
@@ -42,7 +44,7 @@ pub(super) struct Monitor {
     gateway_pool: Option<GatewayPool>,
     /// Changes every round, so that no single gateway determines the result.
     lane: u64,
-    canary: Option<Canary>,
+    canary: Canary,
     /// The highest shard map epoch that a node has reported.
     epoch: u64,
 }
@@ -50,7 +52,6 @@ pub(super) struct Monitor {
 /// The page's own account, with a single-member group on each shard. It sends to them to probe writes, and acknowledges
 /// the messages so that it leaves no backlog.
 struct Canary {
-    phone: String,
     caller: Option<Caller>,
     /// The shard of each group is looked up in the map, because conversations can move.
     groups: Vec<Group>,
@@ -109,7 +110,7 @@ impl Monitor {
         });
         let gateway_pool = config.directory.as_ref().map(|address| {
             let discovery = DiscoveryServiceClient::new(address, interval / 2).for_service(&config.service);
-            GatewayPool::new(discovery, "", ResolverOptions::default(), options, clock.clone())
+            GatewayPool::new(discovery, "", options, clock.clone())
         });
         Self {
             board,
@@ -121,13 +122,12 @@ impl Monitor {
             gateways: gateways.collect(),
             gateway_pool,
             lane: 0,
-            canary: config.phone.clone().map(|phone| Canary {
-                phone,
+            canary: Canary {
                 caller: None,
                 groups: Vec::new(),
                 // Higher than any id used by an earlier incarnation.
                 client_id: clock.wall_ms().saturating_mul(1000),
-            }),
+            },
             epoch: 0,
         }
     }
@@ -142,7 +142,7 @@ impl Monitor {
             // Evaluate after every round, even without readers, because the hold period needs continuous evaluation.
             let now = self.clock.now();
             let report = lock(&self.board).evaluate(now);
-            tracing::debug!(status = %report.status, reasons = ?report.reasons, "evaluated the status");
+            tracing::debug!(status = ?report.status, reasons = ?report.reasons, "evaluated the status");
             self.save_baseline().await;
             self.clock.sleep_until(started + self.interval).await;
         }
@@ -207,18 +207,13 @@ impl Monitor {
             }
         };
         for shard in 0..self.shards {
-            let served = match &mut self.canary {
-                Some(canary) => canary.send(&client, shard).await,
-                None => probe_read(&client, shard).await,
-            };
+            let served = self.canary.send(&client, shard).await;
             if let (Some(endpoint), Some(gateway_pool)) = (&endpoint, &self.gateway_pool) {
                 gateway_pool.record_outcome(endpoint, &served);
             }
             self.record_probe(shard, served.map_err(PollError::Call));
         }
-        if let Some(canary) = &mut self.canary
-            && let Err(error) = canary.acknowledge_all(&client).await
-        {
+        if let Err(error) = self.canary.acknowledge_all(&client).await {
             tracing::debug!(%error, "failed to acknowledge the canary's messages");
         }
     }
@@ -311,11 +306,11 @@ impl Canary {
         if let Some(caller) = &self.caller {
             return Ok(*caller);
         }
-        let signed_up = match client.sign_up(&self.phone).await.outcome {
+        let signed_up = match client.sign_up(PHONE).await.outcome {
             // The service requires phone verification.
             Err(CallError::Refused(refusal)) if refusal.reason == Reason::WrongCode => {
-                let code = client.request_code(&self.phone).await.outcome?.code;
-                client.sign_up_verified(&self.phone, &code).await.outcome?
+                let code = client.request_code(PHONE).await.outcome?.code;
+                client.sign_up_verified(PHONE, &code).await.outcome?
             }
             outcome => outcome?,
         };
@@ -439,7 +434,6 @@ mod tests {
         );
         router.install(&map(1, [])).unwrap();
         let mut canary = Canary {
-            phone: String::new(),
             caller: None,
             groups: Vec::new(),
             client_id: 1,

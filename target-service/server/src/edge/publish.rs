@@ -40,7 +40,7 @@ pub(super) async fn keep_published(
         let reached = matches!(answered, Ok(Ok(())));
         // A silent node uses up the whole probe, so the next probe starts at another one.
         lane += u64::from(!reached);
-        publisher.record_probe(reached, clock.now());
+        publisher.record_probe(reached);
         lock(&state).store_reachable = publisher.store_reachable();
         lock(&admission).reaches(publisher.store_reachable(), clock.now());
         if let Some(discovery) = &discovery

@@ -16,7 +16,7 @@ use firedrill_proto::chat::v1::{RegistryBatch, RegistryEnvelope, registry_client
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::transport::Endpoint;
 
-use super::{GatewayConfig, lock, registry_wire};
+use super::{GatewayConfig, config::SESSIONS_MAX, lock, registry_wire};
 use crate::{
     grpc::Connector,
     registry::{Envelope, Host, HostStatus, Member, MemberId, MemberOptions, Mode},
@@ -36,6 +36,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const OVERFLOW_BLACKOUT: Duration = Duration::from_millis(150);
 /// Maximum batch size in bytes. A very large full state exceeds it, which limits the naive mode.
 pub(super) const BATCH_BYTES_MAX: usize = 16 << 20;
+/// Full session-set copies that each member may process per round. This limits the registry's CPU use.
+const COPIES_PER_ROUND: i64 = 80;
 /// Maximum number of missed rounds that a delayed loop makes up for.
 const ROUNDS_LATE_MAX: u128 = 20;
 /// Retry delay for callers while the registry is behind.
@@ -118,7 +120,7 @@ impl Registry {
         let members = config.members_of(own).into_iter().map(|id| {
             let options = MemberOptions {
                 mode: config.registry.mode,
-                sessions_max: config.sessions_max,
+                sessions_max: SESSIONS_MAX,
                 ..MemberOptions::default()
             };
             let rng = streams.stream(&format!("{} member {id}", config.name));
@@ -126,7 +128,7 @@ impl Registry {
         });
         let host = Host::new(members, config.registry.queue);
         let (commands, command_receiver) = mpsc::channel(config.registry.queue);
-        let (ends, ended) = mpsc::channel(config.sessions_max);
+        let (ends, ended) = mpsc::channel(SESSIONS_MAX);
         let registry = Self {
             commands,
             ends,
@@ -168,7 +170,7 @@ impl Registry {
             snapshot: registry.snapshot.clone(),
             lost: registry.dropped.clone(),
             waiting: registry.waiting.clone(),
-            copies: i64::from(config.registry.copies) * i64::from(config.registry.members),
+            copies: COPIES_PER_ROUND * i64::from(config.registry.members),
             copies_left: 0,
         };
         let round = Duration::from_millis(config.registry.round_ms);

@@ -29,9 +29,9 @@ use crate::{
 
 /// Maximum gRPC worker threads. They get half of the processors, because more would only wake each other.
 const GRPC_THREADS_MAX: usize = 2;
-/// Time allowed for a graceful stop beyond the configured leader transfer time. The loop must persist every shard's
-/// state, possibly on a busy disk.
-const STOP_SLACK: Duration = Duration::from_secs(15);
+/// Time allowed for a graceful stop. After its leader transfers, the loop must persist every shard's state, possibly on
+/// a busy disk.
+const STOP_DEADLINE: Duration = node::STOP_TIMEOUT.saturating_add(Duration::from_secs(15));
 /// How long shutdown waits for outbound peer messages, and then again for in-flight client calls.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 
@@ -185,7 +185,6 @@ pub(super) struct Serving {
     shutdown: watch::Sender<bool>,
     peers_done: JoinHandle<()>,
     clients_done: JoinHandle<()>,
-    stop_timeout: Duration,
 }
 
 impl Serving {
@@ -243,7 +242,6 @@ impl Serving {
             shutdown,
             peers_done,
             clients_done,
-            stop_timeout: Duration::from_millis(config.timing.stop_ms_max) + STOP_SLACK,
         })
     }
 
@@ -253,12 +251,12 @@ impl Serving {
 
     /// Stops the node gracefully. Call it once.
     pub(super) async fn stop(&mut self) -> Ended {
-        let stopped = tokio::time::timeout(self.stop_timeout, async {
+        let stopped = tokio::time::timeout(STOP_DEADLINE, async {
             self.handle.stop().await;
             self.ended().await
         });
         let ended = stopped.await.unwrap_or_else(|_| {
-            let waited = self.stop_timeout.as_millis();
+            let waited = STOP_DEADLINE.as_millis();
             Ended::Failed(format!("the node's loop did not stop within {waited} ms"))
         });
         self.transport.close();

@@ -2,8 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
-    str::FromStr,
     time::Duration,
 };
 
@@ -20,44 +18,6 @@ pub enum ServiceStatus {
     Down,
     /// There is not enough information.
     Unknown,
-}
-
-impl ServiceStatus {
-    /// All statuses.
-    pub const ALL: [Self; 4] = [Self::AllClear, Self::Degraded, Self::Down, Self::Unknown];
-
-    /// Returns the status's name.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::AllClear => "all_clear",
-            Self::Degraded => "degraded",
-            Self::Down => "down",
-            Self::Unknown => "unknown",
-        }
-    }
-}
-
-impl fmt::Display for ServiceStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-/// The text is not a [`ServiceStatus`].
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown status {name:?}")]
-pub struct ParseStatusError {
-    name: String,
-}
-
-impl FromStr for ServiceStatus {
-    type Err = ParseStatusError;
-
-    fn from_str(name: &str) -> Result<Self, Self::Err> {
-        let found = Self::ALL.into_iter().find(|status| status.as_str() == name);
-        found.ok_or_else(|| ParseStatusError { name: name.to_owned() })
-    }
 }
 
 /// The criteria for an all-clear.
@@ -77,8 +37,6 @@ pub struct BoardOptions {
     pub rule: Rule,
     /// How long an observation stays valid.
     pub fresh_for: Duration,
-    /// Fraction of the baseline sessions that must be connected.
-    pub sessions_ratio: f64,
     /// Largest backlog that still counts as healthy, to allow for messages in flight.
     pub backlog_threshold: u64,
     /// How long the service must be healthy before an all-clear.
@@ -90,7 +48,6 @@ impl Default for BoardOptions {
         Self {
             rule: Rule::default(),
             fresh_for: Duration::from_secs(3),
-            sessions_ratio: 0.99,
             backlog_threshold: 0,
             hold: Duration::from_secs(2),
         }
@@ -326,15 +283,10 @@ impl StatusBoard {
         self.lowered_at = Some(now);
     }
 
-    /// Returns the number of sessions required for an all-clear.
-    #[expect(
-        clippy::cast_precision_loss,
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "a fraction of a count far below 2^53, rounded up"
-    )]
+    /// Returns the number of sessions required for an all-clear: 99 % of the baseline, rounded up.
     fn required_sessions(&self) -> u64 {
-        (self.baseline_sessions.unwrap_or(0) as f64 * self.options.sessions_ratio.clamp(0.0, 1.0)).ceil() as u64
+        let baseline = self.baseline_sessions.unwrap_or(0);
+        baseline - baseline / 100
     }
 
     /// Returns whether a recent probe failed for every shard.

@@ -5,13 +5,9 @@
 //! all-clear requires that every component has answered recently, the user path works for every shard, sessions are
 //! back and the backlog is drained, all for a hold period. Missing information gives `unknown`, and known failures take
 //! precedence over it.
-//!
-//! [`false_all_clear`] checks the page's reports against the actual state.
 
 mod board;
-mod checker;
 #[cfg(test)]
 mod tests;
 
-pub use board::{BoardOptions, ParseStatusError, PollError, Rule, ServiceStatus, StatusBoard, StatusReport};
-pub use checker::{ActualState, PageSample, Violation, false_all_clear};
+pub use board::{BoardOptions, PollError, Rule, ServiceStatus, StatusBoard, StatusReport};

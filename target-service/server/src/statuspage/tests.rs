@@ -1,4 +1,4 @@
-//! Tests of the status board and of the false all-clear check.
+//! Tests of the status board.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -140,10 +140,10 @@ fn each_failure_revokes_all_clear_with_a_reason() {
             "6 entries",
         ),
     ];
-    for (state, said, expected_reason) in wrong {
+    for (state, expected, expected_reason) in wrong {
         let mut board = healthy_board(Rule::Full);
         let report = observe_and_evaluate(&mut board, state, at(5000));
-        assert_eq!(report.status, said, "{report:?}");
+        assert_eq!(report.status, expected, "{report:?}");
         assert!(
             report.reasons.iter().any(|reason| reason.contains(expected_reason)),
             "{report:?}"
@@ -247,9 +247,9 @@ fn restarted_page_uses_saved_baseline_or_reports_unknown() {
     unknown.restore_baseline(None);
     for second in 0..10 {
         let now = at(second * 1000);
-        let said = observe_and_evaluate(&mut known, back, now);
+        let report = observe_and_evaluate(&mut known, back, now);
         assert_eq!(
-            (said.status, said.baseline_sessions),
+            (report.status, report.baseline_sessions),
             (ServiceStatus::Degraded, 100),
             "no sessions are back"
         );
@@ -277,109 +277,16 @@ fn restarted_page_uses_saved_baseline_or_reports_unknown() {
     );
 }
 
-/// Simulates ten minutes with an outage like that of 2014. The peer network fails while all processes keep answering.
-/// After the heal, sessions return slowly and the backlog drains even later.
-fn outage(rule: Rule) -> (Vec<ActualState>, Vec<PageSample>) {
-    let mut board = board(rule);
-    let (mut actual, mut heard) = (Vec::new(), Vec::new());
-    for tick in 0..1200_u64 {
-        let now = at(tick * 500);
-        let second = tick / 2;
-        let cut = (60..180).contains(&second);
-        let state = ServiceState {
-            probes: !cut,
-            sessions: if cut {
-                0
-            } else if second < 180 {
-                100
-            } else {
-                (second - 180).min(100)
-            },
-            backlog: match second {
-                0..60 => 2,
-                60..180 => (second - 60) * 10,
-                _ => 1200_u64.saturating_sub((second - 180) * 6).max(2),
-            },
-            ..HEALTHY
-        };
-        let healthy = state.probes && state.sessions >= 99 && state.backlog <= 5;
-        actual.push(ActualState { at: now, healthy });
-        heard.push(PageSample {
-            at: now,
-            status: Some(observe_and_evaluate(&mut board, state, now).status),
-        });
-    }
-    (actual, heard)
-}
-
 #[test]
-fn correct_page_passes_and_silence_is_a_violation() {
-    let (actual, mut heard) = outage(Rule::Full);
-    assert_eq!(false_all_clear(&actual, &heard, Duration::ZERO), None);
-    let clear = |heard: &&PageSample| heard.status == Some(ServiceStatus::AllClear);
-    assert!(
-        heard.iter().filter(clear).count() > 500,
-        "the page reports an all-clear when healthy"
-    );
-    assert!(heard.iter().any(|heard| heard.status == Some(ServiceStatus::Down)));
-    // Not answering during the outage is also a violation.
-    heard[200].status = None;
-    let silent = Violation::Silent {
-        at: at(100_000),
-        since: at(60_000),
+fn processes_only_page_ignores_sessions_and_backlog() {
+    let recovering = ServiceState {
+        sessions: 0,
+        backlog: 1200,
+        ..HEALTHY
     };
-    assert_eq!(false_all_clear(&actual, &heard, at(1000)), Some(silent));
-}
-
-#[test]
-fn detects_processes_only_page() {
-    let (actual, heard) = outage(Rule::ProcessesOnly);
-    let violation = false_all_clear(&actual, &heard, at(5000)).expect("a false all-clear");
-    assert_eq!(
-        violation,
-        Violation::FalseAllClear {
-            at: at(180_000),
-            since: at(60_000)
-        }
-    );
-}
-
-#[test]
-fn false_all_clear_respects_grace_period() {
-    let actual = [(0, true), (1000, false), (2000, false), (9000, true)]
-        .map(|(ms, healthy)| ActualState { at: at(ms), healthy });
-    let heard = |ms, said| {
-        [PageSample {
-            at: at(ms),
-            status: Some(said),
-        }]
-    };
-    let grace = at(500);
-    let violation = Some(Violation::FalseAllClear {
-        at: at(8999),
-        since: at(1000),
-    });
-    assert_eq!(
-        false_all_clear(&actual, &heard(8999, ServiceStatus::AllClear), grace),
-        violation
-    );
-    for (ms, said) in [
-        (999, ServiceStatus::AllClear),
-        (1500, ServiceStatus::AllClear),
-        (9000, ServiceStatus::AllClear),
-        (5000, ServiceStatus::Unknown),
-    ] {
-        assert_eq!(
-            false_all_clear(&actual, &heard(ms, said), grace),
-            None,
-            "{said} at {ms}"
-        );
-    }
-    assert_eq!(
-        false_all_clear(&[], &heard(1, ServiceStatus::AllClear), grace),
-        None,
-        "no actual state is known"
-    );
+    let status = |rule| observe_and_evaluate(&mut healthy_board(rule), recovering, at(5000)).status;
+    assert_eq!(status(Rule::Full), ServiceStatus::Degraded);
+    assert_eq!(status(Rule::ProcessesOnly), ServiceStatus::AllClear);
 }
 
 proptest! {

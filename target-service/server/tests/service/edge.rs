@@ -13,7 +13,7 @@ use target_service::{
     client::{
         CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient, GatewayPool, StreamEnd, Subscription,
     },
-    discovery::{GatewayEndpoint, HealthRule, Publication, ResolverOptions},
+    discovery::{GatewayEndpoint, HealthRule, Publication},
     edge::{DiscoveryConfig, GatewayConfig, PageConfig, serve_discovery, serve_gateway, serve_page},
     env::Clock,
     node::{Protocols, Reason},
@@ -161,7 +161,7 @@ impl Rig {
         let (server_socket, page) = listener().await;
         let text = format!(
             "listen = \"{page}\"\nshards = {SHARDS}\nask_ms = 300\nfresh_ms = 6000\nhold_ms = 300\n\
-             directory = \"{directory_at}\"\nphone = \"+10000000\"\n[nodes]\n1 = \"{at}\"\n[gateways]\n{peers}\n",
+             directory = \"{directory_at}\"\n[nodes]\n1 = \"{at}\"\n[gateways]\n{peers}\n",
         );
         let (config, task_clock) = (PageConfig::parse(&text).unwrap(), clock.clone());
         let (never, stop) = watch::channel(false);
@@ -189,7 +189,7 @@ impl Rig {
             connect_timeout: Duration::from_secs(5),
             ..ChannelOptions::default()
         };
-        GatewayPool::new(directory, zone, ResolverOptions::default(), options, self.clock.clone())
+        GatewayPool::new(directory, zone, options, self.clock.clone())
     }
 
     async fn names(&self) -> Vec<String> {

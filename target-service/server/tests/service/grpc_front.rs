@@ -334,7 +334,7 @@ async fn responses_and_deadlines_pass_through() {
 /// A gateway has its own call timeout. It must forward the caller's deadline if that is shorter.
 #[tokio::test]
 async fn gateway_propagates_deadline() {
-    const CALLER_TIMEOUT: Duration = Duration::from_secs(20);
+    const CALLER_TIMEOUT: Duration = Duration::from_secs(8);
     let server = StubServer::start(ClientPlaneOptions::default());
     let (clients, peers) = (
         TcpListener::bind("127.0.0.1:0").await.unwrap(),
@@ -342,7 +342,7 @@ async fn gateway_propagates_deadline() {
     );
     let (client, peer) = (clients.local_addr().unwrap(), peers.local_addr().unwrap());
     let text = format!(
-        "name = \"gw\"\nclient_listen = \"{client}\"\npeer_listen = \"{peer}\"\ncall_ms_max = 60000\n\
+        "name = \"gw\"\nclient_listen = \"{client}\"\npeer_listen = \"{peer}\"\n\
          [nodes]\n1 = \"{}\"\n",
         server.address
     );
@@ -368,7 +368,7 @@ async fn gateway_propagates_deadline() {
     let (request, call) = server.node.received.lock().unwrap().last().unwrap().clone();
     let left = call.timeout.unwrap();
     assert!(!left.is_zero() && left <= CALLER_TIMEOUT, "{left:?}");
-    assert!((1..=20_000).contains(&request.timeout_ms), "{request:?}");
+    assert!((1..=8000).contains(&request.timeout_ms), "{request:?}");
 }
 
 #[tokio::test]

@@ -12,7 +12,6 @@ use firedrill::{
 };
 use firedrill_chat::system::{MessagingEntry, MessagingSpec};
 use firedrill_chat::workload::{ContactsEntry, GroupEntry, SignUpEntry, class};
-use target_service::node::Costs;
 
 /// Published data on one incident. Numbers in parentheses in the comments below are ids from the sources in docs/outages.md.
 struct Incident {
@@ -323,9 +322,8 @@ fn chat(system: &scenario::SystemEntry) -> &MessagingEntry {
 /// Returns the demand before the peak in send-equivalents per second, excluding acknowledgements, as the part that
 /// scales with `load` steps and the demand of one probe. Returns `None` if a load's rate varies or its cost is unknown.
 fn demand(loaded: &LoadedScenario) -> Option<(f64, f64)> {
-    let costs = Costs::default();
     let share = |percent: u32| f64::from(percent) / 100.0;
-    let (send, sync, sign_up) = (share(costs.send), share(costs.sync), share(costs.sign_up));
+    let (send, sync, sign_up) = (share(100), share(100), share(200));
     let (mut scalable, mut probed) = (0.0, 0.0);
     for load in loads(loaded) {
         let each = if load.send.is_some() {
