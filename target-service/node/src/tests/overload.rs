@@ -228,3 +228,60 @@ async fn ramp_is_refused_when_login_limit_is_off() {
     let status = cluster.status(1).await.unwrap();
     assert_eq!(status.admission.unwrap().login_limit, None);
 }
+
+/// Capacity of a flooded node, in sends per second.
+const CAPACITY: u32 = 60;
+
+/// Sends at a constant rate for each (percent of the capacity, seconds, attempts per send) in turn. Returns each phase's
+/// goodput in percent of the capacity, without the sends of its first two seconds. A send is retried immediately.
+async fn goodput<const N: usize>(protections: Protections, phases: [(u32, u32, u32); N]) -> [u32; N] {
+    let cluster = Cluster::start(1, 1, |config| {
+        // A full queue takes five times the clients' timeout to drain.
+        (config.capacity.per_second, config.capacity.queue_calls) = (CAPACITY, CAPACITY as usize * 5);
+        config.protections = protections.clone();
+    });
+    let (a, b) = cluster.two_users().await;
+    let (mut ids, mut sends) = (1.., Vec::new());
+    for (phase, (percent, seconds, attempts)) in phases.into_iter().enumerate() {
+        let (rate, start) = (CAPACITY * percent / 100, cluster.clock.now());
+        for (n, id) in (0..rate * seconds).zip(&mut ids) {
+            cluster.clock.sleep_until(start + ms(1000) * n / rate).await;
+            let (handle, request) = (cluster.handle(1), a.message(&b, id));
+            let send = tokio::spawn(async move {
+                for _ in 0..attempts {
+                    if handle.send(request.clone(), Call::with_timeout(ms(1000))).await.is_ok() {
+                        return true;
+                    }
+                }
+                false
+            });
+            sends.extend((n >= 2 * rate).then_some((phase, send)));
+        }
+    }
+    let mut good = [0; N];
+    for (phase, send) in sends {
+        good[phase] += u32::from(send.await.unwrap());
+    }
+    std::array::from_fn(|phase| good[phase] * 100 / (CAPACITY * (phases[phase].1 - 2)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn protections_keep_goodput_through_a_retry_storm() {
+    let [before, during, after] = goodput(Protections::default(), [(65, 3, 5), (300, 10, 5), (65, 5, 5)]).await;
+    assert_eq!((before, after), (65, 65));
+    assert!(during >= 80, "{during}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn unprotected_collapse_lasts_until_retries_stop() {
+    let off = Protections {
+        deadlines: false,
+        priorities: false,
+        admission: false,
+        ..Protections::default()
+    };
+    let phases = [(65, 3, 5), (300, 8, 5), (65, 20, 5), (65, 25, 1), (65, 4, 1)];
+    let [before, during, after, _, calm] = goodput(off, phases).await;
+    assert_eq!((before, calm), (65, 65));
+    assert!(during < 5 && after < 5, "{during} {after}");
+}

@@ -1,8 +1,7 @@
 //! Client of the messaging service that exposes the outcome of every attempt.
 //!
 //! Each call is **one attempt** at one node, without hidden retries, hedging or redirects. An attempt reports its
-//! target and outcome, the [`Router`] learns from it, and the caller decides whether to retry, optionally with a
-//! [`RetryPolicy`].
+//! target and outcome, the [`Router`] learns from it, and the caller decides whether to retry.
 //!
 //! A failed attempt either **definitely had no effect** or has an **unknown** outcome; see [`CallError`].
 //!
@@ -18,7 +17,6 @@ mod error;
 mod gateway_pool;
 mod placement;
 mod propagation;
-mod retry;
 mod subscription;
 
 pub use backups::{CoverageError, backup_covers, backup_points};
@@ -28,5 +26,4 @@ pub use chat_node::router::{Router, Target};
 pub use discovery::DiscoveryServiceClient;
 pub use error::{CallError, UnknownCause};
 pub use gateway_pool::{GatewayConnection, GatewayPool};
-pub use retry::{RetryBudget, RetryPolicy};
 pub use subscription::{StreamEnd, Subscription};
