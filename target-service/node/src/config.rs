@@ -217,6 +217,9 @@ pub struct NodeConfig {
     /// Keeps unsynced writes in process memory, so that a crash loses them as a power loss would.
     #[serde(default)]
     pub volatile_write_cache: bool,
+    /// Percentage of this node's peer messages to drop, duplicate or reorder, for testing.
+    #[serde(default)]
+    pub message_fault_percent: u32,
     /// Timeouts and intervals.
     #[serde(default)]
     pub timing: Timing,
@@ -317,6 +320,7 @@ impl NodeConfig {
             session_key: String::new(),
             inject_bug: InjectedBugs::default(),
             volatile_write_cache: false,
+            message_fault_percent: 0,
             timing: Timing::default(),
             bounds: Bounds::default(),
             retention: Retention::default(),
@@ -372,6 +376,8 @@ impl NodeConfig {
         require(valid, "replication_factor", replicas, "between 1 and 7")?;
         let remedy = "epochs start at 1; 0 is reserved for clients without a map";
         require(self.epoch != 0, "epoch", 0, remedy)?;
+        let percent = self.message_fault_percent;
+        require(percent <= 100, "message_fault_percent", percent, "at most 100")?;
         self.timing.check()?;
         self.capacity.check()?;
         self.versions.check()?;

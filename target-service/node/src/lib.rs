@@ -25,6 +25,7 @@ mod config;
 mod config_error;
 mod error;
 mod injected_bugs;
+mod observer;
 mod protocol;
 mod replication;
 pub mod router;
@@ -46,6 +47,7 @@ pub use config::{
 };
 pub use config_error::ConfigError;
 pub use error::NodeError;
+pub use observer::Observer;
 pub use protocol::{Build, PROTOCOL_HEADER, Protocols, Versions};
 pub use run::{NodeDeps, run};
 pub use serving::handle::{NodeHandle, channel};
@@ -56,7 +58,7 @@ pub use serving::{
     api::{Call, ClientApi, Subscription},
 };
 pub use startup::identity::{Identity, IdentityError};
-pub use state::{BackupDirError, Observer};
+pub use state::BackupDirError;
 pub use telemetry::{
     meters::TokenBucket,
     metrics::{Kind as MetricKind, METRICS, Metric, RPC_DURATION, reference as metrics_reference, rpc_duration},

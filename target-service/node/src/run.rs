@@ -21,6 +21,8 @@ use crate::{
     admission::{AdmissionController, LoginLimit},
     config::{NodeConfig, RESEND_AFTER, STOP_TIMEOUT},
     error::NodeError,
+    injected_bugs::never_syncs,
+    observer::Observer,
     protocol::PeerVersions,
     replication::{
         failover::{Failover, RaftView},
@@ -41,7 +43,7 @@ use crate::{
         recover,
         startup_check::{PanicGuard, StartupCheck},
     },
-    state::{BackupDirError, Node, Observer, Stopping},
+    state::{BackupDirError, Node, Stopping},
     telemetry::{
         meters::{Histogram, TokenBucket},
         metrics::Instruments,
@@ -74,8 +76,6 @@ pub struct NodeDeps {
     pub transport: Arc<dyn Transport>,
     /// An optional observer.
     pub observer: Option<Arc<dyn Observer>>,
-    /// Injected bug: sends votes and acknowledgements before the log is synced.
-    pub ack_before_sync: bool,
 }
 
 /// Runs a node until it is stopped through its handle. No call is answered before recovery from disk is complete.
@@ -148,7 +148,10 @@ impl ShardLocator for ShardLocations<'_> {
 impl Node {
     fn open(config: NodeConfig, deps: NodeDeps) -> Result<Self, NodeError> {
         config.check()?;
-        Identity::open(&config, &*deps.disk, &deps.clock)?;
+        let identity = Identity::open(&config, &*deps.disk, &deps.clock)?;
+        // These bugs break Raft on purpose, so that a check on the clients' history can be shown to notice.
+        let observer = deps.observer.filter(|_| !never_syncs(config.inject_bug));
+        observer.iter().for_each(|it| it.started(&identity));
         let mut log = recover::open_log(&config, deps.disk.clone())?;
         let map = recover::open_map(&config, &*deps.disk, &mut log)?;
         let (mut shards, mut quarantined) = (BTreeMap::new(), BTreeMap::new());
@@ -203,7 +206,7 @@ impl Node {
             started_ms: deps.clock.wall_ms(),
             clock: deps.clock,
             transport: deps.transport,
-            observer: deps.observer,
+            observer,
             disk: deps.disk,
             backup_disk: deps.backups,
             backups: Backups::default(),
@@ -242,11 +245,13 @@ impl Node {
             ticks: 0,
             peers_stopping: BTreeMap::new(),
             stopping: None,
-            ack_before_sync: deps.ack_before_sync,
             restarted,
             first_shard_leader: None,
             config,
         };
+        for id in node.replicas_mut().map(|(id, ..)| id).collect::<Vec<_>>() {
+            node.observe_sync(id);
+        }
         // The placement checkpoint may be newer than the stored map.
         if let Some(newest) = node.placement.as_ref().map(|placement| placement.machine.map().clone()) {
             node.adopt_map(newest, now)?;

@@ -17,6 +17,7 @@ use crate::{
     admin::{backup_state::Backups, placement_replica::PlacementReplica},
     admission::{AdmissionController, LoginLimit},
     config::NodeConfig,
+    observer::Observer,
     protocol::PeerVersions,
     replication::{net::Net, shard::Shard},
     serving::{inbox::QueuedCall, routes::Routes, stamper::ProposalStamper, verification::SmsProviderStub},
@@ -28,14 +29,6 @@ use crate::{
         span::TraceContext,
     },
 };
-
-/// Receives a node's Raft events, so that simulations can check them. Called on the event loop.
-pub trait Observer: Send + Sync + 'static {
-    /// Reports that `node` became leader of `shard` in `term`.
-    fn leads(&self, node: u64, shard: u32, term: u64);
-    /// Reports that `node` applied the entry at `index`, with payload `data`.
-    fn applied(&self, node: u64, shard: u32, index: u64, term: u64, data: &[u8]);
-}
 
 /// A node's backup directory cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -92,7 +85,6 @@ pub(crate) struct Node {
     /// Peers that announced a shutdown, and when each announcement expires.
     pub(crate) peers_stopping: BTreeMap<u64, Duration>,
     pub(crate) stopping: Option<Stopping>,
-    pub(crate) ack_before_sync: bool,
     /// Whether the node started with an existing log.
     pub(crate) restarted: bool,
     /// For the `drag-along` bug: the first stable leader of shard 0, and whether it has changed.

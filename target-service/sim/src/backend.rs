@@ -34,6 +34,7 @@ use crate::{
     INFO,
     clocks::{NodeClock, SimClocks},
     connection::{Connection, Side, SimSocket},
+    invariants::{Clusters, InvariantChecker},
     network::{LATENCY, Link, Network},
     process::Process,
 };
@@ -52,6 +53,7 @@ pub(crate) struct SimBackend {
     config: BackendConfig,
     harness: Arc<Process>,
     clocks: SimClocks,
+    clusters: Arc<Clusters>,
     nodes: Mutex<BTreeMap<String, Arc<Node>>>,
     links: Mutex<BTreeMap<LinkId, Arc<Link>>>,
     events: broadcast::Sender<ProcessEvent>,
@@ -144,9 +146,16 @@ impl Node {
     }
 
     /// Runs the node's program until it exits or is killed.
-    async fn supervise(self: Arc<Self>, ready: oneshot::Sender<()>) {
+    async fn supervise(self: Arc<Self>, ready: oneshot::Sender<()>, clusters: Arc<Clusters>) {
+        let process = Arc::clone(&self.process);
+        let checker = Arc::new(InvariantChecker::new(clusters, move || process.end()));
         let (exit, exited) = oneshot::channel();
-        let program = target_service::process::run_simulated(self.spec.args.clone(), ready, self.stop.subscribe());
+        let program = target_service::process::run_simulated(
+            self.spec.args.clone(),
+            ready,
+            self.stop.subscribe(),
+            checker.clone(),
+        );
         let main = Arc::clone(&self.process).adopt(Box::pin(async {
             let result = program.await.inspect_err(|(_, why)| tracing::error!("{why}"));
             let _ = exit.send(result.map_or_else(|(code, _)| code, |()| 0));
@@ -159,7 +168,8 @@ impl Node {
         self.process.end();
         // Time advances only when no task can run, so by then its tasks have released the data directory.
         self.clock.sleep(LATENCY).await;
-        let asked_for = self.is_ending.load(Relaxed);
+        let asked_for = self.is_ending.load(Relaxed) && checker.violation().is_none();
+        let how = checker.violation().cloned().unwrap_or(how);
         self.ended.send_replace(Some((self.clock.now(), how.clone())));
         self.report(ProcessChange::Ended { how, asked_for });
     }
@@ -192,6 +202,7 @@ impl SimBackend {
             config,
             harness,
             clocks: SimClocks::new(origin),
+            clusters: Arc::default(),
             nodes: Mutex::default(),
             links: Mutex::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
@@ -305,7 +316,7 @@ impl Backend for SimBackend {
         lock(&self.nodes).insert(spec.name.clone(), Arc::clone(&node));
         let (at, (ready, is_ready)) = (clock.now(), oneshot::channel());
         node.report(ProcessChange::Started);
-        tokio::spawn(Arc::clone(&node).supervise(ready));
+        tokio::spawn(Arc::clone(&node).supervise(ready, Arc::clone(&self.clusters)));
         let result = tokio::time::timeout(spec.start_timeout, is_ready).await;
         if result.is_err() {
             node.send(NodeSignal::Kill);

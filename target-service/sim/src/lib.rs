@@ -6,11 +6,13 @@
 //! - `process`: a group of tasks and sockets that can be frozen and killed, and its wall clock.
 //! - `network`: addresses, listeners, and links with their rules.
 //! - `connection`: two byte streams to which a link's rules apply, as they do in a proxy of the `process` backend.
+//! - `invariants`: checks on the Raft groups of the nodes. A node that violates one is ended.
 //! - `backend`: the [`Backend`](firedrill_backend::Backend) on top of these.
 
 mod backend;
 mod clocks;
 mod connection;
+mod invariants;
 mod network;
 mod process;
 #[cfg(test)]

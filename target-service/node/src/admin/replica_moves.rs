@@ -91,6 +91,7 @@ impl Node {
         self.backups.shard_lost(id, "was removed from this node");
         recover::delete_shard(id, &*self.disk, &mut self.log)?;
         self.quarantined.remove(&id);
+        self.observer.iter().for_each(|it| it.removed(id));
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use chat_state::{
     chat::Committed,
     consensus::{Effects, LateEffects, changes_members},
+    injected_bug::InjectedBug,
     placement,
     storage::log::WriteBatch,
 };
@@ -97,6 +98,9 @@ impl Node {
     }
 
     fn send_raft(&mut self, id: u32, messages: Vec<RaftMessage>) {
+        if let Some(observer) = &self.observer {
+            messages.iter().for_each(|message| observer.sends(id, message));
+        }
         let traces = self.shards.get(&id).map(|shard| &shard.traces);
         self.net.send_raft(id, messages, traces);
     }
@@ -106,9 +110,9 @@ impl Node {
         let mut batch = WriteBatch::default();
         let mut must_sync = false;
         let mut traced = Vec::new();
-        for (id, effects) in rounds {
+        for (id, effects) in &mut *rounds {
             self.send_raft(*id, std::mem::take(&mut effects.messages));
-            if self.ack_before_sync {
+            if self.config.inject_bug.has(InjectedBug::AckBeforeSync) {
                 self.send_raft(*id, std::mem::take(&mut effects.persisted_messages));
             }
             if let Some(snapshot) = effects.snapshot.take() {
@@ -151,6 +155,7 @@ impl Node {
             let before = self.clock.now();
             let traced_since = (!traced.is_empty()).then(span::now);
             self.sync()?;
+            rounds.iter().for_each(|(id, _)| self.observe_sync(*id));
             let took = self.clock.now().saturating_sub(before);
             self.sync_times.record(took);
             self.instruments.record_sync(took);
@@ -160,6 +165,14 @@ impl Node {
             }
         }
         Ok(())
+    }
+
+    /// Tells the observer what the synced log holds for group `id`.
+    pub(crate) fn observe_sync(&mut self, id: u32) {
+        if let Some(observer) = &self.observer {
+            let log = self.log.shard(id);
+            observer.synced(id, log.initial_state().0, log.last_index());
+        }
     }
 
     fn sync(&mut self) -> Result<(), NodeError> {
@@ -187,7 +200,7 @@ impl Node {
                 let changed = shard.replica.apply_membership(&entry);
                 let changed = changed.map_err(|source| NodeError::Replica { shard: id, source })?;
                 if let Some(observer) = &self.observer {
-                    observer.applied(self.config.node, id, entry.index, entry.term, &entry.data);
+                    observer.applied(id, entry.index, entry.term, &entry.data);
                 }
                 members = changed.or(members);
                 committed.push(match changes_members(&entry) {
@@ -243,9 +256,6 @@ impl Node {
             shard.start_snapshot(&*self.disk, now)?;
         }
         let changed = shard.observe(now).map_err(chat)?;
-        if let (true, Some(term), Some(observer)) = (changed, shard.leader_term, &self.observer) {
-            observer.leads(self.config.node, id, term);
-        }
         if shard.leader_term.is_some() {
             if changed {
                 // Resume the outboxes left by earlier leaders.
@@ -277,7 +287,7 @@ impl Node {
         };
         if let Some(observer) = &self.observer {
             for entry in entries {
-                observer.applied(self.config.node, PLACEMENT, entry.index, entry.term, &entry.data);
+                observer.applied(PLACEMENT, entry.index, entry.term, &entry.data);
             }
         }
         placement.apply(entries).map_err(|source| NodeError::Replica {
@@ -292,9 +302,6 @@ impl Node {
                 .offer_snapshot(index, term, placement.machine.snapshot());
         }
         let changed = placement.observe();
-        if let (true, Some(term), Some(observer)) = (changed, placement.leader_term, &self.observer) {
-            observer.leads(self.config.node, PLACEMENT, term);
-        }
         let map = placement.machine.map().clone();
         let is_newer = map.version > self.map.version;
         if index >= placement.checkpointed + CHECKPOINT_EVERY {

@@ -156,7 +156,6 @@ impl Cluster {
             backups: self.backup_disk(node),
             transport: Arc::new(transport),
             observer: self.observer.clone(),
-            ack_before_sync: false,
         };
         self.network.nodes.lock().unwrap().insert(node, handle);
         self.tasks.insert(node, tokio::spawn(run(config, parts, inbox)));

@@ -43,9 +43,7 @@ async fn bodies_over_outbox_limit_are_delivered_in_order() {
 struct AcceptedBatches(Mutex<Vec<(usize, usize)>>);
 
 impl Observer for AcceptedBatches {
-    fn leads(&self, _: u64, _: u32, _: u64) {}
-
-    fn applied(&self, _: u64, _: u32, _: u64, _: u64, data: &[u8]) {
+    fn applied(&self, _: u32, _: u64, _: u64, data: &[u8]) {
         if let Ok(Command {
             command: Some(command::Command::AcceptOutbox(batch)),
             ..

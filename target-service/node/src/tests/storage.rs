@@ -61,16 +61,11 @@ async fn disk_usage_is_bounded_with_a_dead_follower() {
 }
 
 #[derive(Default)]
-struct Applied(Mutex<BTreeMap<u64, (u64, u64)>>);
+struct Applied(Mutex<Vec<u64>>);
 
 impl Observer for Applied {
-    fn leads(&self, _: u64, _: u32, _: u64) {}
-
-    fn applied(&self, node: u64, _: u32, index: u64, _: u64, _: &[u8]) {
-        let mut all = self.0.lock().unwrap();
-        let (first, count) = all.entry(node).or_insert((index, 0));
-        *first = index.min(*first);
-        *count += 1;
+    fn applied(&self, _: u32, index: u64, _: u64, _: &[u8]) {
+        self.0.lock().unwrap().push(index);
     }
 }
 
@@ -90,7 +85,8 @@ async fn restart_replays_only_entries_after_checkpoint() {
     cluster.observer = Some(applied.clone());
     cluster.start_node(node);
     cluster.converge(0).await;
-    let (first, count) = applied.0.lock().unwrap()[&node];
+    let indexes = applied.0.lock().unwrap().clone();
+    let (first, count) = (*indexes.iter().min().unwrap(), indexes.len() as u64);
     assert_eq!(first, before.checkpoint + 1, "replay starts after the last checkpoint");
     let after = cluster.shard(node, 0).await.unwrap();
     assert_eq!(count, after.applied - before.checkpoint, "each entry is applied once");

@@ -18,9 +18,7 @@ use crate::{Answer, Build, ClientApi as _, Observer, Protocols, Reason};
 struct Version2Entries(Mutex<BTreeMap<(u32, u64), &'static str>>);
 
 impl Observer for Version2Entries {
-    fn leads(&self, _: u64, _: u32, _: u64) {}
-
-    fn applied(&self, _: u64, shard: u32, index: u64, _: u64, data: &[u8]) {
+    fn applied(&self, shard: u32, index: u64, _: u64, data: &[u8]) {
         let kind = match Command::decode(data).ok().and_then(|command| command.command) {
             Some(command::Command::SetVersion(_)) => "set",
             Some(command::Command::TrimOutboxes(_)) => "trim",

@@ -12,8 +12,8 @@ use std::{
 };
 
 use chat_node as node;
-use chat_node::{BackupDirError, Call, ClientApi as _, Identity, NodeConfig, NodeDeps, NodeHandle};
-use chat_state::env::{Clock, Disk, DiskError, RealDisk, Streams, VolatileDisk};
+use chat_node::{BackupDirError, Call, ClientApi as _, Identity, NodeConfig, NodeDeps, NodeHandle, Observer};
+use chat_state::env::{Clock, Disk, DiskError, RealDisk, Streams, Transport, UnreliableTransport, VolatileDisk};
 use firedrill_proto::chat::v1::StatusRequest;
 use tokio::{
     runtime::{Builder, Runtime},
@@ -123,11 +123,16 @@ pub(super) struct NodeParts {
 
 impl NodeParts {
     /// Also returns the event loop, which opens the disk and runs until the node stops.
-    pub(super) fn new(config: NodeConfig, clock: Clock, disk: OpenDisk) -> (Self, BoxFuture<'static, Ended>) {
+    pub(super) fn new(
+        config: NodeConfig,
+        clock: Clock,
+        disk: OpenDisk,
+        observer: Option<Arc<dyn Observer>>,
+    ) -> (Self, BoxFuture<'static, Ended>) {
         let addresses = config.peers.iter().map(|(id, at)| (*id, at.to_string())).collect();
         let transport = PeerTransport::new(config.node, &addresses);
         let (handle, inbox) = node::channel(&config, clock.clone());
-        let run = event_loop(config.clone(), clock.clone(), transport.clone(), disk, inbox);
+        let run = event_loop(config.clone(), clock.clone(), transport.clone(), disk, observer, inbox);
         let run = async {
             run.await
                 .map_or_else(|error| Ended::Failed(error.to_string()), |()| Ended::Stopped)
@@ -147,6 +152,7 @@ async fn event_loop(
     clock: Clock,
     transport: PeerTransport,
     disk: OpenDisk,
+    observer: Option<Arc<dyn Observer>>,
     inbox: node::Inbox,
 ) -> Result<(), LoopError> {
     let disk = disk()?;
@@ -165,13 +171,19 @@ async fn event_loop(
         config.versions.speaks(),
         Arc::clone(&disk),
     )?);
+    let transport: Arc<dyn Transport> = match config.message_fault_percent {
+        0 => Arc::new(transport),
+        percent => {
+            let rng = Streams::new(config.seed).stream(&format!("message faults/{}", config.node));
+            Arc::new(UnreliableTransport::new(transport, percent, rng))
+        }
+    };
     let deps = NodeDeps {
         clock,
         disk,
         backups,
-        transport: Arc::new(transport),
-        observer: None,
-        ack_before_sync: false,
+        transport,
+        observer,
     };
     node::run(config, deps, inbox).await.map_err(LoopError::Node)
 }
@@ -349,7 +361,7 @@ impl RunningNode {
         let (peers, peer_address) = listener(&grpc, peers, "peer_listen", config.peer_listen)?;
         let clock = grpc.block_on(async { Clock::system() });
         let name = format!("node-{}", config.node);
-        let (parts, event_loop) = NodeParts::new(config, clock, disk);
+        let (parts, event_loop) = NodeParts::new(config, clock, disk, None);
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(StartError::Runtime)?;
         let (kill_switch, killed) = oneshot::channel::<()>();

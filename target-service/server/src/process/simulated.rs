@@ -1,5 +1,8 @@
 //! Runs a node or an edge process as a task of a simulated [`Host`](crate::host::Host).
 
+use std::sync::Arc;
+
+use chat_node::Observer;
 use clap::Parser as _;
 use tokio::sync::{oneshot, watch};
 
@@ -16,7 +19,7 @@ use crate::{
 };
 
 /// Runs the process that `args` select, like [`run_from_args`](super::run_from_args), on the current host. It sends on
-/// `ready` once it serves, and stops gracefully when `stop` is set.
+/// `ready` once it serves, and stops gracefully when `stop` is set. A node reports its Raft events to `observer`.
 ///
 /// # Errors
 /// Returns the exit code and the message with which the real process would fail.
@@ -24,6 +27,7 @@ pub async fn run_simulated(
     args: Vec<String>,
     ready: oneshot::Sender<()>,
     stop: watch::Receiver<bool>,
+    observer: Arc<dyn Observer>,
 ) -> Result<(), (u8, String)> {
     match Command::try_parse_from(args).map_err(usage)? {
         Command { edge: Some(edge), .. } => {
@@ -31,17 +35,22 @@ pub async fn run_simulated(
             let _ = ready.send(());
             serving.await
         }
-        Command { args: Some(args), .. } => run_node(args, ready, stop).await,
+        Command { args: Some(args), .. } => run_node(args, ready, stop, observer).await,
         _ => Err((USAGE, "no configuration file was given".to_owned())),
     }
 }
 
-async fn run_node(args: Args, ready: oneshot::Sender<()>, stop: watch::Receiver<bool>) -> Result<(), Failure> {
+async fn run_node(
+    args: Args,
+    ready: oneshot::Sender<()>,
+    stop: watch::Receiver<bool>,
+    observer: Arc<dyn Observer>,
+) -> Result<(), Failure> {
     let config = args.node_config().map_err(usage)?;
     let clients = Listener::bind(config.client_listen).map_err(usage)?;
     let peers = Listener::bind(config.peer_listen).map_err(usage)?;
     let disk = Box::new(open_disk(&config));
-    let (parts, event_loop) = NodeParts::new(config, host::clock(), disk);
+    let (parts, event_loop) = NodeParts::new(config, host::clock(), disk, Some(observer));
     let (exit, ended) = watch::channel(None);
     tokio::spawn(host::task(async move {
         exit.send_replace(Some(event_loop.await));

@@ -59,7 +59,6 @@ pub struct Successor {
     /// The new cluster's name.
     pub cluster: String,
     /// The new cluster's initial members, in id order. Clients are redirected to them.
-    #[serde(alias = "founders")]
     pub initial_members: Vec<u64>,
     /// The digest of each shard after it stopped.
     pub digests: BTreeMap<u32, u64>,

@@ -13,6 +13,7 @@ mod disk_volatile;
 #[cfg(test)]
 mod disk_volatile_tests;
 mod transport;
+mod unreliable;
 
 pub use clock::{Clock, WallClock};
 pub use disk::{Disk, DiskError, DiskFile, DiskResult, RealDisk};
@@ -20,6 +21,7 @@ pub use disk::{parent, read_all, replace};
 pub use disk_sim::SimDisk;
 pub use disk_volatile::VolatileDisk;
 pub use transport::Transport;
+pub use unreliable::UnreliableTransport;
 
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;

@@ -2,8 +2,8 @@
 
 use firedrill_proto::chat::v1::PeerMessage;
 
-/// One-way messaging to peers. Messages may be lost, delayed, or duplicated by reconnects; those that arrive from one
-/// node to another arrive in order. Sending never blocks: a full queue drops messages.
+/// One-way messaging to peers. Messages may be lost, delayed, duplicated or reordered. Sending never blocks: a full
+/// queue drops messages.
 pub trait Transport: Send + Sync + 'static {
     /// Sends `messages` to the node `to`.
     fn send(&self, to: u64, messages: Vec<PeerMessage>);
