@@ -8,15 +8,14 @@ use crate::common::Result;
 /// Nodes in a cluster.
 pub(crate) const NODES: u32 = 3;
 
-/// Builds a cluster with `shards` shards. `settings` override the service's defaults.
-pub(crate) fn messaging(seed: u64, shards: u32, settings: &[(&str, serde_json::Value)]) -> Result<Box<dyn System>> {
-    let settings = settings.iter().map(|(key, value)| ((*key).to_owned(), value.clone()));
-    let spec = MessagingSpec {
+/// Builds a cluster with `shards` shards and the service's default timeouts.
+pub(crate) fn messaging(seed: u64, shards: u32, uses_page_cache: bool) -> Result<Box<dyn System>> {
+    let mut spec = MessagingSpec {
         nodes: NODES,
-        shards,
-        settings: settings.collect(),
+        uses_page_cache,
         ..MessagingSpec::default()
     };
+    spec.settings.shards = Some(shards);
     let system = Messaging::new("main", &spec, seed)?;
     Ok(Box::new(system.with_program(env!("CARGO_BIN_EXE_firedrill").into())))
 }

@@ -30,14 +30,7 @@ impl Kind {
     /// Builds the system. The inner error means that it is not installed.
     pub(crate) fn make(self, seed: u64) -> Result<std::result::Result<Box<dyn System>, String>> {
         match self {
-            Self::Messaging => {
-                let settings = [
-                    ("timing.heartbeat_ms", HEARTBEAT_MS.into()),
-                    ("timing.election_ms_min", ELECTION_MS.into()),
-                    ("timing.election_ms_max", (2 * ELECTION_MS).into()),
-                ];
-                Ok(Ok(messaging::messaging(seed, 1, &settings)?))
-            }
+            Self::Messaging => Ok(Ok(messaging::messaging(seed, 1, false)?)),
             Self::EtcdDefaults => etcd::etcd(&[]),
             // Like the messaging service, etcd randomizes the election timeout between one and two times the configured
             // value.

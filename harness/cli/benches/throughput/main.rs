@@ -49,8 +49,7 @@ async fn measure(bench: &Bench) -> Result<()> {
     let mut absent = None;
     if bench.args.wants("messaging") {
         // As in production: unsynced data goes to the kernel's page cache.
-        let settings = [("volatile_write_cache", false.into())];
-        let system = messaging::messaging(bench.args.seed, SHARDS, &settings)?;
+        let system = messaging::messaging(bench.args.seed, SHARDS, true)?;
         let rig = Rig::start(&firedrill::backend::ALL[0], bench, "messaging", system).await?;
         for shard in 0..SHARDS {
             rig.wait_healthy(&group_of(shard)).await?;

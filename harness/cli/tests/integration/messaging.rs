@@ -21,7 +21,7 @@ use firedrill::{
     target::{Observations, group_of, leader_of},
     workload::{LoadSpec, ProbeSpec, RetrySpec, ScheduleSpec, Workload},
 };
-use firedrill_chat::system::{Messaging, MessagingSpec};
+use firedrill_chat::system::{Messaging, MessagingEntry, MessagingSpec};
 
 struct Cluster {
     backend: Arc<ProcessBackend>,
@@ -48,8 +48,11 @@ impl Cluster {
         let spec = MessagingSpec {
             nodes: 3,
             zones: vec!["a".to_owned(), "b".to_owned()],
-            shards: 3,
-            login_per_s: Some(200.0),
+            settings: MessagingEntry {
+                shards: Some(3),
+                login_limit: "200/s".parse().ok(),
+                ..MessagingEntry::default()
+            },
             spares,
             ..MessagingSpec::default()
         };

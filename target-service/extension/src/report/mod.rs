@@ -55,7 +55,7 @@ fn section<T: Serialize>(key: &'static str, systems: &[T], line: impl Fn(&T) -> 
 fn discovery_host<'a>(plan: &'a Value, system: &'a str) -> &'a str {
     list(&plan["systems"])
         .find(|it| it["name"] == system)
-        .and_then(|it| it["kind"]["messaging"]["gateways"]["hosted_by"].as_str())
+        .and_then(|it| it["kind"]["messaging"]["settings"]["discovery"]["hosted_by"].as_str())
         .unwrap_or(system)
 }
 
@@ -74,7 +74,7 @@ mod tests {
         let plan = json!({
             "systems": [
                 {"name": "host"},
-                {"name": "guest", "kind": {"messaging": {"gateways": {"hosted_by": "host"}}}},
+                {"name": "guest", "kind": {"messaging": {"settings": {"discovery": {"hosted_by": "host"}}}}},
                 {"name": "rival"},
             ],
             "loads": [{"system": "rival", "life": {"sign_up": {"refugees": {"of": "guest"}}}}],

@@ -228,12 +228,11 @@ mod tests {
     }
 
     fn topology(nodes: u32, shards: u32, zone: &str) -> Topology {
-        layout::topology(&MessagingSpec {
+        layout::topology(&layout::tests::spec(
             nodes,
-            shards,
-            zones: vec![zone.to_owned()],
-            ..MessagingSpec::default()
-        })
+            &[zone],
+            serde_json::json!({ "shards": shards }),
+        ))
     }
 
     #[test]

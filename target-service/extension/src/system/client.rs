@@ -87,7 +87,7 @@ impl ChatOverGrpc {
             direct,
             unconnected: Client::new(Channels::new(BTreeMap::new(), ChannelOptions::default())),
             shard_map: Arc::clone(&system.shard_map),
-            verified: system.spec.verification.is_some(),
+            verified: system.spec.settings.verification.is_some(),
             credentials: Mutex::default(),
             keeps_map: false,
         }

@@ -2,27 +2,31 @@
 
 use target_service::node::Protocols;
 
-use super::settings::CohortSpec;
+use super::settings::{CohortEntry, MessagingEntry};
+
+/// A cohort and its name.
+pub(super) type Cohort<'a> = (&'a String, &'a CohortEntry);
 
 /// Returns a repeating cycle of cohort assignments. In any prefix, each cohort is within one user of its share. Returns
 /// `[None]` if there are no cohorts.
-pub(super) fn assignment_cycle(cohorts: &[CohortSpec]) -> Vec<Option<&CohortSpec>> {
+pub(super) fn assignment_cycle(settings: &MessagingEntry) -> Vec<Option<Cohort<'_>>> {
+    let cohorts: Vec<_> = settings.cohorts.iter().flatten().collect();
     if cohorts.is_empty() {
         return vec![None];
     }
-    let total_percent: u32 = cohorts.iter().map(|cohort| cohort.share_percent).sum();
+    let total_percent: u32 = cohorts.iter().map(|(_, cohort)| cohort.share_percent).sum();
     let common = cohorts
         .iter()
-        .map(|cohort| cohort.share_percent)
+        .map(|(_, cohort)| cohort.share_percent)
         .fold(total_percent, greatest_common_divisor)
         .max(1);
     let mut assigned = vec![0_i64; cohorts.len()];
     let mut assignment_cycle = Vec::new();
     for turn in 1..=i64::from(total_percent / common) {
-        let deficit = |(index, cohort): &(usize, &CohortSpec)| {
+        let deficit = |(index, (_, cohort)): &(usize, Cohort<'_>)| {
             i64::from(cohort.share_percent) * turn - i64::from(total_percent) * assigned[*index]
         };
-        let next = cohorts.iter().enumerate().max_by_key(deficit);
+        let next = cohorts.iter().copied().enumerate().max_by_key(deficit);
         if let Some((index, cohort)) = next {
             assigned[index] += 1;
             assignment_cycle.push(Some(cohort));
@@ -40,8 +44,8 @@ const fn greatest_common_divisor(a: u32, b: u32) -> u32 {
 }
 
 /// Returns the protocol versions that a cohort supports: all up to its own, like an app that has not been updated.
-pub(super) fn protocols(cohort: Option<&CohortSpec>) -> Protocols {
-    let highest = cohort.map_or(Protocols::ALL.most(), |cohort| cohort.protocol);
+pub(super) fn protocols(cohort: Option<Cohort<'_>>) -> Protocols {
+    let highest = cohort.map_or(Protocols::ALL.most(), |(_, cohort)| cohort.protocol);
     Protocols::new(Protocols::ALL.least(), highest).unwrap_or(Protocols::ALL)
 }
 
@@ -49,46 +53,38 @@ pub(super) fn protocols(cohort: Option<&CohortSpec>) -> Protocols {
 mod tests {
     use super::*;
 
-    fn cohort(name: &str, share_percent: u32, protocol: u32) -> CohortSpec {
-        CohortSpec {
-            name: name.to_owned(),
+    fn settings() -> MessagingEntry {
+        let cohort = |share_percent, protocol| CohortEntry {
             share_percent,
             protocol,
+        };
+        let cohorts = [
+            ("earlier".to_owned(), cohort(35, 1)),
+            ("latest".to_owned(), cohort(65, 2)),
+        ];
+        MessagingEntry {
+            cohorts: Some(cohorts.into()),
+            ..MessagingEntry::default()
         }
     }
 
     #[test]
     fn every_prefix_matches_cohort_shares() {
-        let cohorts = [cohort("earlier", 35, 1), cohort("latest", 65, 2)];
-        let assignment_cycle = assignment_cycle(&cohorts);
-        assert_eq!(assignment_cycle.len(), 20, "the cycle has 20 entries");
-        for users in 1..=assignment_cycle.len() {
-            let latest = assignment_cycle[..users]
-                .iter()
-                .flatten()
-                .filter(|it| it.name == "latest")
-                .count();
-            assert!(
-                latest * 100 <= users * 65 + 100 && latest * 100 + 100 >= users * 65,
-                "{latest} of {users}"
-            );
+        let settings = settings();
+        let cycle = assignment_cycle(&settings);
+        let latest = |users: usize| cycle[..users].iter().flatten().filter(|it| it.0 == "latest").count();
+        assert_eq!((cycle.len(), latest(20)), (20, 13));
+        for users in 1..=20 {
+            assert!((latest(users) * 100).abs_diff(users * 65) <= 100, "{users} users");
         }
-        assert_eq!(
-            assignment_cycle
-                .iter()
-                .flatten()
-                .filter(|it| it.name == "latest")
-                .count(),
-            13
-        );
-        assert_eq!(super::assignment_cycle(&[]), [None]);
-        assert_eq!(super::assignment_cycle(&[cohort("all", 100, 2)]).len(), 1);
+        assert_eq!(assignment_cycle(&MessagingEntry::default()), [None]);
     }
 
     #[test]
     fn old_cohort_does_not_support_newer_protocol() {
-        assert_eq!(protocols(Some(&cohort("earlier", 35, 1))), Protocols::FIRST);
-        assert_eq!(protocols(Some(&cohort("latest", 65, 2))), Protocols::ALL);
+        let cohorts = settings().cohorts.unwrap();
+        assert_eq!(protocols(cohorts.get_key_value("earlier")), Protocols::FIRST);
+        assert_eq!(protocols(cohorts.get_key_value("latest")), Protocols::ALL);
         assert_eq!(protocols(None), Protocols::ALL);
     }
 }

@@ -12,14 +12,14 @@ use std::{
 };
 
 use firedrill_backend::{Backend, BoxError, Endpoint, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy};
-use firedrill_core::target::NodeName;
+use firedrill_core::{base::HumanDuration, target::NodeName};
 use target_service::{
     client::{ChannelOptions, DiscoveryServiceClient, GatewayPool},
     edge::{ConfigError, DiscoveryConfig, GatewayConfig},
     host,
 };
 
-use super::settings::{GatewaysSpec, MessagingSpec, gateway_names};
+use super::settings::{MessagingSpec, gateway_names, whole_rate};
 use super::{
     NODE_COMMAND, SystemError,
     layout_context::{LayoutContext, reserve_addresses},
@@ -68,18 +68,8 @@ impl EdgeLayout {
 
 /// Validates the gateway settings of `spec` before any resources are allocated.
 pub(super) fn check(spec: &MessagingSpec) -> Result<(), SystemError> {
-    let Some(gateways) = &spec.gateways else {
-        if spec.status_page.is_some() {
-            return Err(SystemError::Invalid(
-                "a status page counts gateway sessions, but there are no gateways: add gateways".to_owned(),
-            ));
-        }
+    if spec.settings.gateways.is_none() {
         return Ok(());
-    };
-    if gateways.per_zone == 0 {
-        return Err(SystemError::Invalid(
-            "gateways is 0: omit it, or set it to at least 1".to_owned(),
-        ));
     }
     let at = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let reserved = GatewayAddresses {
@@ -89,8 +79,8 @@ pub(super) fn check(spec: &MessagingSpec) -> Result<(), SystemError> {
         peers: at,
     };
     let one = |name: &str| BTreeMap::from([(name.to_owned(), at.to_string())]);
-    gateway_config(gateways, 0, &reserved, (at, ""), &one("1"), &one("gw"))?;
-    discovery_config(gateways, at).map(drop)
+    gateway_config(spec, 0, &reserved, (at, ""), &one("1"), &one("gw"))?;
+    discovery_config(spec, at).map(drop)
 }
 
 /// Reserves ports, opens links and writes configuration files for the edge tier. `nodes` has the nodes' client
@@ -98,15 +88,14 @@ pub(super) fn check(spec: &MessagingSpec) -> Result<(), SystemError> {
 pub(super) async fn lay_out(
     site: &LayoutContext<'_>,
     spec: &MessagingSpec,
-    gateways: &GatewaysSpec,
     groups: impl IntoIterator<Item = String>,
     nodes: &BTreeMap<u64, (NodeName, SocketAddr)>,
     backend: &dyn Backend,
 ) -> Result<EdgeLayout, SystemError> {
     let failed_to = |what: &str, e: BoxError| SystemError::failed(what, e).in_system(site.system);
-    let names = gateway_names(&spec.zones, gateways.per_zone);
+    let names = gateway_names(&spec.zones, spec.settings.gateways.unwrap_or(0));
     let mut processes = BTreeMap::new();
-    let (directory, service) = if let Some(host) = &gateways.hosted_by {
+    let (directory, service) = if let Some(host) = spec.settings.discovery_host() {
         let missing = || {
             failed_to(
                 "find its discovery service",
@@ -116,7 +105,7 @@ pub(super) async fn lay_out(
         (site.host_discovery.ok_or_else(missing)?, site.system)
     } else {
         let (listens, _) = reserve_addresses(site.system, DISCOVERY, backend).await?;
-        let text = discovery_config(gateways, listens)?;
+        let text = discovery_config(spec, listens)?;
         let process_spec = process(site, DISCOVERY, "", "directory", &text, vec![listens])?;
         processes.insert(DISCOVERY.to_owned(), process_spec);
         (listens, "")
@@ -140,7 +129,7 @@ pub(super) async fn lay_out(
     };
 
     let mut page = None;
-    if let Some(page_spec) = spec.status_page {
+    if let Some(page_spec) = &spec.settings.status_page {
         let data_dir = std::path::absolute(site.dir).map_err(|e| failed_to("resolve the run directory", e.into()))?;
         let page_inputs = PageInputs {
             data_dir: data_dir.join(PAGE).join("data"),
@@ -182,7 +171,7 @@ pub(super) async fn lay_out(
             plane: Plane::Client,
         };
         let dial = open(link, directory).await?;
-        let text = gateway_config(gateways, site.seed, gateway, (dial, service), &to_nodes, &to_gateways)?;
+        let text = gateway_config(spec, site.seed, gateway, (dial, service), &to_nodes, &to_gateways)?;
         let listens = vec![gateway.clients, gateway.peers];
         let process_spec = process(site, &gateway.name, &gateway.zone, "gateway", &text, listens)?;
         processes.insert(gateway.name.clone(), process_spec);
@@ -252,14 +241,14 @@ fn invalid_config(error: ConfigError) -> SystemError {
     SystemError::context("invalid gateway configuration", error)
 }
 
-fn discovery_config(gateways: &GatewaysSpec, listen: SocketAddr) -> Result<String, SystemError> {
-    let (ttl, negative) = (gateways.ttl_ms, gateways.negative_ttl_ms);
+fn discovery_config(spec: &MessagingSpec, listen: SocketAddr) -> Result<String, SystemError> {
+    let (ttl, negative) = spec.discovery().ttls_ms();
     let mut text = format!("listen = \"{listen}\"\nttl_ms = {ttl}\nnegative_ttl_ms = {negative}\n");
-    if let Some(answers) = gateways.answers_per_s {
+    if let Some(answers) = spec.discovery().capacity.as_ref().map(whole_rate) {
         let _ = writeln!(text, "answers_per_second = {answers}");
     }
-    for guest in &gateways.guests {
-        let (name, ttl, negative) = (&guest.name, guest.ttl_ms, guest.negative_ttl_ms);
+    for (name, guest) in &spec.guests {
+        let (ttl, negative) = guest.ttls_ms();
         let _ = writeln!(text, "[guests.{name}]\nttl_ms = {ttl}\nnegative_ttl_ms = {negative}");
     }
     DiscoveryConfig::parse(&text).map_err(invalid_config)?;
@@ -267,7 +256,7 @@ fn discovery_config(gateways: &GatewaysSpec, listen: SocketAddr) -> Result<Strin
 }
 
 fn gateway_config(
-    gateways: &GatewaysSpec,
+    spec: &MessagingSpec,
     seed: u64,
     reserved: &GatewayAddresses,
     (directory, service): (SocketAddr, &str),
@@ -280,17 +269,19 @@ fn gateway_config(
         clients,
         peers,
     } = reserved;
-    let (rule, mode, over) = (&gateways.health_rule, &gateways.registry, gateways.admit_over_ms);
+    let (discovery, registry) = (spec.discovery(), spec.settings.registry.unwrap_or_default());
+    let (rule, mode) = (
+        discovery.health_rule.unwrap_or_default().as_str(),
+        registry.mode.unwrap_or_default().as_str(),
+    );
+    let over = discovery.admit_over.map_or(0, HumanDuration::as_millis);
     let mut text = format!(
         "name = \"{name}\"\nzone = \"{zone}\"\nclient_listen = \"{clients}\"\npeer_listen = \"{peers}\"\n\
          directory = \"{directory}\"\nservice = \"{service}\"\n\
          health_rule = \"{rule}\"\nadmit_over_ms = {over}\nseed = {seed}\n"
     );
     let _ = write!(text, "registry = {{ mode = \"{mode}\"");
-    for (key, value) in [
-        ("members", gateways.registry_members),
-        ("queue", gateways.registry_queue),
-    ] {
+    for (key, value) in [("members", registry.members), ("queue", registry.queue)] {
         if let Some(value) = value {
             let _ = write!(text, ", {key} = {value}");
         }
@@ -304,49 +295,4 @@ fn gateway_config(
     }
     GatewayConfig::parse(&text).map_err(invalid_config)?;
     Ok(text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn spec(zones: &[&str], health_rule: &str) -> MessagingSpec {
-        MessagingSpec {
-            nodes: 3,
-            zones: zones.iter().map(ToString::to_string).collect(),
-            shards: 2,
-            gateways: Some(GatewaysSpec {
-                per_zone: 2,
-                ttl_ms: 1000,
-                negative_ttl_ms: 500,
-                health_rule: health_rule.to_owned(),
-                registry: "naive".to_owned(),
-                registry_members: Some(3),
-                registry_queue: None,
-                admit_over_ms: 0,
-                answers_per_s: None,
-                hosted_by: None,
-                guests: Vec::new(),
-            }),
-            ..MessagingSpec::default()
-        }
-    }
-
-    #[test]
-    fn invalid_gateway_spec_is_rejected() {
-        assert!(check(&spec(&["a"], "fail_static")).is_ok());
-        let error = check(&spec(&["a"], "nonsense")).expect_err("refused").to_string();
-        assert!(error.contains("fail_static"), "{error}");
-        let mut crowded = spec(&["a"], "on");
-        if let Some(gateways) = &mut crowded.gateways {
-            gateways.registry_members = Some(65);
-        }
-        let error = check(&crowded).expect_err("refused").to_string();
-        assert!(error.contains("registry.members is 65"), "{error}");
-        let mut none = spec(&["a"], "on");
-        if let Some(gateways) = &mut none.gateways {
-            gateways.per_zone = 0;
-        }
-        assert!(check(&none).is_err());
-    }
 }

@@ -11,16 +11,19 @@ use std::{
 
 use super::{
     layout_context::{LayoutContext, reserve_addresses},
-    settings::{RELEASES, gateway_names, placement_members_of},
+    settings::{Protection, RELEASES, gateway_names, placement_members_of, whole_rate},
 };
 use firedrill_backend::{Backend, BackendError, BoxError, LinkId, NodeSpec, Ready, START_TIMEOUT, StopPolicy};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
-use target_service::node::{InjectedBugs, NodeConfig};
+use target_service::{
+    edge::PAGE_INJECTED_BUG,
+    node::{InjectedBugs, NodeConfig, Protections},
+};
 
 use super::{
     MessagingSpec, NODE_COMMAND, SystemError,
     edge::{self, EdgeLayout},
-    releases, status_page,
+    releases,
 };
 
 /// The name of the single client group when there are no zones.
@@ -32,8 +35,6 @@ const REPLICATION_FACTOR: u32 = 3;
 const PERMIT: &str = "bootstrap-permit";
 /// The directory, next to a node's data directory, that holds its backups.
 const BACKUPS: &str = "backup";
-/// The setting that selects the nodes' release. It maps to two configuration keys.
-const RELEASE: &str = "release";
 
 /// The ports, links and files of a laid-out system.
 pub(super) struct Layout {
@@ -100,7 +101,7 @@ pub(super) fn topology(spec: &MessagingSpec) -> Topology {
         zone: zones.next().cloned().unwrap_or_default(),
     });
     let initial_members: Vec<NodeName> = initial_members(spec).map(node_name).collect();
-    let copies = if let Some(replicas) = spec.replicas {
+    let copies = if let Some(replicas) = spec.settings.replicas {
         replicas.min(spec.nodes)
     } else if spec.nodes <= EVERYWHERE_UP_TO {
         spec.nodes
@@ -113,8 +114,10 @@ pub(super) fn topology(spec: &MessagingSpec) -> Topology {
     };
     Topology {
         nodes: nodes.collect(),
-        groups: (0..spec.shards).map(|shard| (group_of(shard), hosts(shard))).collect(),
-        gateways: gateway_names(&spec.zones, spec.gateways.as_ref().map_or(0, |it| it.per_zone))
+        groups: (0..spec.shards())
+            .map(|shard| (group_of(shard), hosts(shard)))
+            .collect(),
+        gateways: gateway_names(&spec.zones, spec.settings.gateways.unwrap_or(0))
             .into_iter()
             .map(|(name, zone)| TopologyNode { name, zone })
             .collect(),
@@ -187,12 +190,12 @@ pub(super) async fn lay_out(
         nodes.insert(node.name.clone(), node_layout);
     }
 
-    if let Some(gateways) = &spec.gateways {
+    if spec.settings.gateways.is_some() {
         let listens = nodes
             .iter()
             .map(|(name, node)| (node.id, (name.clone(), node.client_listen)));
         let groups = client_groups(spec);
-        let edge = edge::lay_out(context, spec, gateways, groups, &listens.collect(), backend).await?;
+        let edge = edge::lay_out(context, spec, groups, &listens.collect(), backend).await?;
         return Ok(Layout {
             nodes,
             client_links: BTreeMap::new(),
@@ -266,14 +269,11 @@ fn config(
     listen: [SocketAddr; 2],
     data_dir: &Path,
 ) -> Result<String, SystemError> {
-    let invalid = |e: BoxError| SystemError::context("invalid node configuration", e);
-    let bug_names = spec.inject_bug.iter().flat_map(|names| names.split('+'));
-    let node_bugs: Vec<&str> = bug_names
-        .filter(|name| Some(*name) != status_page::injected_bug(spec))
-        .collect();
+    let settings = &spec.settings;
+    let node_bugs: Vec<&str> = settings.bugs().filter(|name| *name != PAGE_INJECTED_BUG).collect();
     let inject_bug: InjectedBugs = node_bugs.join("+").parse().map_err(SystemError::other)?;
     let mut zones = spec.zones.iter().cycle().skip(usize::try_from(node - 1).unwrap_or(0));
-    let config = NodeConfig {
+    let mut config = NodeConfig {
         cluster: "firedrill".to_owned(),
         zone: zones.next().cloned().unwrap_or_default(),
         initial_members: match spec.spares {
@@ -282,9 +282,9 @@ fn config(
         },
         bootstrap_permit: Some(data_dir.with_file_name(PERMIT)),
         backup_dir: Some(data_dir.with_file_name(BACKUPS)),
-        replication_factor: spec.replicas.unwrap_or(REPLICATION_FACTOR),
+        replication_factor: spec.settings.replicas.unwrap_or(REPLICATION_FACTOR),
         // An explicit replication factor also applies to small clusters.
-        everywhere_up_to: if spec.replicas.is_some() {
+        everywhere_up_to: if spec.settings.replicas.is_some() {
             0
         } else {
             EVERYWHERE_UP_TO as usize
@@ -292,33 +292,47 @@ fn config(
         seed,
         session_key: format!("{seed:016x}{:016x}", !seed),
         inject_bug,
-        volatile_write_cache: true,
-        ..NodeConfig::new(node, peers.clone(), listen, data_dir.to_owned(), spec.shards)
+        volatile_write_cache: !spec.uses_page_cache,
+        message_fault_percent: settings.message_fault_percent.unwrap_or(0),
+        protections: Protections {
+            deadlines: settings.has(Protection::Deadlines),
+            priorities: settings.has(Protection::Priorities),
+            admission: settings.has(Protection::Admission),
+            login_limit: settings.has(Protection::LoginLimit),
+            fanout: settings.has(Protection::Fanout),
+        },
+        ..NodeConfig::new(node, peers.clone(), listen, data_dir.to_owned(), spec.shards())
     };
-    let mut config = serde_json::to_value(config).map_err(|e| invalid(e.into()))?;
-    if let Some(verification) = spec.verification {
-        config["verification"]["required"] = true.into();
-        config["verification"]["delay_ms"] = verification.delay_ms.into();
+    if let Some(verification) = &settings.verification {
+        (config.verification.required, config.verification.delay_ms) = (true, verification.delay_ms());
     }
-    if let Some(limit) = spec.login_per_s {
-        let per_s = per_node_limit(limit, spec.nodes);
-        config["bounds"]["logins_per_second"] = per_s.into();
-        config["bounds"]["login_burst"] = burst(per_s).into();
+    if let Some(limit) = settings.login_limit {
+        config.bounds.logins_per_second = per_node_limit(limit.per_s(), spec.nodes);
+        config.bounds.login_burst = burst(config.bounds.logins_per_second);
     }
-    if let Some(release) = spec.settings.get(RELEASE) {
-        let (protocol, build) = releases::settings(release.as_str().unwrap_or_default())?;
-        config["versions"]["protocol"] = protocol.into();
-        config["versions"]["build"] = build.as_str().into();
+    if let Some(ramp) = &settings.login_ramp {
+        config.login_ramp.from_per_second = per_node_limit(ramp.from.per_s(), spec.nodes);
+        config.login_ramp.over_ms = ramp.over.as_millis();
     }
-    for (key, value) in spec.settings.iter().filter(|(key, _)| *key != RELEASE) {
-        set(&mut config, key, value.clone())?;
+    if let Some(release) = &spec.release {
+        (config.versions.protocol, config.versions.build) = releases::settings(release)?;
     }
-    let zone = config["zone"].as_str().unwrap_or_default();
-    if let Some(capacity) = spec.capacity_by_zone.get(zone) {
-        config["capacity"]["per_second"] = (*capacity).into();
+    config.versions.finalize = settings.finalize.unwrap_or(true);
+    if let Some(timeout) = settings.election_timeout {
+        let (min, timing) = (timeout.as_millis(), &mut config.timing);
+        (timing.tick_ms, timing.heartbeat_ms) = ((min / 30).clamp(1, 1000), min / 6);
+        (timing.election_ms_min, timing.election_ms_max) = (min, 2 * min);
     }
-    let config: NodeConfig = serde_json::from_value(config).map_err(|e| invalid(e.into()))?;
-    config.to_toml().map_err(|e| invalid(e.into()))
+    if settings.small_log == Some(true) {
+        let retention = &mut config.retention;
+        (retention.checkpoint_every, retention.keep_behind) = (25, 15);
+        (retention.segment_bytes, retention.chunk_bytes) = (8 << 10, 2 << 10);
+    }
+    let of_zone = settings.capacity_by_zone.as_ref().and_then(|it| it.get(&config.zone));
+    config.capacity.per_second = of_zone.or(settings.capacity.as_ref()).map_or(0, whole_rate);
+    config
+        .to_toml()
+        .map_err(|error| SystemError::context("invalid node configuration", error))
 }
 
 /// Returns one node's share of a service-wide limit. The share is at least 1, because 0 means unlimited.
@@ -346,60 +360,28 @@ impl MessagingSpec {
     }
 }
 
-/// Sets a dotted `key`, such as `timing.election_ms_min`. Unknown keys are rejected later, when the configuration is
-/// parsed.
-fn set(config: &mut serde_json::Value, key: &str, value: serde_json::Value) -> Result<(), SystemError> {
-    const RESERVED_KEYS: [&str; 11] = [
-        "backup_dir",
-        "node",
-        "peers",
-        "initial_members",
-        "founders",
-        "bootstrap_permit",
-        "client_listen",
-        "peer_listen",
-        "data_dir",
-        "inject_bug",
-        "plant",
-    ];
-    let first = key.split('.').next().unwrap_or(key);
-    if RESERVED_KEYS.contains(&first) {
-        return Err(SystemError::Invalid(format!(
-            "the setting {key} is managed by the harness: remove it"
-        )));
-    }
-    let mut target = config;
-    for part in key.split('.') {
-        let Some(fields) = target.as_object_mut() else {
-            return Err(SystemError::Invalid(format!(
-                "the setting {key} is nested under a value that has no fields"
-            )));
-        };
-        target = fields.entry(part).or_insert(serde_json::Value::Null);
-    }
-    *target = value;
-    Ok(())
-}
-
 #[cfg(test)]
 pub(super) mod tests {
+    use serde_json::json;
+
     use super::*;
 
-    pub(crate) fn spec() -> MessagingSpec {
+    pub(crate) fn spec(nodes: u32, zones: &[&str], settings: serde_json::Value) -> MessagingSpec {
         MessagingSpec {
-            nodes: 3,
-            zones: vec!["a".to_owned(), "b".to_owned()],
-            shards: 4,
-            login_per_s: Some(394.0),
+            nodes,
+            zones: zones.iter().map(ToString::to_string).collect(),
+            settings: serde_json::from_value(settings).unwrap(),
             ..MessagingSpec::default()
         }
     }
 
     #[test]
     fn zone_capacity_overrides_default() {
-        let mut spec = spec();
-        spec.settings.insert("capacity.per_second".to_owned(), 200.into());
-        spec.capacity_by_zone.insert("b".to_owned(), 50);
+        let spec = spec(
+            3,
+            &["a", "b"],
+            json!({ "capacity": "200/s", "capacity_by_zone": { "b": "50/s" } }),
+        );
         let capacity = |node| placeholder_config(&spec, node).unwrap().capacity.per_second;
         assert_eq!([capacity(1), capacity(2), capacity(3)], [200, 50, 200]);
     }
@@ -415,25 +397,20 @@ pub(super) mod tests {
 
     #[test]
     fn large_cluster_spreads_shards() {
-        let large = MessagingSpec {
-            nodes: 7,
-            shards: 8,
-            ..spec()
-        };
+        let large = spec(7, &["a", "b"], json!({ "shards": 8 }));
         let topology = topology(&large);
         let hosts = |shard: u32| topology.groups[&group_of(shard)].iter().cloned().collect::<Vec<_>>();
         assert_eq!(hosts(0), ["n1", "n2", "n3"]);
         assert_eq!(hosts(6), ["n1", "n2", "n7"]);
-        assert_eq!(super::topology(&spec()).groups["shard:3"].len(), 3);
+        assert_eq!(super::topology(&spec(3, &[], json!({}))).groups["shard:3"].len(), 3);
         assert_eq!(topology.nodes[2].zone, "a");
     }
 
     #[test]
     fn spares_are_not_initial_members_and_host_no_shards() {
         let with_spares = MessagingSpec {
-            nodes: 6,
             spares: 2,
-            ..spec()
+            ..spec(6, &["a", "b"], json!({}))
         };
         assert!(check(&with_spares).is_ok());
         let topology = topology(&with_spares);
@@ -452,35 +429,18 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn valid_settings_are_accepted_and_unknown_rejected() {
-        let with = |key: &str, value: serde_json::Value| {
-            let mut spec = spec();
-            spec.settings.insert(key.to_owned(), value);
-            check(&spec)
-        };
-        assert!(check(&spec()).is_ok());
-        assert!(with("timing.election_ms_min", 250.into()).is_ok());
-        for (key, value, expected) in [
-            ("timing.election_ms_min", 5.into(), "two heartbeats"),
-            ("timing.nonsense", 5.into(), "nonsense"),
-            ("nonsense.deep", 5.into(), "no fields"),
-            ("data_dir", "/".into(), "managed by the harness"),
-        ] {
-            let error = with(key, value).expect_err("refused").to_string();
-            assert!(error.contains(expected), "{key}: {error}");
-        }
-    }
-
-    #[test]
     fn invalid_spec_is_rejected() {
-        for (change, expected) in [
-            ((|s: &mut MessagingSpec| s.nodes = 0) as fn(&mut MessagingSpec), "peers"),
-            (|s| s.shards = 0, "shards"),
-            (|s| s.inject_bug = Some("nonsense".to_owned()), "unknown injected bug"),
+        for (nodes, settings, expected) in [
+            (0, json!({}), "peers"),
+            (3, json!({ "shards": 0 }), "shards"),
+            (3, json!({ "inject_bug": "nonsense" }), "unknown injected bug"),
+            (
+                3,
+                json!({ "gateways": 1, "registry": { "members": 65 } }),
+                "registry.members is 65",
+            ),
         ] {
-            let mut spec = spec();
-            change(&mut spec);
-            let error = check(&spec).expect_err("refused").to_string();
+            let error = check(&spec(nodes, &[], settings)).expect_err("refused").to_string();
             assert!(error.contains(expected), "{error}");
         }
     }
@@ -493,12 +453,12 @@ pub(super) mod tests {
 
     #[test]
     fn login_limit_sets_small_burst() {
-        let bounds = |login_per_s| {
-            let config = placeholder_config(&MessagingSpec { login_per_s, ..spec() }, 1).unwrap();
+        let bounds = |limit: Option<&str>| {
+            let config = placeholder_config(&spec(3, &[], json!({ "login_limit": limit })), 1).unwrap();
             (config.bounds.logins_per_second, config.bounds.login_burst)
         };
-        assert_eq!(bounds(Some(394.0)), (132, 7));
-        assert_eq!(bounds(Some(45.0)), (15, 2), "the burst is at least 2");
+        assert_eq!(bounds(Some("394/s")), (132, 7));
+        assert_eq!(bounds(Some("45/s")), (15, 2), "the burst is at least 2");
         assert_eq!(bounds(None).0, 0);
         assert_eq!(MessagingSpec::login_burst(394.0, 3), 21);
     }

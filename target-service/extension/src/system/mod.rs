@@ -73,7 +73,6 @@ use firedrill_workload::{LoadSpec, Workload};
 use target_service::{
     client::{ChannelOptions, Channels, Client, DiscoveryServiceClient},
     node::Protocols,
-    registry::Mode,
 };
 
 use self::app_fault::AppFault;
@@ -119,7 +118,7 @@ firedrill::register_system!(
         describe: |spec| spec
             .kind
             .settings()
-            .map_or_else(|| KIND.to_owned(), |spec| settings::plan::describe(&spec)),
+            .map_or_else(|| KIND.to_owned(), |spec: MessagingSpec| spec.to_string()),
         node_main: Some(run_node),
     }
 );
@@ -200,7 +199,7 @@ impl Messaging {
             discovery: None,
             host_discovery: None,
             tools: None,
-            shard_map: Arc::new(ConversationShards::new(spec.shards)),
+            shard_map: Arc::new(ConversationShards::new(spec.shards())),
         })
     }
 
@@ -258,7 +257,7 @@ impl Messaging {
             .client_links
             .iter()
             .next()
-            .filter(|_| self.spec.stale_reader)?;
+            .filter(|_| self.spec.settings.stale_reader == Some(true))?;
         let channels = Channels::new(addresses.clone(), ChannelOptions::default());
         let entry_point = EntryPoint::Nodes(Client::new(channels));
         let client = ChatOverGrpc::new(entry_point, direct.clone(), self);
@@ -279,15 +278,21 @@ impl Messaging {
                 failing: *failing,
             },
             _ => ProviderSettings {
-                delay: Duration::from_millis(self.spec.verification.map_or(0, |it| it.delay_ms)),
+                delay: Duration::from_millis(
+                    self.spec
+                        .settings
+                        .verification
+                        .as_ref()
+                        .map_or(0, VerificationEntry::delay_ms),
+                ),
                 failing: false,
             },
         }
     }
 
-    fn labels(&self, group: &str, cohort: Option<&CohortSpec>) -> BTreeMap<String, String> {
+    fn labels(&self, group: &str, cohort: Option<cohorts::Cohort<'_>>) -> BTreeMap<String, String> {
         let zone = (!self.spec.zones.is_empty()).then(|| ("zone".to_owned(), group.to_owned()));
-        let cohort = cohort.map(|cohort| ("cohort".to_owned(), cohort.name.clone()));
+        let cohort = cohort.map(|(name, _)| ("cohort".to_owned(), name.clone()));
         zone.into_iter().chain(cohort).collect()
     }
 
@@ -318,8 +323,8 @@ impl Messaging {
         // A cohort appears several times in the assignment cycle, but gets only one pair of clients per zone.
         let mut shared_clients = BTreeMap::new();
         let mut groups = Vec::new();
-        for cohort in cohorts::assignment_cycle(&self.spec.cohorts) {
-            let name = cohort.map_or("", |cohort| cohort.name.as_str());
+        for cohort in cohorts::assignment_cycle(&self.spec.settings) {
+            let name = cohort.map_or("", |(name, _)| name.as_str());
             for (group, addresses) in &layout_state.client_links {
                 let (client, devices) = shared_clients.entry((group.as_str(), name)).or_insert_with(|| {
                     let channels = || Channels::new(addresses.clone(), ChannelOptions::default());
@@ -356,7 +361,7 @@ impl System for Messaging {
     }
 
     fn link_to(&mut self, other: &dyn System) {
-        let host = self.spec.gateways.as_ref().and_then(|it| it.hosted_by.as_deref());
+        let host = self.spec.settings.discovery_host();
         if host == Some(other.name()) {
             let edge = other
                 .downcast_ref::<Self>()
@@ -431,8 +436,7 @@ impl System for Messaging {
 
     fn sequential_processes(&self) -> Vec<NodeName> {
         // Naive gateways send their full registry to every peer on start, so they must not all start at once.
-        let naive = |gateways: &GatewaysSpec| gateways.registry == Mode::Naive.as_str();
-        let sequential = self.spec.gateways.as_ref().is_some_and(naive);
+        let sequential = self.spec.settings.registry.and_then(|it| it.mode) == Some(RegistryMode::Naive);
         let gateways = self.topology.gateways.iter().filter(|_| sequential);
         gateways.map(|gateway| gateway.name.clone()).collect()
     }
@@ -441,7 +445,7 @@ impl System for Messaging {
         if let Some(discovery) = &self.discovery {
             discovery::wait_until_listed(discovery, self.topology.gateways.len(), clock).await?;
         }
-        if !self.spec.zone_affinity {
+        if !self.spec.has_zone_affinity() {
             return Ok(());
         }
         zones::move_leaders_home(self, &self.spec, clock).await
@@ -499,7 +503,17 @@ impl System for Messaging {
         let (Some(from), Some(to)) = (from, zone(&link.to)) else {
             return Duration::ZERO;
         };
-        let ms = |a: &String, b: &String| self.spec.latency_ms.get(a)?.get(b).copied();
+        let ms = |a: &String, b: &String| {
+            Some(
+                self.spec
+                    .settings
+                    .latency_between_zones
+                    .as_ref()?
+                    .get(a)?
+                    .get(b)?
+                    .as_millis(),
+            )
+        };
         Duration::from_millis(ms(&from, &to).or_else(|| ms(&to, &from)).unwrap_or(0))
     }
 
@@ -518,7 +532,7 @@ impl System for Messaging {
             groups,
             reader: reader.ok_or_else(|| SystemError::Invalid("no client has a link to the nodes".to_owned()))?,
             stale_reader,
-            login_per_s: self.spec.login_per_s,
+            login_per_s: self.spec.settings.login_limit.map(|rate| rate.per_s()),
             phone_suffix: self.attachment.phone_suffix.clone(),
             recorder: context.recorder,
             clock: context.clock,
@@ -568,10 +582,14 @@ impl System for Messaging {
         if self.attaches {
             return vec![Capability::Observe, Capability::Sessions];
         }
-        let login_limit = self.spec.settings.get("protections.login_limit") != Some(&false.into());
+        let login_limit = self.spec.settings.has(Protection::LoginLimit);
         let optional = [
-            self.spec.verification.is_some().then_some(app_fault::VERIFICATION),
-            self.spec.gateways.is_some().then_some(app_fault::DISCOVERY),
+            self.spec
+                .settings
+                .verification
+                .is_some()
+                .then_some(app_fault::VERIFICATION),
+            self.spec.settings.gateways.is_some().then_some(app_fault::DISCOVERY),
             login_limit.then_some(app_fault::LOGIN_LIMIT),
         ];
         let always = [Capability::Observe, Capability::VolatileDisk, Capability::Sessions];

@@ -10,20 +10,16 @@ use target_service::{
 };
 use tonic::transport::{Channel, Endpoint};
 
-use super::settings::StatusPageSpec;
+use super::settings::StatusPageEntry;
 use super::{MessagingSpec, SystemError};
 use crate::history::{PageHealth, StatusPageReport};
 
 /// The status page's process name.
 pub(super) const PAGE: &str = "status-page";
+/// Default backlog that the status page still treats as healthy.
+const BACKLOG_THRESHOLD: u64 = 500;
 /// Timeout for a status page query.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Returns the status page's injected bug, if `spec` enables it.
-pub(super) fn injected_bug(spec: &MessagingSpec) -> Option<&str> {
-    let mut bug_names = spec.inject_bug.iter().flat_map(|names| names.split('+'));
-    bug_names.find(|injected_bug| *injected_bug == PAGE_INJECTED_BUG)
-}
 
 /// The addresses and paths that the page's configuration needs.
 pub(super) struct PageInputs {
@@ -38,17 +34,17 @@ pub(super) struct PageInputs {
 }
 
 /// Returns the page's configuration file.
-pub(super) fn text(spec: &MessagingSpec, page: StatusPageSpec, inputs: &PageInputs) -> Result<String, SystemError> {
+pub(super) fn text(spec: &MessagingSpec, page: &StatusPageEntry, inputs: &PageInputs) -> Result<String, SystemError> {
     let PageInputs { listen, directory, .. } = inputs;
-    let (shards, backlog_threshold) = (spec.shards, page.backlog_threshold);
+    let (shards, backlog_threshold) = (spec.shards(), page.backlog_threshold.unwrap_or(BACKLOG_THRESHOLD));
     let mut text = format!(
         "listen = \"{listen}\"\ndirectory = \"{directory}\"\nshards = {shards}\nbacklog_calm = {backlog_threshold}\n\
          service = \"{}\"\ndata_dir = \"{}\"\n",
         inputs.service,
         inputs.data_dir.display()
     );
-    if let Some(injected_bug) = injected_bug(spec) {
-        let _ = writeln!(text, "inject_bug = \"{injected_bug}\"");
+    if spec.settings.bugs().any(|bug| bug == PAGE_INJECTED_BUG) {
+        let _ = writeln!(text, "inject_bug = \"{PAGE_INJECTED_BUG}\"");
     }
     for (table, entries) in [("nodes", &inputs.nodes), ("gateways", &inputs.gateways)] {
         let _ = writeln!(text, "[{table}]");

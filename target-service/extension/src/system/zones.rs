@@ -28,8 +28,8 @@ pub(super) fn home_shards(spec: &MessagingSpec, zone: &str) -> BTreeSet<String> 
         let index = usize::try_from(node - 1).unwrap_or(0);
         zones.nth(index).is_some_and(|it| it == zone)
     };
-    (0..spec.shards)
-        .filter(|shard| spec.zone_affinity && is_in_zone(initial_leader(spec, *shard)))
+    (0..spec.shards())
+        .filter(|shard| spec.has_zone_affinity() && is_in_zone(initial_leader(spec, *shard)))
         .map(group_of)
         .collect()
 }
@@ -43,7 +43,7 @@ pub(super) async fn move_leaders_home(
     spec: &MessagingSpec,
     clock: RunClock,
 ) -> Result<(), SystemError> {
-    let mut pending: Vec<(String, NodeName)> = (0..spec.shards)
+    let mut pending: Vec<(String, NodeName)> = (0..spec.shards())
         .map(|shard| (group_of(shard), node_name(u64::from(initial_leader(spec, shard)))))
         .collect();
     let deadline = clock.now().plus(TRANSFER_TIMEOUT);
@@ -75,25 +75,21 @@ pub(super) async fn move_leaders_home(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::system::layout::tests::spec;
 
     #[test]
     fn every_shard_has_one_home_zone() {
-        let spec = MessagingSpec {
-            nodes: 3,
-            zones: ["a", "b", "c"].map(str::to_owned).into(),
-            shards: 7,
-            spares: 1,
-            zone_affinity: true,
-            ..super::super::layout::tests::spec()
-        };
+        let mut spec = spec(
+            3,
+            &["a", "b", "c"],
+            serde_json::json!({ "shards": 7, "zone_affinity": true }),
+        );
+        spec.spares = 1;
         let shards_of = |zone| home_shards(&spec, zone).into_iter().collect::<Vec<_>>();
         assert_eq!(shards_of("a"), ["shard:0", "shard:3", "shard:6"]);
         assert_eq!(shards_of("b"), ["shard:1", "shard:4"]);
         assert_eq!(shards_of("c"), ["shard:2", "shard:5"]);
-        let anywhere = MessagingSpec {
-            zone_affinity: false,
-            ..spec
-        };
-        assert!(home_shards(&anywhere, "a").is_empty());
+        spec.settings.zone_affinity = None;
+        assert!(home_shards(&spec, "a").is_empty());
     }
 }

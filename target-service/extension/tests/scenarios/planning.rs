@@ -215,10 +215,6 @@ fn gateway_settings_get_defaults() {
         "shards: 2, gateways: 2, discovery: { ttl: 1s, health_rule: on },",
     );
     let plan = plan(&read(&text), None, "process").unwrap();
-    let kind = serde_json::to_value(&plan.systems[0].kind).unwrap();
-    let expected = serde_json::json!({
-        "per_zone": 2, "ttl_ms": 1000, "negative_ttl_ms": 5000, "health_rule": "on", "registry": "digests",
-    });
-    assert_eq!(kind["messaging"]["gateways"], expected);
-    assert!(table(&plan).contains("2 gateways per zone"), "{}", table(&plan));
+    let expected = "2 gateways per zone (TTL 1000 ms, negative TTL 5000 ms, health rule on, registry digests)";
+    assert!(table(&plan).contains(expected), "{}", table(&plan));
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use firedrill::scenario::Scenario;
+use firedrill::scenario::{Name, Scenario};
 use firedrill_core::base::{HumanDuration, Rate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use super::injected_bugs::InjectedBugs;
 pub const SHARDS: u32 = 4;
 
 /// The settings of the messaging service in a scenario.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MessagingEntry {
     /// messaging: one-way latency between zones, the same in both directions: `{ a: { b: 20ms, c: 60ms }, b: { c: 50ms
@@ -80,12 +80,31 @@ pub struct MessagingEntry {
     /// messaging: the gateways' session registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub registry: Option<RegistryEntry>,
+    /// messaging: percentage of the messages between nodes that are dropped, duplicated or reordered, throughout the
+    /// run. Defaults to 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 100))]
+    pub message_fault_percent: Option<u32>,
+    /// messaging: keeps only a few log entries, so that checkpoints and snapshots happen within seconds. Defaults to
+    /// false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub small_log: Option<bool>,
     /// messaging: one or more bugs to inject, to show that the checks detect them. Defaults to none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inject_bug: Option<InjectedBugs>,
 }
 
 impl MessagingEntry {
+    /// Returns whether `protection` is on.
+    pub(in crate::system) fn has(&self, protection: Protection) -> bool {
+        !self.disable_protections.iter().flatten().any(|it| *it == protection)
+    }
+
+    /// Returns the names of the injected bugs.
+    pub(in crate::system) fn bugs(&self) -> impl Iterator<Item = &str> {
+        self.inject_bug.iter().flat_map(InjectedBugs::names).map(Name::as_str)
+    }
+
     /// Returns the other system whose discovery service this one uses, if any.
     #[must_use]
     pub fn discovery_host(&self) -> Option<&str> {
@@ -139,6 +158,16 @@ pub struct DiscoveryEntry {
     pub hosted_by: Option<String>,
 }
 
+impl DiscoveryEntry {
+    /// Returns the TTLs of an answer and of an empty answer, in milliseconds.
+    pub(in crate::system) fn ttls_ms(&self) -> (u64, u64) {
+        (
+            self.ttl.map_or(10_000, HumanDuration::as_millis),
+            self.negative_ttl.map_or(5_000, HumanDuration::as_millis),
+        )
+    }
+}
+
 /// Status page settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -155,6 +184,12 @@ pub struct VerificationEntry {
     /// Delivery time of a verification code. Defaults to 0s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay: Option<HumanDuration>,
+}
+
+impl VerificationEntry {
+    pub(in crate::system) fn delay_ms(&self) -> u64 {
+        self.delay.map_or(0, HumanDuration::as_millis)
+    }
 }
 
 /// What a gateway does with its registration when it cannot reach the store.
@@ -246,18 +281,4 @@ pub enum Protection {
     LoginLimit,
     /// Bytes in flight between shards are bounded.
     Fanout,
-}
-
-impl Protection {
-    /// Returns the name used in scenario files.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Deadlines => "deadlines",
-            Self::Priorities => "priorities",
-            Self::Admission => "admission",
-            Self::LoginLimit => "login_limit",
-            Self::Fanout => "fanout",
-        }
-    }
 }

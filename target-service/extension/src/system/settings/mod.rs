@@ -2,7 +2,6 @@
 
 mod entry;
 mod injected_bugs;
-pub(super) mod plan;
 mod rules;
 mod spec;
 
@@ -15,7 +14,8 @@ pub use entry::{
 use firedrill::scenario::{Findings, Scenario, SystemEntry, SystemSettings};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
 pub use injected_bugs::{InjectedBugs, injected_bugs};
-pub use spec::{CohortSpec, GatewaysSpec, GuestSpec, MessagingSpec, RELEASES, StatusPageSpec, VerificationSpec};
+pub(super) use spec::whole_rate;
+pub use spec::{MessagingSpec, RELEASES};
 
 /// Maximum size of the placement group, which consists of the first initial members.
 const PLACEMENT_MEMBERS_MAX: usize = 5;
@@ -43,7 +43,7 @@ impl SystemSettings for MessagingEntry {
     }
 
     fn plan(&self, name: &str, system: &SystemEntry, scenario: &Scenario) -> serde_json::Result<serde_json::Value> {
-        serde_json::to_value(plan::spec(self, system, name, scenario))
+        serde_json::to_value(MessagingSpec::new(self, system, name, scenario))
     }
 
     fn has_spares_and_releases(&self) -> bool {

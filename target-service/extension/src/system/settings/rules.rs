@@ -81,6 +81,11 @@ pub(super) fn validate(
             || format!("`{timeout}` is out of range; use 50ms to 60s"),
         );
     }
+    if let Some(percent) = system.message_fault_percent {
+        findings.check(percent <= 100, &format!("{path}.message_fault_percent"), || {
+            format!("`{percent}` is out of range; use 0 to 100")
+        });
+    }
     if let Some(release) = &common.release {
         findings.check(RELEASES.contains(&release.as_str()), &format!("{path}.release"), || {
             format!(
