@@ -15,7 +15,6 @@ mod fault_engine;
 mod fuzz_smoke;
 mod invalid_input;
 mod long_history;
-mod messaging;
 mod offline;
 mod options;
 mod presets;

@@ -1,7 +1,8 @@
 //! The `sim` backend and `firedrill explore`.
 
-use std::fs;
+use std::{collections::BTreeMap, fs};
 
+use firedrill::history::{self, Event, Subject};
 use serde_json::Value;
 
 use crate::common::{Bench, assert_output, small};
@@ -105,4 +106,77 @@ fn explore_shrinks_a_violation_to_a_scenario_that_fails() {
 #[test]
 fn explore_passes_without_an_injected_bug() {
     assert_eq!(explore(&Bench::new(), "", "2", 0)["passed"], 2);
+}
+
+/// Runs a scenario in virtual time, and expects an exit code and parts of the output.
+fn simulate(yaml: &str, code: i32, expected: &[&str]) -> Bench {
+    let bench = Bench::new();
+    assert_output(&bench.run_on("sim", yaml), code, expected);
+    bench
+}
+
+const UNRELIABLE_PEERS: &str = include_str!("../../../../scenarios/chat/fault/unreliable-peers.yaml");
+
+#[test]
+fn replication_survives_message_faults_and_power_loss() {
+    simulate(UNRELIABLE_PEERS, 0, &["PASS"]);
+}
+
+#[test]
+fn acknowledgement_before_sync_violates_an_invariant() {
+    let yaml = UNRELIABLE_PEERS.replace("small_log: true", "inject_bug: ack-before-sync");
+    simulate(
+        &yaml.replace("timeout: 30s", "timeout: 3s"),
+        7,
+        &["node-exit", "is not durable"],
+    );
+}
+
+/// Returns a small scenario that runs each operation once the previous one has completed.
+fn operations(system: &str, operations: &[&str]) -> String {
+    let step = |it| format!("  - {{ when: {{ event: steady, timeout: 30s }}, {it} }}\n");
+    let yaml = small(&operations.iter().map(step).collect::<String>());
+    yaml.replace("shards: 2", system).replace("60/s", "20/s")
+}
+
+#[test]
+fn nodes_are_added_removed_and_upgraded_under_load() {
+    let steps = [
+        "add_nodes: { nodes: [n4] }",
+        "upgrade: { to: \"2\" }",
+        "remove_nodes: { nodes: [n4] }",
+    ];
+    simulate(
+        &operations("shards: 3, spares: 1, release: \"1\"", &steps),
+        0,
+        &["PASS"],
+    );
+}
+
+#[test]
+fn sends_are_attributed_to_the_new_shard_after_a_split() {
+    let bench = simulate(
+        &operations("shards: 2", &["split_shard: { shard: 0, to: 1 }"]),
+        0,
+        &["PASS"],
+    );
+    let mut shards_by_log: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for event in history::read(&bench.path("out").join(history::FILE_NAME))
+        .unwrap()
+        .events
+    {
+        if let Event::Op(op) = event
+            && let Subject::Item { log, .. } = op.subject
+        {
+            let shards = shards_by_log.entry(log).or_default();
+            shards.push(op.needs);
+            shards.dedup();
+        }
+    }
+    shards_by_log.retain(|_, shards| shards.len() > 1);
+    assert!(!shards_by_log.is_empty());
+    assert!(
+        shards_by_log.values().all(|it| *it == ["shard:0", "shard:1"]),
+        "{shards_by_log:?}"
+    );
 }
