@@ -2,7 +2,7 @@
 
 #[expect(dead_code, reason = "only `integration` uses all of the helpers")]
 mod common;
-#[path = "../examples/drills.rs"]
+#[path = "../../../target-service/examples/drills.rs"]
 mod drills;
 
 use firedrill_chat as _;

@@ -1,6 +1,6 @@
 //! Tests the public drill API as a user would call it.
 
-#[path = "../../examples/kill_leader.rs"]
+#[path = "../../../../target-service/examples/kill_leader.rs"]
 #[expect(dead_code, reason = "the example's `main` is not used here")]
 mod kill_leader;
 

@@ -23,7 +23,9 @@ mod repeated_steps;
 mod replay;
 mod scenarios;
 mod serve;
+#[path = "../../../../target-service/tests/simulation.rs"]
 mod simulation;
 mod telemetry;
 mod termination;
+#[path = "../../../../target-service/tests/two_systems.rs"]
 mod two_systems;

@@ -115,7 +115,7 @@ fn simulate(yaml: &str, code: i32, expected: &[&str]) -> Bench {
     bench
 }
 
-const UNRELIABLE_PEERS: &str = include_str!("../../../../scenarios/chat/fault/unreliable-peers.yaml");
+const UNRELIABLE_PEERS: &str = include_str!("../../scenarios/chat/fault/unreliable-peers.yaml");
 
 #[test]
 fn replication_survives_message_faults_and_power_loss() {

@@ -6,7 +6,7 @@
 
 #[path = "../common/accounts.rs"]
 mod accounts;
-#[path = "../common/mod.rs"]
+#[path = "../../../harness/cli/benches/common/mod.rs"]
 mod common;
 #[path = "../common/etcd.rs"]
 mod etcd;

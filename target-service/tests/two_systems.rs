@@ -80,7 +80,7 @@ fn fault_is_attributed_to_its_system_and_users_spill_over() {
 
 #[test]
 fn bystander_survives_30x_load_on_shared_discovery() {
-    let scenario = include_str!("../../../../scenarios/chat/overload/shared-directory.yaml");
+    let scenario = include_str!("../../scenarios/chat/overload/shared-directory.yaml");
     let (bench, output) = conclusive(|bench| bench.run(&format!("{scenario}validity: {{ lag_p99: 250ms }}\n")));
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     let has_discovery = |system| bench.path("out/logs").join(system).join("directory.log").is_file();

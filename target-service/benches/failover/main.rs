@@ -4,7 +4,7 @@
 //! own cluster. If etcd is installed, the same probe measures it with its default timeouts and with those of the
 //! messaging service.
 
-#[path = "../common/mod.rs"]
+#[path = "../../../harness/cli/benches/common/mod.rs"]
 mod common;
 #[path = "../common/etcd.rs"]
 mod etcd;
