@@ -1,29 +1,20 @@
 //! Injected bugs in the node itself. They are off unless the configuration sets `inject_bug`.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use chat_state::{
-    chat::validate::QUERY_ITEMS_MAX,
-    injected_bug::{InjectedBug, InjectedBugs},
-};
+use chat_state::{chat::validate::QUERY_ITEMS_MAX, injected_bug::InjectedBug};
 use firedrill_proto::chat::v1::{HistoryRequest, HistoryResponse, SendResponse};
 
 use crate::{
+    config::NodeConfig,
     error::NodeError,
+    replication::replicas::Replicas,
     serving::{
         answer::{Reason, Refusal, Reply as To},
+        shard_map::ShardMap,
         waiters::Waiter,
     },
-    state::Node,
 };
-
-/// Returns whether log syncs are skipped (`ack-before-durable` and `forget-after-power-loss`).
-///
-/// The loop skips the sync instead of using a disk that ignores it, because the log would detect such a disk and refuse
-/// to start. The log then stays in memory, so a process crash has the effect of a power loss.
-pub(crate) fn never_syncs(bugs: InjectedBugs) -> bool {
-    bugs.has_any(&[InjectedBug::AckBeforeDurable, InjectedBug::ForgetAfterPowerLoss])
-}
 
 /// How long the `end-by-itself` node runs after a restart. This is long enough for it to be observed as up.
 const EXIT_AFTER: Duration = Duration::from_secs(2);
@@ -31,7 +22,24 @@ const EXIT_AFTER: Duration = Duration::from_secs(2);
 /// Number of messages after which `drag-along` assumes that shard 0 has a stable leader.
 const IN_USE: u64 = 20;
 
-impl Node {
+/// The state of the bugs that depend on a node's past.
+pub(crate) struct NodeBugs {
+    config: Arc<NodeConfig>,
+    /// Whether the node started with an existing log.
+    restarted: bool,
+    /// The first stable leader of shard 0, and whether it has changed.
+    first_shard_leader: Option<(u64, bool)>,
+}
+
+impl NodeBugs {
+    pub(crate) fn new(replicas: &Replicas) -> Self {
+        Self {
+            config: replicas.config.clone(),
+            restarted: replicas.shards.values().any(|shard| shard.replica.last_index() > 0),
+            first_shard_leader: None,
+        }
+    }
+
     /// Returns whether `stay-down` or `drag-along` makes a shard reject messages. Other shards keep accepting them.
     pub(crate) fn stays_down(&self, shard: u32) -> bool {
         let bugs = self.config.inject_bug;
@@ -41,16 +49,16 @@ impl Node {
     }
 
     /// Runs the time-based bugs: `end-by-itself` exits, and `drag-along` tracks the leader of shard 0.
-    pub(crate) fn tick_injected_bugs(&mut self) -> Result<(), NodeError> {
+    pub(crate) fn tick(&mut self, replicas: &Replicas, ticks: u64) -> Result<(), NodeError> {
         let bugs = self.config.inject_bug;
-        let ticks = u32::try_from(self.ticks).unwrap_or(u32::MAX);
+        let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
         let uptime = self.config.timing.tick().saturating_mul(ticks);
         let is_victim = bugs.has(InjectedBug::EndByItself) && self.config.node == 1;
         if is_victim && self.restarted && uptime >= EXIT_AFTER {
             return Err(NodeError::InjectedExit);
         }
         if bugs.has(InjectedBug::DragAlong)
-            && let Some(first) = self.shards.get(&0)
+            && let Some(first) = replicas.shards.get(&0)
             && first.machine.counts().messages >= IN_USE
             && first.replica.leader() != 0
         {
@@ -59,7 +67,9 @@ impl Node {
         }
         Ok(())
     }
+}
 
+impl Replicas {
     /// `ack-before-durable`: acknowledges a send before it is proposed, with its predicted position.
     pub(crate) fn answer_early(&mut self, shard: u32, conversation: u64, waiter: Waiter) -> Waiter {
         if !self.config.inject_bug.has(InjectedBug::AckBeforeDurable) {
@@ -88,12 +98,13 @@ impl Node {
         &mut self,
         request: HistoryRequest,
         to: To<HistoryResponse>,
+        shard_map: &ShardMap,
     ) -> Option<(HistoryRequest, To<HistoryResponse>)> {
-        let owner = self.routes.home(request.conversation).0;
+        let owner = shard_map.routes.home(request.conversation).0;
         let bugs = self.config.inject_bug;
         let answers = bugs.has(InjectedBug::Stale)
             || bugs.has(InjectedBug::ServeAfterRemoval)
-                && !chat_state::placement::holds(&self.map, owner, self.config.node);
+                && !chat_state::placement::holds(&shard_map.map, owner, self.config.node);
         let Some(shard) = self.shards.get(&owner).filter(|_| answers) else {
             return Some((request, to));
         };

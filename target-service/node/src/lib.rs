@@ -38,6 +38,7 @@ mod telemetry;
 #[cfg(test)]
 mod tests;
 
+pub use admin::backup_state::BackupDirError;
 pub use admin::restore::{Progress, RestoreError, RestoreSummary, restore};
 pub use admin::wipe::{WipeError, wipe};
 pub use admission::{Capacity, LoginRamp, Protections};
@@ -58,7 +59,6 @@ pub use serving::{
     api::{Call, ClientApi, Subscription},
 };
 pub use startup::identity::{Identity, IdentityError};
-pub use state::BackupDirError;
 pub use telemetry::{
     meters::TokenBucket,
     metrics::{Kind as MetricKind, METRICS, Metric, RPC_DURATION, reference as metrics_reference, rpc_duration},

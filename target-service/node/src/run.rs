@@ -1,53 +1,39 @@
 //! The node's event loop: receive, process, persist, send.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use chat_state::{
-    consensus::Replica,
-    env::{Clock, Disk, Streams, Transport},
+    env::{Clock, Disk, Transport},
     placement,
     storage::StorageError,
 };
-use firedrill_proto::chat::v1::{BeginGenerationCommand, Command, ShutdownNotice, command, peer_message::Message};
-use rand::RngExt as _;
-use xxhash_rust::xxh3::xxh3_64;
+use firedrill_proto::chat::v1::{ShutdownNotice, peer_message::Message};
 
 use crate::{
-    admin::{backup_state::Backups, replica_moves::REPORT_TICKS},
-    admission::{AdmissionController, LoginLimit},
-    config::{NodeConfig, RESEND_AFTER, STOP_TIMEOUT},
+    admin::{
+        backup_state::{BackupDirError, Backups},
+        replica_moves::REPORT_TICKS,
+    },
+    config::{NodeConfig, STOP_TIMEOUT},
     error::NodeError,
-    injected_bugs::never_syncs,
+    injected_bugs::NodeBugs,
     observer::Observer,
-    protocol::PeerVersions,
     replication::{
         failover::{Failover, RaftView},
-        net::Net,
-        outbox::ShardLocator,
+        peer_state::Peers,
+        replicas::{Replicas, never_syncs},
         shard::PendingRead,
     },
-    serving::{
-        inbox::Inbox,
-        routes::{PLACEMENT, Routes},
-        stamper::ProposalStamper,
-        verification::SmsProviderStub,
-    },
-    snapshots::{Incoming, Outgoing},
+    serving::{inbox::Inbox, ingress_state::Ingress, proposer::Proposer, routes::PLACEMENT, shard_map::ShardMap},
+    snapshots::state::SnapshotTransfers,
     startup::{
         identity::Identity,
         quarantine_marker::Quarantined,
         recover,
         startup_check::{PanicGuard, StartupCheck},
     },
-    state::{BackupDirError, Node, Stopping},
-    telemetry::{
-        meters::{Histogram, TokenBucket},
-        metrics::Instruments,
-    },
+    state::{Node, Stopping},
+    telemetry::metrics::Instruments,
 };
 
 /// Maximum peer batches and calls read per loop iteration, which bounds the size of one log sync.
@@ -86,10 +72,10 @@ pub async fn run(config: NodeConfig, deps: NodeDeps, mut inbox: Inbox) -> Result
     let clock = deps.clock.clone();
     let _panic_guard = PanicGuard(deps.disk.clone());
     let mut node = Node::open(config, deps)?;
-    for id in node.shards.keys().copied().collect::<Vec<_>>() {
-        node.check_version(id)?;
+    for id in node.replicas.shards.keys().copied().collect::<Vec<_>>() {
+        node.replicas.check_version(id)?;
     }
-    node.announce_versions();
+    node.peers.announce_versions();
     loop {
         let wake = node.wake_at();
         tokio::select! {
@@ -109,7 +95,14 @@ pub async fn run(config: NodeConfig, deps: NodeDeps, mut inbox: Inbox) -> Result
         }
         node.serve(&inbox);
         node.timers()?;
-        node.measure(&inbox);
+        node.instruments.measure(
+            &inbox,
+            &node.replicas,
+            &node.ingress,
+            &node.peers,
+            &node.snapshots,
+            node.ticks,
+        );
         while node.flush()? {
             // Let other tasks run between rounds.
             tokio::task::yield_now().await;
@@ -126,22 +119,6 @@ pub async fn run(config: NodeConfig, deps: NodeDeps, mut inbox: Inbox) -> Result
             // Dropping the inbox wakes the callers of `stop`.
             return Ok(());
         }
-    }
-}
-
-/// This node's view of shard members and leaders.
-pub(crate) struct ShardLocations<'a> {
-    pub(crate) routes: &'a Routes,
-    pub(crate) leaders: BTreeMap<u32, u64>,
-}
-
-impl ShardLocator for ShardLocations<'_> {
-    fn leader(&self, shard: u32) -> Option<u64> {
-        self.leaders.get(&shard).copied()
-    }
-
-    fn members(&self, shard: u32) -> &[u64] {
-        self.routes.members(shard)
     }
 }
 
@@ -189,133 +166,76 @@ impl Node {
             recover::save_map(&*deps.disk, &map)?;
         }
         let now = deps.clock.now();
-        let mut stamper = ProposalStamper::default();
+        let mut proposer = Proposer::new(&config, deps.clock.clone());
         for shard in shards.values_mut() {
             shard.leaderless_since = Some(now);
-            stamper.observe(shard.machine.counts().time_ms, now);
+            proposer.stamper.observe(shard.machine.counts().time_ms, now);
         }
         tracing::info!(node = config.node, zone = config.zone, shards = shards.len(), "node up");
-        let mut logins = LoginLimit::new(config.bounds.logins_per_second, config.bounds.login_burst);
-        let ramp = &config.login_ramp;
-        if ramp.over_ms > 0 {
-            let rates = (ramp.from_per_second, config.bounds.logins_per_second);
-            logins.ramp(rates, Duration::from_millis(ramp.over_ms), now);
-        }
-        let restarted = shards.values().any(|shard| shard.replica.last_index() > 0);
-        let mut node = Self {
-            started_ms: deps.clock.wall_ms(),
-            clock: deps.clock,
-            transport: deps.transport,
+        let (config, clock) = (Arc::new(config), deps.clock);
+        let replicas = Replicas {
+            config: config.clone(),
+            clock: clock.clone(),
             observer,
             disk: deps.disk,
-            backup_disk: deps.backups,
-            backups: Backups::default(),
-            generations: Streams::new(config.seed).stream(&format!("generations/{}", config.node)),
             log,
-            routes: Self::routes_of(&config, &map),
-            map,
             shards,
             placement,
-            placement_hint: 0,
-            placement_rotation: 0,
-            map_refresh_needed: Default::default(),
             quarantined,
-            net: Net::new(config.node),
-            peers: PeerVersions::default(),
-            outgoing: Outgoing::new(
-                config.retention.chunk_bytes,
-                config.retention.snapshot_bytes_per_second,
-                RESEND_AFTER,
-            ),
-            incoming: Incoming::default(),
-            stamper,
-            admission: AdmissionController::new(&config.capacity, &config.protections),
-            logins,
-            syncs: TokenBucket::new(config.bounds.syncs_per_second, config.bounds.sync_burst),
-            sms_provider: SmsProviderStub::new(
-                &config.verification,
-                Streams::new(config.seed).stream(&format!("codes/{}", config.node)),
-            ),
+        };
+        let mut node = Self {
+            started_ms: clock.wall_ms(),
+            ingress: Ingress::new(config.clone(), clock.clone()),
+            shard_map: ShardMap::new(config.clone(), map),
+            proposer,
+            bugs: NodeBugs::new(&replicas),
+            replicas,
+            peers: Peers::new(config.clone(), clock.clone(), deps.transport),
+            snapshots: SnapshotTransfers::new(config.clone(), clock.clone()),
+            backups: Backups::new(config.clone(), clock.clone(), deps.backups),
             instruments: Instruments::default(),
-            sync_times: Histogram::default(),
-            call_trace: None,
-            refused: 0,
-            malformed: 0,
             next_tick: now + config.timing.tick(),
             ticks: 0,
-            peers_stopping: BTreeMap::new(),
             stopping: None,
-            restarted,
-            first_shard_leader: None,
             config,
+            clock,
         };
-        for id in node.replicas_mut().map(|(id, ..)| id).collect::<Vec<_>>() {
-            node.observe_sync(id);
+        for id in node.replicas.all_mut().map(|(id, ..)| id).collect::<Vec<_>>() {
+            node.replicas.observe_sync(id);
         }
         // The placement checkpoint may be newer than the stored map.
-        if let Some(newest) = node.placement.as_ref().map(|placement| placement.machine.map().clone()) {
+        if let Some(newest) = node
+            .replicas
+            .placement
+            .as_ref()
+            .map(|placement| placement.machine.map().clone())
+        {
             node.adopt_map(newest, now)?;
         }
         node.report();
         Ok(node)
     }
 
-    /// Returns all local replicas, including the placement group's, with their failover state.
-    pub(crate) fn replicas_mut(&mut self) -> impl Iterator<Item = (u32, &mut Replica, &mut Failover)> {
-        let shards = self.shards.iter_mut();
-        let placement = self.placement.as_mut();
-        shards
-            .map(|(id, shard)| (*id, &mut shard.replica, &mut shard.failover))
-            .chain(placement.map(|placement| (PLACEMENT, &mut placement.replica, &mut placement.failover)))
-    }
-
-    /// Returns the local replica of group `id`.
-    pub(crate) fn replica_mut(&mut self, id: u32) -> Option<&mut Replica> {
-        self.replicas_mut()
-            .find(|(it, ..)| *it == id)
-            .map(|(_, replica, _)| replica)
-    }
-
-    /// Wraps a command with this node's id, a ticket number and the log time.
-    pub(crate) fn command(
-        stamper: &mut ProposalStamper,
-        node: u64,
-        clock: &Clock,
-        command: command::Command,
-    ) -> Command {
-        Command {
-            time_ms: stamper.time_ms(clock.wall_ms(), clock.now()),
-            proposer: node,
-            ticket: stamper.number(),
-            command: Some(command),
-        }
-    }
-
     fn wake_at(&self) -> Duration {
         if self.is_stopping() {
             return self.next_tick;
         }
-        let shards = self.shards.values().map(|shard| &shard.failover);
-        let plans = shards.chain(self.placement.as_ref().map(|placement| &placement.failover));
+        let shards = self.replicas.shards.values().map(|shard| &shard.failover);
+        let plans = shards.chain(self.replicas.placement.as_ref().map(|placement| &placement.failover));
         let plans = plans.filter_map(Failover::due_at);
-        let others = self.sms_provider.due_at().into_iter().chain(self.admission.due_at());
+        let others = self
+            .ingress
+            .sms_provider
+            .due_at()
+            .into_iter()
+            .chain(self.ingress.admission.due_at());
         plans.chain(others).fold(self.next_tick, Duration::min)
-    }
-
-    pub(crate) fn locations(routes: &Routes, leaders: BTreeMap<u32, u64>) -> ShardLocations<'_> {
-        ShardLocations { routes, leaders }
-    }
-
-    /// Returns the known leaders of the shards on this node.
-    pub(crate) fn leaders(&self) -> BTreeMap<u32, u64> {
-        let leaders = self.shards.iter().map(|(id, shard)| (*id, shard.replica.leader()));
-        leaders.filter(|(_, leader)| *leader != 0).collect()
     }
 
     fn timers(&mut self) -> Result<(), NodeError> {
         let now = self.clock.now();
         let stopping = self.is_stopping();
-        for (shard, replica, failover) in self.replicas_mut().filter(|_| !stopping) {
+        for (shard, replica, failover) in self.replicas.all_mut().filter(|_| !stopping) {
             if failover.due(RaftView::of(replica), now) {
                 tracing::info!(shard, term = replica.term(), "leader is gone, campaigning");
                 replica.campaign_fast();
@@ -337,16 +257,16 @@ impl Node {
 
     fn tick(&mut self, now: Duration) -> Result<(), NodeError> {
         self.ticks += 1;
-        self.tick_injected_bugs()?;
-        let leaders = self.leaders();
+        self.bugs.tick(&self.replicas, self.ticks)?;
+        let leaders = self.replicas.leaders();
         let stopping = self.stopping.is_some();
         // A stopping node must not start elections, so only its leaders tick.
-        for (_, replica, _) in self.replicas_mut().filter(|(_, it, _)| !stopping || it.is_leader()) {
+        for (_, replica, _) in self.replicas.all_mut().filter(|(_, it, _)| !stopping || it.is_leader()) {
             replica.tick();
         }
-        let locations = Self::locations(&self.routes, leaders);
+        let locations = self.shard_map.locations(leaders);
         let mut comparison_completed = false;
-        for (&id, shard) in &mut self.shards {
+        for (&id, shard) in &mut self.replicas.shards {
             shard.serve_overdue_opens(now);
             shard.poll_transfer(now);
             shard.write_snapshot(now)?;
@@ -366,45 +286,35 @@ impl Node {
             for to in shard.outbox.overdue(now) {
                 shard
                     .outbox
-                    .pump(to, &shard.machine, &locations, &mut self.net, now)
+                    .pump(to, &shard.machine, &locations, &mut self.peers.net, now)
                     .map_err(chat)?;
             }
-            shard.begin_generation(|| {
-                // The wall clock and a random number make the generation unique.
-                let entropy = [
-                    self.clock.wall_ms().to_le_bytes(),
-                    self.generations.random::<u64>().to_le_bytes(),
-                ]
-                .concat();
-                let generation = (xxh3_64(&entropy) >> 2).max(1);
-                let command = command::Command::BeginGeneration(BeginGenerationCommand { generation });
-                Self::command(&mut self.stamper, self.config.node, &self.clock, command)
-            });
-            shard.trim(now, |command| {
-                Self::command(&mut self.stamper, self.config.node, &self.clock, command)
-            });
+            shard.begin_generation(|| self.proposer.begin_generation());
+            shard.trim(now, |command| self.proposer.command(command));
         }
         if !stopping {
             self.drive_moves(self.ticks, now);
             self.drive_slots(now)?;
             self.drive_cluster()?;
-            self.drive_leaders(self.ticks);
-            if let Some(placement) = self.placement.as_mut() {
+            self.replicas
+                .drive_leaders(self.ticks, &self.shard_map, &mut self.peers);
+            if let Some(placement) = self.replicas.placement.as_mut() {
                 placement.drive(now);
             }
         }
         if self.ticks.is_multiple_of(REPORT_TICKS) {
-            self.push_map(false);
+            self.replicas.push_map(false, &mut self.peers);
         }
-        let refresh_map = self.map_refresh_needed.take();
+        let refresh_map = self.shard_map.refresh_needed.take();
         if refresh_map || comparison_completed || self.ticks.is_multiple_of(MAINTENANCE_TICKS) {
             self.report();
         }
-        self.drive_snapshots()?;
-        self.step_backup();
+        self.snapshots
+            .drive(&mut self.replicas, &self.shard_map, &mut self.peers)?;
+        self.backups.step(&self.shard_map);
         if self.ticks.is_multiple_of(MAINTENANCE_TICKS) {
             self.run_maintenance();
-            let relieved = self.compact_log(true);
+            let relieved = self.replicas.compact_log(true, &self.snapshots);
             self.quarantine_on_damage(relieved)?;
         }
         self.transfer_leaderships(now);
@@ -412,16 +322,16 @@ impl Node {
     }
 
     fn run_maintenance(&mut self) {
-        for shard in self.shards.values_mut() {
+        for shard in self.replicas.shards.values_mut() {
             shard.sweep_reads();
             shard.retire_snapshots();
         }
-        if let Some(placement) = &mut self.placement {
+        if let Some(placement) = &mut self.replicas.placement {
             placement.replica.retire_snapshot();
         }
-        self.sweep_snapshots();
-        self.announce_versions();
-        self.upgrade_shards();
+        self.snapshots.sweep();
+        self.peers.announce_versions();
+        self.replicas.upgrade_shards(&self.peers, &mut self.proposer);
     }
 
     /// Starts a graceful stop. Repeated calls have no effect.
@@ -439,7 +349,7 @@ impl Node {
                 stopping: true,
                 ..ShutdownNotice::default()
             };
-            self.net.send(peer, 0, Message::ShutdownNotice(notice));
+            self.peers.net.send(peer, 0, Message::ShutdownNotice(notice));
         }
         self.transfer_leaderships(now);
     }
@@ -448,15 +358,8 @@ impl Node {
     pub(crate) fn on_peer_stopping(&mut self, peer: u64) {
         let now = self.clock.now();
         let until = now + STOP_TIMEOUT;
-        self.peers_stopping.insert(peer, until);
+        self.peers.stopping.insert(peer, until);
         self.transfer_leaderships(now);
-    }
-
-    /// Returns the peers that are stopping and must not receive leadership.
-    pub(crate) fn stopping_peers(&mut self) -> BTreeSet<u64> {
-        let now = self.clock.now();
-        self.peers_stopping.retain(|_, until| *until > now);
-        self.peers_stopping.keys().copied().collect()
     }
 
     pub(crate) const fn is_stopping(&self) -> bool {
@@ -469,13 +372,18 @@ impl Node {
         if !self.is_stopping() {
             return;
         }
-        let stopping_peers = self.stopping_peers();
+        let stopping_peers = self.peers.stopping();
         let Some(stopping) = &mut self.stopping else {
             return;
         };
         let mut left = 0;
-        let shards = self.shards.iter_mut().map(|(id, shard)| (*id, &mut shard.replica));
+        let shards = self
+            .replicas
+            .shards
+            .iter_mut()
+            .map(|(id, shard)| (*id, &mut shard.replica));
         let placement = self
+            .replicas
             .placement
             .as_mut()
             .map(|placement| (PLACEMENT, &mut placement.replica));
@@ -496,6 +404,7 @@ impl Node {
         }
         // Held calls must be answered before the node stops.
         left += self
+            .replicas
             .shards
             .values()
             .filter(|shard| shard.transfer.has_waiters())
@@ -512,7 +421,7 @@ impl Node {
 
     /// Sends `ShutdownNotice` for the groups that this node still leads, and persists everything.
     fn close(&mut self) -> Result<(), NodeError> {
-        let led = self.replicas_mut().filter(|(_, replica, _)| replica.is_leader());
+        let led = self.replicas.all_mut().filter(|(_, replica, _)| replica.is_leader());
         let led: Vec<_> = led
             .map(|(id, replica, _)| (id, replica.term(), replica.voters()))
             .collect();
@@ -522,16 +431,25 @@ impl Node {
                     term,
                     ..ShutdownNotice::default()
                 };
-                self.net.send(peer, id, Message::ShutdownNotice(shutdown_notice));
+                self.peers.net.send(peer, id, Message::ShutdownNotice(shutdown_notice));
             }
         }
-        self.net.flush(&*self.transport);
-        self.log.sync()?;
-        for id in self.shards.keys().copied().chain([PLACEMENT]).collect::<Vec<_>>() {
-            let done = self.checkpoint(id, self.config.retention.keep_behind);
+        self.peers.flush();
+        self.replicas.log.sync()?;
+        for id in self
+            .replicas
+            .shards
+            .keys()
+            .copied()
+            .chain([PLACEMENT])
+            .collect::<Vec<_>>()
+        {
+            let done = self
+                .replicas
+                .checkpoint(id, self.config.retention.keep_behind, &self.snapshots);
             self.quarantine_on_damage(done)?;
         }
-        self.log.sync()?;
+        self.replicas.log.sync()?;
         tracing::info!(node = self.config.node, "node down");
         Ok(())
     }

@@ -11,9 +11,12 @@ use chat_state::{
 use firedrill_proto::chat::v1::{BackupAction, BackupPhase, BackupRequest, BackupResponse, BackupStatus};
 
 use crate::{
-    admin::cluster_move,
-    serving::answer::{Answer, RETRY_BUSY, Reason, Refusal},
-    state::Node,
+    admin::{backup_state::Backups, cluster_move},
+    replication::replicas::Replicas,
+    serving::{
+        answer::{Answer, RETRY_BUSY, Reason, Refusal},
+        shard_map::ShardMap,
+    },
 };
 
 /// Maximum length of a backup id.
@@ -29,9 +32,14 @@ fn is_valid_id(id: &str) -> bool {
     (1..=ID_MAX).contains(&id.len()) && id.bytes().all(allowed)
 }
 
-impl Node {
+impl Backups {
     /// Handles an operator's backup request.
-    pub(crate) fn backup(&mut self, request: &BackupRequest) -> Answer<BackupResponse> {
+    pub(crate) fn handle(
+        &mut self,
+        request: &BackupRequest,
+        replicas: &Replicas,
+        shard_map: &ShardMap,
+    ) -> Answer<BackupResponse> {
         let id = &request.id;
         if !is_valid_id(id) {
             let message = format!("invalid backup id {id:?}: use 1 to {ID_MAX} characters from a-z, 0-9, - and _");
@@ -39,16 +47,13 @@ impl Node {
         }
         // A backup with the same id from another attempt covers a different point in time, so it must not match.
         let is_same = |it: &BackupStatus| it.id == *id && it.attempt == request.attempt;
-        let same = self.backups.status().as_ref().is_some_and(is_same);
+        let same = self.status().as_ref().is_some_and(is_same);
         match request.action() {
             BackupAction::BackupStart => {
-                let failed = self
-                    .backups
-                    .status()
-                    .is_some_and(|it| it.phase() == BackupPhase::Failed);
+                let failed = self.status().is_some_and(|it| it.phase() == BackupPhase::Failed);
                 if !same || failed {
-                    self.begin_backup(request)?;
-                } else if let Some(writer) = &mut self.backups.running {
+                    self.begin(request, replicas, shard_map)?;
+                } else if let Some(writer) = &mut self.running {
                     writer.extend_wait(self.clock.now());
                 }
             }
@@ -59,27 +64,24 @@ impl Node {
                 ));
             }
             BackupAction::BackupFinish => {
-                if let Some(writer) = &mut self.backups.running {
+                if let Some(writer) = &mut self.running {
                     writer.finish(request.at_least.iter().map(|point| (point.shard, point.index)));
                 }
             }
             BackupAction::BackupAbort => {
-                self.backups
-                    .record_outcome(Err(WriterError::Aborted("the backup was aborted".to_owned())));
+                self.record_outcome(Err(WriterError::Aborted("the backup was aborted".to_owned())));
             }
             BackupAction::Unspecified => {
                 let message = "the backup action must be START, FINISH or ABORT";
                 return Err(Refusal::new(Reason::Invalid, message));
             }
         }
-        Ok(BackupResponse {
-            status: self.backups.status(),
-        })
+        Ok(BackupResponse { status: self.status() })
     }
 
     /// Returns the backup disk if a backup can start.
-    fn available_backup_disk(&self) -> Answer<Arc<dyn Disk>> {
-        let disk = match &self.backup_disk {
+    fn available_disk(&self) -> Answer<Arc<dyn Disk>> {
+        let disk = match &self.disk {
             Ok(Some(disk)) => Arc::clone(disk),
             Ok(None) => {
                 let message = "this node cannot take backups: `backup_dir` is not configured";
@@ -89,7 +91,7 @@ impl Node {
                 return Err(unusable(why));
             }
         };
-        match &self.backups.running {
+        match &self.running {
             None => Ok(disk),
             Some(writer) => {
                 let message = format!("backup {:?} is already running", writer.id());
@@ -98,10 +100,10 @@ impl Node {
         }
     }
 
-    pub(crate) fn begin_backup(&mut self, request: &BackupRequest) -> Answer<()> {
-        let disk = self.available_backup_disk()?;
+    pub(crate) fn begin(&mut self, request: &BackupRequest, replicas: &Replicas, shard_map: &ShardMap) -> Answer<()> {
+        let disk = self.available_disk()?;
         let mut until: BTreeMap<u32, u64> = BTreeMap::new();
-        for (&id, shard) in &self.shards {
+        for (&id, shard) in &replicas.shards {
             until.insert(id, shard.replica.commit());
         }
         for point in &request.at_least {
@@ -115,15 +117,15 @@ impl Node {
             node: self.config.node,
             cluster: self.config.cluster.clone(),
             shards: self.config.shards,
-            map_version: self.map.version,
-            epoch: self.map.epoch,
+            map_version: shard_map.map.version,
+            epoch: shard_map.map.epoch,
             agreed: self.config.cluster_wide_settings(),
             began_ms: self.clock.wall_ms(),
             ended_ms: 0,
             parts: Vec::new(),
             successor: None,
         };
-        let machines = self.shards.values().map(|shard| &shard.machine);
+        let machines = replicas.shards.values().map(|shard| &shard.machine);
         let rate = match request.bytes_per_second {
             0 => self.config.backup_bytes_per_second,
             requested => requested,
@@ -131,8 +133,8 @@ impl Node {
         let rate = (rate, self.clock.now());
         match Writer::begin(disk, manifest, machines, &until, request.hold, rate) {
             Ok(writer) => {
-                tracing::info!(id = request.id, shards = self.shards.len(), "backup started");
-                self.backups.running = Some(writer);
+                tracing::info!(id = request.id, shards = replicas.shards.len(), "backup started");
+                self.running = Some(writer);
                 Ok(())
             }
             Err(error @ WriterError::Exists(_)) => Err(Refusal::new(Reason::Invalid, error.to_string())),
@@ -141,14 +143,14 @@ impl Node {
     }
 
     /// Writes as much of the running backup as its rate limit allows.
-    pub(crate) fn step_backup(&mut self) {
+    pub(crate) fn step(&mut self, shard_map: &ShardMap) {
         let (now, wall_ms) = (self.clock.now(), self.clock.wall_ms());
-        if let Some(writer) = &mut self.backups.running {
-            if let Some(moved) = placement::moved_cluster(&self.map) {
+        if let Some(writer) = &mut self.running {
+            if let Some(moved) = placement::moved_cluster(&shard_map.map) {
                 writer.certify(|| cluster_move::successor(moved));
             }
             let stepped = writer.step(now, wall_ms);
-            self.backups.record_outcome(stepped);
+            self.record_outcome(stepped);
         }
     }
 }

@@ -1,14 +1,22 @@
 //! The backup that a node is writing, and the status of the previous one.
 
+use std::sync::Arc;
+
 use chat_state::{
     backup::{Manifest, Phase, Writer, WriterError},
     chat::{Applied, Machine},
+    env::{Clock, Disk},
 };
 use firedrill_proto::chat::v1::{BackupPhase, BackupStatus, LogEntry};
 
+use crate::config::NodeConfig;
+
 /// This node's backup state.
-#[derive(Debug, Default)]
 pub(crate) struct Backups {
+    pub(super) config: Arc<NodeConfig>,
+    pub(super) clock: Clock,
+    /// The backup disk if one is configured, or why it cannot be used.
+    pub(super) disk: Result<Option<Arc<dyn Disk>>, BackupDirError>,
     pub(crate) running: Option<Writer>,
     /// Why this node cannot write the copy that a cluster move asked for.
     pub(crate) refused: Option<String>,
@@ -16,7 +24,27 @@ pub(crate) struct Backups {
     last: Option<BackupStatus>,
 }
 
+/// A node's backup directory cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[error("its backup_dir is unusable: {0}")]
+pub struct BackupDirError(#[source] pub Box<dyn std::error::Error + Send + Sync>);
+
 impl Backups {
+    pub(crate) const fn new(
+        config: Arc<NodeConfig>,
+        clock: Clock,
+        disk: Result<Option<Arc<dyn Disk>>, BackupDirError>,
+    ) -> Self {
+        Self {
+            config,
+            clock,
+            disk,
+            running: None,
+            refused: None,
+            last: None,
+        }
+    }
+
     /// Returns the status of the running backup, or else of the previous one.
     pub(crate) fn status(&self) -> Option<BackupStatus> {
         let Some(writer) = &self.running else {

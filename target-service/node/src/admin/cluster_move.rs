@@ -18,12 +18,15 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     admin::{
+        backup_state::Backups,
         placement_replica::{PlacementReplica, PlacementWaiter as Decided, Start},
         restore::epoch_after_restore,
     },
     error::NodeError,
+    replication::replicas::Replicas,
     serving::{
         answer::{Answer, Reason, Refusal},
+        shard_map::ShardMap,
         waiters::Waiter,
     },
     state::Node,
@@ -73,15 +76,7 @@ fn frozen_for(it: &ClusterMove, wall_ms: u64) -> Duration {
     })
 }
 
-impl Node {
-    /// Returns the move by which another cluster replaced this one, if any.
-    pub(crate) fn moved(&self) -> Option<&ClusterMove> {
-        if self.config.inject_bug.has(InjectedBug::ServeAfterMove) {
-            return None;
-        }
-        placement::moved_cluster(&self.map)
-    }
-
+impl ShardMap {
     /// Returns the refusal that redirects a caller to the successor.
     pub(crate) fn redirect_to_successor(&self, it: &ClusterMove, shard: u32) -> Refusal {
         let (name, nodes) = (&it.cluster, it.nodes.iter().map(|it| it.address.as_str()));
@@ -112,10 +107,12 @@ impl Node {
             successor: it.nodes.clone(),
         }
     }
+}
 
+impl Node {
     /// Performs one tick of work for a cluster move.
     pub(crate) fn drive_cluster(&mut self) -> Result<(), NodeError> {
-        let Some(it) = self.map.cluster_move.clone() else {
+        let Some(it) = self.shard_map.map.cluster_move.clone() else {
             return Ok(());
         };
         let stops = placement::must_retire(&it);
@@ -125,7 +122,7 @@ impl Node {
         };
         let is_writer = it.writers.contains(&self.config.node);
         let (mut changed, mut may_hash) = (false, true);
-        for (&id, shard) in &mut self.shards {
+        for (&id, shard) in &mut self.replicas.shards {
             let (retired, served_on) = (shard.machine.retired(), shard.machine.last_aborted_move());
             // A version 1 log has no `Retire` command, so such a shard never froze.
             let requested = shard.machine.version() >= CLUSTER_MOVE_VERSION
@@ -144,7 +141,7 @@ impl Node {
                     operation: it.id,
                     keep_serving,
                 });
-                let retire = Self::command(&mut self.stamper, self.config.node, &self.clock, retire);
+                let retire = self.proposer.command(retire);
                 shard.propose(retire, Waiter::Retire);
             }
             shard
@@ -169,17 +166,27 @@ impl Node {
                 may_hash = shard.frozen_hasher.is_none();
             }
         }
-        let before = self.copy_stage(&it);
-        self.copy_cluster(&it, is_writer);
-        if changed || self.copy_stage(&it) != before {
+        let before = self.backups.copy_stage(&it, &self.replicas);
+        self.backups
+            .copy_cluster(&it, is_writer, &self.replicas, &self.shard_map, self.ticks);
+        if changed || self.backups.copy_stage(&it, &self.replicas) != before {
             self.report();
         }
         Ok(())
     }
+}
 
+impl Backups {
     /// Starts, finishes or aborts this node's copy.
-    fn copy_cluster(&mut self, it: &ClusterMove, is_writer: bool) {
-        let status = self.backups.status();
+    fn copy_cluster(
+        &mut self,
+        it: &ClusterMove,
+        is_writer: bool,
+        replicas: &Replicas,
+        shard_map: &ShardMap,
+        ticks: u64,
+    ) {
+        let status = self.status();
         let status = status.filter(|status| is_copy(it, &status.id, status.attempt));
         let phase = status.map(|status| status.phase());
         let in_progress = matches!(phase, Some(BackupPhase::Copying | BackupPhase::Following));
@@ -190,34 +197,34 @@ impl Node {
             );
         if !wanted {
             // The error must not carry over to the next move.
-            self.backups.refused = None;
+            self.refused = None;
             if in_progress {
                 let why = "the cluster move ended or has other writers";
-                self.backups.record_outcome(Err(WriterError::Aborted(why.to_owned())));
+                self.record_outcome(Err(WriterError::Aborted(why.to_owned())));
             }
             return;
         }
-        if let Some(writer) = self.backups.running.as_mut().filter(|_| in_progress) {
+        if let Some(writer) = self.running.as_mut().filter(|_| in_progress) {
             writer.extend_wait(self.clock.now());
         }
-        let retry = phase == Some(BackupPhase::Failed) && self.ticks.is_multiple_of(COPY_RETRY_TICKS);
+        let retry = phase == Some(BackupPhase::Failed) && ticks.is_multiple_of(COPY_RETRY_TICKS);
         if phase.is_none() || retry {
-            self.begin_copy(it, copy_id(it.id));
+            self.begin_copy(it, copy_id(it.id), replicas, shard_map);
         }
         if it.phase() == OperationPhase::Certify
-            && let Some(writer) = self.backups.running.as_mut().filter(|_| in_progress)
+            && let Some(writer) = self.running.as_mut().filter(|_| in_progress)
         {
             writer.finish([]);
         }
     }
 
-    fn begin_copy(&mut self, it: &ClusterMove, id: String) {
+    fn begin_copy(&mut self, it: &ClusterMove, id: String, replicas: &Replicas, shard_map: &ShardMap) {
         // This node may have finished the copy before a restart.
-        if let Ok(Some(disk)) = &self.backup_disk
+        if let Ok(Some(disk)) = &self.disk
             && let Ok(found) = Manifest::read(&**disk, &id)
             && found.successor == Some(successor(it))
         {
-            return self.backups.record_existing(&found);
+            return self.record_existing(&found);
         }
         let request = BackupRequest {
             action: BackupAction::BackupStart.into(),
@@ -227,19 +234,19 @@ impl Node {
             attempt: it.id,
             bytes_per_second: it.bytes_per_second,
         };
-        self.backups.refused = match self.begin_backup(&request) {
+        self.refused = match self.begin(&request, replicas, shard_map) {
             // Other refusals are transient and are retried.
             Err(refusal) if refusal.reason == Reason::Invalid => Some(refusal.message),
             _ => None,
         };
     }
 
-    fn copy_stage(&self, it: &ClusterMove) -> Stage {
+    fn copy_stage(&self, it: &ClusterMove, replicas: &Replicas) -> Stage {
         let stopped = |shard: u32| {
-            let stopped = self.shards.get(&shard).and_then(|shard| shard.frozen_digest);
+            let stopped = replicas.shards.get(&shard).and_then(|shard| shard.frozen_digest);
             stopped.is_some_and(|(operation, _)| operation == it.id)
         };
-        let running = self.backups.running.as_ref();
+        let running = self.running.as_ref();
         if let Some(writer) = running.filter(|writer| is_copy(it, writer.id(), writer.attempt())) {
             return match writer.is_caught_up() {
                 true if writer.shards().all(stopped) => Stage::Drained,
@@ -247,7 +254,7 @@ impl Node {
                 _ => Stage::Unspecified,
             };
         }
-        let last = self.backups.status();
+        let last = self.status();
         let last = last.filter(|status| is_copy(it, &status.id, status.attempt));
         match last.map(|status| status.phase()) {
             Some(BackupPhase::Finished) => Stage::Certified,
@@ -256,9 +263,9 @@ impl Node {
     }
 
     /// Returns this node's report on the active move.
-    pub(crate) fn cluster_report(&self) -> Option<ClusterReport> {
-        let it = placement::moving_cluster(&self.map)?;
-        let shards = || self.shards.iter().map(|(id, shard)| (*id, shard));
+    pub(crate) fn cluster_report(&self, replicas: &Replicas, shard_map: &ShardMap) -> Option<ClusterReport> {
+        let it = placement::moving_cluster(&shard_map.map)?;
+        let shards = || replicas.shards.iter().map(|(id, shard)| (*id, shard));
         let stopped = shards().filter_map(|(id, shard)| {
             let (operation, digest) = shard.frozen_digest?;
             (operation == it.id).then_some(ShardDigest { shard: id, digest })
@@ -272,7 +279,7 @@ impl Node {
                  nodes first"
             )
         });
-        let refused = self.backups.refused.as_ref();
+        let refused = self.refused.as_ref();
         let refused = refused.map(|why| format!("node {}: {why}", self.config.node));
         Some(ClusterReport {
             operation: it.id,
@@ -284,8 +291,8 @@ impl Node {
                 })
                 .map(|(id, _)| id)
                 .collect(),
-            copy: self.copy_stage(it).into(),
-            bytes: match self.backups.status() {
+            copy: self.copy_stage(it, replicas).into(),
+            bytes: match self.status() {
                 Some(status) if is_copy(it, &status.id, status.attempt) => status.bytes,
                 _ => 0,
             },

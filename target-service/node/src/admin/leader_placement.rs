@@ -5,28 +5,31 @@ use std::collections::BTreeSet;
 
 use chat_state::{consensus::Replica, placement};
 
-use crate::state::Node;
+use crate::{
+    replication::{peer_state::Peers, replicas::Replicas},
+    serving::shard_map::ShardMap,
+};
 
 /// Ticks between transfer attempts.
 const RETRY_TICKS: u64 = 5;
 
-impl Node {
+impl Replicas {
     /// Starts transfers for the groups that this node should not lead.
-    pub(crate) fn drive_leaders(&mut self, ticks: u64) {
+    pub(crate) fn drive_leaders(&mut self, ticks: u64, shard_map: &ShardMap, peers: &mut Peers) {
         if !ticks.is_multiple_of(RETRY_TICKS) {
             return;
         }
         let me = self.config.node;
-        let draining = placement::is_leaving(&self.map, me);
-        let mut avoid = self.stopping_peers();
+        let draining = placement::is_leaving(&shard_map.map, me);
+        let mut avoid = peers.stopping();
         let all = self.config.peers.keys().copied();
-        avoid.extend(all.filter(|node| placement::is_leaving(&self.map, *node)));
+        avoid.extend(all.filter(|node| placement::is_leaving(&shard_map.map, *node)));
         for (&id, shard) in self.shards.iter_mut().filter(|(_, shard)| shard.leader_term.is_some()) {
             let replica = &mut shard.replica;
             if replica.is_transferring() {
                 continue;
             }
-            match placement::requested_leader(&self.map, id) {
+            match placement::requested_leader(&shard_map.map, id) {
                 // If the target is not ready, retry on later ticks until the request is withdrawn.
                 Some(to) if to != me => drop(replica.transfer(to, &avoid)),
                 Some(_) => {}

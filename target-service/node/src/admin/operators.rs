@@ -10,18 +10,20 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     config::STREAMS_MAX,
-    replication::shard::Shard,
+    replication::{replicas::Replicas, shard::Shard},
     serving::{
         answer::{Answer, RETRY_BUSY, Reason, Refusal},
         calls::CallTarget,
         inbox::Inbox,
+        ingress_state::Ingress,
+        shard_map::ShardMap,
         waiters::Waiter,
     },
     startup::quarantine_marker::Quarantined,
     state::Node,
 };
 
-impl Node {
+impl Ingress {
     pub(crate) fn set_verification(&mut self, request: &SetVerificationRequest) -> SetVerificationResponse {
         let (delay, failing) = self
             .sms_provider
@@ -32,7 +34,9 @@ impl Node {
             failing,
         }
     }
+}
 
+impl Node {
     pub(crate) fn fence(&mut self, request: FenceRequest, deadline: Option<Duration>, waiting: Waiter) {
         if let Err(refused) = validate::fence(request.sessions.len()) {
             return self.refuse(waiting, &refused);
@@ -47,8 +51,8 @@ impl Node {
     pub(crate) fn transfer(&mut self, request: &TransferLeaderRequest) -> Answer<TransferLeaderResponse> {
         let target = CallTarget::new(request.shard, 0, None);
         self.admit(target, false)?;
-        let stopping = self.stopping_peers();
-        let Some(shard) = self.shards.get_mut(&request.shard) else {
+        let stopping = self.peers.stopping();
+        let Some(shard) = self.replicas.shards.get_mut(&request.shard) else {
             return Err(Refusal::new(Reason::NotLeader, "this node does not hold the shard"));
         };
         if request.to == self.config.node {
@@ -70,29 +74,10 @@ impl Node {
         }
     }
 
-    pub(crate) fn routes_response(&self) -> RoutesResponse {
-        if let Some(moved) = self.moved() {
-            return self.successor_routes(moved);
-        }
-        let leaders = self.leaders();
-        let routes = (0..self.routes.shards()).map(|shard| Route {
-            shard,
-            nodes: self.routes.members(shard).to_vec(),
-            leader: leaders.get(&shard).copied().unwrap_or_default(),
-        });
-        RoutesResponse {
-            epoch: self.routes.epoch(),
-            shards: self.routes.shards(),
-            routes: routes.collect(),
-            slots: self.map.slots.clone(),
-            successor: Vec::new(),
-        }
-    }
-
     pub(crate) fn status(&self, inbox: &Inbox) -> StatusResponse {
-        let log = self.log.stats();
-        let proposals: usize = self.shards.values().map(|shard| shard.pending.len()).sum();
-        let streams: usize = self.shards.values().map(|shard| shard.streams.len()).sum();
+        let log = self.replicas.log.stats();
+        let proposals: usize = self.replicas.shards.values().map(|shard| shard.pending.len()).sum();
+        let streams: usize = self.replicas.shards.values().map(|shard| shard.streams.len()).sum();
         let refused_early = inbox.refused.load(std::sync::atomic::Ordering::Relaxed);
         StatusResponse {
             node: self.config.node,
@@ -101,41 +86,63 @@ impl Node {
             zone: self.config.zone.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             injected_bugs: self.config.inject_bug.to_string(),
-            map_epoch: self.routes.epoch(),
-            placement: Some(self.placement_status()),
-            shards: self.shards.values().map(Shard::status).collect(),
+            map_epoch: self.shard_map.routes.epoch(),
+            placement: Some(self.replicas.placement_status(&self.shard_map)),
+            shards: self.replicas.shards.values().map(Shard::status).collect(),
             uptime_ms: u64::try_from(self.clock.now().as_millis()).unwrap_or(u64::MAX),
             queues: Some(QueueStatus {
                 inbox: inbox.calls.len() as u64,
                 inbox_max: inbox.calls_max as u64,
                 proposals: proposals as u64,
-                proposals_max: (self.config.bounds.proposals_per_shard * self.shards.len()) as u64,
+                proposals_max: (self.config.bounds.proposals_per_shard * self.replicas.shards.len()) as u64,
                 streams: streams as u64,
                 streams_max: STREAMS_MAX as u64,
-                refused: self.refused + refused_early,
+                refused: self.ingress.refused + refused_early,
             }),
             storage: Some(StorageStatus {
                 log_bytes: log.bytes,
                 log_segments: log.segments,
                 syncs: log.syncs,
-                sync_us_p50: self.sync_times.quantile_us(0.5),
-                sync_us_p99: self.sync_times.quantile_us(0.99),
-                snapshot_bytes: self.outgoing.bytes(),
-                snapshots_out: self.outgoing.len() as u64,
-                snapshots_in: self.incoming.len() as u64,
+                sync_us_p50: self.instruments.sync_times.quantile_us(0.5),
+                sync_us_p99: self.instruments.sync_times.quantile_us(0.99),
+                snapshot_bytes: self.snapshots.outgoing.bytes(),
+                snapshots_out: self.snapshots.outgoing.len() as u64,
+                snapshots_in: self.snapshots.incoming.len() as u64,
             }),
-            admission: Some(self.admission_status()),
+            admission: Some(self.ingress.status()),
             protocol_min: self.config.versions.speaks().least(),
             protocol_max: self.config.versions.speaks().most(),
             build: self.config.versions.build.as_str().to_owned(),
             backup: self.backups.status(),
             backup_refused: self
-                .backup_disk
+                .backups
+                .disk
                 .as_ref()
                 .err()
                 .map(ToString::to_string)
                 .unwrap_or_default(),
-            quarantined: self.quarantined.values().map(Quarantined::status).collect(),
+            quarantined: self.replicas.quarantined.values().map(Quarantined::status).collect(),
+        }
+    }
+}
+
+impl Replicas {
+    pub(crate) fn routes_response(&self, shard_map: &ShardMap) -> RoutesResponse {
+        if let Some(moved) = shard_map.moved() {
+            return shard_map.successor_routes(moved);
+        }
+        let leaders = self.leaders();
+        let routes = (0..shard_map.routes.shards()).map(|shard| Route {
+            shard,
+            nodes: shard_map.routes.members(shard).to_vec(),
+            leader: leaders.get(&shard).copied().unwrap_or_default(),
+        });
+        RoutesResponse {
+            epoch: shard_map.routes.epoch(),
+            shards: shard_map.routes.shards(),
+            routes: routes.collect(),
+            slots: shard_map.map.slots.clone(),
+            successor: Vec::new(),
         }
     }
 }

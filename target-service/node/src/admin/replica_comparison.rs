@@ -9,14 +9,15 @@
 //! another. Shards on protocol version 1 do not have this entry and move without a comparison.
 
 use chat_state::{chat::ChatError, placement};
-use firedrill_proto::chat::v1::{
-    CompareCopyCommand, CopyReport, OperationPhase, PlacementMap, PlacementOperation, command,
-};
+use firedrill_proto::chat::v1::{CompareCopyCommand, CopyReport, OperationPhase, PlacementMap, PlacementOperation};
 
 use crate::{
     admin::comparison_state::{Comparison, DigestProgress},
-    replication::shard::{SNAPSHOT_STEP_BYTES, Shard},
-    state::Node,
+    replication::{
+        replicas::Replicas,
+        shard::{SNAPSHOT_STEP_BYTES, Shard},
+    },
+    serving::shard_map::ShardMap,
 };
 
 /// First protocol version that has the comparison entry.
@@ -86,11 +87,11 @@ impl Shard {
     }
 }
 
-impl Node {
+impl Replicas {
     /// Returns the completed digests of replicas that are moving to this node.
-    pub(crate) fn copy_reports(&self) -> Vec<CopyReport> {
+    pub(crate) fn copy_reports(&self, shard_map: &ShardMap) -> Vec<CopyReport> {
         let reports = self.shards.iter().filter_map(|(id, shard)| {
-            let operation = placement::active(&self.map, *id).filter(|it| it.to == self.config.node)?;
+            let operation = placement::active(&shard_map.map, *id).filter(|it| it.to == self.config.node)?;
             let (index, digest) = shard.comparison_result(operation.id)?;
             Some(CopyReport {
                 operation: operation.id,
@@ -99,13 +100,5 @@ impl Node {
             })
         });
         reports.collect()
-    }
-
-    /// Returns the command that starts a comparison for `operation`.
-    pub(crate) const fn comparison(operation: &PlacementOperation) -> command::Command {
-        command::Command::CompareCopy(CompareCopyCommand {
-            operation: operation.id,
-            to: operation.to,
-        })
     }
 }

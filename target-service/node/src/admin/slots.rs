@@ -21,8 +21,8 @@ use crate::{
         placement_replica::{PlacementReplica, PlacementWaiter as Decided, Start},
     },
     error::NodeError,
-    replication::shard::Shard,
-    serving::{answer::Answer, waiters::Waiter},
+    replication::{replicas::Replicas, shard::Shard},
+    serving::{answer::Answer, shard_map::ShardMap, waiters::Waiter},
     state::Node,
 };
 
@@ -111,20 +111,27 @@ impl Shard {
     }
 }
 
-impl Node {
+impl Replicas {
     /// Returns the handoff reports of the shards that this node leads.
-    pub(crate) fn slot_reports(&self) -> Vec<SlotReport> {
+    pub(crate) fn slot_reports(&self, shard_map: &ShardMap) -> Vec<SlotReport> {
         let led = self.shards.values().filter(|shard| shard.leader_term.is_some());
         let now = self.clock.now();
-        led.filter_map(|shard| shard.slot_report(&self.map, now)).collect()
+        led.filter_map(|shard| shard.slot_report(&shard_map.map, now)).collect()
     }
+}
 
+impl Node {
     /// Performs one tick of handoff work for the shards that this node leads.
     pub(crate) fn drive_slots(&mut self, now: Duration) -> Result<(), NodeError> {
         let mut should_report = false;
         // Do not use the wall clock: log time may be hours behind it after a full outage.
-        let time_ms = self.stamper.comparable_ms(self.clock.wall_ms(), now);
-        for (&id, shard) in self.shards.iter_mut().filter(|(_, shard)| shard.leader_term.is_some()) {
+        let time_ms = self.proposer.stamper.comparable_ms(self.clock.wall_ms(), now);
+        for (&id, shard) in self
+            .replicas
+            .shards
+            .iter_mut()
+            .filter(|(_, shard)| shard.leader_term.is_some())
+        {
             let chat = |source| NodeError::Chat { shard: id, source };
             let state = shard.machine.slot_state().map_err(chat)?;
             let updated = state
@@ -136,10 +143,10 @@ impl Node {
             if busy || shard.replica.is_transferring() {
                 continue;
             }
-            let Some(action) = next_act(id, state.as_ref(), &self.map, too_long) else {
+            let Some(action) = next_act(id, state.as_ref(), &self.shard_map.map, too_long) else {
                 continue;
             };
-            let active = placement::moving_slots(&self.map).filter(|it| it.from_shard == id);
+            let active = placement::moving_slots(&self.shard_map.map).filter(|it| it.from_shard == id);
             if let (Action::Step, Some(state)) = (action, &state)
                 && matches!(state.stage, SlotStage::SourceCopying | SlotStage::SourceFrozen)
             {
@@ -180,7 +187,7 @@ impl Node {
                 );
             }
             let command = command::Command::Slots(command);
-            let command = Self::command(&mut self.stamper, self.config.node, &self.clock, command);
+            let command = self.proposer.command(command);
             shard.propose(command, Waiter::Slots);
         }
         if should_report {

@@ -18,9 +18,14 @@
 
 use firedrill_proto::chat::v1::{Hello, SetVersionCommand, command, peer_message::Message};
 
-use crate::{error::NodeError, protocol::Protocols, serving::waiters::Waiter, state::Node};
+use crate::{
+    error::NodeError,
+    protocol::Protocols,
+    replication::{peer_state::Peers, replicas::Replicas},
+    serving::{proposer::Proposer, waiters::Waiter},
+};
 
-impl Node {
+impl Peers {
     /// Announces this node's versions to all peers.
     pub(crate) fn announce_versions(&mut self) {
         let speaks = self.config.versions.speaks();
@@ -34,14 +39,14 @@ impl Node {
         }
     }
 
-    pub(crate) fn hello(&mut self, from: u64, hello: &Hello) {
+    pub(crate) fn on_hello(&mut self, from: u64, hello: &Hello) {
         let Some(announced) = Protocols::new(hello.min_version, hello.max_version) else {
             let value = format!("{} to {}", hello.min_version, hello.max_version);
             let what = "peer's protocol version range";
-            return self.malformed(from, &chat_state::consensus::Malformed { what, value });
+            return self.on_malformed(from, &chat_state::consensus::Malformed { what, value });
         };
         let now = self.clock.now();
-        let before = self.peers.announced.insert(from, (announced, now));
+        let before = self.versions.announced.insert(from, (announced, now));
         if before.is_none_or(|(before, _)| before != announced) {
             tracing::info!(from, %announced, build = hello.build, "peer announced its protocol versions");
         }
@@ -50,12 +55,14 @@ impl Node {
     /// Returns whether snapshots to `peer` are sent in chunks.
     pub(crate) fn supports_chunks(&self, peer: u64) -> bool {
         let own = self.config.versions.protocol;
-        let theirs = self.peers.most(peer, self.clock.now()).unwrap_or(own);
+        let theirs = self.versions.most(peer, self.clock.now()).unwrap_or(own);
         own.min(theirs) >= 2
     }
+}
 
+impl Replicas {
     /// Upgrades the shards that this node leads to the highest version that all their members support.
-    pub(crate) fn upgrade_shards(&mut self) {
+    pub(crate) fn upgrade_shards(&mut self, peers: &Peers, proposer: &mut Proposer) {
         let (own, now) = (self.config.versions.protocol, self.clock.now());
         if !self.config.versions.finalize {
             return;
@@ -67,7 +74,7 @@ impl Node {
             let members = shard.replica.all_members();
             let supported = members.iter().map(|member| match *member == self.config.node {
                 true => own,
-                false => self.peers.most(*member, now).unwrap_or(Protocols::FIRST.most),
+                false => peers.versions.most(*member, now).unwrap_or(Protocols::FIRST.most),
             });
             let version = supported.min().unwrap_or(own);
             let pending = shard.pending.values().any(|it| matches!(it.waiting, Waiter::Version));
@@ -81,7 +88,7 @@ impl Node {
                 "all members support a newer version: upgrading shard"
             );
             let command = command::Command::SetVersion(SetVersionCommand { version });
-            let command = Self::command(&mut self.stamper, self.config.node, &self.clock, command);
+            let command = proposer.command(command);
             shard.propose(command, Waiter::Version);
         }
     }

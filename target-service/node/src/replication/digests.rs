@@ -45,16 +45,16 @@ impl Shard {
 
 impl Node {
     pub(crate) fn digest(&mut self, request: &DigestRequest, to: To<DigestResponse>) {
-        let Some(shard) = self.shards.get_mut(&request.shard) else {
-            let refusal = Refusal::new(Reason::Invalid, self.not_held_message(request.shard));
-            return self.answer(to, Err(refusal));
+        let Some(shard) = self.replicas.shards.get_mut(&request.shard) else {
+            let refusal = Refusal::new(Reason::Invalid, self.replicas.not_held_message(request.shard));
+            return self.ingress.answer(to, Err(refusal));
         };
         match shard.begin_digest() {
             Ok(hasher) => {
                 shard.digests.0.push((hasher, to));
                 shard.step_digests();
             }
-            Err(refusal) => self.answer(to, Err(refusal)),
+            Err(refusal) => self.ingress.answer(to, Err(refusal)),
         }
     }
 }

@@ -10,9 +10,16 @@ use chat_state::{
     placement,
     storage::log::WriteBatch,
 };
-use firedrill_proto::chat::v1::{LogEntry, RaftMessage};
+use firedrill_proto::chat::v1::LogEntry;
 
-use crate::{error::NodeError, serving::routes::PLACEMENT, startup::recover, state::Node, telemetry::span};
+use crate::{
+    error::NodeError,
+    replication::{peer_state::Peers, replicas::Replicas},
+    serving::{routes::PLACEMENT, shard_map::ShardMap},
+    startup::recover,
+    state::Node,
+    telemetry::span,
+};
 
 /// Applied placement entries between checkpoints, and entries kept before a checkpoint.
 const CHECKPOINT_EVERY: u64 = 64;
@@ -21,16 +28,21 @@ const KEEP_BEHIND: u64 = 16;
 impl Node {
     /// Runs one round. Returns whether another is needed.
     pub(crate) fn flush(&mut self) -> Result<bool, NodeError> {
-        let me = self.net.me();
-        for message in self.net.take_local() {
+        let me = self.peers.net.me();
+        for message in self.peers.net.take_local() {
             let handled = self.on_peer_message(me, message);
             self.quarantine_on_damage(handled)?;
         }
-        for shard in self.shards.values_mut() {
+        for shard in self.replicas.shards.values_mut() {
             shard.request_read_index();
         }
         let mut rounds = Vec::new();
-        for (&id, shard) in self.shards.iter_mut().filter(|(_, shard)| shard.replica.has_ready()) {
+        for (&id, shard) in self
+            .replicas
+            .shards
+            .iter_mut()
+            .filter(|(_, shard)| shard.replica.has_ready())
+        {
             let effects = shard
                 .replica
                 .ready()
@@ -38,6 +50,7 @@ impl Node {
             rounds.push((id, effects));
         }
         if let Some(placement) = self
+            .replicas
             .placement
             .as_mut()
             .filter(|placement| placement.replica.has_ready())
@@ -52,8 +65,8 @@ impl Node {
         let mut settled = Vec::with_capacity(rounds.len());
         let mut unsynced = WriteBatch::default();
         for (id, effects) in rounds {
-            self.send_raft(id, effects.persisted_messages);
-            let Some(replica) = self.replica_mut(id) else {
+            self.replicas.send_raft(id, effects.persisted_messages, &mut self.peers);
+            let Some(replica) = self.replicas.get_mut(id) else {
                 continue;
             };
             let late = replica.persisted();
@@ -63,11 +76,11 @@ impl Node {
                 hard_state,
                 committed,
             } = late;
-            self.send_raft(id, messages);
+            self.replicas.send_raft(id, messages, &mut self.peers);
             if let Some(state) = hard_state {
                 unsynced.hard_state(id, state);
             }
-            if let Some(shard) = self.shards.get_mut(&id) {
+            if let Some(shard) = self.replicas.shards.get_mut(&id) {
                 effects.reads.into_iter().for_each(|read| shard.on_read_confirmed(read));
             }
             let mut entries = effects.committed;
@@ -75,8 +88,8 @@ impl Node {
             settled.push((id, entries));
         }
         // Send votes and acknowledgements before applying anything.
-        self.net.flush(&*self.transport);
-        self.log.append(unsynced)?;
+        self.peers.flush();
+        self.replicas.log.append(unsynced)?;
         let now = self.clock.now();
         for (id, entries) in settled {
             let settled = match id {
@@ -85,24 +98,18 @@ impl Node {
             };
             self.quarantine_on_damage(settled)?;
         }
-        self.drive_snapshots()?;
-        let relieved = self.compact_log(false);
+        self.snapshots
+            .drive(&mut self.replicas, &self.shard_map, &mut self.peers)?;
+        let relieved = self.replicas.compact_log(false, &self.snapshots);
         self.quarantine_on_damage(relieved)?;
-        self.net.flush(&*self.transport);
+        self.peers.flush();
         let more = |shard: &crate::replication::shard::Shard| shard.replica.has_ready() || shard.wants_read();
         let placement = self
+            .replicas
             .placement
             .as_ref()
             .is_some_and(|placement| placement.replica.has_ready());
-        Ok(self.net.has_local() || placement || self.shards.values().any(more))
-    }
-
-    fn send_raft(&mut self, id: u32, messages: Vec<RaftMessage>) {
-        if let Some(observer) = &self.observer {
-            messages.iter().for_each(|message| observer.sends(id, message));
-        }
-        let traces = self.shards.get(&id).map(|shard| &shard.traces);
-        self.net.send_raft(id, messages, traces);
+        Ok(self.peers.net.has_local() || placement || self.replicas.shards.values().any(more))
     }
 
     /// Persists the Raft output. A leader's messages are sent before the sync.
@@ -111,26 +118,28 @@ impl Node {
         let mut must_sync = false;
         let mut traced = Vec::new();
         for (id, effects) in &mut *rounds {
-            self.send_raft(*id, std::mem::take(&mut effects.messages));
+            self.replicas
+                .send_raft(*id, std::mem::take(&mut effects.messages), &mut self.peers);
             if self.config.inject_bug.has(InjectedBug::AckBeforeSync) {
-                self.send_raft(*id, std::mem::take(&mut effects.persisted_messages));
+                self.replicas
+                    .send_raft(*id, std::mem::take(&mut effects.persisted_messages), &mut self.peers);
             }
             if let Some(snapshot) = effects.snapshot.take() {
                 let (index, term) = (snapshot.index, snapshot.term);
                 // Persist the membership before the state, because the entries that produced it will never arrive.
                 let mut members = WriteBatch::default();
                 members.conf_state(*id, snapshot.conf_state.clone().unwrap_or_default());
-                self.log.append(members)?;
-                self.sync()?;
-                if let Some(placement) = self.placement.as_mut().filter(|_| *id == PLACEMENT) {
+                self.replicas.log.append(members)?;
+                self.replicas.sync()?;
+                if let Some(placement) = self.replicas.placement.as_mut().filter(|_| *id == PLACEMENT) {
                     let shards = placement.machine.map().shards.len();
                     let restored = placement::Machine::from_snapshot(&snapshot.data, shards);
                     placement.machine = restored.map_err(|source| NodeError::Placement { source })?;
-                    recover::save_placement_state(&*self.disk, &placement.machine)?;
+                    recover::save_placement_state(&*self.replicas.disk, &placement.machine)?;
                     placement.checkpointed = index;
                 }
                 self.backups.shard_lost(*id, "received a snapshot during the backup");
-                if let Some(shard) = self.shards.get_mut(id) {
+                if let Some(shard) = self.replicas.shards.get_mut(id) {
                     tracing::info!(shard = *id, index, "installing snapshot");
                     shard.replace_state(index, term)?;
                     shard.checkpointed = index;
@@ -138,7 +147,7 @@ impl Node {
                 }
                 batch.snapshot(*id, index, term, snapshot.conf_state.unwrap_or_default());
             }
-            if let Some(shard) = self.shards.get(id) {
+            if let Some(shard) = self.replicas.shards.get(id) {
                 traced.extend(shard.traces.writes(&effects.entries));
             }
             batch.entries(*id, std::mem::take(&mut effects.entries));
@@ -148,16 +157,18 @@ impl Node {
             must_sync |= effects.must_sync;
         }
         // Drop received snapshots that Raft did not install.
-        self.shards.values_mut().for_each(|shard| shard.staged_snapshot = None);
-        self.net.flush(&*self.transport);
-        self.log.append(batch)?;
+        self.replicas
+            .shards
+            .values_mut()
+            .for_each(|shard| shard.staged_snapshot = None);
+        self.peers.flush();
+        self.replicas.log.append(batch)?;
         if must_sync {
             let before = self.clock.now();
             let traced_since = (!traced.is_empty()).then(span::now);
-            self.sync()?;
-            rounds.iter().for_each(|(id, _)| self.observe_sync(*id));
+            self.replicas.sync()?;
+            rounds.iter().for_each(|(id, _)| self.replicas.observe_sync(*id));
             let took = self.clock.now().saturating_sub(before);
-            self.sync_times.record(took);
             self.instruments.record_sync(took);
             if let Some(start) = traced_since {
                 let sync = start..span::now();
@@ -167,25 +178,10 @@ impl Node {
         Ok(())
     }
 
-    /// Tells the observer what the synced log holds for group `id`.
-    pub(crate) fn observe_sync(&mut self, id: u32) {
-        if let Some(observer) = &self.observer {
-            let log = self.log.shard(id);
-            observer.synced(id, log.initial_state().0, log.last_index());
-        }
-    }
-
-    fn sync(&mut self) -> Result<(), NodeError> {
-        if crate::injected_bugs::never_syncs(self.config.inject_bug) {
-            return Ok(());
-        }
-        Ok(self.log.sync()?)
-    }
-
     /// Applies committed entries, replies to their waiters and starts follow-up work.
     fn apply_committed(&mut self, id: u32, entries: Vec<LogEntry>, now: Duration) -> Result<(), NodeError> {
         let chat = |source| NodeError::Chat { shard: id, source };
-        let Some(shard) = self.shards.get_mut(&id) else {
+        let Some(shard) = self.replicas.shards.get_mut(&id) else {
             return Ok(());
         };
         let mut outboxes = std::collections::BTreeSet::new();
@@ -199,7 +195,7 @@ impl Node {
                 shard.applied_bytes += entry.data.len() as u64;
                 let changed = shard.replica.apply_membership(&entry);
                 let changed = changed.map_err(|source| NodeError::Replica { shard: id, source })?;
-                if let Some(observer) = &self.observer {
+                if let Some(observer) = &self.replicas.observer {
                     observer.applied(id, entry.index, entry.term, &entry.data);
                 }
                 members = changed.or(members);
@@ -213,8 +209,8 @@ impl Node {
                 // replayed.
                 let mut batch = WriteBatch::default();
                 batch.conf_state(id, members);
-                self.log.append(batch)?;
-                self.log.sync()?;
+                self.replicas.log.append(batch)?;
+                self.replicas.log.sync()?;
             }
             let was_serving = shard.machine.retired() == 0;
             let mut copied = copied;
@@ -236,7 +232,7 @@ impl Node {
                 }
                 outboxes.append(&mut applied.outboxes);
                 retried.extend(shard.continue_traces(part, &applied.outcomes));
-                shard.after_apply(applied, &mut self.net, now).map_err(chat)?;
+                shard.after_apply(applied, &mut self.peers.net, now).map_err(chat)?;
                 if let Some((request, proposer)) = part.last().and_then(Committed::as_compare_copy) {
                     comparison_started = true;
                     shard
@@ -250,10 +246,10 @@ impl Node {
             }
         }
         shard.replica.applied(shard.machine.applied().0);
-        self.stamper.observe(shard.machine.counts().time_ms, now);
+        self.proposer.stamper.observe(shard.machine.counts().time_ms, now);
         shard.serve_reads(now).map_err(chat)?;
         if shard.replica.wants_snapshot() {
-            shard.start_snapshot(&*self.disk, now)?;
+            shard.start_snapshot(&*self.replicas.disk, now)?;
         }
         let changed = shard.observe(now).map_err(chat)?;
         if shard.leader_term.is_some() {
@@ -262,16 +258,18 @@ impl Node {
                 let left = shard.machine.outbox_shards().map_err(chat)?;
                 outboxes.extend(left.iter().map(|outbox| outbox.to_shard));
             }
-            self.pump_outboxes(id, outboxes, now)?;
+            self.replicas
+                .pump_outboxes(id, outboxes, now, &self.shard_map, &mut self.peers)?;
         }
         // The outbox may have forwarded these before the retry. Its recipients' shards are not known here.
         for (message, retry) in retried {
-            for shard in self.shards.values_mut() {
+            for shard in self.replicas.shards.values_mut() {
                 shard.streams.traces.insert(message, retry);
             }
         }
-        if self.checkpoint_is_due(id) {
-            self.checkpoint(id, self.config.retention.keep_behind)?;
+        if self.replicas.checkpoint_is_due(id) {
+            self.replicas
+                .checkpoint(id, self.config.retention.keep_behind, &self.snapshots)?;
         }
         if comparison_started {
             // The digest of a small state is already complete.
@@ -282,10 +280,10 @@ impl Node {
 
     /// Like [`Node::apply_committed`], for the placement group. Adopts a new map and pushes it to all nodes.
     fn apply_committed_placement(&mut self, entries: &[LogEntry], now: Duration) -> Result<(), NodeError> {
-        let Some(placement) = &mut self.placement else {
+        let Some(placement) = &mut self.replicas.placement else {
             return Ok(());
         };
-        if let Some(observer) = &self.observer {
+        if let Some(observer) = &self.replicas.observer {
             for entry in entries {
                 observer.applied(PLACEMENT, entry.index, entry.term, &entry.data);
             }
@@ -303,31 +301,35 @@ impl Node {
         }
         let changed = placement.observe();
         let map = placement.machine.map().clone();
-        let is_newer = map.version > self.map.version;
+        let is_newer = map.version > self.shard_map.map.version;
         if index >= placement.checkpointed + CHECKPOINT_EVERY {
-            self.checkpoint(PLACEMENT, KEEP_BEHIND)?;
+            self.replicas.checkpoint(PLACEMENT, KEEP_BEHIND, &self.snapshots)?;
         }
         self.adopt_map(map, now)?;
         if is_newer || changed {
-            self.push_map(true);
+            self.replicas.push_map(true, &mut self.peers);
         }
         Ok(())
     }
+}
 
+impl Replicas {
     fn pump_outboxes(
         &mut self,
         id: u32,
         outboxes: std::collections::BTreeSet<u32>,
         now: Duration,
+        shard_map: &ShardMap,
+        peers: &mut Peers,
     ) -> Result<(), NodeError> {
         if outboxes.is_empty() || self.shards.get(&id).is_some_and(|shard| shard.machine.retired() != 0) {
             return Ok(());
         }
         let leaders = self.leaders();
-        let locations = Self::locations(&self.routes, leaders);
+        let locations = shard_map.locations(leaders);
         if let Some(shard) = self.shards.get_mut(&id) {
             for to in outboxes {
-                let pumped = shard.outbox.pump(to, &shard.machine, &locations, &mut self.net, now);
+                let pumped = shard.outbox.pump(to, &shard.machine, &locations, &mut peers.net, now);
                 pumped.map_err(|source| NodeError::Chat { shard: id, source })?;
             }
         }

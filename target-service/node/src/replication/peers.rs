@@ -9,8 +9,8 @@ use prost::Message as _;
 use crate::{
     admin::placement_replica::PlacementReplica,
     error::NodeError,
-    replication::failover::RaftView,
-    serving::{inbox::PeerEvent, routes::PLACEMENT},
+    replication::{failover::RaftView, peer_state::Peers, replicas::Replicas},
+    serving::{inbox::PeerEvent, proposer::Proposer, routes::PLACEMENT, shard_map::ShardMap},
     state::Node,
 };
 
@@ -50,7 +50,7 @@ impl Node {
                 }
             }
             PeerEvent::Messages { from, .. } => {
-                self.malformed(
+                self.peers.on_malformed(
                     from,
                     &Malformed {
                         what: "sender",
@@ -60,11 +60,11 @@ impl Node {
             }
             PeerEvent::Reset { peer } => {
                 tracing::info!(peer, "peer gone");
-                self.peers_stopping.remove(&peer);
-                self.peers.forget(peer);
+                self.peers.stopping.remove(&peer);
+                self.peers.versions.forget(peer);
                 let now = self.clock.now();
                 let who = (self.config.node, peer, 0);
-                for (_, replica, failover) in self.replicas_mut() {
+                for (_, replica, failover) in self.replicas.all_mut() {
                     let (voters, view) = (replica.voters(), RaftView::of(replica));
                     failover.arm(who, &voters, view, now);
                     replica.unreachable(peer);
@@ -78,25 +78,47 @@ impl Node {
     pub(crate) fn on_peer_message(&mut self, from: u64, message: PeerMessage) -> Result<(), NodeError> {
         match message.message {
             Some(Message::Raft(raft)) => {
-                if let Some(shard) = self.shards.get_mut(&message.shard) {
+                if let Some(shard) = self.replicas.shards.get_mut(&message.shard) {
                     shard.traces.received(&message.traces, &raft.entries);
                 }
                 return self.on_raft_message(from, message.shard, raft);
             }
-            Some(Message::Outbox(batch)) => return self.on_outbox_batch(from, message.shard, batch, &message.traces),
-            Some(Message::OutboxAck(ack)) => return self.on_outbox_ack(from, message.shard, ack),
-            Some(Message::Hello(hello)) => self.hello(from, &hello),
+            Some(Message::Outbox(batch)) => {
+                return self.replicas.on_outbox_batch(
+                    from,
+                    message.shard,
+                    batch,
+                    &message.traces,
+                    &mut self.peers,
+                    &mut self.proposer,
+                );
+            }
+            Some(Message::OutboxAck(ack)) => {
+                return self
+                    .replicas
+                    .on_outbox_ack(from, message.shard, ack, &self.shard_map, &mut self.peers);
+            }
+            Some(Message::Hello(hello)) => self.peers.on_hello(from, &hello),
             Some(Message::SnapshotChunk(chunk)) if self.config.versions.protocol >= 2 => {
                 return self.on_snapshot_chunk(from, message.shard, chunk);
             }
-            Some(Message::SnapshotAck(ack)) => return self.on_snapshot_ack(from, message.shard, &ack),
+            Some(Message::SnapshotAck(ack)) => {
+                return self.snapshots.on_ack(
+                    from,
+                    message.shard,
+                    &ack,
+                    &mut self.replicas,
+                    &self.shard_map,
+                    &mut self.peers,
+                );
+            }
             Some(Message::ShutdownNotice(shutdown_notice)) if shutdown_notice.stopping => self.on_peer_stopping(from),
             Some(Message::ShutdownNotice(shutdown_notice)) => {
-                self.shutdown_notice(from, message.shard, shutdown_notice)
+                self.replicas.on_shutdown_notice(from, message.shard, shutdown_notice)
             }
             Some(Message::Map(map)) => return self.on_map(from, map),
-            Some(Message::Report(report)) => self.on_placement_report(from, report),
-            Some(Message::SnapshotChunk(_)) | None => self.malformed(
+            Some(Message::Report(report)) => self.replicas.on_placement_report(from, report, &mut self.peers),
+            Some(Message::SnapshotChunk(_)) | None => self.peers.on_malformed(
                 from,
                 &Malformed {
                     what: "message",
@@ -112,42 +134,49 @@ impl Node {
             // The sender does not know yet that this node is stopping.
             return Ok(());
         }
-        if let Some(placement) = self.placement.as_mut().filter(|_| shard == PLACEMENT) {
+        if let Some(placement) = self.replicas.placement.as_mut().filter(|_| shard == PLACEMENT) {
             let stepped = check_restorable(placement, &message).and_then(|()| placement.replica.step(from, message));
             if let Err(malformed) = stepped {
-                self.malformed(from, &malformed);
+                self.peers.on_malformed(from, &malformed);
             }
             return Ok(());
         }
-        if !self.stage_inline_snapshot(from, shard, &mut message) {
+        if !self
+            .snapshots
+            .stage_inline(from, shard, &mut message, &mut self.replicas, &mut self.peers)
+        {
             return Ok(());
         }
-        let stepped = match self.shards.get_mut(&shard) {
+        let stepped = match self.replicas.shards.get_mut(&shard) {
             Some(shard) => shard.replica.step(from, message),
-            None if self.quarantined.contains_key(&shard) => return Ok(()),
+            None if self.replicas.quarantined.contains_key(&shard) => return Ok(()),
             None => Err(Malformed {
                 what: "shard",
                 value: format!("{shard} is not held here"),
             }),
         };
         if let Err(malformed) = stepped {
-            self.malformed(from, &malformed);
+            self.peers.on_malformed(from, &malformed);
         }
         Ok(())
     }
+}
 
+impl Replicas {
     fn on_outbox_batch(
         &mut self,
         from: u64,
         shard: u32,
         batch: OutboxBatch,
         tags: &[TraceTag],
+        peers: &mut Peers,
+        proposer: &mut Proposer,
     ) -> Result<(), NodeError> {
         let bytes = batch.encoded_len();
         if bytes > OUTBOX_BYTES_MAX {
             let value = format!("{bytes}, at most {OUTBOX_BYTES_MAX}");
             let what = "bytes of outbox items in one batch";
-            self.malformed(from, &Malformed { what, value });
+            peers.on_malformed(from, &Malformed { what, value });
             return Ok(());
         }
         let Some(held) = self.shards.get_mut(&shard).filter(|shard| shard.leader_term.is_some()) else {
@@ -157,12 +186,19 @@ impl Node {
         if held.pending.len() >= 2 * self.config.bounds.proposals_per_shard {
             return Ok(());
         }
-        let make = |command| Self::command(&mut self.stamper, self.config.node, &self.clock, command);
-        let result = held.receive_outbox_batch(from, batch, tags, make, &mut self.net, self.clock.now());
+        let make = |command| proposer.command(command);
+        let result = held.receive_outbox_batch(from, batch, tags, make, &mut peers.net, self.clock.now());
         result.map_err(|source| NodeError::Chat { shard, source })
     }
 
-    fn on_outbox_ack(&mut self, from: u64, shard: u32, ack: OutboxAck) -> Result<(), NodeError> {
+    fn on_outbox_ack(
+        &mut self,
+        from: u64,
+        shard: u32,
+        ack: OutboxAck,
+        shard_map: &ShardMap,
+        peers: &mut Peers,
+    ) -> Result<(), NodeError> {
         let now = self.clock.now();
         let leaders = self.leaders();
         let Some(held) = self.shards.get_mut(&shard).filter(|shard| shard.leader_term.is_some()) else {
@@ -170,35 +206,27 @@ impl Node {
         };
         let last = held.machine.outbox_last(ack.to_shard);
         let last = last.map_err(|source| NodeError::Chat { shard, source })?;
-        if ack.from_shard != shard || ack.to_shard >= self.routes.shards() || ack.through > last {
+        if ack.from_shard != shard || ack.to_shard >= shard_map.routes.shards() || ack.through > last {
             // Trusting any of it could trim items that were never delivered.
             let value = format!("{ack:?}, the outbox ends at {last}");
             let what = "outbox acknowledgement";
-            self.malformed(from, &Malformed { what, value });
+            peers.on_malformed(from, &Malformed { what, value });
             return Ok(());
         }
         held.outbox.acknowledged(ack, now);
-        let locations = Self::locations(&self.routes, leaders);
+        let locations = shard_map.locations(leaders);
         let pumped = held
             .outbox
-            .pump(ack.to_shard, &held.machine, &locations, &mut self.net, now);
+            .pump(ack.to_shard, &held.machine, &locations, &mut peers.net, now);
         pumped.map_err(|source| NodeError::Chat { shard, source })
     }
 
-    fn shutdown_notice(&mut self, from: u64, shard: u32, shutdown_notice: ShutdownNotice) {
+    fn on_shutdown_notice(&mut self, from: u64, shard: u32, shutdown_notice: ShutdownNotice) {
         let now = self.clock.now();
         let who = (self.config.node, from, shutdown_notice.successor);
-        let held = self.replicas_mut().find(|(id, ..)| *id == shard);
+        let held = self.all_mut().find(|(id, ..)| *id == shard);
         if let Some((_, replica, failover)) = held.filter(|(_, replica, _)| replica.term() == shutdown_notice.term) {
             failover.arm(who, &replica.voters(), RaftView::of(replica), now);
-        }
-    }
-
-    /// Counts a malformed message and logs it with exponential backoff.
-    pub(crate) fn malformed(&mut self, from: u64, malformed: &Malformed) {
-        self.malformed += 1;
-        if self.malformed.is_power_of_two() {
-            tracing::warn!(from, total = self.malformed, "ignored a malformed message: {malformed}");
         }
     }
 }

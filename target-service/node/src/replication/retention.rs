@@ -4,12 +4,15 @@
 //! they follow a snapshot that is being sent. Each case has a byte limit, so a dead or slow follower cannot pin the
 //! log: it receives a snapshot instead. Followers apply the same rules to their own logs.
 
-use crate::{error::NodeError, serving::routes::PLACEMENT, startup::recover, state::Node};
+use crate::{
+    error::NodeError, replication::replicas::Replicas, serving::routes::PLACEMENT, snapshots::state::SnapshotTransfers,
+    startup::recover,
+};
 
 /// Number of log segments above which an idle shard is forced to release old ones.
 const SEGMENTS_MAX: usize = 8;
 
-impl Node {
+impl Replicas {
     /// Returns whether a shard is due for a checkpoint.
     pub(crate) fn checkpoint_is_due(&self, id: u32) -> bool {
         let retention = &self.config.retention;
@@ -21,7 +24,7 @@ impl Node {
     }
 
     /// Checkpoints a shard and releases its log up to the checkpoint, keeping at most `keep` earlier entries.
-    pub(crate) fn checkpoint(&mut self, id: u32, keep: u64) -> Result<(), NodeError> {
+    pub(crate) fn checkpoint(&mut self, id: u32, keep: u64, snapshots: &SnapshotTransfers) -> Result<(), NodeError> {
         if let Some(placement) = self.placement.as_mut().filter(|_| id == PLACEMENT) {
             recover::save_placement_state(&*self.disk, &placement.machine)?;
             placement.checkpointed = placement.machine.applied().0;
@@ -41,7 +44,11 @@ impl Node {
         let mut through = checkpointed
             .saturating_sub(keep)
             .max(log.release_index_for(retention.keep_bytes));
-        let needed = self.outgoing.least_index(id).into_iter().chain(shard.written_index());
+        let needed = snapshots
+            .outgoing
+            .least_index(id)
+            .into_iter()
+            .chain(shard.written_index());
         if let Some(sent) = needed.min()
             && log.release_index_for(retention.hold_bytes) <= sent
         {
@@ -53,7 +60,7 @@ impl Node {
 
     /// Makes one shard release the oldest log segment. It handles one shard at a time because each costs several syncs.
     /// Outside periodic maintenance, it acts only if the log is far over its limit.
-    pub(crate) fn compact_log(&mut self, periodic: bool) -> Result<(), NodeError> {
+    pub(crate) fn compact_log(&mut self, periodic: bool, snapshots: &SnapshotTransfers) -> Result<(), NodeError> {
         let segments_max = if periodic { SEGMENTS_MAX } else { 2 * SEGMENTS_MAX };
         let Some(id) = self.log.pinning_shards(segments_max).first().copied() else {
             return Ok(());
@@ -64,7 +71,7 @@ impl Node {
             tracing::warn!(shard = id, through = last, "releasing the log of a quarantined replica");
             return Ok(self.log.release(id, last)?);
         }
-        self.checkpoint(id, 0)?;
+        self.checkpoint(id, 0, snapshots)?;
         if self.log.pinning_shards(segments_max).first() == Some(&id) {
             // Some entries are not applied yet, because they still lack a majority.
             self.log.carry_forward(id)?;

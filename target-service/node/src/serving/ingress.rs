@@ -7,10 +7,13 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     admission::{Dequeued, Shed, ShedReason},
+    replication::replicas::Replicas,
     serving::{
         answer::{Answer, Reason, Refusal},
         inbox::{Inbox, QueuedCall},
+        ingress_state::Ingress,
         requests::Request,
+        shard_map::ShardMap,
     },
     state::Node,
 };
@@ -28,15 +31,17 @@ impl Node {
         // Apply the login limit first, so that a rejected login uses no capacity. A login that will fail anyway uses no
         // token.
         if let Request::OpenSession(login, _) = &queued.request
-            && self.may_succeed(login)
-            && let Err(refusal) = self.take_login_token(self.routes.owner(login.user))
+            && self.replicas.may_succeed(login, &self.shard_map)
+            && let Err(refusal) = self
+                .ingress
+                .take_login_token(self.shard_map.routes.owner(login.user), &self.shard_map)
         {
-            self.refused += 1;
+            self.ingress.refused += 1;
             return queued.request.refuse(refusal);
         }
         let now = self.clock.now();
-        for shed in self.admission.offer(class, queued.deadline, queued, now) {
-            self.shed(shed);
+        for shed in self.ingress.admission.offer(class, queued.deadline, queued, now) {
+            self.ingress.shed(shed, &self.replicas, &self.shard_map);
         }
         self.serve(inbox);
     }
@@ -44,7 +49,7 @@ impl Node {
     /// Dispatches the queued calls for which there is capacity.
     pub(crate) fn serve(&mut self, inbox: &Inbox) {
         for _ in 0..SERVED_MAX {
-            match self.admission.next(self.clock.now()) {
+            match self.ingress.admission.next(self.clock.now()) {
                 // Dispatching an expired call rejects it because of its deadline.
                 Some(Dequeued::Serve(queued) | Dequeued::Expired(queued)) => self.call(queued, inbox),
                 None => return,
@@ -54,17 +59,26 @@ impl Node {
 
     /// Dispatches all queued calls during shutdown, so that their callers are redirected.
     pub(crate) fn drain_admission_queue(&mut self, inbox: &Inbox) {
-        for queued in self.admission.drain() {
+        for queued in self.ingress.admission.drain() {
             self.call(queued, inbox);
         }
     }
 
-    fn shed(&mut self, shed: Shed<QueuedCall>) {
+    fn leads(&self, request: &Request) -> bool {
+        let shard = request
+            .shard(&self.shard_map.routes)
+            .and_then(|shard| self.replicas.shards.get(&shard));
+        shard.is_some_and(|shard| shard.leader_term.is_some()) && !self.is_stopping()
+    }
+}
+
+impl Ingress {
+    fn shed(&mut self, shed: Shed<QueuedCall>, replicas: &Replicas, shard_map: &ShardMap) {
         let shard = shed
             .work
             .request
-            .shard(&self.routes)
-            .and_then(|shard| self.shards.get(&shard));
+            .shard(&shard_map.routes)
+            .and_then(|shard| replicas.shards.get(&shard));
         self.refused += 1;
         // Opening the app must work under overload, so serve it from local state.
         let request = match (shed.work.request, shard) {
@@ -83,26 +97,8 @@ impl Node {
         request.refuse(refusal.with_retry_after(shed.retry_after));
     }
 
-    fn leads(&self, request: &Request) -> bool {
-        let shard = request.shard(&self.routes).and_then(|shard| self.shards.get(&shard));
-        shard.is_some_and(|shard| shard.leader_term.is_some()) && !self.is_stopping()
-    }
-
-    /// Returns whether a login is well-formed and its account is known locally. Use this only to save tokens, not to
-    /// reject: a new account may not be applied yet.
-    fn may_succeed(&self, login: &OpenSessionRequest) -> bool {
-        let shards = self.routes.shards();
-        let owner = self.routes.owner(login.user);
-        let Some(shard) = self.shards.get(&owner) else {
-            return false;
-        };
-        // A database error will surface when the command is applied.
-        let known = !matches!(shard.machine.devices(login.user), Ok(None));
-        known && validate::open_session(login.user, login.device, owner, shards).is_ok()
-    }
-
     /// Takes a token from the login limiter.
-    fn take_login_token(&mut self, shard: u32) -> Answer<()> {
+    fn take_login_token(&mut self, shard: u32, shard_map: &ShardMap) -> Answer<()> {
         if !self.config.protections.login_limit {
             return Ok(());
         }
@@ -114,7 +110,7 @@ impl Node {
             );
             Refusal {
                 shard: Some(shard),
-                epoch: self.routes.epoch(),
+                epoch: shard_map.routes.epoch(),
                 ..Refusal::new(Reason::Overloaded, message).with_retry_after(delay)
             }
         })
@@ -144,7 +140,7 @@ impl Node {
     }
 
     /// Returns the admission control status.
-    pub(crate) fn admission_status(&self) -> AdmissionStatus {
+    pub(crate) fn status(&self) -> AdmissionStatus {
         let (on, now) = (&self.config.protections, self.clock.now());
         let switches = [
             ("deadlines", on.deadlines),
@@ -168,5 +164,20 @@ impl Node {
             login_limit: on.login_limit.then(|| self.logins.status(now)),
             disabled_protections: switches.iter().filter(|it| !it.1).map(|it| it.0.to_owned()).collect(),
         }
+    }
+}
+
+impl Replicas {
+    /// Returns whether a login is well-formed and its account is known locally. Use this only to save tokens, not to
+    /// reject: a new account may not be applied yet.
+    fn may_succeed(&self, login: &OpenSessionRequest, shard_map: &ShardMap) -> bool {
+        let shards = shard_map.routes.shards();
+        let owner = shard_map.routes.owner(login.user);
+        let Some(shard) = self.shards.get(&owner) else {
+            return false;
+        };
+        // A database error will surface when the command is applied.
+        let known = !matches!(shard.machine.devices(login.user), Ok(None));
+        known && validate::open_session(login.user, login.device, owner, shards).is_ok()
     }
 }

@@ -9,10 +9,11 @@ use firedrill_proto::chat::v1::{
 };
 
 use crate::{
-    replication::shard::PendingRead,
+    replication::{replicas::Replicas, shard::PendingRead},
     serving::{
         answer::{Answer, Reason, Reply},
         calls::CallTarget,
+        shard_map::ShardMap,
         waiters::Waiter,
     },
     state::Node,
@@ -33,33 +34,26 @@ impl Node {
             conversation: request.group,
             users: request.users,
             open: request.open,
-            newest_session: self.newest_session(&caller),
+            newest_session: self.replicas.newest_session(&caller, &self.shard_map),
         };
         let id = match command.kind() {
             GroupChangeKind::GroupCreate => ids::group_id(caller.user, caller.device, request.client_id),
             _ => request.group,
         };
-        let target = self.target_for_conversation(id, request.epoch, deadline);
-        if let Err(refused) = validate::change_group(&command, self.routes.shards()) {
+        let target = self.shard_map.target_for_conversation(id, request.epoch, deadline);
+        if let Err(refused) = validate::change_group(&command, self.shard_map.routes.shards()) {
             return self.refuse(waiter, &refused);
         }
         self.propose(target, command::Command::ChangeGroup(command), waiter);
     }
 
-    /// Returns the newest session of the caller's device according to the local replica of the account's shard, or 0 if
-    /// unknown.
-    pub(crate) fn newest_session(&self, caller: &Caller) -> u64 {
-        let account = self.shards.get(&self.routes.owner(caller.user));
-        let state = account.map(|shard| shard.machine.device_state(caller.user, caller.device));
-        // A database error will surface on the next apply.
-        state.and_then(Result::ok).flatten().map_or(0, |state| state.session)
-    }
-
     /// Rejects a read if this node knows that the caller's session was replaced.
     pub(crate) fn check_read_session(&self, caller: Option<Caller>) -> Answer<()> {
         let it = caller.unwrap_or_default();
-        match it.session < self.newest_session(&it) {
-            true => Err(self.refusal_of(&Refused::SessionEnded { session: it.session })),
+        match it.session < self.replicas.newest_session(&it, &self.shard_map) {
+            true => Err(self
+                .shard_map
+                .refusal_of(&Refused::SessionEnded { session: it.session })),
             false => Ok(()),
         }
     }
@@ -67,9 +61,9 @@ impl Node {
     /// Handles `Open` with a linearizable read if possible, and from local state otherwise.
     pub(crate) fn open_app(&mut self, request: OpenRequest, deadline: Option<Duration>, to: Reply<OpenResponse>) {
         let caller = request.caller.unwrap_or_default();
-        let target = self.target_for_user(caller.user, request.epoch, deadline);
+        let target = self.shard_map.target_for_user(caller.user, request.epoch, deadline);
         match self.admit(target, false) {
-            Ok(()) => self.read(
+            Ok(()) => self.replicas.read(
                 target.shard,
                 PendingRead::Open(request, to, self.clock.now() + OPEN_READ_TIMEOUT),
             ),
@@ -79,12 +73,12 @@ impl Node {
                     Reason::NotLeader | Reason::NoQuorum | Reason::Overloaded
                 ) =>
             {
-                match self.shards.get(&target.shard) {
+                match self.replicas.shards.get(&target.shard) {
                     Some(shard) => shard.open_stale(&request, to),
-                    None => self.answer(to, Err(refusal)),
+                    None => self.ingress.answer(to, Err(refusal)),
                 }
             }
-            Err(refusal) => self.answer(to, Err(refusal)),
+            Err(refusal) => self.ingress.answer(to, Err(refusal)),
         }
     }
 
@@ -97,13 +91,13 @@ impl Node {
         to: Reply<AcknowledgeResponse>,
     ) -> Option<Waiter> {
         let now = self.clock.now();
-        let known = match (self.admit(target, true), self.shards.get_mut(&target.shard)) {
+        let known = match (self.admit(target, true), self.replicas.shards.get_mut(&target.shard)) {
             (Ok(()), Some(shard)) => shard.record_activity(command, now),
             _ => None,
         };
         match known {
             Some(acknowledged) => {
-                self.answer(to, Ok(AcknowledgeResponse { acknowledged }));
+                self.ingress.answer(to, Ok(AcknowledgeResponse { acknowledged }));
                 None
             }
             None => Some(Waiter::Acknowledge(to)),
@@ -113,22 +107,33 @@ impl Node {
     /// Proposes the verification codes that have been delivered by now.
     pub(crate) fn issue_code(&mut self) {
         let now = self.clock.now();
-        while let Some((issue_code, code)) = self.sms_provider.next_delivered(now) {
+        while let Some((issue_code, code)) = self.ingress.sms_provider.next_delivered(now) {
             let waiter = Waiter::RequestCode(issue_code.to);
-            match ids::phone_shard(&issue_code.phone, self.routes.shards()) {
+            match ids::phone_shard(&issue_code.phone, self.shard_map.routes.shards()) {
                 Ok(shard) => {
                     let target = CallTarget::new(shard, issue_code.epoch, issue_code.deadline);
                     let command = IssueCodeCommand {
                         phone: issue_code.phone,
                         code,
-                        monotonic_ms: self.stamper.monotonic_ms(self.clock.wall_ms(), now),
+                        monotonic_ms: self.proposer.stamper.monotonic_ms(self.clock.wall_ms(), now),
                     };
-                    self.call_trace = issue_code.trace;
+                    self.ingress.call_trace = issue_code.trace;
                     self.propose(target, command::Command::IssueCode(command), waiter);
-                    self.call_trace = None;
+                    self.ingress.call_trace = None;
                 }
                 Err(refused) => self.refuse(waiter, &refused),
             }
         }
+    }
+}
+
+impl Replicas {
+    /// Returns the newest session of the caller's device according to the local replica of the account's shard, or 0 if
+    /// unknown.
+    pub(crate) fn newest_session(&self, caller: &Caller, shard_map: &ShardMap) -> u64 {
+        let account = self.shards.get(&shard_map.routes.owner(caller.user));
+        let state = account.map(|shard| shard.machine.device_state(caller.user, caller.device));
+        // A database error will surface on the next apply.
+        state.and_then(Result::ok).flatten().map_or(0, |state| state.session)
     }
 }

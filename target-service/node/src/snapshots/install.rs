@@ -9,7 +9,11 @@ use super::{
     incoming::{Sink as _, SnapshotRejection},
     staging::PartialSnapshot,
 };
-use crate::{error::NodeError, replication::shard::Shard, state::Node};
+use crate::{
+    error::NodeError,
+    replication::{peer_state::Peers, replicas::Replicas, shard::Shard},
+    snapshots::state::SnapshotTransfers,
+};
 
 impl Shard {
     /// Installs the staged snapshot at (`index`, `term`), which Raft has accepted.
@@ -22,11 +26,18 @@ impl Shard {
     }
 }
 
-impl Node {
+impl SnapshotTransfers {
     /// Returns whether a message may be passed to Raft. A snapshot in it must be staged and valid first, because
     /// installing it cannot be undone. Only version 1 peers send the state inline, and it is staged here.
-    pub(crate) fn stage_inline_snapshot(&mut self, from: u64, id: u32, message: &mut RaftMessage) -> bool {
-        let Some((snapshot, shard)) = message.snapshot.as_mut().zip(self.shards.get_mut(&id)) else {
+    pub(crate) fn stage_inline(
+        &mut self,
+        from: u64,
+        id: u32,
+        message: &mut RaftMessage,
+        replicas: &mut Replicas,
+        peers: &mut Peers,
+    ) -> bool {
+        let Some((snapshot, shard)) = message.snapshot.as_mut().zip(replicas.shards.get_mut(&id)) else {
             return true;
         };
         let (data, as_of) = (std::mem::take(&mut snapshot.data), (snapshot.index, snapshot.term));
@@ -42,8 +53,8 @@ impl Node {
             return false;
         }
         self.incoming.forget(id);
-        let begun =
-            PartialSnapshot::begin(Arc::clone(&self.disk), id, data.len() as u64).map_err(SnapshotRejection::Failed);
+        let begun = PartialSnapshot::begin(Arc::clone(&replicas.disk), id, data.len() as u64)
+            .map_err(SnapshotRejection::Failed);
         let staged = begun.and_then(|mut partial| {
             partial.take(&data)?;
             partial.finish(as_of, &shard.machine)
@@ -54,16 +65,16 @@ impl Node {
                 true
             }
             Err(rejection) => {
-                self.on_snapshot_rejected(from, id, rejection);
+                self.on_rejected(from, id, rejection, peers);
                 false
             }
         }
     }
 
     /// Handles a rejected chunk or snapshot. The current state stays in use, and the sender must start over.
-    pub(crate) fn on_snapshot_rejected(&mut self, from: u64, shard: u32, rejection: SnapshotRejection) {
+    pub(crate) fn on_rejected(&mut self, from: u64, shard: u32, rejection: SnapshotRejection, peers: &mut Peers) {
         match rejection {
-            SnapshotRejection::Malformed(malformed) => self.malformed(from, &malformed),
+            SnapshotRejection::Malformed(malformed) => peers.on_malformed(from, &malformed),
             SnapshotRejection::Failed(error) => {
                 tracing::error!(shard, from, %error, again_after = ?DISK_ERROR_BACKOFF, "discarding a snapshot that cannot be stored");
                 self.incoming.back_off(shard, self.clock.now() + DISK_ERROR_BACKOFF);

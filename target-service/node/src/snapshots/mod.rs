@@ -18,8 +18,7 @@ use std::{fmt, time::Duration};
 use xxhash_rust::xxh3::Xxh3Default;
 
 pub(crate) use self::{
-    incoming::{Incoming, Sink, SnapshotRejection},
-    outgoing::Outgoing,
+    incoming::{Sink, SnapshotRejection},
     staging::{PartialSnapshot, StagedSnapshot},
     store::{SnapshotFile, SnapshotStore},
 };
@@ -28,6 +27,7 @@ mod incoming;
 mod install;
 mod outgoing;
 mod staging;
+pub(crate) mod state;
 mod store;
 mod transfers;
 mod writer;

@@ -65,7 +65,7 @@ pub(crate) struct SnapshotStore {
 }
 
 #[cfg(test)]
-impl super::Outgoing {
+impl super::outgoing::Outgoing {
     /// Starts sending the snapshot whose data is inline in `message`.
     pub(super) fn start_inline(
         &mut self,

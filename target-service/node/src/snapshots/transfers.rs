@@ -6,19 +6,30 @@ use chat_state::{consensus::Malformed, placement, storage::StorageError};
 use firedrill_proto::chat::v1::{SnapshotAck, SnapshotChunk, peer_message::Message};
 
 use super::{incoming::is_snapshot, staging::PartialSnapshot};
-use crate::{error::NodeError, serving::routes::PLACEMENT, state::Node};
+use crate::{
+    error::NodeError,
+    replication::{peer_state::Peers, replicas::Replicas},
+    serving::{routes::PLACEMENT, shard_map::ShardMap},
+    snapshots::state::SnapshotTransfers,
+    state::Node,
+};
 
-impl Node {
+impl SnapshotTransfers {
     /// Starts the transfers that Raft requested, cancels those that it no longer waits for, and sends the chunks that
     /// are due.
-    pub(crate) fn drive_snapshots(&mut self) -> Result<(), NodeError> {
+    pub(crate) fn drive(
+        &mut self,
+        replicas: &mut Replicas,
+        shard_map: &ShardMap,
+        peers: &mut Peers,
+    ) -> Result<(), NodeError> {
         let now = self.clock.now();
-        for (shard, mut message) in self.net.take_snapshots() {
+        for (shard, mut message) in peers.net.take_snapshots() {
             if let Some(snapshot) = message.snapshot.as_mut().filter(|_| shard != PLACEMENT) {
-                let file = self.shards.get(&shard).and_then(|shard| shard.kept(snapshot.index));
+                let file = replicas.shards.get(&shard).and_then(|shard| shard.kept(snapshot.index));
                 // Treat a discarded snapshot like a lost message: Raft will request another.
                 let Some(file) = file else { continue };
-                if self.supports_chunks(message.to) {
+                if peers.supports_chunks(message.to) {
                     self.outgoing.start(shard, message, file, now);
                     continue;
                 }
@@ -28,31 +39,31 @@ impl Node {
                     continue;
                 };
                 snapshot.data = whole;
-                if let Some(held) = self.shards.get_mut(&shard) {
+                if let Some(held) = replicas.shards.get_mut(&shard) {
                     held.replica.count_snapshot_bytes(message.to, file.bytes() as u64);
                 }
             }
             // The placement group's state is small.
-            self.net.send(message.to, shard, Message::Raft(message));
+            peers.net.send(message.to, shard, Message::Raft(message));
         }
         if self.outgoing.len() == 0 {
             return Ok(());
         }
-        let shards = &self.shards;
+        let shards = &replicas.shards;
         self.outgoing.retain(|shard, peer| {
             let held = shards.get(&shard);
             held.is_some_and(|shard| shard.replica.waits_for_snapshot(peer))
         });
-        let map = &self.map;
+        let map = &shard_map.map;
         self.outgoing
             .pace(|shard| placement::active(map, shard).map_or(0, |it| it.bytes_per_second));
         // A queued or throttled transfer is not stalled. The transfers ahead of it end eventually, so this is bounded.
         for (shard, peer) in self.outgoing.waiting() {
-            if let Some(shard) = self.shards.get_mut(&shard) {
+            if let Some(shard) = replicas.shards.get_mut(&shard) {
                 shard.replica.snapshot_progressed(peer);
             }
         }
-        let net = &mut self.net;
+        let net = &mut peers.net;
         let pumped = self.outgoing.pump(now, |peer, shard, chunk| {
             net.send(peer, shard, Message::SnapshotChunk(chunk))
         });
@@ -60,20 +71,40 @@ impl Node {
     }
 
     /// Returns how long an idle incoming snapshot is kept.
-    fn snapshot_idle_timeout(&self) -> Duration {
+    fn idle_timeout(&self) -> Duration {
         Duration::from_millis(8 * self.config.timing.election_ms_max)
     }
 
-    pub(crate) fn sweep_snapshots(&mut self) {
-        let (now, timeout) = (self.clock.now(), self.snapshot_idle_timeout());
+    pub(crate) fn sweep(&mut self) {
+        let (now, timeout) = (self.clock.now(), self.idle_timeout());
         self.incoming.sweep(now, timeout);
     }
 
+    pub(crate) fn on_ack(
+        &mut self,
+        from: u64,
+        shard: u32,
+        ack: &SnapshotAck,
+        replicas: &mut Replicas,
+        shard_map: &ShardMap,
+        peers: &mut Peers,
+    ) -> Result<(), NodeError> {
+        if let Some(new_bytes) = self.outgoing.acknowledged(from, shard, ack, self.clock.now())
+            && let Some(shard) = replicas.shards.get_mut(&shard)
+        {
+            shard.replica.count_snapshot_bytes(from, new_bytes);
+            shard.replica.snapshot_progressed(from);
+        }
+        self.drive(replicas, shard_map, peers)
+    }
+}
+
+impl Node {
     pub(crate) fn on_snapshot_chunk(&mut self, from: u64, shard: u32, chunk: SnapshotChunk) -> Result<(), NodeError> {
-        let Some(held) = self.shards.get_mut(&shard).filter(|_| is_snapshot(&chunk)) else {
+        let Some(held) = self.replicas.shards.get_mut(&shard).filter(|_| is_snapshot(&chunk)) else {
             let value = format!("for shard {shard}");
             let what = "snapshot chunk";
-            self.malformed(from, &Malformed { what, value });
+            self.peers.on_malformed(from, &Malformed { what, value });
             return Ok(());
         };
         let head = chunk.head.clone().unwrap_or_default();
@@ -85,29 +116,29 @@ impl Node {
         let index = head.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
         if index <= held.machine.applied().0 {
             // The replica already has this state. Raft will report its position to the leader.
-            self.incoming.forget(shard);
+            self.snapshots.incoming.forget(shard);
             let ack = SnapshotAck {
                 index,
                 digest: chunk.digest,
                 received: chunk.total,
             };
-            self.net.send(from, shard, Message::SnapshotAck(ack));
+            self.peers.net.send(from, shard, Message::SnapshotAck(ack));
             return self.on_raft_message(from, shard, head);
         }
         let now = self.clock.now();
-        if self.incoming.is_backing_off(shard, now) {
+        if self.snapshots.incoming.is_backing_off(shard, now) {
             return Ok(());
         }
-        let begin = |total| PartialSnapshot::begin(Arc::clone(&self.disk), shard, total);
-        let accepted = match self.incoming.take(shard, chunk, now, begin) {
+        let begin = |total| PartialSnapshot::begin(Arc::clone(&self.replicas.disk), shard, total);
+        let accepted = match self.snapshots.incoming.take(shard, chunk, now, begin) {
             Ok(Some(accepted)) => accepted,
             Ok(None) => return Ok(()),
             Err(rejection) => {
-                self.on_snapshot_rejected(from, shard, rejection);
+                self.snapshots.on_rejected(from, shard, rejection, &mut self.peers);
                 return Ok(());
             }
         };
-        self.net.send(from, shard, Message::SnapshotAck(accepted.ack));
+        self.peers.net.send(from, shard, Message::SnapshotAck(accepted.ack));
         let Some((head, staging)) = accepted.complete else {
             return Ok(());
         };
@@ -115,20 +146,10 @@ impl Node {
         match staging.finish((index, term), &held.machine) {
             Ok(staged) => held.staged_snapshot = Some(staged),
             Err(rejection) => {
-                self.on_snapshot_rejected(from, shard, rejection);
+                self.snapshots.on_rejected(from, shard, rejection, &mut self.peers);
                 return Ok(());
             }
         }
         self.on_raft_message(from, shard, head)
-    }
-
-    pub(crate) fn on_snapshot_ack(&mut self, from: u64, shard: u32, ack: &SnapshotAck) -> Result<(), NodeError> {
-        if let Some(new_bytes) = self.outgoing.acknowledged(from, shard, ack, self.clock.now())
-            && let Some(shard) = self.shards.get_mut(&shard)
-        {
-            shard.replica.count_snapshot_bytes(from, new_bytes);
-            shard.replica.snapshot_progressed(from);
-        }
-        self.drive_snapshots()
     }
 }

@@ -21,7 +21,7 @@ impl Node {
         let Some(damage) = Quarantined::of(id, &error) else {
             return Err(error);
         };
-        let Some(mut shard) = self.shards.remove(&id) else {
+        let Some(mut shard) = self.replicas.shards.remove(&id) else {
             return Ok(());
         };
         if shard.replica.is_leader() {
@@ -36,28 +36,16 @@ impl Node {
                     term: shard.replica.term(),
                     ..ShutdownNotice::default()
                 };
-                self.net.send(peer, id, Message::ShutdownNotice(shutdown_notice));
+                self.peers.net.send(peer, id, Message::ShutdownNotice(shutdown_notice));
             }
         }
         shard.step_down();
         // Close the database before writing the marker, so that the file does not change afterwards.
         drop(shard);
-        self.incoming.forget(id);
+        self.snapshots.incoming.forget(id);
         self.backups.shard_lost(id, "is damaged");
-        damage.write(&*self.disk).map_err(StorageError::from)?;
-        self.quarantined.insert(id, damage);
+        damage.write(&*self.replicas.disk).map_err(StorageError::from)?;
+        self.replicas.quarantined.insert(id, damage);
         Ok(())
-    }
-
-    /// Returns a message explaining why this node does not serve an existing shard.
-    pub(crate) fn not_held_message(&self, shard: u32) -> String {
-        let node = self.config.node;
-        match self.quarantined.get(&shard) {
-            Some(damage) => format!(
-                "shard {shard} is quarantined at node {node}: {} is damaged",
-                damage.file
-            ),
-            None => format!("shard {shard} is not held by node {node}"),
-        }
     }
 }

@@ -12,7 +12,7 @@ use opentelemetry::{
     metrics::{Counter, Gauge, Histogram, Meter},
 };
 
-use crate::{admission::Class, serving::answer::Answer};
+use crate::{admission::Class, serving::answer::Answer, telemetry::meters};
 
 /// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,6 +206,8 @@ pub(crate) struct Instruments {
     /// The totals already added to the counters.
     reported: BTreeMap<(&'static str, &'static str), u64>,
     pub(super) sampled_at_tick: u64,
+    /// Durations of log syncs, for the status.
+    pub(crate) sync_times: meters::Histogram,
 }
 
 impl Default for Instruments {
@@ -231,12 +233,14 @@ impl Default for Instruments {
             snapshots: gauge(&meter, &SNAPSHOTS),
             reported: BTreeMap::new(),
             sampled_at_tick: 0,
+            sync_times: meters::Histogram::default(),
         }
     }
 }
 
 impl Instruments {
-    pub(crate) fn record_sync(&self, took: Duration) {
+    pub(crate) fn record_sync(&mut self, took: Duration) {
+        self.sync_times.record(took);
         self.fsync.record(took.as_secs_f64(), &[]);
     }
 

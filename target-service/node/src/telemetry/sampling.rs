@@ -3,8 +3,10 @@
 use opentelemetry::KeyValue;
 
 use crate::{
-    serving::{inbox::Inbox, routes::PLACEMENT},
-    state::Node,
+    replication::{peer_state::Peers, replicas::Replicas},
+    serving::{inbox::Inbox, ingress_state::Ingress, routes::PLACEMENT},
+    snapshots::state::SnapshotTransfers,
+    telemetry::metrics::Instruments,
 };
 
 /// Ticks between samples.
@@ -23,29 +25,35 @@ fn queue_attributes(queue: impl Into<opentelemetry::StringValue>) -> [KeyValue; 
     [KeyValue::new("chat.queue", queue.into())]
 }
 
-impl Node {
+impl Instruments {
     /// Samples the metrics every `SAMPLE_TICKS` ticks.
-    pub(crate) fn measure(&mut self, inbox: &Inbox) {
-        if self.ticks < self.instruments.sampled_at_tick + SAMPLE_TICKS {
+    pub(crate) fn measure(
+        &mut self,
+        inbox: &Inbox,
+        replicas: &Replicas,
+        ingress: &Ingress,
+        peers: &Peers,
+        snapshots: &SnapshotTransfers,
+        ticks: u64,
+    ) {
+        if ticks < self.sampled_at_tick + SAMPLE_TICKS {
             return;
         }
-        self.instruments.sampled_at_tick = self.ticks;
-        self.measure_queues(inbox);
-        self.measure_refusals(inbox);
-        self.measure_shards();
-        let to = &self.instruments;
-        to.wait.record(self.admission.work().as_secs_f64(), &[]);
-        to.log.record(self.log.stats().bytes, &[]);
-        to.quarantined.record(self.quarantined.len() as u64, &[]);
-        for (direction, count) in [("out", self.outgoing.len()), ("in", self.incoming.len())] {
-            to.snapshots
+        self.sampled_at_tick = ticks;
+        self.measure_queues(inbox, replicas, ingress);
+        self.measure_refusals(inbox, ingress, peers);
+        self.measure_shards(replicas);
+        self.wait.record(ingress.admission.work().as_secs_f64(), &[]);
+        self.log.record(replicas.log.stats().bytes, &[]);
+        self.quarantined.record(replicas.quarantined.len() as u64, &[]);
+        for (direction, count) in [("out", snapshots.outgoing.len()), ("in", snapshots.incoming.len())] {
+            self.snapshots
                 .record(count as u64, &[KeyValue::new("chat.direction", direction)]);
         }
     }
 
-    fn measure_queues(&self, inbox: &Inbox) {
-        let to = &self.instruments;
-        let shards = || self.shards.values();
+    fn measure_queues(&self, inbox: &Inbox, replicas: &Replicas, ingress: &Ingress) {
+        let shards = || replicas.shards.values();
         let counts = || shards().map(|shard| shard.machine.counts());
         let queues = [
             ("inbox", inbox.calls.len() as u64),
@@ -56,56 +64,54 @@ impl Node {
             ("deliveries", counts().map(|counts| counts.delivery_backlog).sum()),
         ];
         for (queue, depth) in queues {
-            to.depth.record(depth, &queue_attributes(queue));
+            self.depth.record(depth, &queue_attributes(queue));
         }
-        for (class, _, waiting) in self.admission.counts() {
-            to.depth
+        for (class, _, waiting) in ingress.admission.counts() {
+            self.depth
                 .record(waiting as u64, &queue_attributes(format!("gate.{}", class.as_str())));
         }
-        to.bytes
+        self.bytes
             .record(inbox.peer_budget.used() as u64, &queue_attributes("peers"));
-        to.sessions
+        self.sessions
             .record(shards().map(|shard| shard.streams.len() as u64).sum(), &[]);
     }
 
-    fn measure_refusals(&mut self, inbox: &Inbox) {
-        let counts: Vec<_> = self
+    fn measure_refusals(&mut self, inbox: &Inbox, ingress: &Ingress, peers: &Peers) {
+        let counts: Vec<_> = ingress
             .admission
             .counts()
             .map(|(class, count, _)| (class, count))
             .collect();
-        let to = &mut self.instruments;
         for (class, count) in counts {
             for (reason, now) in [("shed", count.shed), ("expired", count.expired)] {
-                let increase = to.delta((class.as_str(), reason), now);
+                let increase = self.delta((class.as_str(), reason), now);
                 let labels = [
                     KeyValue::new("chat.class", class.as_str()),
                     KeyValue::new("chat.reason", reason),
                 ];
-                to.refusals.add(increase, &labels);
+                self.refusals.add(increase, &labels);
             }
         }
-        let increase = to.delta(("peers", "dropped"), inbox.peers_dropped());
-        to.dropped.add(increase, &[]);
-        let increase = to.delta(("peers", "malformed"), self.malformed);
-        to.malformed.add(increase, &[]);
+        let increase = self.delta(("peers", "dropped"), inbox.peers_dropped());
+        self.dropped.add(increase, &[]);
+        let increase = self.delta(("peers", "malformed"), peers.malformed);
+        self.malformed.add(increase, &[]);
     }
 
-    fn measure_shards(&self) {
-        let to = &self.instruments;
-        let shards = self.shards.iter();
+    fn measure_shards(&self, replicas: &Replicas) {
+        let shards = replicas.shards.iter();
         let shards = shards.map(|(id, shard)| (*id, &shard.replica, shard.machine.applied().0));
-        let placement = self.placement.iter();
+        let placement = replicas.placement.iter();
         let placement = placement.map(|it| (PLACEMENT, &it.replica, it.machine.applied().0));
         let mut leads = 0;
         for (id, replica, applied) in shards.chain(placement) {
             let labels = shard_attributes(id);
-            to.term.record(replica.term(), &labels);
-            to.applied.record(applied, &labels);
-            to.committed.record(replica.commit(), &labels);
-            to.leader.record(replica.leader(), &labels);
+            self.term.record(replica.term(), &labels);
+            self.applied.record(applied, &labels);
+            self.committed.record(replica.commit(), &labels);
+            self.leader.record(replica.leader(), &labels);
             leads += u64::from(replica.is_leader() && id != PLACEMENT);
         }
-        to.leads.record(leads, &[]);
+        self.leads.record(leads, &[]);
     }
 }
