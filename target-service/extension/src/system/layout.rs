@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     layout_context::{LayoutContext, reserve_addresses},
-    settings::{Protection, RELEASES, gateway_names, placement_members_of, whole_rate},
+    settings::{Protection, RELEASES, gateway_names, placement_members_of, protocol_and_build, whole_rate},
 };
 use firedrill_backend::{Backend, BackendError, BoxError, LinkId, NodeSpec, Ready, START_TIMEOUT, StopPolicy};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
@@ -23,7 +23,6 @@ use target_service::{
 use super::{
     MessagingSpec, NODE_COMMAND, SystemError,
     edge::{self, EdgeLayout},
-    releases,
 };
 
 /// The name of the single client group when there are no zones.
@@ -315,7 +314,7 @@ fn config(
         config.login_ramp.over_ms = ramp.over.as_millis();
     }
     if let Some(release) = &spec.release {
-        (config.versions.protocol, config.versions.build) = releases::settings(release)?;
+        (config.versions.protocol, config.versions.build) = protocol_and_build(release)?;
     }
     config.versions.finalize = settings.finalize.unwrap_or(true);
     if let Some(timeout) = settings.election_timeout {

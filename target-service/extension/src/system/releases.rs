@@ -8,7 +8,7 @@ use firedrill_backend::BoxError;
 use firedrill_proto::chat::v1::StatusResponse;
 use target_service::node::Build;
 
-use super::{SystemError, nodes::read_config};
+use super::{SystemError, nodes::read_config, settings::protocol_and_build};
 
 /// Returns the release that a node's status reports.
 pub(super) fn from_status(status: &StatusResponse) -> String {
@@ -21,23 +21,11 @@ pub(super) fn from_status(status: &StatusResponse) -> String {
     status.build.clone()
 }
 
-/// Returns a release's configuration values: the highest protocol version and the build.
-pub(super) fn settings(release: &str) -> Result<(u32, Build), SystemError> {
-    match release {
-        "1" => Ok((1, Build::Good)),
-        "2" => Ok((2, Build::Good)),
-        "2-bad" => Ok((2, Build::SecondBad)),
-        other => Err(SystemError::Invalid(format!(
-            "unknown release {other} of the messaging service"
-        ))),
-    }
-}
-
 /// Rewrites a node's configuration file so that it runs `release` from its next start.
 pub(super) fn set(file: &Path, release: &str) -> Result<(), SystemError> {
     let failed_to = |what: &str, error: BoxError| SystemError::failed(format!("{what} {}", file.display()), error);
     let mut config = read_config(file)?;
-    (config.versions.protocol, config.versions.build) = settings(release)?;
+    (config.versions.protocol, config.versions.build) = protocol_and_build(release)?;
     let text = config.to_toml().map_err(|error| failed_to("write", error.into()))?;
     // Replace the file atomically, because the node may start at any time.
     let temporary = file.with_extension("toml.new");
@@ -53,7 +41,7 @@ mod tests {
     #[test]
     fn releases_round_trip_through_status() {
         for release in RELEASES {
-            let (protocol, build) = settings(release).unwrap();
+            let (protocol, build) = protocol_and_build(release).unwrap();
             let status = StatusResponse {
                 protocol_min: 1,
                 protocol_max: protocol,
@@ -62,7 +50,7 @@ mod tests {
             };
             assert_eq!(from_status(&status), *release);
         }
-        assert!(settings("3").is_err());
+        assert!(protocol_and_build("3").is_err());
         assert_eq!(
             from_status(&StatusResponse::default()),
             "",

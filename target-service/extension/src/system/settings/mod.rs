@@ -14,8 +14,8 @@ pub use entry::{
 use firedrill::scenario::{Findings, Scenario, SystemEntry, SystemSettings};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
 pub use injected_bugs::{InjectedBugs, injected_bugs};
-pub(super) use spec::whole_rate;
 pub use spec::{MessagingSpec, RELEASES};
+pub(super) use spec::{protocol_and_build, whole_rate};
 
 /// Maximum size of the placement group, which consists of the first initial members.
 const PLACEMENT_MEMBERS_MAX: usize = 5;

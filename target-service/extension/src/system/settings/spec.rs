@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, fmt};
 
 use firedrill::scenario::{Scenario, SystemEntry};
 use firedrill_core::base::Rate;
+use firedrill_system::SystemError;
 use serde::{Deserialize, Serialize};
+use target_service::node::Build;
 
 use super::entry::{DiscoveryEntry, MessagingEntry, SHARDS, messaging_systems};
 
@@ -135,4 +137,16 @@ impl fmt::Display for MessagingSpec {
 )]
 pub(in crate::system) const fn whole_rate(rate: &Rate) -> u32 {
     rate.per_s() as u32
+}
+
+/// Returns a release's configuration values: the highest protocol version and the build.
+pub(in crate::system) fn protocol_and_build(release: &str) -> Result<(u32, Build), SystemError> {
+    match release {
+        "1" => Ok((1, Build::Good)),
+        "2" => Ok((2, Build::Good)),
+        "2-bad" => Ok((2, Build::SecondBad)),
+        other => Err(SystemError::Invalid(format!(
+            "unknown release {other} of the messaging service"
+        ))),
+    }
 }
