@@ -87,18 +87,18 @@ fn bystander_survives_30x_load_on_shared_discovery() {
     assert_eq!((has_discovery("gone"), has_discovery("bystander")), (true, false));
     let run = bench.run_json();
     let peak_ratio = |system: &str| {
-        let of = run["directory"].as_array()?.iter().find(|it| it["system"] == system)?;
+        let of = run["discovery"].as_array()?.iter().find(|it| it["system"] == system)?;
         Some(of["peak_per_s"].as_f64()? / of["steady_per_s"].as_f64()?)
     };
     assert!(
         peak_ratio("gone").is_some_and(|peak_ratio| peak_ratio.is_finite() && peak_ratio >= 30.0),
         "{}",
-        run["directory"]
+        run["discovery"]
     );
     assert!(
         peak_ratio("bystander").is_some_and(|peak_ratio| peak_ratio < 2.0),
         "{}",
-        run["directory"]
+        run["discovery"]
     );
 }
 

@@ -542,7 +542,7 @@ fn lost_acked_identifies_affected_replicas() {
         let found = check_mutated("lost-acked", |events| {
             let item = acked(events, 100);
             remove_from_reads(events, item);
-            each(events, op_mut).for_each(|op| op.needs = "shard:0".to_owned());
+            each(events, op_mut).for_each(|op| op.shard = "shard:0".to_owned());
             groups(events, |node, _, group| {
                 if node == odd && group.digest != 0 {
                     group.digest += 1;
@@ -762,7 +762,7 @@ fn stuck_requires_steady_state_and_full_load() {
 #[test]
 fn overlapping_status_samples_are_not_a_commit_regression() {
     let script = Script::default();
-    let told = |asked: u64| {
+    let told = |requested: u64| {
         let mut events = script.events();
         let mut sample = events.iter().find_map(|event| match event {
             Event::Observed(seen) if seen.node == "n1" && seen.at > Nanos::from_millis(6000) => Some(seen.clone()),
@@ -771,7 +771,7 @@ fn overlapping_status_samples_are_not_a_commit_regression() {
         let sample = sample.as_mut().unwrap();
         let later = sample.at.plus(Duration::from_millis(5));
         sample.status.as_mut().unwrap().groups[0].commit -= 1;
-        (sample.at, sample.asked) = (later, Some(later.minus(Duration::from_millis(asked))));
+        (sample.at, sample.requested) = (later, Some(later.minus(Duration::from_millis(requested))));
         events.push(Event::Observed(sample.clone()));
         findings(&script, events)["consensus"].verdict
     };
@@ -782,7 +782,7 @@ fn overlapping_status_samples_are_not_a_commit_regression() {
 #[test]
 fn stale_status_sample_is_not_the_final_commit() {
     let script = Script::default();
-    let told = |asked: u64| {
+    let told = |requested: u64| {
         let mut events = script.events();
         let is_tear_down = |event: &Event| matches!(event, Event::Phase(it) if it.phase == Phase::TearDown);
         let end = events.iter().position(is_tear_down).unwrap();
@@ -794,7 +794,7 @@ fn stale_status_sample_is_not_the_final_commit() {
         let late = last.into_values().map(|mut sample| {
             let later = sample.at.plus(Duration::from_micros(500));
             sample.status.as_mut().unwrap().groups[0].commit -= 1;
-            (sample.at, sample.asked) = (later, Some(later.minus(Duration::from_micros(asked))));
+            (sample.at, sample.requested) = (later, Some(later.minus(Duration::from_micros(requested))));
             Event::Observed(sample)
         });
         let late: Vec<Event> = late.collect();

@@ -154,9 +154,9 @@ pub(crate) fn summary(done: &[Outcome], exit: Exit, stopped: Option<&str>) -> Va
         "exit_code": exit.code(),
         "stopped": stopped,
         "runs": runs,
-        "left_out": readings.excluded,
+        "excluded": readings.excluded,
         "inconclusive": readings.inconclusive,
-        "figures": report::spreads(&readings),
+        "metrics": report::spreads(&readings),
     })
 }
 
@@ -260,11 +260,11 @@ mod tests {
         let text = fs::read_to_string(dir.path().join("summary.json")).unwrap();
         let summary: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(summary["runs"].as_array().unwrap().len(), 6);
-        let metrics = summary["figures"].as_array().unwrap();
+        let metrics = summary["metrics"].as_array().unwrap();
         assert_eq!(metrics.len(), 1);
         let downtime = &metrics[0];
         assert_eq!(
-            (&downtime["figure"], &downtime["min"]),
+            (&downtime["metric"], &downtime["min"]),
             (&json!("downtime_ms"), &json!(100.0))
         );
         assert_eq!(

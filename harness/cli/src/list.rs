@@ -69,14 +69,14 @@ pub(crate) fn main(args: &Args) -> Exit {
     if args.format == Format::Json {
         let values: Vec<_> = rows
             .iter()
-            .map(|(name, kind, about)| json!({ "name": name, "kind": kind, "about": about }))
+            .map(|(name, kind, description)| json!({ "name": name, "kind": kind, "description": description }))
             .collect();
         out_json(&values);
         return Exit::Pass;
     }
     let rows: Vec<[String; 3]> = rows
         .into_iter()
-        .map(|(name, kind, about)| [name, kind, about])
+        .map(|(name, kind, description)| [name, kind, description])
         .collect();
     out(&aligned(&rows));
     Exit::Pass
@@ -182,7 +182,7 @@ const INVALID: (&str, &str) = ("(invalid)", "see `firedrill validate`");
 /// Maximum line width of the scenario list. Only an overlong word can exceed it.
 const WIDTH: usize = 120;
 /// Columns of the table of documented outages.
-const COLUMNS: [&str; 6] = ["name", "event", "date", "lasted", "mechanism", "provenance"];
+const COLUMNS: [&str; 6] = ["name", "event", "date", "lasted", "mechanism", "confidence"];
 /// Column widths. The name column fits its contents. The mechanism column takes the remaining width, with this minimum.
 const WIDTHS: [usize; 6] = [0, 22, 10, 16, 16, 10];
 /// Spaces between columns.
@@ -203,7 +203,8 @@ fn tables(found: &[ScenarioFile]) -> String {
         }
         let names = others.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
         let available_width = WIDTH.saturating_sub(names + GAP);
-        let row = |(name, about): &(&str, String)| [(*name).to_owned(), truncate_words(about, available_width)];
+        let row =
+            |(name, description): &(&str, String)| [(*name).to_owned(), truncate_words(description, available_width)];
         text += &aligned(&others.iter().map(row).collect::<Vec<_>>());
     }
     text
@@ -280,20 +281,20 @@ fn truncate_words(text: &str, width: usize) -> String {
 
 fn json_of((path, scenario): &ScenarioFile) -> serde_json::Value {
     let Some(scenario) = scenario else {
-        return json!({ "name": INVALID.0, "kind": path, "about": INVALID.1 });
+        return json!({ "name": INVALID.0, "kind": path, "description": INVALID.1 });
     };
-    let (name, kind, about) = (scenario.name.as_str(), path, scenario.description.trim());
+    let (name, kind, description) = (scenario.name.as_str(), path, scenario.description.trim());
     match &scenario.incident {
-        None => json!({ "name": name, "kind": kind, "about": about }),
+        None => json!({ "name": name, "kind": kind, "description": description }),
         Some(event) => json!({
             "name": name,
             "kind": kind,
-            "about": about,
+            "description": description,
             "event": event.event,
             "date": event.date,
             "lasted": event.lasted,
             "mechanism": event.mechanism,
-            "provenance": event.confidence.name(),
+            "confidence": event.confidence.name(),
         }),
     }
 }
@@ -315,9 +316,9 @@ mod tests {
     use super::*;
 
     /// Builds a scenario with the given `incident` section, which may be empty.
-    fn found(name: &str, about: &str, documented: &str) -> ScenarioFile {
+    fn found(name: &str, description: &str, documented: &str) -> ScenarioFile {
         let text = format!(
-            "version: 2\nname: {name}\ndescription: {about}\nsystem: {{ kind: messaging, nodes: 3 }}\n{documented}\
+            "version: 2\nname: {name}\ndescription: {description}\nsystem: {{ kind: messaging, nodes: 3 }}\n{documented}\
              load: [{{ send: {{ users: 2, devices: 1, size: 256B }}, rate: 1/s }}]\n"
         );
         let loaded = firedrill::scenario::read(name, &text).unwrap_or_else(|error| panic!("{}", error.render(false)));
@@ -371,7 +372,7 @@ mod tests {
     fn json_includes_outage_details_and_invalid_files() {
         let json = json_of(&found("x", "It breaks.", EVENT));
         assert_eq!(
-            (&json["date"], &json["provenance"]),
+            (&json["date"], &json["confidence"]),
             (&json!("2021-10-04"), &json!("documented"))
         );
         let invalid = json_of(&("y.yaml".to_owned(), None));

@@ -157,6 +157,6 @@ fn as_json(finding: &Finding) -> serde_json::Value {
         "scenario": finding.result.as_ref().ok(),
         "valid": finding.result.is_ok(),
         "problems": problems,
-        "not_here": finding.unsupported,
+        "unsupported": finding.unsupported,
     })
 }

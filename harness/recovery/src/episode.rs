@@ -34,7 +34,7 @@ pub struct Episode {
     /// The end of the episode: the start of the first fault after the heal, or the end of the load.
     pub horizon: Nanos,
     /// The affected shards. Empty means all.
-    pub needs: Vec<String>,
+    pub shards: Vec<String>,
     /// The start and end of each other fault, sorted by start.
     pub others: Vec<(Nanos, Option<Nanos>)>,
 }
@@ -126,7 +126,7 @@ fn fault_episode(fault: &FaultWindow, mut others: Vec<(Nanos, Option<Nanos>)>, l
         healed: ended,
         heals: fault.healed.is_some() || fault.heal_requested.is_some() || fault.heal_failed.is_some(),
         horizon: horizon.max(effective),
-        needs: fault.needs.clone(),
+        shards: fault.shards.clone(),
         others,
     }
 }
@@ -140,12 +140,12 @@ fn whole_run(history: &History, confirmed: &[&FaultWindow], load_end: Nanos) -> 
         .or_else(|| history.phases.start(Phase::Steady))
         .unwrap_or_default();
     let ended: Option<Vec<Nanos>> = confirmed.iter().map(|f| f.ended()).collect();
-    let mut needs: Vec<String> = Vec::new();
+    let mut shards: Vec<String> = Vec::new();
     // A fault that names no shards may affect all of them.
-    if confirmed.iter().all(|f| !f.needs.is_empty()) {
-        needs = confirmed.iter().flat_map(|f| f.needs.clone()).collect();
-        needs.sort_unstable();
-        needs.dedup();
+    if confirmed.iter().all(|f| !f.shards.is_empty()) {
+        shards = confirmed.iter().flat_map(|f| f.shards.clone()).collect();
+        shards.sort_unstable();
+        shards.dedup();
     }
     Episode {
         fault: RUN.to_owned(),
@@ -156,7 +156,7 @@ fn whole_run(history: &History, confirmed: &[&FaultWindow], load_end: Nanos) -> 
             .iter()
             .any(|f| f.healed.is_some() || f.heal_requested.is_some()),
         horizon: load_end.max(effective),
-        needs,
+        shards,
         others: Vec::new(),
     }
 }
@@ -172,7 +172,7 @@ mod tests {
             kind: "kill".to_owned(),
             system: "main".to_owned(),
             targets: Vec::new(),
-            needs: Vec::new(),
+            shards: Vec::new(),
             outcome: FaultOutcome::Installed,
             resolved: None,
             requested: Some(at(from)),

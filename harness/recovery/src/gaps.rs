@@ -38,7 +38,7 @@ pub struct ClientGaps {
 
 /// Returns whether the operation depended on a shard that the episode affected.
 pub(crate) fn is_affected(episode: &Episode, sample: &Sample<'_>) -> bool {
-    episode.needs.is_empty() || sample.needs.is_empty() || episode.needs.iter().any(|it| sample.needs == it)
+    episode.shards.is_empty() || sample.shard.is_empty() || episode.shards.iter().any(|it| sample.shard == it)
 }
 
 /// Returns whether gaps on the operation's shard count for the episode. All shards count for the whole run.
@@ -117,7 +117,7 @@ impl<'a> Gaps<'a> {
         let watched = if episode.fault == RUN {
             &[]
         } else {
-            episode.needs.as_slice()
+            episode.shards.as_slice()
         };
         if !self.traffic.contains_key(watched) {
             if self.traffic.len() == CACHED_MAX {
@@ -143,7 +143,7 @@ impl<'a> Gaps<'a> {
             .filter(|s| s.probe == self.probed && is_watched(episode, s))
         {
             series
-                .entry(sample.log.filter(|_| sample.probe).unwrap_or(sample.needs))
+                .entry(sample.log.filter(|_| sample.probe).unwrap_or(sample.shard))
                 .or_default()
                 .push(sample);
         }
@@ -295,10 +295,10 @@ mod tests {
     use super::*;
     use crate::tests;
 
-    fn sample(at: u64, latency: u64, ok: bool, session: u64, probe: bool, needs: &'static str) -> Sample<'static> {
+    fn sample(at: u64, latency: u64, ok: bool, session: u64, probe: bool, shard: &'static str) -> Sample<'static> {
         Sample {
             session,
-            needs: tests::name(needs),
+            shard: tests::name(shard),
             probe,
             ..tests::sample(at, latency, ok)
         }
@@ -312,9 +312,9 @@ mod tests {
         super::client_gaps(episode, &SampleIndex::new(samples), late)
     }
 
-    fn episode(needs: &[&str]) -> Episode {
+    fn episode(shards: &[&str]) -> Episode {
         Episode {
-            needs: needs.iter().map(|n| (*n).to_owned()).collect(),
+            shards: shards.iter().map(|n| (*n).to_owned()).collect(),
             ..tests::episode(1000, None, 5000)
         }
     }
@@ -349,11 +349,11 @@ mod tests {
                 sample
             })
             .collect();
-        for needs in [&["shard:0", "shard:1"][..], &["shard:0"], &[]] {
-            let gap = worst_gap(&episode(needs), &samples);
+        for shards in [&["shard:0", "shard:1"][..], &["shard:0"], &[]] {
+            let gap = worst_gap(&episode(shards), &samples);
             assert!(
                 (gap.value().unwrap() - 300.0).abs() <= gap.bound().unwrap(),
-                "{needs:?}: {gap:?}"
+                "{shards:?}: {gap:?}"
             );
         }
         let other = worst_gap(&episode(&["shard:1"]), &samples);

@@ -448,7 +448,7 @@ fn failure_runs(sums: &PrefixSums<'_>, success_min: f64, fault_starts: &[Nanos])
     let mut shards: BTreeMap<&str, Vec<&Sample<'_>>> = BTreeMap::new();
     if sums.failed_before.last() > Some(&0) {
         for sample in sums.samples {
-            shards.entry(sample.needs).or_default().push(sample);
+            shards.entry(sample.shard).or_default().push(sample);
         }
     }
     let mut found = Vec::new();

@@ -73,9 +73,9 @@ pub(crate) fn replica_catch_up(
     // When a replica was last known to be behind.
     let mut behind = healed;
     for observed in &system.observed[system.observed.partition_point(|it| it.at <= healed)..] {
-        let asked = observed.asked.unwrap_or(observed.at);
+        let requested = observed.requested.unwrap_or(observed.at);
         // This sample may predate the heal.
-        if asked < healed {
+        if requested < healed {
             continue;
         }
         let Some(status) = &observed.status else {
@@ -92,7 +92,7 @@ pub(crate) fn replica_catch_up(
             // Only one end of a move needs to be caught up.
             let lags = group.applied < known.lower || group.in_sync == Some(false);
             if lags && active_moves(&observed.node, status, &group.group).next().is_none() {
-                behind = behind.max(asked);
+                behind = behind.max(requested);
             }
         }
         let caught_up = wanted.iter().all(|(group, count)| {

@@ -26,7 +26,7 @@ pub struct Sample<'a> {
     /// Its session.
     pub session: u64,
     /// The shard that it depended on.
-    pub needs: &'a Name,
+    pub shard: &'a Name,
     /// Whether the probe sent it.
     pub probe: bool,
     /// The log that it writes to, if any. This stays the same across a handoff to another shard.
@@ -150,7 +150,7 @@ pub(crate) fn samples_of<'a>(
             done: o.done,
             ok: o.served(),
             session: o.session,
-            needs: &o.needs,
+            shard: &o.shard,
             probe: o.probe,
             log: system.items.get(&o.id).map(|item| &item.log),
             node: o.node.as_ref(),
@@ -189,7 +189,7 @@ fn deliveries<'a>(
                 done,
                 ok: d.delivered.is_some(),
                 session: d.session,
-                needs: &d.item.needs,
+                shard: &d.item.shard,
                 probe: d.item.probe,
                 log: Some(&d.item.log),
                 node: d.item.acked_by.as_ref(),

@@ -53,8 +53,8 @@ fn keys<'a>(sample: &Sample<'a>) -> [Option<Key<'a>>; KINDS] {
         sample.log.map(|log| Key::Log(log)),
         Some(Key::Session(sample.session)),
         sample.node.map(|node| Key::Node(node)),
-        (!sample.probe).then(|| Key::Load(sample.needs)),
-        Some(Key::Shard(sample.needs)),
+        (!sample.probe).then(|| Key::Load(sample.shard)),
+        Some(Key::Shard(sample.shard)),
     ]
 }
 
@@ -189,7 +189,7 @@ impl<'a> Series<'a> {
         }
         let mut shards = Shards::new();
         for (index, sample) in samples.iter().enumerate() {
-            shards.entry(sample.needs).or_default().push(index);
+            shards.entry(sample.shard).or_default().push(index);
             for number in keys(sample).iter().flatten().filter_map(|key| numbers.get(key)) {
                 affected[*number].1.push(index);
             }
@@ -347,7 +347,7 @@ impl<'a> OneSeries<'a, '_> {
 
     /// Estimates the probability that an operation of another series was flagged at the time of sample `index`.
     fn flagged_share_around(&self, index: usize, flags: &[bool], with_probes: bool) -> f64 {
-        let shard = &self.shards[self.samples[index].needs.as_str()];
+        let shard = &self.shards[self.samples[index].shard.as_str()];
         let (earlier, later) = shard.split_at(shard.partition_point(|it| *it < index));
         let tally = |side: &mut dyn Iterator<Item = &usize>, most| {
             let near = side.take(NEIGHBOURHOOD);

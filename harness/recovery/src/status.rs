@@ -79,7 +79,7 @@ impl GroupReports<'_> {
             }
             if group.term == known.term && group.leader {
                 known.leaders.insert(observed.node.clone());
-                known.led_at = observed.asked.unwrap_or(observed.at);
+                known.led_at = observed.requested.unwrap_or(observed.at);
             }
         }
     }
@@ -99,8 +99,8 @@ impl StatusContext<'_> {
     fn change_bound(&self, at: &Observed) -> u64 {
         let since_last = self.since_last_sample(at);
         let planned = self.history.facts.observe_every.map(|every| {
-            let asked = at.asked.unwrap_or(at.at);
-            let (before, response_time) = (asked.minus(every), at.at.since(asked));
+            let requested = at.requested.unwrap_or(at.at);
+            let (before, response_time) = (requested.minus(every), at.at.since(requested));
             let harness_lag = self.harness_lag.at(at.at).saturating_add(self.harness_lag.at(before));
             Nanos::from_duration(every + 2 * response_time)
                 .0
@@ -121,13 +121,13 @@ impl StatusContext<'_> {
             .rev()
             .find(|o| o.node == at.node);
         before.map_or(u64::MAX, |before| {
-            Nanos::from_duration(at.at.since(before.asked.unwrap_or(before.at))).0
+            Nanos::from_duration(at.at.since(before.requested.unwrap_or(before.at))).0
         })
     }
 }
 
 fn in_scope(episode: &Episode, group: &str) -> bool {
-    episode.needs.is_empty() || episode.needs.iter().any(|n| n == group)
+    episode.shards.is_empty() || episode.shards.iter().any(|n| n == group)
 }
 
 /// Returns whether another fault explains the election first seen `at`: it hit the leader and this one did not, or
@@ -187,7 +187,7 @@ pub(crate) fn elections(
             .is_some_and(|at| *at >= episode.effective);
         if own().next().is_none() {
             failover = failover.longer(Measurement::Unresolved);
-        } else if own().any(|(_, g)| g.term > known.term) || (!still_led && !episode.needs.is_empty()) {
+        } else if own().any(|(_, g)| g.term > known.term) || (!still_led && !episode.shards.is_empty()) {
             let elected = after.iter().find(|(_, g)| g.leader && g.term > known.term);
             failover = failover.longer(elected.map_or(Measurement::Never, |(o, _)| time(o)));
         }

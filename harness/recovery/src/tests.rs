@@ -32,7 +32,7 @@ pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample<'static> {
         done: at(ms + latency_ms),
         ok,
         session: 1,
-        needs: name(""),
+        shard: name(""),
         probe: false,
         log: None,
         node: None,
@@ -52,7 +52,7 @@ pub(crate) fn episode(effective_ms: u64, healed_ms: Option<u64>, horizon_ms: u64
         healed: healed_ms.map(at),
         heals: true,
         horizon: at(horizon_ms),
-        needs: Vec::new(),
+        shards: Vec::new(),
         others: Vec::new(),
     }
 }

@@ -28,7 +28,7 @@ pub enum Change {
     /// The difference is not significant, or is within the measurement error.
     Noise,
     /// There are too few runs to decide.
-    CantTell,
+    Inconclusive,
 }
 
 impl Change {
@@ -39,7 +39,7 @@ impl Change {
             Self::Worse => "worse",
             Self::Better => "better",
             Self::Noise => "noise",
-            Self::CantTell => "inconclusive",
+            Self::Inconclusive => "inconclusive",
         }
     }
 }
@@ -89,9 +89,12 @@ pub fn compare(a: &Readings, b: &Readings, wanted: &[String]) -> Comparison {
         .filter(|key| a.runs.contains_key(&key.scenario) && b.runs.contains_key(&key.scenario))
         .filter(|key| key.is_headline())
         .filter(|key| wanted.is_empty() || wanted.iter().any(|name| key.metric().trim_end_matches("_ms") == name))
-        .filter(|key| told(a, key) + told(b, key) > 0)
+        .filter(|key| reading_count(a, key) + reading_count(b, key) > 0)
         .collect();
-    let compared = keys.iter().filter(|key| told(a, key) > 0 && told(b, key) > 0).count();
+    let compared = keys
+        .iter()
+        .filter(|key| reading_count(a, key) > 0 && reading_count(b, key) > 0)
+        .count();
     #[expect(clippy::cast_precision_loss, reason = "the number of metrics is small")]
     let confidence_each = 1.0 - (1.0 - CONFIDENCE_ALL) / compared.max(1) as f64;
     let mut metrics: Vec<MetricComparison> = keys.into_iter().map(|key| one(a, b, key, confidence_each)).collect();
@@ -104,7 +107,7 @@ pub fn compare(a: &Readings, b: &Readings, wanted: &[String]) -> Comparison {
 }
 
 /// Returns the number of readings of `key`, including unresolved ones.
-fn told(readings: &Readings, key: &Key) -> usize {
+fn reading_count(readings: &Readings, key: &Key) -> usize {
     readings.numbers(key).len() + readings.count(key, Reading::Unresolved)
 }
 
@@ -117,9 +120,9 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
         (Some(shift), Some(interval)) if interval.low > 0.0 && shift.estimate > bound => Change::Worse,
         (Some(shift), Some(interval)) if interval.high < 0.0 && -shift.estimate > bound => Change::Better,
         (Some(_), Some(_)) => Change::Noise,
-        _ => Change::CantTell,
+        _ => Change::Inconclusive,
     };
-    let why = if change == Change::CantTell {
+    let why = if change == Change::Inconclusive {
         match runs_needed(confidence) {
             Some(needed) => format!("too few runs: {needed} readings on each side are needed"),
             None => "too few runs".to_owned(),
@@ -185,7 +188,7 @@ impl Comparison {
         let (one_scenario, one_system) = (same(|key| &key.scenario), same(|key| &key.system));
         for metric in &self.metrics {
             let unit = metric.key.unit();
-            let told = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| unit.human(value));
+            let cell = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| unit.human(value));
             let signed = |value: f64| format!("{}{}", if value > 0.0 { "+" } else { "" }, unit.human(value));
             let mut name = metric.key.label();
             if !one_system {
@@ -200,8 +203,8 @@ impl Comparison {
             };
             lines.push(vec![
                 name,
-                told(metric.a.1),
-                told(metric.b.1),
+                cell(metric.a.1),
+                cell(metric.b.1),
                 metric.difference.map_or_else(|| "–".to_owned(), signed),
                 metric.interval.map_or_else(
                     || "–".to_owned(),
@@ -219,7 +222,7 @@ impl Comparison {
             count(Change::Worse),
             count(Change::Better),
             count(Change::Noise),
-            count(Change::CantTell)
+            count(Change::Inconclusive)
         ));
         out.push_str(&format!(
             "  values are medians; each interval has {:.2} % confidence, for a joint confidence of {:.0} %\n",
@@ -253,7 +256,7 @@ impl Comparison {
                     "fault": metric.key.fault,
                     "class": metric.key.class,
                     "group": metric.key.group,
-                    "figure": metric.key.metric(),
+                    "metric": metric.key.metric(),
                     "unit": metric.key.unit(),
                     "a": side(metric.a, metric.unresolved.0),
                     "b": side(metric.b, metric.unresolved.1),
@@ -270,7 +273,7 @@ impl Comparison {
             "worse": self.is_worse(),
             "confidence_each": self.confidence_each,
             "confidence_all": CONFIDENCE_ALL,
-            "figures": metrics,
+            "metrics": metrics,
             "notes": self.notes,
         })
     }
@@ -323,7 +326,7 @@ mod tests {
     #[test]
     fn too_few_runs_reports_how_many_are_needed() {
         let found = change(&around(1000.0, 3), &around(9000.0, 3));
-        assert_eq!(found.change, Change::CantTell);
+        assert_eq!(found.change, Change::Inconclusive);
         assert!(found.why.contains("5 readings on each side"), "{}", found.why);
         let table = compare(&around(1000.0, 3), &around(9000.0, 3), &[]).table();
         assert!(table.contains("inconclusive: too few runs"), "{table}");
@@ -335,11 +338,11 @@ mod tests {
         let found = change(&around(1000.0, 8), &readings(&vec![json!("never"); 8]));
         assert_eq!((found.change, found.b), (Change::Worse, (8, Some(f64::INFINITY))));
         let document = compare(&around(1000.0, 8), &readings(&vec![json!("never"); 8]), &[]).document();
-        let metric = document["figures"]
+        let metric = document["metrics"]
             .as_array()
             .unwrap()
             .iter()
-            .find(|f| f["figure"] == "downtime_ms")
+            .find(|f| f["metric"] == "downtime_ms")
             .unwrap();
         assert_eq!(
             (&metric["change"], &metric["difference"]),
@@ -366,13 +369,16 @@ mod tests {
             assert!(notes.contains(expected), "{expected}: {notes}");
         }
         let unresolved = change(&a, &readings(&vec![json!("unresolved"); 8]));
-        assert_eq!((unresolved.change, unresolved.unresolved), (Change::CantTell, (0, 8)));
+        assert_eq!(
+            (unresolved.change, unresolved.unresolved),
+            (Change::Inconclusive, (0, 8))
+        );
     }
 
     #[test]
     fn fewer_metrics_need_fewer_runs() {
         let (a, b) = (around(1000.0, 4), around(9000.0, 4));
-        assert_eq!(change(&a, &b).change, Change::CantTell, "two metrics at once");
+        assert_eq!(change(&a, &b).change, Change::Inconclusive, "two metrics at once");
         let one = compare(&a, &b, &["downtime".to_owned()]);
         assert_eq!((one.metrics.len(), one.metrics[0].change), (1, Change::Worse));
         assert!((one.confidence_each - 0.95).abs() < 1e-9);

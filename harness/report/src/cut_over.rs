@@ -74,7 +74,7 @@ pub(crate) fn on_moved_conversations<'a>(groups: &[&Traffic<'a>], (from, to): (N
     for op in requests.clone() {
         let Some(log) = op.subject.log() else { continue };
         let (before, after) = shards.entry(log).or_default();
-        let (at, shard_at) = (op.intended, Some((op.intended, op.needs.as_str())));
+        let (at, shard_at) = (op.intended, Some((op.intended, op.shard.as_str())));
         if at < from && before.is_none_or(|(known, _)| known <= at) {
             *before = shard_at;
         }

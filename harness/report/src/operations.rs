@@ -177,7 +177,7 @@ impl<'a> SystemIndex<'a> {
             .filter(|op| op.last && op.outcome != Outcome::Shed)
         {
             if matches!(op.class, Class::Send | Class::Put | Class::Request) {
-                requests.entry(&op.needs).or_default().push(op);
+                requests.entry(&op.shard).or_default().push(op);
             }
         }
         let index = |(shard, requests)| (shard, Traffic::new(requests, history.load_end()));
@@ -195,8 +195,8 @@ fn compute_metrics(history: &History, index: &SystemIndex<'_>, it: &Migration) -
     let began = it.began().or_else(|| fault?.effective).or(observed_end)?;
     // If no end was observed, the operation lasts until the load ends.
     let ended = observed_end.unwrap_or_else(|| history.load_end()).max(began);
-    let needs = fault.map(|fault| fault.needs.clone()).unwrap_or_default();
-    let is_affected = |shard: &str| needs.is_empty() || needs.iter().any(|it| it == shard);
+    let shards = fault.map(|fault| fault.shards.clone()).unwrap_or_default();
+    let is_affected = |shard: &str| shards.is_empty() || shards.iter().any(|it| it == shard);
     let shards = index.shards.iter().filter(|(shard, _)| is_affected(shard));
     let requests: Vec<&Traffic<'_>> = shards.map(|(_, traffic)| traffic).collect();
     let moved = |one: &MigrationMove| index.shards.get(one.group.as_str()).filter(|_| is_affected(&one.group));
@@ -495,7 +495,7 @@ mod tests {
             let mut events = script.events();
             for event in &mut events {
                 if let Event::Op(op) = event {
-                    group.clone_into(&mut op.needs);
+                    group.clone_into(&mut op.shard);
                 }
             }
             events.push(entered(5000, "move_replicas", 0));
@@ -592,7 +592,7 @@ mod tests {
                 *log = format!("c:{}", op.id % 2);
             }
             let at = op.intended.0 / 1_000_000;
-            op.needs = if leaves && at >= 7200 { "shard:1" } else { "shard:0" }.to_owned();
+            op.shard = if leaves && at >= 7200 { "shard:1" } else { "shard:0" }.to_owned();
             if leaves && (7000..7200).contains(&at) {
                 op.outcome = Outcome::Failed;
             }
@@ -640,8 +640,8 @@ mod tests {
     fn healthy_shard_does_not_hide_another_shards_gap() {
         let one = metrics_with(Vec::new(), |event| {
             let Event::Op(op) = event else { return };
-            op.needs = format!("shard:{}", op.id % 2);
-            if op.needs == "shard:1" && (7100..7400).contains(&(op.intended.0 / 1_000_000)) {
+            op.shard = format!("shard:{}", op.id % 2);
+            if op.shard == "shard:1" && (7100..7400).contains(&(op.intended.0 / 1_000_000)) {
                 op.outcome = Outcome::Failed;
             }
         });

@@ -32,7 +32,7 @@ pub struct FaultDistribution {
     /// The class of operations.
     pub class: &'static str,
     /// The metric's name in the `recovery` rows.
-    pub figure: &'static str,
+    pub metric: &'static str,
     /// The metric's display name.
     #[serde(skip)]
     label: &'static str,
@@ -42,7 +42,7 @@ pub struct FaultDistribution {
     #[serde(skip)]
     bounds_ms: Vec<f64>,
     /// Number of faults without a measurement, because they met no traffic or too little.
-    pub untold: usize,
+    pub unmeasured: usize,
 }
 
 impl FaultDistribution {
@@ -125,7 +125,7 @@ pub(crate) fn repeated<'a>(history: &'a History, rows: impl Iterator<Item = &'a 
     }
     let of = |((system, kind, class), rows): (&(&str, &str, &'static str), &Vec<&Row>)| {
         let (system, kind, class, rows) = ((*system).to_owned(), (*kind).to_owned(), *class, rows.clone());
-        METRICS.map(move |(label, figure, read)| {
+        METRICS.map(move |(label, metric, read)| {
             let value_of = |row: &&Row| match read(row) {
                 Measurement::Value { value, below, above } => Some((Some(value), below.max(above))),
                 Measurement::Never => Some((None, 0.0)),
@@ -136,9 +136,9 @@ pub(crate) fn repeated<'a>(history: &'a History, rows: impl Iterator<Item = &'a 
                 kind: kind.clone(),
                 system: system.clone(),
                 class,
-                figure,
+                metric,
                 label,
-                untold: rows.len() - values_ms.len(),
+                unmeasured: rows.len() - values_ms.len(),
                 values_ms,
                 bounds_ms,
             }
@@ -160,9 +160,9 @@ mod tests {
             kind: "kill".to_owned(),
             system: "main".to_owned(),
             class: "put",
-            figure: "time_to_first_success_ms",
+            metric: "time_to_first_success_ms",
             label: "time_to_first_success",
-            untold: 0,
+            unmeasured: 0,
             bounds_ms: vec![2.0, 0.0, 15.0],
             values_ms,
         }

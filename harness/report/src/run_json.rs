@@ -42,7 +42,7 @@ impl Output for RunJson {
 pub struct RunDocument<'a> {
     schema: &'static str,
     scenario: &'a str,
-    about: &'a str,
+    description: &'a str,
     seed: u64,
     backend: &'a str,
     started: &'a str,
@@ -91,7 +91,7 @@ struct FaultDocument<'a> {
     kind: &'a str,
     system: &'a str,
     targets: &'a [String],
-    needs: &'a [String],
+    shards: &'a [String],
     outcome: &'static str,
     /// Time of the oldest observation used to resolve the targets.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -152,7 +152,7 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
     RunDocument {
         schema: SCHEMA,
         scenario: &facts.scenario,
-        about: &facts.description,
+        description: &facts.description,
         seed: facts.seed,
         backend: &facts.backend,
         started: &analysis.history.header.started,
@@ -174,7 +174,7 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
                 kind: &fault.kind,
                 system: &fault.system,
                 targets: &fault.targets,
-                needs: &fault.needs,
+                shards: &fault.shards,
                 outcome: fault.outcome.as_str(),
                 resolved_ms: ms(fault.resolved),
                 requested_ms: ms(fault.requested),

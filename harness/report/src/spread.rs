@@ -18,7 +18,7 @@ pub struct Spread {
     #[serde(flatten)]
     pub key: Key,
     /// Its name in run.json.
-    pub figure: &'static str,
+    pub metric: &'static str,
     /// Its unit.
     pub unit: Unit,
     /// Number of runs with a value.
@@ -79,7 +79,7 @@ fn spread(readings: &Readings, key: &Key) -> Spread {
     let never = readings.count(key, Reading::Never);
     Spread {
         key: key.clone(),
-        figure: key.metric(),
+        metric: key.metric(),
         unit: key.unit(),
         values: numbers.len() - never,
         never,
@@ -119,7 +119,7 @@ pub fn spread_table(readings: &Readings) -> String {
         let mut lines = vec![head.map(str::to_owned).to_vec()];
         let several = shown.iter().any(|spread| spread.key.system != shown[0].key.system);
         lines.extend(shown.iter().map(|spread| {
-            let told = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| spread.unit.human(value));
+            let cell = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| spread.unit.human(value));
             let count = |count: usize| {
                 if count == 0 {
                     "–".to_owned()
@@ -138,11 +138,11 @@ pub fn spread_table(readings: &Readings) -> String {
             vec![
                 name,
                 (spread.values + spread.never).to_string(),
-                told(spread.min),
-                told(spread.median),
+                cell(spread.min),
+                cell(spread.median),
                 interval,
-                told(spread.p95),
-                told(spread.max),
+                cell(spread.p95),
+                cell(spread.max),
                 count(spread.never),
                 count(spread.unresolved),
             ]
@@ -206,11 +206,11 @@ mod tests {
     #[test]
     fn spread_has_extremes_median_and_interval() {
         let spread = of(&[5, 1, 4, 2, 3, 6, 8, 7].map(|n| json!(f64::from(n) * 100.0)));
-        let told = [spread.min, spread.median, spread.p95, spread.max].map(Option::unwrap);
-        assert_eq!(told, [100.0, 450.0, 800.0, 800.0]);
+        let cell = [spread.min, spread.median, spread.p95, spread.max].map(Option::unwrap);
+        assert_eq!(cell, [100.0, 450.0, 800.0, 800.0]);
         assert_eq!(spread.median_interval, Some((100.0, 800.0)));
         let written = serde_json::to_value(&spread).unwrap();
-        assert_eq!(written["figure"], "downtime_ms");
+        assert_eq!(written["metric"], "downtime_ms");
         assert_eq!(written["scenario"], "drill");
         assert_eq!(written["median_interval"], json!([100.0, 800.0]));
     }

@@ -358,7 +358,7 @@ fn repeated_faults_have_distribution_and_per_fault_budget() {
         .iter()
         .find(|one| one.title().ends_with("send.time_to_first_success"))
         .unwrap();
-    assert_eq!((first_ok.values_ms.len(), first_ok.untold), (3, 0));
+    assert_eq!((first_ok.values_ms.len(), first_ok.unmeasured), (3, 0));
     for (value, (from, to)) in first_ok.values_ms.iter().zip(outages) {
         let (value, lasted) = (value.unwrap(), f64::from(to - from));
         assert!((value - lasted).abs() <= 60.0, "{value} of {lasted}");
@@ -478,7 +478,7 @@ fn unexplained_outage_makes_bystander_check_inconclusive() {
             if let Event::Op(op) = event
                 && (op.session / 10) % 2 == 1
             {
-                op.needs = "shard:1".to_owned();
+                op.shard = "shard:1".to_owned();
                 if op.class == Class::Send && op.id.is_multiple_of(2) && op.intended >= Nanos::from_millis(8000) {
                     op.outcome = Outcome::Failed;
                 }

@@ -214,10 +214,11 @@ fn check_external_resume(history: &History, system: &str, problems: &mut Vec<Str
         let is_stopped = |node: &String, at: Nanos| {
             let mut others = history.faults_of(system).filter(|it| it.id != freeze.id);
             let mut ends = view.processes.iter().filter(|it| it.node == *node && it.at >= from);
-            others.any(|it| it.requested.is_some_and(|asked| asked <= at) && it.healed.is_none_or(|end| end >= at))
-                && ends.any(|it| {
-                    matches!(it.change, ProcessChange::Ended { asked_for: true, .. }) && it.at < history.tear_down()
-                })
+            others.any(|it| {
+                it.requested.is_some_and(|requested| requested <= at) && it.healed.is_none_or(|end| end >= at)
+            }) && ends.any(|it| {
+                matches!(it.change, ProcessChange::Ended { asked_for: true, .. }) && it.at < history.tear_down()
+            })
         };
         let mut early = resumes
             .clone()

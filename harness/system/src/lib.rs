@@ -167,7 +167,7 @@ pub trait System: Any + Send + Sync {
     }
 
     /// Returns the replica groups that become unavailable if `nodes` fail, named as in
-    /// [`firedrill_core::history::Operation::needs`].
+    /// [`firedrill_core::history::Operation::shard`].
     fn affected_groups(&self, nodes: &[NodeName], observations: &Observations) -> Vec<String> {
         affected_groups(&self.current_topology(), nodes, observations)
     }

@@ -217,7 +217,6 @@ pub enum DiskKind {
     /// Loses unsynced writes.
     Volatile,
     /// Reports success for fsync but persists nothing.
-    #[serde(rename = "lying")]
     IgnoreFsync,
 }
 

@@ -139,7 +139,7 @@ pub trait Consumer: Send + Sync {
 /// so its `fence` just succeeds.
 #[async_trait]
 pub trait OpClient: Send + Sync + 'static {
-    /// Returns the shards to probe, named as in [`firedrill_core::history::Operation::needs`]. If empty, one probe
+    /// Returns the shards to probe, named as in [`firedrill_core::history::Operation::shard`]. If empty, one probe
     /// covers the whole system.
     fn shards(&self) -> Vec<String> {
         Vec::new()

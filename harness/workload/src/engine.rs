@@ -44,7 +44,7 @@ pub struct Intent {
     /// Its class.
     pub class: Class,
     /// The shard that it depends on; empty if unknown.
-    pub needs: String,
+    pub shard: String,
     /// The labels of its client group.
     pub groups: BTreeMap<String, String>,
     /// Whether a probe sends it.
@@ -407,7 +407,7 @@ impl Engine {
             system: self.system.clone(),
             session: intent.session,
             class: intent.class,
-            needs: intent.needs.clone(),
+            shard: intent.shard.clone(),
             groups: intent.groups.clone(),
             probe: intent.probe,
             traced: false,
@@ -459,7 +459,7 @@ mod tests {
             id: 1,
             session: 1,
             class: Class::Request,
-            needs: String::new(),
+            shard: String::new(),
             groups: BTreeMap::new(),
             probe: false,
             intended: clock.now(),

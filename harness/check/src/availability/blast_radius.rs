@@ -87,15 +87,15 @@ impl Checker for BlastRadius {
         {
             let groups = system.session_groups.get(&operation.session);
             let mut groups = groups.into_iter().flatten();
-            let unknown = operation.needs.is_empty() && !affected.shards.is_empty();
+            let unknown = operation.shard.is_empty() && !affected.shards.is_empty();
             if unknown
-                || affected.shards.contains(operation.needs.as_str())
+                || affected.shards.contains(operation.shard.as_str())
                 || groups.clone().any(|it| affected.clients.contains(it))
             {
                 continue;
             }
             let clients = groups.next().map_or("", String::as_str);
-            let counts = bystanders.entry((&operation.needs, clients)).or_default();
+            let counts = bystanders.entry((&operation.shard, clients)).or_default();
             let lost = operation.outcome != Outcome::Ok;
             let count = if operation.intended < first_fault {
                 &mut counts.before
@@ -168,7 +168,7 @@ fn affected<'a>(history: &'a History, system: &'a SystemView) -> Result<Affected
             Some(clients) if !clients.is_empty() => affected.clients.extend(clients),
             _ => return Err(fault),
         }
-        affected.shards.extend(fault.needs.iter().cloned());
+        affected.shards.extend(fault.shards.iter().cloned());
     }
     Ok(affected)
 }

@@ -38,12 +38,12 @@ impl Checker for Liveness {
         let mut shards: BTreeMap<(Class, &str), (u64, bool)> = BTreeMap::new();
         for operation in &system.operations {
             if operation.intended >= healed && operation.intended < load_end {
-                let shard = shards.entry((operation.class, &operation.needs)).or_default();
+                let shard = shards.entry((operation.class, &operation.shard)).or_default();
                 shard.0 += 1;
                 shard.1 |= operation.outcome == Outcome::Ok;
             }
         }
-        for ((class, needs), (total, succeeded)) in shards {
+        for ((class, shard), (total, succeeded)) in shards {
             if succeeded {
                 tally.add_assertions(1);
             } else if class == Class::Write {
@@ -52,7 +52,7 @@ impl Checker for Liveness {
             } else if total >= ATTEMPTS_MIN {
                 tally.add_assertions(1);
                 tally.violated(healed, || {
-                    let shard = if needs.is_empty() { "the service" } else { needs };
+                    let shard = if shard.is_empty() { "the service" } else { shard };
                     format!("none of {total} operations ({}) on {shard} succeeded from the last heal at {} to the end of the load at {}{}", class.name(), describe::timestamp(healed), describe::timestamp(load_end), describe::why_not_recovered(history, system, None))
                 });
             }

@@ -32,7 +32,7 @@ struct Handoff<'a> {
 /// A node's term for one shard, with the times of the status request and response.
 #[derive(Clone, Copy)]
 struct TermReport {
-    asked: Nanos,
+    requested: Nanos,
     answered: Nanos,
     term: u64,
 }
@@ -70,10 +70,10 @@ pub(crate) fn check_served_by_leader(history: &History, system: &SystemView, tal
     let (term_reports, leaders) = term_reports(system);
     let restores = history.restores(system);
     for handoff in all.iter().filter(|handoff| completed(handoff.it)) {
-        let asked = system
+        let requested = system
             .attempts
             .iter()
-            .filter(|op| op.needs == handoff.to && op.outcome == Outcome::Ok && op.class.info().requires_owner)
+            .filter(|op| op.shard == handoff.to && op.outcome == Outcome::Ok && op.class.info().requires_owner)
             // An operation that overlaps a handoff may be served by a different shard.
             .filter(|op| op.intended > handoff.ended && !all.iter().any(|other| other.overlaps(op)))
             .filter(|op| {
@@ -123,11 +123,11 @@ pub(crate) fn check_available(history: &History, system: &SystemView, tally: &mu
         let writes = |op: &&Attempt| op.subject.log().is_some();
         let before = system.attempts.iter().filter(writes);
         let before =
-            before.filter(|op| op.needs == handoff.from && handoff.it.began().is_some_and(|at| op.intended < at));
+            before.filter(|op| op.shard == handoff.from && handoff.it.began().is_some_and(|at| op.intended < at));
         let held: BTreeSet<_> = before.filter_map(|op| op.subject.log()).collect();
         let moved_writes = system.attempts.iter().filter(writes);
         let moved_writes =
-            moved_writes.filter(|op| op.needs == handoff.to && op.subject.log().is_some_and(|log| held.contains(log)));
+            moved_writes.filter(|op| op.shard == handoff.to && op.subject.log().is_some_and(|log| held.contains(log)));
         check_any_served(history, system, moved_writes, (handoff.ended, until), tally, || {
             let what = format!("the conversations handed off to {}", handoff.to);
             let why = format!(
@@ -143,7 +143,7 @@ pub(crate) fn check_available(history: &History, system: &SystemView, tally: &mu
 impl Handoff<'_> {
     /// Returns whether the operation overlapped this handoff and used its source or destination shard.
     fn overlaps(&self, op: &Attempt) -> bool {
-        let concerned = [self.from, self.to].contains(&op.needs.as_str());
+        let concerned = [self.from, self.to].contains(&op.shard.as_str());
         let began = self.it.began().unwrap_or_default();
         concerned && op.intended <= self.ended && op.done >= began
     }
@@ -158,7 +158,7 @@ fn handoffs<'a>(history: &'a History, system: &'a SystemView) -> Vec<Handoff<'a>
     let own = own.filter(|it| it.system == system.name && it.kind == SPLIT_KIND);
     let handoff = |it: &'a Migration| {
         let fault = history.faults_of(&system.name).find(|fault| fault.id == it.id)?;
-        let [from, to] = fault.needs.as_slice() else {
+        let [from, to] = fault.shards.as_slice() else {
             return None;
         };
         let ended = match &it.ended {
@@ -179,7 +179,7 @@ fn term_reports(system: &SystemView) -> (TermReports<'_>, Leaders<'_>) {
     let (mut term_reports, mut leaders) = (TermReports::new(), Leaders::new());
     for (observed, group) in group_reports(system) {
         let report = TermReport {
-            asked: observed.asked.unwrap_or(observed.at),
+            requested: observed.requested.unwrap_or(observed.at),
             answered: observed.at,
             term: group.term,
         };
@@ -200,6 +200,9 @@ fn term_reports(system: &SystemView) -> (TermReports<'_>, Leaders<'_>) {
 /// Returns the node's term if it was the same before the operation was sent and after it completed.
 fn term_throughout(term_reports: &[TermReport], op: &Attempt) -> Option<u64> {
     let (earlier, later) = term_reports.split_at(term_reports.partition_point(|report| report.answered <= op.sent));
-    let (before, after) = (earlier.last()?, later.iter().find(|report| report.asked >= op.done)?);
+    let (before, after) = (
+        earlier.last()?,
+        later.iter().find(|report| report.requested >= op.done)?,
+    );
     (before.term == after.term).then_some(before.term)
 }

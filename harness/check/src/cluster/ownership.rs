@@ -86,9 +86,9 @@ fn first_reported<'a>(history: &History, system: &'a SystemView) -> BTreeMap<(us
     for (observed, placement) in placements(system) {
         let incarnation = incarnation(history, system, observed.at);
         for it in &placement.moves {
-            let asked = observed.asked.unwrap_or(observed.at);
-            let known = first.entry((incarnation, it.id)).or_insert((asked, it));
-            known.0 = known.0.min(asked);
+            let requested = observed.requested.unwrap_or(observed.at);
+            let known = first.entry((incarnation, it.id)).or_insert((requested, it));
+            known.0 = known.0.min(requested);
         }
     }
     first
@@ -220,7 +220,7 @@ fn replaced_clusters(system: &SystemView) -> Vec<ReplacedCluster<'_>> {
 
 /// Checks that a replaced cluster serves no more requests.
 fn check_old_cluster_stops_serving(system: &SystemView, left: &ReplacedCluster<'_>, tally: &mut CheckAccumulator) {
-    let asked = system.attempts.iter().filter(|attempt| {
+    let requested = system.attempts.iter().filter(|attempt| {
         attempt.outcome == Outcome::Ok && attempt.class.info().requires_owner && attempt.sent > left.at
     });
     for attempt in asked {
@@ -244,8 +244,8 @@ fn check_old_cluster_stops_serving(system: &SystemView, left: &ReplacedCluster<'
 }
 
 fn check_old_owner_stops_serving(system: &SystemView, moved: &CompletedMove<'_>, tally: &mut CheckAccumulator) {
-    let asked = system.attempts.iter().filter(|attempt| {
-        attempt.needs == moved.it.group
+    let requested = system.attempts.iter().filter(|attempt| {
+        attempt.shard == moved.it.group
             && attempt.outcome == Outcome::Ok
             && attempt.class.info().requires_owner
             && attempt.sent > moved.done
@@ -301,11 +301,11 @@ fn check_old_owner_stops_leading(system: &SystemView, moved: &CompletedMove<'_>,
 
 fn check_available(history: &History, system: &SystemView, moved: &CompletedMove<'_>, tally: &mut CheckAccumulator) {
     let until = history.load_end().min(moved.back);
-    let asked = system
+    let requested = system
         .attempts
         .iter()
-        .filter(|it| it.needs == moved.it.group && it.class.info().requires_owner);
-    check_any_served(history, system, asked, (moved.done, until), tally, || {
+        .filter(|it| it.shard == moved.it.group && it.class.info().requires_owner);
+    check_any_served(history, system, requested, (moved.done, until), tally, || {
         (moved.it.group.clone(), moved.describe())
     });
 }

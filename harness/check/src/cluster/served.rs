@@ -12,12 +12,12 @@ use crate::{CheckAccumulator, describe};
 /// How long a shard with traffic may go unserved after a move.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Checks that at least one operation in `asked` between `moved` and `until` succeeded. `describe` returns what had to
+/// Checks that at least one operation in `requested` between `moved` and `until` succeeded. `describe` returns what had to
 /// be served and why.
 pub(crate) fn check_any_served<'a>(
     history: &History,
     system: &SystemView,
-    asked: impl Iterator<Item = &'a Attempt>,
+    requested: impl Iterator<Item = &'a Attempt>,
     (moved, until): (Nanos, Nanos),
     tally: &mut CheckAccumulator,
     describe: impl FnOnce() -> (String, String),
@@ -28,12 +28,12 @@ pub(crate) fn check_any_served<'a>(
         let ended = fault.ended().map_or(Nanos(u64::MAX), |at| at.plus(SERVE_TIMEOUT));
         fault.effective.is_some_and(|effective| effective < until) && ended > moved && !is_move(history, fault)
     });
-    let asked: Vec<_> = asked.filter(|it| it.sent > moved && it.done <= until).collect();
-    if disturbed || due > until || !asked.iter().any(|it| it.done >= due) {
+    let requested: Vec<_> = requested.filter(|it| it.sent > moved && it.done <= until).collect();
+    if disturbed || due > until || !requested.iter().any(|it| it.done >= due) {
         return;
     }
     tally.add_assertions(1);
-    if asked.iter().all(|it| it.outcome != Outcome::Ok) {
+    if requested.iter().all(|it| it.outcome != Outcome::Ok) {
         tally.violated(due, || {
             let (what, why) = describe();
             let (moved, until) = (describe::timestamp(moved), describe::timestamp(until));

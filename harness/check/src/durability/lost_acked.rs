@@ -132,7 +132,7 @@ fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAc
         if !stored.contains(item.item) && !overwritten(system, item, read) {
             tally.violated(item.known_committed_at(), || {
                 let location = location(item, read);
-                let shard = item.needs.as_str();
+                let shard = item.shard.as_str();
                 let describe_replicas = || ReplicaAgreement::of(history, system, shard).report();
                 let replicas = replicas.entry(shard).or_insert_with(describe_replicas);
                 let read_at = describe::timestamp(read.began);

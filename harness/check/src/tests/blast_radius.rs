@@ -22,7 +22,7 @@ fn run_check(mut mutate: impl FnMut(&mut Event)) -> Finding {
         if let Event::Op(op) = event
             && (op.session / 10) % 2 == 1
         {
-            op.needs = "shard:1".to_owned();
+            op.shard = "shard:1".to_owned();
         }
         mutate(event);
     }
@@ -34,7 +34,7 @@ fn failing(shard: &'static str, from_ms: u64) -> impl FnMut(&mut Event) {
     move |event| {
         if let Event::Op(op) = event
             && op.class == Class::Send
-            && op.needs == shard
+            && op.shard == shard
             && op.id.is_multiple_of(2)
             && op.intended >= Nanos::from_millis(from_ms)
         {
@@ -71,7 +71,7 @@ fn shards_led_by_target_are_affected() {
     let mut mutate = failing("shard:1", FAULT_MS);
     let named = run_check(|event| {
         mutate(event);
-        fault(|fault| fault.needs = vec!["shard:1".to_owned()])(event);
+        fault(|fault| fault.shards = vec!["shard:1".to_owned()])(event);
     });
     assert_eq!(named.verdict, Verdict::NotExercised, "{named:?}");
     let led = run_check(|event| {
@@ -156,7 +156,7 @@ fn ten_percent_loss_fails_unless_the_scenario_tolerates_it() {
             && !op.probe
             && (op.session / 10) % 2 == 1
         {
-            op.needs = "shard:1".to_owned();
+            op.shard = "shard:1".to_owned();
             count += 1;
             if count % 10 == 0 && op.intended >= Nanos::from_millis(FAULT_MS) {
                 op.outcome = Outcome::Failed;

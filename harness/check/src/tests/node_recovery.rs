@@ -118,7 +118,7 @@ fn added_node_must_serve_or_be_an_up_to_date_standby() {
         });
         let observed = Observed {
             at: Nanos::from_millis(12_000),
-            asked: None,
+            requested: None,
             system: "main".to_owned(),
             node: "n3".to_owned(),
             status,

@@ -26,7 +26,7 @@ fn observed(node: &str, ms: u64, moves: Vec<Move>, leads: bool) -> Event {
         ..build::status(|it| (it.leader, it.term) = (leads, 4))
     };
     Event::Observed(Observed {
-        asked: Some(Nanos::from_millis(ms - 1)),
+        requested: Some(Nanos::from_millis(ms - 1)),
         ..build::observed(ms, node, Some(status))
     })
 }
@@ -323,7 +323,7 @@ fn handoff_events(responder: &str, how: MigrationEnd) -> Vec<Event> {
     fixture.events.extend([
         Event::Fault(FaultEvent {
             targets: Vec::new(),
-            needs: vec!["shard:1".to_owned(), "shard:0".to_owned()],
+            shards: vec!["shard:1".to_owned(), "shard:0".to_owned()],
             ..build::fault(Nanos::from_millis(DONE - 1000), id, "", FaultChange::Requested)
         }),
         event(DONE - 900, build::entered("copy", ProgressCounts::default())),
@@ -357,14 +357,14 @@ fn detects_unserved_conversations_after_handoff() {
         let mut fixture = Fixture::of(2);
         for second in 3..LOAD_END / 1000 - 1 {
             let ms = second * 1000 + 500;
-            let (log, needs, outcome) = match ms < DONE {
+            let (log, shard, outcome) = match ms < DONE {
                 true => ("c:7", "shard:1", Outcome::Ok),
                 false => (log, "shard:0", outcome),
             };
             let log = log.to_owned();
             events.push(Event::Op(Operation {
                 class: Class::Send,
-                needs: needs.to_owned(),
+                shard: shard.to_owned(),
                 subject: Subject::Item {
                     item: second,
                     log,

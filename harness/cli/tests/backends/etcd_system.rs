@@ -222,7 +222,7 @@ fn check_history(recorder: &Recorder) {
             acknowledged += 1;
             let expected = (log.clone(), position.expect("etcd reports the position"), *hash);
             assert_eq!(found.get(item), Some(&expected), "{op:?}");
-            assert!(op.answered_by.is_some() && op.needs == "etcd");
+            assert!(op.answered_by.is_some() && op.shard == "etcd");
         }
     }
     for (item, outcomes) in &outcomes_by_item {

@@ -438,7 +438,7 @@ async fn stop_all_stops_every_node_until_healed() {
     assert_eq!((stopped.outcome, stopped.lasts), ("installed", true), "{stopped:?}");
     assert_eq!(stopped.targets, NODES);
     assert!(rig.backend.running().is_empty());
-    assert_eq!(rig.faults()[0].needs, ["shard:0"]);
+    assert_eq!(rig.faults()[0].shards, ["shard:0"]);
 
     rig.heal("1-stop").await;
     assert_eq!(rig.changes("1-stop"), FULL_LIFECYCLE);
@@ -510,7 +510,10 @@ async fn killed_leader_stays_down_until_healed() {
     assert_eq!(rig.engine.active(), ["1-kill"]);
     assert_eq!(rig.journal().len(), 1, "an active fault is in the journal");
     let event = rig.faults().remove(0);
-    assert_eq!((event.kind.as_str(), event.needs), ("kill", vec!["shard:0".to_owned()]));
+    assert_eq!(
+        (event.kind.as_str(), event.shards),
+        ("kill", vec!["shard:0".to_owned()])
+    );
 
     let again = rig.inject("2-kill", "kill: { node: n2 }").await;
     assert_eq!((again.outcome, again.lasts), ("skipped", false));
@@ -682,7 +685,7 @@ impl FaultKind for Switch {
         summary: "",
         evidence: "",
         example: "",
-        needs: &[],
+        shards: &[],
         heals: true,
     };
 

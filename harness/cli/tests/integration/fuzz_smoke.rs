@@ -76,7 +76,7 @@ fn events() -> Vec<Event> {
     let at = Nanos::from_millis;
     let fault = |ms, change| {
         Event::Fault(FaultEvent {
-            needs: vec!["shard:0".to_owned()],
+            shards: vec!["shard:0".to_owned()],
             ..build::fault(at(ms), "1-kill", "n2", change)
         })
     };
@@ -180,11 +180,11 @@ fn events() -> Vec<Event> {
         fault(2100, FaultChange::Requested),
         fault(2105, build::installed(at(2102))),
         Event::Observed(Observed {
-            asked: Some(at(2199)),
+            requested: Some(at(2199)),
             ..build::observed(2200, "n1", Some(status))
         }),
         Event::custom(StatusPageSample {
-            asked: at(2250),
+            requested: at(2250),
             at: at(2251),
             system: system(),
             statement: Some(StatusPageReport {
@@ -201,7 +201,7 @@ fn events() -> Vec<Event> {
             answers: 12,
         }),
         Event::custom(GatewaySample {
-            asked: at(2260),
+            requested: at(2260),
             at: at(2261),
             system: system(),
             gateway: "gw-1".to_owned(),

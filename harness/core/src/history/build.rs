@@ -22,7 +22,7 @@ pub fn operation(id: u64, class: Class, session: u64, at: Nanos, subject: Subjec
         system: "main".to_owned(),
         session,
         class,
-        needs: "shard:0".to_owned(),
+        shard: "shard:0".to_owned(),
         groups: BTreeMap::new(),
         probe: false,
         traced: false,
@@ -73,7 +73,7 @@ pub fn fault(at: Nanos, id: &str, target: &str, change: FaultChange) -> FaultEve
         kind: kind_of(id),
         system: "main".to_owned(),
         targets: vec![target.to_owned()],
-        needs: Vec::new(),
+        shards: Vec::new(),
         resolved: None,
         change,
     }
@@ -133,7 +133,7 @@ pub fn process(ms: u64, node: &str, pid: u32, change: ProcessChange) -> Event {
 pub fn observed(ms: u64, node: &str, status: Option<NodeStatus>) -> Observed {
     Observed {
         at: Nanos::from_millis(ms),
-        asked: None,
+        requested: None,
         system: "main".to_owned(),
         node: node.to_owned(),
         status,

@@ -301,8 +301,8 @@ family!(
     "type",
     &[
         "op",
-        "shown",
-        "noticed",
+        "delivered",
+        "notification",
         "session",
         "observed",
         "read",
@@ -316,5 +316,5 @@ family!(
     ]
 );
 family!(CustomSubject, "subject", "kind", &["item", "nothing", "device"]);
-family!(CustomNotice, "notice", "says", &[]);
+family!(CustomNotice, "notice", "kind", &[]);
 family!(CustomChange, "log entry", "kind", &[]);

@@ -17,7 +17,7 @@ use super::{
 use crate::base::{Class, Nanos};
 
 /// The format version that this build writes.
-pub const FORMAT: &str = "firedrill.history/v1";
+pub const FORMAT: &str = "firedrill.history/v2";
 
 /// The first record of a history. It holds the context needed to analyze the events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -74,10 +74,8 @@ pub enum Event {
     /// A health check of a node ended.
     HealthCheck(HealthCheck),
     /// A message was delivered to a device.
-    #[serde(rename = "shown")]
     Delivered(Delivered),
     /// A device received a stream entry other than a message.
-    #[serde(rename = "noticed")]
     Notification(Notification),
     /// A device's session changed.
     Session(SessionEvent),
@@ -189,7 +187,7 @@ macro_rules! open_enum {
     };
 }
 
-open_enum!(Event, CustomEvent, "op" => Op, "shown" => Delivered, "session" => Session, "observed" => Observed, "read" => Read);
+open_enum!(Event, CustomEvent, "op" => Op, "delivered" => Delivered, "session" => Session, "observed" => Observed, "read" => Read);
 open_enum!(Subject, CustomSubject, "item" => from_item_fields);
 
 /// The phases of a run, in order.
@@ -300,7 +298,7 @@ pub struct Operation {
     /// Its class.
     pub class: Class,
     /// The shard that the operation depends on, such as `shard:3`. Empty if unknown.
-    pub needs: String,
+    pub shard: String,
     /// Client group labels, such as `zone` -> `europe` or `cohort` -> `latest`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<String, String>,
@@ -353,7 +351,6 @@ pub enum Subject {
         /// The sender's account, or 0 if the system has no accounts.
         author: u64,
         /// The recipient accounts. Empty for a group, or if there are no subscribers.
-        #[serde(rename = "owed")]
         recipients: Vec<u64>,
         /// Whether the log is a group, whose recipients a [`HistoryExtension`](super::HistoryExtension) determines.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -491,10 +488,8 @@ pub enum SessionChange {
         incarnation: u64,
     },
     /// The client was paused: it reads, sends and opens nothing, but its connection stays open.
-    #[serde(rename = "dozed")]
     Paused,
     /// The client was resumed.
-    #[serde(rename = "woke")]
     Resumed,
     /// The session was ended by the fence.
     Fenced,
@@ -515,9 +510,9 @@ pub struct FaultEvent {
     pub system: String,
     /// The targeted nodes, or links such as `n1->n2/peer`.
     pub targets: Vec<String>,
-    /// The affected shards, named as in [`Operation::needs`]. Empty if unknown.
+    /// The affected shards, named as in [`Operation::shard`]. Empty if unknown.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub needs: Vec<String>,
+    pub shards: Vec<String>,
     /// The time of the oldest status sample used to resolve the targets, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<Nanos>,
@@ -585,9 +580,9 @@ impl FaultChange {
 pub struct Observed {
     /// When the response arrived.
     pub at: Nanos,
-    /// When the request was sent, if known. The status held at some time between `asked` and `at`.
+    /// When the request was sent, if known. The status held at some time between `requested` and `at`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub asked: Option<Nanos>,
+    pub requested: Option<Nanos>,
     /// The system.
     pub system: String,
     /// The node.
@@ -606,7 +601,7 @@ impl Observed {
     /// Returns whether this sample is certainly no older than `earlier`.
     #[must_use]
     pub fn is_after(&self, earlier: &Self) -> bool {
-        self.asked.unwrap_or(self.at) >= earlier.at
+        self.requested.unwrap_or(self.at) >= earlier.at
     }
 }
 

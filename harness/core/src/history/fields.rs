@@ -10,7 +10,7 @@ pub(super) struct ItemFields {
     item: u64,
     log: String,
     author: u64,
-    owed: Vec<u64>,
+    recipients: Vec<u64>,
     #[serde(default)]
     group: bool,
     client_id: u64,
@@ -25,7 +25,7 @@ impl Subject {
             item: it.item,
             log: it.log,
             author: it.author,
-            recipients: it.owed,
+            recipients: it.recipients,
             group: it.group,
             client_id: it.client_id,
             hash: it.hash,
@@ -52,9 +52,7 @@ enum SessionTag {
     Connected,
     Lost,
     Current,
-    #[serde(rename = "dozed")]
     Paused,
-    #[serde(rename = "woke")]
     Resumed,
     Fenced,
 }

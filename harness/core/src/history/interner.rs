@@ -88,7 +88,7 @@ impl Interner {
         let labels = AttemptLabels {
             class: event.class,
             attempt: event.attempt,
-            needs: self.name(&event.needs),
+            shard: self.name(&event.shard),
             last: event.last,
             probe: event.probe,
             outcome: event.outcome,

@@ -17,7 +17,7 @@ pub struct LogicalOp {
     /// The session that sent it.
     pub session: u64,
     /// The shard that it depends on.
-    pub needs: Name,
+    pub shard: Name,
     /// The node that its first attempt went to, if known.
     pub node: Option<Name>,
     /// Whether the probe sent it.
@@ -75,7 +75,7 @@ pub struct Item {
     /// The client-assigned id.
     pub client_id: u64,
     /// The shard that it was sent to. Empty if unknown.
-    pub needs: Name,
+    pub shard: Name,
     /// Whether the probe sent it.
     pub probe: bool,
     /// Whether the generator never sent it.
@@ -115,7 +115,7 @@ impl LogicalOp {
             id: attempt.id,
             class: attempt.class,
             session: attempt.session,
-            needs: attempt.needs.clone(),
+            shard: attempt.shard.clone(),
             node: attempt.node.clone(),
             probe: attempt.probe,
             intended: attempt.intended,
@@ -199,7 +199,7 @@ impl Item {
             hash,
             session: attempt.session,
             client_id,
-            needs: attempt.needs.clone(),
+            shard: attempt.shard.clone(),
             probe: attempt.probe,
             shed: attempt.outcome == Outcome::Shed,
             intended: attempt.intended,

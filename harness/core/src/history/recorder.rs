@@ -474,7 +474,7 @@ fn write_once(shared: &Shared, writer: &mut Writer) -> io::Result<bool> {
 /// Estimates the memory used by an event, in bytes.
 fn estimate(event: &Event) -> usize {
     let heap = match event {
-        Event::Op(op) => op.system.len() + op.needs.len() + op.groups.len() * 64 + 64,
+        Event::Op(op) => op.system.len() + op.shard.len() + op.groups.len() * 64 + 64,
         Event::Delivered(shown) => shown.system.len() + shown.log.len(),
         Event::Observed(seen) => seen
             .status

@@ -31,7 +31,7 @@ pub struct AttemptLabels {
     /// The attempt number, starting at 1.
     pub attempt: u32,
     /// The shard that it depends on. Empty if unknown.
-    pub needs: Name,
+    pub shard: Name,
     /// Whether it is the operation's last attempt.
     pub last: bool,
     /// Whether the fixed-rate probe sent it.

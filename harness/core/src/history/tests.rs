@@ -142,7 +142,7 @@ fn operation() -> impl Strategy<Value = Event> {
                 system: named.0,
                 session: flat.3,
                 class: named.1,
-                needs: named.2,
+                shard: named.2,
                 groups,
                 probe: flat.4,
                 traced: flat.4,
@@ -184,7 +184,7 @@ fn observed() -> impl Strategy<Value = Event> {
     (nanos(), short_text(), short_text(), proptest::option::of(status)).prop_map(|(at, system, node, status)| {
         Event::Observed(Observed {
             at,
-            asked: None,
+            requested: None,
             system,
             node,
             status,
@@ -237,7 +237,7 @@ fn rest() -> impl Strategy<Value = Event> {
                 id: text.clone(),
                 kind: text.clone(),
                 system: text,
-                needs: targets.clone(),
+                shards: targets.clone(),
                 targets,
                 resolved: None,
                 change,

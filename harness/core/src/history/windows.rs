@@ -40,7 +40,7 @@ pub struct FaultWindow {
     /// The targeted nodes or links.
     pub targets: Vec<String>,
     /// The affected shards, named as in an operation's `needs`.
-    pub needs: Vec<String>,
+    pub shards: Vec<String>,
     /// Whether it took effect.
     pub outcome: FaultOutcome,
     /// The time of the oldest status sample used to resolve the targets.
@@ -70,7 +70,7 @@ impl FaultWindow {
             kind: event.kind.clone(),
             system: event.system.clone(),
             targets: event.targets.clone(),
-            needs: event.needs.clone(),
+            shards: event.shards.clone(),
             outcome: FaultOutcome::Indeterminate,
             resolved: event.resolved,
             requested: None,
@@ -86,7 +86,7 @@ impl FaultWindow {
 
     fn apply(&mut self, event: &FaultEvent) {
         merge(&mut self.targets, &event.targets);
-        merge(&mut self.needs, &event.needs);
+        merge(&mut self.shards, &event.shards);
         match &event.change {
             FaultChange::Requested => self.requested = Some(event.at),
             FaultChange::Installed { effective, evidence } => {
@@ -179,7 +179,7 @@ fn combined(id: String, own: Option<FaultWindow>, bursts: &[FaultWindow]) -> Fau
     });
     for burst in bursts {
         merge(&mut combined.targets, &burst.targets);
-        merge(&mut combined.needs, &burst.needs);
+        merge(&mut combined.shards, &burst.shards);
     }
     let confirmed = bursts.iter().filter(|b| b.outcome == FaultOutcome::Installed).count();
     combined.outcome = match confirmed {

@@ -54,7 +54,7 @@ impl Shared {
             kind: kind.to_owned(),
             system: self.nodes.system.name().to_owned(),
             targets: targets.to_vec(),
-            needs: needs.to_vec(),
+            shards: needs.to_vec(),
             resolved: Some(resolved),
             change,
         }));

@@ -62,7 +62,7 @@ impl OperationRecorder {
             kind: kind.to_owned(),
             system: self.system.clone(),
             targets: vec![target.to_owned()],
-            needs: Vec::new(),
+            shards: Vec::new(),
             resolved: None,
             change,
         }));

@@ -595,7 +595,9 @@ async fn request_for(yaml: &str) -> (Goal, Throttle, Vec<String>, Vec<String>) {
     let done = rig.inject(yaml).await;
     assert_eq!(done.outcome, "installed", "{yaml}: {done:?}");
     assert_eq!(rig.validity_problems(), Vec::<String>::new(), "{yaml}");
-    let FaultEvent { targets, needs, .. } = rig.fault_events("1-it").remove(0);
+    let FaultEvent {
+        targets, shards: needs, ..
+    } = rig.fault_events("1-it").remove(0);
     match system.request.lock().unwrap().take() {
         Some(AdminOperation::Migration { goal, throttle }) => (goal, throttle, targets, needs),
         other => panic!("{yaml}: {other:?}"),
@@ -621,7 +623,7 @@ async fn split_shard_affects_both_shards() {
     };
     assert_eq!(asked, Some(expected));
     let needs = [from, to];
-    assert!(rig.fault_events("1-it").iter().any(|event| event.needs == needs));
+    assert!(rig.fault_events("1-it").iter().any(|event| event.shards == needs));
     assert_eq!(rig.migration().phases.len(), 2);
 }
 

@@ -101,7 +101,7 @@ impl NodePoller {
     }
 
     async fn poll(&mut self) {
-        let asked = self.clock.now();
+        let requested = self.clock.now();
         let status = self.system.observe(&self.node).await;
         let at = self.clock.now();
         self.statuses.set(&self.node, status.clone());
@@ -112,7 +112,7 @@ impl NodePoller {
             self.last_recorded = Some((at, status.clone()));
             self.recorder.record(Event::Observed(Observed {
                 at,
-                asked: Some(asked),
+                requested: Some(requested),
                 system: self.system.name().to_owned(),
                 node: self.node.clone(),
                 status,

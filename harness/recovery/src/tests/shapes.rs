@@ -216,7 +216,7 @@ fn shard_has_no_gap_after_handing_off_traffic() {
                 && op.class == Class::Send
                 && (at(5500)..at(until)).contains(&op.intended)
             {
-                op.needs = "shard:1".to_owned();
+                op.shard = "shard:1".to_owned();
             }
         }
         expect(&analyse(events), "run", "send.worst_gap", 500.0);

@@ -187,7 +187,7 @@ impl ReactionRecorder {
                 written = Some((at, reported.clone()));
                 self.recorder.record(Event::Observed(Observed {
                     at,
-                    asked: Some(poll),
+                    requested: Some(poll),
                     system: self.system.clone(),
                     node: NODES[node].to_owned(),
                     status: reported,

@@ -159,7 +159,7 @@ impl OutageRecorder {
             kind: "scripted".to_owned(),
             system: self.system.clone(),
             targets: vec![super::SHARD.to_owned()],
-            needs: vec![super::SHARD.to_owned()],
+            shards: vec![super::SHARD.to_owned()],
             resolved: None,
             change,
         }));

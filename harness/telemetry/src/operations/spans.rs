@@ -23,8 +23,8 @@ pub(super) fn root(ids: TraceIds, system_kind: &str, last: &Operation, faults: &
     span.set("firedrill.attempts", u64::from(last.attempt));
     span.set("firedrill.probe", last.probe);
     span.set("firedrill.sampling.reason", reason);
-    if !last.needs.is_empty() {
-        span.set("firedrill.shard", &last.needs);
+    if !last.shard.is_empty() {
+        span.set("firedrill.shard", &last.shard);
     }
     if !faults.is_empty() {
         // Viewers can search attributes, but not links.
@@ -42,7 +42,7 @@ pub(super) fn root(ids: TraceIds, system_kind: &str, last: &Operation, faults: &
     {
         span.kind = SpanKind::Producer;
         messaging(&mut span, system_kind, "send", log, *position);
-        if let Some(shard) = last.needs.strip_prefix("shard:") {
+        if let Some(shard) = last.shard.strip_prefix("shard:") {
             span.set("messaging.destination.partition.id", shard);
         }
     }

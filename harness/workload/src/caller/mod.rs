@@ -254,7 +254,7 @@ impl CallerLog {
             system: self.engine.system.clone(),
             session: 0,
             class,
-            needs: String::new(),
+            shard: String::new(),
             groups: BTreeMap::new(),
             probe: false,
             traced: false,

@@ -253,7 +253,7 @@ impl Sender {
             id,
             session,
             class: load.class,
-            needs: match &self.probe {
+            shard: match &self.probe {
                 Some((_, shard, _)) => shard.clone(),
                 None => shared.client.shard_of(&log),
             },

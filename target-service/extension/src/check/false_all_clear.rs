@@ -57,20 +57,20 @@ impl Checker for FalseAllClear {
         );
         for interval in &unhealthy {
             let due = interval.from.plus(DETECTION_GRACE);
-            let asked_by = |at| samples.partition_point(|sample| sample.asked < at);
+            let asked_by = |at| samples.partition_point(|sample| sample.requested < at);
             let sample = samples[asked_by(due)..].iter().copied();
-            let sample = sample.take_while(|sample| sample.asked <= interval.to);
+            let sample = sample.take_while(|sample| sample.requested <= interval.to);
             let sample = sample.filter(|sample| sample.at <= interval.to);
             let mut silent: Option<&StatusPageSample> = None;
             for sample in sample {
                 tally.add_assertions(1);
-                let Some(report) = &sample.statement else {
+                let Some(report) = &sample.report else {
                     let since = *silent.get_or_insert(sample);
-                    if sample.at.since(since.asked) >= SILENCE_MIN {
-                        tally.violated(since.asked, || {
+                    if sample.at.since(since.requested) >= SILENCE_MIN {
+                        tally.violated(since.requested, || {
                             format!(
                                 "the status page did not respond from {} to {}, while {}",
-                                describe::timestamp(since.asked),
+                                describe::timestamp(since.requested),
                                 describe::timestamp(sample.at),
                                 interval.describe()
                             )
@@ -79,7 +79,7 @@ impl Checker for FalseAllClear {
                     continue;
                 };
                 silent = None;
-                if report.said == PageHealth::AllClear {
+                if report.health == PageHealth::AllClear {
                     tally.violated(sample.at, || {
                         format!(
                             "the status page reported all clear at {}, while {}",
@@ -238,7 +238,7 @@ fn unserved(system: &SystemView, until: Nanos) -> Vec<UnhealthyInterval> {
         ),
     };
     for op in operations {
-        let shard = op.needs.as_str();
+        let shard = op.shard.as_str();
         let last = last_accepted.entry(shard).or_default();
         if !op.served() {
             // Ignore a failure that was sent before the last accepted message.

@@ -44,7 +44,7 @@ impl Checker for GhostOnline {
             }
         }
         for query in system.events::<QueryResult>() {
-            let Answer::Presence { whose: user, devices } = &query.answer else {
+            let Answer::Presence { user, devices } = &query.answer else {
                 continue;
             };
             for device in devices {

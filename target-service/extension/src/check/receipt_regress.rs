@@ -116,7 +116,7 @@ fn check_stored(system: &SystemView, tally: &mut CheckAccumulator) {
 struct MarksResponse<'a> {
     log: &'a str,
     user: u64,
-    asked: Nanos,
+    requested: Nanos,
     told: Nanos,
     delivered: u64,
     read: u64,
@@ -130,7 +130,7 @@ fn check_responses(system: &SystemView, tally: &mut CheckAccumulator) {
         Some(MarksResponse {
             log: it.log,
             user: it.user,
-            asked: it.attempt.sent,
+            requested: it.attempt.sent,
             told: it.attempt.done,
             delivered: marks.delivered,
             read: marks.read,
@@ -145,7 +145,7 @@ fn check_responses(system: &SystemView, tally: &mut CheckAccumulator) {
         threads.iter().map(move |thread| MarksResponse {
             log: &thread.log,
             user: told.user,
-            asked: told.began,
+            requested: told.began,
             told: told.ended,
             delivered: thread.marks.delivered,
             read: thread.marks.read,
@@ -162,7 +162,7 @@ fn check_responses(system: &SystemView, tally: &mut CheckAccumulator) {
         };
         let (delivered, read) = (running_max(|it| it.delivered), running_max(|it| it.read));
         for response in responses.iter().filter(|it| it.current) {
-            let before = (delivered.before(response.asked), read.before(response.asked));
+            let before = (delivered.before(response.requested), read.before(response.requested));
             let (Some(was_delivered), Some(was_read)) = before else {
                 continue;
             };
@@ -173,7 +173,7 @@ fn check_responses(system: &SystemView, tally: &mut CheckAccumulator) {
                         "a request by user {} at {} returned for {} the delivery mark {} and read mark {}, \
                          down from {was_delivered} and {was_read}",
                         response.user,
-                        describe::timestamp(response.asked),
+                        describe::timestamp(response.requested),
                         response.log,
                         response.delivered,
                         response.read

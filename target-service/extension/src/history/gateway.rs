@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewaySample {
     /// When the request was sent.
-    pub asked: Nanos,
+    pub requested: Nanos,
     /// When the response arrived or the request timed out.
     pub at: Nanos,
     /// The system.
@@ -18,7 +18,7 @@ pub struct GatewaySample {
     /// The gateway.
     pub gateway: String,
     /// The response, or `None` if there was none.
-    pub words: Option<GatewayStats>,
+    pub stats: Option<GatewayStats>,
 }
 
 impl CustomEvent for GatewaySample {
@@ -31,7 +31,7 @@ impl CustomEvent for GatewaySample {
     }
 
     fn began(&self) -> Nanos {
-        self.asked
+        self.requested
     }
 }
 
@@ -58,7 +58,7 @@ impl CustomEvent for DiscoverySample {
     }
 }
 
-register_payload!(DiscoverySample as CustomEvent, "directory");
+register_payload!(DiscoverySample as CustomEvent, "discovery");
 
 /// The status that a gateway reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -70,7 +70,7 @@ pub fn group_changes(read: &ReadBack) -> impl Iterator<Item = &GroupChange> {
 
 /// The content of a notification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "says", rename_all = "snake_case")]
+#[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Notice {
     /// A group's membership changed.
     Change {
@@ -176,11 +176,11 @@ impl CustomEvent for QueryResult {
     }
 }
 
-register_payload!(QueryResult as CustomEvent, "told");
+register_payload!(QueryResult as CustomEvent, "query");
 
 /// The content of a query result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "of", rename_all = "snake_case")]
+#[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Answer {
     /// The first page of a conversation, as visible to this user.
     Log {
@@ -218,7 +218,7 @@ pub enum Answer {
     /// The presence of a user's devices.
     Presence {
         /// The queried user.
-        whose: u64,
+        user: u64,
         /// That user's devices.
         devices: Vec<OnlineStatus>,
     },

@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusPageSample {
     /// When the request was sent.
-    pub asked: Nanos,
+    pub requested: Nanos,
     /// When the response arrived or the request timed out.
     pub at: Nanos,
     /// The system.
     pub system: String,
     /// The response, or `None` if there was none.
-    pub statement: Option<StatusPageReport>,
+    pub report: Option<StatusPageReport>,
 }
 
 impl CustomEvent for StatusPageSample {
@@ -29,25 +29,25 @@ impl CustomEvent for StatusPageSample {
     }
 
     fn began(&self) -> Nanos {
-        self.asked
+        self.requested
     }
 
     fn all_clear(&self) -> Option<bool> {
         Some(
-            self.statement
+            self.report
                 .as_ref()
-                .is_some_and(|page| page.said == PageHealth::AllClear),
+                .is_some_and(|page| page.health == PageHealth::AllClear),
         )
     }
 }
 
-register_payload!(StatusPageSample as CustomEvent, "announced");
+register_payload!(StatusPageSample as CustomEvent, "status_page");
 
 /// The content of a status page response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusPageReport {
     /// The overall health.
-    pub said: PageHealth,
+    pub health: PageHealth,
     /// The number of connected sessions, or `None` if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sessions: Option<u64>,

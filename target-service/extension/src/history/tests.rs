@@ -147,8 +147,12 @@ fn query_result() -> impl Strategy<Value = Event> {
         more,
         threads,
     });
-    let online = any::<(u32, bool, u64)>().prop_map(|(device, online, owed)| OnlineStatus { device, online, owed });
-    let presence = (any::<u64>(), few(online)).prop_map(|(whose, devices)| Answer::Presence { whose, devices });
+    let online = any::<(u32, bool, u64)>().prop_map(|(device, online, pending)| OnlineStatus {
+        device,
+        online,
+        pending,
+    });
+    let presence = (any::<u64>(), few(online)).prop_map(|(user, devices)| Answer::Presence { user, devices });
     let log = (short_text(), any::<u64>(), few(read_item()), few(group_change())).prop_map(
         |(log, last_position, items, changes)| Answer::Log {
             log,
@@ -196,13 +200,13 @@ proptest! {
 #[test]
 fn events_keep_their_version_1_format() {
     for line in [
-        r#"{"type":"directory","at":1,"system":"main","answers":2}"#,
-        r#"{"type":"gateway","asked":1,"at":2,"system":"main","gateway":"gw-1","words":null}"#,
-        r#"{"type":"announced","asked":1,"at":2,"system":"main","statement":{"said":"all_clear","sessions_before":3}}"#,
-        r#"{"type":"told","began":1,"ended":2,"system":"main","session":3,"user":4,"device":5,
-            "answer":{"of":"presence","whose":6,"devices":[{"device":1,"online":true,"owed":0}]}}"#,
-        r#"{"type":"noticed","at":1,"system":"main","session":2,"user":3,"device":4,"connection":5,"incarnation":6,
-            "sequence":7,"notice":{"says":"other"}}"#,
+        r#"{"type":"discovery","at":1,"system":"main","answers":2}"#,
+        r#"{"type":"gateway","requested":1,"at":2,"system":"main","gateway":"gw-1","stats":null}"#,
+        r#"{"type":"status_page","requested":1,"at":2,"system":"main","report":{"health":"all_clear","sessions_before":3}}"#,
+        r#"{"type":"query","began":1,"ended":2,"system":"main","session":3,"user":4,"device":5,
+            "answer":{"kind":"presence","user":6,"devices":[{"device":1,"online":true,"pending":0}]}}"#,
+        r#"{"type":"notification","at":1,"system":"main","session":2,"user":3,"device":4,"connection":5,"incarnation":6,
+            "sequence":7,"notice":{"kind":"other"}}"#,
         r#"{"type":"read","began":1,"ended":2,"system":"main","log":"c:1","complete":true,"items":[],
             "changes":[{"position":1,"kind":"create","actor":2,"client_id":3,"users":[2]}]}"#,
     ] {
@@ -214,13 +218,13 @@ fn events_keep_their_version_1_format() {
 
 #[test]
 fn unanswered_status_page_is_not_all_clear() {
-    let all_clear = |said: Option<PageHealth>| {
+    let all_clear = |health: Option<PageHealth>| {
         firedrill_core::history::CustomEvent::all_clear(&StatusPageSample {
-            asked: Nanos(1),
+            requested: Nanos(1),
             at: Nanos(2),
             system: "main".to_owned(),
-            statement: said.map(|said| StatusPageReport {
-                said,
+            report: health.map(|health| StatusPageReport {
+                health,
                 sessions: None,
                 sessions_before: 0,
                 backlog: None,

@@ -57,5 +57,5 @@ pub struct OnlineStatus {
     /// Whether the device is online.
     pub online: bool,
     /// The number of entries that the device has not acknowledged.
-    pub owed: u64,
+    pub pending: u64,
 }

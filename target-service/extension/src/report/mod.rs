@@ -24,7 +24,7 @@ impl ReportExtension for ChatReport {
                 it.gateways, it.messages, it.dropped, it.queue_peak, it.queue_max
             )
         });
-        let discovery = section("directory", &discovery::discovery_metrics(history), |it| {
+        let discovery = section("discovery", &discovery::discovery_metrics(history), |it| {
             format!(
                 "discovery queries for {}: {:.1}/s in steady state, {:.1}/s at the peak",
                 it.system, it.steady_per_s, it.peak_per_s

@@ -59,11 +59,11 @@ mod tests {
     #[test]
     fn sums_counters_across_restarts() {
         let sample = |(at, uptime_ms, received, queue_peak): (u64, u64, u64, u64)| GatewaySample {
-            asked: Nanos::from_millis(at),
+            requested: Nanos::from_millis(at),
             at: Nanos::from_millis(at),
             system: "main".to_owned(),
             gateway: "gw-1".to_owned(),
-            words: (uptime_ms > 0).then(|| GatewayStats {
+            stats: (uptime_ms > 0).then(|| GatewayStats {
                 uptime_ms,
                 received,
                 queue_peak,

@@ -61,7 +61,7 @@ impl InboxClient for ChatOverGrpc {
             let devices = response.devices.iter().map(|device| OnlineStatus {
                 device: device.device,
                 online: device.online,
-                owed: device.unacknowledged,
+                pending: device.unacknowledged,
             });
             devices.collect()
         })

@@ -38,17 +38,17 @@ pub(super) fn spawn(
         let gateway = gateway.name.clone();
         tasks.spawn(async move {
             loop {
-                let asked = clock.now();
+                let requested = clock.now();
                 // The call has its own timeout.
                 let status = system.gateway_status.status(&gateway).await;
                 recorder.record(Event::custom(GatewaySample {
-                    asked,
+                    requested,
                     at: clock.now(),
                     system: system.name().to_owned(),
                     gateway: gateway.clone(),
-                    words: status,
+                    stats: status,
                 }));
-                if !wait_for_next_poll(clock, asked.plus(interval), &mut stop).await {
+                if !wait_for_next_poll(clock, requested.plus(interval), &mut stop).await {
                     return;
                 }
             }
@@ -78,13 +78,13 @@ async fn poll_status_page(
         let (system, recorder) = (Arc::clone(&system), recorder.clone());
         polls.spawn(async move {
             let Some(page) = &system.status_page else { return };
-            let asked = clock.now();
-            let statement = page.poll().await;
+            let requested = clock.now();
+            let report = page.poll().await;
             recorder.record(Event::custom(StatusPageSample {
-                asked,
+                requested,
                 at: clock.now(),
                 system: system.name().to_owned(),
-                statement,
+                report,
             }));
         });
         while polls.try_join_next().is_some() {}
@@ -105,7 +105,7 @@ async fn poll_discovery(
 ) {
     let Some(discovery) = &system.discovery else { return };
     loop {
-        let asked = clock.now();
+        let requested = clock.now();
         // The call has its own timeout.
         if let Ok(status) = discovery.status().await {
             recorder.record(Event::custom(DiscoverySample {
@@ -114,7 +114,7 @@ async fn poll_discovery(
                 answers: status.queries,
             }));
         }
-        if !wait_for_next_poll(clock, asked.plus(interval), &mut stop).await {
+        if !wait_for_next_poll(clock, requested.plus(interval), &mut stop).await {
             return;
         }
     }

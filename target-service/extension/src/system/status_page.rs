@@ -79,7 +79,7 @@ impl StatusPagePoller {
             ServiceHealth::Unknown | ServiceHealth::Unspecified => PageHealth::Unknown,
         };
         Some(StatusPageReport {
-            said: level,
+            health: level,
             sessions: response.sessions,
             sessions_before: response.baseline_sessions,
             backlog: response.backlog,

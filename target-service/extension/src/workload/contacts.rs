@@ -116,7 +116,7 @@ fn new_intent(chat: &ChatState, slot: usize, subject: Subject, intended: Nanos) 
         id: chat.plan.engine.next_id(),
         session: Population::session_number(slot),
         class: class::CONTACTS,
-        needs: group.client.shard_of_user(person.user),
+        shard: group.client.shard_of_user(person.user),
         groups: group.labels.clone(),
         probe: false,
         intended,

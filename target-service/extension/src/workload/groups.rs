@@ -314,7 +314,7 @@ impl ActionContext {
             id,
             session: Population::session_number(self.slot),
             class,
-            needs: client.shard_of_conversation(self.id),
+            shard: client.shard_of_conversation(self.id),
             groups: chat.plan.groups[person.group].labels.clone(),
             probe: false,
             intended,

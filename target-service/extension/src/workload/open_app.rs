@@ -36,8 +36,8 @@ impl OpenGenerator {
 impl Generator for OpenGenerator {
     fn next(&mut self, chat: &Arc<ChatState>, intended: Nanos) -> Op {
         let (actor, policy) = (self.0.next(chat), self.0.policy.clone());
-        let needs = actor.client(chat).shard_of_user(actor.user(chat));
-        let intent = actor.intent(chat, class::OPEN, needs, intended, Subject::Nothing);
+        let shard = actor.client(chat).shard_of_user(actor.user(chat));
+        let intent = actor.intent(chat, class::OPEN, shard, intended, Subject::Nothing);
         Op::new(chat, intent, |chat, intent| async move {
             let began = chat.plan.engine.clock.now();
             let client = actor.client(&chat);

@@ -25,8 +25,8 @@ impl Generator for PresenceGenerator {
     fn next(&mut self, chat: &Arc<ChatState>, intended: Nanos) -> Op {
         let (actor, policy) = (self.0.next(chat), self.0.policy.clone());
         let target = chat.population.users[self.0.random_user()].user;
-        let needs = actor.client(chat).shard_of_user(target);
-        let intent = actor.intent(chat, class::PRESENCE, needs, intended, Subject::Nothing);
+        let shard = actor.client(chat).shard_of_user(target);
+        let intent = actor.intent(chat, class::PRESENCE, shard, intended, Subject::Nothing);
         Op::new(chat, intent, move |chat, intent| async move {
             let began = chat.plan.engine.clock.now();
             let client = actor.client(&chat);
@@ -34,7 +34,7 @@ impl Generator for PresenceGenerator {
                 || async { retry_if_session_ended(client.presence(actor.caller(&chat), target, policy.timeout).await) };
             // The engine has recorded the outcome.
             if let Ok(devices) = chat.plan.engine.perform(&intent, &policy, call).await {
-                actor.record_result(&chat, began, Answer::Presence { whose: target, devices });
+                actor.record_result(&chat, began, Answer::Presence { user: target, devices });
             }
         })
     }

@@ -106,7 +106,7 @@ pub(super) async fn read(chat: &ChatState, watch: &Watch, intended: Nanos) {
         session: watch.session,
         class: class::READ,
         // The conversation may have moved to another shard since it was picked.
-        needs: chat.plan.reader.shard_of_conversation(watch.conversation),
+        shard: chat.plan.reader.shard_of_conversation(watch.conversation),
         groups: chat.plan.groups[0].labels.clone(),
         probe: true,
         intended,

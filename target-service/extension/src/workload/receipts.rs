@@ -89,8 +89,8 @@ impl Generator for ReceiptGenerator {
         let roll = self.0.below(100);
         let client = actor.client(chat);
         if roll < HISTORY_READ_PERCENT {
-            let needs = client.shard_of_conversation(conversation);
-            let intent = actor.intent(chat, class::READ, needs, intended, Subject::Nothing);
+            let shard = client.shard_of_conversation(conversation);
+            let intent = actor.intent(chat, class::READ, shard, intended, Subject::Nothing);
             return Op::new(chat, intent, move |chat, intent| async move {
                 read_history(&chat, actor, conversation, &intent, &policy).await;
             });

@@ -184,7 +184,7 @@ impl Sender {
         let slot = person.first_slot + device;
         let group = &chat.plan.groups[person.group];
         let other = chat.population.users[recipient].user;
-        let (conversation, needs) = group.client.conversation(person.user, other);
+        let (conversation, shard) = group.client.conversation(person.user, other);
         let id = chat.plan.engine.next_id();
         let syncs_own = group.client.syncs_own_devices();
         let mut recipients = vec![other];
@@ -204,7 +204,7 @@ impl Sender {
             id,
             session: Population::session_number(slot),
             class: Class::Send,
-            needs,
+            shard,
             groups: group.labels.clone(),
             probe: self.probe,
             intended,

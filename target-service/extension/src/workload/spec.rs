@@ -11,7 +11,6 @@ pub(super) struct ChatSettings {
     /// `None` for classes other than `group`.
     pub(super) group: Option<GroupSpec>,
     /// `None` for classes other than `sign_up` and `contacts`.
-    #[serde(rename = "life")]
     pub(super) activity: Option<ActivitySpec>,
 }
 
@@ -33,7 +32,7 @@ impl ActivitySpec {
     /// Returns the value for [`LoadSpec::settings`].
     #[must_use]
     pub fn to_settings(&self) -> Map<String, Value> {
-        Map::from_iter([("life".to_owned(), serde_json::json!(self))])
+        Map::from_iter([("activity".to_owned(), serde_json::json!(self))])
     }
 }
 
@@ -69,7 +68,6 @@ pub struct SignUpSpec {
     pub at_once_percent: u32,
     /// Spillover from another system, in addition to the scheduled sign-ups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "refugees")]
     pub spillover: Option<SpilloverSpec>,
 }
 

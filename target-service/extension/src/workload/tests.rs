@@ -515,10 +515,10 @@ async fn zone_affinity_keeps_operations_on_home_shards() {
         } else {
             &["shard:2"]
         };
-        assert!(local.contains(&operation.needs.as_str()), "{operation:?}");
+        assert!(local.contains(&operation.shard.as_str()), "{operation:?}");
         sends += u32::from(operation.class == Class::Send);
         if operation.probe {
-            probed.insert(operation.needs);
+            probed.insert(operation.shard);
         }
     }
     assert!(sends > 250, "{sends} messages");
@@ -545,12 +545,12 @@ async fn fault_free_run_is_fully_recorded() {
             .all(|pair| pair[1].intended.since(pair[0].intended) == Duration::from_millis(10))
     );
     for shard in 0..SHARDS {
-        let needs = format!("shard:{shard}");
+        let shard = format!("shard:{shard}");
         assert!(
-            sends.iter().any(|op| op.probe && op.needs == needs),
-            "no probe of {needs}"
+            sends.iter().any(|op| op.probe && op.shard == shard),
+            "no probe of {shard}"
         );
-        assert!(loads.iter().any(|op| op.needs == needs), "no load on {needs}");
+        assert!(loads.iter().any(|op| op.shard == shard), "no load on {shard}");
     }
     // Each message was delivered unchanged to both of its recipient's devices (a probe account has one).
     let delivered = delivered(&recorder);
@@ -803,7 +803,7 @@ async fn stale_reader_uses_separate_sessions() {
     let ops = ops(&recorder, class::READ);
     let mut by_session: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
     for op in &ops {
-        by_session.entry(op.session).or_default().push(&op.needs);
+        by_session.entry(op.session).or_default().push(&op.shard);
     }
     assert_eq!(by_session.len() as u64, 2 * SHARDS, "two readers for each shard");
     assert!(

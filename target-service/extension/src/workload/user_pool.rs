@@ -126,7 +126,7 @@ impl Actor {
         self,
         chat: &ChatState,
         class: Class,
-        needs: String,
+        shard: String,
         intended: Nanos,
         subject: Subject,
     ) -> Intent {
@@ -134,7 +134,7 @@ impl Actor {
             id: chat.plan.engine.next_id(),
             session: Population::session_number(self.slot),
             class,
-            needs,
+            shard,
             groups: chat.plan.groups[chat.population.users[self.person].group]
                 .labels
                 .clone(),

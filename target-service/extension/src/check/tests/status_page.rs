@@ -14,13 +14,13 @@ pub(super) const COVERED: [&str; 1] = ["false-all-clear"];
 const LOST: u64 = 10_000;
 const BACK: u64 = 24_000;
 
-fn page_sample(ms: u64, said: Option<PageHealth>) -> Event {
+fn page_sample(ms: u64, health: Option<PageHealth>) -> Event {
     Event::custom(StatusPageSample {
-        asked: Nanos::from_millis(ms),
+        requested: Nanos::from_millis(ms),
         at: Nanos::from_millis(ms + 3),
         system: "main".to_owned(),
-        statement: said.map(|said| StatusPageReport {
-            said,
+        report: health.map(|health| StatusPageReport {
+            health,
             sessions: Some(8),
             sessions_before: 8,
             backlog: Some(0),
@@ -47,8 +47,8 @@ fn outage_events(page: impl Fn(u64) -> Option<PageHealth>) -> Vec<Event> {
             chat.change_session((user, device), BACK - (8 - turn) * 1000, back);
         }
     }
-    let asked = (0..160).map(|n| n * 250);
-    chat.events.extend(asked.map(|ms| page_sample(ms, page(ms))));
+    let requested = (0..160).map(|n| n * 250);
+    chat.events.extend(requested.map(|ms| page_sample(ms, page(ms))));
     chat.finish()
 }
 

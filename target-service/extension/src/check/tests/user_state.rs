@@ -43,7 +43,7 @@ fn list_threads(chat: &mut ChatFixture, user: u64, threads: Vec<Thread>) {
 }
 
 /// Records that `user` marks the conversation as read and that both participants are notified.
-fn mark_read(chat: &mut ChatFixture, user: u64, asked: u64) {
+fn mark_read(chat: &mut ChatFixture, user: u64, requested: u64) {
     let marks = Marks {
         delivered: 1,
         read: 1,
@@ -52,8 +52,8 @@ fn mark_read(chat: &mut ChatFixture, user: u64, asked: u64) {
     let subject = Subject::custom(ChatSubject::Receipt {
         log: DIRECT_LOG.to_owned(),
         user,
-        delivered: asked,
-        read: asked,
+        delivered: requested,
+        read: requested,
         marks: Some(marks),
     });
     let operation = chat.operation(class::RECEIPT, user, subject);
@@ -103,10 +103,10 @@ fn valid_events() -> Vec<Event> {
         let online = |device, online| OnlineStatus {
             device,
             online,
-            owed: 0,
+            pending: 0,
         };
         let devices = vec![online(1, true), online(2, second)];
-        chat.record_query(1, Nanos::from_millis(ms), Answer::Presence { whose: 3, devices });
+        chat.record_query(1, Nanos::from_millis(ms), Answer::Presence { user: 3, devices });
     }
     let end = Nanos::from_millis(LOAD_END + 50);
     chat.record_query(3, end, list(vec![thread(OTHER_LOG, 0, 1)]));
@@ -164,8 +164,8 @@ pub(super) const VIOLATIONS: &[Mutation] = &[
         (marks.read, marks.unread) = (0, 1);
     }),
     ("ghost-online", |events| {
-        let asked = told(events, |it| matches!(it, Answer::Presence { .. }), 1);
-        if let Answer::Presence { devices, .. } = &mut asked.answer {
+        let requested = told(events, |it| matches!(it, Answer::Presence { .. }), 1);
+        if let Answer::Presence { devices, .. } = &mut requested.answer {
             devices[1].online = true;
         }
     }),

@@ -21,7 +21,7 @@ pub use messages::{
 /// A client of a messaging service, for one group of users.
 #[async_trait]
 pub trait ChatClient: GroupChatClient + ContactsClient + InboxClient {
-    /// Returns the service's shards, named as in [`firedrill_core::history::Operation::needs`].
+    /// Returns the service's shards, named as in [`firedrill_core::history::Operation::shard`].
     fn shards(&self) -> Vec<String>;
     /// Returns the shard that creates the account for `phone`.
     fn shard_of_phone(&self, phone: &str) -> String;

@@ -108,7 +108,7 @@ impl InboxClient for Client {
         let devices = own.map(|((_, device), inbox)| OnlineStatus {
             device: *device,
             online: ghosts_enabled && inbox.wake.is_some(),
-            owed: inbox.items.len() as u64 - inbox.acknowledged,
+            pending: inbox.items.len() as u64 - inbox.acknowledged,
         });
         AttemptResult::ok(devices.collect(), None)
     }
