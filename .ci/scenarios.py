@@ -27,8 +27,7 @@ def problems(expect, code, directory):
         return
     checks = json.loads((directory / "run.json").read_text())["checks"]
     violated = {check["name"] for check in checks if check["verdict"] == "fail" and check["counterexample"]}
-    # The plan keeps the version 1 name of `violates`.
-    for name in expect.get("breaks", []):
+    for name in expect["violates"]:
         if name not in violated:
             yield f"check {name} found no counterexample"
 

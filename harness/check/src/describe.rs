@@ -25,8 +25,9 @@ pub(crate) fn why_not_recovered(history: &History, system: &SystemView, node: Op
         }
     }
     let [settle, drain] = [Phase::Settle, Phase::Drain].map(|phase| history.phases.start(phase));
-    match (settle, drain, history.facts.settle_timeout) {
-        (Some(settle), Some(drain), Some(timeout)) if drain.since(settle) >= timeout => format!(
+    let timeout = history.plan().settle.timeout.get();
+    match (settle, drain) {
+        (Some(settle), Some(drain)) if drain.since(settle) >= timeout => format!(
             "; the system had not recovered when `settle.timeout` ({timeout:?}) expired; raise it to allow a slower recovery"
         ),
         _ => String::new(),

@@ -134,7 +134,7 @@ fn annotations(run: &Path, analysis: &RunAnalysis) -> String {
         Exit::Inconclusive => "warning",
         _ => "error",
     };
-    let path = analysis.history.header.plan["path"].as_str().unwrap_or_default();
+    let path = analysis.history.plan().path.as_str();
     let path = if path.is_empty() {
         run.display().to_string()
     } else {

@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[arg(long)]
     mitigation: bool,
     /// Compare only this metric, such as `downtime` or `time_to_first_success`; can be repeated
-    #[arg(long = "metric", alias = "figure", value_name = "NAME")]
+    #[arg(long = "metric", value_name = "NAME")]
     metrics: Vec<String>,
     /// Output format
     #[arg(long, value_enum, default_value_t)]

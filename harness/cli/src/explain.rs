@@ -28,7 +28,7 @@ const EXAMPLES: &str = "\
 Examples:
   firedrill explain partition            a fault: its effect, its syntax and how it is verified
   firedrill explain whatsapp-2014-vlan   a scenario: its background, scope and plan
-  firedrill explain steady               a metric for use in budgets
+  firedrill explain time_to_recover      a metric for use in budgets
   firedrill explain exit-codes           all exit codes; `firedrill explain 5` shows one";
 
 /// Arguments of `explain`.
@@ -40,7 +40,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn main(args: &Args) -> Exit {
-    if let Some(text) = explain(&args.name).or_else(|| explain(&scenario::v1::current_name(&args.name))) {
+    if let Some(text) = explain(&args.name) {
         out(&text);
         return Exit::Pass;
     }
@@ -241,13 +241,13 @@ pub(crate) fn scenario_text(loaded: &LoadedScenario) -> String {
         scenario.description.trim()
     );
     // Writing to a String never fails.
-    if let Some(story) = &scenario.background {
-        let _ = write!(text, "\n{}\n", story.trim());
+    if let Some(background) = &scenario.background {
+        let _ = write!(text, "\n{}\n", background.trim());
     }
-    if let Some(claims) = &scenario.scope {
-        let _ = write!(text, "\nCovered\n{}", bullets(&claims.covered));
-        if !claims.not_covered.is_empty() {
-            let _ = write!(text, "Not covered\n{}", bullets(&claims.not_covered));
+    if let Some(scope) = &scenario.scope {
+        let _ = write!(text, "\nCovered\n{}", bullets(&scope.covered));
+        if !scope.not_covered.is_empty() {
+            let _ = write!(text, "Not covered\n{}", bullets(&scope.not_covered));
         }
     }
     for (name, profile) in &scenario.profiles {

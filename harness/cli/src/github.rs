@@ -75,8 +75,6 @@ fn heading(job: &Job, ended: &RunEnded) -> String {
 fn line_of(job: &Job, ended: &RunEnded) -> u64 {
     // Prefer the file on disk: `job.yaml` may have been rewritten for a profile.
     let source = std::fs::read_to_string(&job.path).unwrap_or_else(|_| job.yaml.clone());
-    // Results use the current names, and converting keeps the line numbers.
-    let source = firedrill::scenario::v1::upgrade(&source);
     let is = |exit: Exit| ended.exit_code == i32::from(exit.code());
     if is(Exit::Violation) {
         return line_with(&source, "checks:");

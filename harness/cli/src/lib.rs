@@ -9,7 +9,6 @@ mod batch;
 mod check;
 mod compare;
 mod completions;
-mod convert;
 mod doctor;
 mod driver;
 mod error;
@@ -118,8 +117,6 @@ enum Command {
     Kubernetes(kubernetes::Command),
     /// Create a commented scenario file from a template
     New(new::Args),
-    /// Print a version 1 scenario in the current format
-    Convert(convert::Args),
     /// Print the JSON schema of scenario files
     Schema(schema::Args),
     /// Print shell completions
@@ -182,7 +179,6 @@ fn dispatch(command: Command) -> Exit {
         Command::Compare(args) => compare::main(&args),
         Command::List(args) => list::main(&args),
         Command::Explain(args) => explain::main(&args),
-        Command::Convert(args) => convert::main(&args),
         Command::Heal(args) => heal::main(&args),
         Command::Agent(args) => agent::main(&args),
         Command::Doctor(args) => doctor::main(&args),

@@ -31,7 +31,7 @@ pub(crate) struct Args {
     #[arg(value_enum)]
     what: Category,
     /// Directory to search for scenarios
-    #[arg(long, alias = "folder", default_value = scenarios::DEFAULT_DIR)]
+    #[arg(long, default_value = scenarios::DEFAULT_DIR)]
     dir: PathBuf,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
@@ -52,7 +52,6 @@ pub(crate) enum Category {
     /// Backends that run the nodes
     Backends,
     /// Checks evaluated against the history
-    #[value(alias = "promises")]
     Checks,
     /// Scenario files
     Scenarios,

@@ -3,6 +3,7 @@
 use std::io::{IsTerminal as _, Write as _};
 
 use clap::ValueEnum;
+use firedrill::plan::{self, Plan, RecordedPlan};
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -53,8 +54,18 @@ pub(crate) fn github(level: &str, path: &str, line: u64, column: u64, text: &str
     format!("::{level} file={}{position}::{}\n", property(path), escape(text))
 }
 
+/// Returns how a plan differs from that of an earlier run, or `None` if they are equal.
+pub(crate) fn plan_changes(old: &RecordedPlan, new: &Plan) -> Option<String> {
+    let changes = || -> Result<_, Box<dyn std::error::Error>> {
+        let new = plan::record(new)?;
+        let changes = differences(&plan::to_yaml(old)?, &plan::to_yaml(&new)?);
+        Ok((*old != new).then_some(changes))
+    };
+    changes().unwrap_or_else(|error| Some(error.to_string()))
+}
+
 /// Returns a line diff with at most 20 removed and 20 added lines.
-pub(crate) fn differences(old: &str, new: &str) -> String {
+fn differences(old: &str, new: &str) -> String {
     let lines = |of: &str, against: &str, sign: char| -> Vec<String> {
         let other: std::collections::BTreeSet<&str> = against.lines().collect();
         of.lines()

@@ -19,7 +19,7 @@ Examples:
   firedrill plan meta-2021-backbone --system nats   also lists what does not carry over to that system
   firedrill plan etcd-pods-evict --backend kubernetes
                                                     also lists the pods that a run could hit
-  firedrill plan --format json --seed 7 leader-kill print the plan as it is stored in a run's history
+  firedrill plan --format json --seed 7 leader-kill print the plan as JSON
 
 Exits with 3 if a scenario is invalid, and with 4 if the backend, system or build lacks a required capability.";
 

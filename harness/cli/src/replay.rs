@@ -9,7 +9,7 @@ use firedrill::{
 use firedrill_core::{base::Exit, history};
 
 use crate::{
-    output::{Format, differences, note, out, out_json},
+    output::{Format, note, out, out_json, plan_changes},
     run,
 };
 
@@ -79,12 +79,7 @@ fn again(dir: &Path) -> Result<VerifiedPlan, (Exit, String)> {
     let header =
         history::read_header(&path).map_err(|error| (Exit::Usage, format!("failed to read the old run: {error}")))?;
     let directory = header.versions.get("directory").cloned().unwrap_or_default();
-    let old: Plan = serde_json::from_value(header.plan).map_err(|error| {
-        (
-            Exit::Invalid,
-            format!("failed to read the plan of {}: {error}", path.display()),
-        )
-    })?;
+    let old = header.plan;
     let file = locate_scenario(&old.path, Path::new(&directory), dir);
     let profile = old.profile.as_deref().unwrap_or(scenario::SCALED);
     let loaded = crate::scenarios::load(&file)
@@ -103,18 +98,13 @@ fn again(dir: &Path) -> Result<VerifiedPlan, (Exit, String)> {
     };
     let new = plan::plan(&with_original_path, Some(old.seed), &old.backend)
         .map_err(|error| (error.exit(), error.to_string()))?;
-    if new == old {
-        return Ok(VerifiedPlan { plan: new, file });
+    match plan_changes(&old, &new) {
+        None => Ok(VerifiedPlan { plan: new, file }),
+        Some(changes) => Err((
+            Exit::Invalid,
+            format!("different: {} now resolves to another plan:\n{changes}", loaded.path),
+        )),
     }
-    let (old, new) = (yaml(&old)?, yaml(&new)?);
-    Err((
-        Exit::Invalid,
-        format!(
-            "different: {} now resolves to another plan:\n{}",
-            loaded.path,
-            differences(&old, &new)
-        ),
-    ))
 }
 
 /// Locates the scenario that was given as `path` relative to `directory`. If the tree has moved since, tries the
@@ -126,10 +116,6 @@ fn locate_scenario(path: &str, directory: &Path, run: &Path) -> PathBuf {
         .map(|from| from.join(path))
         .find(|file| file.is_file())
         .unwrap_or_else(|| PathBuf::from(path))
-}
-
-fn yaml(plan: &Plan) -> Result<String, (Exit, String)> {
-    plan.to_yaml().map_err(|error| (Exit::Internal, error.to_string()))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::{
 
 use firedrill::{
     controller::{Controller, create_run_dir},
-    plan::{self, Plan},
+    plan,
     scenario::{self, LoadedScenario},
 };
 use firedrill_backend::{
@@ -24,7 +24,7 @@ use tonic_types::StatusExt as _;
 use crate::{
     batch::{self, Job},
     github, grpc, kubernetes, metrics,
-    output::{Format, differences, note, out, out_json},
+    output::{Format, note, out, out_json, plan_changes},
     runtime::{self, Signals},
     scenarios,
     watch::ProgressDisplay,
@@ -244,26 +244,17 @@ enum ResumeError {
     #[error(transparent)]
     History(#[from] history::HistoryError),
     #[error(transparent)]
-    OldPlan(#[from] serde_json::Error),
-    #[error(transparent)]
     NewPlan(#[from] plan::PlanError),
-    #[error(transparent)]
-    Yaml(#[from] plan::YamlError),
     #[error("it holds a run of a different plan:\n{changes}")]
     DifferentPlan { changes: String },
 }
 
 /// Checks that the run in `dir` followed the plan that `loaded` resolves to now. The error lists the differences.
 fn same_plan(dir: &Path, loaded: &LoadedScenario, seed: u64, backend: &str) -> Result<(), ResumeError> {
-    let header = history::read_header(&dir.join(history::FILE_NAME))?;
-    let old: Plan = serde_json::from_value(header.plan)?;
+    let old = history::read_header(&dir.join(history::FILE_NAME))?.plan;
     let mut new = plan::plan(loaded, Some(seed), backend)?;
     new.path.clone_from(&old.path);
-    if new == old {
-        return Ok(());
-    }
-    let changes = differences(&old.to_yaml()?, &new.to_yaml()?);
-    Err(ResumeError::DifferentPlan { changes })
+    plan_changes(&old, &new).map_or(Ok(()), |changes| Err(ResumeError::DifferentPlan { changes }))
 }
 
 fn is_non_empty(dir: &Path) -> bool {

@@ -65,7 +65,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the backend does not support the plan, or its pods are missing or have not opted in.
     pub async fn targets(&self, mut plan: Plan) -> Result<Vec<String>, Error> {
-        plan.default_namespace(&self.namespace);
+        firedrill::plan::default_namespace(&mut plan, &self.namespace);
         preflight::describe_targets(&self.api, &plan).await
     }
 

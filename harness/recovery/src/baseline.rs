@@ -62,9 +62,9 @@ impl Baseline {
             .reduce(f64::min);
         Some(Self {
             success_min: configured.0.or(inherited).unwrap_or_else(|| success.min(SUCCESS_MIN)),
-            p99_max: configured.1.unwrap_or_else(|| default_limit(p99)) + history.facts.latency_margin,
+            p99_max: configured.1.unwrap_or_else(|| default_limit(p99)) + history.latency_margin,
             success,
-            p99: p99 + history.facts.latency_margin,
+            p99: p99 + history.latency_margin,
             operations,
         })
     }
@@ -111,8 +111,7 @@ fn default_limit(steady_p99: Duration) -> Duration {
 /// Returns the strictest success ratio and p99 that the scenario requires in the steady state. The strictest condition counts.
 fn configured(history: &History, system: &str, class: Class, group: &str) -> (Option<f64>, Option<Duration>) {
     let (mut success, mut p99) = (None, None);
-    for text in &history.facts.steady_require {
-        let Ok(expr) = text.parse::<Expr>() else { continue };
+    for expr in &history.plan().steady_state.require {
         let applies = expr.class == class.name()
             && (expr.group() == group || expr.group() == ALL_CLIENTS)
             && expr.system().is_none_or(|name| name == system);

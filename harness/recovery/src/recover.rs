@@ -54,7 +54,7 @@ pub fn rows(history: &History) -> Vec<Row> {
 /// Filters `rows` to one fault, all clients, and the classes that the plan's loads generate, including their deliveries.
 #[must_use]
 pub fn rows_of(history: &History, fault: &str, rows: impl IntoIterator<Item = Row>) -> Vec<Row> {
-    let is_loaded = |class: &str| history.facts.loads.iter().any(|load| load.class == class);
+    let is_loaded = |class: &str| history.plan().loads.iter().any(|load| load.class.name() == class);
     let delivers = is_loaded(Class::Send.name()) || is_loaded(Class::Put.name());
     let is_planned = |row: &Row| is_loaded(row.class) || (delivers && row.class == Class::Deliver.name());
     rows.into_iter()
@@ -119,7 +119,7 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
                 continue;
             }
             let baseline = Baseline::of(history, &system.name, class, &group, &samples);
-            let stable_for = history.facts.stable_for;
+            let stable_for = history.stable_for();
             // A surge can make an episode dense on average. An outage in its quiet parts must still be found.
             let extends = class.info().trigger != Trigger::Connection
                 && episodes.iter().any(|episode| is_dense(&samples, episode, stable_for));

@@ -224,7 +224,7 @@ impl RowBuilder<'_> {
                 && last_outage.is_none_or(|(outage, _)| outage.to.is_some_and(|to| to <= *at))
         };
         self.baseline.is_some()
-            && is_dense(self.samples, episode, self.history.facts.stable_for)
+            && is_dense(self.samples, episode, self.history.stable_for())
             && !self.unevaluated.iter().any(is_unexplained)
     }
 
@@ -556,7 +556,7 @@ impl RowBuilder<'_> {
         let held = |pair: &&[OutageSlice]| {
             pair[0]
                 .to
-                .is_some_and(|to| pair[1].from.since(to) >= self.history.facts.stable_for)
+                .is_some_and(|to| pair[1].from.since(to) >= self.history.stable_for())
         };
         let first = slices.windows(2).find(held).map(|pair| &pair[0]).or(slices.last());
         match first.map(|first| first.to) {
@@ -566,7 +566,7 @@ impl RowBuilder<'_> {
             Some(Some(back)) => second_dip(
                 self.samples,
                 &baseline,
-                WINDOW.min(self.history.facts.stable_for),
+                WINDOW.min(self.history.stable_for()),
                 back,
                 episode.horizon,
             ),
@@ -597,7 +597,7 @@ impl RowBuilder<'_> {
     /// Returns `time_to_recover` for other success ratios. A ratio is unresolved if a window has too few operations to measure
     /// it.
     fn steady_at(&self, episode: &Episode) -> BTreeMap<&'static str, Measurement> {
-        let stable_for = self.history.facts.stable_for;
+        let stable_for = self.history.stable_for();
         let window = self
             .between(episode.effective, episode.effective.plus(stable_for))
             .len();

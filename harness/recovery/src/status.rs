@@ -98,7 +98,8 @@ impl StatusContext<'_> {
     /// by the time since the node's last recorded sample. The delay that a driver declares comes on top.
     fn change_bound(&self, at: &Observed) -> u64 {
         let since_last = self.since_last_sample(at);
-        let planned = self.history.facts.observe_every.map(|every| {
+        let planned = self.history.plan().status_interval.map(|every| {
+            let every = every.get();
             let requested = at.requested.unwrap_or(at.at);
             let (before, response_time) = (requested.minus(every), at.at.since(requested));
             let harness_lag = self.harness_lag.at(at.at).saturating_add(self.harness_lag.at(before));

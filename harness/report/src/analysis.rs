@@ -91,7 +91,7 @@ impl RunAnalysis {
             .iter()
             .filter(|it| it.verdict == Verdict::NotExercised && it.violated > 0);
         let allowed = allowed.filter_map(|finding| finding.reason.as_deref());
-        let simulated = (self.history.facts.backend == "sim").then_some(SIMULATED);
+        let simulated = (self.history.plan().backend == "sim").then_some(SIMULATED);
         let host = self.host_warnings.iter().map(String::as_str);
         simulated.into_iter().chain(host).chain(texts).chain(allowed)
     }
@@ -123,26 +123,22 @@ impl RunAnalysis {
     /// Returns the command that reproduces the run.
     #[must_use]
     pub fn reproduce(&self) -> String {
-        let facts = &self.history.facts;
-        if let Some(command) = self.history.header.plan["command"].as_str() {
-            return command.to_owned();
+        let plan = self.history.plan();
+        if let Some(command) = &plan.command {
+            return command.clone();
         }
-        let path = self.history.header.plan["path"].as_str().filter(|p| !p.is_empty());
-        let quote = |word: &str| {
-            if word.contains(|c: char| c.is_whitespace() || "'\"$`\\&;|<>()*?".contains(c)) {
-                format!("'{}'", word.replace('\'', r"'\''"))
-            } else {
-                word.to_owned()
-            }
-        };
-        let scenario = quote(path.unwrap_or(&facts.scenario));
-        let system = self.history.header.plan["on_system"].as_str();
-        let system = system.map(|it| format!(" --system {}", quote(it))).unwrap_or_default();
-        let profile = self.history.header.plan["profile"].as_str();
-        let profile = profile.map(|name| format!(" --profile {name}")).unwrap_or_default();
+        let quote = |word: &str| shlex::try_quote(word).map_or_else(|_| word.to_owned(), String::from);
+        let scenario = quote(if plan.path.is_empty() {
+            &plan.scenario
+        } else {
+            &plan.path
+        });
+        let option = |name, value: &Option<String>| value.as_ref().map(|it| format!(" --{name} {}", quote(it)));
+        let profile = option("profile", &plan.profile).unwrap_or_default();
+        let system = option("system", &plan.on_system).unwrap_or_default();
         format!(
             "firedrill run {scenario}{profile}{system} --seed {} --backend {}",
-            facts.seed, facts.backend
+            plan.seed, plan.backend
         )
     }
 }
@@ -165,15 +161,11 @@ pub fn analyze_events(header: Header, events: Vec<Event>, torn: Option<&str>) ->
 /// Like [`analyze_events`], for a history that is already indexed.
 #[must_use]
 pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis {
-    let wanted = history.facts.checks.clone();
+    let wanted = &history.plan().expect.checks;
     let checkers: Vec<_> = check::all()
         .iter()
         .copied()
-        .filter(|p| {
-            wanted
-                .as_ref()
-                .is_none_or(|names| names.iter().any(|n| n == p.name()) || is_mandatory(p.name()))
-        })
+        .filter(|checker| wanted.includes(checker.name()) || is_mandatory(checker.name()))
         .collect();
     let (mut findings, mut recovery) = evaluate(&history, &checkers);
     let driver_failed = driver_failure(&history).is_some();
@@ -268,7 +260,7 @@ fn is_mandatory(check_name: &str) -> bool {
 /// Returns the checkers that the scenario lists, or that the recording program had, and that this program lacks.
 fn missing_checkers(history: &History) -> BTreeSet<&str> {
     let registered = check::registered_names();
-    let listed = history.facts.checks.iter().flatten();
+    let listed = history.plan().expect.checks.listed().iter();
     listed
         .chain(&history.header.registered_checks)
         .map(String::as_str)
@@ -321,7 +313,16 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
             Verdict::Unknown => {
                 failures.push((Exit::Inconclusive, format!("check {name} is inconclusive: {reason}")));
             }
-            Verdict::NotExercised if analysis.history.facts.checks.iter().flatten().any(|it| it == name) => {
+            Verdict::NotExercised
+                if analysis
+                    .history
+                    .plan()
+                    .expect
+                    .checks
+                    .listed()
+                    .iter()
+                    .any(|it| it == name) =>
+            {
                 failures.push((
                     Exit::Inconclusive,
                     format!("check {name} was requested but not exercised: {reason}"),

@@ -43,7 +43,7 @@ pub struct BudgetResult {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub why: String,
     #[serde(skip)]
-    unit: Option<Unit>,
+    unit: Unit,
 }
 
 impl BudgetResult {
@@ -51,8 +51,8 @@ impl BudgetResult {
     #[must_use]
     pub fn format_actual(&self) -> String {
         match (self.unit, self.actual.value()) {
-            (Some(Unit::Ratio), Some(ratio)) => format!("{:.3} %", ratio * 100.0),
-            (Some(Unit::Count), Some(count)) => format!("{count}"),
+            (Unit::Ratio, Some(ratio)) => format!("{:.3} %", ratio * 100.0),
+            (Unit::Count, Some(count)) => format!("{count}"),
             _ => self.actual.with_bound(),
         }
     }
@@ -60,26 +60,14 @@ impl BudgetResult {
 
 /// Evaluates every budget in the plan.
 pub(crate) fn evaluate_budgets(history: &History, recovery: &BTreeMap<String, SystemRecovery>) -> Vec<BudgetResult> {
-    let facts = &history.facts;
-    let admin_operations = match facts.operation_budgets.is_empty() {
+    let expect = &history.plan().expect;
+    let admin_operations = match expect.operations.is_empty() {
         true => Vec::new(),
         false => operations(history),
     };
-    facts
-        .recovery_budgets
-        .iter()
-        .chain(&facts.slo_budgets)
-        .chain(&facts.operation_budgets)
-        .map(|text| match text.parse::<Expr>() {
-            Ok(expr) => evaluate_budget(history, recovery, &admin_operations, &expr),
-            Err(error) => BudgetResult {
-                expr: text.clone(),
-                actual: Measurement::Unresolved,
-                verdict: BudgetVerdict::Unknown,
-                why: error.to_string(),
-                unit: None,
-            },
-        })
+    let budgets = expect.recovery.iter().chain(&expect.slo).chain(&expect.operations);
+    budgets
+        .map(|expr| evaluate_budget(history, recovery, &admin_operations, expr))
         .collect()
 }
 
@@ -142,7 +130,7 @@ fn evaluate_budget(
         actual,
         verdict,
         why,
-        unit: Some(expr.metric.unit),
+        unit: expr.metric.unit,
     }
 }
 
@@ -199,7 +187,7 @@ fn outlasts_run(history: &History, expr: &Expr) -> bool {
     };
     // A return to the baseline is confirmed only after `settle.stable_for`, so one in the last window goes unseen.
     let unconfirmed = match expr.metric.name {
-        "time_to_recover" | "time_to_recover_after_heal" | "time_to_full_recovery" => history.facts.stable_for,
+        "time_to_recover" | "time_to_recover_after_heal" | "time_to_full_recovery" => history.stable_for(),
         _ => Duration::ZERO,
     };
     let observed_until = history.load_end().minus(unconfirmed);

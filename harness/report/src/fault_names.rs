@@ -54,7 +54,7 @@ fn node_targets(fault: &FaultWindow) -> Option<String> {
 
 /// Returns the parameters of the fault's step, or null for a fault that was injected through the API.
 fn parameters<'a>(history: &'a History, fault: &FaultWindow) -> &'a Value {
-    let mut steps = history.header.plan["steps"].as_array().into_iter().flatten();
-    let step = steps.find(|step| step["id"] == fault.id.as_str());
-    step.map_or(&Value::Null, |step| &step["fault"][fault.kind.as_str()])
+    let mut steps = history.plan().steps.iter();
+    let step = steps.find(|step| step.id == fault.id);
+    step.map_or(&Value::Null, |step| &step.fault[fault.kind.as_str()])
 }

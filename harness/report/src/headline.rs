@@ -125,9 +125,9 @@ pub(crate) fn full_recovery(analysis: &RunAnalysis) -> Vec<String> {
 /// Returns whether `class` is under load, unlike the logins and other operations that only accompany it.
 pub(crate) fn is_main_class(history: &History, class: &str) -> bool {
     // In a load that consists mostly of another class, its own operations are too few to measure.
-    let mut loads = history.facts.loads.iter();
+    let mut loads = history.plan().loads.iter();
     matches!(class, "send" | "deliver" | "put" | "request")
-        || loads.any(|load| load.class == class && load.measured_class() == class)
+        || loads.any(|load| load.class.name() == class && load.measured_class() == load.class)
 }
 
 /// Returns whether `row` covers all clients and a main class, and is not a single burst of a flap.

@@ -235,20 +235,20 @@ impl Overload {
 
     /// Evaluates the budgets with baselines that allow for the host's delay of a single operation.
     fn relaxed_budgets(&self, history: &mut History) -> Vec<BudgetResult> {
-        history.facts.latency_margin = Duration::try_from_secs_f64(self.delay_ms(0.0) / 1e3).unwrap_or_default();
+        history.latency_margin = Duration::try_from_secs_f64(self.delay_ms(0.0) / 1e3).unwrap_or_default();
         let systems = history.systems.iter();
         let recovery: BTreeMap<String, SystemRecovery> = systems
             .map(|(name, it)| (name.clone(), analyze_recovery(history, it)))
             .collect();
         let budgets = evaluate_budgets(history, &recovery);
-        history.facts.latency_margin = Duration::ZERO;
+        history.latency_margin = Duration::ZERO;
         budgets
     }
 }
 
 /// Makes the budgets inconclusive that are exceeded by less than the generator lagged, if it lagged beyond its limit.
 pub(crate) fn excuse_lag(history: &History, load: &LoadSummary, budgets: &mut [BudgetResult]) {
-    let limit = history.facts.lag_p99_ms_max;
+    let limit = millis(history.plan().validity.lag_p99.get());
     for (_, expr, budget) in exceeded(budgets).filter(|_| load.lag_p99_ms > limit) {
         // Late operations arrive in a burst, which the system may rightly refuse.
         let late = load_operations(history).map(|it| f64::from(millis(it.sent.since(it.intended)) > limit));

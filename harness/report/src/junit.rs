@@ -21,8 +21,8 @@ impl Output for Junit {
     }
 
     fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-        let facts = &analysis.history.facts;
-        let mut suite = TestSuite::new(format!("{} seed {}", facts.scenario, facts.seed));
+        let plan = analysis.history.plan();
+        let mut suite = TestSuite::new(format!("{} seed {}", plan.scenario, plan.seed));
         suite.set_time(duration(analysis));
         suite.add_test_case(run_case(analysis));
         for finding in &analysis.findings {
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn independent_parser_reads_all_cases_and_failures() {
         let mut script = Script::default();
-        script.plan["expect"]["recovery"] = json!(["send.time_to_recover < 5s"]);
+        script.plan.expect.recovery = firedrill_core::history::synthetic::exprs(&["send.time_to_recover < 5s"]);
         let mut analysis = analyze_events(script.header(), script.events(), None);
         analysis.findings[0].verdict = Verdict::Fail;
         analysis.findings[0].counterexample = Some(RAW.to_owned());

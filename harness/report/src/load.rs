@@ -17,9 +17,9 @@ pub struct LoadSummary {
     pub shed: u64,
     /// The generator's p99 lag, in milliseconds.
     pub lag_p99_ms: f64,
-    /// The average number of processors used by the harness process under load. `None` in old histories.
+    /// The average number of processors used by the harness process under load. `None` if the OS does not report it.
     pub processors: Option<f64>,
-    /// The average number of idle processors on the host meanwhile. `None` in old histories.
+    /// The average number of idle processors on the host meanwhile. `None` if the OS does not report it.
     pub idle_processors: Option<f64>,
 }
 

@@ -41,7 +41,7 @@ fn two_operations_with_budgets(budgets: &[&str]) -> RunAnalysis {
         entered("2-roll", 8000, "stop n1"),
     ]);
     let mut header = script.header();
-    header.plan["expect"]["operations"] = budgets.into();
+    header.plan.expect.operations = firedrill_core::history::synthetic::exprs(budgets);
     analyze_events(header, events, None)
 }
 

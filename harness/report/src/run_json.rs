@@ -148,15 +148,15 @@ fn ms(at: Option<Nanos>) -> Option<f64> {
 /// Builds run.json from an analysis.
 #[must_use]
 pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
-    let facts = &analysis.history.facts;
+    let plan = analysis.history.plan();
     RunDocument {
         schema: SCHEMA,
-        scenario: &facts.scenario,
-        description: &facts.description,
-        seed: facts.seed,
-        backend: &facts.backend,
+        scenario: &plan.scenario,
+        description: &plan.description,
+        seed: plan.seed,
+        backend: &plan.backend,
         started: &analysis.history.header.started,
-        run_id: analysis.history.header.run_label(),
+        run_id: &analysis.history.header.run_id,
         trace_id: format!("{:032x}", analysis.history.trace_ids.trace),
         duration_ms: ms(Some(analysis.history.ended)).unwrap_or_default(),
         verdict: analysis.verdict().as_str(),

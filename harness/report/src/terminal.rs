@@ -85,7 +85,7 @@ pub fn summary(analysis: &RunAnalysis, colour: bool) -> String {
 }
 
 fn headline(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::Result {
-    let facts = &analysis.history.facts;
+    let plan = analysis.history.plan();
     let exit = analysis.exit();
     let banner = match exit {
         Exit::Pass => "✔ PASS",
@@ -101,19 +101,14 @@ fn headline(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt:
     writeln!(
         out,
         "{banner}   {}   {}",
-        style.bold(&facts.scenario),
-        style.dim(&format!(
-            "seed {} · {} · exit {}",
-            facts.seed,
-            facts.backend,
-            exit.code()
-        ))
+        style.bold(&plan.scenario),
+        style.dim(&format!("seed {} · {} · exit {}", plan.seed, plan.backend, exit.code()))
     )?;
-    if !facts.description.is_empty() {
+    if !plan.description.is_empty() {
         writeln!(
             out,
             "{}",
-            style.dim(facts.description.lines().next().unwrap_or_default())
+            style.dim(plan.description.lines().next().unwrap_or_default())
         )?;
     }
     for reason in analysis.reasons.iter().take(REASONS_MAX) {

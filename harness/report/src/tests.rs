@@ -31,9 +31,9 @@ fn script() -> Script {
 }
 
 fn with_plan(mut script: Script, pointer: &str, value: Value) -> Script {
-    let (parent, key) = pointer.rsplit_once('/').unwrap();
-    let parent = script.plan.pointer_mut(parent).and_then(Value::as_object_mut).unwrap();
-    parent.insert(key.to_owned(), value);
+    let mut plan = json!(script.plan);
+    *plan.pointer_mut(pointer).expect(pointer) = value;
+    script.plan = serde_json::from_value(plan).expect(pointer);
     script
 }
 
@@ -288,7 +288,7 @@ fn errors_within_baseline_need_no_recovery() {
         ..script()
     };
     let baseline = json!(["send.success >= 95%", "send.p99 < 50ms"]);
-    let hiccup = with_plan(hiccup, "/steady/require", baseline);
+    let hiccup = with_plan(hiccup, "/steady_state/require", baseline);
     let verdict = budget_without(hiccup, "send.time_to_recover_after_heal < 1s", |_| false);
     assert_eq!(verdict, BudgetVerdict::Pass);
 }
@@ -581,7 +581,7 @@ fn reports_generator_shedding() {
             op.outcome = Outcome::Shed;
         }
     }
-    let limit = with_plan(script(), "/limits", json!({"shed_ratio": 0.000_001}));
+    let limit = with_plan(script(), "/validity/shed_percent", json!(0.0001));
     let shedding = analyze_events(limit.header(), shedding, None);
     assert!(shedding.load.shed > 0);
     assert_reason(&shedding, "shed");
@@ -601,7 +601,7 @@ fn too_little_traffic_is_inconclusive() {
 
 #[test]
 fn requested_check_must_be_exercised() {
-    let analysis = expecting("promises", &["bad-resume", "lost-acked"]);
+    let analysis = expecting("checks", &["bad-resume", "lost-acked"]);
     assert_eq!(
         analysis.exit(),
         Exit::Inconclusive,
@@ -895,7 +895,7 @@ fn data_loss_counts_writes_and_is_never_zero_when_unchecked() {
     assert!(summary(&lossy, false).contains("writes lost  6 of "));
     events.retain(|event| !matches!(event, Event::Read(_)));
     let unread = analyze_events(script().header(), events, None);
-    let disabled = expecting("promises", &["phantom"]);
+    let disabled = expecting("checks", &["phantom"]);
     for analysis in [unread, disabled] {
         assert!(summary(&analysis, false).contains("data loss was not checked"));
         assert!(output(&analysis, "report.html").contains("data loss was not checked"));
@@ -928,7 +928,7 @@ fn checker_that_this_program_lacks_is_inconclusive() {
     let mut header = script().header();
     header.registered_checks.push("my-check".to_owned());
     let recorded = crate::analyze_events(header, script().events(), None);
-    let listed = expecting("promises", &["phantom", "my-check"]);
+    let listed = expecting("checks", &["phantom", "my-check"]);
     for analysis in [recorded, listed] {
         assert_eq!(analysis.exit(), Exit::Inconclusive);
         assert!(analysis.reasons[0].starts_with("check my-check is not part of this program"));

@@ -89,7 +89,7 @@ pub(crate) fn unexplained_outage(history: &History, recovery: &BTreeMap<String, 
 
 /// Describes the generator's lag if it is beyond its limit. The bounds include it, so by itself it voids nothing.
 pub(crate) fn excessive_lag(history: &History, load: &LoadSummary) -> Option<String> {
-    let (lag, limit) = (load.lag_p99_ms, history.facts.lag_p99_ms_max);
+    let (lag, limit) = (load.lag_p99_ms, millis(history.plan().validity.lag_p99.get()));
     (lag > limit).then(|| {
         format!(
             "the generator lagged by {lag:.1} ms at p99, above the {limit} ms of `validity.lag_p99`, which widens the \
@@ -99,14 +99,14 @@ pub(crate) fn excessive_lag(history: &History, load: &LoadSummary) -> Option<Str
 }
 
 fn check_shedding(history: &History, load: &LoadSummary, problems: &mut Vec<String>) {
-    let facts = &history.facts;
+    let shed_max = history.plan().validity.shed_percent / 100.0;
     #[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
     let shed = load.shed as f64 / load.offered.max(1) as f64;
-    if shed > facts.shed_ratio_max {
+    if shed > shed_max {
         problems.push(format!(
             "the generator shed {:.2} % of the operations, the limit is {:.2} %",
             shed * 100.0,
-            facts.shed_ratio_max * 100.0
+            shed_max * 100.0
         ));
     }
 }
@@ -143,8 +143,8 @@ fn check_harness(history: &History, problems: &mut Vec<String>) {
 }
 
 fn check_traffic(history: &History, problems: &mut Vec<String>) {
-    for load in &history.facts.loads {
-        let classes = [load.class.as_str(), load.measured_class()];
+    for load in &history.plan().loads {
+        let classes = [load.class, load.measured_class()];
         for phase in [Phase::Steady, Phase::Disturb] {
             let Some((from, to)) = history.phases.window(phase, history.ended) else {
                 continue;
@@ -153,20 +153,17 @@ fn check_traffic(history: &History, problems: &mut Vec<String>) {
             if from == to || (phase == Phase::Disturb && history.faults.is_empty()) {
                 continue;
             }
-            let systems = history
-                .systems
-                .values()
-                .filter(|s| load.system.is_empty() || s.name == load.system);
+            let systems = history.systems.values().filter(|s| s.name == load.system);
             let offered = systems
                 .flat_map(|s| &s.operations)
-                .filter(|o| classes.contains(&o.class.name()) && o.intended >= from && o.intended < to)
+                .filter(|o| classes.contains(&o.class) && o.intended >= from && o.intended < to)
                 .count() as u64;
-            if offered < history.facts.phase_operations_min {
+            if offered < history.plan().validity.min_operations.into() {
                 problems.push(format!(
                     "too little traffic: {offered} operations ({}) in the {} phase, at least {} are needed",
-                    load.class,
+                    load.class.name(),
                     if phase == Phase::Steady { "steady" } else { "disturbed" },
-                    history.facts.phase_operations_min
+                    history.plan().validity.min_operations
                 ));
             }
         }
@@ -245,7 +242,7 @@ fn can_affect(history: &History, from: &str, to: &str) -> bool {
 /// Reports outages that began before any fault took effect, or long after the last one ended. Outages shortly after a
 /// heal are expected, because of reconnect and retry storms.
 fn check_unexplained_outages(history: &History, system: &str, recovered: &SystemRecovery, problems: &mut Vec<String>) {
-    let after = history.facts.stable_for * AFTERMATH_HOLDS;
+    let after = history.stable_for() * AFTERMATH_HOLDS;
     let mut faults: Vec<(Nanos, Nanos)> = history
         .faults
         .iter()
@@ -295,12 +292,8 @@ fn check_unexplained_outages(history: &History, system: &str, recovered: &System
 /// Reports classes that did not return to their baseline, or had too little traffic to show that they did.
 fn check_recovered(history: &History, system: &str, recovered: &SystemRecovery, problems: &mut Vec<String>) {
     let planned = |class: &str| {
-        let mut loads = history
-            .facts
-            .loads
-            .iter()
-            .filter(|l| l.system.is_empty() || l.system == system);
-        loads.any(|l| match l.measured_class() {
+        let mut loads = history.plan().loads.iter().filter(|l| l.system == system);
+        loads.any(|l| match l.measured_class().name() {
             "send" => class == Class::Send.name() || class == Class::Deliver.name(),
             own => own == class,
         })

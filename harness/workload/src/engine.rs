@@ -453,7 +453,7 @@ mod tests {
 
     fn engine() -> (Arc<Engine>, Intent, AttemptPolicy) {
         let clock = RunClock::start_virtual();
-        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
+        let recorder = Recorder::in_memory(Header::default());
         let engine = Engine::new("main", 1, recorder, clock, RngStreams::new(1));
         let intent = Intent {
             id: 1,

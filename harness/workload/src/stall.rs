@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn thread_exits_on_drop() {
-        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
+        let recorder = Recorder::in_memory(Header::default());
         let watch = StallWatch::start(recorder, RunClock::start()).expect("a thread");
         let stopped = Arc::clone(&watch.stop);
         drop(watch);

@@ -62,7 +62,7 @@ impl Rig {
         for node in &system.topology().nodes {
             backend.start(&system.node_spec(&node.name)?).await?;
         }
-        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
+        let recorder = Recorder::in_memory(Header::default());
         let engine = Engine::new(EngineParts {
             backend: Arc::clone(&backend),
             system: Arc::clone(&system),

@@ -108,7 +108,7 @@ impl Checker for BlastRadius {
                 counts.first.get_or_insert((operation.intended, operation.id));
             }
         }
-        let tolerance = history.facts.bystander_loss_percent;
+        let tolerance = u64::from(history.plan().expect.bystander_loss_percent);
         for ((shard, clients), counts) in bystanders {
             if counts.since.0 < OPERATIONS_MIN {
                 continue;

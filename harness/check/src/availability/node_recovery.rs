@@ -24,13 +24,21 @@ impl Checker for NodeRecovery {
         check_replicas(history, system, tally);
         let results = node_results(history, system);
         let none_serving = results.iter().all(|it| it.state != NodeState::Serving);
-        let ready_over_http = history.facts.ready_over_http.contains(&system.name);
+        let mut planned = history.plan().systems.iter();
+        let ready_over_http = planned.any(|it| it.name == system.name && it.ready_over_http);
         let membership = history.membership_at(&system.name, history.ended);
         let joined = |node: &str| membership.get(node) == Some(&true);
         for node in membership.keys().copied().filter(|node| joined(node)) {
             let judged =
                 |it: &NodeResult<'_>| it.node == node && matches!(it.state, NodeState::Serving | NodeState::Broken);
-            if results.iter().any(judged) || history.facts.standby_nodes.iter().any(|standby| standby == node) {
+            if results.iter().any(judged)
+                || history
+                    .plan()
+                    .expect
+                    .standby_nodes
+                    .iter()
+                    .any(|standby| standby == node)
+            {
                 continue;
             }
             if reports_replica(history, system, node) {
@@ -43,7 +51,13 @@ impl Checker for NodeRecovery {
         }
         for result in results {
             let (node, sent, errors) = (result.node, result.at_end.sent, result.at_end.errors);
-            if history.facts.standby_nodes.iter().any(|standby| standby == node) {
+            if history
+                .plan()
+                .expect
+                .standby_nodes
+                .iter()
+                .any(|standby| standby == node)
+            {
                 continue;
             }
             let before = if joined(node) {
@@ -99,7 +113,7 @@ fn check_replicas(history: &History, system: &SystemView, tally: &mut CheckAccum
             *lags.entry(&sample.node).or_insert(true) &= status.groups.iter().any(|it| it.in_sync == Some(false));
         }
     }
-    lags.retain(|node, lags| *lags && !history.facts.standby_nodes.contains(node));
+    lags.retain(|node, lags| *lags && !history.plan().expect.standby_nodes.contains(node));
     for node in lags.keys() {
         tally.add_assertions(1);
         tally.violated(end, || {

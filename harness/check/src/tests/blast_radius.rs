@@ -163,9 +163,9 @@ fn ten_percent_loss_fails_unless_the_scenario_tolerates_it() {
             }
         }
     }
-    for (tolerance, expected) in [(None, Verdict::Fail), (Some(20), Verdict::Pass)] {
+    for (tolerance, expected) in [(5, Verdict::Fail), (20, Verdict::Pass)] {
         let mut header = script.header();
-        header.plan["expect"]["bystander_loss_percent"] = tolerance.into();
+        header.plan.expect.bystander_loss_percent = tolerance;
         let history = History::new(header, events.clone());
         let found = crate::evaluate(&history, &[&crate::availability::blast_radius::BlastRadius]);
         assert_eq!(found[0].verdict, expected, "{found:?}");

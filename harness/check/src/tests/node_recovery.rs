@@ -3,6 +3,7 @@
 use firedrill_core::history::{
     GroupStatus, HealthCheck, MigrationChange, NodeState, NodeStatus, Observed, build, node_results,
 };
+use firedrill_core::{base::HumanDuration, plan::RecordedPlan};
 
 use super::*;
 
@@ -24,7 +25,7 @@ fn check_with(
     check_faults(
         &faults,
         error,
-        |plan| plan["expect"]["standby_nodes"] = standby.into(),
+        |plan| plan.expect.standby_nodes = standby.iter().map(ToString::to_string).collect(),
         ok,
     )
 }
@@ -32,7 +33,7 @@ fn check_with(
 fn check_faults(
     faults: &[(u64, u64)],
     error: &str,
-    edit_plan: impl Fn(&mut serde_json::Value),
+    edit_plan: impl Fn(&mut RecordedPlan),
     ok: impl Fn(u8, u64) -> Option<bool>,
 ) -> (Verdict, Vec<NodeState>) {
     let (finding, states) = evaluate(faults, error, edit_plan, ok);
@@ -42,7 +43,7 @@ fn check_faults(
 fn evaluate(
     faults: &[(u64, u64)],
     error: &str,
-    edit_plan: impl Fn(&mut serde_json::Value),
+    edit_plan: impl Fn(&mut RecordedPlan),
     ok: impl Fn(u8, u64) -> Option<bool>,
 ) -> (Finding, Vec<NodeState>) {
     evaluate_with(Vec::new(), faults, error, edit_plan, ok)
@@ -52,7 +53,7 @@ fn evaluate_with(
     more_events: Vec<Event>,
     faults: &[(u64, u64)],
     error: &str,
-    edit_plan: impl Fn(&mut serde_json::Value),
+    edit_plan: impl Fn(&mut RecordedPlan),
     ok: impl Fn(u8, u64) -> Option<bool>,
 ) -> (Finding, Vec<NodeState>) {
     let fault = |(from, to): &(u64, u64)| OutageSpec::ms(*from, *to, Effect::Slow(1.0));
@@ -138,7 +139,7 @@ fn added_node_must_serve_or_be_an_up_to_date_standby() {
 #[test]
 fn violation_names_the_settle_timeout_only_if_it_ended_the_load() {
     let names_it = |timeout_ms: u64| {
-        let edit = |plan: &mut serde_json::Value| plan["settle"]["within_ms"] = timeout_ms.into();
+        let edit = |plan: &mut RecordedPlan| plan.settle.timeout = HumanDuration::from_millis(timeout_ms);
         let (finding, _) = evaluate(&[(6000, 8000)], "status 503", edit, |_, ms| Some(ms < 6000));
         assert_eq!(finding.verdict, Verdict::Fail);
         format!("{finding:?}").contains("had not recovered when `settle.timeout`")
@@ -150,7 +151,7 @@ fn violation_names_the_settle_timeout_only_if_it_ended_the_load() {
 fn node_that_exited_is_not_advised_to_settle_longer() {
     let (how, asked_for) = ("signal 9, out of memory".to_owned(), false);
     let exit = build::process(6000, "n2", 7, ProcessChange::Ended { how, asked_for });
-    let edit = |plan: &mut serde_json::Value| plan["settle"]["within_ms"] = 5000.into();
+    let edit = |plan: &mut RecordedPlan| plan.settle.timeout = HumanDuration::from_secs(5);
     let ok = |node, ms| Some(node != 2 || ms < 6000);
     let (finding, _) = evaluate_with(vec![exit], &[(6000, 8000)], "reset", edit, ok);
     let text = finding.counterexample.unwrap();
@@ -178,15 +179,11 @@ fn node_that_is_still_down_at_the_next_fault_is_inconclusive() {
 
 #[test]
 fn node_that_is_ready_over_http_but_never_serves_is_inconclusive() {
-    let verdict = |ready: &str| {
-        let system = serde_json::json!([{ "name": "main", "kind": { "command": { "ready": ready } } }]);
-        let edit = |plan: &mut serde_json::Value| plan["systems"] = system.clone();
+    let verdict = |over_http: bool| {
+        let edit = |plan: &mut RecordedPlan| plan.systems[0].ready_over_http = over_http;
         check_faults(&[(6000, 8000)], "connection lost", edit, |node, _| Some(node != 2)).0
     };
-    assert_eq!(
-        [verdict("http:/healthz"), verdict("tcp:client")],
-        [Verdict::Unknown, Verdict::Pass]
-    );
+    assert_eq!([verdict(true), verdict(false)], [Verdict::Unknown, Verdict::Pass]);
 }
 
 #[test]

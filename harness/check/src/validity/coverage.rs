@@ -25,7 +25,7 @@ impl Checker for Coverage {
         }
         // A step that never started has no known system, so report it under the first one.
         let first = history.systems.keys().next() == Some(&system.name);
-        for step in history.facts.steps.iter().filter(|_| first) {
+        for step in history.plan().steps.iter().map(|step| &step.id).filter(|_| first) {
             if !history
                 .faults
                 .iter()

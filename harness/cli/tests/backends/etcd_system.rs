@@ -58,7 +58,7 @@ impl Fixture {
             let spec = system.node_spec(&node.name).expect("a node");
             backend.start(&spec).await.expect("it starts");
         }
-        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
+        let recorder = Recorder::in_memory(Header::default());
         let engine = Engine::new(EngineParts {
             backend: Arc::clone(&backend) as Arc<dyn Backend>,
             system: Arc::clone(&system),

@@ -21,6 +21,11 @@ use firedrill::{
     },
     workload::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec},
 };
+use firedrill_core::{
+    base::HumanDuration,
+    history::synthetic::exprs,
+    plan::{RecordedPlan, RecordedSystem, Settle, SteadyState},
+};
 use rand::Rng as _;
 
 /// Outages per run. The gaps between them exceed `stable_for`, so each is measured separately.
@@ -178,16 +183,25 @@ fn scripted_run(number: u64) -> (ScriptedRun, Vec<Duration>) {
         warm_up: Duration::from_secs(1),
         steady: STEADY,
         settle: ms(2 * HOLD_MS + 500),
-        plan: serde_json::json!({
-            "scenario": "calibration",
-            "systems": [{"name": "main", "kind": {"scripted": {}}}],
-            "settle": {"hold_ms": HOLD_MS},
-            "observe_ms": u64::try_from(POLL_INTERVAL.as_millis()).unwrap(),
-            "steady": {"require": [
-                format!("{}.success >= 99.9%", class.name()),
-                format!("{}.p99 < {SLOW_MS}ms", class.name()),
-            ]},
-        }),
+        plan: RecordedPlan {
+            scenario: "calibration".to_owned(),
+            systems: vec![RecordedSystem::new("main", "scripted")],
+            settle: Settle {
+                stable_for: HumanDuration::from_millis(HOLD_MS),
+                ..Settle::default()
+            },
+            status_interval: Some(HumanDuration::from_millis(
+                POLL_INTERVAL.as_millis().try_into().unwrap(),
+            )),
+            steady_state: SteadyState {
+                require: exprs(&[
+                    &format!("{}.success >= 99.9%", class.name()),
+                    &format!("{}.p99 < {SLOW_MS}ms", class.name()),
+                ]),
+                ..SteadyState::default()
+            },
+            ..RecordedPlan::default()
+        },
         stalls,
     };
     (scripted_run, stalled)

@@ -336,7 +336,7 @@ impl Rig {
             change: Mutex::new(None),
             tool_failures: Mutex::new(usize::MAX),
         });
-        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
+        let recorder = Recorder::in_memory(Header::default());
         let engine = Engine::new(EngineParts {
             backend: Arc::clone(&backend) as Arc<dyn Backend>,
             system: Arc::clone(&system) as Arc<dyn System>,

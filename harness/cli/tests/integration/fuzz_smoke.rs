@@ -50,12 +50,8 @@ fn history() {
 
 /// Returns a serialized history with one event of each type.
 fn lines() -> Vec<u8> {
-    let plan = serde_json::json!({
-                "scenario": "corpus", "seed": 7, "backend": "process",
-                "systems": [{"name": "main", "kind": {"messaging": {}}}],
-                "steady": {"require": ["send.success >= 99.9%", "send.p99 < 50ms"]},
-                "expect": {"recovery": ["send.steady < 5s"], "promises": "all"},
-    });
+    let mut plan = firedrill::history::synthetic::Script::default().plan;
+    plan.expect.recovery = firedrill::history::synthetic::exprs(&["send.time_to_recover < 5s"]);
     let header = Header {
         started: "2030-01-01T00:00:00Z".to_owned(),
         versions: BTreeMap::from([("firedrill".to_owned(), "0.1.0".to_owned())]),

@@ -281,7 +281,7 @@ fn parse_metric(cursor: &mut Cursor<'_>, class: &str) -> Result<&'static MetricD
     let at = cursor.at;
     let name = cursor.take_while(is_word);
     let fits = |metric: &MetricDef| (metric.scope == Scope::Operation) == (class == OPERATION);
-    match metric_named(super::v1_names::metric(name)) {
+    match metric_named(name) {
         Some(metric) if fits(metric) => Ok(metric),
         Some(_) if class != OPERATION => Err(cursor.error(
             at,

@@ -25,7 +25,6 @@ mod sync_time;
 mod task;
 mod template;
 mod text_value;
-pub mod v1_names;
 pub mod virtual_time;
 
 #[doc(hidden)]

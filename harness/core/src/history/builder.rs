@@ -3,11 +3,12 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use super::{
-    Event, FaultEvent, HarnessEvent, Header, History, HostSample, Item, MigrationEvent, PhaseEvent, Phases, RunFacts,
-    SystemView, TraceIds, fault_windows,
+    Event, FaultEvent, HarnessEvent, Header, History, HostSample, Item, MigrationEvent, PhaseEvent, Phases, SystemView,
+    TraceIds, fault_windows,
     interner::{Interner, Record},
     migrations,
 };
@@ -117,12 +118,9 @@ impl HistoryBuilder {
     /// Builds the indexes, in O(n log n) time.
     #[must_use]
     pub fn build(mut self, header: Header) -> History {
-        let facts = RunFacts::from_plan(&header.plan);
-        for (name, kind) in &facts.systems {
-            self.system(name).view.kind.clone_from(kind);
-        }
-        for (name, guarantee) in &facts.guarantees {
-            self.system(name).view.guarantee = Some(*guarantee);
+        for planned in &header.plan.systems {
+            let view = &mut self.system(&planned.name).view;
+            (view.kind, view.guarantee) = (planned.kind.clone(), planned.guarantee);
         }
         self.faults.sort_by_key(|e| e.at);
         self.migrations.sort_by_key(|e| e.at);
@@ -135,7 +133,7 @@ impl HistoryBuilder {
         History {
             trace_ids: TraceIds::of(&header),
             header,
-            facts,
+            latency_margin: Duration::ZERO,
             phases: Phases::new(&self.phases),
             faults: fault_windows(&self.faults),
             migrations: migrations(&self.migrations),

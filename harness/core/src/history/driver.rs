@@ -10,24 +10,6 @@ use crate::base::Nanos;
 /// The user and session number of a driver's consumer, which is the recipient of every put.
 pub const CONSUMER: u64 = u32::MAX as u64;
 
-/// What the system guarantees beyond keeping every acknowledged write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Guarantee {
-    /// No item is stored or delivered twice.
-    pub exactly_once: bool,
-    /// An item acknowledged before another was sent to the same log is seen first.
-    pub ordered: bool,
-}
-
-impl Guarantee {
-    /// The default: it excuses nothing.
-    pub const STRICTEST: Self = Self {
-        exactly_once: true,
-        ordered: true,
-    };
-}
-
 /// The longest round trip of a ping to the driver in one interval.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DriverDelay {

@@ -14,51 +14,58 @@ use super::{
     Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, HostSample, MigrationEvent, Placement,
     open_enum::{self, OpenEnum},
 };
-use crate::base::{Class, Nanos};
+use crate::{
+    base::{Class, Nanos},
+    plan::RecordedPlan,
+};
 
 /// The format version that this build writes.
 pub const FORMAT: &str = "firedrill.history/v2";
 
 /// The first record of a history. It holds the context needed to analyze the events.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Header {
     /// [`FORMAT`].
     pub format: String,
-    /// The resolved `plan::Plan` as JSON. It is untyped so that this module does not depend on the plan.
-    pub plan: serde_json::Value,
+    /// The plan.
+    #[serde(deserialize_with = "complete_plan")]
+    pub plan: RecordedPlan,
     /// Wall-clock time of the origin, RFC 3339.
     pub started: String,
     /// Versions of the harness and its platform.
     pub versions: BTreeMap<String, String>,
     /// The checkers that extensions registered in the recording program. A program that lacks one cannot pass the run.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub registered_checks: Vec<String>,
-    /// Identifies the run in telemetry. Empty in old histories; see [`Header::run_label`].
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    /// Identifies the run in telemetry.
     pub run_id: String,
     /// The W3C `traceparent` of the span that started the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traceparent: Option<String>,
 }
 
+fn complete_plan<'de, D: Deserializer<'de>>(deserializer: D) -> Result<RecordedPlan, D::Error> {
+    let plan = RecordedPlan::parse(&Deserialize::deserialize(deserializer)?);
+    plan.map_err(|error| serde::de::Error::custom(format!("invalid plan: {error}")))
+}
+
+impl Default for Header {
+    fn default() -> Self {
+        Self::new(RecordedPlan::default())
+    }
+}
+
 impl Header {
     /// Creates a header in the current format, with only a plan.
     #[must_use]
-    pub fn new(plan: serde_json::Value) -> Self {
+    pub fn new(plan: RecordedPlan) -> Self {
         Self {
             format: FORMAT.to_owned(),
             plan,
-            ..Self::default()
-        }
-    }
-
-    /// Returns the run's id, or its start time if it has none.
-    #[must_use]
-    pub fn run_label(&self) -> &str {
-        if self.run_id.is_empty() {
-            &self.started
-        } else {
-            &self.run_id
+            started: String::new(),
+            versions: BTreeMap::new(),
+            registered_checks: Vec::new(),
+            run_id: String::new(),
+            traceparent: None,
         }
     }
 }

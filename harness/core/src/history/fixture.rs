@@ -11,7 +11,10 @@ use super::{
     build,
     synthetic::{Effect, OutageSpec, Script},
 };
-use crate::base::Nanos;
+use crate::{
+    base::Nanos,
+    plan::{RecordedPlan, RecordedSystem},
+};
 
 /// Devices per user.
 pub const DEVICES: u32 = 2;
@@ -167,7 +170,10 @@ impl Fixture {
 }
 
 pub fn header() -> Header {
-    Header::new(serde_json::json!({ "systems": [{ "name": "main", "kind": "broker" }] }))
+    Header::new(RecordedPlan {
+        systems: vec![RecordedSystem::new("main", "broker")],
+        ..RecordedPlan::default()
+    })
 }
 
 /// Returns a short run with outages that cause unknown outcomes, retries and a backlog.

@@ -1,8 +1,7 @@
 //! The history: an append-only log of everything that happened in a run, on one clock.
 //!
 //! Recovery metrics and checks are pure functions of the history, so a run directory can be analyzed again on its own.
-//! A [`Recorder`] writes events during a run, and [`read`] loads them afterwards. [`History`] is the indexed form, and
-//! [`RunFacts`] holds the parts of the plan that analysis needs.
+//! A [`Recorder`] writes events during a run, and [`read`] loads them afterwards. [`History`] is the indexed form.
 //!
 //! An extension adds its own events with [`register_payload!`], and interprets them with a [`HistoryExtension`].
 
@@ -15,7 +14,6 @@ mod deliveries;
 mod driver;
 mod event;
 mod extension;
-mod facts;
 mod fault_effects;
 mod fields;
 #[cfg(any(test, feature = "testing"))]
@@ -48,16 +46,18 @@ mod view;
 mod windows;
 mod writer;
 
-pub use crate::base::{Class, ClassInfo, Trigger};
+pub use crate::{
+    base::{Class, ClassInfo, Trigger},
+    plan::Guarantee,
+};
 pub use builder::{HistoryBuilder, IN_MEMORY_VARIABLE};
 pub use custom::{
     ClientRead, Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, Payload, PayloadType,
 };
 pub use deliveries::{Deliveries, Delivery};
-pub use driver::{CONSUMER, ConsumerDrained, DriverDelay, Guarantee};
+pub use driver::{CONSUMER, ConsumerDrained, DriverDelay};
 pub use event::*;
 pub use extension::{HistoryExtension, RegisteredExtension, is_application_error};
-pub use facts::{HOLD, LAG_P99_MS_MAX, LoadFacts, PHASE_OPERATIONS_MIN, RunFacts, SHED_RATIO_MAX};
 pub use fault_effects::{DiskPowerLoss, DiskRecovery, NodeUnreachable, Unreachable};
 pub use host::HostSample;
 pub use items::{CommitStatus, Item, Items, LogicalOp};

@@ -118,7 +118,7 @@ fn still_down_at(history: &History, system: &SystemView, requests: &[Request<'_>
         let heal = heals
             .into_iter()
             .max()
-            .filter(|at| at.plus(history.facts.stable_for) <= start)?;
+            .filter(|at| at.plus(history.stable_for()) <= start)?;
         // Requests in flight when the fault begins may fail because of it.
         let sent_before = |at| requests.partition_point(|it| it.sent < at);
         let before = requests[sent_before(heal)..sent_before(start)].iter().rev();
@@ -164,7 +164,7 @@ impl Windows {
         // Failures before a node's first success are its start-up, not its normal error rate.
         let baseline = baseline.skip_while(|it| it.error.is_some());
         let healed = &requests[requests.partition_point(|it| it.sent < self.last_heal)..];
-        let from = healed.partition_point(|it| it.sent.plus(history.facts.stable_for) < self.load_end);
+        let from = healed.partition_point(|it| it.sent.plus(history.stable_for()) < self.load_end);
         // At a low rate the window reaches further back.
         let from = from.min(healed.len().saturating_sub(FAILURES_MIN));
         (RequestCounts::of(baseline), &healed[from..])
@@ -182,8 +182,7 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
         let selected = windows.as_ref().map(|windows| windows.select(history, &requests));
         let (baseline, last) = selected.unwrap_or_default();
         let at_end = RequestCounts::of(last);
-        let down =
-            baseline.error_rate() <= CLEAN_RATE_MAX && time_down(last) > history.facts.stable_for.mul_f64(TOLERANCE);
+        let down = baseline.error_rate() <= CLEAN_RATE_MAX && time_down(last) > history.stable_for().mul_f64(TOLERANCE);
         let state = match (baseline.any_ok(), at_end.worse_than(baseline) || down) {
             _ if selected.is_none() => NodeState::NotChecked,
             (_, false) if at_end.any_ok() => NodeState::Serving,

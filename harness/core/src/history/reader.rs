@@ -238,20 +238,16 @@ fn stream<T: Send>(
     })
 }
 
-/// Also returns whether the history ends with a closing record. Those of earlier builds have none.
-fn parse_header(line: &[u8]) -> Result<(Header, bool), FormatError> {
+fn parse_header(line: &[u8]) -> Result<Header, FormatError> {
     #[derive(serde::Deserialize)]
     struct Version {
         format: String,
-        #[serde(default)]
-        closing_record: bool,
     }
     let version: Version = serde_json::from_slice(line).map_err(FormatError::Header)?;
     if version.format != FORMAT {
         return Err(FormatError::Version(version.format));
     }
-    let header = serde_json::from_slice(line).map_err(FormatError::Header)?;
-    Ok((header, version.closing_record))
+    serde_json::from_slice(line).map_err(FormatError::Header)
 }
 
 enum Line {
@@ -267,8 +263,8 @@ struct Lines<R: io::Read> {
     /// The number of complete records read.
     number: u64,
     line: Vec<u8>,
-    /// The hash of the events so far, if a closing record is due.
-    digest: Option<Box<Xxh3>>,
+    /// The hash of the events so far.
+    digest: Box<Xxh3>,
 }
 
 type Decoded<R> = zstd::stream::read::Decoder<'static, BufReader<R>>;
@@ -282,7 +278,7 @@ impl<R: io::Read> Lines<Decoded<R>> {
             bytes_read: 0,
             number: 0,
             line: Vec::new(),
-            digest: None,
+            digest: Box::default(),
         })
     }
 }
@@ -290,11 +286,7 @@ impl<R: io::Read> Lines<Decoded<R>> {
 impl<R: io::Read> Lines<R> {
     fn header(&mut self) -> Result<Header, FormatError> {
         match self.next()? {
-            Line::Complete => {
-                let (header, has_closing_record) = parse_header(&self.line)?;
-                self.digest = has_closing_record.then(Box::default);
-                Ok(header)
-            }
+            Line::Complete => parse_header(&self.line),
             Line::End => Err(FormatError::Empty),
             Line::Torn(reason) => Err(FormatError::TornHeader(reason)),
         }
@@ -329,19 +321,16 @@ impl<R: io::Read> Lines<R> {
     /// Like [`Lines::next`], but verifies the closing record instead of returning it.
     fn next_event(&mut self) -> Result<Line, FormatError> {
         let line = self.next()?;
-        let Some(digest) = &mut self.digest else {
-            return Ok(line);
-        };
         match line {
             Line::Complete if self.line.starts_with(CLOSING_PREFIX.as_bytes()) => {
-                let (number, expected) = (self.number, closing_record(self.number - 2, digest));
+                let (number, expected) = (self.number, closing_record(self.number - 2, &self.digest));
                 match (self.line == expected.as_bytes(), self.next()?) {
                     (false, _) | (_, Line::Complete) => Err(FormatError::Changed(number)),
                     (true, end) => Ok(end),
                 }
             }
             Line::Complete => {
-                digest.update(&self.line);
+                self.digest.update(&self.line);
                 Ok(line)
             }
             Line::End => Ok(Line::Torn("the closing record is missing".to_owned())),
@@ -407,5 +396,5 @@ pub fn fuzz_read(bytes: &[u8]) {
     // The output can be longer than the input, so use the default limits.
     let again =
         read_from(compress(&lines).as_slice(), ReadLimits::default()).expect("a serialized history is readable");
-    assert_eq!((again.events.len(), again.torn), (recorded.events.len(), None));
+    assert_eq!(again.events.len(), recorded.events.len());
 }

@@ -3,13 +3,15 @@
 use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
 use rand::Rng as _;
-use serde_json::json;
 
 use super::{
     Class, Delivered, Event, FaultChange, Header, History, Operation, Outcome, Phase, PhaseEvent, ProcessChange,
     ReadBack, ReadItem, SessionChange, Subject, build, writer::Writer,
 };
-use crate::base::{Nanos, RngStreams};
+use crate::{
+    base::{Expr, Nanos, RngStreams},
+    plan::{RecordedLoad, RecordedPlan, RecordedSystem, SteadyState},
+};
 
 /// The effect of a scripted outage on requests sent during it.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -77,7 +79,7 @@ pub struct Script {
     /// When the disturb phase begins.
     pub disturb: Nanos,
     pub load_end: Nanos,
-    pub plan: serde_json::Value,
+    pub plan: RecordedPlan,
 }
 
 impl Default for Script {
@@ -95,16 +97,29 @@ impl Default for Script {
             outages: Vec::new(),
             disturb: Nanos::from_millis(4000),
             load_end: Nanos::from_millis(16_000),
-            plan: json!({
-                "scenario": "scripted", "seed": 1, "backend": "scripted",
-                "systems": [{"name": "main", "kind": {"broker": {}}}],
-                "loads": [{"system": "main", "class": "send"}],
-                "steady": {"require": ["send.success >= 99.9%", "send.p99 < 50ms"]},
-                "expect": {"recovery": [], "promises": "all", "slo": []},
-                "settle": {"hold_ms": 2000}, "steps": [],
-            }),
+            plan: RecordedPlan {
+                scenario: "scripted".to_owned(),
+                seed: 1,
+                backend: "scripted".to_owned(),
+                systems: vec![RecordedSystem::new("main", "broker")],
+                loads: vec![RecordedLoad::default()],
+                steady_state: SteadyState {
+                    require: exprs(&["send.success >= 99.9%", "send.p99 < 50ms"]),
+                    ..SteadyState::default()
+                },
+                ..RecordedPlan::default()
+            },
         }
     }
+}
+
+/// Parses conditions or budgets.
+///
+/// # Panics
+/// If one is invalid.
+#[must_use]
+pub fn exprs(texts: &[&str]) -> Vec<Expr> {
+    texts.iter().map(|text| text.parse().expect(text)).collect()
 }
 
 /// When the steady phase begins.

@@ -11,7 +11,7 @@ fn header() -> Header {
     Header {
         started: "2030-01-01T00:00:00Z".to_owned(),
         versions: BTreeMap::from([("firedrill".to_owned(), "0.1.0".to_owned())]),
-        ..Header::new(serde_json::json!({ "scenario": "quiet", "seed": 7 }))
+        ..Header::new(synthetic::Script::default().plan)
     }
 }
 
@@ -391,10 +391,10 @@ fn flushed_events_are_readable_before_finish() {
 #[test]
 fn errors_name_bad_versions_and_records() {
     let head = serde_json::to_string(&header()).expect("JSON") + "\n";
-    let later = head.replace("/v1", "/v2");
-    let error = read_error(&[&later], ReadLimits::default());
+    let earlier = head.replace("/v2", "/v1");
+    let error = read_error(&[&earlier], ReadLimits::default());
     assert!(
-        error.contains("firedrill.history/v2") && error.contains(FORMAT),
+        error.contains("firedrill.history/v1") && error.contains(FORMAT),
         "{error}"
     );
     let error = read_error(&[&head, "{\"type\":\"op\"}\n", "{}\n"], ReadLimits::default());

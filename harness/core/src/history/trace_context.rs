@@ -66,7 +66,8 @@ impl TraceIds {
     /// Derives the ids from a run's header.
     #[must_use]
     pub fn of(header: &Header) -> Self {
-        let identity = format!("{}{}\n{}", header.run_id, header.started, header.plan);
+        let plan = serde_json::json!(header.plan);
+        let identity = format!("{}{}\n{plan}", header.run_id, header.started);
         let parent = header.traceparent.as_deref().and_then(TraceContext::parse);
         Self {
             trace: parent.map_or_else(|| xxh3_128(identity.as_bytes()).max(1), |parent| parent.trace),

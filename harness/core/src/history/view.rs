@@ -1,23 +1,25 @@
 //! The indexed history that checkers and metrics read. It is built once, in O(n log n) time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::{
     Arrival, Attempt, Custom, CustomEvent, Deliveries, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind,
     Header, HealthCheck, HistoryBuilder, HostSample, Items, LogicalOp, Migration, Notification, Observed, Phase,
-    Phases, ProcessEvent, ReadBack, RunFacts, SessionUpdate, TraceIds,
+    Phases, ProcessEvent, ReadBack, SessionUpdate, TraceIds,
 };
-use crate::base::Nanos;
+use crate::{base::Nanos, plan::RecordedPlan};
 
 /// An indexed history.
 #[derive(Clone, Debug)]
 pub struct History {
     /// Its first record.
     pub header: Header,
-    /// The parts of the plan that analysis needs.
-    pub facts: RunFacts,
-    /// The phases.
-    pub phases: Phases,
+    /// Added to the latency limit of every baseline. It is zero, except when the analysis asks whether an overloaded
+    /// host explains a slow recovery.
+    pub latency_margin: Duration,
     /// The faults of all systems, see [`fault_windows`].
     pub faults: Vec<FaultWindow>,
     /// The admin operations of all systems.
@@ -87,6 +89,18 @@ pub struct Device {
 }
 
 impl History {
+    /// Returns the plan.
+    #[must_use]
+    pub const fn plan(&self) -> &RecordedPlan {
+        &self.header.plan
+    }
+
+    /// Returns how long metrics must stay at the baseline before a system counts as recovered.
+    #[must_use]
+    pub const fn stable_for(&self) -> Duration {
+        self.plan().settle.stable_for.get()
+    }
+
     /// Returns the start time of each restore of this system, with the backup's recovery point if known, in time order.
     #[must_use]
     pub fn restores(&self, system: &SystemView) -> Vec<(Nanos, Option<Nanos>)> {

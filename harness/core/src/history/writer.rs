@@ -49,9 +49,7 @@ impl Writer {
 
     /// Writes the first record.
     pub(super) fn header(&mut self, header: &Header) -> io::Result<()> {
-        let mut record = serde_json::to_value(header)?;
-        record["closing_record"] = true.into();
-        self.line(&record)
+        self.line(header)
     }
 
     /// Appends one event.

@@ -292,7 +292,7 @@ impl Rig {
     pub(super) fn new(system: Arc<dyn System>, clock: RunClock) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let journal = Journal::create(dir.path(), "r1", &StateDir::at(&dir.path().join("state"))).unwrap();
-        let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
+        let recorder = Recorder::in_memory(Header::default());
         let backend = Arc::new(FakeBackend {
             clock,
             running: Mutex::new(NODES.iter().map(|name| (*name).to_owned()).collect()),

@@ -200,7 +200,7 @@ impl ClusterGuard {
 
     /// Waits for the scenario's steady state.
     pub async fn steady(&self) -> Result<(), RunError> {
-        let duration = Duration::from_millis(self.0.plan.steady.for_ms);
+        let duration = self.0.plan.steady_state.lasts.get();
         self.call(async |_| self.loaded_run()?.steady(duration).await).await
     }
 
@@ -330,9 +330,9 @@ fn with_caller_load(mut plan: Plan, class: Class, rate: u32) -> Result<Plan, Run
         request: None,
         settings: serde_json::Map::from_iter([("sent_by".to_owned(), "caller".into())]),
     }));
-    if plan.steady.require.is_empty() {
+    if plan.steady_state.require.is_empty() {
         let condition = format!("{}.success >= 99%", class.name()).parse();
-        plan.steady.require = vec![condition.map_err(|error| RunError::Failure(format!("{error}")))?];
+        plan.steady_state.require = vec![condition.map_err(|error| RunError::Failure(format!("{error}")))?];
     }
     Ok(plan)
 }

@@ -31,7 +31,7 @@ use super::{
     load_share::{self, LoadShare},
     observer::{POLL_INTERVAL, StatusCache, observe},
 };
-use crate::plan::Plan;
+use crate::plan::{self, Plan};
 
 /// State shared by all systems of a run.
 #[derive(Clone)]
@@ -114,7 +114,7 @@ impl Deployment {
         if let Some(project) = &spec.project {
             backend.attach_project(project)?;
         }
-        if plan.shifts_clocks(&spec.name) {
+        if plan::shifts_clocks(&plan, &spec.name) {
             backend.wall_clocks()?.enable(&dir.join(".clocks"))?;
         }
         let processes = tokio::spawn(record_processes(Arc::clone(&backend), context.clone()));
@@ -151,7 +151,7 @@ impl Deployment {
             workload: Box::new(NoopWorkload(context.clock)),
             shares: Vec::new(),
             number,
-            status_interval: plan.status_interval_ms.map_or(POLL_INTERVAL, Duration::from_millis),
+            status_interval: plan.status_interval.map_or(POLL_INTERVAL, Duration::from),
             context,
             statuses: StatusCache::default(),
             starting: JoinSet::new(),
@@ -168,7 +168,7 @@ impl Deployment {
         (loads, self.shares) = load_share::split(plan, self.number);
         // Operations that time out during a stall would look like an outage of the system.
         let timeouts = loads.iter().map(|load| load.op_timeout_ms);
-        let stall_ms = timeouts.fold(plan.validity.driver_stall_ms, u64::min);
+        let stall_ms = timeouts.fold(plan.validity.driver_stall().as_millis(), u64::min);
         self.system.set_driver_stall_limit(Duration::from_millis(stall_ms));
         let workload_context = Clients {
             recorder: self.context.recorder.clone(),

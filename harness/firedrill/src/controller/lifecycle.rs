@@ -33,7 +33,7 @@ use super::{
     sequence::sequence,
 };
 use crate::{
-    plan::{Plan, YamlError},
+    plan::{self, Plan, YamlError},
     scenario::LoadKind,
 };
 
@@ -75,7 +75,7 @@ pub(super) fn spawn(launch: Launch) {
 }
 
 pub(super) fn spawn_with(launch: Launch, execute: RunBody) {
-    let (ended, seed, is_virtual) = (launch.ended.clone(), launch.plan.seed, launch.plan.is_virtual());
+    let (ended, seed, is_virtual) = (launch.ended.clone(), launch.plan.seed, plan::is_virtual(&launch.plan));
     let run = boxed(async move {
         let (dir, ended) = (launch.dir.clone(), launch.ended.clone());
         let outcome = catch_panic(run_to_completion(launch, execute))
@@ -123,7 +123,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         keep_data,
         ..
     } = launch;
-    let clock = match plan.is_virtual() {
+    let clock = match plan::is_virtual(&plan) {
         true => RunClock::start_virtual(),
         false => RunClock::start(),
     };
@@ -238,7 +238,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
 /// up.
 async fn open(dir: &Path, plan: &Plan, state: &StateDir) -> Result<(Recorder, Journal, Vec<String>), (Exit, String)> {
     // What earlier runs left cannot disturb a simulation, which has no sockets to clean it up with either.
-    let swept = match plan.is_virtual() {
+    let swept = match plan::is_virtual(&plan) {
         true => Ok(Vec::new()),
         false => sweep(state, RunClock::start()).await,
     };
@@ -293,7 +293,7 @@ impl Run {
             return Ok(());
         }
         let resolved = context.dir.join("scenario.resolved.yaml");
-        std::fs::write(&resolved, self.plan.to_yaml()?)
+        std::fs::write(&resolved, plan::to_yaml(&self.plan)?)
             .map_err(|source| RunFileError::Write { path: resolved, source })?;
         self.recorder.begin(Header {
             run_id: context.journal.run().to_owned(),
@@ -459,7 +459,7 @@ fn header(plan: &Plan, origin: SystemTime) -> Result<Header, RunFileError> {
             .collect(),
         started: started.to_string(),
         versions: versions.map(|(name, version)| (name.to_owned(), version)).into(),
-        ..Header::new(serde_json::to_value(plan).map_err(RunFileError::PlanJson)?)
+        ..Header::new(plan::record(plan).map_err(RunFileError::PlanJson)?)
     })
 }
 

@@ -151,12 +151,12 @@ impl Run {
 
     async fn steady_for(&mut self, duration: Duration) -> Result<Vec<steady::SystemProgress>, Halt> {
         let requested_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        if requested_ms != self.plan.steady.for_ms {
+        if requested_ms != self.plan.steady_state.lasts.as_millis() {
             self.note(
                 HarnessKind::Note,
                 format!("steady state must hold for {requested_ms} ms"),
             );
-            self.plan.steady.for_ms = requested_ms;
+            self.plan.steady_state.lasts = firedrill_core::base::HumanDuration::from_millis(requested_ms);
         }
         self.await_steady().await
     }
@@ -230,8 +230,8 @@ impl RecoveryWatch {
             stats: deployments
                 .map(|deployment| (deployment.name.clone(), deployment.workload.stats()))
                 .collect(),
-            require: run.plan.steady.require.clone(),
-            hold: Duration::from_millis(run.plan.settle.stable_for_ms),
+            require: run.plan.steady_state.require.clone(),
+            hold: run.plan.settle.stable_for.get(),
         }
     }
 

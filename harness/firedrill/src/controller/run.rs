@@ -369,7 +369,9 @@ impl Run {
         let has_clients = |load: &LoadSpec| load.system == deployment.name && !load.settings.contains_key("sent_by");
         let unmet = match spec.info().group {
             FaultGroup::Client if !self.plan.loads.iter().any(has_clients) => Some("a `load` that firedrill sends"),
-            FaultGroup::Clock if !self.plan.shifts_clocks(&deployment.name) => Some("to be a step of the scenario"),
+            FaultGroup::Clock if !plan::shifts_clocks(&self.plan, &deployment.name) => {
+                Some("to be a step of the scenario")
+            }
             _ => None,
         };
         if let Some(unmet) = unmet {

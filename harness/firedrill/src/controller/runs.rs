@@ -185,7 +185,7 @@ impl Controller {
         }
         let mut plan = plan::plan(&scenario, request.seed, backend).map_err(rejected)?;
         if let Some(namespace) = &request.namespace {
-            plan.default_namespace(namespace);
+            plan::default_namespace(&mut plan, namespace);
         }
         // Planning does not depend on the machine, so check the machine separately before starting anything.
         if let Some(missing) = plan::missing(&plan) {

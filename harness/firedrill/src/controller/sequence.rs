@@ -84,8 +84,8 @@ impl Run {
     /// The `steady` phase begins when the conditions first hold. If they stop holding, the run returns to warm-up, and
     /// the history counts the incomplete window as warm-up. The whole wait must fit into `timeout_ms`.
     pub(super) async fn await_steady(&mut self) -> Result<Vec<steady::SystemProgress>, Halt> {
-        let steady = self.plan.steady.clone();
-        let deadline = self.clock.now().plus(Duration::from_millis(steady.timeout_ms));
+        let steady = self.plan.steady_state.clone();
+        let deadline = self.clock.now().plus(steady.timeout.get());
         let mut since: Option<Nanos> = None;
         let mut last_violation = String::new();
         loop {
@@ -98,7 +98,7 @@ impl Run {
                 .filter(|it| since.is_none() && !it.is_ready_for_fault());
             unmet.extend(not_ready.map(|it| format!("{} has no leader, or a replica that is not in sync", it.name)));
             match (unmet.is_empty(), since) {
-                (true, Some(began)) if now.since(began) >= Duration::from_millis(steady.for_ms) => {
+                (true, Some(began)) if now.since(began) >= steady.lasts.get() => {
                     let baseline = |Deployment { name, workload, .. }: &Deployment| {
                         (
                             name.clone(),
@@ -131,7 +131,10 @@ impl Run {
                 let reason = held.unwrap_or_else(|| unmet.join("; "));
                 self.note(
                     HarnessKind::NotSteady,
-                    format!("steady state was not reached within {} ms: {reason}", steady.timeout_ms),
+                    format!(
+                        "steady state was not reached within {} ms: {reason}",
+                        steady.timeout.as_millis()
+                    ),
                 );
                 return Err(Halt::NotSteady);
             }
@@ -150,8 +153,8 @@ impl Run {
                 .retain(|node| members.iter().any(|it| it.name == *node));
         }
         let settle = self.plan.settle;
-        let hold = Duration::from_millis(settle.stable_for_ms);
-        let deadline = self.clock.now().plus(Duration::from_millis(settle.timeout_ms));
+        let hold = settle.stable_for.get();
+        let deadline = self.clock.now().plus(settle.timeout.get());
         let began = self.clock.now();
         let mut since: Option<Nanos> = None;
         loop {
@@ -160,7 +163,7 @@ impl Run {
             let unsettled = steady::unsettled(
                 before,
                 &self.progress_by_system(),
-                &self.plan.steady.require,
+                &self.plan.steady_state.require,
                 self.replicas_caught_up(),
             );
             since = if unsettled.is_empty() {
@@ -178,7 +181,10 @@ impl Run {
                     true => "steady state has not held for long enough".to_owned(),
                     false => unsettled.join("; "),
                 };
-                let text = format!("the workload did not settle within {} ms: {reason}", settle.timeout_ms);
+                let text = format!(
+                    "the workload did not settle within {} ms: {reason}",
+                    settle.timeout.as_millis()
+                );
                 self.note(HarnessKind::Note, text);
                 // Clients do not notice a replica that never returns, so no other check would.
                 for deployment in self.deployments.iter().filter(|it| !it.is_ready_for_fault()) {
@@ -205,7 +211,7 @@ impl Run {
                 Ok(())
             })
             .await?;
-        let timeout = Duration::from_millis(self.plan.drain_timeout_ms);
+        let timeout = self.plan.drain_timeout.get();
         let deadline = self.clock.now().plus(timeout);
         for index in 0..self.deployments.len() {
             loop {

@@ -144,7 +144,8 @@ impl<'a> StepRunner<'a> {
         let mut targets = run.deployments.iter().filter(|it| it.name == step.system);
         let is_ready = overlaps || targets.all(Deployment::is_ready_for_fault);
         if !is_ready
-            && now.since(*self.waiting_since.get_or_insert(now)).as_millis() < run.plan.steady.timeout_ms.into()
+            && now.since(*self.waiting_since.get_or_insert(now)).as_millis()
+                < run.plan.steady_state.timeout.as_millis().into()
         {
             return true;
         }
@@ -285,7 +286,7 @@ impl<'a> StepRunner<'a> {
                 let window_elapsed =
                     |outcome_known_at: Nanos| self.run.clock.now().since(outcome_known_at) >= steady::WINDOW;
                 self.outcome_known_at.is_some_and(window_elapsed)
-                    && steady::unmet(&self.run.progress_by_system(), &self.run.plan.steady.require).is_empty()
+                    && steady::unmet(&self.run.progress_by_system(), &self.run.plan.steady_state.require).is_empty()
             }
         }
     }

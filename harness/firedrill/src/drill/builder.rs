@@ -365,7 +365,7 @@ mod tests {
         let draft = builder.hold(Duration::from_secs(1)).draft().unwrap();
         let plan = draft.plan(&[json!({ "request": {}, "rate": "60/s" })], &[]).unwrap();
         assert_eq!((plan.scenario.as_str(), plan.path.as_str()), ("a-test-of-mine", ""));
-        assert_eq!(plan.settle.stable_for_ms, 1000);
+        assert_eq!(plan.settle.stable_for.as_millis(), 1000);
         assert_eq!(plan.loads[0].class, Class::Request);
         let SystemKind::Command(command) = &plan.systems[0].kind else {
             panic!("{plan:?}")

@@ -7,28 +7,22 @@ use firedrill_backend::Capability;
 use firedrill_core::{
     base::{Expr, RngStreams, did_you_mean},
     history::Class,
+    plan::{Start, SteadyState},
 };
-use firedrill_fault::FaultSpec;
+use firedrill_fault::{FaultSpec, Flap, UntilRepaired};
 use firedrill_system::{System, SystemSpec};
 use firedrill_workload::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};
 use rand::RngExt as _;
 
 use super::{
     error::PlanError,
-    model::{
-        ExpectPlan, IncidentPlan, MilestonePlan, Plan, ProvenancePlan, RatioPlan, SCHEMA, ScopePlan, SettlePlan, Start,
-        SteadyPlan, StepPlan, ValidityPlan,
-    },
+    model::{Plan, StepPlan},
     systems::{build_system, systems},
 };
-use crate::scenario::{
-    Incident, LoadEntry, LoadKind, LoadedScenario, Ratio, Scenario, Schedule, Step, SystemEntry, SystemKind as Kind,
-};
+use crate::scenario::{LoadEntry, LoadKind, LoadedScenario, Scenario, Schedule, Step, SystemEntry, SystemKind as Kind};
 
 /// Default timeout of one attempt.
 const TIMEOUT_MS: u64 = 2000;
-/// Default of `validity.driver_stall`.
-const DRIVER_STALL_MS: u64 = 500;
 const LIST: &str = "see `firedrill list backends`";
 const KUBERNETES_MISSING: &str = "this build has no Kubernetes backend; enable the feature `kubernetes`, as in \
      `cargo install --locked --path harness/cli --features kubernetes`";
@@ -73,7 +67,6 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
         });
     }
     Ok(Plan {
-        schema: SCHEMA.to_owned(),
         scenario: scenario.name.to_string(),
         path: loaded.path.clone(),
         profile: scenario.profile.clone(),
@@ -87,46 +80,19 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
             .iter()
             .map(|load| plan_load(scenario, load))
             .collect::<Result<_, _>>()?,
-        steady: SteadyPlan {
-            for_ms: scenario.steady_state.lasts.as_millis(),
-            timeout_ms: scenario.steady_state.timeout.as_millis(),
+        steady_state: SteadyState {
             require: steady_conditions(scenario)?,
+            ..scenario.steady_state
         },
         steps,
-        settle: SettlePlan {
-            stable_for_ms: scenario.settle.stable_for.as_millis(),
-            timeout_ms: scenario.settle.timeout.as_millis(),
-        },
-        drain_timeout_ms: scenario.drain_timeout.as_millis(),
-        status_interval_ms: scenario.status_interval.map(|it| it.as_millis()),
-        expect: ExpectPlan {
-            recovery: scenario.expect.recovery.clone(),
-            slo: scenario.expect.slo.clone(),
-            operations: scenario.expect.operations.clone(),
-            checks: scenario.expect.checks.clone(),
-            bystander_loss_percent: scenario.expect.bystander_loss_percent,
-            standby_nodes: scenario.expect.standby_nodes.clone(),
-            exit: scenario.expect.exit,
-            violates: scenario.expect.violates.clone(),
-        },
-        validity: ValidityPlan {
-            lag_p99_ms: scenario.validity.lag_p99.as_millis(),
-            shed_ratio: scenario.validity.shed_percent / 100.0,
-            min_operations: scenario.validity.min_operations,
-            driver_stall_ms: scenario
-                .validity
-                .driver_stall
-                .map_or(DRIVER_STALL_MS, |it| it.as_millis()),
-        },
+        settle: scenario.settle,
+        drain_timeout: scenario.drain_timeout,
+        status_interval: scenario.status_interval,
+        expect: scenario.expect.clone(),
+        validity: scenario.validity.clone(),
         repeat: scenario.repeat,
-        scope: scenario.scope.as_ref().map(|scope| ScopePlan {
-            covered: scope.covered.clone(),
-            not_covered: scope.not_covered.clone(),
-            not_carried_over: scope.not_carried_over.clone(),
-        }),
-        incident: scenario.incident.as_ref().map(incident),
-        ratios: ratios(scenario),
-        provenance: provenance(scenario),
+        scope: scenario.scope.clone(),
+        incident: scenario.incident.clone(),
         command: None,
     })
 }
@@ -198,11 +164,15 @@ fn plan_step(
         },
         (None, None) => return Err(PlanError::Invalid(format!("step `{id}` needs a time; add `at: 5s`"))),
     };
+    let heal_after_ms = step.heal_after.map(|it| it.as_millis());
+    let flap = step.fault.get().map(Flap::duration_ms);
+    let repair = step.fault.get::<UntilRepaired>().map(|it| it.on_site_after.as_millis());
     Ok(StepPlan {
         id,
         at,
         fault: step.fault.clone(),
-        heal_after_ms: step.heal_after.map(firedrill_core::base::HumanDuration::as_millis),
+        heal_after_ms,
+        duration_ms: heal_after_ms.or(flap).or(repair).unwrap_or(0),
         system: name.to_owned(),
     })
 }
@@ -365,66 +335,4 @@ fn steady_conditions(scenario: &Scenario) -> Result<Vec<Expr>, PlanError> {
         }
     }
     Ok(conditions)
-}
-
-fn incident(incident: &Incident) -> IncidentPlan {
-    IncidentPlan {
-        event: incident.event.clone(),
-        date: incident.date.clone(),
-        lasted: incident.lasted.clone(),
-        mechanism: incident.mechanism.clone(),
-        confidence: incident.confidence,
-        time_scale: incident.time_scale,
-        links: incident.links.clone(),
-        timeline: incident
-            .timeline
-            .iter()
-            .map(|it| MilestonePlan {
-                after_ms: it.after.as_millis(),
-                run_ms: incident.compressed_ms(it),
-                what: it.what.clone(),
-                confidence: it.confidence,
-                source: it.source.clone().unwrap_or_default(),
-            })
-            .collect(),
-    }
-}
-
-fn ratios(scenario: &Scenario) -> Vec<RatioPlan> {
-    let Some(ratios) = &scenario.ratios else {
-        return Vec::new();
-    };
-    ratios
-        .all()
-        .into_iter()
-        .map(|(name, ratio)| match ratio {
-            Ratio::Kept { value, why } => RatioPlan {
-                ratio: name.to_owned(),
-                kept: true,
-                value: value.clone(),
-                why: why.clone(),
-            },
-            Ratio::Waived { value, why } => RatioPlan {
-                ratio: name.to_owned(),
-                kept: false,
-                value: value.clone().unwrap_or_default(),
-                why: why.clone(),
-            },
-        })
-        .collect()
-}
-
-fn provenance(scenario: &Scenario) -> Vec<ProvenancePlan> {
-    scenario
-        .provenance
-        .iter()
-        .flat_map(|entry| {
-            entry.of.iter().map(|of| ProvenancePlan {
-                of: of.clone(),
-                confidence: entry.confidence,
-                source: entry.source.clone().unwrap_or_default(),
-                note: entry.note.clone(),
-            })
-        })
-        .collect()
 }

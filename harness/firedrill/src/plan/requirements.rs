@@ -7,7 +7,7 @@ use firedrill_fault::{AddNodes, Exec, RemoveNodes, ReplaceNode, TransferLeader};
 use firedrill_system as system;
 use firedrill_system::{CommandSpec, SystemKind, SystemSpec};
 
-use super::Plan;
+use super::model::{Plan, shifts_clocks};
 
 /// The requirements of a backend whose nodes do not run on this machine. Register it with `inventory::submit!`.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ pub fn missing(plan: &Plan) -> Option<String> {
         .or_else(|| plan.systems.iter().find_map(system::missing_driver))
         .or_else(|| needs_links.then(backend.missing_for_links).flatten())
         .or_else(|| {
-            let mut shifted = plan.systems.iter().filter(|spec| plan.shifts_clocks(&spec.name));
+            let mut shifted = plan.systems.iter().filter(|spec| shifts_clocks(plan, &spec.name));
             shifted.find_map(system::missing_for_clock_faults)
         })
 }

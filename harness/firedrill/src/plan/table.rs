@@ -1,4 +1,4 @@
-//! Renders a plan as text: systems, workloads, timeline, expectations and sources.
+//! Renders a plan as text: systems, workloads, timeline and expectations.
 
 use std::fmt::Write as _;
 
@@ -6,11 +6,8 @@ use firedrill_core::base::format_outage_offset;
 use firedrill_system::{DiskKind, SystemKind, SystemSpec};
 use firedrill_workload::ScheduleSpec;
 
-use super::{
-    model::{IncidentPlan, Plan, Start},
-    systems::registered_info,
-};
-use crate::scenario::{CheckSelection, LoadKind, WhenEvent};
+use super::{Start, model::Plan, systems::registered_info};
+use crate::scenario::{CheckSelection, Incident, LoadKind, WhenEvent};
 
 /// Renders the plan as a series of aligned tables.
 #[must_use]
@@ -64,7 +61,7 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
         let links = event.links.iter().map(|link| ["source".to_owned(), link.clone()]);
         let of: Vec<[String; 2]> = of.into_iter().chain(links).collect();
         rows(out, "incident", &of)?;
-        let title = format!("incident timeline and scenario steps (k = {})", event.time_scale);
+        let title = format!("incident timeline and scenario steps (time scale {})", event.time_scale);
         rows(out, &title, &incident_timeline(plan, event))?;
     }
     rows(out, "expected", &expected(plan))?;
@@ -78,33 +75,7 @@ fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
         let lacking = scope.not_carried_over.iter().map(|text| [text.clone()]);
         rows(out, "not carried over to this system", &Vec::from_iter(lacking))?;
     }
-    let ratios: Vec<[String; 4]> = plan
-        .ratios
-        .iter()
-        .map(|ratio| {
-            let status = if ratio.kept { "kept" } else { "waived" };
-            [
-                ratio.ratio.clone(),
-                status.to_owned(),
-                ratio.value.clone(),
-                ratio.why.clone(),
-            ]
-        })
-        .collect();
-    rows(out, "incident ratios", &ratios)?;
-    let provenance: Vec<[String; 4]> = plan
-        .provenance
-        .iter()
-        .map(|entry| {
-            [
-                entry.of.clone(),
-                entry.confidence.name().to_owned(),
-                entry.source.clone(),
-                entry.note.clone(),
-            ]
-        })
-        .collect();
-    rows(out, "sources", &provenance)
+    Ok(())
 }
 
 /// Writes a titled, aligned table, or nothing if there are no rows. The last column is not padded.
@@ -211,15 +182,20 @@ fn load_text(load: &firedrill_workload::LoadSpec) -> String {
 
 /// Returns the timeline rows. The columns are the time, the name and the description.
 fn timeline(plan: &Plan) -> Vec<[String; 3]> {
-    let conditions: Vec<&str> = plan.steady.require.iter().map(|expr| expr.text.as_str()).collect();
+    let conditions: Vec<&str> = plan
+        .steady_state
+        .require
+        .iter()
+        .map(|expr| expr.text.as_str())
+        .collect();
     let mut rows = vec![[
         "before 0s".to_owned(),
         "steady".to_owned(),
         format!(
             "{} for {}, timeout {}",
             conditions.join(" and "),
-            seconds(plan.steady.for_ms),
-            seconds(plan.steady.timeout_ms)
+            seconds(plan.steady_state.lasts.as_millis()),
+            seconds(plan.steady_state.timeout.as_millis())
         ),
     ]];
     for step in &plan.steps {
@@ -239,7 +215,7 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
             .get(step.fault.kind())
             .map(ToString::to_string)
             .unwrap_or_default();
-        let ending = match (step.heal_after_ms, step.duration_ms()) {
+        let ending = match (step.heal_after_ms, step.duration_ms) {
             (Some(ms), _) => format!(", healed after {}", seconds(ms)),
             (None, 0) if step.fault.info().heals => ", healed at the end of the steps".to_owned(),
             (None, 0) => String::new(),
@@ -262,8 +238,8 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
         "settle".to_owned(),
         format!(
             "steady again for {}, timeout {}",
-            seconds(plan.settle.stable_for_ms),
-            seconds(plan.settle.timeout_ms)
+            seconds(plan.settle.stable_for.as_millis()),
+            seconds(plan.settle.timeout.as_millis())
         ),
     ]);
     rows.push([
@@ -271,7 +247,7 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
         "drain".to_owned(),
         format!(
             "the load stops; wait up to {} for pending deliveries",
-            seconds(plan.drain_timeout_ms)
+            seconds(plan.drain_timeout.as_millis())
         ),
     ]);
     rows.push([
@@ -330,29 +306,25 @@ fn seconds(ms: u64) -> String {
 
 /// Merges the real incident's timeline with the plan's steps, sorted by run time. The columns are the time, the incident
 /// milestone and the step.
-fn incident_timeline(plan: &Plan, incident: &IncidentPlan) -> Vec<[String; 3]> {
+fn incident_timeline(plan: &Plan, incident: &Incident) -> Vec<[String; 3]> {
     let mut rows: Vec<(u64, [String; 3])> = Vec::new();
     for it in &incident.timeline {
-        let row = if it.source.is_empty() {
-            String::new()
-        } else {
-            format!(" {}", it.source)
-        };
+        let at = incident.compressed_ms(it);
         let milestone = format!(
-            "{}: {} [{}{row}]",
-            format_outage_offset(it.after_ms),
+            "{}: {} [{}]",
+            format_outage_offset(it.after.as_millis()),
             it.what,
             it.confidence.name()
         );
-        rows.push((it.run_ms, [seconds(it.run_ms), milestone, String::new()]));
+        rows.push((at, [seconds(at), milestone, String::new()]));
     }
     for step in &plan.steps {
         // An event-triggered step has no fixed time.
         let Start::At { ms } = step.at else { continue };
         let row = |at: u64, what: String| (at, [seconds(at), String::new(), what]);
         rows.push(row(ms, step.id.clone()));
-        if step.duration_ms() > 0 {
-            let ended = ms.saturating_add(step.duration_ms());
+        if step.duration_ms > 0 {
+            let ended = ms.saturating_add(step.duration_ms);
             rows.push(row(ended, format!("{} ends", step.id)));
         }
     }

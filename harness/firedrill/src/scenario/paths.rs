@@ -48,45 +48,6 @@ pub(super) fn place_at<'a>(root: &'a mut Value, path: &str) -> Option<&'a mut Va
     })
 }
 
-/// Returns the paths of all numeric values: numbers, and strings that start with a digit (`300/s`, but not `< 2s`).
-pub fn numbers(root: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    collect(root, String::new(), &mut found);
-    found
-}
-
-fn collect(value: &Value, path: String, found: &mut Vec<String>) {
-    match value {
-        Value::Object(map) => {
-            for (key, value) in map {
-                let below = if path.is_empty() {
-                    key.clone()
-                } else {
-                    format!("{path}.{key}")
-                };
-                collect(value, below, found);
-            }
-        }
-        Value::Array(list) => {
-            for (index, value) in list.iter().enumerate() {
-                collect(value, format!("{path}[{index}]"), found);
-            }
-        }
-        Value::Number(_) => found.push(path),
-        Value::String(text) if text.starts_with(|c: char| c.is_ascii_digit()) && !text.contains("  ") => {
-            found.push(path)
-        }
-        _ => {}
-    }
-}
-
-/// Returns whether `path` equals `prefix` or is below it.
-#[must_use]
-pub fn covers(prefix: &str, path: &str) -> bool {
-    path.strip_prefix(prefix)
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -99,8 +60,5 @@ mod tests {
         for invalid in ["", ".", "load[", "load[x]", "load[0]x", "[0]", "load[0]..rate"] {
             assert!(value_at(&root, invalid).is_none(), "{invalid}");
         }
-        assert_eq!(numbers(&root), ["load[0].rate", "load[0].send.users"]);
-        assert!(covers("load[0]", "load[0].rate") && covers("load", "load[0].rate") && covers("load", "load"));
-        assert!(!covers("load[0].ra", "load[0].rate"));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use firedrill_core::base::Exit;
+use firedrill_core::{base::Exit, plan::Settle};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -10,7 +10,6 @@ use serde_json::{Map, Value, json};
 use super::{
     error::ScenarioError,
     layers::{Source, keep_spelling, merge, read_merged},
-    model::SettleEntry,
     paths::value_at,
     preset::{self, Preset},
     reader::{LoadedScenario, read, read_text, untyped},
@@ -28,7 +27,7 @@ pub struct PortableEntry {
     pub not_carried_over: Vec<String>,
     /// Overrides the system's `settle`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub settle: Option<SettleEntry>,
+    pub settle: Option<Settle>,
     /// Alternative timelines. The first whose `needs` the system meets is run.
     pub timelines: Vec<TimelineEntry>,
 }
@@ -171,13 +170,11 @@ fn system_sections(system: &str) -> Result<(Value, Option<String>), ScenarioErro
         })?;
         return Ok((preset.sections()?, None));
     }
-    let mut text = read_text(path)?;
+    let text = read_text(path)?;
     let mut file = untyped(system, &text)?;
     let is_scenario = file.get("version").is_some();
     if is_scenario {
-        // This also converts a version 1 file.
-        text = read(system, &text)?.text;
-        file = untyped(system, &text)?;
+        read(system, &text)?;
     }
     keep_spelling(&mut file, &text);
     file = preset::expand(system, &text, &file, Driver::Steps)?.map_or(file, |it| it.value);

@@ -12,7 +12,7 @@ use serde_saphyr::Options;
 use super::{
     error::ScenarioError,
     locate::locate,
-    model::Scenario,
+    model::{Scenario, VERSION},
     preset,
     rules::{Context, Driver},
     step, system_kind,
@@ -76,19 +76,16 @@ pub(crate) fn read_with(path: &str, text: &str, driver: Driver) -> Result<Loaded
             "split it into several files",
         ));
     }
-    // Parse untyped first, so that provenance paths can be checked against the file's contents.
     let value = untyped(path, text)?;
-    if value["version"] == 1 || value["version"] == "1" {
-        let upgraded = super::v1::upgrade(text);
-        if upgraded != text {
-            return read_with(path, &upgraded, driver).map_err(|mut error| {
-                for problem in &mut error.problems {
-                    let help = problem.help.take().map(|help| help + "; ").unwrap_or_default();
-                    problem.help = Some(help + "this version 1 file is shown with version 2 names");
-                }
-                error
-            });
-        }
+    // Before the keys, which differ between versions.
+    if let Some(version) = value["version"]
+        .as_u64()
+        .filter(|version| *version != u64::from(VERSION))
+    {
+        let location = locate(text, options(), &["version".to_owned()], false);
+        let message =
+            format!("format version {version} is not supported; write version {VERSION}, as in docs/scenarios.md");
+        return Err(ScenarioError::located(path, text, location, &message));
     }
     if let Some(expanded) = preset::expand(path, text, &value, driver)? {
         let mut loaded = expanded.read(path, text, driver)?;

@@ -5,7 +5,10 @@
 
 use std::{borrow::Cow, fmt};
 
-use firedrill_core::base::{HumanDuration, SettingsError, did_you_mean};
+use firedrill_core::{
+    base::{HumanDuration, SettingsError, did_you_mean},
+    plan::WhenEvent,
+};
 use firedrill_fault as fault;
 use firedrill_fault::FaultSpec;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -41,16 +44,6 @@ pub struct When {
     pub event: WhenEvent,
     /// Timeout. The run is inconclusive if the event does not occur in time.
     pub timeout: HumanDuration,
-}
-
-/// The events that a step can wait for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum WhenEvent {
-    /// A shard of any system has a leader in a later term than when the previous step began.
-    LeaderElected,
-    /// The steady-state conditions hold again.
-    Steady,
 }
 
 /// The keys of a step other than fault kinds.

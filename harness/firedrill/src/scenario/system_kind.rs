@@ -70,7 +70,7 @@ pub trait SystemSettings: Any + Debug + Send + Sync {
     }
 
     /// Returns whether a consumer receives what a `put` load writes, so that the class `deliver` exists. The plan must
-    /// then hold the system's [`Guarantee`](firedrill_core::history::Guarantee) at `driver.guarantee`.
+    /// then hold the system's [`Guarantee`](firedrill_core::plan::Guarantee) at `driver.guarantee`.
     fn has_consumer(&self) -> bool {
         false
     }

@@ -158,11 +158,11 @@ fn service_level_of_a_fault_covers_its_effect_to_its_heal() {
 #[test]
 fn baseline_takes_the_strictest_of_repeated_conditions() {
     let mut script = Script::default();
-    script.plan["steady"]["require"] = serde_json::json!([
+    script.plan.steady_state.require = firedrill_core::history::synthetic::exprs(&[
         "send.success >= 99%",
         "send.p99 < 50ms",
         "send[system:main].success >= 50%",
-        "send.p99 < 5s"
+        "send.p99 < 5s",
     ]);
     let baseline = analyze_events(script.header(), script.events(), None).recovery["main"].baselines[&Class::Send];
     assert!(

@@ -48,7 +48,7 @@ impl Output for Chart {
     }
 
     fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-        let facts = &analysis.history.facts;
+        let plan = analysis.history.plan();
         let timeline = Timeline::of(analysis);
         let time = TimeAxis {
             from_ms: timeline.from_ms,
@@ -71,11 +71,11 @@ impl Output for Chart {
             height => height,
             left => LEFT,
             right => RIGHT,
-            title => shortened(&facts.scenario, 60),
+            title => shortened(&plan.scenario, 60),
             verdict => analysis.verdict().as_str(),
             verdict_word => verdict_word(analysis),
-            seed => facts.seed,
-            time_scale => facts.time_scale,
+            seed => plan.seed,
+            time_scale => plan.incident.as_ref().map_or(0, |it| it.time_scale),
             answers => Value::from(Serde(answers(analysis).map(leading_value))),
             ticks => Value::from(Serde(time.ticks())),
             panels => Value::from(Serde(panels)),

@@ -38,14 +38,14 @@ impl Output for Html {
     fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         let mut environment = Environment::new();
         environment.set_auto_escape_callback(|_| AutoEscape::Html);
-        let facts = &analysis.history.facts;
+        let plan = analysis.history.plan();
         let page = environment.template_from_str(TEMPLATE)?.render(context! {
-            title => facts.scenario.as_str(),
-            about => facts.description.as_str(),
+            title => plan.scenario.as_str(),
+            description => plan.description.as_str(),
             verdict => analysis.verdict().as_str(),
             verdict_word => verdict_word(analysis),
             exit => analysis.exit().code(),
-            exit_about => analysis.exit().description(),
+            exit_description => analysis.exit().description(),
             answers => Value::from(Serde(answers(analysis))),
             full_recovery => Value::from(Serde(full_recovery(analysis))),
             reasons => Value::from(Serde(&analysis.reasons)),
@@ -53,8 +53,8 @@ impl Output for Html {
             errors => Value::from(Serde(crate::errors::lines(analysis))),
             sections => Value::from(Serde(tables::sections(analysis))),
             load => Value::from(Serde(run_json::document(analysis).load_cells())),
-            seed => facts.seed,
-            backend => facts.backend.as_str(),
+            seed => plan.seed,
+            backend => plan.backend.as_str(),
             started => analysis.history.header.started.as_str(),
             trace_id => format!("{:032x}", analysis.history.trace_ids.trace),
             versions => Value::from(Serde(&analysis.history.header.versions)),

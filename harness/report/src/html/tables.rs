@@ -208,19 +208,8 @@ fn seconds(ms: f64) -> String {
 fn incident(history: &History) -> Vec<Table> {
     let timeline = milestones(history).into_iter();
     let timeline = timeline.map(|it| vec![it.offset, seconds(it.at_ms), it.description, it.confidence]);
-    vec![
-        Table::new(&["real time", "#in this run", "event", "confidence"], timeline),
-        named_cells(&history.facts.ratios).collapsed("Ratios of the real event"),
-        named_cells(&history.facts.provenance).collapsed("Where the numbers come from"),
-    ]
-}
-
-/// Converts rows of named cells to a table, with the first row's names as the header.
-fn named_cells(rows: &[Vec<(String, String)>]) -> Table {
-    let columns: Vec<&String> = rows.iter().take(1).flatten().map(|(name, _)| name).collect();
-    let cells = |row: &Vec<(String, String)>| -> Vec<String> {
-        let cell = |column: &&String| row.iter().find(|it| it.0 == **column).map(|it| it.1.clone());
-        columns.iter().map(|it| cell(it).unwrap_or_default()).collect()
-    };
-    Table::new(&columns, rows.iter().map(cells))
+    vec![Table::new(
+        &["real time", "#in this run", "event", "confidence"],
+        timeline,
+    )]
 }

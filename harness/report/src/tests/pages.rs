@@ -154,7 +154,9 @@ fn faults_are_named_in_words() {
         ("restart_clients", json!({"share": 0.67}), "restart of 67 % of clients"),
         ("from_an_extension", json!({}), "from an extension"),
     ] {
-        let steps = json!([{"id": "1-kill", "fault": {kind: parameters}}]);
+        let steps = json!([{
+            "id": "1-kill", "at": {"at": {"ms": 0}}, "fault": {kind: parameters}, "duration_ms": 0, "system": "main",
+        }]);
         let analysis = edited(&with_plan(script(), "/steps", steps), |events| {
             each(events, fault_mut).for_each(|fault| fault.kind = kind.to_owned());
         });
@@ -165,7 +167,7 @@ fn faults_are_named_in_words() {
 #[test]
 fn pages_are_self_contained_and_escape_input() {
     let evil = "</script><script>alert(1)</script>";
-    let script = with_plan(script(), "/about", json!(evil));
+    let script = with_plan(script(), "/description", json!(evil));
     let analysis = edited(&with_plan(script, "/scenario", json!(evil)), |events| {
         for fault in each(events, fault_mut) {
             (fault.id, fault.kind) = (format!("1-{evil}"), evil.to_owned());

@@ -153,9 +153,9 @@ impl Span {
 /// Returns the attributes that identify a run in every signal.
 #[must_use]
 pub fn run_attributes(header: &Header) -> [(&'static str, &str); 2] {
-    let scenario = header.plan["scenario"].as_str().unwrap_or_default();
+    let scenario = header.plan.scenario.as_str();
     [
-        ("firedrill.run.id", header.run_label()),
+        ("firedrill.run.id", header.run_id.as_str()),
         ("firedrill.scenario", scenario),
     ]
 }

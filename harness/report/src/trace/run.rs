@@ -49,15 +49,15 @@ fn child(history: &History, parent: &str, key: &str, name: String, window: (Nano
 
 fn root(analysis: &RunAnalysis) -> Span {
     let history = &analysis.history;
-    let (ids, facts) = (&history.trace_ids, &history.facts);
-    let name = format!("firedrill.run {}", facts.scenario);
+    let (ids, plan) = (&history.trace_ids, history.plan());
+    let name = format!("firedrill.run {}", plan.scenario);
     let mut span = Span::new(ids.span("run"), ids.parent, name, (Nanos(0), history.ended));
     for (name, value) in super::run_attributes(&history.header) {
         span.set(name, value);
     }
     let verdict = analysis.verdict().as_str();
-    span.set("firedrill.seed", facts.seed);
-    span.set("firedrill.backend", &facts.backend);
+    span.set("firedrill.seed", plan.seed);
+    span.set("firedrill.backend", &plan.backend);
     span.set("firedrill.verdict", verdict);
     span.set("firedrill.exit_code", u64::from(analysis.exit().code()));
     span.set("test.case.result.status", verdict);

@@ -67,7 +67,7 @@ async fn load_fails_over_when_a_node_dies() {
         backend.start(&system.node_spec(node).unwrap()).await.unwrap();
     }
     let clock = RunClock::start();
-    let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
+    let recorder = Recorder::in_memory(Header::default());
     let context = WorkloadContext {
         recorder: recorder.clone(),
         clock,

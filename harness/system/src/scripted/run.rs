@@ -28,7 +28,7 @@ pub struct ScriptedRun {
     /// How long the load continues after the last outage.
     pub settle: Duration,
     /// The plan to store in the history's header.
-    pub plan: serde_json::Value,
+    pub plan: firedrill_core::plan::RecordedPlan,
     /// Start and duration of each simulated harness stall, on the script's time base.
     pub stalls: Vec<(Duration, Duration)>,
 }

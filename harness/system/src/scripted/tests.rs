@@ -47,7 +47,7 @@ fn scripted_run(outages: Vec<ScriptedOutage>) -> ScriptedRun {
         warm_up: Duration::from_secs(1),
         steady: Duration::from_secs(1),
         settle: Duration::from_secs(2),
-        plan: serde_json::Value::Null,
+        plan: firedrill_core::plan::RecordedPlan::default(),
         stalls: Vec::new(),
     }
 }

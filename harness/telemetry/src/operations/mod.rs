@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 use firedrill_core::{
     base::{Nanos, RateLimit},
     history::{
-        Class, Delivered, Event, FaultChange, FaultEvent, Header, Operation, Outcome, RunFacts, Subject, TraceContext,
-        TraceIds, is_application_error,
+        Class, Delivered, Event, FaultChange, FaultEvent, Header, Operation, Outcome, Subject, TraceContext, TraceIds,
+        is_application_error,
     },
 };
 use firedrill_report::trace::Span;
@@ -121,14 +121,14 @@ pub(crate) fn outcome(attempt: &Operation) -> Outcome {
 
 impl OperationTraces {
     pub(crate) fn new(header: &Header) -> Self {
-        let systems = RunFacts::from_plan(&header.plan).systems.into_iter();
+        let systems = header.plan.systems.iter();
         let state = |kind| SystemState {
             kind,
             ..SystemState::default()
         };
         Self {
             ids: TraceIds::of(header),
-            systems: systems.map(|(name, kind)| (name, state(kind))).collect(),
+            systems: systems.map(|it| (it.name.clone(), state(it.kind.clone()))).collect(),
             faults: VecDeque::new(),
         }
     }

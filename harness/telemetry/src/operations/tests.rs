@@ -4,7 +4,7 @@ use firedrill_report::trace::Value;
 use super::*;
 
 fn header() -> Header {
-    Header::new(serde_json::json!({ "systems": [{ "name": "main", "kind": "broker" }] }))
+    firedrill_core::history::fixture::header()
 }
 
 fn send(id: u64, ms: u64) -> Operation {

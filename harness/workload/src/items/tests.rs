@@ -59,7 +59,7 @@ async fn run_one_second(loads: Vec<LoadSpec>) -> Vec<Operation> {
 }
 
 pub(super) fn workload(loads: Vec<LoadSpec>, client: Arc<dyn OpClient>, clock: RunClock) -> (ItemWorkload, Recorder) {
-    let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
+    let recorder = Recorder::in_memory(Header::default());
     let workload = ItemWorkload::new(ItemConfig {
         system: "main".to_owned(),
         number: 0,

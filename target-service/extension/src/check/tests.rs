@@ -29,7 +29,7 @@ use crate::{history::ChatSubject, workload::class};
 
 fn findings(script: &Script, events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
     let mut header = script.header();
-    header.plan["systems"][0]["kind"] = "messaging".into();
+    header.plan.systems[0].kind = "messaging".into();
     let history = History::new(header, events);
     evaluate(&history, all()).into_iter().map(|f| (f.name, f)).collect()
 }

@@ -71,6 +71,7 @@ use self::{
 };
 
 pub use loads::{ContactsEntry, GroupEntry, SharedUsersEntry, SignUpEntry, SpilloverEntry};
+pub(crate) use spec::spillover_source;
 pub use spec::{ActivitySpec, ContactsSpec, GroupSpec, SignUpSpec, SpilloverSpec};
 
 /// The classes of the loads that the workload runs.

@@ -20,6 +20,14 @@ impl ChatSettings {
     }
 }
 
+/// Returns the system whose users sign up through `load` when that system fails, if any.
+pub(crate) fn spillover_source(load: &LoadSpec) -> Option<String> {
+    match ChatSettings::of(load).ok()?.activity? {
+        ActivitySpec::SignUp(sign_up) => Some(sign_up.spillover?.of),
+        ActivitySpec::Contacts(_) => None,
+    }
+}
+
 impl GroupSpec {
     /// Returns the value for [`LoadSpec::settings`].
     #[must_use]

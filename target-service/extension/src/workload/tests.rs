@@ -406,7 +406,7 @@ fn setup(behaviour: Behaviour, load: LoadSpec) -> (ChatWorkload, Recorder, Arc<S
 }
 
 fn setup_all(behaviour: Behaviour, loads: Vec<LoadSpec>) -> (ChatWorkload, Recorder, Arc<Service>) {
-    let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
+    let recorder = Recorder::in_memory(Header::default());
     let (workload, service) = setup_system(3, RunClock::start_virtual(), &recorder, behaviour, loads);
     (workload, recorder, service)
 }
@@ -941,7 +941,7 @@ async fn invalid_loads_are_rejected() {
             stale_reader: None,
             login_per_s: None,
             phone_suffix: String::new(),
-            recorder: Recorder::in_memory(Header::new(serde_json::Value::Null)),
+            recorder: Recorder::in_memory(Header::default()),
             clock: RunClock::start(),
             streams: RngStreams::new(1),
         };

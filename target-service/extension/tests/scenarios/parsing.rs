@@ -108,7 +108,13 @@ const INVALID_CASES: &[InvalidCase] = &[
     ("seed: 42", "seed: 42\nseed: 43", (5, 1), &["`seed`", "twice"]),
     ("seed: 42", "sead: 42", (4, 1), &["`sead`", "did you mean `seed`?"]),
     ("seed: 42", "seed: -1", (4, 7), &[]),
-    ("version: 2", "version: 3", (1, 10), &["version 3", "versions 1 and 2"]),
+    ("version: 2", "version: 3", (1, 10), &["version 3", "write version 2"]),
+    (
+        "version: 2",
+        "version: 1\nabout: x",
+        (1, 10),
+        &["version 1 is not supported"],
+    ),
     ("name: leader", "name: Leader", (2, 7), &["lower-case"]),
     ("nodes: 3", "nodes: 99", (5, 35), &["99 nodes", "1 to 15"]),
     ("nodes: 3", "node: 3", (5, 28), &["`node`", "did you mean `nodes`?"]),
@@ -253,12 +259,6 @@ const INVALID_CASES: &[InvalidCase] = &[
         &["no zone `d`", "the zones are a, b, c"],
     ),
     ("repeat: 5", "repeat: 0", (19, 9), &["1 to 1000"]),
-    (
-        "repeat: 5",
-        "provenance: [{ of: [lod], confidence: assumed, note: x }]",
-        (19, 21),
-        &["`lod`", "does not exist"],
-    ),
     (
         "shards: 4 }",
         "cohorts: { a: { share_percent: 60, protocol: 2 } } }",

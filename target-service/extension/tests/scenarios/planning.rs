@@ -39,19 +39,22 @@ fn read(text: &str) -> LoadedScenario {
 #[test]
 fn plan_is_resolved_and_round_trips() {
     let plan = plan(&read(SCENARIO), None, "process").unwrap();
-    assert_eq!((plan.seed, plan.repeat, plan.drain_timeout_ms), (42, 1, 30_000));
+    assert_eq!(
+        (plan.seed, plan.repeat, plan.drain_timeout.as_millis()),
+        (42, 1, 30_000)
+    );
     let ids: Vec<&str> = plan.steps.iter().map(|step| step.id.as_str()).collect();
     assert_eq!(ids, ["1-kill", "2-flap", "3-transfer_leader"]);
     assert_eq!(plan.steps[0].at, Start::At { ms: 5000 });
     assert_eq!(plan.steps[0].heal_after_ms, Some(4000));
     // 6 s, five bursts of 4 s and four gaps of 3 s.
     assert_eq!(plan.steps_end_ms(), 38_000);
-    assert_eq!(plan.steady.require[0].text, "send.success >= 99%");
+    assert_eq!(plan.steady_state.require[0].text, "send.success >= 99%");
     assert_eq!(plan.loads[0].retry.attempts, 3);
     // The plan round-trips through JSON and YAML.
     let json = serde_json::to_value(&plan).unwrap();
     assert_eq!(serde_json::from_value::<Plan>(json).unwrap(), plan);
-    let yaml = plan.to_yaml().unwrap();
+    let yaml = firedrill::plan::to_yaml(&plan).unwrap();
     assert_eq!(serde_saphyr::from_str::<Plan>(&yaml).unwrap(), plan);
 }
 

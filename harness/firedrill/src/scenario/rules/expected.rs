@@ -10,7 +10,7 @@ use super::{
     findings::Findings,
     selectors::{check_selection, starts_operation},
 };
-use crate::scenario::model::{CheckSelection, Scenario};
+use crate::scenario::{CheckSelection, model::Scenario};
 
 pub(super) fn steady(scenario: &Scenario, findings: &mut Findings<'_>) {
     let steady = &scenario.steady_state;
@@ -74,10 +74,7 @@ pub(super) fn expectations(scenario: &Scenario, is_cluster: bool, findings: &mut
             "no check is listed; use `all`, or list the checks to evaluate".to_owned()
         });
     }
-    let listed = match &scenario.expect.checks {
-        CheckSelection::All => &[][..],
-        CheckSelection::Listed(names) => names,
-    };
+    let listed = scenario.expect.checks.listed();
     for (key, names) in [("checks", listed), ("violates", &scenario.expect.violates)] {
         for (i, name) in names
             .iter()

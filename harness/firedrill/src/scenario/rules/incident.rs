@@ -1,7 +1,11 @@
 //! Validates the description of the real incident.
 
+use firedrill_core::plan::Incident;
+
 use super::findings::Findings;
-use crate::scenario::incident::{Incident, TIME_SCALE_MAX, is_date};
+
+/// Maximum time scale.
+const TIME_SCALE_MAX: u32 = 100_000;
 
 pub(super) fn validate(incident: Option<&Incident>, findings: &mut Findings<'_>) {
     let Some(incident) = incident else { return };
@@ -50,5 +54,41 @@ pub(super) fn validate(incident: Option<&Incident>, findings: &mut Findings<'_>)
                 )
             },
         );
+    }
+}
+
+/// Returns whether `text` has the form YYYY-MM-DD, with a month from 1 to 12 and a day from 1 to 31.
+fn is_date(text: &str) -> bool {
+    let parts: Vec<&str> = text.split('-').collect();
+    let [year, month, day] = parts.as_slice() else {
+        return false;
+    };
+    let digits = |part: &str, width: usize| part.len() == width && part.bytes().all(|byte| byte.is_ascii_digit());
+    let number = |part: &str| part.parse::<u32>().unwrap_or(0);
+    digits(year, 4)
+        && digits(month, 2)
+        && digits(day, 2)
+        && (1..=12).contains(&number(month))
+        && (1..=31).contains(&number(day))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn date_must_be_year_month_day() {
+        assert!(is_date("2021-10-04"));
+        for invalid in [
+            "2021-10-4",
+            "4.10.2021",
+            "2021-13-01",
+            "2021-10-32",
+            "2021-10",
+            "",
+            "2021-1o-04",
+        ] {
+            assert!(!is_date(invalid), "{invalid}");
+        }
     }
 }

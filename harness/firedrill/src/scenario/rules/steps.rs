@@ -6,10 +6,7 @@ use firedrill_core::base::{DURATION_MAX, HumanDuration};
 use firedrill_fault::{Exec, Flap};
 
 use super::{admin::Templates, findings::Findings, selectors::reports, systems::named_system};
-use crate::scenario::{
-    model::Scenario,
-    step::{Step, WhenEvent},
-};
+use crate::scenario::{WhenEvent, model::Scenario, step::Step};
 
 /// Maximum steps per scenario.
 const STEPS_MAX: usize = 100;

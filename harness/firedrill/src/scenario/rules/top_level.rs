@@ -6,7 +6,6 @@ use serde_json::Value;
 use super::{expected, findings::Findings, incident, loads, profiles, steps, systems};
 use crate::scenario::{
     model::{Scenario, VERSION},
-    paths::value_at,
     step::Step,
     system::SystemEntry,
 };
@@ -42,7 +41,7 @@ impl Validate for Scenario {
         let mut findings = Findings { report };
         findings.check(self.version == VERSION, "version", || {
             format!(
-                "format version {} is not supported; this build reads versions 1 and {VERSION}",
+                "format version {} is not supported; write version {VERSION}",
                 self.version
             )
         });
@@ -70,7 +69,7 @@ impl Validate for Scenario {
         steps::steps(self, &mut findings);
         expected::expectations(self, is_cluster, &mut findings);
         profiles::profiles(self, &context.value, &mut findings);
-        if let Some(percent @ 101..) = self.expect.bystander_loss_percent {
+        if let percent @ 101.. = self.expect.bystander_loss_percent {
             findings.add(
                 "expect.bystander_loss_percent",
                 format!("`{percent}` is not a percentage; use 0 to 100"),
@@ -96,15 +95,6 @@ impl Validate for Scenario {
         findings.check((0.0..=100.0).contains(&shed), "validity.shed_percent", || {
             format!("`{shed}` is not a percentage; use 0 to 100")
         });
-        for (i, entry) in self.provenance.iter().enumerate() {
-            for (j, value_path) in entry.of.iter().enumerate() {
-                findings.check(
-                    value_at(&context.value, value_path).is_some(),
-                    &format!("provenance[{i}].of[{j}]"),
-                    || format!("`{value_path}` does not exist in this file; use a path such as load[0].rate"),
-                );
-            }
-        }
     }
 }
 

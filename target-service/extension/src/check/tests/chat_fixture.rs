@@ -180,10 +180,9 @@ impl ChatFixture {
 }
 
 pub(super) fn header() -> Header {
-    Header {
-        plan: serde_json::json!({ "systems": [{ "name": "main", "kind": "messaging" }] }),
-        ..firedrill_core::history::fixture::header()
-    }
+    let mut header = firedrill_core::history::fixture::header();
+    header.plan.systems[0].kind = "messaging".to_owned();
+    header
 }
 
 /// Runs every check on the events of a fixture.

@@ -42,7 +42,7 @@ async fn unserved_users_spill_over_once_and_some_return() {
         ..sign_up_load()
     };
     let (clock, streams) = (RunClock::start_virtual(), RngStreams::new(7));
-    let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
+    let recorder = Recorder::in_memory(Header::default());
     let trackers = UserTrackers::from_iter(route_into(&at_t, streams));
     let dead = Behaviour::with(|it| it.dead = Some(DEAD));
     let (mut w, _) = setup_system(0, clock, &recorder, dead, vec![at_w]);
@@ -132,7 +132,7 @@ async fn unserved_users_spill_over_once_and_some_return() {
 #[tokio::test(start_paused = true)]
 async fn unserved_users_of_another_kind_of_system_leave_after_timeout_and_stop_sending() {
     let clock = RunClock::start_virtual();
-    let recorder = Recorder::in_memory(Header::new(serde_json::Value::Null));
+    let recorder = Recorder::in_memory(Header::default());
     let target = ScriptedSpec {
         service_us: 2000,
         outages: vec![ScriptedOutage {

@@ -1,13 +1,9 @@
 //! The real incident that a scenario reproduces: its timeline, sources and time scale.
 
-use firedrill_core::base::HumanDuration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::provenance::Provenance;
-
-/// Maximum time scale.
-pub(super) const TIME_SCALE_MAX: u32 = 100_000;
+use crate::base::HumanDuration;
 
 /// The real incident. It is shown for comparison and does not affect how the scenario is run or checked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -22,14 +18,14 @@ pub struct Incident {
     /// The failure mechanism.
     pub mechanism: String,
     /// How reliable the information about the mechanism is.
-    pub confidence: Provenance,
+    pub confidence: Confidence,
     /// Time scale: the real outage lasted `time_scale` times as long as it does in the scenario.
     #[schemars(range(min = 1, max = 100_000))]
     pub time_scale: u32,
     /// Events in chronological order.
     pub timeline: Vec<Milestone>,
     /// Source URLs, with the operator's own reports first.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub links: Vec<String>,
 }
 
@@ -43,14 +39,11 @@ pub struct Milestone {
     pub what: String,
     /// How reliable the information is. Defaults to `documented`.
     #[serde(default = "documented")]
-    pub confidence: Provenance,
-    /// The source: a URL, or an id from the table of sources in docs/outages.md.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source: Option<String>,
+    pub confidence: Confidence,
 }
 
-const fn documented() -> Provenance {
-    Provenance::Documented
+const fn documented() -> Confidence {
+    Confidence::Documented
 }
 
 impl Incident {
@@ -61,38 +54,32 @@ impl Incident {
     }
 }
 
-/// Returns whether `text` has the form YYYY-MM-DD, with a month from 1 to 12 and a day from 1 to 31.
-pub(super) fn is_date(text: &str) -> bool {
-    let parts: Vec<&str> = text.split('-').collect();
-    let [year, month, day] = parts.as_slice() else {
-        return false;
-    };
-    let digits = |part: &str, width: usize| part.len() == width && part.bytes().all(|byte| byte.is_ascii_digit());
-    let number = |part: &str| part.parse::<u32>().unwrap_or(0);
-    digits(year, 4)
-        && digits(month, 2)
-        && digits(day, 2)
-        && (1..=12).contains(&number(month))
-        && (1..=31).contains(&number(day))
+/// How reliable a value is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Confidence {
+    /// Stated by the service's operator.
+    Documented,
+    /// Reported in the press.
+    Reported,
+    /// Third-party speculation.
+    Speculated,
+    /// Calculated from other values.
+    Derived,
+    /// Chosen by the scenario's author.
+    Assumed,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn date_must_be_year_month_day() {
-        assert!(is_date("2021-10-04"));
-        for invalid in [
-            "2021-10-4",
-            "4.10.2021",
-            "2021-13-01",
-            "2021-10-32",
-            "2021-10",
-            "",
-            "2021-1o-04",
-        ] {
-            assert!(!is_date(invalid), "{invalid}");
+impl Confidence {
+    /// Returns the name used in scenario files.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Documented => "documented",
+            Self::Reported => "reported",
+            Self::Speculated => "speculated",
+            Self::Derived => "derived",
+            Self::Assumed => "assumed",
         }
     }
 }

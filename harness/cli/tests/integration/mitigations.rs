@@ -1,18 +1,24 @@
 //! Checks that mitigation and negative scenarios use the same workload and system as their outage, so that the results
 //! are comparable.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use firedrill::{
     fault::{RestartClients, UntilRepaired, Upgrade},
     scenario::{self, LoadedScenario, Scenario, SystemEntry},
 };
 
-use super::{COLD_START, chat, outages_dir};
+use firedrill_chat::system::MessagingEntry;
+
+const COLD_START: &str = "../mitigations/whatsapp-2014-cold-start";
+
+fn chat(system: &SystemEntry) -> &MessagingEntry {
+    system.settings().expect("a messaging system")
+}
 
 /// Loads the scenario `name`, a path relative to the outages without its extension.
 fn load(name: &str) -> LoadedScenario {
-    let path = outages_dir().join(format!("{name}.yaml"));
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../scenarios/outages/{name}.yaml"));
     scenario::load(&path).unwrap_or_else(|error| panic!("{}", error.render(false)))
 }
 

@@ -1,0 +1,12 @@
+//! The plan: a scenario with its seed, backend, defaults and repetitions resolved. It is the only input to a run, and
+//! with the events the only input to its analysis.
+
+mod incident;
+mod model;
+mod recorded;
+mod sections;
+
+pub use incident::{Confidence, Incident, Milestone};
+pub use model::{Plan, Start, Step, WhenEvent};
+pub use recorded::{Guarantee, InvalidPlan, RecordedLoad, RecordedPlan, RecordedSystem};
+pub use sections::{CheckSelection, Expect, Scope, Settle, SteadyState, Validity};
