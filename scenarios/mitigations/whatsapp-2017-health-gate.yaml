@@ -49,9 +49,7 @@ settle: { stable_for: 2s, timeout: 20s }
 drain_timeout: 15s
 validity: { lag_p99: 5ms }
 expect:
-  slo:
-    - open.success >= 99.9%
-    - open.p99 < 1s
+  slo: ["open.success >= 99.9%", "open.p99 < 1s"]
   recovery:
     # Without the gate, sends fail for more than 40 s.
     - send.worst_gap < 8s
@@ -60,35 +58,3 @@ expect:
     - send.time_to_recover_after_heal < 6s
     - deliver.drained < 5s
   checks: all
-provenance:
-  - of: [system.nodes, system.zones, system.shards]
-    confidence: assumed
-    source: "4.2"
-    note: Three zones, the fewest replicas that tolerate one failure, and one shard for each to lead.
-  - of: [system.login_limit]
-    confidence: assumed
-    source: "2.1"
-    note: >-
-      As in the outage scenario, 120 sessions in about 5.07 % of 50 s, rounded to whole logins for each of three nodes.
-  - of: ["load[0].send", "load[0].rate", "load[0].probe", "load[1].rate"]
-    confidence: assumed
-    source: "4.0"
-    note: Absolute sizes are not preserved. High enough to show a gap, and low enough for a laptop.
-  - of: ["load[0].retry"]
-    confidence: derived
-    source: "2.2"
-    note: The press reported that messages stayed pending on phones. 20 attempts, up to 10 s apart, outlast the outage.
-  - of: ["load[0].timeout", "load[1].retry", "load[1].timeout"]
-    confidence: assumed
-    source: "4.0"
-    note: How long a client keeps trying. Protocol timers are not scaled.
-  - of: [steady_state.for, steady_state.timeout]
-    confidence: assumed
-    note: Long enough for a baseline, while the whole run stays within 100 s.
-  - of: ["steps[0]"]
-    confidence: assumed
-    source: "4.2"
-    note: This would have stopped the outage, if an update caused it. The gate's duration and threshold are assumed.
-  - of: [settle.stable_for, settle.timeout, drain_timeout]
-    confidence: assumed
-    note: Longer than the maximum back-off.

@@ -1,4 +1,5 @@
 # yaml-language-server: $schema=../scenario.schema.json
+# Sources, scaling and limits: docs/outages/2017-05-03-whatsapp.md
 version: 2
 name: whatsapp-2017-bad-update
 description: >-
@@ -18,25 +19,11 @@ incident:
   confidence: speculated
   time_scale: 144
   timeline:
-    - { after: 0s, what: "about 21:00 UTC - the app opens, but nothing is sent or received", confidence: reported, source: S1.5 }
-    - { after: 1h 8m, what: "22:08 - still down", confidence: reported, source: "2.2" }
-    - { after: 2h, what: "about 23:00 - recovered, and working through the backlog", confidence: reported, source: S1.3 }
+    - { after: 0s, what: "about 21:00 UTC - the app opens, but nothing is sent or received", confidence: reported }
+    - { after: 1h 8m, what: "22:08 - still down", confidence: reported }
+    - { after: 2h, what: "about 23:00 - recovered, and working through the backlog", confidence: reported }
   links:
     - https://www.unilad.co.uk/news/whatsapp-explain-why-there-was-a-global-outage-leaving-users-furious/
-scope:
-  covered:
-    - a build that fails every send reaches all servers, with no health gate
-    - the app opens throughout, which is measured separately from sending
-    - unsent messages are queued and retried until they are sent, exactly once
-    - every user logs in again one to three times during the outage
-    - queued messages are sent after the rollback
-  not_covered:
-    - broken receiving; nothing new arrives only because nothing is sent, and clients can still fetch missed messages
-    - clients that are stuck connecting
-    - the failure affecting users of the latest version
-    - pinned chats and stories, which an upgrade and a rollback must preserve
-    - late or missing notifications afterwards
-    - servers near capacity, which the backlog would keep busy
 seed: 2017
 system:
   kind: messaging
@@ -65,23 +52,16 @@ steady_state:
     - deliver.success >= 99%
     - deliver.p99 < 1s
 steps:
-  - at: 0s
-    upgrade: { to: "2-bad", batch: 33%, gate: none, expect_outcome: completed }
-  - at: 20s
-    restart_clients: { share: 1 }
-  - at: 30s
-    restart_clients: { share: 0.67 }
-  - at: 40s
-    restart_clients: { share: 0.33 }
-  - at: 50s
-    rollback: { to: "2", batch: 33%, gate: none, expect_outcome: completed }
+  - { at: 0s, upgrade: { to: "2-bad", batch: 33%, gate: none, expect_outcome: completed } }
+  - { at: 20s, restart_clients: { share: 1 } }
+  - { at: 30s, restart_clients: { share: 0.67 } }
+  - { at: 40s, restart_clients: { share: 0.33 } }
+  - { at: 50s, rollback: { to: "2", batch: 33%, gate: none, expect_outcome: completed } }
 settle: { stable_for: 2s, timeout: 20s }
 drain_timeout: 15s
 validity: { lag_p99: 5ms }
 expect:
-  slo:
-    - open.success >= 99.9%
-    - open.p99 < 1s
+  slo: ["open.success >= 99.9%", "open.p99 < 1s"]
   recovery:
     # Sends fail throughout the outage.
     - send.worst_gap > 40s
@@ -127,84 +107,6 @@ portable:
       system: &bad { releases: { bad: { resets_clients: true } } }
       steps: *put
     - { needs: ["load[0].request"], not_carried_over: *substitute, system: *bad, steps: *request }
-ratios:
-  utilisation:
-    waived:
-      why: Not published for this incident.
-  login_capacity:
-    kept:
-      value: 5.07 %
-      why: >-
-        Not published for this incident, so the value from three years earlier is assumed. 639 s of 12600 s is 5.07 %
-        (2.1). Here 6 of 120 sessions log in as a burst and the rest at 45/s, which takes 2.53 s of 50 s.
-  retry_amplification:
-    waived:
-      why: Not published. A message gets up to 20 attempts, and each is recorded.
-  surge:
-    waived:
-      why: No source mentions sign-ups.
-  fan_out:
-    waived:
-      value: "1"
-      why: Not published for 2017. Each recipient has one device.
-  fault_to_election:
-    waived:
-      value: 83 to 167
-      why: >-
-        The bad build does not affect elections. The value is 50 s divided by the 300 to 600 ms that an election takes.
-  outage_to_ttl:
-    waived:
-      why: No source mentions a TTL.
-provenance:
-  - of: [system.nodes, system.zones, system.shards]
-    confidence: assumed
-    source: "4.2"
-    note: Three zones, the fewest replicas that tolerate one failure, and one shard for each to lead.
-  - of: [system.login_limit]
-    confidence: assumed
-    source: "2.1"
-    note: >-
-      Not published, so assumed to be as three years earlier. 120 sessions in about 5.07 % of 50 s, rounded to whole
-      logins for each of three nodes; see the ratio login_capacity.
-  - of: ["load[0].send", "load[0].rate", "load[0].probe", "load[1].rate"]
-    confidence: assumed
-    source: "4.0"
-    note: Absolute sizes are not preserved. High enough to show a gap, and low enough for a laptop.
-  - of: ["load[0].retry"]
-    confidence: derived
-    source: "2.2"
-    note: The press reported that messages stayed pending on phones. 20 attempts, up to 10 s apart, outlast the outage.
-  - of: ["load[0].timeout", "load[1].retry", "load[1].timeout"]
-    confidence: assumed
-    source: "4.0"
-    note: How long a client keeps trying. Protocol timers are not scaled.
-  - of: [steady_state.for, steady_state.timeout]
-    confidence: assumed
-    note: Long enough for a baseline, while the whole run stays within 100 s.
-  - of: ["steps[0]"]
-    confidence: speculated
-    source: S0.7
-    note: >-
-      Some suspected an update (also S1.10). From the first upgrade to the start of the rollback is two hours divided by
-      k = 144, or 50 s (S1.3).
-  - of: ["steps[1]", "steps[2]", "steps[3]"]
-    confidence: reported
-    source: S0.10
-    note: Users restarted their phones. The count (one to three times, two on average) and the timing are assumed (4.2).
-  - of: ["steps[4]"]
-    confidence: derived
-    source: S1.3
-    note: The service recovered after about two hours; 7200 s divided by k = 144 is 50 s. The fix was never published.
-  - of: [validity.lag_p99]
-    confidence: assumed
-    note: With more lag than this, the results would measure the load generator.
-  - of: [settle.stable_for, settle.timeout, drain_timeout]
-    confidence: assumed
-    note: Longer than the maximum back-off.
-  - of: [profiles.documented]
-    confidence: derived
-    source: "4.0"
-    note: Durations are those of the incident. The population, its rates and the budgets are assumed.
 profiles:
   documented:
     description: >-
@@ -230,7 +132,3 @@ profiles:
         - open.worst_gap < 5s
         - send[fault:5-rollback].time_to_recover < 1m
         - deliver.drained < 1m
-      ratios.fault_to_election.waived.value: 12000 to 24000
-      ratios.login_capacity:
-        waived:
-          why: With so few sessions, the documented ratio would need a limit of less than one login per second.

@@ -86,13 +86,3 @@ expect:
   checks: all
   exit: 7
   violates: [lost-acked]
-provenance:
-  - of: ["load[0].rate", "load[0].put.keys", "load[0].put.size"]
-    confidence: assumed
-    note: a small application's load, well below the capacity of one core
-  - of: ["steps[0].heal_after", "steps[2].heal_after"]
-    confidence: derived
-    note: longer than detection, election and promotion together
-  - of: ["expect.recovery[0]", "expect.recovery[1]"]
-    confidence: derived
-    note: shorter than the kill, so only a failover can meet it

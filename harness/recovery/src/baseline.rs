@@ -3,11 +3,7 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::{
-        Nanos,
-        expr::{Expr, Op},
-        millis,
-    },
+    base::{Nanos, expr::Op, millis},
     history::{Class, History, Phase, p99_max_ms},
 };
 

@@ -81,7 +81,7 @@ pub(crate) fn check_served_by_leader(history: &History, system: &SystemView, tal
                     .iter()
                     .any(|(began, _)| *began > handoff.ended && *began <= op.done)
             });
-        for op in asked {
+        for op in requested {
             let Some(responder) = op.answered_by.as_deref() else {
                 continue;
             };

@@ -223,7 +223,7 @@ fn check_old_cluster_stops_serving(system: &SystemView, left: &ReplacedCluster<'
     let requested = system.attempts.iter().filter(|attempt| {
         attempt.outcome == Outcome::Ok && attempt.class.info().requires_owner && attempt.sent > left.at
     });
-    for attempt in asked {
+    for attempt in requested {
         let Some(responder) = attempt.answered_by.as_deref() else {
             continue;
         };
@@ -251,7 +251,7 @@ fn check_old_owner_stops_serving(system: &SystemView, moved: &CompletedMove<'_>,
             && attempt.sent > moved.done
             && attempt.done < moved.back
     });
-    for attempt in asked {
+    for attempt in requested {
         tally.add_assertions(1);
         if attempt.answered_by.as_deref() == Some(&moved.it.from) {
             tally.violated(attempt.done, || {

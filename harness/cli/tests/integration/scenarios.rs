@@ -172,10 +172,6 @@ fn every_outage_describes_its_incident() {
             scenario.profiles.contains_key("documented") || !path.starts_with("outages/"),
             "{path} needs a `documented` profile with the real duration"
         );
-        assert!(
-            scenario.scope.as_ref().is_some_and(|claims| !claims.covered.is_empty()),
-            "{path} needs `scope.covered`"
-        );
         let documented = scenario.incident.as_ref();
         assert!(
             documented.is_some_and(|event| !event.links.is_empty()),

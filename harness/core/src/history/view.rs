@@ -20,6 +20,8 @@ pub struct History {
     /// Added to the latency limit of every baseline. It is zero, except when the analysis asks whether an overloaded
     /// host explains a slow recovery.
     pub latency_margin: Duration,
+    /// The phases.
+    pub phases: Phases,
     /// The faults of all systems, see [`fault_windows`].
     pub faults: Vec<FaultWindow>,
     /// The admin operations of all systems.

@@ -114,7 +114,7 @@ impl Deployment {
         if let Some(project) = &spec.project {
             backend.attach_project(project)?;
         }
-        if plan::shifts_clocks(&plan, &spec.name) {
+        if plan::shifts_clocks(plan, &spec.name) {
             backend.wall_clocks()?.enable(&dir.join(".clocks"))?;
         }
         let processes = tokio::spawn(record_processes(Arc::clone(&backend), context.clone()));
