@@ -98,7 +98,6 @@ fn non_success(kind: NonSuccessKind, text: &str) -> TestCaseStatus {
 mod tests {
     use firedrill_core::history::synthetic::Script;
     use roxmltree::{Document, Node};
-    use serde_json::json;
 
     use super::*;
     use crate::analyze_events;

@@ -238,7 +238,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
 /// up.
 async fn open(dir: &Path, plan: &Plan, state: &StateDir) -> Result<(Recorder, Journal, Vec<String>), (Exit, String)> {
     // What earlier runs left cannot disturb a simulation, which has no sockets to clean it up with either.
-    let swept = match plan::is_virtual(&plan) {
+    let swept = match plan::is_virtual(plan) {
         true => Ok(Vec::new()),
         false => sweep(state, RunClock::start()).await,
     };

@@ -36,7 +36,7 @@ fn of(system: &SystemView) -> Option<RegistryMetrics> {
     };
     let mut last: BTreeMap<&str, &GatewayStats> = BTreeMap::new();
     for sample in system.events::<GatewaySample>() {
-        let Some(status) = &sample.words else { continue };
+        let Some(status) = &sample.stats else { continue };
         let before = last.insert(&sample.gateway, status);
         // Counters reset on a restart, so a sample from an earlier incarnation is not subtracted.
         let before = before.filter(|before| before.uptime_ms <= status.uptime_ms);

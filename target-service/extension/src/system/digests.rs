@@ -33,7 +33,7 @@ pub(super) async fn record(
     for (node, status) in statuses {
         recorder.record(Event::Observed(Observed {
             at: clock.now(),
-            asked: Some(polled_at),
+            requested: Some(polled_at),
             system: system.to_owned(),
             node,
             status,

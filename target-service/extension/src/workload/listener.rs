@@ -140,8 +140,8 @@ impl Listener {
                 continue;
             }
             let restarted = failure.reason == RELAUNCHED;
-            self.shards_resync |= failure.reason == RESYNC;
-            if (restarted || self.shards_resync || needs_new_session(&failure)) && !self.log_in_again().await {
+            self.needs_resync |= failure.reason == RESYNC;
+            if (restarted || self.needs_resync || needs_new_session(&failure)) && !self.log_in_again().await {
                 break;
             }
             // A restarted app reconnects without backoff.
@@ -538,8 +538,8 @@ impl Listener {
                 Ok(()) = self.restart.changed() => drop(self.restarted()),
                 // If the login failed, the next connection is refused and the device retries it.
                 opened = &mut logging_in => {
-                    if let (true, Ok(opened)) = (self.shards_resync, opened) {
-                        self.shards_resync = false;
+                    if let (true, Ok(opened)) = (self.needs_resync, opened) {
+                        self.needs_resync = false;
                         self.device.resync(opened.acknowledged, opened.incarnation);
                     }
                     return true;
