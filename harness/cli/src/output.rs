@@ -78,3 +78,15 @@ fn differences(old: &str, new: &str) -> String {
     text.extend(lines(new, old, '+'));
     text.join("\n")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn diff_shows_removed_and_added_lines() {
+        let text = differences("a: 1\nb: 2\n", "a: 1\nb: 3\n");
+        assert_eq!(text, "- b: 2\n+ b: 3");
+        assert_eq!(differences("a", "a"), "");
+    }
+}

@@ -117,15 +117,3 @@ fn locate_scenario(path: &str, directory: &Path, run: &Path) -> PathBuf {
         .find(|file| file.is_file())
         .unwrap_or_else(|| PathBuf::from(path))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn diff_shows_removed_and_added_lines() {
-        let text = differences("a: 1\nb: 2\n", "a: 1\nb: 3\n");
-        assert_eq!(text, "- b: 2\n+ b: 3");
-        assert_eq!(differences("a", "a"), "");
-    }
-}

@@ -685,7 +685,7 @@ impl FaultKind for Switch {
         summary: "",
         evidence: "",
         example: "",
-        shards: &[],
+        needs: &[],
         heals: true,
     };
 

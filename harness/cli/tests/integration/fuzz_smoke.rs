@@ -183,8 +183,8 @@ fn events() -> Vec<Event> {
             requested: at(2250),
             at: at(2251),
             system: system(),
-            statement: Some(StatusPageReport {
-                said: PageHealth::Degraded,
+            report: Some(StatusPageReport {
+                health: PageHealth::Degraded,
                 sessions: Some(3),
                 sessions_before: 4,
                 backlog: None,
@@ -201,7 +201,7 @@ fn events() -> Vec<Event> {
             at: at(2261),
             system: system(),
             gateway: "gw-1".to_owned(),
-            words: Some(GatewayStats {
+            stats: Some(GatewayStats {
                 uptime_ms: 900,
                 sessions: 3,
                 reaches_store: Some(true),
