@@ -169,7 +169,7 @@ fn sends_are_attributed_to_the_new_shard_after_a_split() {
             && let Subject::Item { log, .. } = op.subject
         {
             let shards = shards_by_log.entry(log).or_default();
-            shards.push(op.needs);
+            shards.push(op.shard);
             shards.dedup();
         }
     }
