@@ -4,13 +4,19 @@
 //! piece with its earliest departure time. A reset travels like data: when one half finds its receiver dead, the other
 //! half carries the reset back under its own rule.
 
-use std::{collections::VecDeque, io, net::Shutdown, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::VecDeque,
+    io::{self, Read as _},
+    net::Shutdown,
+    sync::atomic::Ordering,
+    time::Duration,
+};
 
 use firedrill_core::base::{Nanos, RunClock};
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use socket2::SockRef;
-use tokio::{net::TcpStream, sync::watch};
+use tokio::{io::Interest, net::TcpStream, sync::watch};
 
 use super::half::Half;
 use crate::{Count, Effect, LinkRule, SLICES_PER_S};
@@ -156,7 +162,7 @@ impl Pump<'_> {
                 writable = self.to.writable(), if blocked => if writable.is_err() { self.sink_died(&mut queue) },
                 () = self.clock.sleep_until(due.unwrap_or_default()), if due.is_some() && !blocked => {}
                 readable = self.from.readable(), if may_read => {
-                    let read = readable.and_then(|()| self.from.try_read(&mut buffer));
+                    let read = readable.and_then(|()| read_available(self.from, &mut buffer));
                     if rule.reset && !rule.cut && !self.is_probe && matches!(read, Ok(1..)) {
                         self.link.count(Effect::Reset, Count::connections(1));
                         return End::Reset;
@@ -301,6 +307,20 @@ enum Step {
     Again,
     Blocked,
     Over(End),
+}
+
+/// Reads without waiting. A short read has emptied the socket, so it clears the readiness instead of leaving that to a
+/// second system call.
+fn read_available(socket: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+    let mut short = None;
+    let read = socket.try_io(Interest::READABLE, || match (&*SockRef::from(socket)).read(buffer)? {
+        count if (1..buffer.len()).contains(&count) => {
+            short = Some(count);
+            Err(io::ErrorKind::WouldBlock.into())
+        }
+        count => Ok(count),
+    });
+    short.map_or(read, Ok)
 }
 
 /// Returns the bytes per slice under a bandwidth limit.

@@ -18,6 +18,8 @@ const BEHIND_MAX: Duration = Duration::from_secs(2);
 const GAP_TRIES: u32 = 3;
 /// Maximum delay before delivered messages are acknowledged.
 const ACKNOWLEDGE_AFTER: Duration = Duration::from_millis(500);
+/// Delayed acknowledgements are sent at multiples of this, so that those of many devices share packets and log syncs.
+const ACKNOWLEDGE_SLOT: Nanos = Nanos::from_millis(50);
 /// Number of unacknowledged messages that triggers an acknowledgement at once.
 const ACKNOWLEDGE_COUNT: u64 = 16;
 
@@ -184,7 +186,7 @@ impl Device {
         let since = self.unacknowledged_since?;
         // An attempt can fail without any wait, so retrying at once would be a busy loop.
         let early = !self.acknowledge_has_failed && (all || waiting >= ACKNOWLEDGE_COUNT);
-        let due = early || now.since(since) >= ACKNOWLEDGE_AFTER;
+        let due = early || now >= acknowledge_at(since);
         (waiting > 0 && due).then_some(self.cursor)
     }
 
@@ -212,7 +214,7 @@ impl Device {
     pub fn next_deadline(&self, acknowledging: bool) -> Nanos {
         let silent = self.last_event_at.plus(SILENCE_MAX);
         match self.unacknowledged_since {
-            Some(since) if !acknowledging => silent.min(since.plus(ACKNOWLEDGE_AFTER)),
+            Some(since) if !acknowledging => silent.min(acknowledge_at(since)),
             _ => silent,
         }
     }
@@ -222,6 +224,12 @@ impl Device {
     pub fn is_silent(&self, now: Nanos) -> bool {
         now.since(self.last_event_at) >= SILENCE_MAX
     }
+}
+
+/// Returns when to acknowledge a message that was delivered at `since`.
+fn acknowledge_at(since: Nanos) -> Nanos {
+    let latest = since.plus(ACKNOWLEDGE_AFTER).0;
+    Nanos(latest - latest % ACKNOWLEDGE_SLOT.0)
 }
 
 #[cfg(test)]
@@ -350,20 +358,20 @@ mod tests {
         device.on_event(&delivery(1), ms(10));
         assert_eq!(device.acknowledge_due(ms(11), false), None);
         assert_eq!(device.acknowledge_due(ms(11), true), Some(1));
-        assert_eq!(device.next_deadline(false), ms(510));
+        assert_eq!(device.next_deadline(false), ms(500));
         assert_eq!(
             device.next_deadline(true),
             ms(4010),
             "no acknowledgement timer while one is in flight"
         );
-        assert_eq!(device.acknowledge_due(ms(510), false), Some(1));
+        assert_eq!(device.acknowledge_due(ms(500), false), Some(1));
         for sequence in 2..=16 {
             device.on_event(&delivery(sequence), ms(11));
         }
         assert_eq!(device.acknowledge_due(ms(12), false), Some(16));
         device.acknowledge_failed(ms(12));
-        assert_eq!(device.acknowledge_due(ms(511), true), None, "a retry waits");
-        assert_eq!(device.acknowledge_due(ms(512), false), Some(16));
+        assert_eq!(device.acknowledge_due(ms(499), true), None, "a retry waits");
+        assert_eq!(device.acknowledge_due(ms(500), false), Some(16));
         device.acknowledged(16, ms(13));
         assert_eq!(device.acknowledge_due(ms(1000), true), None);
     }

@@ -166,13 +166,13 @@ impl Applier<'_> {
             return Ok(());
         };
         self.append(other, &mut account, Event::Delivery(delivery.clone()))?;
-        store::put(&mut self.table, &Key::account(other), &account)
+        store::put(self.table, &Key::account(other), &account)
     }
 
     /// Returns an account of this shard that is not in `users`.
     fn account_other_than(&self, users: &[u64]) -> Result<Option<(u64, Account)>, ChatError> {
         let accounts = Key::account(0)..=Key::account(u64::MAX);
-        let found = store::scan::<Account>(&self.table, &accounts, users.len() + 1, usize::MAX)?;
+        let found = store::scan::<Account>(self.table, &accounts, users.len() + 1, usize::MAX)?;
         let mut found = found
             .into_iter()
             .filter_map(|(key, account)| Some((u64_at(&key, 1)?, account)));
@@ -183,15 +183,15 @@ impl Applier<'_> {
     pub(super) fn inject_recipient_bugs(&self, id: u64, sender: u64, members: &mut Vec<u64>) -> Result<(), ChatError> {
         if self.bugs.has(InjectedBug::LeakMembership) {
             let removed = Key::removed(id, 0)..=Key::removed(id, u64::MAX);
-            let removed = store::scan::<Present>(&self.table, &removed, HELD_MAX, usize::MAX)?;
+            let removed = store::scan::<Present>(self.table, &removed, HELD_MAX, usize::MAX)?;
             members.extend(removed.iter().filter_map(|(key, _)| u64_at(key, 9)));
         }
         if self.bugs.has(InjectedBug::MissJoined) {
-            let record: Conversation = store::get(&self.table, &Key::conversation(id))?.unwrap_or_default();
+            let record: Conversation = store::get(self.table, &Key::conversation(id))?.unwrap_or_default();
             let last = record.last_position;
             let mut kept = Vec::with_capacity(members.len());
             for &user in &*members {
-                let member: Member = store::get(&self.table, &Key::member(id, user))?.unwrap_or_default();
+                let member: Member = store::get(self.table, &Key::member(id, user))?.unwrap_or_default();
                 if user == sender || member.joined != last {
                     kept.push(user);
                 }
@@ -214,7 +214,7 @@ impl Applier<'_> {
             return Ok(());
         }
         if let Some((other, _)) = self.account_other_than(&[found.owner, found.user])? {
-            store::put(&mut self.table, &Key::contact(other, &found.phone), record)?;
+            store::put(self.table, &Key::contact(other, &found.phone), record)?;
         }
         Ok(())
     }
@@ -227,21 +227,21 @@ impl Applier<'_> {
         delivery: Delivery,
     ) -> Result<(), ChatError> {
         let key = Key::held(user);
-        if let Some(held) = store::get::<HeldDelivery>(&self.table, &key)?.and_then(|held| held.delivery) {
-            store::remove(&mut self.table, &key)?;
+        if let Some(held) = store::get::<HeldDelivery>(self.table, &key)?.and_then(|held| held.delivery) {
+            store::remove(self.table, &key)?;
             let swapped = held.conversation == delivery.conversation;
             let (first, second) = if swapped { (delivery, held) } else { (held, delivery) };
             self.append(user, account, Event::Delivery(first))?;
             return self.append(user, account, Event::Delivery(second));
         }
         let can_hold =
-            store::scan::<HeldDelivery>(&self.table, &Key::all_held(), HELD_MAX, usize::MAX)?.len() < HELD_MAX;
+            store::scan::<HeldDelivery>(self.table, &Key::all_held(), HELD_MAX, usize::MAX)?.len() < HELD_MAX;
         if n.is_multiple_of(MEDIUM_INTERVAL) && can_hold {
             let held = HeldDelivery {
                 time_ms: self.meta.time_ms,
                 delivery: Some(delivery),
             };
-            return store::put(&mut self.table, &key, &held);
+            return store::put(self.table, &key, &held);
         }
         self.append(user, account, Event::Delivery(delivery))
     }
@@ -251,7 +251,7 @@ impl Applier<'_> {
         if !self.bugs.has(InjectedBug::Reorder) {
             return Ok(());
         }
-        for (key, held) in store::scan::<HeldDelivery>(&self.table, &Key::all_held(), HELD_MAX, usize::MAX)? {
+        for (key, held) in store::scan::<HeldDelivery>(self.table, &Key::all_held(), HELD_MAX, usize::MAX)? {
             if held.time_ms + HELD_MS_MAX > self.meta.time_ms {
                 continue;
             }
@@ -259,13 +259,13 @@ impl Applier<'_> {
                 return Err(store::corrupt(&key, "too short"));
             };
             let account_key = Key::account(user);
-            let account = store::get::<Account>(&self.table, &account_key)?;
+            let account = store::get::<Account>(self.table, &account_key)?;
             let (Some(mut account), Some(delivery)) = (account, held.delivery) else {
                 return Err(store::corrupt(&key, "held delivery or its account is missing"));
             };
-            store::remove(&mut self.table, &Key::held(user))?;
+            store::remove(self.table, &Key::held(user))?;
             self.append(user, &mut account, Event::Delivery(delivery))?;
-            store::put(&mut self.table, &account_key, &account)?;
+            store::put(self.table, &account_key, &account)?;
         }
         Ok(())
     }

@@ -39,9 +39,9 @@ impl Machine {
         }
         let table = self.read()?;
         let range = Key::thread(user, after.saturating_add(u64::from(after > 0)))..=Key::thread(user, u64::MAX);
-        let found = store::scan::<Thread>(&table, &range, THREADS_PAGE, LIST_BYTES_MAX)?;
-        let account: Account = store::get(&table, &Key::account(user))?.unwrap_or_default();
-        let record: Device = store::get(&table, &Key::device(user, device))?.unwrap_or_default();
+        let found = store::scan::<Thread>(table, &range, THREADS_PAGE, LIST_BYTES_MAX)?;
+        let account: Account = store::get(table, &Key::account(user))?.unwrap_or_default();
+        let record: Device = store::get(table, &Key::device(user, device))?.unwrap_or_default();
         let hidden = self.hidden_from(&record);
         let threads = found.into_iter().map(|(key, mut thread)| {
             thread.last_position = thread.last_position.saturating_sub(hidden);
@@ -72,7 +72,7 @@ impl Machine {
             return Ok(Err(refused));
         }
         let found = store::scan::<ContactRecord>(
-            &self.read()?,
+            self.read()?,
             &Key::contacts(user, after),
             QUERY_ITEMS_MAX,
             LIST_BYTES_MAX,
@@ -97,7 +97,7 @@ impl Machine {
             return Ok(Err(refused));
         }
         let table = self.read()?;
-        let record: Conversation = store::get(&table, &Key::conversation(id))?.unwrap_or_default();
+        let record: Conversation = store::get(table, &Key::conversation(id))?.unwrap_or_default();
         let caller = request.caller.unwrap_or_default();
         let user = caller.user;
         if user == 0 {
@@ -109,7 +109,7 @@ impl Machine {
         let not_member = Refused::NotMember { conversation: id, user };
         let mut after = request.after;
         if record.group {
-            let Some(member) = store::get::<Member>(&table, &Key::member(id, user))? else {
+            let Some(member) = store::get::<Member>(table, &Key::member(id, user))? else {
                 return Ok(Err(not_member));
             };
             if !self.shows_all_history() {
@@ -148,7 +148,7 @@ impl Machine {
         if ids::owner(user, self.meta.shards) == self.meta.shard {
             return Ok(self.check_session(user, device, session)?.map(drop));
         }
-        let sender: Sender = store::get(&self.read()?, &Key::sender(user, device))?.unwrap_or_default();
+        let sender: Sender = store::get(self.read()?, &Key::sender(user, device))?.unwrap_or_default();
         let opened_elsewhere = ids::session_shard(session) != ids::owner(user, self.meta.shards);
         if opened_elsewhere || session < sender.session || self.is_fenced(session)? {
             return Ok(Err(Refused::SessionEnded { session }));
@@ -166,7 +166,7 @@ impl Machine {
         {
             return Ok(Ok(()));
         }
-        slots::owns(&self.read()?, &self.meta, conversation)
+        slots::owns(self.read()?, &self.meta, conversation)
     }
 
     /// Returns a conversation's messages after position `after` and its members, without access checks. For operators.
@@ -175,7 +175,7 @@ impl Machine {
     /// Fails if the database fails or is corrupt.
     pub fn audit(&self, id: u64, after: u64, limit: usize) -> Result<AuditResponse, ChatError> {
         let history = self.history(id, after, limit)?;
-        let found = store::scan::<Member>(&self.read()?, &Key::members(id), usize::MAX, usize::MAX)?;
+        let found = store::scan::<Member>(self.read()?, &Key::members(id), usize::MAX, usize::MAX)?;
         let members = found.into_iter().map(|(key, member)| MemberAnswer {
             user: u64_at(&key, 9).unwrap_or_default(),
             joined: member.joined,
@@ -200,7 +200,7 @@ impl Machine {
         if let Err(refused) = self.check_session_here(user, device, session)? {
             return Ok(Err(refused));
         }
-        if !store::has(&self.read()?, &Key::member(id, user))? {
+        if !store::has(self.read()?, &Key::member(id, user))? {
             return Ok(Err(Refused::NotMember { conversation: id, user }));
         }
         Ok(Ok(self.audit(id, u64::MAX, 0)?.members))

@@ -4,14 +4,14 @@ use redb::{Database, Durability, ReadableDatabase as _};
 
 use super::{
     apply::Applier,
-    batched_db::BatchedDb,
     error::ChatError,
     ids::SHARDS_MAX,
     keys::Key,
     records::{FORMAT, Meta},
     reply::{Applied, Committed},
     settings::Settings,
-    store::{self, TABLE},
+    store,
+    table::{TABLE, Table},
 };
 
 /// The state of one shard on one node.
@@ -21,7 +21,10 @@ use super::{
 /// returned.
 #[derive(Debug)]
 pub struct Machine {
-    pub(super) db: BatchedDb,
+    pub(super) table: Table,
+    pub(super) db: Database,
+    /// Whether an error left a batch half applied, so that the table must not be read or checkpointed.
+    pub(super) is_torn: bool,
     pub(super) meta: Meta,
     settings: Settings,
     pub(super) bugs: super::InjectedBugs,
@@ -48,13 +51,17 @@ impl Machine {
                 wanted: u64::from(shards.min(SHARDS_MAX)).saturating_sub(1),
             });
         }
-        let meta = match stored_meta(&db)? {
-            Some(meta) => meta,
-            None => create(&db, shard, shards)?,
-        };
+        if let Err(redb::TableError::TableDoesNotExist(_)) = db.begin_read()?.open_table(TABLE) {
+            create(&db, shard, shards)?;
+        }
+        let table = Table::open(&db)?;
+        let meta = store::get(&table, &Key::meta())?;
+        let meta = meta.ok_or_else(|| store::corrupt(Key::meta().bytes(), "the shard's counters are missing"))?;
         check_identity(&meta, shard, shards)?;
         Ok(Self {
-            db: BatchedDb::new(db),
+            table,
+            db,
+            is_torn: false,
             meta,
             settings,
             bugs: super::InjectedBugs::default(),
@@ -95,11 +102,17 @@ impl Machine {
     }
 
     fn persist_meta(&mut self, meta: Meta) -> Result<(), ChatError> {
-        let txn = begin_durable(self.db.committed()?)?;
-        store::put(&mut txn.open_table(TABLE)?, &Key::meta(), &meta)?;
-        txn.commit()?;
+        store::put(&mut self.table, &Key::meta(), &meta)?;
         self.meta = meta;
-        Ok(())
+        self.checkpoint().map(drop)
+    }
+
+    /// Returns the table, unless an error has left it inconsistent.
+    pub(super) fn read(&self) -> Result<&Table, ChatError> {
+        match self.is_torn {
+            true => Err(redb::StorageError::PreviousIo.into()),
+            false => Ok(&self.table),
+        }
     }
 
     /// Returns the id of the cluster move for which the shard has stopped accepting commands, or 0.
@@ -143,7 +156,7 @@ impl Machine {
         self.bugs = bugs.into();
     }
 
-    /// Applies committed entries atomically, in one transaction that is not yet durable. They must follow the applied
+    /// Applies committed entries atomically, but not yet durably. They must follow the applied
     /// index without gaps.
     ///
     /// # Errors
@@ -154,21 +167,26 @@ impl Machine {
             return Ok(Applied::default());
         }
         check_order(self.applied(), entries)?;
-        let (meta, applied) = self.db.write(|txn| {
-            let mut applier = Applier {
-                table: txn.open_table(TABLE)?,
-                meta: self.meta,
-                settings: self.settings,
-                applied: Applied::default(),
-                bugs: self.bugs,
-            };
-            for entry in entries {
-                applier.entry(entry)?;
-            }
-            store::put(&mut applier.table, &Key::meta(), &applier.meta)?;
-            Ok((applier.meta, applier.applied))
-        })?;
-        self.meta = meta;
+        self.read()?;
+        self.is_torn = true;
+        let mut applier = Applier {
+            table: &mut self.table,
+            meta: self.meta,
+            settings: self.settings,
+            applied: Applied::default(),
+            bugs: self.bugs,
+        };
+        for entry in entries {
+            applier.entry(entry)?;
+        }
+        let Applier { meta, applied, .. } = applier;
+        store::put(&mut self.table, &Key::meta(), &meta)?;
+        (self.meta, self.is_torn) = (meta, false);
+        if self.table.is_full() {
+            let mut txn = self.db.begin_write()?;
+            txn.set_durability(Durability::None)?;
+            self.table.write_back(&self.db, txn)?;
+        }
         Ok(applied)
     }
 
@@ -178,7 +196,8 @@ impl Machine {
     /// # Errors
     /// Fails if the database fails.
     pub fn checkpoint(&mut self) -> Result<u64, ChatError> {
-        begin_durable(self.db.committed()?)?.commit()?;
+        self.read()?;
+        self.table.write_back(&self.db, begin_durable(&self.db)?)?;
         Ok(self.meta.applied_index)
     }
 }
@@ -226,19 +245,7 @@ pub(super) fn check_identity(meta: &Meta, shard: u32, shards: u32) -> Result<(),
     Ok(())
 }
 
-fn stored_meta(db: &Database) -> Result<Option<Meta>, ChatError> {
-    let txn = db.begin_read()?;
-    match txn.open_table(TABLE) {
-        Ok(table) => match store::get(&table, &Key::meta())? {
-            Some(meta) => Ok(Some(meta)),
-            None => Err(store::corrupt(Key::meta().bytes(), "the shard's counters are missing")),
-        },
-        Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
-fn create(db: &Database, shard: u32, shards: u32) -> Result<Meta, ChatError> {
+fn create(db: &Database, shard: u32, shards: u32) -> Result<(), ChatError> {
     let meta = Meta {
         format: FORMAT,
         shard,
@@ -246,7 +253,7 @@ fn create(db: &Database, shard: u32, shards: u32) -> Result<Meta, ChatError> {
         ..Meta::default()
     };
     let txn = begin_durable(db)?;
-    store::put(&mut txn.open_table(TABLE)?, &Key::meta(), &meta)?;
-    txn.commit()?;
-    Ok(meta)
+    let (key, value) = (Key::meta(), store::encode_with_checksum(&Key::meta(), &meta));
+    txn.open_table(TABLE)?.insert(key.bytes(), value.as_slice())?;
+    Ok(txn.commit()?)
 }

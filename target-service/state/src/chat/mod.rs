@@ -13,7 +13,6 @@ pub mod ids;
 pub mod validate;
 
 mod apply;
-mod batched_db;
 mod error;
 mod fuzz;
 mod injected_bugs;
@@ -29,6 +28,7 @@ mod slots;
 mod snapshot;
 mod staging;
 mod store;
+mod table;
 #[cfg(test)]
 mod tests;
 

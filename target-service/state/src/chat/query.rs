@@ -3,7 +3,6 @@
 use firedrill_proto::chat::v1::{
     Delivery, HistoryResponse, OutboxItem, StoredMessage, SubscribeEvent, subscribe_event::Event,
 };
-use redb::{ReadOnlyTable, ReadableDatabase as _};
 
 use super::{
     Machine,
@@ -11,7 +10,7 @@ use super::{
     keys::{Key, u32_at, u64_at},
     records::{Account, Conversation, Device, Mark, OutboxHead, StoredBody},
     refused::Refused,
-    store::{self, TABLE},
+    store,
     validate::{DEVICES_MAX, QUERY_ITEMS_MAX},
 };
 
@@ -86,10 +85,10 @@ impl Machine {
     /// Fails if the database fails or is corrupt.
     pub fn history(&self, conversation: u64, after: u64, limit: usize) -> Result<HistoryResponse, ChatError> {
         let table = self.read()?;
-        let record: Conversation = store::get(&table, &Key::conversation(conversation))?.unwrap_or_default();
+        let record: Conversation = store::get(table, &Key::conversation(conversation))?.unwrap_or_default();
         let range =
             Key::message(conversation, after.saturating_add(1))..=Key::message(conversation, record.last_position);
-        let found = store::scan::<StoredBody>(&table, &range, limit.min(QUERY_ITEMS_MAX), QUERY_BYTES_MAX)?;
+        let found = store::scan::<StoredBody>(table, &range, limit.min(QUERY_ITEMS_MAX), QUERY_BYTES_MAX)?;
         let messages = found
             .into_iter()
             .map(|(key, it)| StoredMessage {
@@ -115,13 +114,13 @@ impl Machine {
     /// Fails if the database fails or is corrupt.
     pub fn entries(&self, user: u64, device: u32, after: u64, limit: usize) -> Result<Vec<(u64, Event)>, ChatError> {
         let table = self.read()?;
-        let Some(record) = store::get::<Device>(&table, &Key::device(user, device))? else {
+        let Some(record) = store::get::<Device>(table, &Key::device(user, device))? else {
             return Ok(Vec::new());
         };
         let after = after.max(record.acknowledged);
         let first = record.base.saturating_add(after).saturating_add(1);
         let range = Key::entry(user, first)..=Key::entry(user, u64::MAX);
-        let found = store::scan::<SubscribeEvent>(&table, &range, limit.min(QUERY_ITEMS_MAX), QUERY_BYTES_MAX)?;
+        let found = store::scan::<SubscribeEvent>(table, &range, limit.min(QUERY_ITEMS_MAX), QUERY_BYTES_MAX)?;
         let (mut entries, mut bytes) = (Vec::with_capacity(found.len()), 0);
         for (key, entry) in found {
             let (Some(number), Some(mut event)) = (u64_at(&key, 9), entry.event) else {
@@ -130,7 +129,7 @@ impl Machine {
             };
             if let Event::Delivery(delivery) = &mut event
                 && delivery.body.is_empty()
-                && let Some(body) = store::raw(&table, &Key::body(delivery.conversation, delivery.position))?
+                && let Some(body) = store::raw(table, &Key::body(delivery.conversation, delivery.position))?
             {
                 bytes += body.len();
                 if bytes > QUERY_BYTES_MAX && !entries.is_empty() {
@@ -163,10 +162,10 @@ impl Machine {
     /// Fails if the database fails or is corrupt.
     pub fn devices(&self, user: u64) -> Result<Option<Vec<(u32, DeviceState)>>, ChatError> {
         let table = self.read()?;
-        let Some(account) = store::get::<Account>(&table, &Key::account(user))? else {
+        let Some(account) = store::get::<Account>(table, &Key::account(user))? else {
             return Ok(None);
         };
-        let found = store::scan::<Device>(&table, &Key::devices(user), DEVICES_MAX as usize, usize::MAX)?;
+        let found = store::scan::<Device>(table, &Key::devices(user), DEVICES_MAX as usize, usize::MAX)?;
         let devices = found.into_iter().filter_map(|(key, record)| {
             let number = u32_at(&key, 9)?;
             Some((number, state(&record, &account, self.meta.generation)))
@@ -180,8 +179,8 @@ impl Machine {
     /// Fails if the database fails or is corrupt.
     pub fn device_state(&self, user: u64, device: u32) -> Result<Option<DeviceState>, ChatError> {
         let table = self.read()?;
-        let record: Option<Device> = store::get(&table, &Key::device(user, device))?;
-        let account: Account = store::get(&table, &Key::account(user))?.unwrap_or_default();
+        let record: Option<Device> = store::get(table, &Key::device(user, device))?;
+        let account: Account = store::get(table, &Key::account(user))?.unwrap_or_default();
         Ok(record.map(|record| state(&record, &account, self.meta.generation)))
     }
 
@@ -196,13 +195,13 @@ impl Machine {
         session: u64,
     ) -> Result<Result<DeviceState, Refused>, ChatError> {
         let table = self.read()?;
-        let Some(record) = store::get::<Device>(&table, &Key::device(user, device))? else {
+        let Some(record) = store::get::<Device>(table, &Key::device(user, device))? else {
             return Ok(Err(Refused::NoSuchDevice { user, device }));
         };
-        if record.session != session || store::has(&table, &Key::fenced(session))? {
+        if record.session != session || store::has(table, &Key::fenced(session))? {
             return Ok(Err(Refused::SessionEnded { session }));
         }
-        let account: Account = store::get(&table, &Key::account(user))?.unwrap_or_default();
+        let account: Account = store::get(table, &Key::account(user))?.unwrap_or_default();
         Ok(Ok(state(&record, &account, self.meta.generation)))
     }
 
@@ -211,7 +210,7 @@ impl Machine {
     /// # Errors
     /// Fails if the database fails.
     pub fn is_fenced(&self, session: u64) -> Result<bool, ChatError> {
-        store::has(&self.read()?, &Key::fenced(session))
+        store::has(self.read()?, &Key::fenced(session))
     }
 
     /// Returns the account of a normalised phone number that this shard owns.
@@ -219,7 +218,7 @@ impl Machine {
     /// # Errors
     /// Fails if the database fails or is corrupt.
     pub fn account_of(&self, phone: &str) -> Result<Option<u64>, ChatError> {
-        let found: Option<Mark> = store::get(&self.read()?, &Key::account_by_phone(phone))?;
+        let found: Option<Mark> = store::get(self.read()?, &Key::account_by_phone(phone))?;
         Ok(found.map(|mark| mark.through))
     }
 
@@ -238,7 +237,7 @@ impl Machine {
     /// Fails if the database fails or is corrupt.
     pub fn outbox_shards(&self) -> Result<Vec<OutboxState>, ChatError> {
         let shards = self.meta.shards as usize;
-        let found = store::scan::<OutboxHead>(&self.read()?, &Key::outbox_heads(), shards, usize::MAX)?;
+        let found = store::scan::<OutboxHead>(self.read()?, &Key::outbox_heads(), shards, usize::MAX)?;
         Ok(found
             .into_iter()
             .map(|(key, head)| OutboxState {
@@ -254,7 +253,7 @@ impl Machine {
     /// # Errors
     /// Fails if the database fails or is corrupt.
     pub fn outbox_last(&self, to_shard: u32) -> Result<u64, ChatError> {
-        let head: Option<OutboxHead> = store::get(&self.read()?, &Key::outbox_head(to_shard))?;
+        let head: Option<OutboxHead> = store::get(self.read()?, &Key::outbox_head(to_shard))?;
         Ok(head.unwrap_or_default().last_sequence)
     }
 
@@ -263,7 +262,7 @@ impl Machine {
     /// # Errors
     /// Fails if the database fails or is corrupt.
     pub fn outbox_positions(&self, to_shard: u32) -> Result<(u64, u64), ChatError> {
-        let head: Option<OutboxHead> = store::get(&self.read()?, &Key::outbox_head(to_shard))?;
+        let head: Option<OutboxHead> = store::get(self.read()?, &Key::outbox_head(to_shard))?;
         let head = head.unwrap_or_default();
         Ok((head.last_sequence, head.trimmed_through))
     }
@@ -273,7 +272,7 @@ impl Machine {
     /// # Errors
     /// Fails if the database fails or is corrupt.
     pub fn accepted_through(&self, from_shard: u32) -> Result<u64, ChatError> {
-        let mark: Option<Mark> = store::get(&self.read()?, &Key::inbox(from_shard))?;
+        let mark: Option<Mark> = store::get(self.read()?, &Key::inbox(from_shard))?;
         Ok(mark.unwrap_or_default().through)
     }
 
@@ -282,12 +281,8 @@ impl Machine {
         range: &std::ops::RangeInclusive<Key>,
         limit: usize,
     ) -> Result<Vec<M>, ChatError> {
-        let found = store::scan(&self.read()?, range, limit.min(QUERY_ITEMS_MAX), QUERY_BYTES_MAX)?;
+        let found = store::scan(self.read()?, range, limit.min(QUERY_ITEMS_MAX), QUERY_BYTES_MAX)?;
         Ok(found.into_iter().map(|(_, value)| value).collect())
-    }
-
-    pub(super) fn read(&self) -> Result<ReadOnlyTable<&'static [u8], &'static [u8]>, ChatError> {
-        Ok(self.db.committed()?.begin_read()?.open_table(TABLE)?)
     }
 }
 

@@ -4,7 +4,6 @@
 //! handoff protocol is in `apply/slots`.
 
 use firedrill_proto::chat::v1::{MovedSlot, SlotRecord, SlotStage};
-use redb::ReadableTable;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{
@@ -14,10 +13,10 @@ use super::{
     keys::{Key, Space, u32_at, u64_at},
     records::{Dedup, Meta, Slot, SlotHandoff},
     refused::Refused,
-    store, validate,
+    store,
+    table::Table,
+    validate,
 };
-
-type Bytes = &'static [u8];
 
 /// The key spaces that a handoff may transfer records from, in key order.
 const TRANSFERRED_SPACES: [Space; 8] = [
@@ -79,7 +78,7 @@ pub const fn is_active(stage: SlotStage) -> bool {
 }
 
 /// Checks that this shard owns a conversation and may serve it.
-pub(super) fn owns(table: &impl ReadableTable<Bytes, Bytes>, meta: &Meta, conversation: u64) -> OwnershipResult {
+pub(super) fn owns(table: &Table, meta: &Meta, conversation: u64) -> OwnershipResult {
     let default = validate::conversation(conversation, meta.shard, meta.shards);
     if !meta.slots_known {
         return Ok(default);
@@ -164,13 +163,13 @@ impl Machine {
             return Ok(None);
         }
         let table = self.read()?;
-        let Some(record) = store::get::<SlotHandoff>(&table, &Key::slot_handoff())? else {
+        let Some(record) = store::get::<SlotHandoff>(table, &Key::slot_handoff())? else {
             return Ok(None);
         };
         let unsent = !record.walked || record.changed > 0;
         let can_step = match record.stage() {
             SlotStage::SourceCopying | SlotStage::SourceCleaning | SlotStage::TargetDropping => true,
-            SlotStage::SourceFrozen => unsent || drained(&table, &record)?,
+            SlotStage::SourceFrozen => unsent || drained(table, &record)?,
             _ => false,
         };
         Ok(Some(SlotState {
@@ -195,7 +194,7 @@ impl Machine {
         if !self.meta.slots_known {
             return Ok(Vec::new());
         }
-        let found = store::scan::<Slot>(&self.read()?, &Key::all_slots(), 1 << 16, usize::MAX)?;
+        let found = store::scan::<Slot>(self.read()?, &Key::all_slots(), 1 << 16, usize::MAX)?;
         let owned = found.into_iter().filter(|(_, slot)| slot.owned);
         Ok(owned
             .map(|(key, slot)| MovedSlot {
@@ -214,7 +213,7 @@ impl Machine {
     /// Fails if the database fails or is corrupt.
     pub fn count_slots(&self, slots: &[u32]) -> Result<(u64, u64), ChatError> {
         let mut totals = (0_u64, 0_u64);
-        for item in self.read()?.iter()? {
+        for item in self.read()?.range((Bound::Unbounded, Bound::Unbounded))? {
             let (key, value) = item?;
             let value = store::verify_checksum(key.value(), value.value())?;
             if let Transfer::WithSlot(slot) = transfer_of(key.value(), value, self.meta.shards)?
@@ -229,7 +228,7 @@ impl Machine {
 }
 
 /// Returns whether all items that were in the outboxes at the freeze have been trimmed.
-pub(super) fn drained(table: &impl ReadableTable<Bytes, Bytes>, record: &SlotHandoff) -> Result<bool, ChatError> {
+pub(super) fn drained(table: &Table, record: &SlotHandoff) -> Result<bool, ChatError> {
     for mark in &record.before {
         let head: Option<super::records::OutboxHead> = store::get(table, &Key::outbox_head(mark.to_shard))?;
         if head.unwrap_or_default().trimmed_through < mark.through {

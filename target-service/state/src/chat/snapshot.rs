@@ -7,7 +7,6 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use redb::ReadOnlyTable;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{
@@ -16,6 +15,7 @@ use super::{
     keys::Key,
     records::{FORMAT, Meta},
     store,
+    table::Table,
 };
 
 pub(super) const MAGIC: &[u8; 4] = b"FDCS";
@@ -27,7 +27,7 @@ pub(super) const CHECKSUM: usize = 4;
 /// node, and a blocked leader is presumed dead.
 pub struct SnapshotBuilder {
     /// A read view of the state at the start.
-    table: ReadOnlyTable<&'static [u8], &'static [u8]>,
+    table: Table,
     as_of: (u64, u64),
     out: Vec<u8>,
     /// The key of the last record in `out`.
@@ -61,7 +61,7 @@ impl SnapshotBuilder {
         let from = self.last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut last = None;
         let mut complete = true;
-        for item in self.table.range::<&[u8]>((from, Bound::Unbounded))? {
+        for item in self.table.range((from, Bound::Unbounded))? {
             if last.is_some() && self.out.len() >= until {
                 complete = false;
                 break;
@@ -110,7 +110,7 @@ impl SnapshotBuilder {
 /// Computes a digest incrementally while the state keeps changing.
 pub struct DigestBuilder {
     /// A read view of the state at the start.
-    table: ReadOnlyTable<&'static [u8], &'static [u8]>,
+    table: Table,
     as_of: (u64, u64),
     hash: Xxh3Default,
     /// If set, hashed in place of the shard's stored counters.
@@ -141,7 +141,7 @@ impl DigestBuilder {
     pub fn step(&mut self, bytes: usize) -> Result<Option<u64>, ChatError> {
         let from = self.last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let (mut last, mut hashed) = (None, 0_usize);
-        for item in self.table.range::<&[u8]>((from, Bound::Unbounded))? {
+        for item in self.table.range((from, Bound::Unbounded))? {
             let (key, value) = item?;
             if last.is_some() && hashed >= bytes {
                 self.last = last;
@@ -187,7 +187,7 @@ impl Machine {
         out.extend_from_slice(MAGIC);
         out.extend_from_slice(&FORMAT.to_le_bytes());
         Ok(SnapshotBuilder {
-            table: self.read()?,
+            table: self.read()?.clone(),
             as_of: self.applied(),
             out,
             last: None,
@@ -247,7 +247,7 @@ impl Machine {
     /// Fails if the database fails.
     pub fn begin_digest(&self) -> Result<DigestBuilder, ChatError> {
         Ok(DigestBuilder {
-            table: self.read()?,
+            table: self.read()?.clone(),
             as_of: self.applied(),
             hash: Xxh3Default::new(),
             counters: None,

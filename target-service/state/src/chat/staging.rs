@@ -5,13 +5,13 @@ use redb::{Database, Durability};
 
 use super::{
     Machine,
-    batched_db::BatchedDb,
     error::ChatError,
     keys::Key,
     machine::{begin_durable, check_identity},
     records::{FORMAT, Meta},
     snapshot::{CHECKSUM, HEADER, MAGIC},
-    store::{self, TABLE},
+    store,
+    table::{TABLE, Table},
 };
 
 /// Far above any real record size, since each record was written by a single log entry.
@@ -170,6 +170,7 @@ pub struct Staging {
 /// A received snapshot that is complete, durable and verified to belong to the shard.
 #[derive(Debug)]
 pub struct Staged {
+    table: Table,
     db: Database,
     meta: Meta,
 }
@@ -232,14 +233,20 @@ impl Staging {
             ));
         }
         begin_durable(&self.db)?.commit()?;
-        Ok(Staged { db: self.db, meta })
+        let table = Table::open(&self.db)?;
+        Ok(Staged {
+            table,
+            db: self.db,
+            meta,
+        })
     }
 }
 
 impl Machine {
     /// Switches to a staged state whose database has replaced this machine's.
     pub fn switch_to(&mut self, staged: Staged) {
-        (self.db, self.meta) = (BatchedDb::new(staged.db), staged.meta);
+        (self.table, self.db, self.meta) = (staged.table, staged.db, staged.meta);
+        self.is_torn = false;
     }
 }
 

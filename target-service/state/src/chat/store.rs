@@ -3,23 +3,14 @@
 //! Each stored value ends with a CRC-32C of its key and record. Every read verifies it, so bit rot causes an error
 //! instead of a wrong answer.
 
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
 
 use prost::Message;
-use redb::{ReadableTable, Table, TableDefinition};
 
-use super::{error::ChatError, keys::Key};
-
-/// The table that holds all of the shard's state.
-pub(super) const TABLE: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("chat");
-
-type Bytes = &'static [u8];
+use super::{error::ChatError, keys::Key, table::Table};
 
 /// Returns the record under `key`.
-pub(super) fn get<M: Message + Default>(
-    table: &impl ReadableTable<Bytes, Bytes>,
-    key: &Key,
-) -> Result<Option<M>, ChatError> {
+pub(super) fn get<M: Message + Default>(table: &Table, key: &Key) -> Result<Option<M>, ChatError> {
     let Some(value) = table.get(key.bytes())? else {
         return Ok(None);
     };
@@ -27,14 +18,14 @@ pub(super) fn get<M: Message + Default>(
 }
 
 /// Returns whether a record exists under `key`.
-pub(super) fn has(table: &impl ReadableTable<Bytes, Bytes>, key: &Key) -> Result<bool, ChatError> {
+pub(super) fn has(table: &Table, key: &Key) -> Result<bool, ChatError> {
     Ok(table.get(key.bytes())?.is_some())
 }
 
 /// Returns the keys and records in `range`, in order, up to `limit` records and `bytes_max` bytes. The byte limit does
 /// not apply to the first record.
 pub(super) fn scan<M: Message + Default>(
-    table: &impl ReadableTable<Bytes, Bytes>,
+    table: &Table,
     range: &RangeInclusive<Key>,
     limit: usize,
     bytes_max: usize,
@@ -44,7 +35,10 @@ pub(super) fn scan<M: Message + Default>(
     if limit == 0 || range.start() > range.end() {
         return Ok(found);
     }
-    for item in table.range(range.start().bytes()..=range.end().bytes())? {
+    for item in table.range((
+        Bound::Included(range.start().bytes()),
+        Bound::Included(range.end().bytes()),
+    ))? {
         let (key, value) = item?;
         bytes += value.value().len();
         if bytes > bytes_max && !found.is_empty() {
@@ -59,20 +53,22 @@ pub(super) fn scan<M: Message + Default>(
 }
 
 /// Writes a record.
-pub(super) fn put<M: Message>(table: &mut Table<'_, Bytes, Bytes>, key: &Key, record: &M) -> Result<(), ChatError> {
-    table.insert(key.bytes(), encode_with_checksum(key, record).as_slice())?;
+pub(super) fn put<M: Message>(table: &mut Table, key: &Key, record: &M) -> Result<(), ChatError> {
+    table.set(key.bytes(), Some(encode_with_checksum(key, record)));
     Ok(())
 }
 
 /// Encodes a record and appends its checksum, as stored under `key`.
 pub(super) fn encode_with_checksum<M: Message>(key: &Key, record: &M) -> Vec<u8> {
-    let mut value = record.encode_to_vec();
+    let mut value = Vec::with_capacity(record.encoded_len() + size_of::<u32>());
+    // A vector cannot run out of space.
+    let _ = record.encode(&mut value);
     value.extend_from_slice(&checksum(key.bytes(), &value).to_le_bytes());
     value
 }
 
 /// Returns the bytes of the record under `key`, without the checksum.
-pub(super) fn raw(table: &impl ReadableTable<Bytes, Bytes>, key: &Key) -> Result<Option<Vec<u8>>, ChatError> {
+pub(super) fn raw(table: &Table, key: &Key) -> Result<Option<Vec<u8>>, ChatError> {
     let Some(value) = table.get(key.bytes())? else {
         return Ok(None);
     };
@@ -80,27 +76,25 @@ pub(super) fn raw(table: &impl ReadableTable<Bytes, Bytes>, key: &Key) -> Result
 }
 
 /// Writes an already encoded record.
-pub(super) fn put_raw(table: &mut Table<'_, Bytes, Bytes>, key: &Key, record: &[u8]) -> Result<(), ChatError> {
+pub(super) fn put_raw(table: &mut Table, key: &Key, record: &[u8]) -> Result<(), ChatError> {
     let mut value = record.to_vec();
     value.extend_from_slice(&checksum(key.bytes(), record).to_le_bytes());
-    table.insert(key.bytes(), value.as_slice())?;
+    table.set(key.bytes(), Some(value));
     Ok(())
 }
 
 /// Removes a record and returns whether it existed.
-pub(super) fn remove(table: &mut Table<'_, Bytes, Bytes>, key: &Key) -> Result<bool, ChatError> {
-    Ok(table.remove(key.bytes())?.is_some())
+pub(super) fn remove(table: &mut Table, key: &Key) -> Result<bool, ChatError> {
+    let existed = has(table, key)?;
+    if existed {
+        table.set(key.bytes(), None);
+    }
+    Ok(existed)
 }
 
 /// Removes a record and returns it, if it existed.
-pub(super) fn take<M: Message + Default>(
-    table: &mut Table<'_, Bytes, Bytes>,
-    key: &Key,
-) -> Result<Option<M>, ChatError> {
-    let Some(value) = table.remove(key.bytes())? else {
-        return Ok(None);
-    };
-    decode(key.bytes(), value.value()).map(Some)
+pub(super) fn take<M: Message + Default>(table: &mut Table, key: &Key) -> Result<Option<M>, ChatError> {
+    Ok(get(table, key)?.inspect(|_| table.set(key.bytes(), None)))
 }
 
 /// Verifies and decodes a value stored under `key`.

@@ -27,7 +27,7 @@ impl Applier<'_> {
             granted!(self.check_code(&phone, &command.code, command.monotonic_ms)?);
         }
         let by_phone = Key::account_by_phone(&phone);
-        let known: Option<Mark> = store::get(&self.table, &by_phone)?;
+        let known: Option<Mark> = store::get(self.table, &by_phone)?;
         let known = known.filter(|_| !self.bugs.has(crate::chat::InjectedBug::DoubleAccount));
         if let Some(Mark { through: user }) = known {
             return Ok(Ok(Reply::SignedUp { user, created: false }));
@@ -39,9 +39,9 @@ impl Applier<'_> {
             created_ms: self.meta.time_ms,
             ..Account::default()
         };
-        store::put(&mut self.table, &by_phone, &Mark { through: user })?;
+        store::put(self.table, &by_phone, &Mark { through: user })?;
         self.match_earlier_importers(user, &mut account)?;
-        store::put(&mut self.table, &Key::account(user), &account)?;
+        store::put(self.table, &Key::account(user), &account)?;
         Ok(Ok(Reply::SignedUp { user, created: true }))
     }
 
@@ -55,15 +55,15 @@ impl Applier<'_> {
         } = command;
         granted!(validate::open_session(user, device, self.meta.shard, self.meta.shards));
         let account_key = Key::account(user);
-        let Some(mut account) = store::get::<Account>(&self.table, &account_key)? else {
+        let Some(mut account) = store::get::<Account>(self.table, &account_key)? else {
             return Ok(Err(Refused::NoSuchUser { user }));
         };
         let key = Key::device(user, device);
-        let mut record = match store::get::<Device>(&self.table, &key)? {
+        let mut record = match store::get::<Device>(self.table, &key)? {
             None => {
                 self.applied.freed_capacity = true;
                 let fresh = self.register(user, device, &mut account);
-                store::put(&mut self.table, &account_key, &account)?;
+                store::put(self.table, &account_key, &account)?;
                 fresh
             }
             Some(record) => record,
@@ -78,7 +78,7 @@ impl Applier<'_> {
             }
             self.replace_session(&mut record, client_nonce, ended);
         }
-        store::put(&mut self.table, &key, &record)?;
+        store::put(self.table, &key, &record)?;
         Ok(Ok(Reply::Opened {
             session: record.session,
             acknowledged: record.acknowledged,
@@ -125,7 +125,7 @@ impl Applier<'_> {
         } = command;
         granted!(validate::own_device(user, device, self.meta.shard, self.meta.shards));
         let key = Key::device(user, device);
-        let Some(mut record) = store::get::<Device>(&self.table, &key)? else {
+        let Some(mut record) = store::get::<Device>(self.table, &key)? else {
             return Ok(Err(Refused::NoSuchDevice { user, device }));
         };
         if session != record.session || self.is_fenced(session)? {
@@ -133,7 +133,7 @@ impl Applier<'_> {
         }
         let limit = record.acknowledged.saturating_add(validate::ACKNOWLEDGED_MAX);
         let account_key = Key::account(user);
-        let Some(mut account) = store::get::<Account>(&self.table, &account_key)? else {
+        let Some(mut account) = store::get::<Account>(self.table, &account_key)? else {
             return Err(store::corrupt(
                 account_key.bytes(),
                 "the account is missing but has a device",
@@ -144,9 +144,9 @@ impl Applier<'_> {
             self.meta.delivery_backlog -= target - record.acknowledged;
             record.acknowledged = target;
             self.applied.freed_capacity = true;
-            store::put(&mut self.table, &key, &record)?;
+            store::put(self.table, &key, &record)?;
             self.trim_log(user, &mut account)?;
-            store::put(&mut self.table, &account_key, &account)?;
+            store::put(self.table, &account_key, &account)?;
         }
         Ok(Ok(Reply::Acknowledged {
             acknowledged: record.acknowledged,

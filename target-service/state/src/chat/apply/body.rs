@@ -15,13 +15,13 @@ impl Applier<'_> {
             return Ok(());
         }
         let key = Key::body_ref_count(delivery.conversation, delivery.position);
-        let mut uses: BodyRefCount = store::get(&self.table, &key)?.unwrap_or_default();
+        let mut uses: BodyRefCount = store::get(self.table, &key)?.unwrap_or_default();
         if uses.entries == 0 {
             let body = Key::body(delivery.conversation, delivery.position);
-            store::put_raw(&mut self.table, &body, &delivery.body)?;
+            store::put_raw(self.table, &body, &delivery.body)?;
         }
         uses.entries += 1;
-        store::put(&mut self.table, &key, &uses)?;
+        store::put(self.table, &key, &uses)?;
         delivery.body.clear();
         Ok(())
     }
@@ -33,14 +33,14 @@ impl Applier<'_> {
             _ => return Ok(()),
         };
         let key = Key::body_ref_count(delivery.conversation, delivery.position);
-        let Some(mut uses) = store::get::<BodyRefCount>(&self.table, &key)? else {
+        let Some(mut uses) = store::get::<BodyRefCount>(self.table, &key)? else {
             return Ok(());
         };
         uses.entries -= 1;
         if uses.entries > 0 {
-            return store::put(&mut self.table, &key, &uses);
+            return store::put(self.table, &key, &uses);
         }
-        store::remove(&mut self.table, &key)?;
+        store::remove(self.table, &key)?;
         self.trim(&Key::body(delivery.conversation, delivery.position))
     }
 

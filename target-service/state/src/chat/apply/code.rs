@@ -35,8 +35,8 @@ impl Applier<'_> {
             tries: 0,
             monotonic_ms: if self.is_v2() { command.monotonic_ms } else { 0 },
         };
-        store::put(&mut self.table, &Key::code(&phone), &record)?;
-        store::put(&mut self.table, &Key::code_by_time(now, &phone), &Present {})?;
+        store::put(self.table, &Key::code(&phone), &record)?;
+        store::put(self.table, &Key::code_by_time(now, &phone), &Present {})?;
         Ok(Ok(Reply::CodeIssued {
             code: record.code,
             valid_ms: self.settings.code_ms,
@@ -47,7 +47,7 @@ impl Applier<'_> {
     /// the same reply. Wrong attempts are counted; this is the only rejection that changes the state.
     pub(super) fn check_code(&mut self, phone: &str, code: &str, monotonic_ms: u64) -> Step<()> {
         let key = Key::code(phone);
-        let Some(mut record) = store::get::<Code>(&self.table, &key)? else {
+        let Some(mut record) = store::get::<Code>(self.table, &key)? else {
             return Ok(Err(Refused::WrongCode));
         };
         if self.is_expired(&record, monotonic_ms) || record.tries >= TRIES_MAX {
@@ -57,7 +57,7 @@ impl Applier<'_> {
             return Ok(Ok(()));
         }
         record.tries += 1;
-        store::put(&mut self.table, &key, &record)?;
+        store::put(self.table, &key, &record)?;
         Ok(Err(Refused::WrongCode))
     }
 
@@ -76,9 +76,9 @@ impl Applier<'_> {
 
     fn remove_code(&mut self, phone: &str) -> Result<(), ChatError> {
         let key = Key::code(phone);
-        if let Some(before) = store::get::<Code>(&self.table, &key)? {
-            store::remove(&mut self.table, &key)?;
-            store::remove(&mut self.table, &Key::code_by_time(before.issued_ms, phone))?;
+        if let Some(before) = store::get::<Code>(self.table, &key)? {
+            store::remove(self.table, &key)?;
+            store::remove(self.table, &Key::code_by_time(before.issued_ms, phone))?;
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ impl Applier<'_> {
         let Some(until) = self.meta.time_ms.checked_sub(self.settings.code_ms + 1) else {
             return Ok(());
         };
-        let old = store::scan::<Present>(&self.table, &Key::codes_until(until), EXPIRED_PER_CODE, usize::MAX)?;
+        let old = store::scan::<Present>(self.table, &Key::codes_until(until), EXPIRED_PER_CODE, usize::MAX)?;
         for (by_time, _) in old {
             let phone = by_time
                 .get(PHONE_AT..)
@@ -95,7 +95,7 @@ impl Applier<'_> {
             let (Some(phone), Some(_)) = (phone, u64_at(&by_time, 1)) else {
                 return Err(store::corrupt(&by_time, "not a phone number"));
             };
-            let code: Option<Code> = store::get(&self.table, &Key::code(phone))?;
+            let code: Option<Code> = store::get(self.table, &Key::code(phone))?;
             if code.is_some_and(|code| self.is_expired(&code, monotonic_ms)) {
                 self.remove_code(phone)?;
             }

@@ -43,13 +43,13 @@ impl Applier<'_> {
         let phones = granted!(validate::import(&command.phones));
         granted!(self.check_session(user, command.device, command.session)?);
         let account_key = Key::account(user);
-        let Some(mut account) = store::get::<Account>(&self.table, &account_key)? else {
+        let Some(mut account) = store::get::<Account>(self.table, &account_key)? else {
             return Ok(Err(Refused::NoSuchUser { user }));
         };
         let mut probes: BTreeMap<u32, Vec<String>> = BTreeMap::new();
         let mut fresh = Vec::new();
         for phone in phones {
-            let known: Option<ContactRecord> = store::get(&self.table, &Key::contact(user, &phone))?;
+            let known: Option<ContactRecord> = store::get(self.table, &Key::contact(user, &phone))?;
             let record = known.unwrap_or_default();
             let settled = record.imported && (record.user != 0 || !self.is_v2());
             if phone == account.phone || settled {
@@ -73,7 +73,7 @@ impl Applier<'_> {
         let added = fresh.len() as u64;
         for (phone, mut record) in fresh {
             record.imported = true;
-            store::put(&mut self.table, &Key::contact(user, &phone), &record)?;
+            store::put(self.table, &Key::contact(user, &phone), &record)?;
         }
         for (shard, phones) in probes {
             let item = OutboxItem {
@@ -87,7 +87,7 @@ impl Applier<'_> {
             };
             self.post_one(shard, item)?;
         }
-        store::put(&mut self.table, &account_key, &account)?;
+        store::put(self.table, &account_key, &account)?;
         Ok(Ok(Reply::Imported {
             added,
             total: account.contacts,
@@ -98,9 +98,9 @@ impl Applier<'_> {
     pub(super) fn accept_probe(&mut self, probe: &ContactProbe) -> Result<AcceptResult, ChatError> {
         let mut found = Vec::new();
         for phone in &probe.phones {
-            let user: Option<Mark> = store::get(&self.table, &Key::account_by_phone(phone))?;
+            let user: Option<Mark> = store::get(self.table, &Key::account_by_phone(phone))?;
             if let Some(Mark { through: user }) = user {
-                let account: Account = store::get(&self.table, &Key::account(user))?.unwrap_or_default();
+                let account: Account = store::get(self.table, &Key::account(user))?.unwrap_or_default();
                 if self.full_log_blocks() && !self.log_has_space(&account) {
                     return Ok(AcceptResult::Blocked);
                 }
@@ -133,18 +133,18 @@ impl Applier<'_> {
 
     fn remember_interest(&mut self, phone: &str, probe: &ContactProbe) -> Result<(), ChatError> {
         let key = Key::interest(phone, probe.importer);
-        if store::has(&self.table, &key)? {
+        if store::has(self.table, &key)? {
             return Ok(());
         }
         let count_key = Key::interested(phone);
-        let Mark { through: count } = store::get(&self.table, &count_key)?.unwrap_or_default();
+        let Mark { through: count } = store::get(self.table, &count_key)?.unwrap_or_default();
         // Later importers find the account by importing again after it is created.
         if count < INTERESTED_MAX {
             let interest = Interest {
                 phone: probe.importer_phone.clone(),
             };
-            store::put(&mut self.table, &key, &interest)?;
-            store::put(&mut self.table, &count_key, &Mark { through: count + 1 })?;
+            store::put(self.table, &key, &interest)?;
+            store::put(self.table, &count_key, &Mark { through: count + 1 })?;
         }
         Ok(())
     }
@@ -152,12 +152,12 @@ impl Applier<'_> {
     /// Adds `importer`, who imported `user`, to the contacts of `user`.
     fn add_importer_as_contact(&mut self, user: u64, importer: u64, importer_phone: &str) -> Result<(), ChatError> {
         let key = Key::contact(user, importer_phone);
-        let mut record: ContactRecord = store::get(&self.table, &key)?.unwrap_or_default();
+        let mut record: ContactRecord = store::get(self.table, &key)?.unwrap_or_default();
         if record.matched {
             return Ok(());
         }
         let account_key = Key::account(user);
-        let Some(mut account) = store::get::<Account>(&self.table, &account_key)? else {
+        let Some(mut account) = store::get::<Account>(self.table, &account_key)? else {
             return Ok(());
         };
         if !self.try_count_importer(&mut account, &record) {
@@ -165,9 +165,9 @@ impl Applier<'_> {
         }
         record.matched = true;
         record.user = importer;
-        store::put(&mut self.table, &key, &record)?;
+        store::put(self.table, &key, &record)?;
         self.notify_contact(user, &mut account, importer_phone, &record)?;
-        store::put(&mut self.table, &account_key, &account)
+        store::put(self.table, &account_key, &account)
     }
 
     /// Counts a user who imported the account's owner, and returns `false` if the limit is reached. A contact that the
@@ -219,16 +219,16 @@ impl Applier<'_> {
         let phone = account.phone.clone();
         let bound = usize::try_from(INTERESTED_MAX).unwrap_or(usize::MAX);
         let mut found: BTreeMap<u32, Vec<ContactMatch>> = BTreeMap::new();
-        for (key, interest) in store::scan::<Interest>(&self.table, &Key::all_interest(&phone), bound, usize::MAX)? {
+        for (key, interest) in store::scan::<Interest>(self.table, &Key::all_interest(&phone), bound, usize::MAX)? {
             let at = key.len() - size_of::<u64>();
             let Some(importer) = u64_at(&key, at) else {
                 return Err(store::corrupt(&key, "too short"));
             };
             let mut record: ContactRecord =
-                store::get(&self.table, &Key::contact(user, &interest.phone))?.unwrap_or_default();
+                store::get(self.table, &Key::contact(user, &interest.phone))?.unwrap_or_default();
             if record.matched || self.try_count_importer(account, &record) {
                 (record.matched, record.user) = (true, importer);
-                store::put(&mut self.table, &Key::contact(user, &interest.phone), &record)?;
+                store::put(self.table, &Key::contact(user, &interest.phone), &record)?;
             }
             found
                 .entry(ids::owner(importer, self.meta.shards))
@@ -247,23 +247,23 @@ impl Applier<'_> {
     /// Records matches on the importers' shard.
     pub(super) fn accept_matches(&mut self, matches: &[ContactMatch]) -> Result<AcceptResult, ChatError> {
         for it in matches {
-            let account: Option<Account> = store::get(&self.table, &Key::account(it.owner))?;
+            let account: Option<Account> = store::get(self.table, &Key::account(it.owner))?;
             if self.full_log_blocks() && account.is_some_and(|account| !self.log_has_space(&account)) {
                 return Ok(AcceptResult::Blocked);
             }
         }
         for it in matches {
             let key = Key::contact(it.owner, &it.phone);
-            let Some(mut record) = store::get::<ContactRecord>(&self.table, &key)? else {
+            let Some(mut record) = store::get::<ContactRecord>(self.table, &key)? else {
                 continue;
             };
             if record.imported && record.user != it.user {
                 record.user = it.user;
-                store::put(&mut self.table, &key, &record)?;
+                store::put(self.table, &key, &record)?;
                 let account_key = Key::account(it.owner);
-                if let Some(mut account) = store::get::<Account>(&self.table, &account_key)? {
+                if let Some(mut account) = store::get::<Account>(self.table, &account_key)? {
                     self.notify_contact(it.owner, &mut account, &it.phone, &record)?;
-                    store::put(&mut self.table, &account_key, &account)?;
+                    store::put(self.table, &account_key, &account)?;
                 }
             }
             self.inject_phantom_contact(it, &record)?;

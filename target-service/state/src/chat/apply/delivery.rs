@@ -40,7 +40,7 @@ impl Applier<'_> {
         let from_shard = command.from_shard;
         granted!(validate::outbox(from_shard, command.items.len(), self.meta.shards));
         let key = Key::inbox(from_shard);
-        let before: Mark = store::get(&self.table, &key)?.unwrap_or_default();
+        let before: Mark = store::get(self.table, &key)?.unwrap_or_default();
         let mut mark = before;
         for item in &command.items {
             if item.outbox_sequence <= mark.through {
@@ -52,7 +52,7 @@ impl Applier<'_> {
             mark.through = item.outbox_sequence;
         }
         if mark != before {
-            store::put(&mut self.table, &key, &mark)?;
+            store::put(self.table, &key, &mark)?;
         }
         Ok(Ok(Reply::Accepted {
             from_shard,
@@ -84,7 +84,7 @@ impl Applier<'_> {
     /// Accepts an item that has a position in its conversation: a message or a group change.
     fn accept_positioned(&mut self, item: &OutboxItem) -> Result<AcceptResult, ChatError> {
         let mark_key = Key::conversation_mark(item.conversation);
-        let mark: Mark = store::get(&self.table, &mark_key)?.unwrap_or_default();
+        let mark: Mark = store::get(self.table, &mark_key)?.unwrap_or_default();
         // The outbox sequence number alone cannot detect duplicates once a conversation moves to another shard.
         if item.position <= mark.through {
             return Ok(AcceptResult::Accepted);
@@ -93,7 +93,7 @@ impl Applier<'_> {
         if self.fan_out(item, &content)? == AcceptResult::Blocked {
             return Ok(AcceptResult::Blocked);
         }
-        store::put(&mut self.table, &mark_key, &Mark { through: item.position })?;
+        store::put(self.table, &mark_key, &Mark { through: item.position })?;
         Ok(AcceptResult::Accepted)
     }
 
@@ -103,7 +103,7 @@ impl Applier<'_> {
         let mut unknown = Vec::new();
         for user in recipients(item) {
             let owned = ids::owner(user, self.meta.shards) == self.meta.shard;
-            match store::get::<Account>(&self.table, &Key::account(user))?.filter(|_| owned) {
+            match store::get::<Account>(self.table, &Key::account(user))?.filter(|_| owned) {
                 None => unknown.push(user),
                 Some(account) => accounts.push((user, account)),
             }
@@ -123,7 +123,7 @@ impl Applier<'_> {
                     self.append(user, &mut account, notice(What::Receipt(**receipt)))?;
                 }
             }
-            store::put(&mut self.table, &Key::account(user), &account)?;
+            store::put(self.table, &Key::account(user), &account)?;
         }
         Ok(AcceptResult::Accepted)
     }
@@ -160,9 +160,9 @@ impl Applier<'_> {
     fn store_dead_letter(&mut self, letter: &OutboxItem) -> Result<(), ChatError> {
         self.meta.dead_letters += 1;
         let n = self.meta.dead_letters;
-        store::put(&mut self.table, &Key::dead_letter(n), letter)?;
+        store::put(self.table, &Key::dead_letter(n), letter)?;
         if let Some(oldest) = n.checked_sub(self.settings.dead_letters_max) {
-            store::remove(&mut self.table, &Key::dead_letter(oldest))?;
+            store::remove(self.table, &Key::dead_letter(oldest))?;
         }
         Ok(())
     }

@@ -87,7 +87,7 @@ impl Applier<'_> {
     }
 
     fn group_changed_reply(&self, id: u64, position: u64, repeated: bool) -> Step<Reply> {
-        let record: Conversation = store::get(&self.table, &Key::conversation(id))?.unwrap_or_default();
+        let record: Conversation = store::get(self.table, &Key::conversation(id))?.unwrap_or_default();
         Ok(Ok(Reply::GroupChanged {
             conversation: id,
             position,
@@ -100,7 +100,7 @@ impl Applier<'_> {
     fn plan_change(&self, id: u64, command: &GroupCommand) -> Step<(Conversation, GroupChange)> {
         use GroupChangeKind::{GroupAdd, GroupCreate, GroupJoin, GroupLeave, GroupRemove};
         let actor = command.actor;
-        let stored: Option<Conversation> = store::get(&self.table, &Key::conversation(id))?;
+        let stored: Option<Conversation> = store::get(self.table, &Key::conversation(id))?;
         let kind = command.kind();
         let mut record = match (stored, kind) {
             (None, GroupCreate) => Conversation {
@@ -113,7 +113,7 @@ impl Applier<'_> {
             (Some(record), _) if record.group => record,
             _ => return Ok(Err(Refused::NoSuchConversation { conversation: id })),
         };
-        let membership = store::get::<Member>(&self.table, &Key::member(id, actor))?;
+        let membership = store::get::<Member>(self.table, &Key::member(id, actor))?;
         let not_allowed = Refused::NotMember {
             conversation: id,
             user: actor,
@@ -122,7 +122,7 @@ impl Applier<'_> {
             GroupCreate => true,
             GroupAdd => membership.is_some(),
             // A removed user can return only by being added by a member.
-            GroupJoin => membership.is_some() || (record.open && !store::has(&self.table, &Key::removed(id, actor))?),
+            GroupJoin => membership.is_some() || (record.open && !store::has(self.table, &Key::removed(id, actor))?),
             GroupLeave => membership.is_some(),
             GroupRemove => membership.is_some() && record.creator == actor,
             GroupChangeKind::Unspecified => false,
@@ -140,7 +140,7 @@ impl Applier<'_> {
         let is_addition = matches!(kind, GroupCreate | GroupAdd | GroupJoin);
         let mut affected = Vec::with_capacity(users.len());
         for user in users {
-            if store::has(&self.table, &Key::member(id, user))? != is_addition {
+            if store::has(self.table, &Key::member(id, user))? != is_addition {
                 affected.push(user);
             }
         }
@@ -208,11 +208,11 @@ impl Applier<'_> {
     /// If the member who may remove others has left, passes that right to the earliest member, breaking ties by lowest
     /// id. Returns the successor, or 0 if there is none.
     fn transfer_admin(&self, id: u64, record: &mut Conversation) -> Result<u64, ChatError> {
-        if !self.is_v2() || store::has(&self.table, &Key::member(id, record.creator))? {
+        if !self.is_v2() || store::has(self.table, &Key::member(id, record.creator))? {
             return Ok(0);
         }
         let mut first: Option<(u64, u64)> = None;
-        for (key, member) in store::scan::<Member>(&self.table, &Key::members(id), usize::MAX, usize::MAX)? {
+        for (key, member) in store::scan::<Member>(self.table, &Key::members(id), usize::MAX, usize::MAX)? {
             let user = u64_at(&key, 9).ok_or_else(|| store::corrupt(&key, "too short"))?;
             let candidate = (member.joined, user);
             first = Some(first.map_or(candidate, |first| first.min(candidate)));
@@ -225,7 +225,7 @@ impl Applier<'_> {
 
     /// Returns a group's members in id order.
     pub(super) fn members(&self, id: u64) -> Result<Vec<u64>, ChatError> {
-        let found = store::scan::<Member>(&self.table, &Key::members(id), usize::MAX, usize::MAX)?;
+        let found = store::scan::<Member>(self.table, &Key::members(id), usize::MAX, usize::MAX)?;
         found
             .into_iter()
             .map(|(key, _)| u64_at(&key, 9).ok_or_else(|| store::corrupt(&key, "too short")))

@@ -50,7 +50,7 @@ impl Applier<'_> {
             self.share_body(delivery)?;
         }
         let entry = SubscribeEvent { event: Some(event) };
-        store::put(&mut self.table, &Key::entry(user, account.last_entry), &entry)?;
+        store::put(self.table, &Key::entry(user, account.last_entry), &entry)?;
         let devices = u64::from(account.devices.count_ones());
         self.meta.delivery_backlog += devices;
         self.meta.delivered += devices;
@@ -97,7 +97,7 @@ impl Applier<'_> {
             let number = u32_at(&key, 9).ok_or_else(|| store::corrupt(&key, "too short"))?;
             device.acknowledged += missed;
             self.meta.delivery_backlog -= missed;
-            store::put(&mut self.table, &Key::device(user, number), &device)?;
+            store::put(self.table, &Key::device(user, number), &device)?;
             self.applied.left_behind.insert((user, number));
         }
         if account.devices == 0 {
@@ -115,13 +115,13 @@ impl Applier<'_> {
     }
 
     fn devices(&self, user: u64) -> Result<Vec<(Vec<u8>, Device)>, ChatError> {
-        store::scan(&self.table, &Key::devices(user), DEVICES_MAX as usize, usize::MAX)
+        store::scan(self.table, &Key::devices(user), DEVICES_MAX as usize, usize::MAX)
     }
 
     fn remove_entries(&mut self, user: u64, account: &mut Account, through: u64) -> Result<(), ChatError> {
         for number in account.trimmed + 1..=through {
             let key = Key::entry(user, number);
-            let Some(entry) = store::take(&mut self.table, &key)? else {
+            let Some(entry) = store::take(self.table, &key)? else {
                 return Err(store::corrupt(key.bytes(), MISSING));
             };
             self.release_body(&entry)?;
@@ -132,7 +132,7 @@ impl Applier<'_> {
 
     /// Removes a record that must exist.
     pub(super) fn trim(&mut self, key: &Key) -> Result<(), ChatError> {
-        if store::remove(&mut self.table, key)? {
+        if store::remove(self.table, key)? {
             return Ok(());
         }
         Err(store::corrupt(key.bytes(), MISSING))

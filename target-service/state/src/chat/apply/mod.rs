@@ -15,7 +15,6 @@ mod slots;
 mod thread;
 
 use firedrill_proto::chat::v1::{Command, RetireCommand, command};
-use redb::Table;
 
 use super::{
     error::ChatError,
@@ -24,7 +23,9 @@ use super::{
     refused::Refused,
     reply::{Applied, Committed, Outcome, Reply},
     settings::Settings,
-    store, validate,
+    store,
+    table::Table,
+    validate,
 };
 
 /// In protocol version 1, the maximum that one command advances log time. This keeps one command from a node whose
@@ -34,8 +35,8 @@ use super::{
 const TIME_STEP_MS_MAX: u64 = 10 * 60 * 1000;
 
 /// A batch being applied: the open table, the updated counters and the effects so far.
-pub(super) struct Applier<'txn> {
-    pub(super) table: Table<'txn, &'static [u8], &'static [u8]>,
+pub(super) struct Applier<'a> {
+    pub(super) table: &'a mut Table,
     pub(super) meta: Meta,
     pub(super) settings: Settings,
     pub(super) applied: Applied,
@@ -153,7 +154,7 @@ impl Applier<'_> {
         granted!(validate::fence(sessions.len()));
         let mut ended = 0;
         for &session in sessions {
-            if !store::has(&self.table, &Key::fenced(session))? {
+            if !store::has(self.table, &Key::fenced(session))? {
                 self.put_tracked(&Key::fenced(session), &Present {})?;
                 self.applied.ended_sessions.insert(session);
                 ended += 1;
@@ -163,6 +164,6 @@ impl Applier<'_> {
     }
 
     fn is_fenced(&self, session: u64) -> Result<bool, ChatError> {
-        store::has(&self.table, &Key::fenced(session))
+        store::has(self.table, &Key::fenced(session))
     }
 }

@@ -26,7 +26,7 @@ impl Applier<'_> {
     /// Checks that every one of these outboxes holds fewer than `max` items.
     pub(super) fn check_outbox_capacity(&self, shards: impl IntoIterator<Item = u32>, max: u64) -> Step<()> {
         for to_shard in shards {
-            let head: OutboxHead = store::get(&self.table, &Key::outbox_head(to_shard))?.unwrap_or_default();
+            let head: OutboxHead = store::get(self.table, &Key::outbox_head(to_shard))?.unwrap_or_default();
             if head.last_sequence - head.trimmed_through >= max {
                 return Ok(Err(Refused::Full {
                     what: "the outbox to a recipient's shard",
@@ -52,11 +52,11 @@ impl Applier<'_> {
     /// Appends an item to the outbox to a shard and assigns its sequence number.
     pub(super) fn post_one(&mut self, to_shard: u32, mut item: OutboxItem) -> Result<(), ChatError> {
         let head_key = Key::outbox_head(to_shard);
-        let mut head: OutboxHead = store::get(&self.table, &head_key)?.unwrap_or_default();
+        let mut head: OutboxHead = store::get(self.table, &head_key)?.unwrap_or_default();
         head.last_sequence += 1;
         item.outbox_sequence = head.last_sequence;
-        store::put(&mut self.table, &Key::outbox(to_shard, head.last_sequence), &item)?;
-        store::put(&mut self.table, &head_key, &head)?;
+        store::put(self.table, &Key::outbox(to_shard, head.last_sequence), &item)?;
+        store::put(self.table, &head_key, &head)?;
         self.meta.outbox_backlog += 1;
         self.applied.outboxes.insert(to_shard);
         Ok(())
@@ -65,7 +65,7 @@ impl Applier<'_> {
     /// Trims several outboxes atomically.
     pub(super) fn trim_outboxes(&mut self, outboxes: &[TrimOutboxCommand]) -> Step<Reply> {
         for it in outboxes {
-            let head: OutboxHead = store::get(&self.table, &Key::outbox_head(it.to_shard))?.unwrap_or_default();
+            let head: OutboxHead = store::get(self.table, &Key::outbox_head(it.to_shard))?.unwrap_or_default();
             if it.through > head.last_sequence {
                 return Ok(Err(Refused::Malformed {
                     what: "the trim position is beyond the end of the outbox",
@@ -84,7 +84,7 @@ impl Applier<'_> {
     /// Removes the items that the destination shard has accepted.
     pub(super) fn trim_outbox(&mut self, to_shard: u32, through: u64) -> Step<Reply> {
         let key = Key::outbox_head(to_shard);
-        let mut head: OutboxHead = store::get(&self.table, &key)?.unwrap_or_default();
+        let mut head: OutboxHead = store::get(self.table, &key)?.unwrap_or_default();
         if through > head.last_sequence {
             return Ok(Err(Refused::Malformed {
                 what: "the trim position is beyond the end of the outbox",
@@ -96,7 +96,7 @@ impl Applier<'_> {
                 self.meta.outbox_backlog -= 1;
             }
             head.trimmed_through = through;
-            store::put(&mut self.table, &key, &head)?;
+            store::put(self.table, &key, &head)?;
         }
         Ok(Ok(Reply::Trimmed {
             to_shard,

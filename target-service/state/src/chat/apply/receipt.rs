@@ -29,7 +29,7 @@ impl Applier<'_> {
         ));
         granted!(self.check_session(user, command.device, command.session)?);
         let key = Key::thread(user, conversation);
-        let Some(mut thread) = store::get::<Thread>(&self.table, &key)? else {
+        let Some(mut thread) = store::get::<Thread>(self.table, &key)? else {
             return Ok(Err(Refused::NoSuchConversation { conversation }));
         };
         let read = command.read.min(self.max_read_position(&thread)).max(thread.read);
@@ -43,7 +43,7 @@ impl Applier<'_> {
             granted!(self.check_outbox_capacity([home], self.settings.outbox_max)?);
             if read > thread.read {
                 let account_key = Key::account(user);
-                let Some(mut account) = store::get::<Account>(&self.table, &account_key)? else {
+                let Some(mut account) = store::get::<Account>(self.table, &account_key)? else {
                     return Ok(Err(Refused::NoSuchUser { user }));
                 };
                 if self.full_log_blocks() && !self.log_has_space(&account) {
@@ -62,10 +62,10 @@ impl Applier<'_> {
                     unread: thread.unread,
                 };
                 self.append(user, &mut account, notice(What::Receipt(own)))?;
-                store::put(&mut self.table, &account_key, &account)?;
+                store::put(self.table, &account_key, &account)?;
             }
             (thread.delivered, thread.read) = (delivered, read);
-            store::put(&mut self.table, &key, &thread)?;
+            store::put(self.table, &key, &thread)?;
             let item = OutboxItem {
                 conversation,
                 sender: user,
@@ -96,7 +96,7 @@ impl Applier<'_> {
 
     /// Checks that `session` is the device's current session.
     pub(super) fn check_session(&self, user: u64, device: u32, session: u64) -> Step<()> {
-        let Some(record) = store::get::<Device>(&self.table, &Key::device(user, device))? else {
+        let Some(record) = store::get::<Device>(self.table, &Key::device(user, device))? else {
             return Ok(Err(Refused::NoSuchDevice { user, device }));
         };
         if session != record.session || self.is_fenced(session)? {
@@ -108,12 +108,12 @@ impl Applier<'_> {
     /// On the home shard: records a member's positions and, if the group is small enough, notifies the other members.
     pub(super) fn accept_receipt_at_home(&mut self, receipt: &Receipt) -> Result<AcceptResult, ChatError> {
         let (id, user) = (receipt.conversation, receipt.user);
-        let Some(record) = store::get::<Conversation>(&self.table, &Key::conversation(id))? else {
+        let Some(record) = store::get::<Conversation>(self.table, &Key::conversation(id))? else {
             return Ok(AcceptResult::Accepted);
         };
         let key = Key::member(id, user);
         let belongs = !record.group && [record.low, record.high].contains(&user);
-        let member = store::get::<Member>(&self.table, &key)?.or_else(|| belongs.then(Member::default));
+        let member = store::get::<Member>(self.table, &key)?.or_else(|| belongs.then(Member::default));
         let Some(mut member) = member else {
             return Ok(AcceptResult::Accepted);
         };

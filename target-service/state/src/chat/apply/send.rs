@@ -92,7 +92,7 @@ impl Applier<'_> {
 
     /// Returns the conversation and the message's recipients, including the sender.
     fn recipients(&self, id: u64, command: &SendCommand) -> Step<(Conversation, Vec<u64>)> {
-        let stored: Option<Conversation> = store::get(&self.table, &Key::conversation(id))?;
+        let stored: Option<Conversation> = store::get(self.table, &Key::conversation(id))?;
         let sender = command.sender;
         if command.group != 0 {
             let Some(record) = stored.filter(|record| record.group) else {
@@ -126,10 +126,10 @@ impl Applier<'_> {
             return Ok(None);
         }
         let key = Key::dedup(origin.sender, origin.device, origin.client_id);
-        let here: Option<Dedup> = store::get(&self.table, &key)?;
+        let here: Option<Dedup> = store::get(self.table, &key)?;
         if self.meta.slots_known && here.is_none_or(|first| first.conversation != conversation) {
             let key = Key::moved_dedup(conversation, origin.sender, origin.device, origin.client_id);
-            if let Some(moved) = store::get(&self.table, &key)? {
+            if let Some(moved) = store::get(self.table, &key)? {
                 return Ok(Some(moved));
             }
         }
@@ -139,7 +139,7 @@ impl Applier<'_> {
     /// Checks that the session is still valid here and the client id has not expired, and records the session.
     pub(super) fn may_send(&mut self, origin: &SendOrigin) -> Step<()> {
         let key = Key::sender(origin.sender, origin.device);
-        let mut sender: Sender = store::get(&self.table, &key)?.unwrap_or_default();
+        let mut sender: Sender = store::get(self.table, &key)?.unwrap_or_default();
         let session = origin.session;
         if session < self.newest_session(origin)?.max(sender.session) || self.is_fenced(session)? {
             return Ok(Err(Refused::SessionEnded { session }));
@@ -166,7 +166,7 @@ impl Applier<'_> {
         if ids::owner(origin.sender, self.meta.shards) != self.meta.shard {
             return Ok(origin.newest_session);
         }
-        let device: Option<Device> = store::get(&self.table, &Key::device(origin.sender, origin.device))?;
+        let device: Option<Device> = store::get(self.table, &Key::device(origin.sender, origin.device))?;
         Ok(device.map_or(0, |device| device.session))
     }
 
@@ -212,7 +212,7 @@ impl Applier<'_> {
         };
         self.put_tracked(&Key::dedup(sender, device, client_id), &dedup)?;
         let by_time = Key::dedup_by_time(time_ms, sender, device, client_id);
-        store::put(&mut self.table, &by_time, &Present {})
+        store::put(self.table, &by_time, &Present {})
     }
 
     /// Removes expired client ids and raises each device's floor. Ids below the floor are always rejected, because
@@ -228,7 +228,7 @@ impl Applier<'_> {
         if self.meta.slots_known {
             self.expire_moved_client_ids(until)?;
         }
-        let old = store::scan::<Present>(&self.table, &Key::dedup_until(until), EXPIRED_PER_SEND, usize::MAX)?;
+        let old = store::scan::<Present>(self.table, &Key::dedup_until(until), EXPIRED_PER_SEND, usize::MAX)?;
         for (by_time, _) in old {
             let (Some(sender), Some(device), Some(client_id)) =
                 (u64_at(&by_time, 9), u32_at(&by_time, 17), u64_at(&by_time, 21))
@@ -236,8 +236,8 @@ impl Applier<'_> {
                 return Err(store::corrupt(&by_time, "too short"));
             };
             let time_ms = u64_at(&by_time, 1).unwrap_or_default();
-            store::remove(&mut self.table, &Key::dedup_by_time(time_ms, sender, device, client_id))?;
-            store::remove(&mut self.table, &Key::dedup(sender, device, client_id))?;
+            store::remove(self.table, &Key::dedup_by_time(time_ms, sender, device, client_id))?;
+            store::remove(self.table, &Key::dedup(sender, device, client_id))?;
             self.raise_floor(sender, device, client_id)?;
         }
         Ok(())
@@ -246,7 +246,7 @@ impl Applier<'_> {
     /// Removes the expired client ids of conversations that were handed off to this shard.
     fn expire_moved_client_ids(&mut self, until: u64) -> Result<(), ChatError> {
         let range = Key::moved_dedup_until(until);
-        for (by_time, _) in store::scan::<Present>(&self.table, &range, EXPIRED_PER_SEND, usize::MAX)? {
+        for (by_time, _) in store::scan::<Present>(self.table, &range, EXPIRED_PER_SEND, usize::MAX)? {
             let parts = (
                 u64_at(&by_time, 9),
                 u64_at(&by_time, 17),
@@ -256,11 +256,8 @@ impl Applier<'_> {
             let (Some(conversation), Some(sender), Some(device), Some(client_id)) = parts else {
                 return Err(store::corrupt(&by_time, "too short"));
             };
-            store::remove(&mut self.table, &Key::raw(by_time))?;
-            store::remove(
-                &mut self.table,
-                &Key::moved_dedup(conversation, sender, device, client_id),
-            )?;
+            store::remove(self.table, &Key::raw(by_time))?;
+            store::remove(self.table, &Key::moved_dedup(conversation, sender, device, client_id))?;
             self.raise_floor(sender, device, client_id)?;
         }
         Ok(())
@@ -269,8 +266,8 @@ impl Applier<'_> {
     /// Records that a device's client ids up to `client_id` may have expired.
     fn raise_floor(&mut self, sender: u64, device: u32, client_id: u64) -> Result<(), ChatError> {
         let key = Key::sender(sender, device);
-        let mut record: Sender = store::get(&self.table, &key)?.unwrap_or_default();
+        let mut record: Sender = store::get(self.table, &key)?.unwrap_or_default();
         record.floor = record.floor.max(client_id.saturating_add(1));
-        store::put(&mut self.table, &key, &record)
+        store::put(self.table, &key, &record)
     }
 }

@@ -18,7 +18,7 @@ impl Applier<'_> {
     /// Records a message in a user's conversation. The user's own messages do not count as unread.
     pub(super) fn record_message(&mut self, user: u64, item: &OutboxItem) -> Result<(), ChatError> {
         let key = Key::thread(user, item.conversation);
-        let mut thread: Thread = match store::get(&self.table, &key)? {
+        let mut thread: Thread = match store::get(self.table, &key)? {
             Some(thread) => thread,
             None => Thread {
                 peer: if item.sender == user {
@@ -36,7 +36,7 @@ impl Applier<'_> {
         if item.sender != user && self.counts_as_unread() {
             self.add_unread(user, item.conversation, item.position, &mut thread)?;
         }
-        store::put(&mut self.table, &key, &thread)
+        store::put(self.table, &key, &thread)
     }
 
     fn counts_as_unread(&mut self) -> bool {
@@ -57,13 +57,13 @@ impl Applier<'_> {
     ) -> Result<(), ChatError> {
         if thread.unread >= UNREAD_MAX {
             let range = Key::unread(user, conversation, 0)..=Key::unread(user, conversation, u64::MAX);
-            if let Some((oldest, _)) = store::scan::<Present>(&self.table, &range, 1, usize::MAX)?.pop() {
+            if let Some((oldest, _)) = store::scan::<Present>(self.table, &range, 1, usize::MAX)?.pop() {
                 let oldest = u64_at(&oldest, 17).unwrap_or_default();
-                store::remove(&mut self.table, &Key::unread(user, conversation, oldest))?;
+                store::remove(self.table, &Key::unread(user, conversation, oldest))?;
                 thread.unread -= 1;
             }
         }
-        store::put(&mut self.table, &Key::unread(user, conversation, position), &Present {})?;
+        store::put(self.table, &Key::unread(user, conversation, position), &Present {})?;
         thread.unread += 1;
         Ok(())
     }
@@ -78,9 +78,9 @@ impl Applier<'_> {
     ) -> Result<(), ChatError> {
         let range = Key::unread(user, conversation, 0)..=Key::unread(user, conversation, position);
         let bound = usize::try_from(UNREAD_MAX).unwrap_or(usize::MAX);
-        for (key, _) in store::scan::<Present>(&self.table, &range, bound, usize::MAX)? {
+        for (key, _) in store::scan::<Present>(self.table, &range, bound, usize::MAX)? {
             let read = u64_at(&key, 17).unwrap_or_default();
-            store::remove(&mut self.table, &Key::unread(user, conversation, read))?;
+            store::remove(self.table, &Key::unread(user, conversation, read))?;
             thread.unread -= 1;
         }
         Ok(())
@@ -94,7 +94,7 @@ impl Applier<'_> {
         change: &GroupChange,
     ) -> Result<(), ChatError> {
         let key = Key::thread(user, change.conversation);
-        let mut thread: Thread = store::get(&self.table, &key)?.unwrap_or_default();
+        let mut thread: Thread = store::get(self.table, &key)?.unwrap_or_default();
         thread.group = true;
         thread.last_position = change.position;
         thread.last_ms = self.meta.time_ms;
@@ -112,7 +112,7 @@ impl Applier<'_> {
                 thread.left = 0;
             }
         }
-        store::put(&mut self.table, &key, &thread)?;
+        store::put(self.table, &key, &thread)?;
         self.append(user, account, notice(What::Change(change.clone())))
     }
 }

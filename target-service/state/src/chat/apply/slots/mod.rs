@@ -11,8 +11,9 @@
 mod source;
 mod target;
 
+use std::ops::Bound;
+
 use firedrill_proto::chat::v1::{SlotCommand, SlotStage, slot_command::Action};
-use redb::ReadableTable as _;
 
 use super::{Applier, Step};
 use crate::chat::{
@@ -67,13 +68,13 @@ impl Applier<'_> {
         if !self.meta.slots_known {
             return Ok(SlotHandoff::default());
         }
-        Ok(store::get(&self.table, &Key::slot_handoff())?.unwrap_or_default())
+        Ok(store::get(self.table, &Key::slot_handoff())?.unwrap_or_default())
     }
 
     fn store_handoff(&mut self, record: &SlotHandoff) -> Result<(), ChatError> {
         self.meta.slots_known = true;
         self.meta.slots_moving = slots::is_active(record.stage());
-        store::put(&mut self.table, &Key::slot_handoff(), record)
+        store::put(self.table, &Key::slot_handoff(), record)
     }
 
     /// Checks that this shard owns a conversation, frozen or not.
@@ -83,7 +84,7 @@ impl Applier<'_> {
         {
             return Ok(Ok(()));
         }
-        slots::owns(&self.table, &self.meta, conversation)
+        slots::owns(self.table, &self.meta, conversation)
     }
 
     /// Checks that this shard owns a conversation and that it is not frozen.
@@ -111,13 +112,13 @@ impl Applier<'_> {
         if self.meta.slots_moving {
             self.track_change(key, &record.encode_to_vec())?;
         }
-        store::put(&mut self.table, key, record)
+        store::put(self.table, key, record)
     }
 
     /// Removes such a record and returns whether it existed.
     pub(super) fn remove_tracked(&mut self, key: &Key) -> Result<bool, ChatError> {
         self.track_change(key, &[])?;
-        store::remove(&mut self.table, key)
+        store::remove(self.table, key)
     }
 
     /// Deletes the next batch of records of slots that were handed off, or whose handoff to this shard was aborted.
@@ -153,9 +154,9 @@ impl Applier<'_> {
                 }
                 _ => Key::moved_dedup_by_time(dedup.time_ms, key),
             };
-            store::remove(&mut self.table, &by_time)?;
+            store::remove(self.table, &by_time)?;
         }
-        store::remove(&mut self.table, &Key::raw(key.to_vec()))?;
+        store::remove(self.table, &Key::raw(key.to_vec()))?;
         Ok(())
     }
 
@@ -167,7 +168,7 @@ impl Applier<'_> {
         while let Some(first) = next_transferable_key(&record.cursor) {
             let space_end = vec![first.first().map_or(u8::MAX, |space| space.saturating_add(1))];
             record.cursor.clone_from(&space_end);
-            for item in self.table.range(first.as_slice()..space_end.as_slice())? {
+            for item in self.table.range((Bound::Included(&first), Bound::Excluded(&space_end)))? {
                 let (key, value) = item?;
                 let (key, value) = (key.value(), store::verify_checksum(key.value(), value.value())?);
                 let included = match transfer_of(key, value, self.meta.shards)? {

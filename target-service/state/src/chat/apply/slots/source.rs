@@ -34,7 +34,7 @@ impl Applier<'_> {
             return malformed("a handoff needs at least one slot and a different, existing target shard");
         }
         for &slot in &command.slots {
-            let stored: Option<Slot> = store::get(&self.table, &Key::slot(slot))?;
+            let stored: Option<Slot> = store::get(self.table, &Key::slot(slot))?;
             let owned = stored.map_or(slot % self.meta.shards == self.meta.shard, |stored| stored.owned);
             if !owned || slot >= ids::slots(self.meta.shards) {
                 return malformed("cannot hand off a slot that this shard does not own");
@@ -69,7 +69,7 @@ impl Applier<'_> {
             }
         } else if record.changed > 0 {
             self.send_changed(&mut record, &mut sent, KEYS_PER_STEP, bytes)?;
-        } else if record.stage() == SlotStage::SourceFrozen && drained(&self.table, &record)? {
+        } else if record.stage() == SlotStage::SourceFrozen && drained(self.table, &record)? {
             record.set_stage(SlotStage::SourceSealed);
             let sealed = SlotItem {
                 count: record.records,
@@ -90,14 +90,14 @@ impl Applier<'_> {
         bytes: usize,
     ) -> Result<(), ChatError> {
         let before = record.bytes;
-        for (changed, _) in store::scan::<Present>(&self.table, &Key::all_changed(), keys, usize::MAX)? {
+        for (changed, _) in store::scan::<Present>(self.table, &Key::all_changed(), keys, usize::MAX)? {
             if record.bytes - before >= bytes as u64 {
                 break;
             }
-            store::remove(&mut self.table, &Key::raw(changed.clone()))?;
+            store::remove(self.table, &Key::raw(changed.clone()))?;
             record.changed -= 1;
             let key = changed.get(1..).unwrap_or_default();
-            let value = store::raw(&self.table, &Key::raw(key.to_vec()))?;
+            let value = store::raw(self.table, &Key::raw(key.to_vec()))?;
             self.send_record(record, sent, key, value)?;
         }
         Ok(())
@@ -155,7 +155,7 @@ impl Applier<'_> {
         record.set_stage(SlotStage::SourceFrozen);
         record.freeze_ms_max = freeze_ms_max;
         record.frozen_ms = time_ms;
-        let heads = store::scan::<OutboxHead>(&self.table, &Key::outbox_heads(), usize::MAX, usize::MAX)?;
+        let heads = store::scan::<OutboxHead>(self.table, &Key::outbox_heads(), usize::MAX, usize::MAX)?;
         record.before = heads
             .into_iter()
             .filter(|(_, head)| head.last_sequence > head.trimmed_through)
@@ -179,7 +179,7 @@ impl Applier<'_> {
                 to_shard: record.peer,
                 number: record.id,
             };
-            store::put(&mut self.table, &Key::slot(slot), &gone)?;
+            store::put(self.table, &Key::slot(slot), &gone)?;
         }
         self.post_to_target(&record, Kind::Own, SlotItem::default())?;
         self.release_parked(&mut record)?;
@@ -195,9 +195,9 @@ impl Applier<'_> {
             SlotStage::SourceCopying | SlotStage::SourceFrozen | SlotStage::SourceSealed
         );
         if record.id == command.handoff_id && abortable {
-            let changed = store::scan::<Present>(&self.table, &Key::all_changed(), usize::MAX, usize::MAX)?;
+            let changed = store::scan::<Present>(self.table, &Key::all_changed(), usize::MAX, usize::MAX)?;
             for (key, _) in changed {
-                store::remove(&mut self.table, &Key::raw(key))?;
+                store::remove(self.table, &Key::raw(key))?;
             }
             record.changed = 0;
         } else if record.id < command.handoff_id && !slots::is_active(record.stage()) {
@@ -222,8 +222,8 @@ impl Applier<'_> {
             SlotStage::SourceAborted => self.meta.shard,
             _ => record.peer,
         };
-        for (key, item) in store::scan::<OutboxItem>(&self.table, &Key::all_parked(), usize::MAX, usize::MAX)? {
-            store::remove(&mut self.table, &Key::raw(key))?;
+        for (key, item) in store::scan::<OutboxItem>(self.table, &Key::all_parked(), usize::MAX, usize::MAX)? {
+            store::remove(self.table, &Key::raw(key))?;
             self.post_one(to, item)?;
         }
         record.parked = 0;
@@ -249,7 +249,7 @@ impl Applier<'_> {
         }
         let mut record = self.load_handoff()?;
         record.parked += 1;
-        store::put(&mut self.table, &Key::parked(record.parked), &item)?;
+        store::put(self.table, &Key::parked(record.parked), &item)?;
         self.store_handoff(&record)?;
         if record.parked >= PARKED_MAX {
             self.auto_abort(record)?;
@@ -277,10 +277,10 @@ impl Applier<'_> {
         );
         let copied = record.walked || key.bytes() < record.cursor.as_slice();
         let changed = Key::changed(key.bytes());
-        if !is_copying || !copied || store::has(&self.table, &changed)? {
+        if !is_copying || !copied || store::has(self.table, &changed)? {
             return Ok(());
         }
-        let before = store::raw(&self.table, key)?;
+        let before = store::raw(self.table, key)?;
         let known = before.as_deref().unwrap_or(after);
         match transfer_of(key.bytes(), known, self.meta.shards)? {
             Transfer::WithSlot(slot) if record.slots.contains(&slot) => {
@@ -293,7 +293,7 @@ impl Applier<'_> {
             Transfer::Shared => {}
             Transfer::WithSlot(_) | Transfer::Never => return Ok(()),
         }
-        store::put(&mut self.table, &changed, &Present {})?;
+        store::put(self.table, &changed, &Present {})?;
         record.changed += 1;
         self.store_handoff(&record)?;
         if record.changed >= CHANGED_MAX {

@@ -49,7 +49,7 @@ impl Applier<'_> {
                         to_shard: 0,
                         number: record.id,
                     };
-                    store::put(&mut self.table, &Key::slot(slot), &owned)?;
+                    store::put(self.table, &Key::slot(slot), &owned)?;
                 }
                 record.set_stage(SlotStage::TargetOwns);
             }
@@ -79,9 +79,9 @@ impl Applier<'_> {
             return self.merge_sender(&key, &it.value);
         }
         if space == Space::Fenced as u8 {
-            return store::put(&mut self.table, &key, &Present {});
+            return store::put(self.table, &key, &Present {});
         }
-        if let Some(before) = store::raw(&self.table, &key)? {
+        if let Some(before) = store::raw(self.table, &key)? {
             handoff.records -= 1;
             handoff.digest = handoff.digest.wrapping_sub(hash(&with_value(it, before.clone())));
             self.remove_record(&it.key, &before)?;
@@ -89,7 +89,7 @@ impl Applier<'_> {
         if it.deleted {
             return Ok(());
         }
-        store::put_raw(&mut self.table, &key, &it.value)?;
+        store::put_raw(self.table, &key, &it.value)?;
         if is_message(&it.key, &it.value)? {
             self.meta.messages += 1;
         }
@@ -97,10 +97,10 @@ impl Applier<'_> {
             let dedup: Dedup = prost::Message::decode(it.value.clone())
                 .map_err(|error| store::corrupt(&it.key, &error.to_string()))?;
             let by_time = Key::moved_dedup_by_time(dedup.time_ms, &it.key);
-            store::put(&mut self.table, &by_time, &Present {})?;
+            store::put(self.table, &by_time, &Present {})?;
         }
         // Hash what was stored, not what was received.
-        let stored = store::raw(&self.table, &key)?.unwrap_or_default();
+        let stored = store::raw(self.table, &key)?.unwrap_or_default();
         handoff.records += 1;
         handoff.digest = handoff.digest.wrapping_add(hash(&with_value(it, stored)));
         Ok(())
@@ -110,12 +110,12 @@ impl Applier<'_> {
     fn merge_sender(&mut self, key: &Key, value: &[u8]) -> Result<(), ChatError> {
         let theirs: Sender =
             prost::Message::decode(value).map_err(|error| store::corrupt(key.bytes(), &error.to_string()))?;
-        let ours: Sender = store::get(&self.table, key)?.unwrap_or_default();
+        let ours: Sender = store::get(self.table, key)?.unwrap_or_default();
         let merged = Sender {
             floor: ours.floor.max(theirs.floor),
             session: ours.session.max(theirs.session),
         };
-        store::put(&mut self.table, key, &merged)
+        store::put(self.table, key, &merged)
     }
 }
 
