@@ -2,8 +2,8 @@
 """Runs scenarios and fails unless each ends as its `expect` section says.
 
 A scenario must end with `expect.exit` (0 by default) and violate every check in `expect.violates`, each with a
-counterexample. Only an unexpected inconclusive run is retried: alone, at most twice, and with a RETRY line. Nothing is
-retried on the sim backend, which a busy machine cannot disturb.
+counterexample. Only an inconclusive run that names the host as the cause is retried: alone, at most twice, and with
+a RETRY line.
 """
 
 import argparse
@@ -19,13 +19,17 @@ INCONCLUSIVE = 5
 ATTEMPTS = 3
 
 
+def run_json(directory):
+    return json.loads((directory / "run.json").read_text())
+
+
 def problems(expect, code, directory):
     """Yields each way in which a finished run differs from `expect`."""
     wanted = expect.get("exit") or 0
     if code != wanted:
         yield f"exit {code}, expected {wanted}"
         return
-    checks = json.loads((directory / "run.json").read_text())["checks"]
+    checks = run_json(directory)["checks"]
     violated = {check["name"] for check in checks if check["verdict"] == "fail" and check["counterexample"]}
     for name in expect["violates"]:
         if name not in violated:
@@ -47,7 +51,7 @@ def run(args, scenario, attempt):
     # Node data is large, and the directory may be in memory.
     shutil.rmtree(directory / "systems", ignore_errors=True)
     result = "FAILED" if wrong else "ok"
-    if wrong and done.returncode == INCONCLUSIVE and attempt < ATTEMPTS and args.backend != "sim":
+    if wrong and done.returncode == INCONCLUSIVE and attempt < ATTEMPTS and run_json(directory)["blames_host"]:
         result = "RETRY"
         directory.rename(f"{directory}.{attempt}")
     details = f": {'; '.join(wrong)}\n{done.stdout}" if wrong else ""

@@ -58,6 +58,8 @@ pub struct RunAnalysis {
     pub reasons: Vec<String>,
     /// Further reasons, which an overloaded host may have caused and which `reasons` only counts.
     pub consequences: Vec<String>,
+    /// Whether `reasons` names the host: it was overloaded or saturated, or it made the generator lag.
+    pub blames_host: bool,
     /// Overload and lag that did not decide the verdict.
     host_warnings: Vec<String>,
     /// All exit codes that apply, in order of precedence.
@@ -217,6 +219,7 @@ pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis 
         load,
         reasons: Vec::new(),
         consequences: Vec::new(),
+        blames_host: false,
         host_warnings: Vec::new(),
         exits: Vec::new(),
         series: OnceLock::new(),
@@ -299,6 +302,7 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
     failures.extend(problems.map(|reason| (Exit::Inconclusive, reason)));
     let independent_of_host = failures.len();
     let mut lag = excessive_lag(&analysis.history, &analysis.load);
+    let has_lagged = lag.is_some();
     let mut problems = timing_problems(&analysis.history, &analysis.recovery, &analysis.load);
     let is_undecided = |it: &BudgetResult| it.verdict == BudgetVerdict::Unknown && it.actual.value().is_some();
     problems.extend(lag.take_if(|_| analysis.budgets.iter().any(is_undecided)));
@@ -375,6 +379,7 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
         listed.insert(0, format!("{cause}{remedy}"));
         failures.extend(listed.into_iter().map(|reason| (Exit::Inconclusive, reason)));
     }
+    analysis.blames_host = (is_overloaded && overload.is_none()) || (has_lagged && lag.is_none());
     analysis.host_warnings = overload.into_iter().chain(lag).collect();
     let precedence = |exit: &Exit| Exit::PRECEDENCE.iter().position(|e| e == exit);
     failures.sort_by_key(|(exit, _)| precedence(exit));
@@ -389,6 +394,7 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
         && !is_overloaded
         && matches!(analysis.exit(), Exit::Budget | Exit::Violation | Exit::Inconclusive)
     {
+        analysis.blames_host = true;
         analysis.reasons.push(format!(
             "the host was saturated ({idle:.2} processors idle), so times include waiting for a processor; \
              if other programs were running, repeat the run without them"

@@ -55,6 +55,8 @@ pub struct RunDocument<'a> {
     /// All exit codes that apply, in order of precedence.
     exit_codes: Vec<u8>,
     reasons: &'a [String],
+    /// Whether `reasons` names the host, so that a quieter one may give another verdict.
+    blames_host: bool,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     consequences: &'a [String],
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -163,6 +165,7 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
         exit_code: analysis.exit().code(),
         exit_codes: analysis.exits.iter().map(|e| e.code()).collect(),
         reasons: &analysis.reasons,
+        blames_host: analysis.blames_host,
         consequences: &analysis.consequences,
         warnings: analysis.warnings().collect(),
         faults: analysis

@@ -82,6 +82,7 @@ fn budget_that_the_host_may_have_broken_is_inconclusive() {
         assert_eq!(analysis.exits, [Exit::Inconclusive], "{cause}");
         let first = format!("the host was overloaded for 15.0 of 15.0 s: {cause}; repeat the run on a quieter host");
         assert_eq!(analysis.reasons[0], first);
+        assert!(analysis.blames_host);
     }
 }
 
@@ -111,7 +112,7 @@ fn overload_changes_neither_a_clear_failure_nor_a_pass_nor_a_violation() {
         assert_eq!(exit(budget, &busy(1.8)), Exit::Budget, "{budget}");
     }
     let passed = on_host(&script(), "send.downtime < 5s", &starved(), |_| {});
-    assert_eq!(passed.exit(), Exit::Pass);
+    assert_eq!((passed.exit(), passed.blames_host), (Exit::Pass, false));
     assert!(passed.warnings().any(|it| it.starts_with("the host was overloaded")));
     let corrupt = |events: &mut Vec<Event>| each(events, delivered_mut).next().unwrap().hash ^= 1;
     let violated = on_host(&script(), NEARLY_MET, &starved(), corrupt);

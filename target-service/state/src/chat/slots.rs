@@ -3,6 +3,8 @@
 //! A slot's number determines its shard until it is handed off. After that, a record on each side gives its owner. The
 //! handoff protocol is in `apply/slots`.
 
+use std::ops::Bound;
+
 use firedrill_proto::chat::v1::{MovedSlot, SlotRecord, SlotStage};
 use xxhash_rust::xxh3::Xxh3Default;
 
