@@ -56,10 +56,9 @@ fn node_data_is_removed_only_after_a_pass() {
         (&passing, &["--keep-data"], 0, true),
         (&failing, &[], 6, true),
     ] {
-        let (bench, output) = crate::common::conclusive(|bench| {
-            bench.scenario(yaml);
-            bench.output(&[&["run", "scenario.yaml", "--out", "out"], flags].concat())
-        });
+        let bench = Bench::new();
+        bench.scenario(yaml);
+        let output = bench.output(&[&["run", "scenario.yaml", "--backend=sim", "--out=out"], flags].concat());
         assert_output(&output, code, &[]);
         assert_eq!(
             bench.path("out/systems").exists(),

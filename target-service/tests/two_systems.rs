@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use firedrill::history::{self, Event};
 use serde_json::Value;
 
-use crate::common::{Bench, conclusive, text};
+use crate::common::{Bench, text};
 use firedrill_chat::history::ChatSubject;
 
 /// The fault targets `w`. `t` sorts first, so code that just picks the first system fails the test.
@@ -43,7 +43,8 @@ validity: { lag_p99: 250ms }
 
 #[test]
 fn fault_is_attributed_to_its_system_and_users_spill_over() {
-    let (bench, output) = conclusive(|bench| bench.run(SCENARIO));
+    let bench = Bench::new();
+    let output = bench.simulate(SCENARIO);
     let run = bench.run_json();
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
 
@@ -81,7 +82,8 @@ fn fault_is_attributed_to_its_system_and_users_spill_over() {
 #[test]
 fn bystander_survives_30x_load_on_shared_discovery() {
     let scenario = include_str!("../../scenarios/chat/overload/shared-directory.yaml");
-    let (bench, output) = conclusive(|bench| bench.run(&format!("{scenario}validity: {{ lag_p99: 250ms }}\n")));
+    let bench = Bench::new();
+    let output = bench.simulate(scenario);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     let has_discovery = |system| bench.path("out/logs").join(system).join("directory.log").is_file();
     assert_eq!((has_discovery("gone"), has_discovery("bystander")), (true, false));

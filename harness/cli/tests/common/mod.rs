@@ -122,6 +122,11 @@ impl Bench {
         self.run_on("process", yaml)
     }
 
+    /// Runs a scenario of the chat service in virtual time, with output in `out`.
+    pub(crate) fn simulate(&self, yaml: &str) -> Output {
+        self.run_on("sim", yaml)
+    }
+
     /// Runs a scenario to completion on the named backend.
     pub(crate) fn run_on(&self, backend: &str, yaml: &str) -> Output {
         let scenario = self.scenario(yaml);

@@ -10,7 +10,7 @@ use nix::{
 };
 use serde_json::Value;
 
-use crate::common::{Bench, assert_output, conclusive, small, text};
+use crate::common::{Bench, assert_output, small, text};
 
 const TRANSFER: &str = "  - at: 200ms\n    transfer_leader: { shard: 0, to: any_follower }";
 
@@ -27,7 +27,7 @@ fn duplicate_run_is_a_usage_error() {
 fn repeat_writes_one_document_and_a_batch_summary() {
     let bench = Bench::new();
     bench.scenario(&small(TRANSFER));
-    let run = bench.output(&["run", "scenario.yaml", "--repeat", "2", "--format", "json"]);
+    let run = bench.output(&["run", "scenario.yaml", "--backend=sim", "--repeat=2", "--format=json"]);
     let document: Value =
         serde_json::from_slice(&run.stdout).unwrap_or_else(|error| panic!("{error}:\n{}", text(&run)));
     assert_eq!(document["exit_code"].as_i64(), run.status.code().map(i64::from));
@@ -87,11 +87,12 @@ fn existing_output_is_neither_overwritten_nor_adopted() {
 #[test]
 fn resume_reuses_only_a_run_of_the_same_plan() {
     let yaml = small("  []");
-    let (bench, first) = conclusive(|bench| bench.run(&yaml));
+    let bench = Bench::new();
+    let first = bench.simulate(&yaml);
     assert_eq!(first.status.code(), Some(0), "{}", text(&first));
     let resume = |yaml: &str| {
         bench.scenario(yaml);
-        let mut command = bench.firedrill(&["run", "scenario.yaml", "--out", "out", "--resume"]);
+        let mut command = bench.firedrill(&["run", "scenario.yaml", "--backend=sim", "--out=out", "--resume"]);
         let output = command.output().unwrap();
         (output.status.code(), text(&output))
     };

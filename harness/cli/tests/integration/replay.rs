@@ -6,7 +6,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::common::{assert_output, conclusive, small, text};
+use crate::common::{Bench, assert_output, small, text};
 
 const KILL: &str = "  - at: 500ms\n    kill: leader\n    heal_after: 1s";
 
@@ -17,7 +17,8 @@ fn stdout(output: &std::process::Output) -> Value {
 /// Compares the complete JSON documents, excluding no fields.
 #[test]
 fn check_agrees_with_run_and_replay_with_the_plan() {
-    let (bench, run) = conclusive(|bench| bench.run(&small(KILL)));
+    let bench = Bench::new();
+    let run = bench.simulate(&small(KILL));
     let original = bench.run_json();
     assert_eq!(run.status.code(), Some(0), "{}", text(&run));
     assert_eq!(original["faults"][0]["outcome"], "installed", "{}", text(&run));
@@ -46,7 +47,8 @@ fn check_agrees_with_run_and_replay_with_the_plan() {
     .expect("the plan is YAML");
     assert_eq!(stdout(&same), frozen, "the same plan");
 
-    let (second, rerun) = conclusive(|it| replay(&["--run", "--out", &it.path("out").to_string_lossy()]));
+    let second = Bench::new();
+    let rerun = replay(&["--run", "--out", &second.path("out").to_string_lossy()]);
     assert_eq!(rerun.status.code(), run.status.code(), "{}", text(&rerun));
     let json = second.run_json();
     assert_eq!(
