@@ -2,7 +2,13 @@
 
 use std::{env, io};
 
-use tracing_subscriber::{EnvFilter, Layer as _, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
+use tracing_subscriber::{
+    Layer as _,
+    filter::{LevelFilter, Targets},
+    fmt,
+    layer::SubscriberExt as _,
+    util::SubscriberInitExt as _,
+};
 
 use super::setup::SetupError;
 
@@ -26,11 +32,12 @@ pub(super) fn start() -> Result<(), SetupError> {
 }
 
 /// Returns the filter from `RUST_LOG`. The OpenTelemetry SDK logs every failed export, so it is silent unless named.
-fn filter() -> EnvFilter {
-    let levels = env::var(EnvFilter::DEFAULT_ENV).unwrap_or_else(|_| "info".to_owned());
-    let filter = EnvFilter::try_new(&levels).unwrap_or_else(|_| EnvFilter::new("info"));
-    match "opentelemetry=off".parse() {
-        Ok(silent) if !levels.contains("opentelemetry") => filter.add_directive(silent),
-        _ => filter,
+fn filter() -> Targets {
+    let levels = env::var("RUST_LOG").unwrap_or_default();
+    let filter = Some(&levels).filter(|it| !it.is_empty()).and_then(|it| it.parse().ok());
+    let filter = filter.unwrap_or_else(|| Targets::new().with_default(LevelFilter::INFO));
+    match levels.contains("opentelemetry") {
+        true => filter,
+        false => filter.with_target("opentelemetry", LevelFilter::OFF),
     }
 }

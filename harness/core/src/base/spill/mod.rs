@@ -8,7 +8,7 @@
 //!
 //! ```
 //! #[global_allocator]
-//! static ALLOCATOR: firedrill_core::base::spill::Allocator = firedrill_core::base::spill::Allocator;
+//! static ALLOCATOR: firedrill_core::base::spill::Allocator = firedrill_core::base::spill::Allocator(std::alloc::System);
 //! ```
 
 mod file;
@@ -53,9 +53,9 @@ pub fn set_active(is_active: bool) {
     IS_ACTIVE.set(is_active && FILE.get().is_some());
 }
 
-/// The system's allocator, except on threads that spill. Those return to it when the disk is nearly full.
+/// The allocator `A`, except on threads that spill. Those return to it when the disk is nearly full.
 #[derive(Clone, Copy, Debug)]
-pub struct Allocator;
+pub struct Allocator<A = System>(pub A);
 
 /// Allocates from the file if this thread spills and the file can grow.
 #[inline]
@@ -74,17 +74,17 @@ fn file_of(block: *mut u8) -> Option<&'static SpillFile> {
 }
 
 // SAFETY: Each block is returned to the allocator that its address belongs to. Nothing here allocates or panics.
-unsafe impl GlobalAlloc for Allocator {
+unsafe impl<A: GlobalAlloc> GlobalAlloc for Allocator<A> {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: The caller upholds the same contract.
-        spilled(layout, false).unwrap_or_else(|| unsafe { System.alloc(layout) })
+        spilled(layout, false).unwrap_or_else(|| unsafe { self.0.alloc(layout) })
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: The caller upholds the same contract.
-        spilled(layout, true).unwrap_or_else(|| unsafe { System.alloc_zeroed(layout) })
+        spilled(layout, true).unwrap_or_else(|| unsafe { self.0.alloc_zeroed(layout) })
     }
 
     #[inline]
@@ -93,7 +93,7 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe {
             match file_of(block) {
                 Some(file) => file.free(block, layout),
-                None => System.dealloc(block, layout),
+                None => self.0.dealloc(block, layout),
             }
         }
     }
@@ -103,7 +103,7 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: The caller passes a live block with its layout, and a size that is valid for its alignment.
         unsafe {
             match file_of(block) {
-                None if !is_active() => return System.realloc(block, layout, size),
+                None if !is_active() => return self.0.realloc(block, layout, size),
                 Some(file) if file.resize(block, layout.size(), size) => return block,
                 _ => {}
             }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::{file::LARGE_BYTES, *};
 
 #[global_allocator]
-static ALLOCATOR: Allocator = Allocator;
+static ALLOCATOR: Allocator = Allocator(System);
 
 fn start_spilling() {
     start(tempfile::tempdir().unwrap().path());
