@@ -40,7 +40,7 @@ impl Executor {
     /// # Errors
     /// Fails if threads cannot be started.
     pub fn new(clock: &RunClock) -> Result<Self, WorkloadError> {
-        Self::of(clock, "load", 0)
+        Self::of(clock, "load", 0, WORKERS)
     }
 
     /// Creates the executor for listening devices. Its lower priority keeps a reconnect storm from delaying sends.
@@ -48,17 +48,24 @@ impl Executor {
     /// # Errors
     /// Fails if threads cannot be started.
     pub fn for_listeners(clock: &RunClock) -> Result<Self, WorkloadError> {
-        Self::of(clock, "devices", LISTENERS_NICE)
+        // Threads that share a processor only wake each other.
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        Self::of(clock, "devices", LISTENERS_NICE, (processors / 2).clamp(1, WORKERS))
     }
 
     /// Creates the executor for the caller's closures, with a pool of up to `threads` blocking threads. They have
     /// normal priority, because a closure that spins at real-time priority would starve the host.
     pub(crate) fn for_closures(threads: usize) -> Result<Self, WorkloadError> {
-        Self::dedicated("closures", Builder::new_multi_thread().max_blocking_threads(threads))
+        Self::dedicated(
+            "closures",
+            Builder::new_multi_thread()
+                .worker_threads(WORKERS)
+                .max_blocking_threads(threads),
+        )
     }
 
     /// Creates a dedicated runtime or, on a virtual clock, uses the current one.
-    fn of(clock: &RunClock, name: &str, nicer_by: i32) -> Result<Self, WorkloadError> {
+    fn of(clock: &RunClock, name: &str, nicer_by: i32, workers: usize) -> Result<Self, WorkloadError> {
         if clock.is_virtual() {
             return Ok(Self {
                 handle: Handle::current(),
@@ -69,12 +76,16 @@ impl Executor {
             0 => set_realtime_priority(),
             by => lower_priority(by),
         };
-        Self::dedicated(name, Builder::new_multi_thread().on_thread_start(set_priority))
+        Self::dedicated(
+            name,
+            Builder::new_multi_thread()
+                .worker_threads(workers)
+                .on_thread_start(set_priority),
+        )
     }
 
     fn dedicated(name: &str, builder: &mut Builder) -> Result<Self, WorkloadError> {
         let runtime = builder
-            .worker_threads(WORKERS)
             .thread_name(name)
             .enable_all()
             .build()

@@ -310,7 +310,11 @@ impl Streams {
         session: u64,
         machine: &Machine,
     ) -> Result<(), ChatError> {
-        self.push(device, machine)?;
+        let state = machine.device_state(device.0, device.1)?;
+        let is_behind = |stream: &Stream| state.is_some_and(|state| stream.after < state.last_sequence);
+        if self.streams.get(&device).is_some_and(is_behind) {
+            self.push(device, machine)?;
+        }
         let Some(stream) = self.streams.get_mut(&device).filter(|stream| stream.session == session) else {
             return Ok(());
         };
@@ -322,7 +326,7 @@ impl Streams {
             last_sequence,
             incarnation,
             ..
-        }) = machine.device_state(device.0, device.1)?
+        }) = state
         {
             stream.push(Event::Position(Position {
                 last_sequence,

@@ -168,7 +168,10 @@ impl Applier<'_> {
         while let Some(first) = next_transferable_key(&record.cursor) {
             let space_end = vec![first.first().map_or(u8::MAX, |space| space.saturating_add(1))];
             record.cursor.clone_from(&space_end);
-            for item in self.table.range((Bound::Included(&first), Bound::Excluded(&space_end)))? {
+            for item in self
+                .table
+                .range((Bound::Included(&first), Bound::Excluded(&space_end)))?
+            {
                 let (key, value) = item?;
                 let (key, value) = (key.value(), store::verify_checksum(key.value(), value.value())?);
                 let included = match transfer_of(key, value, self.meta.shards)? {
