@@ -2,23 +2,14 @@
 
 use std::net::SocketAddr;
 
-use async_trait::async_trait;
-use firedrill::{
-    fault::{
-        FaultGroup, FaultKind, FaultKindInfo, Injector, InjectorContext, InjectorError, ResolveContext, ResolvedFault,
-        SpecError,
-    },
-    target::{self, NodeName, Target, Topology},
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill::fault::prelude::*;
 
 use crate::resp::{self, Error};
 
-firedrill::fault::register_fault!(RefuseWrites);
+register_fault!(RefuseWrites);
 
 /// Makes Redis nodes reject writes. The heal resets `min-replicas-to-write` to 0, its default.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 struct RefuseWrites(Target);
 
@@ -33,40 +24,30 @@ impl FaultKind for RefuseWrites {
         heals: true,
     };
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        Ok(target::check(&self.0, topology)?)
-    }
-
     fn targets(&self) -> Vec<&Target> {
         vec![&self.0]
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let nodes = context.nodes(&self.0)?;
-        Ok(ResolvedFault {
-            affected: nodes.clone(),
-            ..ResolvedFault::custom(MinReplicas(nodes.clone()), nodes)
-        })
+        Ok(ResolvedFault::new(self.clone(), Footprint::of(nodes.clone())).affecting(nodes))
     }
 }
 
-#[derive(Debug)]
-struct MinReplicas(Vec<NodeName>);
-
 #[async_trait]
-impl Injector for MinReplicas {
-    async fn set(&self, context: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
+impl Toggle for RefuseWrites {
+    async fn set(&self, context: &FaultContext, active: bool) -> Result<String, BoxError> {
         let replicas = if active { "1000" } else { "0" };
         let command = ["CONFIG", "SET", "min-replicas-to-write", replicas].map(str::as_bytes);
-        for node in &self.0 {
+        for node in context.targets() {
             resp::call(address(context, node)?, &command).await?;
         }
         Ok(format!("set min-replicas-to-write to {replicas}"))
     }
 
     // Tries a write, because reading the setting back would not show that it has any effect.
-    async fn verify(&self, context: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
-        for node in &self.0 {
+    async fn verify(&self, context: &FaultContext, active: bool) -> Result<String, BoxError> {
+        for node in context.targets() {
             match resp::call(address(context, node)?, &[b"SET", b"firedrill:probe", b"1"]).await {
                 Err(Error::Reply(code)) if active && code == "NOREPLICAS" => {}
                 Ok(_) if !active => {}
@@ -79,8 +60,8 @@ impl Injector for MinReplicas {
     }
 }
 
-fn address(context: InjectorContext<'_>, node: &str) -> Result<SocketAddr, InjectorError> {
-    let address = context.system.direct_address(node);
+fn address(context: &FaultContext, node: &str) -> Result<SocketAddr, BoxError> {
+    let address = context.system().endpoints().direct_address(node);
     address
         .ok_or_else(|| format!("{node} has no known address; `refuse_writes` needs a system of kind `command`").into())
 }

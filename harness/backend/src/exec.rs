@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path, time::Duration};
 
-use crate::{BackendError, NodeSpec, node_log::NodeLog};
+use crate::{BackendError, NodeSpec, node::Exit, node_log::NodeLog};
 
 /// Lines from the end of a failed command's output that are included in the error.
 const ERROR_LINES: usize = 10;
@@ -28,10 +28,10 @@ impl ExecSpec {
         NodeLog::new(dir, &format!("{}.{}", self.process.name, self.name))
     }
 
-    /// Returns `output` if the command succeeded. `exit` is its status, such as `exit 0`, or `None` after a timeout.
-    pub(crate) fn result(&self, exit: Option<String>, output: String) -> Result<String, BackendError> {
+    /// Returns `output` if the command succeeded. `exit` is `None` after a timeout.
+    pub(crate) fn result(&self, exit: Option<Exit>, output: String) -> Result<String, BackendError> {
         let how = match exit {
-            Some(exit) if exit == "exit 0" => return Ok(output),
+            Some(Exit::SUCCESS) => return Ok(output),
             Some(exit) => format!("failed with {exit}"),
             None => format!("did not finish within {:.1} s", self.timeout.as_secs_f64()),
         };

@@ -221,6 +221,8 @@ pub struct SignalEvidence {
     pub effective: Nanos,
     /// Description of what was observed.
     pub text: String,
+    /// For a resume: whether something else had already resumed part of the node.
+    pub resumed_early: bool,
 }
 
 /// The result of a teardown.
@@ -232,4 +234,31 @@ pub struct TearDownReport {
     pub killed: Vec<String>,
     /// What could not be cleaned up. If this is not empty, the host is dirty.
     pub left: Vec<String>,
+}
+
+/// How a process ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) enum Exit {
+    Code(i64),
+    Signal(i64),
+    Unknown,
+}
+
+impl Exit {
+    pub(crate) const SUCCESS: Self = Self::Code(0);
+
+    /// Returns whether SIGKILL ended it. A wrapper shell reports that of its child as 137.
+    pub(crate) const fn is_kill(self) -> bool {
+        matches!(self, Self::Signal(9) | Self::Code(137))
+    }
+}
+
+impl std::fmt::Display for Exit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Code(code) => write!(f, "exit {code}"),
+            Self::Signal(signal) => write!(f, "signal {signal}"),
+            Self::Unknown => f.write_str("exit status unknown"),
+        }
+    }
 }

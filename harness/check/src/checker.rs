@@ -50,6 +50,40 @@ pub struct Finding {
     pub reason: Option<String>,
 }
 
+/// When a check runs, and when its violations stand.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// Whether it runs even if the scenario does not list it, because it establishes that the run itself is valid.
+    pub mandatory: bool,
+    /// Whether a slow host or a start or stop timeout can cause a violation, which is then inconclusive. A safety
+    /// violation always stands.
+    pub depends_on_speed: bool,
+    /// Whether an outage that no fault explains can cause a violation, which is then inconclusive.
+    pub attributes_outages: bool,
+    /// What a system that is tested through a driver must provide for the check to apply.
+    pub requires: Option<Requirement>,
+}
+
+/// Something that a system with a driver may not provide.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Requirement {
+    /// The guarantee `exactly_once`.
+    ExactlyOnce,
+    /// The guarantee `ordered`.
+    Order,
+    /// Sequence numbers that the system assigns. Those of a driver's consumer are the harness's own count.
+    Cursors,
+}
+
+impl From<Requirement> for Policy {
+    fn from(requirement: Requirement) -> Self {
+        Self {
+            requires: Some(requirement),
+            ..Self::default()
+        }
+    }
+}
+
 /// A correctness property that is evaluated against a history.
 pub trait Checker: Sync {
     /// Returns the check's stable name, in kebab-case.
@@ -59,6 +93,10 @@ pub trait Checker: Sync {
     /// Evaluates the property for one system. Must not panic on any history, and must run in O(n log n) time.
     /// A long history does not fit in memory, so pass over its lists in order and keep state per device or log.
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator);
+    /// Returns when the check runs, and when its violations stand. By default it runs if listed, and they always do.
+    fn policy(&self) -> Policy {
+        Policy::default()
+    }
     /// Returns the name of the check to which this checker adds its assertions, if it is not a check of its own. It then
     /// runs after that check, whenever that check does.
     fn part_of(&self) -> Option<&'static str> {

@@ -40,10 +40,10 @@ pub mod testing;
 mod tests;
 mod validity;
 
-pub use checker::{CheckAccumulator, Checker, Finding, Verdict};
+pub use checker::{CheckAccumulator, Checker, Finding, Policy, Requirement, Verdict};
 pub use durability::{
     delivery_status::{DeliveryIndex, DeliveryStatus},
-    lost_acked::{DataLoss, lost_writes},
+    lost_acked::{DataLoss, LostAcked, lost_writes},
     sightings::{Sighting, all as sightings},
 };
 #[doc(hidden)]

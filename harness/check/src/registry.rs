@@ -112,7 +112,7 @@ pub fn evaluate(history: &History, checkers: &[&dyn Checker]) -> Vec<Finding> {
                     for part in parts_of(checker.name()) {
                         part.evaluate(history, system, &mut tally);
                     }
-                    guarantee::apply(system, tally.finding(checker.name()))
+                    guarantee::apply(system, checker.policy().requires, tally.finding(checker.name()))
                 })
                 .reduce(checker::merge)
                 .unwrap_or_else(|| CheckAccumulator::default().finding(checker.name()))

@@ -701,38 +701,6 @@ fn unobserved_unknown_send_is_not_lost() {
     assert_eq!(found["lost-acked"].verdict, Verdict::Pass);
 }
 
-#[test]
-fn later_write_may_overwrite_a_key() {
-    let script = Script { devices: 0, ..script() };
-    let put = |keep: usize| {
-        let mut events = script.events();
-        for event in &mut events {
-            match event {
-                Event::Op(op) => {
-                    if let Subject::Item {
-                        log,
-                        recipients: pending,
-                        ..
-                    } = &mut op.subject
-                    {
-                        *log = log.replace("c:", "k:");
-                        pending.clear();
-                    }
-                }
-                Event::Read(read) => {
-                    read.log = read.log.replace("c:", "k:");
-                    let kept = read.items.remove(if keep == 0 { 0 } else { read.items.len() - keep });
-                    read.items = vec![kept];
-                }
-                _ => {}
-            }
-        }
-        findings(&script, events)["lost-acked"].clone()
-    };
-    assert_eq!(put(1).verdict, Verdict::Pass, "the last write survives");
-    assert_eq!(put(0).verdict, Verdict::Fail, "the first write must not survive");
-}
-
 /// Returns the `liveness` result for a run in which every send fails and only the phases that `keep` accepts are recorded.
 fn stuck_result(keep: fn(Phase) -> bool) -> Finding {
     let script = Script {

@@ -63,7 +63,7 @@ async fn measure(bench: &Bench) -> Result<()> {
         shared_loopback: true,
         egress: Vec::new(),
     };
-    backend.prepare_network(Some(&isolation)).await?;
+    backend.network()?.prepare_network(Some(&isolation)).await?;
     let program = std::env::current_exe()?;
     // A node is ready once it has written its samples.
     let run = async |name: &str, role: String| -> Result<[Vec<Duration>; 3]> {
@@ -104,9 +104,9 @@ async fn measure(bench: &Bench) -> Result<()> {
 
     if bench.args.wants("delay") {
         let (link, rule) = (LinkId::between("n3", "n2"), LinkRule::default());
-        backend.open_link(link.clone(), ([0; 4], 0).into()).await?;
+        backend.network()?.open_link(link.clone(), ([0; 4], 0).into()).await?;
         let slow = LinkRule { delay: DELAY, ..rule };
-        backend.set_rules(&[(link, Direction::Forward, slow)]).await?;
+        backend.links()?.set_rules(&[(link, Direction::Forward, slow)]).await?;
         let [.., delayed] = run("n3", bench.args.rounds(10, 1000).min(1000).to_string()).await?;
         let errors = delayed.into_iter().map(|took| took.abs_diff(DELAY));
         let mut table = Table::new(

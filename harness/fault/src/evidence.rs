@@ -13,8 +13,14 @@ pub struct Evidence {
 }
 
 impl Evidence {
+    /// Returns the evidence of a heal that had nothing to undo.
+    #[must_use]
+    pub fn nothing_to_undo(at: Nanos) -> Self {
+        (at, "nothing to undo".to_owned()).into()
+    }
+
     /// Combines `parts`, dated at the latest of them, or at `default_at` if there are none.
-    pub(crate) fn combine(parts: impl IntoIterator<Item = Self>, default_at: Nanos) -> Self {
+    pub fn combine(parts: impl IntoIterator<Item = Self>, default_at: Nanos) -> Self {
         let mut at = None;
         let mut texts = Vec::new();
         for part in parts {
@@ -25,6 +31,12 @@ impl Evidence {
             at: at.unwrap_or(default_at),
             text: texts.join("; "),
         }
+    }
+}
+
+impl From<(Nanos, String)> for Evidence {
+    fn from((at, text): (Nanos, String)) -> Self {
+        Self { at, text }
     }
 }
 

@@ -1,20 +1,21 @@
 //! The registry of fault kinds, and [`FaultSpec`], which holds a fault of any registered kind.
 
-use std::{any::Any, collections::BTreeSet, fmt, sync::Arc, sync::LazyLock};
+use std::{any::Any, collections::BTreeSet, fmt, sync::Arc, sync::LazyLock, time::Duration};
 
 use firedrill_backend::{Capability, Plane};
 use firedrill_core::{
     base::{SettingsError, did_you_mean, parse_settings},
     registry::{inventory, merge},
-    target::{Target, Topology},
+    target::{self, Topology},
 };
+use firedrill_system::capability;
 use schemars::{Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::Value;
 
 use crate::{
-    operation::Interrupt,
-    resolve::{Action, ResolveContext, ResolvedFault},
+    injector::ResolvedFault,
+    resolve::ResolveContext,
     spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
 };
@@ -93,10 +94,6 @@ trait AnyFault: Any + fmt::Debug + Send + Sync {
     fn parameters(&self) -> serde_json::Result<Value>;
     fn check(&self, topology: &Topology) -> Result<(), SpecError>;
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError>;
-    fn targets(&self) -> Vec<&Target>;
-    fn plane(&self) -> Option<Plane>;
-    fn interrupt(&self) -> Option<&Interrupt>;
-    fn needs(&self) -> BTreeSet<Capability>;
 }
 
 impl<K: FaultKind> AnyFault for K {
@@ -104,23 +101,36 @@ impl<K: FaultKind> AnyFault for K {
         serde_json::to_value(self)
     }
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
+        self.targets()
+            .into_iter()
+            .try_for_each(|it| target::check(it, topology))?;
         FaultKind::check(self, topology)
     }
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         FaultKind::resolve(self, context)
     }
-    fn targets(&self) -> Vec<&Target> {
-        FaultKind::targets(self)
+}
+
+/// Returns all capabilities that `fault` requires, including those implied by its targets and plane.
+fn needs<K: FaultKind>(fault: &K) -> BTreeSet<Capability> {
+    let mut needs: BTreeSet<Capability> = K::INFO.needs.iter().copied().collect();
+    needs.extend(fault.needs_packets().then_some(Capability::PACKETS));
+    if let Some(plane) = fault.plane() {
+        if plane.covers(Plane::Peer) {
+            needs.insert(Capability::LINKS);
+            let shaping = [Capability::DELAY, Capability::BANDWIDTH, Capability::CONNECTIONS];
+            if shaping.iter().any(|it| needs.contains(it)) {
+                needs.insert(Capability::SHAPED_LINKS);
+            }
+        }
+        if plane.covers(Plane::Client) {
+            needs.insert(Capability::CLIENT_LINKS);
+        }
     }
-    fn plane(&self) -> Option<Plane> {
-        FaultKind::plane(self)
+    if fault.targets().into_iter().any(target::needs_observation) {
+        needs.insert(capability::OBSERVE);
     }
-    fn interrupt(&self) -> Option<&Interrupt> {
-        FaultKind::interrupt(self)
-    }
-    fn needs(&self) -> BTreeSet<Capability> {
-        FaultKind::needs(self)
-    }
+    needs
 }
 
 /// A fault as specified in a scenario: one kind and its parameters. It serializes as `{ kind: parameters }`.
@@ -129,6 +139,12 @@ impl<K: FaultKind> AnyFault for K {
 #[derive(Clone)]
 pub struct FaultSpec {
     info: &'static FaultKindInfo,
+    pub(crate) label: Option<&'static str>,
+    needs: BTreeSet<Capability>,
+    plane: Option<Plane>,
+    has_interrupt: bool,
+    duration: Option<Duration>,
+    bursts: u32,
     fault: Arc<dyn AnyFault>,
 }
 
@@ -136,6 +152,12 @@ impl<K: FaultKind> From<K> for FaultSpec {
     fn from(fault: K) -> Self {
         Self {
             info: const { &K::INFO },
+            label: K::LABEL,
+            needs: needs(&fault),
+            plane: fault.plane(),
+            has_interrupt: fault.has_interrupt(),
+            duration: fault.duration(),
+            bursts: fault.bursts(),
             fault: Arc::new(fault),
         }
     }
@@ -175,35 +197,37 @@ impl FaultSpec {
     }
 
     pub(crate) fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let mut resolved = self.fault.resolve(context)?;
-        if let Action::Custom(action) = &mut resolved.action {
-            action.heals = self.info.heals;
-        }
-        Ok(resolved)
-    }
-
-    /// Returns the targets that the parameters refer to.
-    #[must_use]
-    pub fn targets(&self) -> Vec<&Target> {
-        self.fault.targets()
+        self.fault.resolve(context)
     }
 
     /// Returns the network plane, if the fault acts on one.
     #[must_use]
-    pub fn plane(&self) -> Option<Plane> {
-        self.fault.plane()
+    pub const fn plane(&self) -> Option<Plane> {
+        self.plane
     }
 
-    /// Returns the interrupt, if this is an admin operation that has one.
+    /// Returns whether this is an admin operation with an interrupt.
     #[must_use]
-    pub fn interrupt(&self) -> Option<&Interrupt> {
-        self.fault.interrupt()
+    pub const fn has_interrupt(&self) -> bool {
+        self.has_interrupt
+    }
+
+    /// See [`FaultKind::duration`].
+    #[must_use]
+    pub const fn duration(&self) -> Option<Duration> {
+        self.duration
+    }
+
+    /// See [`FaultKind::bursts`].
+    #[must_use]
+    pub const fn bursts(&self) -> u32 {
+        self.bursts
     }
 
     /// Returns the capabilities required of the backend and the system.
     #[must_use]
     pub fn needs(&self) -> BTreeSet<Capability> {
-        self.fault.needs()
+        self.needs.clone()
     }
 }
 

@@ -1,17 +1,13 @@
 //! The [`FaultKind`] trait: metadata, validation and target resolution for one kind of fault.
 
-use std::{collections::BTreeSet, fmt::Debug};
+use std::{fmt::Debug, time::Duration};
 
 use firedrill_backend::{Capability, Plane};
-use firedrill_core::target::{self, Target, Topology};
+use firedrill_core::target::{Target, Topology};
 use schemars::JsonSchema;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{
-    operation::Interrupt,
-    resolve::{ResolveContext, ResolvedFault},
-    spec_error::SpecError,
-};
+use crate::{injector::ResolvedFault, resolve::ResolveContext, spec_error::SpecError};
 
 /// The category under which a fault kind is listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +69,7 @@ pub struct FaultKindInfo {
     pub evidence: &'static str,
     /// Example in step syntax, including the key.
     pub example: &'static str,
-    /// Capabilities that are always required. [`FaultKind::needs`] adds those that depend on parameters.
+    /// Capabilities that are always required. The targets and the plane may imply more.
     pub needs: &'static [Capability],
     /// Whether the fault lasts until it is healed. If not, it does not accept `heal_after`.
     pub heals: bool,
@@ -86,14 +82,21 @@ pub trait FaultKind: Debug + Serialize + DeserializeOwned + JsonSchema + Send + 
     /// Metadata of this kind.
     const INFO: FaultKindInfo;
 
-    /// Validates the parameters before the run.
+    /// What reports call it, such as `network partition`. Defaults to its name.
+    const LABEL: Option<&'static str> = None;
+
+    /// Validates the parameters before the run. The targets have already been validated.
     ///
     /// # Errors
     /// Returns the invalid value and a remedy.
-    fn check(&self, topology: &Topology) -> Result<(), SpecError>;
+    fn check(&self, _topology: &Topology) -> Result<(), SpecError> {
+        Ok(())
+    }
 
     /// Returns the targets that the parameters refer to.
-    fn targets(&self) -> Vec<&Target>;
+    fn targets(&self) -> Vec<&Target> {
+        Vec::new()
+    }
 
     /// Returns the network plane, if the fault acts on one.
     fn plane(&self) -> Option<Plane> {
@@ -105,36 +108,24 @@ pub trait FaultKind: Debug + Serialize + DeserializeOwned + JsonSchema + Send + 
         false
     }
 
-    /// Resolves the targets against the current cluster state and returns the action to apply.
+    /// Resolves the targets against the current cluster state and returns the injector with its footprint.
     ///
     /// # Errors
     /// Same as [`FaultKind::check`]. Also fails if nothing currently matches.
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError>;
 
-    /// Returns the interrupt, if this is an admin operation that has one.
-    fn interrupt(&self) -> Option<&Interrupt> {
+    /// Returns whether this is an admin operation with an interrupt.
+    fn has_interrupt(&self) -> bool {
+        false
+    }
+
+    /// Returns the longest time for which the fault lasts, if it ends by itself after a planned time.
+    fn duration(&self) -> Option<Duration> {
         None
     }
 
-    /// Returns all required capabilities, including those implied by the targets and plane.
-    fn needs(&self) -> BTreeSet<Capability> {
-        let mut needs: BTreeSet<Capability> = Self::INFO.needs.iter().copied().collect();
-        needs.extend(self.needs_packets().then_some(Capability::Packets));
-        if let Some(plane) = self.plane() {
-            if plane.covers(Plane::Peer) {
-                needs.insert(Capability::Links);
-                let shaping = [Capability::Delay, Capability::Bandwidth, Capability::Connections];
-                if shaping.iter().any(|it| needs.contains(it)) {
-                    needs.insert(Capability::ShapedLinks);
-                }
-            }
-            if plane.covers(Plane::Client) {
-                needs.insert(Capability::ClientLinks);
-            }
-        }
-        if self.targets().into_iter().any(target::needs_observation) {
-            needs.insert(Capability::Observe);
-        }
-        needs
+    /// Returns the number of bursts, if the fault records each as a fault of its own, numbered from 1.
+    fn bursts(&self) -> u32 {
+        0
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use firedrill_backend::Capability;
 use firedrill_core::target::{Topology, TopologyNode};
+use firedrill_system::capability;
 
 use crate::*;
 
@@ -60,21 +61,21 @@ fn fault_kinds_have_unique_names_and_valid_examples() {
 fn capabilities_depend_on_targets_and_planes() {
     assert_eq!(
         parse("kill: { node: n1 }").needs(),
-        BTreeSet::from([Capability::Processes])
+        BTreeSet::from([Capability::PROCESSES])
     );
-    assert!(parse("kill: leader").needs().contains(&Capability::Observe));
+    assert!(parse("kill: leader").needs().contains(&capability::OBSERVE));
     let both = parse("isolate: { target: all, plane: all }").needs();
-    assert!(both.contains(&Capability::Links) && both.contains(&Capability::ClientLinks));
+    assert!(both.contains(&Capability::LINKS) && both.contains(&Capability::CLIENT_LINKS));
     assert!(
         !parse("isolate: { target: all }")
             .needs()
-            .contains(&Capability::ClientLinks)
+            .contains(&Capability::CLIENT_LINKS)
     );
-    let shapes = |text| parse(text).needs().contains(&Capability::ShapedLinks);
+    let shapes = |text| parse(text).needs().contains(&Capability::SHAPED_LINKS);
     assert!(shapes("delay: { from: all, to: all, delay: 5ms }"));
     assert!(!shapes("delay: { from: all, to: all, delay: 5ms, plane: client }"));
     assert!(!shapes("loss: { from: all, to: all, percent: 5 }"));
-    assert!(parse("power_loss: all").needs().contains(&Capability::VolatileDisk));
+    assert!(parse("power_loss: all").needs().contains(&Capability::VOLATILE_DISK));
 }
 
 #[test]
@@ -285,6 +286,5 @@ fn removing_placement_member_suggests_spares() {
 #[test]
 fn flap_duration_spans_all_bursts() {
     let flap = parse("flap: { partition: { all_nodes: true }, on: 4s, off: 3s, times: 5 }");
-    let flap = flap.get::<Flap>().expect("a flap");
-    assert_eq!(flap.duration_ms(), 32_000);
+    assert_eq!(flap.duration(), Some(std::time::Duration::from_secs(32)));
 }

@@ -17,6 +17,7 @@ mod agent;
 mod api;
 mod backend;
 mod cleanup;
+mod events;
 mod generator;
 mod installation;
 mod pod;
@@ -41,15 +42,15 @@ const INFO: BackendInfo = BackendInfo {
     name: NAME,
     description: "deploys nodes as pods or attaches to existing ones, through the controller of the Helm chart",
     capabilities: &[
-        Capability::Processes,
-        Capability::Freeze,
-        Capability::Links,
-        Capability::ShapedLinks,
-        Capability::ClientLinks,
-        Capability::Delay,
-        Capability::Bandwidth,
-        Capability::Connections,
-        Capability::Pods,
+        Capability::PROCESSES,
+        Capability::FREEZE,
+        Capability::LINKS,
+        Capability::SHAPED_LINKS,
+        Capability::CLIENT_LINKS,
+        Capability::DELAY,
+        Capability::BANDWIDTH,
+        Capability::CONNECTIONS,
+        Capability::PODS,
     ],
     missing: |_| {
         installation::Installation::current()

@@ -173,6 +173,7 @@ mod tests {
             system: "main".to_owned(),
             targets: Vec::new(),
             shards: Vec::new(),
+            effects: Default::default(),
             outcome: FaultOutcome::Installed,
             resolved: None,
             requested: Some(at(from)),

@@ -167,7 +167,7 @@ pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis 
     let checkers: Vec<_> = check::all()
         .iter()
         .copied()
-        .filter(|checker| wanted.includes(checker.name()) || is_mandatory(checker.name()))
+        .filter(|checker| wanted.includes(checker.name()) || checker.policy().mandatory)
         .collect();
     let (mut findings, mut recovery) = evaluate(&history, &checkers);
     let driver_failed = driver_failure(&history).is_some();
@@ -181,13 +181,17 @@ pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis 
     let overload = Overload::of(&history);
     let severe = overload.as_ref().filter(|it| it.is_severe());
     let too_slow = timed_out(&history).or(severe.map(|_| "the host was overloaded".to_owned()));
-    for finding in findings.iter_mut().filter(|it| it.verdict == Verdict::Fail) {
-        // Availability checks can fail for reasons other than the fault. A safety violation always stands.
-        let problem = match finding.name {
-            "blast-radius" => too_slow.clone().or_else(|| unexplained_outage(&history, &recovery)),
-            "liveness" | "node-recovery" => too_slow.clone(),
-            _ => None,
-        };
+    let policies = checkers.iter().map(|it| it.policy());
+    for (finding, policy) in findings
+        .iter_mut()
+        .zip(policies)
+        .filter(|it| it.0.verdict == Verdict::Fail)
+    {
+        let unexplained = || unexplained_outage(&history, &recovery).filter(|_| policy.attributes_outages);
+        let problem = too_slow
+            .clone()
+            .filter(|_| policy.depends_on_speed)
+            .or_else(unexplained);
         if let Some(problem) = driver_failure(&history).or(problem) {
             let counterexample = finding.counterexample.take().unwrap_or_default();
             finding.verdict = Verdict::Unknown;
@@ -252,12 +256,6 @@ fn evaluate(history: &History, checkers: &[&dyn check::Checker]) -> (Vec<Finding
         .into_iter()
         .flat_map(|it| it.into_inner().expect("every checker has run"));
     (findings.collect(), recovery)
-}
-
-/// Returns whether a check runs even if the scenario does not list it. These checks establish that the run itself is
-/// valid.
-fn is_mandatory(check_name: &str) -> bool {
-    matches!(check_name, "assumptions" | "coverage" | "node-exit" | "node-recovery")
 }
 
 /// Returns the checkers that the scenario lists, or that the recording program had, and that this program lacks.

@@ -149,9 +149,8 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
         if unused.len() < disks.len() {
             unused.retain(holds_data);
         }
-        let mut outside = recoveries().filter(|it| {
-            it.outside_bytes >= writes as u64 * RECORD_BYTES_MIN && disks.iter().any(|disk| disk.node == it.node)
-        });
+        let targets = || recoveries().filter(|it| disks.iter().any(|disk| disk.node == it.node));
+        let mut outside = targets().filter(|it| it.outside_bytes >= writes as u64 * RECORD_BYTES_MIN);
         if writes < WRITES_MIN {
             continue;
         }
@@ -167,6 +166,11 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
                  not receive them, or they were never read back from it; keep the node's data in `{{disk}}`, \
                  or use `kill` for a node that stores nothing",
                 nodes.join(", ")
+            ));
+        } else if let Some((node, why)) = targets().find_map(|it| Some((&it.node, it.incomplete_search.as_ref()?))) {
+            problems.push(format!(
+                "fault {fault} may have missed the data of {node}: the search for files outside `{{disk}}` {why}; keep \
+                 large directories out of the node's directory, arguments and environment"
             ));
         }
     }

@@ -1,5 +1,6 @@
 //! The three results that lead the summary and the reports: time to recover, downtime and data loss.
 
+use firedrill_check::{Checker as _, LostAcked};
 use firedrill_check::{DataLoss, Verdict};
 use firedrill_core::{
     base::Exit,
@@ -241,7 +242,10 @@ fn describe_time(time: Measurement) -> String {
 }
 
 fn loss_verdict(analysis: &RunAnalysis) -> Option<Verdict> {
-    let finding = analysis.findings.iter().find(|finding| finding.name == "lost-acked");
+    let finding = analysis
+        .findings
+        .iter()
+        .find(|finding| finding.name == LostAcked.name());
     finding.map(|finding| finding.verdict)
 }
 

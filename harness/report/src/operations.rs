@@ -228,8 +228,8 @@ fn compute_metrics(history: &History, index: &SystemIndex<'_>, it: &Migration) -
         .iter()
         .filter_map(|one| gap_of(moved(one).as_slice(), one, ended));
     // A split affects only the conversations that move; the rest of the shard is served throughout.
-    let relocated = match it.kind.as_str() {
-        "split_shard" => on_moved_conversations(&requests, (began, ended)),
+    let relocated = match fault_of(history, it) {
+        Some(fault) if fault.effects.moves_keys => on_moved_conversations(&requests, (began, ended)),
         _ => Vec::new(),
     };
     let relocated = Traffic::new(relocated, history.load_end());
@@ -601,11 +601,10 @@ mod tests {
             events.push(entered(at, phase, 10));
         }
         events.push(ended(7300, MigrationEnd::Completed));
-        for event in &mut events {
-            if let Event::Migration(event) = event {
-                "split_shard".clone_into(&mut event.kind);
-            }
-        }
+        let requested = firedrill_core::history::FaultChange::Requested;
+        let mut split = build::fault(Nanos::from_millis(5000), "1-move_replica", "n1", requested);
+        split.effects.moves_keys = true;
+        events.push(Event::Fault(split));
         let one = operations(&History::new(script.header(), events)).remove(0);
         let gap = one.cut_over_gap_ms.unwrap();
         assert!((gap - 200.0).abs() <= one.cut_over_gap_bound_ms, "{one:?}");

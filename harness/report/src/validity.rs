@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis},
-    history::{Class, FaultOutcome, HarnessKind, History, Phase, ProcessChange},
+    history::{Class, FaultOutcome, HarnessKind, History, NodeUnreachable, Phase, ProcessChange, Unreachable},
 };
 use firedrill_recovery::{Measurement, SystemRecovery};
 
@@ -203,7 +203,14 @@ fn check_external_resume(history: &History, system: &str, problems: &mut Vec<Str
         return;
     };
     let resumes = view.processes.iter().filter(|it| it.change == ProcessChange::Continued);
-    for freeze in history.faults_of(system).filter(|fault| fault.kind == "freeze") {
+    let frozen = || {
+        view.events::<NodeUnreachable>()
+            .filter(|it| it.why == Unreachable::Frozen)
+    };
+    for freeze in history
+        .faults_of(system)
+        .filter(|fault| frozen().any(|it| it.fault == fault.id))
+    {
         let Some((from, to)) = freeze.effective.zip(freeze.heal_requested) else {
             continue;
         };

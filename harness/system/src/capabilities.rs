@@ -1,28 +1,36 @@
 //! Optional interfaces of a [`System`], and the capabilities that follow from them.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
 
 use async_trait::async_trait;
-use firedrill_backend::Capability;
+use firedrill_backend::{Capability, LinkId};
+use firedrill_core::{base::RunClock, history::Recorder, target::NodeName};
 
-use crate::{AcceptedOperation, AdminOperation, BackupApi, OperationProgress, System, SystemError, WipeOutcome};
+use crate::{
+    AcceptedOperation, AdminOperation, BackupApi, OperationProgress, System, SystemError, WipeOutcome, capability,
+};
 
 /// Returns what `system` can do, in addition to what its backend can. It need not be laid out.
 #[must_use]
 pub fn capabilities(system: &dyn System) -> BTreeSet<Capability> {
     let interfaces = [
-        (Capability::Load, true),
-        (Capability::LeaderTransfer, system.leadership().is_ok()),
-        (Capability::Placement, system.membership().is_ok()),
+        (capability::LOAD, true),
+        (capability::LEADER_TRANSFER, system.leadership().is_ok()),
+        (capability::PLACEMENT, system.membership().is_ok()),
         (
-            Capability::AddMembers,
+            capability::ADD_MEMBERS,
             system.membership().is_ok() || system.operator().is_ok(),
         ),
-        (Capability::RemoveMembers, system.membership().is_ok()),
-        (Capability::Exec, system.operator().is_ok()),
-        (Capability::Releases, system.releases().is_ok()),
-        (Capability::Backups, system.backups().is_ok()),
-        (Capability::Tools, system.operator_tools().is_ok()),
+        (capability::REMOVE_MEMBERS, system.membership().is_ok()),
+        (capability::EXEC, system.operator().is_ok()),
+        (capability::RELEASES, system.releases().is_ok()),
+        (capability::BACKUPS, system.backups().is_ok()),
+        (capability::TOOLS, system.operator_tools().is_ok()),
     ];
     let supported = interfaces
         .into_iter()
@@ -64,11 +72,7 @@ pub trait Membership: Send + Sync {
     ///
     /// # Errors
     /// Fails if the wipe could not be attempted.
-    async fn wipe(&self, node: &str) -> Result<WipeOutcome, SystemError> {
-        Err(SystemError::Rejected(format!(
-            "this system cannot wipe the data directory of {node}"
-        )))
-    }
+    async fn wipe(&self, node: &str) -> Result<WipeOutcome, SystemError>;
 }
 
 /// Starts nodes as another release.
@@ -105,4 +109,93 @@ pub trait OperatorTools: Send + Sync {
     /// # Errors
     /// Fails if no node is reachable or the system has no such path.
     async fn probe_in_band_access(&self) -> Result<String, SystemError>;
+}
+
+/// Controls how a system starts, beyond starting each node until it is ready.
+#[async_trait]
+pub trait Startup: Send + Sync {
+    /// Returns the non-storage processes, which start after the nodes. Node faults do not target them, but network
+    /// faults apply to their links. [`System::node_spec`] returns how to start each one.
+    fn auxiliary_processes(&self) -> Vec<NodeName> {
+        Vec::new()
+    }
+
+    /// Returns the auxiliary processes that start last and one at a time, each after the previous one is healthy.
+    fn sequential_processes(&self) -> Vec<NodeName> {
+        Vec::new()
+    }
+
+    /// Sets up the state that clients should find, such as leader placement. Called once all processes are running.
+    ///
+    /// # Errors
+    /// Fails if that state is not reached.
+    async fn apply_initial_placement(&self, _clock: RunClock) -> Result<(), SystemError> {
+        Ok(())
+    }
+
+    /// Returns why the `running` processes (all started so far) are unhealthy, or `None` if all are healthy. By
+    /// default, a ready process is healthy.
+    async fn health_check(&self, _running: &[NodeName]) -> Option<String> {
+        None
+    }
+}
+
+impl Startup for () {}
+
+/// The links through which one group of clients reaches the nodes.
+#[derive(Clone, Debug, Default)]
+pub struct ClientLinks {
+    /// The address to dial for each node's client port.
+    pub addresses: BTreeMap<NodeName, SocketAddr>,
+    /// The labels of the group's operations, such as its `zone`.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// Tells how a system's nodes are reached.
+pub trait Endpoints: Send + Sync {
+    /// Returns the address of `node`'s client port that bypasses the links, so that network faults do not affect it.
+    /// Returns `None` if the node is unknown or the system does not provide addresses, which is the default.
+    fn direct_address(&self, _node: &str) -> Option<SocketAddr> {
+        None
+    }
+
+    /// Returns the links for clients that a test provides. By default there are none.
+    fn client_links(&self) -> ClientLinks {
+        ClientLinks::default()
+    }
+
+    /// Returns the one-way latency of `link` that models the distance between its ends.
+    fn base_latency(&self, _link: &LinkId) -> Duration {
+        Duration::ZERO
+    }
+}
+
+impl Endpoints for () {}
+
+/// Records a system's own events.
+#[async_trait]
+pub trait Sampler: Send + Sync {
+    /// Spawns tasks that record the system's own events, such as samples of its metrics, until `stop` is set. Called
+    /// once, when all its processes are healthy. `interval` is the scenario's `status_interval`.
+    fn spawn_samplers(
+        self: Arc<Self>,
+        recorder: &Recorder,
+        clock: RunClock,
+        interval: Duration,
+        stop: &tokio::sync::watch::Receiver<bool>,
+        tasks: &mut tokio::task::JoinSet<()>,
+    );
+
+    /// Records evidence about the nodes' final state, such as digests of replicas. Called once, after the read-back of
+    /// any workload.
+    async fn record_final_state(&self, _recorder: &Recorder, _clock: RunClock) {}
+}
+
+/// Follows changes of the members that something else makes.
+pub trait Scaling: Send + Sync {
+    /// Sets whether `node` is a member. Only members get load.
+    ///
+    /// # Errors
+    /// Fails if the node is unknown.
+    fn set_member(&self, node: &str, is_member: bool) -> Result<(), SystemError>;
 }

@@ -24,7 +24,7 @@ pub async fn wait_until_healthy(
 ) -> Result<Nanos, SystemError> {
     let deadline = clock.now().plus(timeout);
     loop {
-        let Some(reason) = system.health_check(running).await else {
+        let Some(reason) = system.startup().health_check(running).await else {
             return Ok(clock.now());
         };
         if clock.now() >= deadline {

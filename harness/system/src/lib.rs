@@ -8,16 +8,18 @@ mod admin_operation;
 mod affected;
 mod backup;
 mod capabilities;
+pub mod capability;
 pub mod clients;
 mod command;
 pub mod driver;
 mod error;
+mod executable;
 mod health;
 mod operator;
 pub mod scripted;
 mod spec;
 
-use std::{any::Any, collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
+use std::{any::Any, path::Path, sync::Arc};
 
 pub use admin_operation::{
     ABORTED, ABORTING, AcceptedOperation, AdminOperation, DONE, DRAIN_PHASES, FILL_PHASES, Goal, LEADERS_PHASES,
@@ -29,7 +31,10 @@ pub use backup::{
     AppliedIndexes, BACKUP_PHASES, Backup, BackupApi, BackupProgress, ByteRate, RESTORE_PHASES, RestoreSummary,
     VERIFYING, VerifiedBackup, WriterProgress, WriterState, cluster_move_backup_id,
 };
-pub use capabilities::{Backups, Leadership, Membership, OperatorTools, Releases, capabilities};
+pub use capabilities::{
+    Backups, ClientLinks, Endpoints, Leadership, Membership, OperatorTools, Releases, Sampler, Scaling, Startup,
+    capabilities,
+};
 pub use command::admin_spec::{AdminSpec, INITIAL_RELEASE, Operations, Release, Role};
 pub use command::{
     Command, ambiguous_port, missing, missing_driver, missing_for_clock_faults, needs_namespaces, why_not_isolated,
@@ -42,11 +47,11 @@ pub use spec::{
     ScriptedReaction, ScriptedSpec, SystemKind, SystemSpec, TlsSpec,
 };
 
-use firedrill_backend::{Backend, Capability, LinkId, NodeSpec};
+use firedrill_backend::{Backend, Capability, NodeSpec};
 use firedrill_core::{
     base::{RngStreams, RunClock},
     history::{NodeStatus, Recorder},
-    target::{NodeName, Observations, Topology},
+    target::Topology,
 };
 use firedrill_workload::{LoadSpec, Workload};
 
@@ -63,16 +68,7 @@ pub struct WorkloadContext {
     pub number: u16,
 }
 
-/// The links through which one group of clients reaches the nodes.
-#[derive(Clone, Debug, Default)]
-pub struct ClientLinks {
-    /// The address to dial for each node's client port.
-    pub addresses: BTreeMap<NodeName, SocketAddr>,
-    /// The labels of the group's operations, such as its `zone`.
-    pub labels: BTreeMap<String, String>,
-}
-
-/// A system under test.
+/// A system under test. What not every system can do is an optional interface, whose accessor fails if it has none.
 #[async_trait::async_trait]
 pub trait System: Any + Send + Sync {
     /// Returns the system's name within the run: `main` unless the scenario has several systems.
@@ -88,14 +84,6 @@ pub trait System: Any + Send + Sync {
     /// were removed and stopped.
     fn current_topology(&self) -> Topology {
         self.topology().clone()
-    }
-
-    /// Sets whether `node` is a member, after something else has added or removed it. Only members get load.
-    ///
-    /// # Errors
-    /// Fails if the node is unknown, or the system has fixed members, which is the default.
-    fn set_member(&self, _node: &str, _is_member: bool) -> Result<(), SystemError> {
-        Err(Unsupported::new(self.name(), "scaling").into())
     }
 
     /// Introduces another system of the run, whose addresses this one may need. Called after `other` is laid out and
@@ -120,131 +108,67 @@ pub trait System: Any + Send + Sync {
         vec!["client".to_owned()]
     }
 
-    /// Returns the non-storage processes, which start after the nodes. Node faults do not target them, but network
-    /// faults apply to their links. [`System::node_spec`] returns how to start each one.
-    fn auxiliary_processes(&self) -> Vec<NodeName> {
-        Vec::new()
-    }
-
-    /// Returns the auxiliary processes that start last and one at a time, each after the previous one is healthy.
-    fn sequential_processes(&self) -> Vec<NodeName> {
-        Vec::new()
-    }
-
-    /// Sets up the state that clients should find, such as leader placement. Called once all processes are running.
-    ///
-    /// # Errors
-    /// Fails if that state is not reached.
-    async fn apply_initial_placement(&self, _clock: RunClock) -> Result<(), SystemError> {
-        Ok(())
-    }
-
-    /// Returns the address of `node`'s client port that bypasses the links, so that network faults do not affect it.
-    /// Returns `None` if the node is unknown or the system does not provide addresses, which is the default.
-    fn direct_address(&self, _node: &str) -> Option<SocketAddr> {
-        None
-    }
-
-    /// Returns the links for clients that a test provides. By default there are none.
-    fn client_links(&self) -> ClientLinks {
-        ClientLinks::default()
-    }
-
     /// Queries `node` directly, bypassing the links. Returns `None` if it does not respond within 300 ms.
     async fn observe(&self, _node: &str) -> Option<NodeStatus> {
         None
     }
 
-    /// Returns why the `running` processes (all started so far) are unhealthy, or `None` if all are healthy. By
-    /// default, a ready process is healthy.
-    async fn health_check(&self, _running: &[NodeName]) -> Option<String> {
+    /// Returns the system's [`Startup`] interface. By default it only has nodes, which are healthy once they are ready.
+    fn startup(&self) -> &dyn Startup {
+        &()
+    }
+
+    /// Returns the system's [`Endpoints`] interface. By default it gives no addresses.
+    fn endpoints(&self) -> &dyn Endpoints {
+        &()
+    }
+
+    /// Returns the system's [`Sampler`] interface, if it has one.
+    fn sampler(self: Arc<Self>) -> Option<Arc<dyn Sampler>> {
         None
     }
 
-    /// Returns the one-way latency of `link` that models the distance between its ends.
-    fn base_latency(&self, _link: &LinkId) -> Duration {
-        Duration::ZERO
+    /// Returns the system's driver, once it is laid out with one.
+    fn driver(&self) -> Option<&driver::Driver> {
+        None
     }
 
-    /// Returns the replica groups that become unavailable if `nodes` fail, named as in
-    /// [`firedrill_core::history::Operation::shard`].
-    fn affected_groups(&self, nodes: &[NodeName], observations: &Observations) -> Vec<String> {
-        affected_groups(&self.current_topology(), nodes, observations)
+    /// Returns the system's [`Scaling`] interface.
+    fn scaling(&self) -> Result<&dyn Scaling, Unsupported> {
+        Err(Unsupported::new(self.name(), "scaling"))
     }
 
     /// Returns the system's [`Leadership`] interface.
-    ///
-    /// # Errors
-    /// Fails if it has none, which is the default.
     fn leadership(&self) -> Result<&dyn Leadership, Unsupported> {
         Err(Unsupported::new(self.name(), "leader transfer"))
     }
 
     /// Returns the system's [`Membership`] interface.
-    ///
-    /// # Errors
-    /// Fails if it has none, which is the default.
     fn membership(&self) -> Result<&dyn Membership, Unsupported> {
         Err(Unsupported::new(self.name(), "membership changes"))
     }
 
     /// Returns the system's [`Operator`] interface.
-    ///
-    /// # Errors
-    /// Fails if it has none, which is the default.
     fn operator(&self) -> Result<&dyn Operator, Unsupported> {
         Err(Unsupported::new(self.name(), "commands on its nodes"))
     }
 
     /// Returns the system's [`Releases`] interface.
-    ///
-    /// # Errors
-    /// Fails if it has none, which is the default.
     fn releases(&self) -> Result<&dyn Releases, Unsupported> {
         Err(Unsupported::new(self.name(), "releases"))
     }
 
     /// Returns the system's [`Backups`] interface.
-    ///
-    /// # Errors
-    /// Fails if it has none, which is the default.
     fn backups(&self) -> Result<&dyn Backups, Unsupported> {
         Err(Unsupported::new(self.name(), "backups"))
     }
 
     /// Returns the system's [`OperatorTools`] interface.
-    ///
-    /// # Errors
-    /// Fails if it has none, which is the default.
     fn operator_tools(&self) -> Result<&dyn OperatorTools, Unsupported> {
         Err(Unsupported::new(self.name(), "operator tools"))
     }
 
-    /// Spawns tasks that record the system's own events, such as samples of its metrics, until `stop` is set. Called
-    /// once, when all its processes are healthy. `interval` is the scenario's `status_interval`.
-    fn spawn_samplers(
-        self: std::sync::Arc<Self>,
-        _recorder: &Recorder,
-        _clock: RunClock,
-        _interval: std::time::Duration,
-        _stop: &tokio::sync::watch::Receiver<bool>,
-        _tasks: &mut tokio::task::JoinSet<()>,
-    ) {
-    }
-
-    /// Records evidence about the nodes' final state, such as digests of replicas. Called once, after the read-back of
-    /// any workload.
-    async fn record_final_state(&self, _recorder: &Recorder, _clock: RunClock) {}
-
-    /// Returns what the system's driver did wrong, if anything. The run then ends as inconclusive.
-    fn driver_failure(&self) -> Option<String> {
-        None
-    }
-
-    /// Sets the stall at which the system's driver, if it has one, has failed. Called before the load starts.
-    fn set_driver_stall_limit(&self, _limit: std::time::Duration) {}
-
-    /// Returns the capabilities that have no interface of their own, such as [`Capability::Observe`].
+    /// Returns the capabilities that have no interface of their own, such as [`capability::OBSERVE`].
     fn extra_capabilities(&self) -> Vec<Capability> {
         Vec::new()
     }

@@ -7,6 +7,7 @@
 use std::{borrow::Cow, collections::BTreeSet, sync::Mutex};
 
 use firedrill_core::base::{Nanos, lock};
+use firedrill_core::history::ErrorCode;
 
 /// Consecutive failures after which a node counts as down. Fewer can be a service's normal error rate.
 const DOWN_AFTER: u32 = 3;
@@ -53,12 +54,15 @@ impl Route {
 
     /// Sets what to record if the current attempt reaches its deadline, such as how much of the response arrived.
     pub fn set_timeout_reason(&self, reason: &str) {
-        *lock(&self.timeout_reason) = Some(format!("deadline: {reason}"));
+        *lock(&self.timeout_reason) = Some(format!("{}: {reason}", ErrorCode::Deadline));
     }
 
     /// Returns the error of an attempt that reached its deadline, and clears it for the next.
     pub fn take_timeout_reason(&self) -> Cow<'static, str> {
-        lock(&self.timeout_reason).take().map_or("deadline".into(), Cow::Owned)
+        lock(&self.timeout_reason)
+            .take()
+            .unwrap_or_else(|| ErrorCode::Deadline.to_string())
+            .into()
     }
 
     /// Records when the current attempt began, if the client had to queue it.

@@ -10,7 +10,7 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 const MILLION: u64 = 1_000_000;
 
 /// The active directives, by fault ID.
-pub(crate) type Directives<T> = BTreeMap<String, T>;
+pub type Directives<T> = BTreeMap<String, T>;
 
 /// Converts a fraction to millionths.
 #[expect(
@@ -29,7 +29,7 @@ pub const fn is_selected(share: u64, drawn: u64) -> bool {
 
 /// The directives for a set of devices, with their acknowledgements.
 #[derive(Debug)]
-pub(crate) struct ClientBroadcast<T> {
+pub struct ClientBroadcast<T> {
     directives: watch::Sender<Directives<T>>,
     counts: watch::Sender<DeviceCounts>,
 }
@@ -71,13 +71,13 @@ impl<T> ClientBroadcast<T> {
     }
 
     /// Registers a device and returns its receiver for directives.
-    pub(crate) fn register(&self) -> watch::Receiver<Directives<T>> {
+    pub fn register(&self) -> watch::Receiver<Directives<T>> {
         self.counts.send_modify(|counts| counts.devices += 1);
         self.directives.subscribe()
     }
 
     /// Acknowledges a change for one device, with whether it was and is now affected.
-    pub(crate) fn acknowledged(&self, was: bool, is: bool) {
+    pub fn acknowledged(&self, was: bool, is: bool) {
         self.counts.send_modify(|counts| counts.acknowledged += 1);
         self.update_affected(was, is);
     }

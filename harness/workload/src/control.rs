@@ -15,7 +15,12 @@ use std::{
 use firedrill_core::base::{Nanos, RunClock, lock};
 use tokio::sync::watch;
 
-use crate::{DisconnectControl, PauseControl, error::WorkloadError};
+use crate::{
+    broadcast::{is_selected, millionths},
+    disconnect::DisconnectControl,
+    error::WorkloadError,
+    pause::PauseControl,
+};
 
 /// Timeout for the dispatcher to apply a new rate.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,7 +66,7 @@ pub struct ClientRestart {
 impl ClientRestart {
     /// Returns whether a device is affected, given a random number drawn for that device and this restart.
     pub const fn selects(self, drawn: u64) -> bool {
-        drawn % 1_000_000 < self.share
+        is_selected(self.share, drawn)
     }
 }
 
@@ -228,15 +233,9 @@ impl WorkloadControl {
         let at = clock.now();
         self.dropped.store(0, Ordering::Relaxed);
         self.acknowledged.send_replace(0);
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "from 0 to 1000000"
-        )]
-        let share = (share.clamp(0.0, 1.0) * 1e6) as u64;
         self.restart.send_modify(|restart| {
             restart.number += 1;
-            restart.share = share;
+            restart.share = millionths(share);
         });
         let all = self.devices.load(Ordering::Relaxed);
         let mut acknowledged = self.acknowledged.subscribe();

@@ -6,7 +6,6 @@ use crate::error::WorkloadError;
 use firedrill_core::base::{Nanos, RunClock};
 use rand::{Rng as _, RngExt as _};
 use rand_chacha::ChaCha8Rng;
-use tokio::sync::watch;
 
 use crate::broadcast::{ClientBroadcast, DeviceCounts, Directives, is_selected, millionths};
 
@@ -47,8 +46,7 @@ impl DisconnectDirective {
 }
 
 /// Disconnects devices and releases them.
-#[derive(Debug, Default)]
-pub struct DisconnectControl(ClientBroadcast<DisconnectDirective>);
+pub type DisconnectControl = ClientBroadcast<DisconnectDirective>;
 
 impl DisconnectControl {
     /// Disconnects a `share` of the devices, chosen by fault `id`. `reconnect` is the fraction of them that reconnect
@@ -68,7 +66,7 @@ impl DisconnectControl {
             since: clock.now(),
             reconnect: reconnect.map(|(share, over)| (millionths(share), over)),
         };
-        let DeviceCounts { devices, affected, .. } = self.0.set(clock, id, Some(directive)).await;
+        let DeviceCounts { devices, affected, .. } = self.set(clock, id, Some(directive)).await;
         if affected == 0 {
             return Err(WorkloadError::NoEffect(format!(
                 "none of {devices} devices disconnected"
@@ -83,23 +81,13 @@ impl DisconnectControl {
     /// Ends a [`DisconnectControl::hold`]. Returns once the devices that no other fault holds have started
     /// reconnecting.
     pub async fn release(&self, id: &str, clock: RunClock) -> (Nanos, String) {
-        let DeviceCounts { devices, affected, .. } = self.0.set(clock, id, None).await;
+        let DeviceCounts { devices, affected, .. } = self.set(clock, id, None).await;
         (clock.now(), format!("{affected} of {devices} devices are disconnected"))
-    }
-
-    /// Registers a device and returns its receiver for directives.
-    pub fn register(&self) -> watch::Receiver<DisconnectDirectives> {
-        self.0.register()
-    }
-
-    /// Acknowledges a change for one device, with whether it was and is now disconnected.
-    pub fn acknowledged(&self, was: bool, is: bool) {
-        self.0.acknowledged(was, is);
     }
 
     /// Records that a device has reconnected on its own.
     pub fn reconnected(&self) {
-        self.0.update_affected(true, false);
+        self.update_affected(true, false);
     }
 }
 

@@ -262,7 +262,7 @@ impl Engine {
         }
         let (mut attempt, mut traced) = (1, false);
         loop {
-            traced = traced || lock(&self.sampler).sample(intent, attempt, self.clock.now());
+            traced = traced || (!intent.probe && lock(&self.sampler).sample(intent.class, attempt, self.clock.now()));
             let (answer, mut operation) = self.attempt(intent, attempt, traced, policy.timeout, &call).await;
             let timeout_reason = route.take_timeout_reason();
             let attempt_result = answer.unwrap_or_else(|| AttemptResult::failed(CallFailure::unknown(timeout_reason)));

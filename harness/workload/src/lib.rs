@@ -39,7 +39,7 @@ use std::{
 };
 
 pub use balancer::{Balancer, Route};
-pub use broadcast::is_selected;
+pub use broadcast::{ClientBroadcast, Directives, is_selected};
 pub use control::{ClientRestart, WorkloadControl};
 pub use disconnect::{DisconnectControl, DisconnectDirective, DisconnectDirectives, DisconnectedUntil};
 pub use error::WorkloadError;

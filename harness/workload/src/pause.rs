@@ -3,7 +3,6 @@
 
 use crate::error::WorkloadError;
 use firedrill_core::base::{Nanos, RunClock};
-use tokio::sync::watch;
 
 use crate::broadcast::{ClientBroadcast, DeviceCounts, Directives, millionths};
 
@@ -11,8 +10,7 @@ use crate::broadcast::{ClientBroadcast, DeviceCounts, Directives, millionths};
 pub type PauseShares = Directives<u64>;
 
 /// Pauses devices and resumes them.
-#[derive(Debug, Default)]
-pub struct PauseControl(ClientBroadcast<u64>);
+pub type PauseControl = ClientBroadcast<u64>;
 
 impl PauseControl {
     /// Pauses a `share` of the devices, chosen by fault `id`. Returns once they are paused.
@@ -21,7 +19,7 @@ impl PauseControl {
     /// Fails if no device paused.
     pub async fn hold(&self, id: &str, share: f64, clock: RunClock) -> Result<(Nanos, String), WorkloadError> {
         let at = clock.now();
-        let DeviceCounts { devices, affected, .. } = self.0.set(clock, id, Some(millionths(share))).await;
+        let DeviceCounts { devices, affected, .. } = self.set(clock, id, Some(millionths(share))).await;
         if affected == 0 {
             return Err(WorkloadError::NoEffect(format!("none of {devices} devices paused")));
         }
@@ -33,18 +31,8 @@ impl PauseControl {
 
     /// Ends a [`PauseControl::hold`]. Returns once the devices that no other fault holds have resumed.
     pub async fn release(&self, id: &str, clock: RunClock) -> (Nanos, String) {
-        let DeviceCounts { devices, affected, .. } = self.0.set(clock, id, None).await;
+        let DeviceCounts { devices, affected, .. } = self.set(clock, id, None).await;
         (clock.now(), format!("{affected} of {devices} devices are paused"))
-    }
-
-    /// Registers a device and returns its receiver for directives.
-    pub fn register(&self) -> watch::Receiver<PauseShares> {
-        self.0.register()
-    }
-
-    /// Acknowledges a change for one device, with whether it was and is now paused.
-    pub fn acknowledged(&self, was: bool, is: bool) {
-        self.0.acknowledged(was, is);
     }
 }
 

@@ -10,8 +10,6 @@ use firedrill_core::{
     history::{Class, TraceContext, Trigger},
 };
 
-use crate::engine::Intent;
-
 /// First attempts sampled per second and class.
 const FIRST_ATTEMPTS_PER_S: u32 = 5;
 /// Operations per second and class that are sampled from a retry onwards.
@@ -41,15 +39,12 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
-    pub(crate) fn sample(&mut self, intent: &Intent, attempt: u32, now: Nanos) -> bool {
-        if intent.probe || intent.class.info().trigger == Trigger::Check {
+    pub(crate) fn sample(&mut self, class: Class, attempt: u32, now: Nanos) -> bool {
+        if class.info().trigger == Trigger::Check {
             return false;
         }
         let is_retry = attempt > 1;
         let per_s = if is_retry { RETRIES_PER_S } else { FIRST_ATTEMPTS_PER_S };
-        self.limits
-            .entry((intent.class, is_retry))
-            .or_default()
-            .admit(now, per_s)
+        self.limits.entry((class, is_retry)).or_default().admit(now, per_s)
     }
 }

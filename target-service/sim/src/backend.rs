@@ -14,8 +14,8 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill_backend::{
-    Backend, BackendConfig, BackendError, Capability, Direction, HalfProbe, LinkId, LinkRule, NodeSignal, NodeSpec,
-    PROBE_BYTES_MAX, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, clock::WallClocks,
+    Backend, BackendConfig, BackendError, Direction, HalfProbe, LinkId, LinkRule, Links, Network, NodeSignal, NodeSpec,
+    PROBE_BYTES_MAX, Pids, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, clock::WallClocks,
 };
 use firedrill_core::{
     base::{Nanos, RunClock, lock, virtual_time},
@@ -35,7 +35,7 @@ use crate::{
     clocks::{NodeClock, SimClocks},
     connection::{Connection, Side, SimSocket},
     invariants::{Clusters, InvariantChecker},
-    network::{LATENCY, Link, Network},
+    network::{self, LATENCY, Link},
     process::Process,
 };
 
@@ -192,7 +192,7 @@ impl SimBackend {
         }
         let (harness, origin) = HARNESS.with(|harness| {
             let start = || {
-                let (network, origin) = (Arc::new(Network::default()), Instant::now());
+                let (network, origin) = (Arc::new(network::Network::default()), Instant::now());
                 (Process::new(network, NodeClock::new(origin), Dispatch::none()), origin)
             };
             harness.get_or_init(start).clone()
@@ -226,7 +226,7 @@ impl SimBackend {
     }
 
     /// Sends `bytes` from `side` over a connection of its own, and reports when the last one arrives.
-    fn probe(
+    fn probe_half(
         &self,
         link: &Arc<Link>,
         side: Side,
@@ -265,26 +265,6 @@ fn no_address() -> BackendError {
 impl Backend for SimBackend {
     fn name(&self) -> &'static str {
         INFO.name
-    }
-
-    fn capabilities(&self) -> BTreeSet<Capability> {
-        INFO.capabilities.iter().copied().collect()
-    }
-
-    async fn reserve(&self, _: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
-        let reserve = |_| self.harness.network.reserve().ok_or_else(no_address);
-        planes.iter().map(reserve).collect()
-    }
-
-    async fn open_link(&self, id: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        let stream = |side| format!("link:{}:{id}:{side:?}", self.config.system);
-        let link = Arc::new(Link::new(Side::BOTH.map(|it| self.config.streams.stream(&stream(it)))));
-        lock(&self.links).insert(id, Arc::clone(&link));
-        self.harness.network.route(link, upstream).ok_or_else(no_address)
-    }
-
-    fn links(&self) -> Vec<LinkId> {
-        lock(&self.links).keys().cloned().collect()
     }
 
     async fn start(&self, spec: &NodeSpec) -> Result<Started, BackendError> {
@@ -358,6 +338,7 @@ impl Backend for SimBackend {
                 sent,
                 effective,
                 text,
+                resumed_early: false,
             });
         }
         Ok(all)
@@ -365,60 +346,6 @@ impl Backend for SimBackend {
 
     fn wall_clocks(&self) -> Result<&dyn WallClocks, BackendError> {
         Ok(&self.clocks)
-    }
-
-    fn pids(&self, node: &str) -> Result<Vec<u32>, BackendError> {
-        Ok(vec![self.running_node(node)?.pid])
-    }
-
-    async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
-        let links: Vec<_> = rules.iter().map(|it| self.link(&it.0)).collect::<Result<_, _>>()?;
-        for (link, (_, direction, rule)) in links.iter().zip(rules) {
-            link.set(writer(*direction), *rule, self.config.clock);
-        }
-        Ok(self.config.clock.now())
-    }
-
-    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
-        let mut total = Traffic::default();
-        for (id, direction) in halves {
-            total.merge(&self.link(id)?.half(writer(*direction)).traffic);
-        }
-        Ok(total)
-    }
-
-    async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
-        Ok(self.link(link)?.reset())
-    }
-
-    async fn probe_connections(&self, link: &LinkId, times: u32) -> Result<u32, BackendError> {
-        let link = self.link(link)?;
-        let open = |_| Connection::open(self.harness.network.next_id(), &link, true);
-        let admitted: Vec<_> = (0..times).filter_map(open).collect();
-        Ok(u32::try_from(admitted.len()).unwrap_or(times))
-    }
-
-    async fn probe_links(
-        &self,
-        links: &[LinkId],
-        bytes: usize,
-        timeout: Duration,
-    ) -> Result<Vec<ProbeResult>, BackendError> {
-        let mut probes = Vec::new();
-        for id in links {
-            let (link, bytes) = (self.link(id)?, bytes.clamp(1, PROBE_BYTES_MAX));
-            probes.push(Side::BOTH.map(|side| tokio::spawn(self.probe(&link, side, bytes, timeout))));
-        }
-        let mut results = Vec::new();
-        for [forward, backward] in probes {
-            let (forward, backward) = tokio::try_join!(forward, backward).map_err(|_| BackendError::Closed)?;
-            results.push(ProbeResult {
-                forward,
-                backward,
-                tried: true,
-            });
-        }
-        Ok(results)
     }
 
     fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
@@ -441,5 +368,96 @@ impl Backend for SimBackend {
             }
         }
         Ok(report)
+    }
+
+    fn network(&self) -> Result<&dyn Network, BackendError> {
+        Ok(self)
+    }
+
+    fn links(&self) -> Result<&dyn Links, BackendError> {
+        Ok(self)
+    }
+
+    fn pids(&self) -> Result<&dyn Pids, BackendError> {
+        Ok(self)
+    }
+}
+
+#[async_trait]
+impl Network for SimBackend {
+    async fn reserve(&self, _: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
+        let reserve = |_| self.harness.network.reserve().ok_or_else(no_address);
+        planes.iter().map(reserve).collect()
+    }
+
+    async fn open_link(&self, id: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
+        let stream = |side| format!("link:{}:{id}:{side:?}", self.config.system);
+        let link = Arc::new(Link::new(Side::BOTH.map(|it| self.config.streams.stream(&stream(it)))));
+        lock(&self.links).insert(id, Arc::clone(&link));
+        self.harness.network.route(link, upstream).ok_or_else(no_address)
+    }
+
+    async fn open_shared_proxy(&self, to: &str, _: SocketAddr) -> Result<SocketAddr, BackendError> {
+        Err(BackendError::Limit(format!(
+            "simulated peers cannot share one address for node `{to}`"
+        )))
+    }
+}
+
+#[async_trait]
+impl Links for SimBackend {
+    fn all(&self) -> Vec<LinkId> {
+        lock(&self.links).keys().cloned().collect()
+    }
+
+    async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
+        let links: Vec<_> = rules.iter().map(|it| self.link(&it.0)).collect::<Result<_, _>>()?;
+        for (link, (_, direction, rule)) in links.iter().zip(rules) {
+            link.set(writer(*direction), *rule, self.config.clock);
+        }
+        Ok(self.config.clock.now())
+    }
+
+    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
+        let mut total = Traffic::default();
+        for (id, direction) in halves {
+            total.merge(&self.link(id)?.half(writer(*direction)).traffic);
+        }
+        Ok(total)
+    }
+
+    async fn reset(&self, link: &LinkId) -> Result<usize, BackendError> {
+        Ok(self.link(link)?.reset())
+    }
+
+    async fn probe_connections(&self, link: &LinkId, times: u32) -> Result<u32, BackendError> {
+        let link = self.link(link)?;
+        let open = |_| Connection::open(self.harness.network.next_id(), &link, true);
+        let admitted: Vec<_> = (0..times).filter_map(open).collect();
+        Ok(u32::try_from(admitted.len()).unwrap_or(times))
+    }
+
+    async fn probe(&self, links: &[LinkId], bytes: usize, timeout: Duration) -> Result<Vec<ProbeResult>, BackendError> {
+        let mut probes = Vec::new();
+        for id in links {
+            let (link, bytes) = (self.link(id)?, bytes.clamp(1, PROBE_BYTES_MAX));
+            probes.push(Side::BOTH.map(|side| tokio::spawn(self.probe_half(&link, side, bytes, timeout))));
+        }
+        let mut results = Vec::new();
+        for [forward, backward] in probes {
+            let (forward, backward) = tokio::try_join!(forward, backward).map_err(|_| BackendError::Closed)?;
+            results.push(ProbeResult {
+                forward,
+                backward,
+                tried: true,
+            });
+        }
+        Ok(results)
+    }
+}
+
+impl Pids for SimBackend {
+    fn pids(&self, node: &str) -> Result<Vec<u32>, BackendError> {
+        Ok(vec![self.running_node(node)?.pid])
     }
 }

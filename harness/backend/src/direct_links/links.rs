@@ -194,7 +194,7 @@ impl PeerLinks {
         Ok(())
     }
 
-    /// Implements [`crate::Backend::traffic`].
+    /// Implements [`crate::Links::traffic`].
     pub async fn traffic<N: NodeNetwork>(
         &mut self,
         nodes: &BTreeMap<String, N>,
@@ -253,7 +253,7 @@ impl PeerLinks {
         Ok(self.filters.get_mut(node).map(|(_, filter)| filter))
     }
 
-    /// Implements [`crate::Backend::probe_links`]. The control path is from each node to itself. A missing datagram is
+    /// Implements [`crate::Links::probe`]. The control path is from each node to itself. A missing datagram is
     /// resent after TCP's retransmission timeout. If a node is down, the result is derived from the rule.
     pub async fn probe<N: NodeNetwork>(
         &mut self,

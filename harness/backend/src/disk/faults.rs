@@ -83,6 +83,8 @@ pub struct RecoverySource {
     pub read_disk: bool,
     /// The largest such file that it read from outside its disk, and the bytes of all those.
     pub outside: Option<(PathBuf, u64)>,
+    /// Why a search for such files was incomplete.
+    pub incomplete_search: Option<String>,
 }
 
 /// The active faults of one disk, by id, and the writes that a power loss can meet.
@@ -186,7 +188,8 @@ impl DiskFaults {
     pub(crate) fn lost_power(&self, outside: OutsideFiles) {
         let mut state = lock(&self.state);
         state.check_outside();
-        state.recovery.get_or_insert_default();
+        let incomplete = &mut state.recovery.get_or_insert_default().incomplete_search;
+        *incomplete = incomplete.take().or(outside.incomplete.clone());
         state.outside = outside;
     }
 

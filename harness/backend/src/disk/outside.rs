@@ -14,7 +14,7 @@ use std::{
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
 /// Maximum directory entries that are examined per node.
-const ENTRIES_MAX: usize = 10_000;
+const ENTRIES_MAX: usize = 100_000;
 
 /// The files that a node had changed outside its disk when it lost power.
 #[derive(Debug, Default)]
@@ -22,6 +22,8 @@ pub(crate) struct OutsideFiles {
     files: Vec<File>,
     /// Sees reads where access times are off, and of files that are then deleted. It does not see mappings.
     inotify: Option<OwnedFd>,
+    /// Why there may be more such files.
+    pub(super) incomplete: Option<String>,
 }
 
 #[derive(Debug)]
@@ -35,13 +37,25 @@ struct File {
 }
 
 impl OutsideFiles {
+    /// Returns the result of a search that failed for this reason.
+    pub(crate) fn unknown(reason: String) -> Self {
+        Self {
+            incomplete: Some(reason),
+            ..Self::default()
+        }
+    }
+
     /// Watches the files at or below `roots` that changed after `since`, except those below `excluded`. The first roots
     /// are searched first. Symbolic links are followed.
     pub(crate) fn watch(roots: Vec<PathBuf>, excluded: &[PathBuf], since: SystemTime) -> Self {
+        Self::watch_at_most(ENTRIES_MAX, roots, excluded, since)
+    }
+
+    fn watch_at_most(entries_max: usize, roots: Vec<PathBuf>, excluded: &[PathBuf], since: SystemTime) -> Self {
         let is_outside = |path: &PathBuf| !excluded.iter().any(|it| path.starts_with(it));
         let (mut queue, mut paths) = (VecDeque::from(roots), BTreeSet::new());
-        for _ in 0..ENTRIES_MAX {
-            let Some(path) = queue.pop_front() else { break };
+        let (mut room, mut incomplete) = (entries_max, None);
+        while let Some(path) = queue.pop_front() {
             // Checked before it is resolved too, because that would call this process's own FUSE server.
             let target = Some(path).filter(is_outside).and_then(|it| match fs::read_link(&it) {
                 Ok(target) => Some(it.parent()?.join(target)).filter(is_outside),
@@ -53,9 +67,15 @@ impl OutsideFiles {
             // Other programs also write to a directory like /tmp, which is sticky.
             let is_private = fs::metadata(&path).is_ok_and(|it| it.is_dir() && it.mode() & 0o1000 == 0);
             if paths.insert(path.clone()) && is_private {
-                let entries = fs::read_dir(path).into_iter().flatten().flatten();
-                entries.take(ENTRIES_MAX).for_each(|it| queue.push_front(it.path()));
-                queue.truncate(ENTRIES_MAX);
+                for entry in fs::read_dir(&path).into_iter().flatten().flatten() {
+                    if room == 0 {
+                        let at = path.display();
+                        incomplete.get_or_insert(format!("reached its limit of {entries_max} entries in {at}"));
+                        break;
+                    }
+                    room -= 1;
+                    queue.push_front(entry.path());
+                }
             }
         }
         let inotify = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok();
@@ -72,7 +92,11 @@ impl OutsideFiles {
             })
         };
         let files = paths.into_iter().filter_map(file).collect();
-        Self { files, inotify }
+        Self {
+            files,
+            inotify,
+            incomplete,
+        }
     }
 
     /// Returns the largest of the files that have been read since, and the bytes that all of those had.
@@ -133,10 +157,22 @@ mod tests {
         let mut files = OutsideFiles::watch(vec![path("node")], &[path("node/disk")], SystemTime::UNIX_EPOCH);
         let mut log = fs::File::options().append(true).open(path("node/log")).unwrap();
         log.write_all(b"restarted").unwrap();
-        assert_eq!(files.read_again(), None);
+        assert_eq!((files.read_again(), &files.incomplete), (None, &None));
 
         names[1..].iter().for_each(|name| drop(fs::read(path(name)).unwrap()));
         fs::remove_file(path("elsewhere")).unwrap();
         assert_eq!(files.read_again(), Some((path("node/store/wal"), 11)));
+    }
+
+    #[test]
+    fn search_that_reaches_its_limit_is_incomplete() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["a", "b", "c"] {
+            fs::write(dir.path().join(name), "data").unwrap();
+        }
+        let search = |max| OutsideFiles::watch_at_most(max, vec![dir.path().into()], &[], SystemTime::UNIX_EPOCH);
+        assert_eq!(search(3).incomplete, None);
+        let reason = search(2).incomplete.unwrap();
+        assert!(reason.starts_with("reached its limit of 2 entries in /"), "{reason}");
     }
 }

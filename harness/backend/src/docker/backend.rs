@@ -29,8 +29,8 @@ use super::{
     managed::Containers,
 };
 use crate::{
-    Backend, BackendConfig, BackendError, Bypass, Capability, Direction, IsolationSpec, LinkId, LinkRule, NodeLimits,
-    NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
+    Backend, BackendConfig, BackendError, Bypass, Commands, Direction, IsolationSpec, Limits, LinkId, LinkRule, Links,
+    Network, NodeLimits, NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
     direct_links::find_connection,
     exec::{ExecSpec, empty_directory},
     journal::JournalAction,
@@ -286,10 +286,9 @@ impl DockerBackend {
         let deadline = self.config.clock.now().plus(timeout);
         let mut left = BTreeSet::new();
         for (name, container) in containers {
-            let mut state = container.state();
             tokio::select! {
                 biased;
-                _ = state.wait_for(|state| matches!(state, ContainerState::Ended { .. })) => {}
+                _ = container.until_ended() => {}
                 () = self.config.clock.sleep_until(deadline) => {
                     left.insert(name.clone());
                 }
@@ -303,41 +302,6 @@ impl DockerBackend {
 impl Backend for DockerBackend {
     fn name(&self) -> &'static str {
         super::INFO.name
-    }
-
-    fn capabilities(&self) -> BTreeSet<Capability> {
-        super::INFO.capabilities.iter().copied().collect()
-    }
-
-    async fn prepare_network(&self, _: Option<&IsolationSpec>) -> Result<(), BackendError> {
-        self.external.store(true, Ordering::Release);
-        Ok(())
-    }
-
-    async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
-        Ok(self.addresses(node, planes).await?.0)
-    }
-
-    async fn open_link(&self, link: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        let on = match link.from {
-            crate::Endpoint::Node(_) => self.networks.host(),
-            crate::Endpoint::Clients(_) => LOOPBACK,
-        };
-        self.net.open(link, on, upstream).await
-    }
-
-    async fn open_shared_proxy(&self, to: &str, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        let node_by_ip = Arc::clone(&self.node_by_ip);
-        // Each node has its own IP addresses, so the source address identifies it.
-        let node_by_ip = move |far: SocketAddr, _| lock(&node_by_ip).get(&far.ip()).cloned();
-        let on = self.networks.host();
-        self.net
-            .open_shared_proxy(to, on, upstream, Some(Arc::new(node_by_ip)))
-            .await
-    }
-
-    fn links(&self) -> Vec<LinkId> {
-        self.net.names()
     }
 
     async fn start(&self, node: &NodeSpec) -> Result<Started, BackendError> {
@@ -401,27 +365,6 @@ impl Backend for DockerBackend {
         }
     }
 
-    async fn exec(&self, command: &ExecSpec) -> Result<String, BackendError> {
-        let log = command.log(&self.config.logs);
-        let exec = Exec {
-            containers: self.containers.clone(),
-            command: command.clone(),
-            addresses: self.addresses(&command.process.name, &[]).await?.1,
-            log: log.map_err(BackendError::os(&command.action()))?,
-            clock: self.config.clock,
-        };
-        let (_cancel_on_drop, cancel) = tokio::sync::oneshot::channel();
-        self.run_uncancelled(exec.run(cancel)).await
-    }
-
-    async fn erase(&self, node: &NodeSpec) -> Result<(), BackendError> {
-        if self.running(&node.name).is_ok() {
-            return Err(BackendError::AlreadyRunning(node.name.clone()));
-        }
-        self.containers.remove(&node.name).await;
-        empty_directory(node).await
-    }
-
     fn running(&self) -> BTreeSet<String> {
         self.alive().into_keys().collect()
     }
@@ -448,60 +391,6 @@ impl Backend for DockerBackend {
             results.insert(index, evidence);
         }
         results.into_values().collect()
-    }
-
-    async fn limit(&self, node: &str, limits: NodeLimits) -> Result<SignalEvidence, BackendError> {
-        let sent = self.config.clock.now();
-        // Store the limits first: a concurrent start rechecks them once it has a container.
-        let before = lock(&self.limits).insert(node.to_owned(), limits).unwrap_or_default();
-        let limited = match self.running(node) {
-            Ok((container, _)) => container.limit(before, limits).await,
-            Err(BackendError::NotRunning { how, .. }) => {
-                Ok(format!("it is not running ({how}) and will start with {limits}"))
-            }
-            Err(error) => Err(error),
-        };
-        let text = limited.inspect_err(|_| {
-            lock(&self.limits).insert(node.to_owned(), before);
-        })?;
-        Ok(SignalEvidence {
-            node: node.to_owned(),
-            sent,
-            effective: self.config.clock.now(),
-            text,
-        })
-    }
-
-    async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
-        self.net.set_rules(rules).await
-    }
-
-    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
-        let mut traffic = self.net.traffic(halves)?;
-        if self.external.load(Ordering::Acquire) {
-            let mut peer_links = halves.iter().filter(|(link, _)| link.plane == Plane::Peer);
-            let direct = peer_links.find_map(|(link, _)| self.direct_connection(link));
-            let seen = self.config.clock.now();
-            traffic.bypass = direct.map(|text| Bypass { seen, text }).or(traffic.bypass);
-        }
-        Ok(traffic)
-    }
-
-    async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
-        self.net.reset(link).await
-    }
-
-    async fn probe_connections(&self, link: &LinkId, times: u32) -> Result<u32, BackendError> {
-        self.net.probe_connections(link, times).await
-    }
-
-    async fn probe_links(
-        &self,
-        links: &[LinkId],
-        bytes: usize,
-        timeout: Duration,
-    ) -> Result<Vec<ProbeResult>, BackendError> {
-        self.net.probe(links, bytes, timeout).await
     }
 
     fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
@@ -544,6 +433,136 @@ impl Backend for DockerBackend {
             stopped: running.keys().filter(|name| !killed.contains(*name)).cloned().collect(),
             killed: killed.difference(&unkilled).cloned().collect(),
             left,
+        })
+    }
+
+    fn network(&self) -> Result<&dyn Network, BackendError> {
+        Ok(self)
+    }
+
+    fn links(&self) -> Result<&dyn Links, BackendError> {
+        Ok(self)
+    }
+
+    fn commands(&self) -> Result<&dyn Commands, BackendError> {
+        Ok(self)
+    }
+
+    fn resource_limits(&self) -> Result<&dyn Limits, BackendError> {
+        Ok(self)
+    }
+}
+
+#[async_trait]
+impl Network for DockerBackend {
+    async fn prepare_network(&self, _: Option<&IsolationSpec>) -> Result<(), BackendError> {
+        self.external.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
+        Ok(self.addresses(node, planes).await?.0)
+    }
+
+    async fn open_link(&self, link: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
+        let on = match link.from {
+            crate::Endpoint::Node(_) => self.networks.host(),
+            crate::Endpoint::Clients(_) => LOOPBACK,
+        };
+        self.net.open(link, on, upstream).await
+    }
+
+    async fn open_shared_proxy(&self, to: &str, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
+        let node_by_ip = Arc::clone(&self.node_by_ip);
+        // Each node has its own IP addresses, so the source address identifies it.
+        let node_by_ip = move |far: SocketAddr, _| lock(&node_by_ip).get(&far.ip()).cloned();
+        let on = self.networks.host();
+        self.net
+            .open_shared_proxy(to, on, upstream, Some(Arc::new(node_by_ip)))
+            .await
+    }
+}
+
+#[async_trait]
+impl Links for DockerBackend {
+    fn all(&self) -> Vec<LinkId> {
+        self.net.names()
+    }
+
+    async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
+        self.net.set_rules(rules).await
+    }
+
+    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
+        let mut traffic = self.net.traffic(halves)?;
+        if self.external.load(Ordering::Acquire) {
+            let mut peer_links = halves.iter().filter(|(link, _)| link.plane == Plane::Peer);
+            let direct = peer_links.find_map(|(link, _)| self.direct_connection(link));
+            let seen = self.config.clock.now();
+            traffic.bypass = direct.map(|text| Bypass { seen, text }).or(traffic.bypass);
+        }
+        Ok(traffic)
+    }
+
+    async fn reset(&self, link: &LinkId) -> Result<usize, BackendError> {
+        self.net.reset(link).await
+    }
+
+    async fn probe_connections(&self, link: &LinkId, times: u32) -> Result<u32, BackendError> {
+        self.net.probe_connections(link, times).await
+    }
+
+    async fn probe(&self, links: &[LinkId], bytes: usize, timeout: Duration) -> Result<Vec<ProbeResult>, BackendError> {
+        self.net.probe(links, bytes, timeout).await
+    }
+}
+
+#[async_trait]
+impl Commands for DockerBackend {
+    async fn exec(&self, command: &ExecSpec) -> Result<String, BackendError> {
+        let log = command.log(&self.config.logs);
+        let exec = Exec {
+            containers: self.containers.clone(),
+            command: command.clone(),
+            addresses: self.addresses(&command.process.name, &[]).await?.1,
+            log: log.map_err(BackendError::os(&command.action()))?,
+            clock: self.config.clock,
+        };
+        let (_cancel_on_drop, cancel) = tokio::sync::oneshot::channel();
+        self.run_uncancelled(exec.run(cancel)).await
+    }
+
+    async fn erase(&self, node: &NodeSpec) -> Result<(), BackendError> {
+        if self.running(&node.name).is_ok() {
+            return Err(BackendError::AlreadyRunning(node.name.clone()));
+        }
+        self.containers.remove(&node.name).await;
+        empty_directory(node).await
+    }
+}
+
+#[async_trait]
+impl Limits for DockerBackend {
+    async fn limit(&self, node: &str, limits: NodeLimits) -> Result<SignalEvidence, BackendError> {
+        let sent = self.config.clock.now();
+        // Store the limits first: a concurrent start rechecks them once it has a container.
+        let before = lock(&self.limits).insert(node.to_owned(), limits).unwrap_or_default();
+        let limited = match self.running(node) {
+            Ok((container, _)) => container.limit(before, limits).await,
+            Err(BackendError::NotRunning { how, .. }) => {
+                Ok(format!("it is not running ({how}) and will start with {limits}"))
+            }
+            Err(error) => Err(error),
+        };
+        let text = limited.inspect_err(|_| {
+            lock(&self.limits).insert(node.to_owned(), before);
+        })?;
+        Ok(SignalEvidence {
+            node: node.to_owned(),
+            sent,
+            effective: self.config.clock.now(),
+            text,
+            resumed_early: false,
         })
     }
 }

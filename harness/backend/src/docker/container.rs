@@ -22,13 +22,10 @@ use tokio::sync::{broadcast, watch};
 use tokio_stream::StreamExt as _;
 
 use super::cgroup;
-use crate::{StopPolicy, pidfd::PidFd, procfs::OomKills};
+use crate::{StopPolicy, node::Exit, pidfd::PidFd, procfs::OomKills};
 
 /// Interval between checks whether a container whose exit Docker has not reported is running again.
 const REPLACED_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The exit code after SIGKILL.
-const KILLED: i64 = 137;
 
 /// The observed state of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,10 +194,14 @@ impl Container {
         };
         let at = at.unwrap_or_else(|| self.clock.now());
         let asked_for = self.exit_requested.load(Ordering::Acquire);
-        let was_killed = !asked_for && matches!(code, Ok(Some(KILLED) | None));
+        let was_killed = !asked_for
+            && code
+                .as_ref()
+                .is_ok_and(|it| it.is_none_or(|code| Exit::Code(code).is_kill()));
         let how = match code {
-            Ok(Some(code)) => describe_exit(code),
-            Ok(None) => "exit status unknown".to_owned(),
+            // A container killed by a signal exits with 128 plus the signal number.
+            Ok(Some(code @ 129..=192)) => Exit::Signal(code - 128).to_string(),
+            Ok(code) => code.map_or(Exit::Unknown, Exit::Code).to_string(),
             Err(error) => format!("exit status unknown: {error}"),
         };
         let how = if !asked_for && self.ran_out_of_memory().await {
@@ -245,13 +246,5 @@ impl Container {
             Some(Err(Error::DockerContainerWaitError { code, .. })) => Ok(Some(code)),
             ended => ended.map(|it| it.map(|ended| ended.status_code)).transpose(),
         }
-    }
-}
-
-/// Describes an exit code. A container killed by a signal exits with 128 plus the signal number.
-fn describe_exit(code: i64) -> String {
-    match code {
-        129..=192 => format!("signal {}", code - 128),
-        _ => format!("exit {code}"),
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio_stream::StreamExt as _;
 
 use super::{engine::failed, image, launch::request, managed::Containers, output};
-use crate::{BackendError, ExecSpec, node_log::NodeLog};
+use crate::{BackendError, ExecSpec, node::Exit, node_log::NodeLog};
 
 /// Makes the containers' names unique.
 static STARTED: AtomicU64 = AtomicU64::new(0);
@@ -50,7 +50,7 @@ impl Exec {
     }
 
     /// Copies the output of container `id` to the log, and returns its exit status.
-    async fn follow(&self, id: &str, what: &str) -> Result<String, BackendError> {
+    async fn follow(&self, id: &str, what: &str) -> Result<Exit, BackendError> {
         let docker = &self.containers.docker;
         let mut log = self.log.append().map_err(BackendError::os(what))?;
         let mut output = output::so_far_and_later(docker, id);
@@ -58,10 +58,10 @@ impl Exec {
             log.write_all(&chunk.into_bytes()).map_err(BackendError::os(what))?;
         }
         match docker.wait_container(id, None::<WaitContainerOptions>).next().await {
-            Some(Ok(exit)) => Ok(format!("exit {}", exit.status_code)),
-            Some(Err(Error::DockerContainerWaitError { code, .. })) => Ok(format!("exit {code}")),
+            Some(Ok(exit)) => Ok(Exit::Code(exit.status_code)),
+            Some(Err(Error::DockerContainerWaitError { code, .. })) => Ok(Exit::Code(code)),
             Some(Err(error)) => Err(failed(what)(error)),
-            None => Ok("an unknown status".to_owned()),
+            None => Ok(Exit::Unknown),
         }
     }
 }

@@ -15,7 +15,7 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill_core::{
-    base::{Nanos, RunClock, lock},
+    base::{RunClock, lock},
     history::ProcessEvent,
 };
 use tokio::{
@@ -32,14 +32,15 @@ use super::{
     external_node::ExternalNode,
 };
 use crate::{
-    Backend, BackendConfig, BackendError, Bypass, Capability, Direction, LinkId, LinkRule, NodeLimits, NodeSignal,
-    NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, connect::Dialer,
-    direct_links::PeerLinks, info::CleanupReport, journal::JournalAction, link_net::LinkNet, ready::until_ready,
+    Backend, BackendConfig, BackendError, Bypass, Direction, ExistingContainers, Limits, LinkId, LinkRule, Links,
+    MixedLinks, Network, NodeLimits, NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport,
+    Traffic, connect::Dialer, direct_links::PeerLinks, info::CleanupReport, journal::JournalAction, link_net::LinkNet,
+    ready::until_ready,
 };
 
 /// Listen address of client links.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-/// Client group of the links behind [`Backend::expose`]. They are not listed, so no fault acts on them.
+/// Client group of the links behind [`Network::expose`]. They are not listed, so no fault acts on them.
 const DIRECT: &str = "direct";
 /// Process events that a slow subscriber may lag behind.
 const EVENTS: usize = 1024;
@@ -196,57 +197,6 @@ impl Backend for ExistingBackend {
         super::EXISTING.name
     }
 
-    fn capabilities(&self) -> BTreeSet<Capability> {
-        super::EXISTING.capabilities.iter().copied().collect()
-    }
-
-    async fn compose(
-        &self,
-        file: &Path,
-        nodes: &[&str],
-        use_existing: &[String],
-        start_timeout: Duration,
-    ) -> Result<(), BackendError> {
-        let project = Project::up(&self.config, file, nodes, use_existing, start_timeout).await?;
-        *self.project.lock().await = Some(project);
-        Ok(())
-    }
-
-    fn select_container(&self, node: &str, id: &str) -> Result<(), BackendError> {
-        lock(&self.selected).insert(node.to_owned(), id.to_owned());
-        Ok(())
-    }
-
-    /// Opens a link, because the container's own address may change when it restarts.
-    async fn expose(&self, node: &str, address: SocketAddr) -> Result<SocketAddr, BackendError> {
-        let current = self.node(node)?.external.at(address.port());
-        self.open_link(LinkId::clients(DIRECT, node), current).await
-    }
-
-    fn attach_project(&self, name: &str) -> Result<(), BackendError> {
-        *lock(&self.attached) = Some(AttachedProject::claim(name)?);
-        Ok(())
-    }
-
-    /// Returns the container's address with port 0, since the container chooses its own ports.
-    async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
-        let found = self.find(node).await?;
-        let at = found.external.at(0);
-        found.external.route(&self.net, node, false);
-        lock(&self.nodes).insert(node.to_owned(), found);
-        Ok(vec![at; planes.len()])
-    }
-
-    async fn open_link(&self, link: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        self.net.open(link, LOOPBACK, upstream).await
-    }
-
-    fn links(&self) -> Vec<LinkId> {
-        let mut clients = self.net.names();
-        clients.retain(|link| *link != LinkId::clients(DIRECT, &link.to));
-        [clients, PeerLinks::links(&self.node_networks())].concat()
-    }
-
     /// The first call adopts the running container. Later calls start it again.
     async fn start(&self, spec: &NodeSpec) -> Result<Started, BackendError> {
         let node = self.node(&spec.name)?;
@@ -326,81 +276,6 @@ impl Backend for ExistingBackend {
         observed.into_values().collect()
     }
 
-    async fn limit(&self, node: &str, limits: NodeLimits) -> Result<SignalEvidence, BackendError> {
-        let sent = self.config.clock.now();
-        let observed = self.node(node)?.limit(limits).await?;
-        Ok(observed.unwrap_or_else(|| SignalEvidence {
-            node: node.to_owned(),
-            sent,
-            effective: sent,
-            text: "it was not limited".to_owned(),
-        }))
-    }
-
-    async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
-        let (peer_side, client_side): (Vec<_>, Vec<_>) =
-            rules.iter().cloned().partition(|(link, ..)| is_peer_link(link));
-        if !peer_side.is_empty() {
-            let nodes = self.current_networks().await;
-            let mut peer_links = self.peer_links.lock().await;
-            peer_links.set_rules(&nodes, &peer_side, self.config.clock).await?;
-        }
-        self.net.set_rules(&client_side).await
-    }
-
-    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
-        let (peer_side, client_side): (Vec<_>, Vec<_>) =
-            halves.iter().cloned().partition(|(link, _)| is_peer_link(link));
-        let mut traffic = self.net.traffic(&client_side)?;
-        let (nodes, now) = (self.current_networks().await, self.config.clock.now());
-        traffic.merge(&self.peer_links.lock().await.traffic(&nodes, &peer_side, now).await?);
-        let ends = peer_side
-            .iter()
-            .flat_map(|(link, _)| [link.from.to_string(), link.to.clone()]);
-        for name in BTreeSet::from_iter(ends) {
-            let text = format!("the container of {name} restarted by itself, which removed its packet filter");
-            let restarted = self.node(&name)?.refresh().await;
-            traffic.merge(&Traffic {
-                bypass: restarted.map(|seen| Bypass { seen, text }),
-                ..Traffic::default()
-            });
-        }
-        Ok(traffic)
-    }
-
-    async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
-        self.net.reset(link).await
-    }
-
-    async fn probe_connections(&self, link: &LinkId, times: u32) -> Result<u32, BackendError> {
-        self.net.probe_connections(link, times).await
-    }
-
-    async fn probe_links(
-        &self,
-        links: &[LinkId],
-        bytes: usize,
-        within: Duration,
-    ) -> Result<Vec<ProbeResult>, BackendError> {
-        let (peer_side, client_side): (Vec<_>, Vec<_>) = links.iter().cloned().partition(is_peer_link);
-        if peer_side.is_empty() {
-            return self.net.probe(links, bytes, within).await;
-        }
-        let peer_links = async {
-            let mut peer_links = self.peer_links.lock().await;
-            peer_links
-                .probe(&self.node_networks(), &peer_side, bytes, within, self.config.clock)
-                .await
-        };
-        let (nodes, clients) = tokio::try_join!(peer_links, self.net.probe(&client_side, bytes, within))?;
-        let observed: BTreeMap<_, _> = peer_side
-            .iter()
-            .zip(nodes)
-            .chain(client_side.iter().zip(clients))
-            .collect();
-        Ok(links.iter().filter_map(|link| observed.get(link).copied()).collect())
-    }
-
     fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
         self.events.subscribe()
     }
@@ -429,6 +304,135 @@ impl Backend for ExistingBackend {
             left,
             ..TearDownReport::default()
         })
+    }
+
+    fn network(&self) -> Result<&dyn Network, BackendError> {
+        Ok(self)
+    }
+
+    fn links(&self) -> Result<&dyn Links, BackendError> {
+        Ok(self)
+    }
+
+    fn existing_containers(&self) -> Result<&dyn ExistingContainers, BackendError> {
+        Ok(self)
+    }
+
+    fn resource_limits(&self) -> Result<&dyn Limits, BackendError> {
+        Ok(self)
+    }
+}
+
+#[async_trait]
+impl Network for ExistingBackend {
+    /// Opens a link, because the container's own address may change when it restarts.
+    async fn expose(&self, node: &str, address: SocketAddr) -> Result<SocketAddr, BackendError> {
+        let current = self.node(node)?.external.at(address.port());
+        self.open_link(LinkId::clients(DIRECT, node), current).await
+    }
+
+    /// Returns the container's address with port 0, since the container chooses its own ports.
+    async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
+        let found = self.find(node).await?;
+        let at = found.external.at(0);
+        found.external.route(&self.net, node, false);
+        lock(&self.nodes).insert(node.to_owned(), found);
+        Ok(vec![at; planes.len()])
+    }
+
+    async fn open_link(&self, link: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
+        self.net.open(link, LOOPBACK, upstream).await
+    }
+
+    /// Containers dial each other directly.
+    async fn open_shared_proxy(&self, _: &str, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
+        Ok(upstream)
+    }
+}
+
+#[async_trait]
+impl MixedLinks for ExistingBackend {
+    fn proxies(&self) -> &LinkNet {
+        &self.net
+    }
+
+    fn open_links(&self) -> Vec<LinkId> {
+        let mut clients = self.net.names();
+        clients.retain(|link| *link != LinkId::clients(DIRECT, &link.to));
+        [clients, PeerLinks::links(&self.node_networks())].concat()
+    }
+
+    async fn set_direct(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<(), BackendError> {
+        let nodes = self.current_networks().await;
+        let mut peer_links = self.peer_links.lock().await;
+        peer_links.set_rules(&nodes, rules, self.config.clock).await
+    }
+
+    async fn direct_traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
+        let (nodes, now) = (self.current_networks().await, self.config.clock.now());
+        let mut traffic = self.peer_links.lock().await.traffic(&nodes, halves, now).await?;
+        let ends = halves
+            .iter()
+            .flat_map(|(link, _)| [link.from.to_string(), link.to.clone()]);
+        for name in BTreeSet::from_iter(ends) {
+            let text = format!("the container of {name} restarted by itself, which removed its packet filter");
+            let restarted = self.node(&name)?.refresh().await;
+            traffic.merge(&Traffic {
+                bypass: restarted.map(|seen| Bypass { seen, text }),
+                ..Traffic::default()
+            });
+        }
+        Ok(traffic)
+    }
+
+    async fn probe_direct(
+        &self,
+        links: &[LinkId],
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<Vec<ProbeResult>, BackendError> {
+        let mut peer_links = self.peer_links.lock().await;
+        let (nodes, clock) = (self.node_networks(), self.config.clock);
+        peer_links.probe(&nodes, links, bytes, timeout, clock).await
+    }
+}
+
+#[async_trait]
+impl ExistingContainers for ExistingBackend {
+    async fn compose(
+        &self,
+        file: &Path,
+        nodes: &[&str],
+        use_existing: &[String],
+        start_timeout: Duration,
+    ) -> Result<(), BackendError> {
+        let project = Project::up(&self.config, file, nodes, use_existing, start_timeout).await?;
+        *self.project.lock().await = Some(project);
+        Ok(())
+    }
+
+    fn select_container(&self, node: &str, id: &str) {
+        lock(&self.selected).insert(node.to_owned(), id.to_owned());
+    }
+
+    fn attach_project(&self, name: &str) -> Result<(), BackendError> {
+        *lock(&self.attached) = Some(AttachedProject::claim(name)?);
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Limits for ExistingBackend {
+    async fn limit(&self, node: &str, limits: NodeLimits) -> Result<SignalEvidence, BackendError> {
+        let sent = self.config.clock.now();
+        let observed = self.node(node)?.limit(limits).await?;
+        Ok(observed.unwrap_or_else(|| SignalEvidence {
+            node: node.to_owned(),
+            sent,
+            effective: sent,
+            text: "it was not limited".to_owned(),
+            resumed_early: false,
+        }))
     }
 }
 
@@ -460,8 +464,4 @@ pub(super) async fn undo(acts: Vec<JournalAction>, clock: RunClock) -> CleanupRe
         killed: Vec::new(),
         left,
     }
-}
-
-fn is_peer_link(link: &LinkId) -> bool {
-    link.plane == Plane::Peer
 }

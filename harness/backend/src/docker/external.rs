@@ -30,7 +30,7 @@ use super::{
     guard::Guard,
 };
 use crate::{
-    BackendError, NodeSignal, RESUMED_EARLY, SignalEvidence, StopPolicy,
+    BackendError, NodeSignal, SignalEvidence, StopPolicy,
     connect::Dialer,
     direct_links::{Filter, NodeNetwork, PacketFilter, find_connection},
     journal::JournalAction,
@@ -292,9 +292,7 @@ impl ExternalContainer {
             let now = Arc::clone(&self.now().container);
             let resumed_early = cgroup::is_frozen(now.pid) == Some(false);
             let mut evidence = now.signal(&[], undo, self.clock.now()).await?;
-            if resumed_early {
-                evidence.text.push_str(RESUMED_EARLY);
-            }
+            evidence.resumed_early = resumed_early;
             observed = Some(evidence);
         } else {
             self.start().await?;

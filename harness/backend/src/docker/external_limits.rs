@@ -68,6 +68,7 @@ impl ExternalContainer {
                 sent,
                 effective: container.clock.now(),
                 text: format!("the kernel limits its container to {observed}"),
+                resumed_early: false,
             },
             container,
             restore: Box::new(restore),
@@ -111,6 +112,7 @@ impl ExternalContainer {
             sent,
             effective: container.clock.now(),
             text,
+            resumed_early: false,
         })
     }
 

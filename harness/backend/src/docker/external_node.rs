@@ -159,6 +159,7 @@ impl ExternalNode {
                     sent,
                     effective: self.clock.now(),
                     text: format!("it is not running ({how}) and will be limited to {limits} when it starts"),
+                    resumed_early: false,
                 }))
             }
             Err(error) => Err(error),

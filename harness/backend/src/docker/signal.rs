@@ -81,6 +81,7 @@ impl Container {
             // If the condition already held, it counts from the time of the request.
             effective: at.max(sent),
             text,
+            resumed_early: false,
         })
     }
 

@@ -12,10 +12,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use firedrill_core::{
-    base::{Nanos, lock},
-    history::ProcessEvent,
-};
+use firedrill_core::{base::lock, history::ProcessEvent};
 use nix::sys::signal::Signal;
 use tokio::sync::broadcast;
 
@@ -28,15 +25,15 @@ use super::{
     sweep::clean_up_run,
 };
 use crate::{
-    Backend, BackendConfig, BackendError, Capability, Direction, IsolationSpec, LinkId, LinkRule, NodeSignal, NodeSpec,
-    Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
+    Backend, BackendConfig, BackendError, Capability, Commands, Direction, FuseDisks, IsolationSpec, LinkId, LinkRule,
+    Links, MixedLinks, Network, NodeSignal, NodeSpec, Pids, Plane, ProbeResult, SignalEvidence, Started,
+    TearDownReport, Traffic,
     clock::{FakeTime, WallClocks},
     disk::DiskFaults,
     exec::{ExecSpec, empty_directory},
     journal::{Journal, JournalError},
     link_net::LinkNet,
-    namespace::Network,
-    pidfd,
+    namespace, pidfd,
     ready::StartFailure,
     socket_owner::find_dialling_node,
 };
@@ -56,12 +53,12 @@ pub struct ProcessBackend {
     pub(super) config: BackendConfig,
     pub(super) net: LinkNet,
     /// Set if nodes have their own namespaces. It then carries the links between them.
-    network: Mutex<Option<Arc<Network>>>,
+    network: Mutex<Option<Arc<namespace::Network>>>,
     /// Whether the nodes are external programs.
     external: AtomicBool,
     pub(super) ports: Mutex<Ports>,
     pub(super) nodes: Arc<Mutex<BTreeMap<String, Node>>>,
-    pub(super) commands: Commands,
+    pub(super) commands: RunningCommands,
     pub(super) disks: Arc<Disks>,
     clocks: FakeTime,
     pub(super) events: broadcast::Sender<ProcessEvent>,
@@ -69,7 +66,7 @@ pub struct ProcessBackend {
 }
 
 /// The commands that run beside the nodes, each with its node's name.
-type Commands = Arc<Mutex<Vec<(String, Arc<Process>)>>>;
+type RunningCommands = Arc<Mutex<Vec<(String, Arc<Process>)>>>;
 
 /// A node's process state.
 #[derive(Clone, Debug)]
@@ -106,13 +103,8 @@ impl ProcessBackend {
         lock(&self.nodes)
     }
 
-    pub(super) fn network(&self) -> Option<Arc<Network>> {
+    pub(super) fn namespaces(&self) -> Option<Arc<namespace::Network>> {
         lock(&self.network).clone()
-    }
-
-    /// Splits `items` into those whose link acts on packets and those whose link is a proxy.
-    fn by_mechanism<T: Clone>(&self, items: &[T], link: fn(&T) -> &LinkId) -> (Vec<T>, Vec<T>) {
-        items.iter().cloned().partition(|item| self.acts_on_packets(link(item)))
     }
 
     /// Marks the node as starting, so that it cannot be started twice.
@@ -182,10 +174,9 @@ impl ProcessBackend {
         let deadline = self.config.clock.now().plus(timeout);
         let mut left = BTreeSet::new();
         for (name, process) in processes {
-            let mut state = process.state();
             tokio::select! {
                 biased;
-                _ = state.wait_for(|state| matches!(state, ProcessState::Ended { .. })) => {}
+                _ = process.until_ended() => {}
                 () = self.config.clock.sleep_until(deadline) => {
                     left.insert(name.clone());
                 }
@@ -215,84 +206,6 @@ fn has_sleeping_thread(process: &Process) -> bool {
 impl Backend for ProcessBackend {
     fn name(&self) -> &'static str {
         "process"
-    }
-
-    fn capabilities(&self) -> BTreeSet<Capability> {
-        CAPABILITIES.iter().copied().collect()
-    }
-
-    async fn prepare_network(&self, isolation: Option<&IsolationSpec>) -> Result<(), BackendError> {
-        self.external.store(true, Ordering::Release);
-        let Some(spec) = isolation else {
-            let nodes = Arc::clone(&self.nodes);
-            self.net.watch_for_bypasses(move || bypass::scan(&supervisors(&nodes)));
-            return Ok(());
-        };
-        let network = Network::start(spec, self.config.clock, self.config.streams).await;
-        let network = network.map_err(BackendError::os("create the nodes' namespaces"))?;
-        for node in &spec.nodes {
-            self.net.set_dialer(node, network.dialer(node)?);
-        }
-        *lock(&self.network) = Some(Arc::new(network));
-        Ok(())
-    }
-
-    fn node_ip(&self, node: &str) -> Option<IpAddr> {
-        self.network()?.ip(node).ok()
-    }
-
-    async fn expose(&self, node: &str, address: SocketAddr) -> Result<SocketAddr, BackendError> {
-        if self.network().is_none() {
-            return Ok(address);
-        }
-        self.net.open_shared_proxy(node, LOOPBACK, address, None).await
-    }
-
-    async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
-        // Also with namespaces, ports are unique on the host, because programs name files in /tmp after them.
-        let ports = lock(&self.ports).reserve(planes.len())?;
-        if let Some(network) = self.network() {
-            network.assign_ports(node, &ports)?;
-        }
-        if !self.nodes().contains_key(node) {
-            self.net.is_up(node).send_replace(false);
-        }
-        Ok(ports.into_iter().map(|port| (LOOPBACK, port).into()).collect())
-    }
-
-    async fn open_link(&self, link: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        if let Some(network) = self.network().filter(|_| link.plane == Plane::Peer) {
-            return network.open_link(link).map(|()| upstream);
-        }
-        let address = self.net.open(link.clone(), LOOPBACK, upstream).await?;
-        if link.plane == Plane::Client && self.external.load(Ordering::Acquire) {
-            // A refusal tells the client that its request had no effect, whereas a reset leaves that open.
-            return self.net.listen_on(&link, LOOPBACK).await;
-        }
-        Ok(address)
-    }
-
-    async fn open_shared_proxy(&self, to: &str, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        if self.network().is_some() {
-            return Ok(upstream);
-        }
-        let (nodes, commands) = (Arc::clone(&self.nodes), Arc::clone(&self.commands));
-        let resolver = Arc::new(move |far, near| {
-            find_dialling_node(&supervisors(&nodes), far, near).or_else(|| {
-                let commands = lock(&commands).clone();
-                let mut running = commands.into_iter().filter(|(_, process)| !process.has_ended());
-                running.find_map(|(node, process)| find_dialling_node(&[(node, process.supervisor)].into(), far, near))
-            })
-        });
-        self.net.open_shared_proxy(to, LOOPBACK, upstream, Some(resolver)).await
-    }
-
-    fn links(&self) -> Vec<LinkId> {
-        [
-            self.network().map(|it| it.links()).unwrap_or_default(),
-            self.net.names(),
-        ]
-        .concat()
     }
 
     async fn start(&self, node: &NodeSpec) -> Result<Started, BackendError> {
@@ -338,30 +251,10 @@ impl Backend for ProcessBackend {
                 let one = BTreeMap::from([(node.name.clone(), Arc::clone(&launched.process))]);
                 self.wait_for_exits(&one, SIGNAL_TIMEOUT).await;
                 let timed_out = matches!(why, StartFailure::TimedOut(_));
-                let hint = self.network().and_then(|it| it.start_hint(&node.name, timed_out));
+                let hint = self.namespaces().and_then(|it| it.start_hint(&node.name, timed_out));
                 Err(why.into_error(node, launched.log.tail(launched.log_from), hint))
             }
         }
-    }
-
-    async fn exec(&self, command: &ExecSpec) -> Result<String, BackendError> {
-        self.run_command(command).await
-    }
-
-    async fn erase(&self, node: &NodeSpec) -> Result<(), BackendError> {
-        if self.running(&node.name).is_ok() {
-            return Err(BackendError::AlreadyRunning(node.name.clone()));
-        }
-        let name = node.name.clone();
-        self.disks(move |disks, journal| disks.unmount(&name, journal))
-            .await??;
-        empty_directory(node).await
-    }
-
-    fn file_written_outside(&self, node: &NodeSpec) -> Option<PathBuf> {
-        let own = [&node.dir, &self.config.logs].map(|dir| dir.canonicalize().unwrap_or_else(|_| dir.clone()));
-        let mut pids = self.pids(&node.name).ok()?.into_iter();
-        pids.find_map(|pid| open_files::writable(pid, &own).next())
     }
 
     fn running(&self) -> BTreeSet<String> {
@@ -414,8 +307,8 @@ impl Backend for ProcessBackend {
         for (node, (process, listens)) in nodes.iter().zip(&found) {
             observed.push(self.evidence(node, process, listens, signal, sent).await?);
         }
-        for (observed, _) in observed.iter_mut().zip(woke_early).filter(|it| it.1) {
-            observed.text.push_str(crate::RESUMED_EARLY);
+        for (observed, woke_early) in observed.iter_mut().zip(woke_early) {
+            observed.resumed_early = woke_early;
         }
         if let Some(outage) = outage {
             for observed in &mut observed {
@@ -431,66 +324,8 @@ impl Backend for ProcessBackend {
         Ok(observed)
     }
 
-    fn disk_faults(&self, node: &str) -> Result<Arc<DiskFaults>, BackendError> {
-        self.disks.faults(node)
-    }
-
     fn wall_clocks(&self) -> Result<&dyn WallClocks, BackendError> {
         Ok(&self.clocks)
-    }
-
-    fn pids(&self, node: &str) -> Result<Vec<u32>, BackendError> {
-        Ok(self.running(node)?.0.pids())
-    }
-
-    async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
-        let (packets, proxied) = self.by_mechanism(rules, |(link, ..)| link);
-        self.net.set_rules(&proxied).await?;
-        self.network().map_or(Ok(()), |network| network.set_rules(&packets))?;
-        Ok(self.config.clock.now())
-    }
-
-    fn acts_on_packets(&self, link: &LinkId) -> bool {
-        self.network().is_some_and(|network| network.has_link(link))
-    }
-
-    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
-        let (packets, proxied) = self.by_mechanism(halves, |(link, _)| link);
-        let mut traffic = self.net.traffic(&proxied)?;
-        if let Some(network) = self.network() {
-            traffic.merge(&network.traffic(&packets)?);
-        }
-        Ok(traffic)
-    }
-
-    async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
-        self.net.reset(link).await
-    }
-
-    async fn probe_connections(&self, link: &LinkId, times: u32) -> Result<u32, BackendError> {
-        self.net.probe_connections(link, times).await
-    }
-
-    async fn probe_links(
-        &self,
-        links: &[LinkId],
-        bytes: usize,
-        timeout: Duration,
-    ) -> Result<Vec<ProbeResult>, BackendError> {
-        let Some(network) = self.network() else {
-            return self.net.probe(links, bytes, timeout).await;
-        };
-        let (packets, proxied) = self.by_mechanism(links, |link| link);
-        let (of_packets, of_proxies) = tokio::try_join!(
-            network.probe(&packets, timeout),
-            self.net.probe(&proxied, bytes, timeout)
-        )?;
-        let results: BTreeMap<_, _> = packets
-            .iter()
-            .zip(of_packets)
-            .chain(proxied.iter().zip(of_proxies))
-            .collect();
-        Ok(links.iter().map(|link| results[link]).collect())
     }
 
     fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
@@ -537,19 +372,180 @@ impl Backend for ProcessBackend {
             left: left.iter().map(left_of).chain(outlived).chain(mounted).collect(),
         })
     }
+
+    fn network(&self) -> Result<&dyn Network, BackendError> {
+        Ok(self)
+    }
+
+    fn links(&self) -> Result<&dyn Links, BackendError> {
+        Ok(self)
+    }
+
+    fn commands(&self) -> Result<&dyn Commands, BackendError> {
+        Ok(self)
+    }
+
+    fn fuse_disks(&self) -> Result<&dyn FuseDisks, BackendError> {
+        Ok(self)
+    }
+
+    fn pids(&self) -> Result<&dyn Pids, BackendError> {
+        Ok(self)
+    }
+}
+
+#[async_trait]
+impl Network for ProcessBackend {
+    async fn prepare_network(&self, isolation: Option<&IsolationSpec>) -> Result<(), BackendError> {
+        self.external.store(true, Ordering::Release);
+        let Some(spec) = isolation else {
+            let nodes = Arc::clone(&self.nodes);
+            self.net.watch_for_bypasses(move || bypass::scan(&supervisors(&nodes)));
+            return Ok(());
+        };
+        let network = namespace::Network::start(spec, self.config.clock, self.config.streams).await;
+        let network = network.map_err(BackendError::os("create the nodes' namespaces"))?;
+        for node in &spec.nodes {
+            self.net.set_dialer(node, network.dialer(node)?);
+        }
+        *lock(&self.network) = Some(Arc::new(network));
+        Ok(())
+    }
+
+    fn node_ip(&self, node: &str) -> Option<IpAddr> {
+        self.namespaces()?.ip(node).ok()
+    }
+
+    async fn expose(&self, node: &str, address: SocketAddr) -> Result<SocketAddr, BackendError> {
+        if self.namespaces().is_none() {
+            return Ok(address);
+        }
+        self.net.open_shared_proxy(node, LOOPBACK, address, None).await
+    }
+
+    async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
+        // Also with namespaces, ports are unique on the host, because programs name files in /tmp after them.
+        let ports = lock(&self.ports).reserve(planes.len())?;
+        if let Some(network) = self.namespaces() {
+            network.assign_ports(node, &ports)?;
+        }
+        if !self.nodes().contains_key(node) {
+            self.net.is_up(node).send_replace(false);
+        }
+        Ok(ports.into_iter().map(|port| (LOOPBACK, port).into()).collect())
+    }
+
+    async fn open_link(&self, link: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
+        if let Some(network) = self.namespaces().filter(|_| link.plane == Plane::Peer) {
+            return network.open_link(link).map(|()| upstream);
+        }
+        let address = self.net.open(link.clone(), LOOPBACK, upstream).await?;
+        if link.plane == Plane::Client && self.external.load(Ordering::Acquire) {
+            // A refusal tells the client that its request had no effect, whereas a reset leaves that open.
+            return self.net.listen_on(&link, LOOPBACK).await;
+        }
+        Ok(address)
+    }
+
+    async fn open_shared_proxy(&self, to: &str, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
+        if self.namespaces().is_some() {
+            return Ok(upstream);
+        }
+        let (nodes, commands) = (Arc::clone(&self.nodes), Arc::clone(&self.commands));
+        let resolver = Arc::new(move |far, near| {
+            find_dialling_node(&supervisors(&nodes), far, near).or_else(|| {
+                let commands = lock(&commands).clone();
+                let mut running = commands.into_iter().filter(|(_, process)| !process.has_ended());
+                running.find_map(|(node, process)| find_dialling_node(&[(node, process.supervisor)].into(), far, near))
+            })
+        });
+        self.net.open_shared_proxy(to, LOOPBACK, upstream, Some(resolver)).await
+    }
+}
+
+#[async_trait]
+impl MixedLinks for ProcessBackend {
+    const ACTS_ON_PACKETS: bool = true;
+
+    fn proxies(&self) -> &LinkNet {
+        &self.net
+    }
+
+    fn open_links(&self) -> Vec<LinkId> {
+        let direct = self.namespaces().map(|it| it.links());
+        [direct.unwrap_or_default(), self.net.names()].concat()
+    }
+
+    fn is_direct(&self, link: &LinkId) -> bool {
+        self.namespaces().is_some_and(|network| network.has_link(link))
+    }
+
+    async fn set_direct(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<(), BackendError> {
+        self.namespaces().ok_or(BackendError::Closed)?.set_rules(rules)
+    }
+
+    async fn direct_traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
+        self.namespaces()
+            .map_or(Ok(Traffic::default()), |it| it.traffic(halves))
+    }
+
+    async fn probe_direct(
+        &self,
+        links: &[LinkId],
+        _: usize,
+        timeout: Duration,
+    ) -> Result<Vec<ProbeResult>, BackendError> {
+        let network = self.namespaces().ok_or(BackendError::Closed)?;
+        network.probe(links, timeout).await
+    }
+}
+
+#[async_trait]
+impl Commands for ProcessBackend {
+    async fn exec(&self, command: &ExecSpec) -> Result<String, BackendError> {
+        self.run_command(command).await
+    }
+
+    async fn erase(&self, node: &NodeSpec) -> Result<(), BackendError> {
+        if self.running(&node.name).is_ok() {
+            return Err(BackendError::AlreadyRunning(node.name.clone()));
+        }
+        let name = node.name.clone();
+        self.disks(move |disks, journal| disks.unmount(&name, journal))
+            .await??;
+        empty_directory(node).await
+    }
+
+    fn file_written_outside(&self, node: &NodeSpec) -> Option<PathBuf> {
+        let own = [&node.dir, &self.config.logs].map(|dir| dir.canonicalize().unwrap_or_else(|_| dir.clone()));
+        let mut pids = self.running(&node.name).ok()?.0.pids().into_iter();
+        pids.find_map(|pid| open_files::writable(pid, &own).next())
+    }
+}
+
+impl FuseDisks for ProcessBackend {
+    fn disk_faults(&self, node: &str) -> Result<Arc<DiskFaults>, BackendError> {
+        self.disks.faults(node)
+    }
+}
+
+impl Pids for ProcessBackend {
+    fn pids(&self, node: &str) -> Result<Vec<u32>, BackendError> {
+        Ok(self.running(node)?.0.pids())
+    }
 }
 
 /// The capabilities of this backend on Linux.
 pub(super) const CAPABILITIES: &[Capability] = &[
-    Capability::Processes,
-    Capability::Freeze,
-    Capability::Links,
-    Capability::ShapedLinks,
-    Capability::ClientLinks,
-    Capability::Delay,
-    Capability::Bandwidth,
-    Capability::Connections,
-    Capability::WallClock,
+    Capability::PROCESSES,
+    Capability::FREEZE,
+    Capability::LINKS,
+    Capability::SHAPED_LINKS,
+    Capability::CLIENT_LINKS,
+    Capability::DELAY,
+    Capability::BANDWIDTH,
+    Capability::CONNECTIONS,
+    Capability::WALL_CLOCK,
 ];
 
 /// Returns the pids of the running nodes' supervisors, by node name.

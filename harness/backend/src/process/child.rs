@@ -25,6 +25,7 @@ use super::supervisor::{Launch, Report, SUPERVISOR};
 use crate::{
     StopPolicy,
     helper::Channel,
+    node::Exit,
     procfs::{self, ProcessTable},
 };
 
@@ -43,6 +44,7 @@ pub(super) enum ProcessState {
     /// All its processes have exited.
     Ended {
         at: Nanos,
+        exit: Exit,
         /// For example `exit 0` or `signal 9`.
         how: String,
     },
@@ -156,15 +158,16 @@ impl Process {
         std::thread::Builder::new()
             .name(format!("watch-{}", process.pid))
             .spawn(move || {
-                let (at, how) = watched.follow(clock, &on_change);
+                let (at, exit) = watched.follow(clock, &on_change);
                 let asked_for = {
                     let mut signals = lock(&watched.signals);
                     signals.ended = true;
                     signals.exit_requested
                 };
-                // A wrapper shell reports its child's SIGKILL as 137.
-                let was_killed = !asked_for && matches!(&*how, "signal 9" | "exit 137");
-                let how = oom_kills.explain(how, was_killed);
+                let how = match exit {
+                    Exit::Unknown => "its supervisor was killed".to_owned(),
+                    _ => oom_kills.explain(exit.to_string(), !asked_for && exit.is_kill()),
+                };
                 // Reaping the supervisor also releases its copy of the mount table.
                 drop(spawned);
                 let change = ProcessChange::Ended {
@@ -172,9 +175,21 @@ impl Process {
                     asked_for,
                 };
                 on_change(at, change);
-                watched.state.send_replace(ProcessState::Ended { at, how });
+                watched.state.send_replace(ProcessState::Ended { at, exit, how });
             })?;
         Ok(process)
+    }
+
+    /// Waits until the node has ended, and returns when and how it did.
+    pub(super) async fn until_ended(&self) -> (Nanos, Exit, String) {
+        let mut state = self.state();
+        let ended = state
+            .wait_for(|state| matches!(state, ProcessState::Ended { .. }))
+            .await;
+        match ended.as_deref() {
+            Ok(ProcessState::Ended { at, exit, how }) => (*at, *exit, how.clone()),
+            _ => unreachable!("`self` holds the sender"),
+        }
     }
 
     /// Returns the signal that asks it to shut down.
@@ -258,7 +273,7 @@ impl Process {
     }
 
     /// Handles the supervisor's reports. Returns when and how the node ended.
-    fn follow(&self, clock: RunClock, on_change: &impl Fn(Nanos, ProcessChange)) -> (Nanos, String) {
+    fn follow(&self, clock: RunClock, on_change: &impl Fn(Nanos, ProcessChange)) -> (Nanos, Exit) {
         loop {
             match self.channel.receive() {
                 Ok(Report::Stopped(at)) => {
@@ -286,7 +301,7 @@ impl Process {
                         self.signal_rest(self.stop_signal());
                     }
                 }
-                Ok(_) | Err(_) => return (clock.now(), "its supervisor was killed".to_owned()),
+                Ok(_) | Err(_) => return (clock.now(), Exit::Unknown),
             }
         }
     }

@@ -20,6 +20,8 @@ use crate::{
 
 /// Reading a process's mappings can block behind a page fault that a disk fault delays.
 const MAPPINGS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of the search for files outside a disk.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All disks of a backend.
 #[derive(Debug, Default)]
@@ -133,8 +135,12 @@ impl Disks {
             let open = pids.flat_map(|pid| open_files::writable(pid, &excluded));
             Some(OutsideFiles::watch(open.chain(paths).collect(), &excluded, since?))
         });
-        let files = tokio::time::timeout(MAPPINGS_TIMEOUT, watch).await;
-        faults.lost_power(files.ok().and_then(Result::ok).flatten().unwrap_or_default());
+        faults.lost_power(match tokio::time::timeout(SEARCH_TIMEOUT, watch).await {
+            // A node that was never ready has written nothing under load.
+            Ok(Ok(files)) => files.unwrap_or_default(),
+            Ok(Err(error)) => OutsideFiles::unknown(format!("failed: {error}")),
+            Err(_) => OutsideFiles::unknown(format!("did not finish within {SEARCH_TIMEOUT:?}")),
+        });
     }
 
     /// Returns the faults of the disk of `node`.

@@ -44,6 +44,7 @@ impl ProcessBackend {
             // If the condition already held, it counts from the time of the request.
             effective: at.max(sent),
             text,
+            resumed_early: false,
         })
     }
 
@@ -57,15 +58,9 @@ impl ProcessBackend {
     ) -> Result<(Nanos, String), BackendError> {
         let graceful = signal == NodeSignal::Term;
         let timeout = if graceful { process.stop.timeout } else { SIGNAL_TIMEOUT };
-        let mut state = process.state();
-        tokio::select! {
-            biased;
-            _ = state.wait_for(|state| matches!(state, ProcessState::Ended { .. })) => {}
-            () = self.config.clock.sleep_until(sent.plus(timeout)) => {}
-        }
-        let state = state.borrow().clone();
-        match state {
-            ProcessState::Ended { at, how } => Ok((at, how)),
+        let left = sent.plus(timeout).since(self.config.clock.now());
+        match tokio::time::timeout(left, process.until_ended()).await {
+            Ok((at, _, how)) => Ok((at, how)),
             _ if graceful => Err(process.stop.timed_out(node, process.stop_signal().as_str())),
             _ => Err(BackendError::NoEvidence {
                 what: format!("node `{node}`: exit after SIGKILL"),

@@ -1,16 +1,13 @@
 //! Runs a command in a node's namespaces, under a supervisor of its own.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use firedrill_core::base::lock;
 use nix::sys::signal::Signal;
 
 use super::{
     backend::{ProcessBackend, SIGNAL_TIMEOUT},
-    child::{Process, ProcessState, Spawned},
+    child::{Process, Spawned},
     supervisor::Launch,
 };
 use crate::{BackendError, ExecSpec, StopPolicy};
@@ -53,23 +50,12 @@ impl ProcessBackend {
             commands.retain(|(_, process)| !process.has_ended());
             commands.push((spec.name.clone(), Arc::clone(&process.0)));
         }
-        let exit = self.exit_within(&process.0, command.timeout).await;
+        let exit_within = |limit| tokio::time::timeout(limit, process.0.until_ended());
+        let exit = exit_within(command.timeout).await.ok().map(|(_, exit, _)| exit);
         if exit.is_none() {
             process.0.signal(Signal::SIGKILL);
-            self.exit_within(&process.0, SIGNAL_TIMEOUT).await;
+            let _ = exit_within(SIGNAL_TIMEOUT).await;
         }
         command.result(exit, log.tail(log_from))
-    }
-
-    async fn exit_within(&self, process: &Process, timeout: Duration) -> Option<String> {
-        let mut state = process.state();
-        tokio::select! {
-            biased;
-            ended = state.wait_for(|state| matches!(state, ProcessState::Ended { .. })) => match &*ended.ok()? {
-                ProcessState::Ended { how, .. } => Some(how.clone()),
-                _ => None,
-            },
-            () = self.config.clock.sleep(timeout) => None,
-        }
     }
 }

@@ -43,7 +43,7 @@ impl ProcessBackend {
             args: spec.args.clone(),
             env,
             dir: spec.dir.clone().into(),
-            namespaces: self.network().map(|it| it.entry(&spec.name)).transpose()?,
+            namespaces: self.namespaces().map(|it| it.entry(&spec.name)).transpose()?,
             origin: self.config.clock.origin_monotonic_ns(),
             ends_with_first: false,
         })
@@ -175,17 +175,7 @@ impl ProcessBackend {
         spec: &NodeSpec,
         launched: &mut Launched,
     ) -> Result<(Nanos, Option<String>), StartFailure> {
-        let mut state_rx = launched.process.state();
-        let ended = async {
-            match state_rx
-                .wait_for(|state_rx| matches!(state_rx, ProcessState::Ended { .. }))
-                .await
-                .as_deref()
-            {
-                Ok(ProcessState::Ended { how, .. }) => how.clone(),
-                _ => "exit status unknown".to_owned(),
-            }
-        };
+        let ended = async { launched.process.until_ended().await.2 };
         self.net.sync_listeners().await;
         until_ready(
             spec,

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     helper::{Channel, Context as _, HELPER, Helper, helper},
     namespace::{self, NodeEntry},
+    node::Exit,
     procfs,
 };
 
@@ -68,7 +69,7 @@ pub(super) enum Report {
     /// A process without a parent in the node has exited.
     OrphanExited,
     /// No descendant is left. `how` describes the first process's exit if it failed, and otherwise the last exit.
-    Empty { at: Nanos, how: String },
+    Empty { at: Nanos, how: Exit },
 }
 
 fn main(channel: &Channel) -> io::Result<()> {
@@ -130,11 +131,11 @@ fn start(channel: &Channel, launch: &Launch) -> io::Result<Pid> {
 /// Reaps children until none is left.
 fn reap(first: Pid, launch: &Launch, report: impl Fn(Report)) {
     let clock = RunClock::with_origin(launch.origin);
-    let (mut how, mut is_final) = (String::new(), false);
+    let (mut how, mut is_final) = (Exit::Unknown, false);
     loop {
         let (pid, exit) = match waitpid(None, Some(WaitPidFlag::WUNTRACED | WaitPidFlag::WCONTINUED)) {
-            Ok(WaitStatus::Exited(pid, code)) => (pid, format!("exit {code}")),
-            Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, format!("signal {}", signal as i32)),
+            Ok(WaitStatus::Exited(pid, code)) => (pid, Exit::Code(code.into())),
+            Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, Exit::Signal(signal as i64)),
             Ok(WaitStatus::Stopped(pid, _)) if pid == first => {
                 report(Report::Stopped(clock.now()));
                 continue;
@@ -150,7 +151,7 @@ fn reap(first: Pid, launch: &Launch, report: impl Fn(Report)) {
             how = exit;
         }
         if pid == first {
-            is_final = how != "exit 0" || launch.ends_with_first;
+            is_final = how != Exit::SUCCESS || launch.ends_with_first;
             report(Report::Exited { kill_rest: is_final });
         } else {
             report(Report::OrphanExited);

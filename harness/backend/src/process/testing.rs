@@ -12,7 +12,7 @@ use firedrill_core::base::{RngStreams, RunClock};
 
 use super::ProcessBackend;
 use crate::{
-    Backend as _, BackendConfig, NodeSpec, Plane, Ready,
+    Backend as _, BackendConfig, Network as _, NodeSpec, Plane, Ready,
     disk::{self, DiskSpec},
     journal::{Journal, StateDir, unique_run},
 };

@@ -177,6 +177,8 @@ async fn tcp_readiness_waits_for_port() {
     spec.ready = crate::Ready::Tcp(spec.listens[0]);
     backend.start(&spec).await.unwrap();
     let link = backend
+        .network()
+        .unwrap()
         .open_link(LinkId::clients("all", "n1"), spec.listens[0])
         .await
         .unwrap();

@@ -1,7 +1,7 @@
 //! Checks the blast radius of faults: clients that no fault targeted must not lose more operations than allowed
 //! (Principles of Chaos Engineering, 2019).
 //!
-//! The affected set follows from each fault's targets. A node that dies or freezes affects the shards that it leads and
+//! The affected set follows from each fault's declared scope. A node that dies or freezes affects the shards that it leads and
 //! those that lose their majority. A client link affects the clients at its end. Any other fault affects the whole
 //! system. For the remaining clients, only losses above the rate before the first fault count.
 
@@ -12,30 +12,15 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{FaultOutcome, FaultWindow, History, LogicalOp, Observed, Outcome, Phase, SystemView},
+    history::{FaultOutcome, FaultScope, FaultWindow, History, LogicalOp, Observed, Outcome, Phase, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, Policy, describe};
 
 /// Minimum number of operations per shard and client group for a result.
 const OPERATIONS_MIN: u64 = 20;
 /// A node that reported leadership this recently before a fault may still have been the leader.
 const LEADER_REPORT_MAX_AGE: Duration = Duration::from_secs(5);
-/// Fault kinds that target nodes and affect clients only through the shards that those nodes lead.
-const NODE_FAULTS: &[&str] = &[
-    "kill",
-    "freeze",
-    "limit",
-    "power_loss",
-    "stop",
-    "restart",
-    "crash_loop",
-    "disk_delay",
-    "disk_error",
-    "disk_full",
-    "clock_skew",
-    "clock_jump",
-];
 
 pub(crate) struct BlastRadius;
 
@@ -66,6 +51,14 @@ impl Checker for BlastRadius {
 
     fn description(&self) -> &'static str {
         "clients that no fault targeted lose at most `expect.bystander_loss_percent` (default 5) percent more operations than before"
+    }
+
+    fn policy(&self) -> Policy {
+        Policy {
+            depends_on_speed: true,
+            attributes_outages: true,
+            ..Policy::default()
+        }
     }
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
@@ -160,13 +153,12 @@ fn affected<'a>(history: &'a History, system: &'a SystemView) -> Result<Affected
     let mut affected = Affected::default();
     let faults = history.faults_of(&system.name);
     for fault in faults.filter(|fault| fault.outcome != FaultOutcome::Skipped) {
-        let is_node_fault =
-            NODE_FAULTS.contains(&fault.kind.as_str()) && fault.targets.iter().all(|it| holds_replicas(system, it));
-        let clients: Option<Vec<String>> = fault.targets.iter().map(|it| clients_of(it)).collect();
-        match clients {
-            _ if is_node_fault => affected.shards.extend(led_shards(system, fault)),
-            Some(clients) if !clients.is_empty() => affected.clients.extend(clients),
-            _ => return Err(fault),
+        match &fault.effects.scope {
+            FaultScope::Nodes if fault.targets.iter().all(|it| holds_replicas(system, it)) => {
+                affected.shards.extend(led_shards(system, fault));
+            }
+            FaultScope::Clients(groups) => affected.clients.extend(groups.iter().cloned()),
+            FaultScope::Nodes | FaultScope::System => return Err(fault),
         }
         affected.shards.extend(fault.shards.iter().cloned());
     }
@@ -189,12 +181,4 @@ fn led_shards<'a>(system: &'a SystemView, fault: &'a FaultWindow) -> impl Iterat
     let samples = recent.filter(|it| fault.targets.contains(&it.node));
     let groups = samples.flat_map(Observed::groups);
     groups.filter(|group| group.leader).map(|group| group.group.clone())
-}
-
-/// Returns the client group at one end of a link such as `clients:europe->n1/client`, as sessions name it. Returns
-/// `None` for any other target, including `clients:all`, the links that all clients share.
-fn clients_of(target: &str) -> Option<String> {
-    let (from, to) = target.rsplit_once('/')?.0.split_once("->")?;
-    let zone = from.strip_prefix("clients:").or_else(|| to.strip_prefix("clients:"))?;
-    (zone != "all").then(|| format!("zone:{zone}"))
 }

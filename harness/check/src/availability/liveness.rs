@@ -8,7 +8,7 @@ use firedrill_core::{
     history::{Class, DeviceEvent, HarnessKind, History, Outcome, Phase, SessionChange, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, Policy, describe};
 
 /// A shard is stuck only if at least this many operations had no success.
 const ATTEMPTS_MIN: u64 = 10;
@@ -22,6 +22,13 @@ impl Checker for Liveness {
 
     fn description(&self) -> &'static str {
         "after the last heal, every shard makes progress before the deadline"
+    }
+
+    fn policy(&self) -> Policy {
+        Policy {
+            depends_on_speed: true,
+            ..Policy::default()
+        }
     }
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {

@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::history::{HarnessKind, History, NodeResult, NodeState, Phase, SystemView, node_results};
+use firedrill_core::history::{
+    ErrorCode, HarnessKind, History, NodeResult, NodeState, Phase, SystemView, node_results,
+};
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, Policy, describe};
 
 pub(crate) struct NodeRecovery;
 
@@ -17,6 +19,14 @@ impl Checker for NodeRecovery {
 
     fn description(&self) -> &'static str {
         "every node of an external system that served before the first fault, or was added, serves after the last heal"
+    }
+
+    fn policy(&self) -> Policy {
+        Policy {
+            mandatory: true,
+            depends_on_speed: true,
+            ..Policy::default()
+        }
     }
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
@@ -74,7 +84,7 @@ impl Checker for NodeRecovery {
             match result.state {
                 NodeState::Serving => tally.add_assertions(1),
                 // An overloaded host looks the same. A service that makes no progress at all violates `liveness`.
-                NodeState::Broken if none_serving && error.starts_with("deadline") => tally.inconclusive(|| {
+                NodeState::Broken if none_serving && ErrorCode::of(error) == Some(ErrorCode::Deadline) => tally.inconclusive(|| {
                     format!("requests to {node} still timed out at the end and no other node was healthy; rule out an overloaded host")
                 }),
                 NodeState::Broken => {
@@ -133,6 +143,6 @@ fn reports_replica(history: &History, system: &SystemView, node: &str) -> bool {
 
 /// Returns whether a node that speaks the load's protocol still fails health checks. A standby and a broken node both do.
 fn may_be_broken(result: &NodeResult<'_>, ready_over_http: bool) -> bool {
-    let answered = ready_over_http || result.last_error.is_some_and(|error| error.starts_with("status "));
+    let answered = ready_over_http || matches!(result.last_error.and_then(ErrorCode::of), Some(ErrorCode::Status(_)));
     result.health_checks.errors > 0 && result.at_end.errors > 0 && (answered || result.state == NodeState::Replaced)
 }

@@ -18,9 +18,6 @@ use crate::{
     describe,
 };
 
-/// The fault kind that hands off conversations.
-const SPLIT_KIND: &str = "split_shard";
-
 /// A handoff with its source and destination shards, and the time by which it had ended.
 struct Handoff<'a> {
     it: &'a Migration,
@@ -155,9 +152,11 @@ fn completed(it: &Migration) -> bool {
 
 fn handoffs<'a>(history: &'a History, system: &'a SystemView) -> Vec<Handoff<'a>> {
     let own = history.migrations.iter();
-    let own = own.filter(|it| it.system == system.name && it.kind == SPLIT_KIND);
+    let own = own.filter(|it| it.system == system.name);
     let handoff = |it: &'a Migration| {
-        let fault = history.faults_of(&system.name).find(|fault| fault.id == it.id)?;
+        let fault = history
+            .faults_of(&system.name)
+            .find(|fault| fault.id == it.id && fault.effects.moves_keys)?;
         let [from, to] = fault.shards.as_slice() else {
             return None;
         };

@@ -45,5 +45,5 @@ pub(crate) fn check_any_served<'a>(
 /// Returns whether the fault is itself a move, which should not cause unavailability.
 fn is_move(history: &History, fault: &FaultWindow) -> bool {
     let asked_for = |it: &Migration| it.id == fault.id && it.operation.is_some();
-    fault.kind == "move_replica" || history.migrations.iter().any(asked_for)
+    history.migrations.iter().any(asked_for)
 }

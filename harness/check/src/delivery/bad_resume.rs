@@ -5,7 +5,7 @@ use firedrill_core::{
     history::{DeviceEvent, History, LOST_REASON_GAP, SessionChange, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, Policy, Requirement, describe};
 
 pub(crate) struct BadResume;
 
@@ -16,6 +16,10 @@ impl Checker for BadResume {
 
     fn description(&self) -> &'static str {
         "a resumed stream continues directly after the requested cursor"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::Cursors.into()
     }
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {

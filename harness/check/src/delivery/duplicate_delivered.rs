@@ -7,7 +7,7 @@ use firedrill_core::{
     history::{Arrival, History, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe, item_table::ItemSequence};
+use crate::{CheckAccumulator, Checker, Policy, Requirement, describe, item_table::ItemSequence};
 
 pub(crate) struct DuplicateDelivered;
 
@@ -18,6 +18,10 @@ impl Checker for DuplicateDelivered {
 
     fn description(&self) -> &'static str {
         "a message is delivered to each device at most once"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::ExactlyOnce.into()
     }
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {

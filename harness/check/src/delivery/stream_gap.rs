@@ -9,7 +9,7 @@ use firedrill_core::{
     history::{DeviceEvent, History, LOST_REASON_GAP, SessionChange, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, Policy, Requirement, describe};
 
 pub(crate) struct StreamGap;
 
@@ -20,6 +20,10 @@ impl Checker for StreamGap {
 
     fn description(&self) -> &'static str {
         "a device's stream skips no sequence number"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::Cursors.into()
     }
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {

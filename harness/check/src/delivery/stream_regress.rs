@@ -9,7 +9,7 @@ use firedrill_core::{
     history::{DeviceEvent, History, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, Policy, Requirement, describe};
 
 pub(crate) struct StreamRegress;
 
@@ -20,6 +20,10 @@ impl Checker for StreamRegress {
 
     fn description(&self) -> &'static str {
         "a device's stream never goes back or changes an earlier entry"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::Cursors.into()
     }
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {

@@ -5,7 +5,7 @@ use std::ptr;
 
 use firedrill_core::history::{History, Item, ReadBack, SystemView};
 
-use crate::{CheckAccumulator, Checker, describe, item_table::ItemTable};
+use crate::{CheckAccumulator, Checker, Policy, Requirement, describe, item_table::ItemTable};
 
 pub(crate) struct DuplicateStored;
 pub(crate) struct RetryDuplicate;
@@ -17,6 +17,10 @@ impl Checker for DuplicateStored {
 
     fn description(&self) -> &'static str {
         "each message is stored at one position"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::ExactlyOnce.into()
     }
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
@@ -34,6 +38,10 @@ impl Checker for RetryDuplicate {
 
     fn description(&self) -> &'static str {
         "a retry after an attempt with an unknown outcome does not create a second message"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::ExactlyOnce.into()
     }
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {

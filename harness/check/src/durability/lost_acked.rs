@@ -6,8 +6,7 @@
 //! a later message of the same log, or if every node reports an empty backlog. Otherwise the result is inconclusive.
 //!
 //! A counterexample says whether the loss is at the beginning, middle or end of the log, and whether it affects all
-//! replicas. For a key (`k:`), a later write may overwrite an earlier one, so a write is lost only if the value read
-//! was acknowledged before that write was sent.
+//! replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +22,9 @@ use crate::{
     durability::delivery_status::{DeliveryIndex, DeliveryStatus},
 };
 
-pub(crate) struct LostAcked;
+/// The check for lost writes, on which [`DataLoss`] rests.
+#[derive(Debug)]
+pub struct LostAcked;
 
 impl Checker for LostAcked {
     fn name(&self) -> &'static str {
@@ -71,7 +72,7 @@ impl DataLoss {
             let consumed = consumer_statuses(history, system);
             for item in system.items.values().filter(|item| item.acked.is_some()) {
                 let is_stored = match reads.get(item.log.as_str()) {
-                    Some(read) => Some(stored.contains(item.item) || overwritten(system, item, read)),
+                    Some(_) => Some(stored.contains(item.item)),
                     None => is_consumed_only(system).then_some(true),
                 };
                 let delivery = consumed.get(&item.item).copied().unwrap_or(DeliveryStatus::Delivered);
@@ -91,7 +92,7 @@ impl DataLoss {
 pub fn lost_writes(system: &SystemView) -> impl Iterator<Item = &Item> {
     let (reads, stored) = (system.final_reads(), stored_items(system));
     let missing = (system.items.values()).filter(move |item| item.acked.is_some() && !stored.contains(item.item));
-    missing.filter(move |item| (reads.get(item.log.as_str())).is_some_and(|read| !overwritten(system, item, read)))
+    missing.filter(move |item| reads.contains_key(item.log.as_str()))
 }
 
 /// Returns the status of each item's delivery to a driver's consumer, if there is one.
@@ -129,7 +130,7 @@ fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAc
             continue;
         }
         tally.add_assertions(1);
-        if !stored.contains(item.item) && !overwritten(system, item, read) {
+        if !stored.contains(item.item) {
             tally.violated(item.known_committed_at(), || {
                 let location = location(item, read);
                 let shard = item.shard.as_str();
@@ -168,17 +169,6 @@ fn recovery_point_note(history: &History, system: &SystemView, at: Nanos) -> Str
         ),
         _ => String::new(),
     }
-}
-
-/// Returns whether the log is a key whose value in `read` may have been written after `item`.
-fn overwritten(system: &SystemView, item: &Item, read: &ReadBack) -> bool {
-    item.log.starts_with("k:")
-        && read
-            .items
-            .iter()
-            .filter_map(|found| system.items.get(&found.item?))
-            // Only a write acknowledged before this one was sent is certainly earlier.
-            .any(|other| other.acked.is_none_or(|acked| acked >= item.sent))
 }
 
 /// Describes where in the log the item is missing.

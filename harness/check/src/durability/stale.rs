@@ -24,9 +24,8 @@ impl Checker for Stale {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no acknowledged write was covered by a read and present in a later one");
-        // A key holds only its last value.
         let mut logs: BTreeMap<&str, (Vec<&ReadBack>, AckedWrites)> = BTreeMap::new();
-        for read in system.reads.iter().filter(|r| r.complete && !r.log.starts_with("k:")) {
+        for read in system.reads.iter().filter(|r| r.complete) {
             logs.entry(&read.log).or_default().0.push(read);
         }
         logs.retain(|_, (reads, _)| reads.len() > 1);

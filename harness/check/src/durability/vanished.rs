@@ -21,11 +21,7 @@ impl Checker for Vanished {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was observed before a complete read");
-        // A key holds only its last value.
-        let reads = system
-            .final_reads()
-            .into_iter()
-            .filter(|(log, _)| !log.starts_with("k:"));
+        let reads = system.final_reads();
         let reads: LookupMap<&str, (u32, &ReadBack)> =
             (0..).zip(reads).map(|(n, (log, read))| (log, (n, read))).collect();
         let mut known = Sightings {

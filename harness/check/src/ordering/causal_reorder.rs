@@ -7,7 +7,7 @@ use firedrill_core::{
 };
 
 use crate::{
-    CheckAccumulator, Checker, describe,
+    CheckAccumulator, Checker, Policy, Requirement, describe,
     item_table::ItemSequence,
     ordering::order::{self, Observer, Order},
 };
@@ -21,6 +21,10 @@ impl Checker for CausalReorder {
 
     fn description(&self) -> &'static str {
         "no observer sees a reply before a message that its sender had already received"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::Order.into()
     }
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {

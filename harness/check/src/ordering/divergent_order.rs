@@ -8,7 +8,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use firedrill_core::history::{History, ID_SET, ReadBack, SystemView};
 
 use crate::{
-    CheckAccumulator, Checker, describe,
+    CheckAccumulator, Checker, Policy, Requirement, describe,
     item_table::ItemSequence,
     ordering::order::{self, Observer, Order, Seen},
 };
@@ -22,6 +22,10 @@ impl Checker for DivergentOrder {
 
     fn description(&self) -> &'static str {
         "all observers see a conversation in the same order"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::Order.into()
     }
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {

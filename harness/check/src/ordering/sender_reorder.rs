@@ -7,7 +7,7 @@ use firedrill_core::{
 };
 
 use crate::{
-    CheckAccumulator, Checker, describe,
+    CheckAccumulator, Checker, Policy, Requirement, describe,
     ordering::order::{self, Order},
 };
 
@@ -20,6 +20,10 @@ impl Checker for SenderReorder {
 
     fn description(&self) -> &'static str {
         "messages that one device sent sequentially are seen in that order"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::Order.into()
     }
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {

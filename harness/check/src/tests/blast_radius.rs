@@ -1,6 +1,6 @@
 //! Tests `blast-radius` on a run in which half of the users need a shard that the fault does not affect.
 
-use firedrill_core::history::FaultEvent;
+use firedrill_core::history::{FaultEvent, FaultScope};
 
 use super::*;
 
@@ -93,13 +93,7 @@ fn cut_link_affects_its_clients() {
         let mut mutate = failing("shard:1", FAULT_MS);
         run_check(move |event| {
             mutate(event);
-            fault(|fault| {
-                fault.kind = "partition".to_owned();
-                fault.targets = vec![
-                    format!("clients:{zone}->n1/client"),
-                    format!("n2->clients:{zone}/client"),
-                ];
-            })(event);
+            fault(|fault| fault.effects.scope = FaultScope::Clients([format!("zone:{zone}")].into()))(event);
         })
     };
     assert_eq!(
@@ -113,22 +107,16 @@ fn cut_link_affects_its_clients() {
 
 #[test]
 fn system_wide_fault_has_no_bystanders() {
-    for (kind, target) in [
-        ("load", "clients"),
-        ("partition", "n1->n2/peer"),
-        ("kill", "gw-east-1"),
-        ("drain", "n1"),
-        ("delay", "clients:all->n1/client"),
-    ] {
+    for (scope, target) in [(FaultScope::System, "n1"), (FaultScope::Nodes, "gw-east-1")] {
         let mut mutate = failing("shard:1", FAULT_MS);
         let found = run_check(|event| {
             mutate(event);
-            fault(|fault| (fault.kind, fault.targets) = (kind.to_owned(), vec![target.to_owned()]))(event);
+            fault(|fault| (fault.effects.scope, fault.targets) = (scope.clone(), vec![target.to_owned()]))(event);
         });
-        assert_eq!(found.verdict, Verdict::NotExercised, "{kind} {target}: {found:?}");
+        assert_eq!(found.verdict, Verdict::NotExercised, "{target}: {found:?}");
         assert!(
             found.reason.expect("a reason").contains("affected all clients"),
-            "{kind}"
+            "{target}"
         );
     }
 }

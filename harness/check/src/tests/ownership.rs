@@ -324,6 +324,10 @@ fn handoff_events(responder: &str, how: MigrationEnd) -> Vec<Event> {
         Event::Fault(FaultEvent {
             targets: Vec::new(),
             shards: vec!["shard:1".to_owned(), "shard:0".to_owned()],
+            effects: firedrill_core::history::FaultEffects {
+                moves_keys: true,
+                ..Default::default()
+            },
             ..build::fault(Nanos::from_millis(DONE - 1000), id, "", FaultChange::Requested)
         }),
         event(DONE - 900, build::entered("copy", ProgressCounts::default())),

@@ -14,7 +14,7 @@ use firedrill_core::{
     history::{Class, History, Phase, SessionChange, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, Policy, describe};
 
 /// A timer may fire this much early.
 const EARLY_MAX: Duration = Duration::from_millis(1);
@@ -29,6 +29,13 @@ impl Checker for Assumptions {
     fn description(&self) -> &'static str {
         "the run is valid: the system started empty, item ids are unique, attempts and streams do not overlap, \
          timestamps are ordered and the history is complete"
+    }
+
+    fn policy(&self) -> Policy {
+        Policy {
+            mandatory: true,
+            ..Policy::default()
+        }
     }
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {

@@ -2,7 +2,7 @@
 
 use firedrill_core::history::{FaultOutcome, History, SystemView};
 
-use crate::{CheckAccumulator, Checker};
+use crate::{CheckAccumulator, Checker, Policy};
 
 pub(crate) struct Coverage;
 
@@ -13,6 +13,13 @@ impl Checker for Coverage {
 
     fn description(&self) -> &'static str {
         "every planned fault was confirmed to take effect"
+    }
+
+    fn policy(&self) -> Policy {
+        Policy {
+            mandatory: true,
+            ..Policy::default()
+        }
     }
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {

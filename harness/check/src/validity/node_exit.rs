@@ -1,11 +1,8 @@
-//! Checks that no process of the system exited unless the run stopped it, removed it or failed its disk.
+//! Checks that no process of the system exited unless the run stopped it, removed it or applied a fault that allows it.
 
 use firedrill_core::history::{History, ProcessChange, ProcessEvent, SystemView};
 
-use crate::{CheckAccumulator, Checker, describe};
-
-/// Faults to which exiting is a correct response. Their heal restarts the node.
-const FAIL_STOP_FAULTS: &[&str] = &["disk_error", "disk_full"];
+use crate::{CheckAccumulator, Checker, Policy, describe};
 
 pub(crate) struct NodeExit;
 
@@ -18,6 +15,13 @@ impl Checker for NodeExit {
         "no process exited unexpectedly"
     }
 
+    fn policy(&self) -> Policy {
+        Policy {
+            mandatory: true,
+            ..Policy::default()
+        }
+    }
+
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no process was started");
         let tear_down = history.tear_down();
@@ -26,7 +30,7 @@ impl Checker for NodeExit {
                 ProcessChange::Started => tally.add_assertions(1),
                 ProcessChange::Stopped { .. } | ProcessChange::Continued => {}
                 ProcessChange::Ended { how, asked_for } => {
-                    let expected = || disk_was_failing(history, process) || was_removed(history, process);
+                    let expected = || fault_allows_exit(history, process) || was_removed(history, process);
                     if !asked_for && process.at < tear_down && !expected() {
                         tally.violated(process.at, || {
                             format!(
@@ -48,9 +52,9 @@ fn was_removed(history: &History, exit: &ProcessEvent) -> bool {
     history.membership_at(&exit.system, exit.at).get(&*exit.node) == Some(&false)
 }
 
-fn disk_was_failing(history: &History, exit: &ProcessEvent) -> bool {
+fn fault_allows_exit(history: &History, exit: &ProcessEvent) -> bool {
     history.faults_of(&exit.system).any(|fault| {
-        FAIL_STOP_FAULTS.contains(&fault.kind.as_str())
+        fault.effects.may_exit
             && fault.targets.contains(&exit.node)
             && fault.effective.is_some_and(|from| from <= exit.at)
             && fault.healed.is_none_or(|to| exit.at <= to)
@@ -71,8 +75,8 @@ mod tests {
     use super::*;
     use crate::Verdict;
 
-    /// Returns the verdict if `node` exits at `ms`, with a fault of `kind` on n1 from 6 s to 8 s.
-    fn verdict(kind: &str, node: &str, ms: u64) -> Verdict {
+    /// Returns the verdict if `node` exits at `ms`, with a fault on n1 from 6 s to 8 s.
+    fn verdict(may_exit: bool, node: &str, ms: u64) -> Verdict {
         let script = Script {
             outages: vec![OutageSpec::ms(6000, 8000, Effect::Slow(1.0))],
             ..script()
@@ -80,7 +84,7 @@ mod tests {
         let mut events = script.events();
         for event in &mut events {
             if let Event::Fault(fault) = event {
-                (fault.kind, fault.targets) = (kind.to_owned(), vec!["n1".to_owned()]);
+                fault.effects.may_exit = may_exit;
             }
         }
         events.push(Event::Process(ProcessEvent {
@@ -97,16 +101,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_whose_disk_is_failing_may_exit() {
-        assert_eq!(verdict("disk_error", "n1", 7000), Verdict::Pass);
-        assert_eq!(verdict("disk_full", "n1", 7000), Verdict::Pass);
-        for (kind, node, ms) in [
-            ("disk_delay", "n1", 7000),
-            ("disk_error", "n2", 7000),
-            ("disk_error", "n1", 5000),
-            ("disk_error", "n1", 9000),
-        ] {
-            assert_eq!(verdict(kind, node, ms), Verdict::Fail, "{kind} {node} {ms}");
+    fn only_the_target_of_a_fault_that_allows_it_may_exit() {
+        assert_eq!(verdict(true, "n1", 7000), Verdict::Pass);
+        assert_eq!(verdict(false, "n1", 7000), Verdict::Fail);
+        for (node, ms) in [("n2", 7000), ("n1", 5000), ("n1", 9000)] {
+            assert_eq!(verdict(true, node, ms), Verdict::Fail, "{node} {ms}");
         }
     }
 }

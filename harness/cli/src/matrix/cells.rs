@@ -166,7 +166,7 @@ mod tests {
         let interruptible: BTreeSet<&str> = fault::all()
             .iter()
             // The matrix does not run on Kubernetes. kubernetes/cases.py has the steps on pods.
-            .filter(|it| !it.needs.contains(&firedrill::backend::Capability::Pods))
+            .filter(|it| !it.needs.contains(&firedrill::backend::Capability::PODS))
             .map(|it| it.name)
             .filter(|it| accepts_interrupt(it) && !excluded.contains(it))
             .collect();

@@ -71,7 +71,7 @@ mod tests {
             assert_eq!(plan.seed, 7);
             let last = plan.steps.last().expect("it has a step");
             assert_eq!(last.fault.kind(), cell.operation.fault_kind);
-            assert!(last.fault.interrupt().is_some(), "{name}");
+            assert!(last.fault.has_interrupt(), "{name}");
             // An operation that is left half done must not pass.
             let step = &serde_json::to_value(&last.fault).unwrap()[cell.operation.fault_kind];
             assert_eq!(step["expect_outcome"], "completed_or_aborted", "{name}");

@@ -56,16 +56,30 @@ async fn confines() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (first, _) = super::start(existing(), dirs[0].path()).await;
     let (second, _) = super::start(existing(), dirs[1].path()).await;
-    first.attach_project(&project.0).unwrap();
-    first.reserve("store", &[Plane::Client]).await.unwrap();
-    let refused = first.reserve(&outsider.0, &[Plane::Client]).await;
+    first.existing_containers().unwrap().attach_project(&project.0).unwrap();
+    first
+        .network()
+        .unwrap()
+        .reserve("store", &[Plane::Client])
+        .await
+        .unwrap();
+    let refused = first.network().unwrap().reserve(&outsider.0, &[Plane::Client]).await;
     assert!(matches!(refused, Err(BackendError::NotRunning { .. })), "{refused:?}");
 
-    let busy = second.attach_project(&project.0).unwrap_err().to_string();
+    let busy = second
+        .existing_containers()
+        .unwrap()
+        .attach_project(&project.0)
+        .unwrap_err()
+        .to_string();
     assert!(busy.contains("another run"), "{busy}");
     first.tear_down().await.unwrap();
     // A process that another test is spawning holds a copy of the claim until it calls exec.
-    assert!(poll_until(|| second.attach_project(&project.0).is_ok()));
+    assert!(poll_until(|| second
+        .existing_containers()
+        .unwrap()
+        .attach_project(&project.0)
+        .is_ok()));
 }
 
 fn ended_early() {

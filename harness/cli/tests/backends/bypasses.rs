@@ -50,15 +50,20 @@ pub(super) fn trials(info: &'static BackendInfo) -> [Trial; 3] {
 
 async fn bypass(backend: &dyn Backend, from: &str, to: &str) -> Option<Bypass> {
     let halves = [(LinkId::between(from, to), Direction::Forward)];
-    backend.traffic(&halves).await.unwrap().bypass
+    backend.links().unwrap().traffic(&halves).await.unwrap().bypass
 }
 
 async fn direct_connection(bench: &Bench) {
     let backend = bench.backend.as_ref();
-    backend.prepare_network(None).await.unwrap();
+    backend.network().unwrap().prepare_network(None).await.unwrap();
     let (n1, n2) = (bench.node("n1", "relay").await, bench.node("n2", "relay").await);
     let link = LinkId::between("n1", "n2");
-    let proxy = backend.open_link(link.clone(), n2.listens[1]).await.unwrap();
+    let proxy = backend
+        .network()
+        .unwrap()
+        .open_link(link.clone(), n2.listens[1])
+        .await
+        .unwrap();
     for node in [&n1, &n2] {
         backend.start(node).await.unwrap();
     }
@@ -72,6 +77,8 @@ async fn direct_connection(bench: &Bench) {
     assert_eq!(bypass(backend, "n1", "n2").await, None);
 
     backend
+        .links()
+        .unwrap()
         .set_rules(&[(link, Direction::Forward, LinkRule::CUT)])
         .await
         .unwrap();

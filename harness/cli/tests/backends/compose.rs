@@ -74,6 +74,8 @@ async fn sweep_removes_project() {
     let dir = tempfile::tempdir().unwrap();
     let (backend, journal) = super::start(backend::find("existing").unwrap(), dir.path()).await;
     backend
+        .existing_containers()
+        .unwrap()
         .compose(Path::new(FILE), &[], &[], crate::TIMEOUT)
         .await
         .unwrap();
@@ -104,14 +106,24 @@ impl Servers {
         let file = dir.path().join("compose.yml");
         std::fs::write(&file, format!("services:\n{}", String::from_iter(services))).unwrap();
         let (backend, journal) = super::start(backend::find("existing").unwrap(), dir.path()).await;
-        backend.compose(&file, nodes, &[], crate::TIMEOUT).await.unwrap();
+        backend
+            .existing_containers()
+            .unwrap()
+            .compose(&file, nodes, &[], crate::TIMEOUT)
+            .await
+            .unwrap();
         let mut started = Vec::new();
         for name in nodes {
             let mut spec = super::node(backend.as_ref(), dir.path(), name, "").await;
             let address = SocketAddr::new(spec.listens[0].ip(), 6379);
             spec.ready = Ready::Started;
             backend.start(&spec).await.unwrap();
-            let link = backend.open_link(LinkId::clients("all", name), address).await.unwrap();
+            let link = backend
+                .network()
+                .unwrap()
+                .open_link(LinkId::clients("all", name), address)
+                .await
+                .unwrap();
             until_serving(link).await;
             started.push((spec, link));
         }
@@ -176,14 +188,19 @@ async fn memory_kill_is_named_and_the_node_restarts() {
         memory_bytes: Some(64 << 20),
         ..NodeLimits::default()
     };
-    backend.limit("web", limits).await.unwrap();
+    backend.resource_limits().unwrap().limit("web", limits).await.unwrap();
     assert!(!replies(*link, "SETRANGE key 400000000 x").await);
     let change = with_timeout(events.recv()).await.unwrap().change;
     assert!(
         matches!(&change, ProcessChange::Ended { how, asked_for: false } if how.contains("out of memory")),
         "{change:?}"
     );
-    backend.limit("web", NodeLimits::default()).await.unwrap();
+    backend
+        .resource_limits()
+        .unwrap()
+        .limit("web", NodeLimits::default())
+        .await
+        .unwrap();
     backend.start(spec).await.unwrap();
     until_serving(*link).await;
     backend.tear_down().await.unwrap();

@@ -42,7 +42,13 @@ impl Drop for TestImage {
 async fn runs_default_command() {
     let image = TestImage::new();
     let bench = Bench::new(backend::find("docker").unwrap()).await;
-    let own = bench.backend.reserve("n1", &[Plane::Client]).await.unwrap()[0];
+    let own = bench
+        .backend
+        .network()
+        .unwrap()
+        .reserve("n1", &[Plane::Client])
+        .await
+        .unwrap()[0];
     let listens = PORTS.map(|port| SocketAddr::new(own.ip(), port));
     let spec = NodeSpec {
         name: "n1".to_owned(),
@@ -79,10 +85,22 @@ async fn runs_default_command() {
         cpu_percent: Some(50),
         memory_bytes: None,
     };
-    bench.backend.limit("n1", limits).await.unwrap();
+    bench
+        .backend
+        .resource_limits()
+        .unwrap()
+        .limit("n1", limits)
+        .await
+        .unwrap();
     let second = bench.backend.start(&spec).await.unwrap();
     assert_eq!(cgroup(second.pid), first);
-    bench.backend.limit("n1", limits).await.unwrap();
+    bench
+        .backend
+        .resource_limits()
+        .unwrap()
+        .limit("n1", limits)
+        .await
+        .unwrap();
 
     let mut absent = NodeSpec {
         name: "n2".to_owned(),

@@ -267,7 +267,10 @@ pub(super) async fn power_loss_counts_mapped_pages_and_no_write_of_the_start(ben
         .unwrap();
     let evidence = backend.signal(&n1, NodeSignal::PowerLoss).await.unwrap().remove(0);
     assert!(evidence.text.contains(" bytes of dirty mapped pages"), "{evidence:?}");
-    assert_eq!(backend.disk_faults("n1").unwrap().writes(), disk::DiskWrites::default());
+    assert_eq!(
+        backend.fuse_disks().unwrap().disk_faults("n1").unwrap().writes(),
+        disk::DiskWrites::default()
+    );
 }
 
 pub(super) async fn failed_mount_leaves_no_node(bench: &Bench) {

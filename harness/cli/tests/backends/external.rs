@@ -284,9 +284,19 @@ async fn existing_backend_restores_container() {
     let existing = backend::find("existing").unwrap();
     let (backend, journal) = super::start(existing, dir.path()).await;
     let name = server.id.clone();
-    let own = backend.reserve(&name, &[Plane::Client]).await.unwrap()[0];
+    let own = backend
+        .network()
+        .unwrap()
+        .reserve(&name, &[Plane::Client])
+        .await
+        .unwrap()[0];
     let link = LinkId::clients("all", &name);
-    let address = backend.open_link(link, (own.ip(), PORTS[0]).into()).await.unwrap();
+    let address = backend
+        .network()
+        .unwrap()
+        .open_link(link, (own.ip(), PORTS[0]).into())
+        .await
+        .unwrap();
     let spec = NodeSpec {
         name: name.clone(),
         zone: String::new(),
@@ -304,7 +314,13 @@ async fn existing_backend_restores_container() {
     backend.start(&spec).await.unwrap();
     dial(address).await;
     assert!(backend.start(&spec).await.is_err(), "it is already running");
-    let limited = backend.limit(&name, LOW_LIMITS).await.unwrap().text;
+    let limited = backend
+        .resource_limits()
+        .unwrap()
+        .limit(&name, LOW_LIMITS)
+        .await
+        .unwrap()
+        .text;
     assert!(limited.contains(&LOW_LIMITS.to_string()), "{limited}");
 
     let name = [name];
@@ -316,7 +332,13 @@ async fn existing_backend_restores_container() {
         cpu_percent: Some(50),
         memory_bytes: None,
     };
-    let later = backend.limit(&name[0], half).await.unwrap().text;
+    let later = backend
+        .resource_limits()
+        .unwrap()
+        .limit(&name[0], half)
+        .await
+        .unwrap()
+        .text;
     assert!(later.contains("is not running"), "{later}");
     backend.start(&spec).await.unwrap();
     assert!(

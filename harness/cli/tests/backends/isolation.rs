@@ -68,10 +68,16 @@ async fn prepare(bench: &Bench, mode: Mode, egress: Vec<Egress>) -> [NodeSpec; 2
         egress,
     };
     let isolation = (mode != Mode::Proxy).then_some(&isolation);
-    bench.backend.prepare_network(isolation).await.unwrap();
+    bench
+        .backend
+        .network()
+        .unwrap()
+        .prepare_network(isolation)
+        .await
+        .unwrap();
     let mut nodes = [bench.node("n1", "agent").await, bench.node("n2", "agent").await];
     for node in nodes.iter_mut().filter(|_| mode == Mode::OwnAddress) {
-        let ip = bench.backend.node_ip(&node.name).unwrap();
+        let ip = bench.backend.network().unwrap().node_ip(&node.name).unwrap();
         node.listens = vec![(ip, 80).into(), (ip, 7000).into()];
         node.env.insert(ROLE.to_owned(), format!("agent {ip}:80 {ip}:7000"));
     }
@@ -81,17 +87,37 @@ async fn prepare(bench: &Bench, mode: Mode, egress: Vec<Egress>) -> [NodeSpec; 2
 impl<'a> Pair<'a> {
     async fn start(bench: &'a Bench, mode: Mode, egress: Vec<Egress>) -> Self {
         let (backend, [n1, n2]) = (&bench.backend, prepare(bench, mode, egress).await);
-        let mut unused = backend.reserve("n2", &[backend::Plane::Peer]).await.unwrap()[0];
+        let mut unused = backend
+            .network()
+            .unwrap()
+            .reserve("n2", &[backend::Plane::Peer])
+            .await
+            .unwrap()[0];
         unused.set_ip(n2.listens[1].ip());
-        let address = backend.open_shared_proxy("n2", n2.listens[1]).await.unwrap();
-        let closed = backend.open_shared_proxy("n2", unused).await.unwrap();
-        backend.open_link(link(), n2.listens[1]).await.unwrap();
+        let address = backend
+            .network()
+            .unwrap()
+            .open_shared_proxy("n2", n2.listens[1])
+            .await
+            .unwrap();
+        let closed = backend
+            .network()
+            .unwrap()
+            .open_shared_proxy("n2", unused)
+            .await
+            .unwrap();
+        backend
+            .network()
+            .unwrap()
+            .open_link(link(), n2.listens[1])
+            .await
+            .unwrap();
         for node in [&n1, &n2] {
             backend.start(node).await.unwrap();
         }
         Self {
             bench,
-            control: backend.expose("n1", n1.listens[0]).await.unwrap(),
+            control: backend.network().unwrap().expose("n1", n1.listens[0]).await.unwrap(),
             n2: address.to_string(),
             closed: closed.to_string(),
         }
@@ -121,12 +147,14 @@ impl<'a> Pair<'a> {
         let mut rule = LinkRule::default();
         change(&mut rule);
         let rules = [(link(), Direction::Forward, rule)];
-        self.bench.backend.set_rules(&rules).await.unwrap();
+        self.bench.backend.links().unwrap().set_rules(&rules).await.unwrap();
     }
 
     async fn traffic(&self) -> Traffic {
         self.bench
             .backend
+            .links()
+            .unwrap()
             .traffic(&[(link(), Direction::Forward)])
             .await
             .unwrap()
@@ -222,7 +250,13 @@ async fn server_exit_ends_node_despite_helper(bench: &Bench, mode: Mode) {
     node.args = vec!["-c".to_owned(), script.to_owned(), program.display().to_string()];
     let mut events = bench.backend.process_events();
     bench.backend.start(&node).await.unwrap();
-    let control = bench.backend.expose("n1", node.listens[0]).await.unwrap();
+    let control = bench
+        .backend
+        .network()
+        .unwrap()
+        .expose("n1", node.listens[0])
+        .await
+        .unwrap();
     let mut stream = TcpStream::connect(control).await.unwrap();
     stream.write_all(b"exit 127.0.0.1:1\n").await.unwrap();
     events.recv().await.unwrap();
@@ -292,7 +326,7 @@ async fn rules_act_on_tcp_and_udp_packets(bench: &Bench, mode: Mode) {
     assert_eq!(pair.observe("udp").await, "[]");
     assert_eq!(pair.observe("connect").await, "TimedOut");
     assert!(packets(Effect::Blocked).await >= 2);
-    let probed = bench.backend.probe_links(&[link()], 1, delay).await.unwrap()[0];
+    let probed = bench.backend.links().unwrap().probe(&[link()], 1, delay).await.unwrap()[0];
     assert!(probed.forward.arrived.is_none() && probed.backward.arrived.is_some());
 
     pair.set(|rule| (rule.cut, rule.reject) = (true, true)).await;
@@ -316,7 +350,7 @@ async fn nodes_have_host_names_and_reach_listed_services(bench: &Bench, mode: Mo
         assert_eq!(pair.observe_at("server-close", &ipv6.to_string()).await, "bye");
     }
     assert_eq!(pair.observe("hostname").await, "n1");
-    let own = bench.backend.node_ip("n1").unwrap().to_string();
+    let own = bench.backend.network().unwrap().node_ip("n1").unwrap().to_string();
     assert_eq!(pair.observe_at("source", "n2:7000").await, own);
     assert_eq!(pair.observe_at("bulk", &address.to_string()).await, "intact: true");
     // The second is an address for documentation, which the gateway rejects.

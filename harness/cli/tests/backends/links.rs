@@ -18,7 +18,13 @@ const CUT: LinkRule = LinkRule::CUT;
 /// Connects a client to n1, which relays the connection to `far`.
 async fn connect_via(bench: &Bench, n1: &NodeSpec, far: SocketAddr) -> TcpStream {
     let link = LinkId::clients("all", "n1");
-    let n1 = bench.backend.open_link(link, n1.listens[0]).await.unwrap();
+    let n1 = bench
+        .backend
+        .network()
+        .unwrap()
+        .open_link(link, n1.listens[0])
+        .await
+        .unwrap();
     let mut client = with_timeout(TcpStream::connect(n1)).await.unwrap();
     client.write_all(format!("{far}\n").as_bytes()).await.unwrap();
     client
@@ -38,10 +44,15 @@ async fn assert_cuts_hold_data(bench: &Bench, client: &mut TcpStream) {
     assert_echo(client, b"one.").await;
     // Open the probe connection first, because it cannot be opened through a cut.
     let links = std::slice::from_ref(&link);
-    backend.probe_links(links, 1, TIMEOUT).await.unwrap();
+    backend.links().unwrap().probe(links, 1, TIMEOUT).await.unwrap();
     for direction in Direction::BOTH {
-        backend.set_rules(&[(link.clone(), direction, CUT)]).await.unwrap();
-        let probed = backend.probe_links(links, 1, QUIET_PERIOD).await.unwrap();
+        backend
+            .links()
+            .unwrap()
+            .set_rules(&[(link.clone(), direction, CUT)])
+            .await
+            .unwrap();
+        let probed = backend.links().unwrap().probe(links, 1, QUIET_PERIOD).await.unwrap();
         for half in Direction::BOTH {
             assert_eq!(probed[0].half(half).arrived.is_none(), half == direction, "{probed:?}");
         }
@@ -53,7 +64,7 @@ async fn assert_cuts_hold_data(bench: &Bench, client: &mut TcpStream) {
             () = bench.clock.sleep(QUIET_PERIOD) => {}
         }
         let clear = (link.clone(), direction, LinkRule::default());
-        backend.set_rules(&[clear]).await.unwrap();
+        backend.links().unwrap().set_rules(&[clear]).await.unwrap();
         // The cancelled read consumed nothing, and the cut held the bytes instead of dropping them.
         with_timeout(client.read_exact(&mut bytes)).await.unwrap();
         assert_eq!(&bytes, b"two.");
@@ -64,7 +75,12 @@ pub(super) async fn peer_link_supports_one_way_cut_and_delay(bench: &Bench) {
     let backend = &bench.backend;
     let (n1, n2) = (bench.node("n1", "relay").await, bench.node("n2", "relay").await);
     let link = LinkId::between("n1", "n2");
-    let far = backend.open_link(link.clone(), n2.listens[1]).await.unwrap();
+    let far = backend
+        .network()
+        .unwrap()
+        .open_link(link.clone(), n2.listens[1])
+        .await
+        .unwrap();
     for node in [&n1, &n2] {
         backend.start(node).await.unwrap();
     }
@@ -76,12 +92,12 @@ pub(super) async fn peer_link_supports_one_way_cut_and_delay(bench: &Bench) {
         ..LinkRule::default()
     };
     let rules = Direction::BOTH.map(|direction| (link.clone(), direction, slow));
-    backend.set_rules(&rules).await.unwrap();
+    backend.links().unwrap().set_rules(&rules).await.unwrap();
     let began = bench.clock.now();
     assert_echo(&mut client, b"slow").await;
     assert!(bench.clock.now().since(began) >= QUIET_PERIOD * 2);
 
-    assert!(backend.reset_link(&link).await.unwrap() >= 1);
+    assert!(backend.links().unwrap().reset(&link).await.unwrap() >= 1);
     let mut byte = [0];
     let after = with_timeout(client.read(&mut byte)).await;
     assert!(matches!(after, Ok(0) | Err(_)), "{after:?} after a reset");
@@ -92,21 +108,30 @@ pub(super) async fn link_enforces_connection_limit(bench: &Bench) {
     let n2 = bench.node("n2", "relay").await;
     let links = [LinkId::clients("all", "n2"), LinkId::between("n1", "n2")];
     for (link, own) in links.into_iter().zip(&n2.listens) {
-        backend.open_link(link.clone(), *own).await.unwrap();
+        backend.network().unwrap().open_link(link.clone(), *own).await.unwrap();
         let few = LinkRule {
             connections_max: Some(2),
             ..LinkRule::default()
         };
         let rules = |rule| [(link.clone(), Direction::Forward, rule)];
-        backend.set_rules(&rules(few)).await.unwrap();
+        backend.links().unwrap().set_rules(&rules(few)).await.unwrap();
         assert_eq!(
-            with_timeout(backend.probe_connections(&link, 5)).await.unwrap(),
+            with_timeout(backend.links().unwrap().probe_connections(&link, 5))
+                .await
+                .unwrap(),
             2,
             "{link}"
         );
-        backend.set_rules(&rules(LinkRule::default())).await.unwrap();
+        backend
+            .links()
+            .unwrap()
+            .set_rules(&rules(LinkRule::default()))
+            .await
+            .unwrap();
         assert_eq!(
-            with_timeout(backend.probe_connections(&link, 5)).await.unwrap(),
+            with_timeout(backend.links().unwrap().probe_connections(&link, 5))
+                .await
+                .unwrap(),
             5,
             "{link}"
         );
@@ -116,9 +141,14 @@ pub(super) async fn link_enforces_connection_limit(bench: &Bench) {
 pub(super) async fn shared_proxy_identifies_dialling_node(bench: &Bench) {
     let backend = &bench.backend;
     let (n1, n2) = (bench.node("n1", "relay").await, bench.node("n2", "relay").await);
-    let proxy = backend.open_shared_proxy("n2", n2.listens[1]).await.unwrap();
+    let proxy = backend
+        .network()
+        .unwrap()
+        .open_shared_proxy("n2", n2.listens[1])
+        .await
+        .unwrap();
     let link = LinkId::between("n1", "n2");
-    backend.open_link(link, n2.listens[1]).await.unwrap();
+    backend.network().unwrap().open_link(link, n2.listens[1]).await.unwrap();
     for node in [&n1, &n2] {
         backend.start(node).await.unwrap();
     }

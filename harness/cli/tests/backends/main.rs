@@ -108,10 +108,10 @@ fn main() -> ExitCode {
     // The `existing`, `kubernetes` and `sim` backends start no programs here, and have their own tests.
     for info in backend::ALL
         .iter()
-        .filter(|info| !info.existing && info.simulates.is_empty() && !info.capabilities.contains(&Capability::Pods))
+        .filter(|info| !info.existing && info.simulates.is_empty() && !info.capabilities.contains(&Capability::PODS))
     {
         let missing = (info.missing)(&[]);
-        let limits = info.capabilities.contains(&Capability::Limits);
+        let limits = info.capabilities.contains(&Capability::LIMITS);
         for (name, body) in BODIES.iter().chain(if limits { LIMITED } else { &[] }) {
             let name = format!("{}::{name}", info.name);
             trials.push(trial(name, missing.as_ref(), move || run(info, *body)));
@@ -369,7 +369,12 @@ async fn start(info: &BackendInfo, dir: &Path) -> (Arc<dyn Backend>, Journal) {
 }
 
 async fn node(backend: &dyn Backend, dir: &Path, name: &str, role: &str) -> NodeSpec {
-    let listens = backend.reserve(name, &[Plane::Client, Plane::Peer]).await.unwrap();
+    let listens = backend
+        .network()
+        .unwrap()
+        .reserve(name, &[Plane::Client, Plane::Peer])
+        .await
+        .unwrap();
     let role = format!("{role} {} {}", listens[0], listens[1]);
     NodeSpec {
         name: name.to_owned(),

@@ -43,7 +43,6 @@ fn scenario(system: Value, steps: Value) -> String {
             "env": { ROLE: "member {listen:client}" },
             // It fails if the node still has its data.
             "init": sh("mkdir initialised"),
-            "peers": "{name}",
             "ready": { "tcp": "client" },
             "client": "http",
         },
@@ -81,7 +80,12 @@ pub(super) async fn commands_report_failure_and_leave_no_process(bench: &crate::
             ..node.clone()
         };
         let name = "exec";
-        bench.backend.exec(&ExecSpec { name, process, timeout }).await
+        bench
+            .backend
+            .commands()
+            .unwrap()
+            .exec(&ExecSpec { name, process, timeout })
+            .await
     };
     fs::create_dir_all(&node.dir).unwrap();
     bench.backend.start(&node).await.unwrap();
@@ -101,7 +105,10 @@ pub(super) async fn commands_report_failure_and_leave_no_process(bench: &crate::
     assert!(slow.unwrap_err().to_string().contains("did not finish within 0.5 s"));
     assert_eq!(processes_of(&node.dir), [0; 0]);
 
-    assert!(bench.backend.erase(&node).await.is_err(), "the node is running");
+    assert!(
+        bench.backend.commands().unwrap().erase(&node).await.is_err(),
+        "the node is running"
+    );
     assert!(node.dir.join("data").exists());
     let outside = bench.dir.path().join("outside");
     fs::create_dir_all(outside.join("kept")).unwrap();
@@ -111,13 +118,14 @@ pub(super) async fn commands_report_failure_and_leave_no_process(bench: &crate::
         .signal(std::slice::from_ref(&node.name), NodeSignal::Kill)
         .await
         .unwrap();
-    bench.backend.erase(&node).await.unwrap();
+    bench.backend.commands().unwrap().erase(&node).await.unwrap();
     assert!(fs::read_dir(&node.dir).unwrap().next().is_none() && outside.join("kept").exists());
 }
 
 pub(super) fn nodes_are_added_removed_and_restarted() {
     let system = json!({
         "roles": { "first": { "nodes": ["n1"], "env": { "GREETING": "hello" } } },
+        "peers": "{name}",
         "setup": sh("echo $GREETING {peers}"),
         "operations": {
             "add_member": sh("echo TOKEN=\\\"{target.name}-via-{name}\\\""),

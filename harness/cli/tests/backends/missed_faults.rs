@@ -74,7 +74,7 @@ fn scenario(isolation: &str, peers: &str, partition: &Value) -> String {
             "command": [std::env::current_exe().unwrap()],
             "env": { ROLE: format!("gossip {{listen:client}} {{listen:peer}} {{index}} {peers}") },
             "ports": ["client", "peer"],
-            "peers": "{address:peer}",
+            "peers": if peers == "{peers}" { "{address:peer}" } else { "" },
             "ready": { "tcp": "client" },
             "client": "tcp",
         },

@@ -189,19 +189,36 @@ pub(super) async fn limits_are_enforced_or_rejected(bench: &Bench) {
     let backend = &bench.backend;
     let spec = bench.node("n1", "relay").await;
     backend.start(&spec).await.unwrap();
-    let limited = backend.limit("n1", LOW_LIMITS).await;
-    if !backend.capabilities().contains(&Capability::Limits) {
-        let refused = limited.unwrap_err().to_string();
-        assert!(refused.contains(backend.name()), "{refused}");
-        return;
-    }
-    let limited = limited.unwrap().text;
+    let declared = firedrill::backend::find(backend.name()).unwrap().capabilities;
+    assert_eq!(
+        declared.contains(&Capability::LIMITS),
+        backend.resource_limits().is_ok()
+    );
+    let limited = match backend.resource_limits() {
+        Ok(limits) => limits.limit("n1", LOW_LIMITS).await.unwrap().text,
+        Err(refused) => return assert!(refused.to_string().contains(backend.name()), "{refused}"),
+    };
     assert!(limited.contains("20% of a CPU and 256 MiB"), "{limited}");
     // The limits persist across a restart.
     backend.signal(&["n1".to_owned()], NodeSignal::Kill).await.unwrap();
     backend.start(&spec).await.unwrap();
-    assert_eq!(backend.limit("n1", LOW_LIMITS).await.unwrap().text, limited);
-    let free = backend.limit("n1", NodeLimits::default()).await.unwrap().text;
+    assert_eq!(
+        backend
+            .resource_limits()
+            .unwrap()
+            .limit("n1", LOW_LIMITS)
+            .await
+            .unwrap()
+            .text,
+        limited
+    );
+    let free = backend
+        .resource_limits()
+        .unwrap()
+        .limit("n1", NodeLimits::default())
+        .await
+        .unwrap()
+        .text;
     assert!(free.contains("unlimited memory"), "{free}");
 }
 
@@ -209,10 +226,16 @@ pub(super) async fn limit_set_during_start_takes_effect(bench: &Bench) {
     let backend = &bench.backend;
     let spec = bench.node("n1", "relay").await;
     // The start is polled first, so it is waiting for its container when the limit changes.
-    let (started, changed) = tokio::join!(biased; backend.start(&spec), backend.limit("n1", LOW_LIMITS));
+    let (started, changed) =
+        tokio::join!(biased; backend.start(&spec), backend.resource_limits().unwrap().limit("n1", LOW_LIMITS));
     started.unwrap();
     let changed = changed.unwrap().text;
     assert!(changed.contains("it is still starting"), "{changed}");
     // Repeating the limit changes nothing and only verifies it in the cgroup.
-    backend.limit("n1", LOW_LIMITS).await.unwrap();
+    backend
+        .resource_limits()
+        .unwrap()
+        .limit("n1", LOW_LIMITS)
+        .await
+        .unwrap();
 }

@@ -53,7 +53,12 @@ impl Pair {
     pub(super) async fn of(file: &Path) -> Self {
         let (dir, clock) = (tempfile::tempdir().unwrap(), RunClock::start());
         let (backend, journal) = super::start(existing(), dir.path()).await;
-        backend.compose(file, &[], &[], crate::TIMEOUT).await.unwrap();
+        backend
+            .existing_containers()
+            .unwrap()
+            .compose(file, &[], &[], crate::TIMEOUT)
+            .await
+            .unwrap();
         let started = async |name| {
             let mut spec = super::node(backend.as_ref(), dir.path(), name, "").await;
             spec.ready = Ready::Started;
@@ -74,14 +79,16 @@ impl Pair {
 
     pub(super) async fn one_to_other(&self, rule: LinkRule) -> Result<(), backend::BackendError> {
         let rules = [(LinkId::between("one", "other"), Direction::Forward, rule)];
-        self.backend.set_rules(&rules).await.map(drop)
+        self.backend.links().unwrap().set_rules(&rules).await.map(drop)
     }
 
     /// Returns whether probes arrive from `one` to `other`, and in the reverse direction.
     async fn probe(&self, timeout: Duration) -> [bool; 2] {
         let results = self
             .backend
-            .probe_links(&self.backend.links(), 1, timeout)
+            .links()
+            .unwrap()
+            .probe(&self.backend.links().unwrap().all(), 1, timeout)
             .await
             .unwrap();
         Direction::BOTH.map(|half| results[0].half(half).arrived.is_some())

@@ -70,7 +70,12 @@ networks: {{ default: {{ name: {name}{options} }} }}
     let (backend, journal) = super::start(backend::find("existing").unwrap(), dir.path()).await;
     let listed = [format!("volume:{name}"), format!("network:{name}")];
     let use_existing = if opt_in { &listed[..] } else { &[] };
-    backend.compose(&file, &[], use_existing, crate::TIMEOUT).await.unwrap();
+    backend
+        .existing_containers()
+        .unwrap()
+        .compose(&file, &[], use_existing, crate::TIMEOUT)
+        .await
+        .unwrap();
     let project = format!("firedrill-{}-main", journal.run());
     let script = format!("touch /data/new && getent hosts {name}");
     docker(&["exec", &format!("{project}-store"), "sh", "-c", &script]);

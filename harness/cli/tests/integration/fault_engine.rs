@@ -15,19 +15,19 @@ use std::{
 use async_trait::async_trait;
 use firedrill::{
     backend::{
-        Backend, BackendConfig, BackendError, Capability, Direction, LinkId, LinkRule, NodeSignal, NodeSpec, Plane,
+        Backend, BackendConfig, BackendError, Direction, LinkId, LinkRule, Links, NodeSignal, NodeSpec, Plane,
         ProbeResult, Ready, SignalEvidence, Started, TearDownReport,
         journal::{self, Journal, StateDir, unique_run},
         process::ProcessBackend,
     },
     base::{Nanos, RngStreams, RunClock},
     fault::{
-        Engine, EngineParts, FaultError, FaultGroup, FaultKind, FaultKindInfo, FaultSpec, Injection, Injector,
-        InjectorContext, InjectorError, ResolveContext, ResolvedFault, SpecError,
+        BoxError, Engine, EngineParts, FaultContext, FaultError, FaultGroup, FaultKind, FaultKindInfo, FaultSpec,
+        Footprint, Injection, ResolveContext, ResolvedFault, SpecError, Toggle,
     },
     history::{Event, FaultChange, HarnessKind, Header, NodeStatus, ProcessEvent, Recorder, build},
     system::{Leadership, OperatorTools, System, SystemError, Unsupported, WorkloadContext},
-    target::{Target, Topology, TopologyNode},
+    target::{Topology, TopologyNode},
     workload::{LoadSpec, Workload},
 };
 use tokio::{
@@ -206,18 +206,6 @@ impl Backend for IgnoringBackend {
     fn name(&self) -> &'static str {
         self.real.name()
     }
-    fn capabilities(&self) -> BTreeSet<Capability> {
-        self.real.capabilities()
-    }
-    async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
-        self.real.reserve(node, planes).await
-    }
-    async fn open_link(&self, link: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        self.real.open_link(link, upstream).await
-    }
-    fn links(&self) -> Vec<LinkId> {
-        self.real.links()
-    }
     async fn start(&self, node: &NodeSpec) -> Result<Started, BackendError> {
         self.real.start(node).await
     }
@@ -227,34 +215,45 @@ impl Backend for IgnoringBackend {
     async fn signal(&self, nodes: &[String], signal: NodeSignal) -> Result<Vec<SignalEvidence>, BackendError> {
         self.real.signal(nodes, signal).await
     }
+    fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
+        self.real.process_events()
+    }
+    async fn tear_down(&self) -> Result<TearDownReport, BackendError> {
+        self.real.tear_down().await
+    }
+
+    fn links(&self) -> Result<&dyn Links, BackendError> {
+        Ok(self)
+    }
+}
+
+#[async_trait]
+impl Links for IgnoringBackend {
+    fn all(&self) -> Vec<LinkId> {
+        self.real.all()
+    }
+
     async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
         if self.ignore_rules.load(Ordering::SeqCst) {
             return self.real.set_rules(&[]).await;
         }
         self.real.set_rules(rules).await
     }
+
     async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<firedrill::backend::Traffic, BackendError> {
         self.real.traffic(halves).await
     }
-    async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
-        self.real.reset_link(link).await
+
+    async fn reset(&self, link: &LinkId) -> Result<usize, BackendError> {
+        self.real.reset(link).await
     }
+
     async fn probe_connections(&self, link: &LinkId, times: u32) -> Result<u32, BackendError> {
         self.real.probe_connections(link, times).await
     }
-    async fn probe_links(
-        &self,
-        links: &[LinkId],
-        bytes: usize,
-        within: Duration,
-    ) -> Result<Vec<ProbeResult>, BackendError> {
-        self.real.probe_links(links, bytes, within).await
-    }
-    fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
-        self.real.process_events()
-    }
-    async fn tear_down(&self) -> Result<TearDownReport, BackendError> {
-        self.real.tear_down().await
+
+    async fn probe(&self, links: &[LinkId], bytes: usize, within: Duration) -> Result<Vec<ProbeResult>, BackendError> {
+        self.real.probe(links, bytes, within).await
     }
 }
 
@@ -284,7 +283,12 @@ impl Rig {
         })
         .await
         .unwrap();
-        let own = real.reserve("n1", &[Plane::Client; NODES.len()]).await.unwrap();
+        let own = real
+            .network()
+            .unwrap()
+            .reserve("n1", &[Plane::Client; NODES.len()])
+            .await
+            .unwrap();
         let ports: Vec<u16> = own.iter().map(SocketAddr::port).collect();
         let specs: BTreeMap<String, NodeSpec> = NODES
             .iter()
@@ -306,7 +310,10 @@ impl Rig {
                     .map(|from| LinkId::between(from, to)),
             );
             for link in links {
-                addresses.insert(link.clone(), real.open_link(link, upstream).await.unwrap());
+                addresses.insert(
+                    link.clone(),
+                    real.network().unwrap().open_link(link, upstream).await.unwrap(),
+                );
             }
         }
         let backend = Arc::new(IgnoringBackend {
@@ -418,7 +425,9 @@ impl Rig {
         let links = [link.clone()];
         let probe = self
             .backend
-            .probe_links(&links, 1, Duration::from_millis(200))
+            .links()
+            .unwrap()
+            .probe(&links, 1, Duration::from_millis(200))
             .await
             .unwrap()[0];
         (probe.forward.arrived.is_some(), probe.backward.arrived.is_some())
@@ -489,10 +498,15 @@ async fn connection_limit_rejects_clients_until_healed() {
         "it was closed"
     );
     // The engine's probe connections may still be closing.
-    with_timeout(async { while rig.backend.probe_connections(&link, 9).await.unwrap() != 2 {} }).await;
+    with_timeout(async { while rig.backend.links().unwrap().probe_connections(&link, 9).await.unwrap() != 2 {} }).await;
     rig.heal("1-connections").await;
     assert_eq!(rig.changes("1-connections"), FULL_LIFECYCLE);
-    assert_eq!(with_timeout(rig.backend.probe_connections(&link, 9)).await.unwrap(), 9);
+    assert_eq!(
+        with_timeout(rig.backend.links().unwrap().probe_connections(&link, 9))
+            .await
+            .unwrap(),
+        9
+    );
     rig.backend.ignore_rules.store(true, Ordering::SeqCst);
     let ignored = rig
         .inject("2-connections", "connections: { to: { node: n1 }, max: 2 }")
@@ -689,27 +703,19 @@ impl FaultKind for Switch {
         heals: true,
     };
 
-    fn check(&self, _: &Topology) -> Result<(), SpecError> {
-        Ok(())
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
-    }
-
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        Ok(ResolvedFault::custom(self.clone(), vec![self.node.clone()]))
+        Ok(ResolvedFault::new(self.clone(), Footprint::of(vec![self.node.clone()])))
     }
 }
 
 #[async_trait]
-impl Injector for Switch {
-    async fn set(&self, _: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
+impl Toggle for Switch {
+    async fn set(&self, _: &FaultContext, active: bool) -> Result<String, BoxError> {
         self.on.store(active && !self.broken, Ordering::Relaxed);
         Ok("set".to_owned())
     }
 
-    async fn verify(&self, _: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
+    async fn verify(&self, _: &FaultContext, active: bool) -> Result<String, BoxError> {
         let as_set = self.on.load(Ordering::Relaxed) == active;
         Ok(as_set.then_some("seen").ok_or("no effect")?.to_owned())
     }

@@ -195,3 +195,18 @@ fn settings_of_the_process_backend_are_rejected_on_others() {
         assert!(missing.contains(&format!("sets `{key}`")), "{missing}");
     }
 }
+
+#[test]
+fn settings_without_effect_are_rejected() {
+    let cases = [
+        ("peers", "peers: '{name}'"),
+        ("volumes", "image: redis, volumes: { /data: '{dir}/data' }"),
+    ];
+    for (key, settings) in cases {
+        let system = command(&format!("client: tcp, {settings}"));
+        let text = format!("{HEADER}{system}\nload: [{{ request: {{}}, rate: 1/s }}]");
+        let plan = firedrill::plan::plan(&scenario::read("x.yaml", &text).unwrap(), None, "process").unwrap();
+        let missing = firedrill::plan::missing(&plan).unwrap();
+        assert!(missing.contains(&format!("sets `{key}`")), "{missing}");
+    }
+}

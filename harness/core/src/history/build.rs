@@ -74,6 +74,10 @@ pub fn fault(at: Nanos, id: &str, target: &str, change: FaultChange) -> FaultEve
         system: "main".to_owned(),
         targets: vec![target.to_owned()],
         shards: Vec::new(),
+        effects: super::FaultEffects {
+            scope: super::FaultScope::Nodes,
+            ..Default::default()
+        },
         resolved: None,
         change,
     }

@@ -353,7 +353,7 @@ pub enum Subject {
     Item {
         /// The item's id. It is unique within the run and embedded in the body.
         item: u64,
-        /// The log: `c:<conversation>`, `k:<key>`, `l:<list>` or [`ID_SET`].
+        /// The log: `c:<conversation>`, `l:<list>` or [`ID_SET`].
         log: String,
         /// The sender's account, or 0 if the system has no accounts.
         author: u64,
@@ -520,6 +520,9 @@ pub struct FaultEvent {
     /// The affected shards, named as in [`Operation::shard`]. Empty if unknown.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<String>,
+    /// What the fault declares about itself.
+    #[serde(default)]
+    pub effects: super::FaultEffects,
     /// The time of the oldest status sample used to resolve the targets, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<Nanos>,

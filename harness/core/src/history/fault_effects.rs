@@ -1,9 +1,44 @@
-//! What faults did to single nodes, for the analysis to compare with what clients saw.
+//! What faults declare about themselves and what they did to single nodes, for the analysis to compare with what
+//! clients saw.
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::CustomEvent;
 use crate::base::Nanos;
+
+/// What a fault declares about itself. The analysis reads this, never the fault's kind.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FaultEffects {
+    /// Whose operations may fail.
+    pub scope: FaultScope,
+    /// Whether exiting is a correct response of a target node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_exit: bool,
+    /// Whether keys move from the first affected shard to the second.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub moves_keys: bool,
+    /// A few words for its kind, such as `network partition`, if they differ from the kind's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
+    /// The fault with its main parameter, such as `load × 3`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
+}
+
+/// The clients whose operations a fault may make fail.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FaultScope {
+    /// All clients.
+    #[default]
+    System,
+    /// The clients of the shards that its target nodes lead, or that lose their majority without them.
+    Nodes,
+    /// These client groups, such as `zone:europe`.
+    Clients(BTreeSet<String>),
+}
 
 /// Why a node cannot answer clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +103,8 @@ pub struct DiskRecovery {
     pub outside_file: Option<String>,
     /// The bytes of all such files outside its disk.
     pub outside_bytes: u64,
+    /// Why the search for such files was incomplete, such as `did not finish within 10s`.
+    pub incomplete_search: Option<String>,
 }
 
 impl CustomEvent for DiskRecovery {

@@ -233,6 +233,7 @@ fn rest() -> impl Strategy<Value = Event> {
     )
         .prop_map(|(at, text, targets, change)| {
             Event::Fault(FaultEvent {
+                effects: Default::default(),
                 at,
                 id: text.clone(),
                 kind: text.clone(),

@@ -41,6 +41,8 @@ pub struct FaultWindow {
     pub targets: Vec<String>,
     /// The affected shards, named as in an operation's `needs`.
     pub shards: Vec<String>,
+    /// What it declares about itself.
+    pub effects: super::FaultEffects,
     /// Whether it took effect.
     pub outcome: FaultOutcome,
     /// The time of the oldest status sample used to resolve the targets.
@@ -71,6 +73,7 @@ impl FaultWindow {
             system: event.system.clone(),
             targets: event.targets.clone(),
             shards: event.shards.clone(),
+            effects: event.effects.clone(),
             outcome: FaultOutcome::Indeterminate,
             resolved: event.resolved,
             requested: None,

@@ -1,15 +1,11 @@
 //! `add_nodes`: brings spare nodes into service.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{NodeName, Target, Topology};
 use firedrill_system::{FILL_PHASES, Goal};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    operation::{Interrupt, JOIN_PHASES, ProcedureStep, check_node_list, goal_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{JOIN_PHASES, ProcedureStep, check_node_list, goal_step},
+    prelude::*,
 };
 
 goal_step! {
@@ -25,7 +21,7 @@ goal_step! {
     interrupt
 }
 
-crate::register_fault!(AddNodes);
+register_fault!(AddNodes);
 
 impl FaultKind for AddNodes {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -33,7 +29,7 @@ impl FaultKind for AddNodes {
         summary: "brings spare or drained nodes into service; nothing to heal",
         evidence: "the placement group reports the outcome; or the new process is ready, has caught up, and serves or \
          reports a replica at the end",
-        needs: &[Capability::AddMembers],
+        needs: &[capability::ADD_MEMBERS],
         example: "add_nodes: { nodes: [n4] }",
         ..PLACEMENT_OPERATION
     };
@@ -66,12 +62,8 @@ impl FaultKind for AddNodes {
         Ok(self.options().resolve_goal(goal, nodes, Vec::new()))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 }
 

@@ -2,21 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{NodeName, Target, Topology},
-};
 use firedrill_system::{BACKUP_PHASES, ByteRate, VERIFYING};
 
 use crate::{
     operation::{
-        Interrupt, InterruptAction, KillTarget, OperationKind, Trigger, check_node_target, check_timeout,
+        BackupCheckpoint, Checkpoint, InterruptAction, KillTarget, Trigger, check_node_target, check_timeout,
         operation_step,
     },
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    prelude::*,
 };
 
 /// Maximum for `follow`. Nodes abandon a backup that is not finished within five minutes.
@@ -42,7 +35,7 @@ operation_step! {
     interrupt
 }
 
-crate::register_fault!(Backup);
+register_fault!(Backup);
 
 impl FaultKind for Backup {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -51,7 +44,7 @@ impl FaultKind for Backup {
         summary: "takes an online backup: snapshots every shard, then appends newly applied log entries; nothing to heal",
         evidence: "the nodes accepted the backup; it ends when the files' lengths and checksums match their manifests",
         example: "backup: { throttle: { bytes_per_second: 65536 }, follow: 2s }",
-        needs: &[Capability::Backups, Capability::Observe],
+        needs: &[capability::BACKUPS, capability::OBSERVE],
         heals: false,
     };
 
@@ -78,11 +71,10 @@ impl FaultKind for Backup {
             (
                 InterruptAction::Kill(KillTarget::Target | KillTarget::PlacementLeader) | InterruptAction::Partition(_),
                 _,
-            ) => Err(SpecError::Invalid(
+            ) => SpecError::invalid(
                 "a backup has no target node and does not use the placement group; kill `source` (a writing \
-                 node) or `controller`"
-                    .to_owned(),
-            )),
+                 node) or `controller`",
+            ),
         }
     }
 
@@ -95,22 +87,22 @@ impl FaultKind for Backup {
         let covering = writers(&nodes, context)?;
         let writers = if all { nodes } else { covering };
         let follow = self.follow.map(HumanDuration::get).unwrap_or_default();
-        let work = OperationKind::Backup {
+        let backup = firedrill_system::Backup {
+            id: context.id.to_owned(),
             // Data that one shard received from another must be in the backup of both.
             held: writers.len() > 1 || !follow.is_zero(),
             writers: writers.clone(),
             bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
-            follow,
         };
+        let work = Checkpoint::Backup(Box::new(BackupCheckpoint::new(backup, follow)));
         let needs = context.topology.groups.keys().cloned().collect();
-        Ok(ResolvedFault {
-            not_running: if all { not_running } else { Vec::new() },
-            ..self.common().resolve(work, writers, needs)
-        })
+        let mut fault = self.common().resolve(work, writers, needs);
+        fault.footprint.not_running = if all { not_running } else { Vec::new() };
+        Ok(fault)
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

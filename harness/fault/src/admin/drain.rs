@@ -1,14 +1,11 @@
 //! `drain`: moves all leaders and replicas off some nodes or a zone.
 
-use firedrill_core::target::{Target, Topology};
 use firedrill_system::{DRAIN_PHASES, Goal};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    operation::{Interrupt, check_node_target, goal_step, groups_held_by},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{check_node_target, goal_step, groups_held_by},
+    prelude::*,
 };
 
 goal_step! {
@@ -25,7 +22,7 @@ goal_step! {
     interrupt
 }
 
-crate::register_fault!(Drain);
+register_fault!(Drain);
 
 impl FaultKind for Drain {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -57,8 +54,8 @@ impl FaultKind for Drain {
         Ok(self.options().resolve_goal(goal, nodes, needs))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -1,18 +1,8 @@
 //! `exec`: runs a command on nodes of an external system.
 
-use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{self, Target, Topology},
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use crate::{
     operation::{CommonOptions, ProcedureStep, check_timeout},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    prelude::*,
 };
 
 /// Runs a command with a node's network, directory and environment, whether or not the node is running. If it fails,
@@ -29,7 +19,7 @@ pub struct Exec {
     pub timeout: Option<HumanDuration>,
 }
 
-crate::register_fault!(Exec);
+register_fault!(Exec);
 
 impl FaultKind for Exec {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -38,17 +28,14 @@ impl FaultKind for Exec {
         summary: "runs a command on nodes of a system of kind command; nothing to heal",
         evidence: "the command exited with status 0",
         example: "exec: { on: leader, command: [etcdctl, \"--endpoints={listen:client}\", defrag] }",
-        needs: &[Capability::Exec],
+        needs: &[capability::EXEC],
         heals: false,
     };
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
         if self.command.is_empty() {
-            return Err(SpecError::Invalid(
-                "the command is empty; write the program and its arguments".to_owned(),
-            ));
+            return SpecError::invalid("the command is empty; write the program and its arguments");
         }
-        target::check(&self.on, topology)?;
         check_timeout(self.timeout)
     }
 

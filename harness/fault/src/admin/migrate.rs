@@ -2,17 +2,14 @@
 
 use std::{borrow::Cow, fmt};
 
-use firedrill_core::target::{self, ShardRef, Target, Topology};
 use firedrill_system::{Goal, REPLICAS_PHASES};
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use schemars::{Schema, SchemaGenerator, json_schema};
+use serde::{Deserializer, Serializer, de};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    operation::{Interrupt, check_node_target, goal_step, groups_held_by},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{check_node_target, check_shard, goal_step, groups_held_by},
+    prelude::*,
 };
 
 goal_step! {
@@ -31,7 +28,7 @@ goal_step! {
     interrupt
 }
 
-crate::register_fault!(Migrate);
+register_fault!(Migrate);
 
 impl FaultKind for Migrate {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -40,6 +37,7 @@ impl FaultKind for Migrate {
         example: "migrate: { shards: [0], to: { nodes: [n2, n3] } }",
         ..PLACEMENT_OPERATION
     };
+    const LABEL: Option<&'static str> = Some("migration");
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         self.shards.check(topology)?;
@@ -75,8 +73,8 @@ impl FaultKind for Migrate {
         Ok(self.options().resolve_goal(goal, targets, needs))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {
@@ -97,12 +95,10 @@ impl Shards {
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         let Self::Listed(shards) = self else { return Ok(()) };
         if shards.is_empty() {
-            return Err(SpecError::Invalid(
-                "`shards: []` is empty; list some shards, or use `all`".to_owned(),
-            ));
+            return SpecError::invalid("`shards: []` is empty; list some shards, or use `all`");
         }
         for (i, &shard) in shards.iter().enumerate() {
-            target::check(&Target::LeaderOf(ShardRef { shard }), topology)?;
+            check_shard(shard, topology)?;
             if shards[..i].contains(&shard) {
                 return Err(SpecError::Invalid(format!(
                     "shard {shard} is listed twice; remove the duplicate"

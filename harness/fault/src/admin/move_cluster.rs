@@ -1,17 +1,11 @@
 //! `move_cluster`: migrates the service to a new cluster.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{Target, Topology};
 use firedrill_system::{AdminOperation, ByteRate, MOVE_CLUSTER_PHASES};
 
 use crate::{
     admin::backup::check_pace,
-    operation::{
-        Interrupt, InterruptAction, KillTarget, OperationKind, check_node_target, check_timeout, operation_step,
-    },
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{Checkpoint, InterruptAction, KillTarget, check_node_target, check_timeout, operation_step},
+    prelude::*,
 };
 
 operation_step! {
@@ -30,7 +24,7 @@ operation_step! {
     interrupt
 }
 
-crate::register_fault!(MoveCluster);
+register_fault!(MoveCluster);
 
 impl FaultKind for MoveCluster {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -41,10 +35,10 @@ impl FaultKind for MoveCluster {
          entries and every shard has a leader in the new cluster",
         example: "move_cluster: { to: { nodes: [n2, n3] } }",
         needs: &[
-            Capability::Placement,
-            Capability::Processes,
-            Capability::Backups,
-            Capability::Observe,
+            capability::PLACEMENT,
+            Capability::PROCESSES,
+            capability::BACKUPS,
+            capability::OBSERVE,
         ],
         heals: false,
     };
@@ -62,11 +56,10 @@ impl FaultKind for MoveCluster {
             | InterruptAction::Kill(KillTarget::Source | KillTarget::PlacementLeader | KillTarget::Controller) => {
                 Ok(())
             }
-            InterruptAction::Kill(KillTarget::Target) | InterruptAction::Partition(_) => Err(SpecError::Invalid(
+            InterruptAction::Kill(KillTarget::Target) | InterruptAction::Partition(_) => SpecError::invalid(
                 "the new cluster's nodes are down until it opens; kill `source` (a copying node), \
-                 `placement_leader` or `controller`"
-                    .to_owned(),
-            )),
+                 `placement_leader` or `controller`",
+            ),
         }
     }
 
@@ -83,7 +76,7 @@ impl FaultKind for MoveCluster {
                 "{node} holds replicas of this cluster and cannot bootstrap a new one"
             )));
         }
-        let work = OperationKind::Delegated(AdminOperation::MoveCluster {
+        let work = Checkpoint::request(AdminOperation::MoveCluster {
             to: to.clone(),
             bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
         });
@@ -92,8 +85,8 @@ impl FaultKind for MoveCluster {
         Ok(self.common().resolve(work, to, needs))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -1,15 +1,12 @@
 //! `move_leader`: moves a shard's leadership as a durable admin operation.
 
-use firedrill_core::target::{self, Target, Topology};
 use firedrill_system::{Goal, LEADERS_PHASES};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    admin::transfer_leader::{check_successor, successor},
-    operation::{GoalOptions, Interrupt, operation_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    admin::transfer_leader::successor,
+    operation::{GoalOptions, check_shard, operation_step},
+    prelude::*,
 };
 
 operation_step! {
@@ -34,7 +31,7 @@ impl MoveLeader {
     }
 }
 
-crate::register_fault!(MoveLeader);
+register_fault!(MoveLeader);
 
 impl FaultKind for MoveLeader {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -45,7 +42,7 @@ impl FaultKind for MoveLeader {
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        check_successor(self.shard, &self.to, topology)?;
+        check_shard(self.shard, topology)?;
         self.options().check(LEADERS_PHASES)
     }
 
@@ -60,8 +57,8 @@ impl FaultKind for MoveLeader {
         Ok(self.options().resolve_goal(goal, targets, vec![group]))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -1,15 +1,13 @@
 //! `move_replica`: moves one replica of a shard to another node.
 
-use firedrill_core::target::{self, ShardRef, Target, Topology};
+use firedrill_core::target::ShardRef;
 use firedrill_system::{AdminOperation, ByteRate, MOVE_PHASES};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
     admin::backup::check_pace,
-    operation::{Interrupt, InterruptAction, OperationKind, Trigger, check_timeout, operation_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{Checkpoint, InterruptAction, Trigger, check_timeout, operation_step},
+    prelude::*,
 };
 
 operation_step! {
@@ -37,7 +35,7 @@ impl MoveReplica {
     }
 }
 
-crate::register_fault!(MoveReplica);
+register_fault!(MoveReplica);
 
 impl FaultKind for MoveReplica {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -63,16 +61,13 @@ impl FaultKind for MoveReplica {
                 )));
             }
         }
-        Ok(target::check(&self.to, topology)?)
+        Ok(())
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let group = target::group_of(self.shard);
         // The topology has only the initial placement, so use the nodes' current status.
-        let has_replica = |node: &String| {
-            let status = context.statuses.get(node);
-            status.is_some_and(|status| status.groups.iter().any(|it| it.group == group))
-        };
+        let has_replica = |node: &String| context.has_replica(node, &group);
         let holders: Vec<String> = context.all_nodes().into_iter().filter(has_replica).collect();
         let (from, to) = (context.nodes(&self.from())?, context.nodes(&self.to)?);
         let source = from.iter().find(|node| holders.contains(node));
@@ -85,7 +80,7 @@ impl FaultKind for MoveReplica {
                 to.join(", ")
             )));
         };
-        let work = OperationKind::Delegated(AdminOperation::MoveReplica {
+        let work = Checkpoint::request(AdminOperation::MoveReplica {
             group: group.clone(),
             from: source.clone(),
             to: destination.clone(),
@@ -95,8 +90,8 @@ impl FaultKind for MoveReplica {
         Ok(self.common().resolve(work, targets, vec![group]))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

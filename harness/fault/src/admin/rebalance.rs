@@ -1,15 +1,9 @@
 //! `rebalance`: spreads replicas evenly across nodes.
 
-use firedrill_core::target::{Target, Topology};
 use firedrill_system::{Goal, REPLICAS_PHASES};
 
 use super::PLACEMENT_OPERATION;
-use crate::{
-    operation::{Interrupt, goal_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::{operation::goal_step, prelude::*};
 
 goal_step! {
     /// Spreads replicas evenly across nodes.
@@ -20,7 +14,7 @@ goal_step! {
     interrupt
 }
 
-crate::register_fault!(Rebalance);
+register_fault!(Rebalance);
 
 impl FaultKind for Rebalance {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -40,11 +34,7 @@ impl FaultKind for Rebalance {
             .resolve_goal(Goal::Rebalance, context.all_nodes(), Vec::new()))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 }

@@ -1,15 +1,11 @@
 //! `remove_nodes`: drains nodes and removes them from the cluster permanently.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{NodeName, Target, Topology};
 use firedrill_system::{DRAIN_PHASES, Goal};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    operation::{Interrupt, LEAVE_PHASES, ProcedureStep, check_node_list, goal_step, groups_held_by},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{LEAVE_PHASES, ProcedureStep, check_node_list, goal_step, groups_held_by},
+    prelude::*,
 };
 
 goal_step! {
@@ -29,14 +25,14 @@ goal_step! {
     interrupt
 }
 
-crate::register_fault!(RemoveNodes);
+register_fault!(RemoveNodes);
 
 impl FaultKind for RemoveNodes {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "remove_nodes",
         summary: "removes nodes permanently; nothing to heal",
         evidence: "the placement group reports the outcome; or the operator's command succeeded and the process exited",
-        needs: &[Capability::RemoveMembers],
+        needs: &[capability::REMOVE_MEMBERS],
         example: "remove_nodes: { nodes: [n4] }",
         ..PLACEMENT_OPERATION
     };
@@ -45,10 +41,9 @@ impl FaultKind for RemoveNodes {
         check_node_list(&self.nodes, topology)?;
         if topology.external.is_some() {
             if self.any_zone {
-                return Err(SpecError::Invalid(
-                    "`any_zone: true` has no effect, because a system of kind command places its replicas; remove it"
-                        .to_owned(),
-                ));
+                return SpecError::invalid(
+                    "`any_zone: true` has no effect, because a system of kind command places its replicas; remove it",
+                );
             }
             return self.options().check_procedure(LEAVE_PHASES);
         }
@@ -76,10 +71,7 @@ impl FaultKind for RemoveNodes {
         let nodes = context.nodes(&Target::Nodes(self.nodes.clone()))?;
         if context.topology.external.is_some() {
             let steps = nodes.iter().map(|node| (node.clone(), ProcedureStep::Leave)).collect();
-            return Ok(ResolvedFault {
-                affected: nodes,
-                ..self.common().resolve_procedure(steps)
-            });
+            return Ok(self.common().resolve_procedure(steps).affecting(nodes));
         }
         let needs = groups_held_by(&nodes, context);
         let goal = Goal::RemoveNodes {
@@ -89,11 +81,7 @@ impl FaultKind for RemoveNodes {
         Ok(self.options().resolve_goal(goal, nodes, needs))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 }

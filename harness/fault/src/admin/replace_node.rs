@@ -1,14 +1,9 @@
 //! `replace_node`: replaces a member of an external system that has lost its data.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{self, NodeName, Target, Topology};
-
 use super::add_nodes::unused_spare;
 use crate::{
-    operation::{Interrupt, JOIN_PHASES, ProcedureStep, operation_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{JOIN_PHASES, ProcedureStep, operation_step},
+    prelude::*,
 };
 
 operation_step! {
@@ -26,7 +21,7 @@ operation_step! {
     interrupt
 }
 
-crate::register_fault!(ReplaceNode);
+register_fault!(ReplaceNode);
 
 impl FaultKind for ReplaceNode {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -36,12 +31,11 @@ impl FaultKind for ReplaceNode {
         evidence: "the process exited and its directory is empty; the new process is ready, has caught up, and serves \
          or reports a replica at the end",
         example: "replace_node: { on: { node: n3 } }",
-        needs: &[Capability::Exec, Capability::RemoveMembers],
+        needs: &[capability::EXEC, capability::REMOVE_MEMBERS],
         heals: false,
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        target::check(&self.on, topology)?;
         if let (Some(node), Some(external)) = (&self.with, &topology.external)
             && !external.spares.contains(node)
         {
@@ -60,14 +54,11 @@ impl FaultKind for ReplaceNode {
             None => old.clone(),
         };
         let steps = vec![(old.clone(), ProcedureStep::Discard), (new, ProcedureStep::Join)];
-        Ok(ResolvedFault {
-            affected: vec![old],
-            ..self.common().resolve_procedure(steps)
-        })
+        Ok(self.common().resolve_procedure(steps).affecting(vec![old]))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

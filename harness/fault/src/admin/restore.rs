@@ -1,20 +1,14 @@
 //! `restore`: destroys the cluster and restores it from a backup.
 
-use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
 use firedrill_system::{ByteRate, RESTORE_PHASES};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::{
     admin::backup::check_pace,
-    operation::{CommonOptions, ExpectedOutcome, Interrupt, InterruptAction, KillTarget, OperationKind, check_timeout},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{
+        Checkpoint, CommonOptions, ExpectedOutcome, Interrupt, InterruptAction, KillTarget, RestoreCheckpoint,
+        check_timeout,
+    },
+    prelude::*,
 };
 
 /// Kills all nodes at once, empties their data directories, restores each initial member from a backup of this run
@@ -40,7 +34,7 @@ pub struct Restore {
     pub timeout: Option<HumanDuration>,
 }
 
-crate::register_fault!(Restore);
+register_fault!(Restore);
 
 impl FaultKind for Restore {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -51,7 +45,7 @@ impl FaultKind for Restore {
         evidence: "all processes have exited; it ends when all initial members have restored the same entries and every \
          shard has a leader",
         example: "restore: { throttle: { bytes_per_second: 262144 } }",
-        needs: &[Capability::Processes, Capability::Backups, Capability::Observe],
+        needs: &[Capability::PROCESSES, capability::BACKUPS, capability::OBSERVE],
         heals: false,
     };
 
@@ -64,35 +58,23 @@ impl FaultKind for Restore {
         interrupt.check(RESTORE_PHASES)?;
         match interrupt.with {
             InterruptAction::Kill(KillTarget::Controller) => Ok(()),
-            _ => Err(SpecError::Invalid(
-                "nodes are down during a restore and cannot be interrupted; kill `controller`".to_owned(),
-            )),
+            _ => SpecError::invalid("nodes are down during a restore and cannot be interrupted; kill `controller`"),
         }
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let nodes = context.all_nodes();
-        let work = OperationKind::Restore {
-            nodes: nodes.clone(),
-            from: self.from.clone(),
-            bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
-        };
+        let rate = self.throttle.map(|pace| pace.bytes_per_second);
+        let work = Checkpoint::Restore(Box::new(RestoreCheckpoint::new(nodes.clone(), self.from.clone(), rate)));
         let options = CommonOptions {
             interrupt: self.interrupt.as_ref(),
             expected_outcome: self.expect_outcome.or(Some(ExpectedOutcome::Completed)),
             timeout: self.timeout,
         };
-        Ok(ResolvedFault {
-            affected: nodes.clone(),
-            ..options.resolve(work, nodes, Vec::new())
-        })
+        Ok(options.resolve(work, nodes.clone(), Vec::new()).affecting(nodes))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 }

@@ -1,16 +1,6 @@
 //! `rollback`: a rolling downgrade to an earlier release, with health gates.
 
-use firedrill_core::target::{Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    admin::upgrade::Upgrade,
-    operation::Interrupt,
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::{admin::upgrade::Upgrade, prelude::*};
 
 /// A rolling downgrade. Takes the same fields as `upgrade`. Going back to an earlier protocol version requires
 /// `finalize: false`, so that shards have not switched to the new one.
@@ -18,7 +8,7 @@ use crate::{
 #[serde(transparent)]
 pub struct Rollback(Upgrade);
 
-crate::register_fault!(Rollback);
+register_fault!(Rollback);
 
 impl FaultKind for Rollback {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -34,11 +24,13 @@ impl FaultKind for Rollback {
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        self.0.resolve(context)
+        let mut fault = self.0.resolve(context)?;
+        fault.footprint.description = Some(format!("rollback to release {}", self.0.to));
+        Ok(fault)
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.0.interrupt()
+    fn has_interrupt(&self) -> bool {
+        self.0.has_interrupt()
     }
 
     fn targets(&self) -> Vec<&Target> {

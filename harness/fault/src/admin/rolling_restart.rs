@@ -1,13 +1,8 @@
 //! `rolling_restart`: a rolling restart in batches, with a health gate after each batch.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{Target, Topology};
-
 use crate::{
-    operation::{BatchSize, HealthGate, Interrupt, OnFailure, RolloutOptions, RolloutThrottle, operation_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{BatchSize, HealthGate, OnFailure, RolloutOptions, RolloutThrottle, operation_step},
+    prelude::*,
 };
 
 operation_step! {
@@ -45,7 +40,7 @@ impl RollingRestart {
     }
 }
 
-crate::register_fault!(RollingRestart);
+register_fault!(RollingRestart);
 
 impl FaultKind for RollingRestart {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -54,7 +49,7 @@ impl FaultKind for RollingRestart {
         summary: "restarts nodes one at a time, in batches with a health gate after each; nothing to heal",
         evidence: "each process exited, and its replacement became ready and, if it reports its status, caught up",
         example: "rolling_restart: { batch: 34%, gate: { health: { require: [\"send.success >= 99%\"], for: 2s, timeout: 10s } } }",
-        needs: &[Capability::Processes, Capability::Load],
+        needs: &[Capability::PROCESSES, capability::LOAD],
         heals: false,
     };
 
@@ -66,8 +61,8 @@ impl FaultKind for RollingRestart {
         self.options().resolve(context)
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

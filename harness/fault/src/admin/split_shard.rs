@@ -1,18 +1,13 @@
 //! `split_shard`: moves conversations and their state from one shard to another.
 
-use firedrill_core::{
-    base::HumanDuration,
-    target::{self, ShardRef, Target, Topology},
-};
+use firedrill_core::target::ShardRef;
 use firedrill_system::{AdminOperation, ByteRate, SPLIT_PHASES};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
     admin::backup::check_pace,
-    operation::{Interrupt, OperationKind, Trigger, check_timeout, operation_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{Checkpoint, Interrupt, Trigger, check_timeout, operation_step},
+    prelude::*,
 };
 
 /// Allowed range of `freeze_max`.
@@ -46,7 +41,7 @@ const fn leader(shard: u32) -> Target {
     Target::LeaderOf(ShardRef { shard })
 }
 
-crate::register_fault!(SplitShard);
+register_fault!(SplitShard);
 
 impl FaultKind for SplitShard {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -60,19 +55,18 @@ impl FaultKind for SplitShard {
         for shard in [self.shard, self.to] {
             target::check(&leader(shard), topology)?;
         }
-        let reject = |text: String| Err(SpecError::Invalid(text));
         if self.shard == self.to {
-            return reject(format!(
+            return SpecError::invalid(format!(
                 "shard {} cannot move slots to itself; set `to` to another shard",
                 self.to
             ));
         }
         let mut slots = self.slots.iter().enumerate();
         if let Some((_, slot)) = slots.find(|(i, slot)| self.slots[..*i].contains(slot)) {
-            return reject(format!("slot {slot} is listed twice; remove the duplicate"));
+            return SpecError::invalid(format!("slot {slot} is listed twice; remove the duplicate"));
         }
         if let Some(invalid) = self.freeze_max.filter(|it| !(FREEZE_MIN..=FREEZE_MAX).contains(it)) {
-            return reject(format!(
+            return SpecError::invalid(format!(
                 "`freeze_max: {invalid}` is out of range; use {FREEZE_MIN} to {FREEZE_MAX}"
             ));
         }
@@ -82,7 +76,7 @@ impl FaultKind for SplitShard {
             Some(Interrupt {
                 at: Trigger::Percent(percent),
                 ..
-            }) => reject(format!(
+            }) => SpecError::invalid(format!(
                 "`at: {percent}%` is not supported: the total size is unknown until the copy ends; use a phase \
                  such as `copy`"
             )),
@@ -104,21 +98,19 @@ impl FaultKind for SplitShard {
         }
         let [from, to] = [self.shard, self.to].map(target::group_of);
         let needs = vec![from.clone(), to.clone()];
-        let work = OperationKind::Delegated(AdminOperation::SplitShard {
+        let work = Checkpoint::request(AdminOperation::SplitShard {
             from,
             to,
             slots: self.slots.clone(),
             freeze_ms_max: self.freeze_max.map(HumanDuration::as_millis),
             bytes_per_second: self.throttle.map(|pace| pace.bytes_per_second),
         });
-        Ok(self.common().resolve(work, targets, needs))
+        let mut fault = self.common().resolve(work, targets, needs);
+        fault.footprint.moves_keys = true;
+        Ok(fault)
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 }

@@ -1,15 +1,9 @@
 //! `spread_leaders`: spreads shard leaders evenly across zones and nodes.
 
-use firedrill_core::target::{Target, Topology};
 use firedrill_system::{Goal, LEADERS_PHASES};
 
 use super::PLACEMENT_OPERATION;
-use crate::{
-    operation::{Interrupt, goal_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::{operation::goal_step, prelude::*};
 
 goal_step! {
     /// Spreads shard leaders evenly across zones, then across the nodes of each zone.
@@ -20,7 +14,7 @@ goal_step! {
     interrupt
 }
 
-crate::register_fault!(SpreadLeaders);
+register_fault!(SpreadLeaders);
 
 impl FaultKind for SpreadLeaders {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -45,11 +39,7 @@ impl FaultKind for SpreadLeaders {
             .resolve_goal(Goal::SpreadLeaders, context.all_nodes(), Vec::new()))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 }

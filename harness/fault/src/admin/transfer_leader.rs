@@ -1,13 +1,10 @@
 //! `transfer_leader`: transfers leadership gracefully, as in a planned switchover.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{self, NodeName, ShardRef, Target, Topology};
+use firedrill_core::target::ShardRef;
 
 use crate::{
-    operation::{Interrupt, ProcedureStep, SWITCHOVER_PHASES, operation_step},
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{ProcedureStep, SWITCHOVER_PHASES, check_shard, operation_step},
+    prelude::*,
 };
 
 operation_step! {
@@ -40,16 +37,12 @@ impl TransferLeader {
             .iter()
             .find_map(followed)
             .ok_or_else(|| SpecError::NoMatch(format!("none of {} reports being a follower", candidates.join(", "))))?;
-        Ok(ResolvedFault {
-            affected: leader,
-            ..self
-                .common()
-                .resolve_procedure(vec![(to, ProcedureStep::Switchover(group))])
-        })
+        let steps = vec![(to, ProcedureStep::Switchover(group))];
+        Ok(self.common().resolve_procedure(steps).affecting(leader))
     }
 }
 
-crate::register_fault!(TransferLeader);
+register_fault!(TransferLeader);
 
 impl FaultKind for TransferLeader {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -58,24 +51,20 @@ impl FaultKind for TransferLeader {
         summary: "transfers leadership gracefully; nothing to heal",
         evidence: "the new leader reports that it leads, in a higher term or as the only one",
         example: "transfer_leader: { shard: 0, to: any_follower }",
-        needs: &[Capability::LeaderTransfer, Capability::Observe],
+        needs: &[capability::LEADER_TRANSFER, capability::OBSERVE],
         heals: false,
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         let has_options = self.interrupt.is_some() || self.expect_outcome.is_some() || self.timeout.is_some();
-        let invalid = |text: &str| Err(SpecError::Invalid(text.to_owned()));
         match (self.shard, &topology.external) {
-            (Some(_), None) if has_options => invalid(
+            (Some(_), None) if has_options => SpecError::invalid(
                 "only a system of kind command accepts `interrupt`, `expect_outcome` and `timeout`; use `move_leader`",
             ),
-            (Some(shard), None) => check_successor(shard, &self.to, topology),
-            (None, None) => invalid("no shard is given; add `shard: 0`"),
-            (Some(_), Some(_)) => invalid("a system of kind command has no shards; remove `shard`"),
-            (None, Some(_)) => {
-                target::check(&self.to, topology)?;
-                self.common().check_procedure(SWITCHOVER_PHASES)
-            }
+            (Some(shard), None) => check_shard(shard, topology),
+            (None, None) => SpecError::invalid("no shard is given; add `shard: 0`"),
+            (Some(_), Some(_)) => SpecError::invalid("a system of kind command has no shards; remove `shard`"),
+            (None, Some(_)) => self.common().check_procedure(SWITCHOVER_PHASES),
         }
     }
 
@@ -85,28 +74,18 @@ impl FaultKind for TransferLeader {
         };
         let (leader, to) = successor(shard, &self.to, context)?;
         let group = target::group_of(shard);
-        Ok(ResolvedFault {
-            not_running: Vec::new(),
-            targets: leader.into_iter().chain([to.clone()]).collect(),
-            affected: Vec::new(),
-            needs: vec![group.clone()],
-            action: Action::TransferLeader { group, to },
-        })
+        let mut footprint = Footprint::of(leader.into_iter().chain([to.clone()]).collect());
+        footprint.groups.push(group.clone());
+        Ok(ResolvedFault::new(Transfer { group, to }, footprint))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {
         vec![&self.to]
     }
-}
-
-/// Validates that `shard` and `to` exist.
-pub(crate) fn check_successor(shard: u32, to: &Target, topology: &Topology) -> Result<(), SpecError> {
-    target::check(&Target::LeaderOf(ShardRef { shard }), topology)?;
-    Ok(target::check(to, topology)?)
 }
 
 /// Returns the current leader of `shard` and the first node in `to` that is one of its followers.
@@ -117,17 +96,13 @@ pub(crate) fn successor(
 ) -> Result<(Vec<NodeName>, NodeName), SpecError> {
     let group = target::group_of(shard);
     let leader = context.nodes(&Target::LeaderOf(ShardRef { shard }))?;
-    let holders = context.holders(&group);
+    let holders = context.topology.groups.get(&group).cloned().unwrap_or_default();
     let candidates = match to {
         // Use the followers of this shard, because a node that follows in most shards may lead this one. Prefer nodes
         // that report a replica.
         Target::AnyFollower => {
             let mut followers = context.nodes(&Target::FollowersOf(ShardRef { shard }))?;
-            let holds = |node: &NodeName| {
-                let status = context.statuses.get(node);
-                status.is_some_and(|status| status.groups.iter().any(|it| it.group == group))
-            };
-            followers.sort_by_key(|node| !holds(node));
+            followers.sort_by_key(|node| !context.has_replica(node, &group));
             followers
         }
         _ => context.nodes(to)?,
@@ -141,4 +116,18 @@ pub(crate) fn successor(
         )));
     };
     Ok((leader, successor.clone()))
+}
+
+/// Asks the leader of `group` to hand over to `to`.
+struct Transfer {
+    group: String,
+    to: NodeName,
+}
+
+#[async_trait]
+impl Injector for Transfer {
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        let (began, ended) = fault.nodes().transfer(&self.group, &self.to).await?;
+        Ok(Injected::Finished { began, ended })
+    }
 }

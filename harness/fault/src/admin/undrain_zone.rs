@@ -1,18 +1,9 @@
 //! `undrain_zone`: moves replicas back to a drained zone, in stages.
 
-use firedrill_core::{
-    base::HumanDuration,
-    target::{self, Target, Topology},
-};
 use firedrill_system::{FILL_PHASES, Goal};
 
 use super::PLACEMENT_OPERATION;
-use crate::{
-    operation::{Interrupt, goal_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::{operation::goal_step, prelude::*};
 
 /// Maximum number of stages.
 const STAGES_MAX: u32 = 100;
@@ -34,7 +25,7 @@ goal_step! {
     interrupt
 }
 
-crate::register_fault!(UndrainZone);
+register_fault!(UndrainZone);
 
 impl FaultKind for UndrainZone {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -46,11 +37,7 @@ impl FaultKind for UndrainZone {
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         target::check(&Target::Zone(self.zone.clone()), topology)?;
-        if let Some(stages) = self.stages.filter(|stages| !(1..=STAGES_MAX).contains(stages)) {
-            return Err(SpecError::Invalid(format!(
-                "`stages: {stages}` is out of range; use 1 to {STAGES_MAX}"
-            )));
-        }
+        SpecError::check_count("stages", self.stages, STAGES_MAX)?;
         if let (Some(pause), None | Some(1)) = (self.pause, self.stages) {
             return Err(SpecError::Invalid(format!(
                 "`pause: {pause}` has no effect with one stage; set `stages` to 2 or more, or remove it"
@@ -69,11 +56,7 @@ impl FaultKind for UndrainZone {
         Ok(self.options().resolve_goal(goal, nodes, Vec::new()))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 }

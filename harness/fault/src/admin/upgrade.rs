@@ -1,13 +1,8 @@
 //! `upgrade`: a rolling upgrade in batches, with a health gate after each batch.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{Target, Topology};
-
 use crate::{
-    operation::{BatchSize, HealthGate, Interrupt, OnFailure, RolloutOptions, RolloutThrottle, operation_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{BatchSize, HealthGate, OnFailure, RolloutOptions, RolloutThrottle, operation_step},
+    prelude::*,
 };
 
 operation_step! {
@@ -47,7 +42,7 @@ impl Upgrade {
     }
 }
 
-crate::register_fault!(Upgrade);
+register_fault!(Upgrade);
 
 impl FaultKind for Upgrade {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -57,7 +52,7 @@ impl FaultKind for Upgrade {
          rolls back the upgrade",
         evidence: "each node is ready and, if it reports its status, has caught up and reports the new release or its version",
         example: "upgrade: { to: \"2\", batch: 25%, gate: { health: { require: [\"send.success >= 99%\"], for: 2s, timeout: 10s } }, on_failure: rollback }",
-        needs: &[Capability::Processes, Capability::Load, Capability::Releases],
+        needs: &[Capability::PROCESSES, capability::LOAD, capability::RELEASES],
         heals: false,
     };
 
@@ -66,11 +61,13 @@ impl FaultKind for Upgrade {
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        self.options().resolve(context)
+        let mut fault = self.options().resolve(context)?;
+        fault.footprint.description = Some(format!("upgrade to release {}", self.to));
+        Ok(fault)
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -1,22 +1,8 @@
 //! `wipe`: permanently erases a node's data if the other nodes keep a quorum.
 
-use firedrill_backend::{BackendError, Capability, NodeSignal};
-use firedrill_core::{
-    base::Nanos,
-    target::{NodeName, Target, Topology},
-};
-use firedrill_system::{SystemError, WipeOutcome};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_system::WipeOutcome;
 
-use crate::{
-    evidence::Evidence,
-    operation::check_node_target,
-    process::nodes::{HealError, Nodes},
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::{operation::check_node_target, prelude::*};
 
 /// Maximum wait for the wipe to be allowed. Groups that the node led must first elect a new leader.
 const WIPE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
@@ -35,7 +21,7 @@ pub struct Wipe {
     pub refused: bool,
 }
 
-crate::register_fault!(Wipe);
+register_fault!(Wipe);
 
 impl FaultKind for Wipe {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -46,7 +32,7 @@ impl FaultKind for Wipe {
         evidence: "the process exited, the other nodes report a majority in every group, and the directory is wiped; or \
          the reason for the refusal",
         example: "wipe: { on: { node: n3 } }",
-        needs: &[Capability::Processes, Capability::Observe, Capability::Placement],
+        needs: &[Capability::PROCESSES, capability::OBSERVE, capability::PLACEMENT],
         heals: false,
     };
 
@@ -56,20 +42,12 @@ impl FaultKind for Wipe {
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let named = context.nodes(&self.on)?;
-        let node = named.iter().find(|node| context.running.contains(*node));
-        let node = node
-            .ok_or_else(|| SpecError::NoMatch(format!("none of {} is running", named.join(", "))))?
-            .clone();
-        Ok(ResolvedFault {
-            targets: vec![node.clone()],
-            affected: vec![node.clone()],
-            needs: Vec::new(),
-            not_running: Vec::new(),
-            action: Action::Wipe {
-                node,
-                refused: self.refused,
-            },
-        })
+        let node = context.running_of(named)?.targets.swap_remove(0);
+        let footprint = Footprint {
+            description: Some(format!("wipe of {node}")),
+            ..Footprint::of(vec![node.clone()])
+        };
+        Ok(ResolvedFault::new(self.clone(), footprint).affecting(vec![node]))
     }
 
     fn targets(&self) -> Vec<&Target> {
@@ -77,60 +55,33 @@ impl FaultKind for Wipe {
     }
 }
 
-/// Why a wipe did not end as the scenario expects.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum WipeError {
-    #[error(transparent)]
-    Stop(#[from] BackendError),
-    #[error(transparent)]
-    System(#[from] SystemError),
-    #[error(transparent)]
-    Restart(#[from] HealError),
-    #[error("{node} was killed, but the wipe was refused: {reason}")]
-    Refused { node: NodeName, reason: String },
-    #[error("expected the wipe to be refused, but it succeeded: {0}")]
-    NotRefused(String),
-}
-
-impl Nodes {
-    /// Stops `node` and wipes its data, or expects a refusal if `refused` is set. Returns the evidence for the start
-    /// and the end.
-    ///
-    /// # Errors
-    /// Fails if the result is not the expected one.
-    pub(crate) async fn wipe(&self, node: &NodeName, refused: bool) -> Result<(Evidence, Evidence), WipeError> {
-        let signal = if refused { NodeSignal::Term } else { NodeSignal::Kill };
-        let began = self.signal(std::slice::from_ref(node), signal).await?;
-        let deadline = self.clock.now().plus(WIPE_TIMEOUT);
-        match (self.wipe_result(node, refused, deadline).await?, refused) {
-            (WipeOutcome::Done(text), false) => {
-                let at = self.clock.now();
-                Ok((began, Evidence { at, text }))
+#[async_trait]
+impl Injector for Wipe {
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        let (node, clock) = (&fault.targets()[0], fault.clock());
+        let signal = if self.refused {
+            NodeSignal::Term
+        } else {
+            NodeSignal::Kill
+        };
+        let mut began = fault.nodes().signal(fault.targets(), signal).await?;
+        let deadline = clock.now().plus(WIPE_TIMEOUT);
+        let ended = loop {
+            match fault.system().membership()?.wipe(node).await? {
+                WipeOutcome::Done(text) if self.refused => {
+                    return Err(format!("expected the wipe to be refused, but it succeeded: {text}").into());
+                }
+                WipeOutcome::Done(text) => break fault.nodes().seen_now(text),
+                WipeOutcome::Refused(reason) if self.refused => {
+                    began.text = format!("{}; the wipe was refused: {reason}", began.text);
+                    break fault.nodes().start(fault.targets()).await?;
+                }
+                WipeOutcome::Refused(reason) if clock.now() >= deadline => {
+                    return Err(format!("{node} was killed, but the wipe was refused: {reason}").into());
+                }
+                WipeOutcome::Refused(_) => clock.sleep(RETRY_INTERVAL).await,
             }
-            (WipeOutcome::Refused(reason), true) => {
-                let restarted = self.start(std::slice::from_ref(node)).await?;
-                let began = Evidence {
-                    text: format!("{}; the wipe was refused: {reason}", began.text),
-                    ..began
-                };
-                Ok((began, restarted))
-            }
-            (WipeOutcome::Refused(reason), false) => Err(WipeError::Refused {
-                node: node.clone(),
-                reason,
-            }),
-            (WipeOutcome::Done(text), true) => Err(WipeError::NotRefused(text)),
-        }
-    }
-
-    /// Retries the wipe until it succeeds or `deadline` passes. An expected refusal is not retried.
-    async fn wipe_result(&self, node: &str, refused: bool, deadline: Nanos) -> Result<WipeOutcome, SystemError> {
-        loop {
-            let wipe_result = self.system.membership()?.wipe(node).await?;
-            if refused || matches!(wipe_result, WipeOutcome::Done(_)) || self.clock.now() >= deadline {
-                return Ok(wipe_result);
-            }
-            self.clock.sleep(RETRY_INTERVAL).await;
-        }
+        };
+        Ok(Injected::Finished { began, ended })
     }
 }

@@ -1,19 +1,6 @@
 //! `disconnect`: disconnects many devices at once and optionally reconnects them gradually.
 
-use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    amount::Amount,
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::{amount::Amount, prelude::*};
 
 /// Maximum reconnect period.
 const OVER_MAX: HumanDuration = HumanDuration::from_secs(3600);
@@ -42,7 +29,7 @@ pub struct Reconnect {
     pub over: HumanDuration,
 }
 
-crate::register_fault!(Disconnect);
+register_fault!(Disconnect);
 
 impl FaultKind for Disconnect {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -51,9 +38,10 @@ impl FaultKind for Disconnect {
         summary: "disconnects devices at once and reconnects a fraction gradually; the heal reconnects the rest",
         evidence: "the devices confirm that they have disconnected, and after the heal that they have resumed",
         example: "disconnect: { share: 0.8, back: { share: 0.9, over: 10s } }",
-        needs: &[Capability::Sessions],
+        needs: &[capability::SESSIONS],
         heals: true,
     };
+    const LABEL: Option<&'static str> = Some("client disconnect");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         self.share.check_share()?;
@@ -70,13 +58,21 @@ impl FaultKind for Disconnect {
     }
 
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        Ok(ResolvedFault::for_clients(Action::Disconnect {
-            share: self.share.get(),
-            reconnect: self.back.as_ref().map(|back| (back.share.get(), back.over.get())),
-        }))
+        Ok(ResolvedFault::new(self.clone(), Footprint::clients()))
+    }
+}
+
+#[async_trait]
+impl Injector for Disconnect {
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        let reconnect = self.back.as_ref().map(|back| (back.share.get(), back.over.get()));
+        let devices = fault.clients()?.disconnect();
+        let held = devices.hold(fault.id(), self.share.get(), reconnect, fault.clock());
+        Ok(Injected::Active(held.await?.into()))
     }
 
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {
+        let devices = fault.clients()?.disconnect();
+        Ok(devices.release(fault.id(), fault.clock()).await.into())
     }
 }

@@ -1,21 +1,6 @@
 //! `load`: multiplies the request rate.
 
-use std::time::Duration;
-
-use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    amount::Amount,
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::{amount::Amount, prelude::*};
 
 /// Maximum ramp time.
 const RAMP_MAX: HumanDuration = HumanDuration::from_secs(3600);
@@ -34,7 +19,7 @@ pub struct Load {
     pub ramp: Option<HumanDuration>,
 }
 
-crate::register_fault!(Load);
+register_fault!(Load);
 
 impl FaultKind for Load {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -43,9 +28,10 @@ impl FaultKind for Load {
         summary: "multiplies the request rate; the heal restores the previous rate",
         evidence: "the generator has issued operations at the new rate, or on the ramp to it",
         example: "load: { factor: 3 }",
-        needs: &[Capability::Load],
+        needs: &[capability::LOAD],
         heals: true,
     };
+    const LABEL: Option<&'static str> = Some("load change");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         if !(self.factor.get() > 0.0 && self.factor.get() <= FACTOR_MAX) {
@@ -71,13 +57,26 @@ impl FaultKind for Load {
     }
 
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        Ok(ResolvedFault::for_clients(Action::Load {
-            factor: self.factor.get(),
-            ramp: self.ramp.map_or(Duration::ZERO, HumanDuration::get),
-        }))
+        let mut footprint = Footprint::clients();
+        footprint.description = Some(format!("load × {}", self.factor));
+        Ok(ResolvedFault::new(self.clone(), footprint))
+    }
+}
+
+#[async_trait]
+impl Injector for Load {
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        let (clients, factor) = (fault.clients()?, self.factor.get());
+        let evidence = match self.ramp {
+            None => clients.hold(fault.id(), factor, fault.clock()).await?,
+            Some(ramp) => clients.ramp(fault.id(), factor, ramp.get(), fault.clock()).await?,
+        };
+        Ok(Injected::Active(evidence.into()))
     }
 
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {
+        let released = fault.clients()?.release(fault.id(), fault.clock()).await;
+        // If the workload has already ended, there is no rate to restore or verify.
+        Ok(released.map_or_else(|_| Evidence::nothing_to_undo(fault.clock().now()), Evidence::from))
     }
 }

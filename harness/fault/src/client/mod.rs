@@ -1,6 +1,11 @@
 //! Faults that change what the workload's clients do.
 
-pub(crate) mod disconnect;
-pub(crate) mod load;
-pub(crate) mod pause_clients;
-pub(crate) mod restart_clients;
+mod disconnect;
+mod load;
+mod pause_clients;
+mod restart_clients;
+
+pub use disconnect::{Disconnect, Reconnect};
+pub use load::Load;
+pub use pause_clients::PauseClients;
+pub use restart_clients::RestartClients;

@@ -1,16 +1,6 @@
 //! `pause_clients`: devices stop reading but stay connected.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    amount::Amount,
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::{amount::Amount, prelude::*};
 
 /// Devices stop reading and acknowledging, and open no new streams, while their connections stay open. This models
 /// frozen or unreachable phones. Users continue to send over other connections. Messages for these devices fill the 64
@@ -23,7 +13,7 @@ pub struct PauseClients {
     pub share: Amount,
 }
 
-crate::register_fault!(PauseClients);
+register_fault!(PauseClients);
 
 impl FaultKind for PauseClients {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -32,21 +22,29 @@ impl FaultKind for PauseClients {
         summary: "devices stop reading but stay connected; the heal resumes them",
         evidence: "the devices confirm that they have paused, and after the heal that they have resumed",
         example: "pause_clients: { share: 0.3 }",
-        needs: &[Capability::Sessions],
+        needs: &[capability::SESSIONS],
         heals: true,
     };
+    const LABEL: Option<&'static str> = Some("client pause");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         self.share.check_share()
     }
 
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        Ok(ResolvedFault::for_clients(Action::PauseClients {
-            share: self.share.get(),
-        }))
+        Ok(ResolvedFault::new(self.clone(), Footprint::clients()))
+    }
+}
+
+#[async_trait]
+impl Injector for PauseClients {
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        let devices = fault.clients()?.pause();
+        let held = devices.hold(fault.id(), self.share.get(), fault.clock());
+        Ok(Injected::Active(held.await?.into()))
     }
 
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {
+        Ok(fault.clients()?.pause().release(fault.id(), fault.clock()).await.into())
     }
 }

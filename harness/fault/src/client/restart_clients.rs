@@ -1,16 +1,6 @@
 //! `restart_clients`: restarts many devices at once.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    amount::Amount,
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::{amount::Amount, prelude::*};
 
 /// Devices drop their streams and sessions and log in again, as if all users opened the app at the same time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -21,7 +11,7 @@ pub struct RestartClients {
     pub share: Amount,
 }
 
-crate::register_fault!(RestartClients);
+register_fault!(RestartClients);
 
 impl FaultKind for RestartClients {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -30,21 +20,29 @@ impl FaultKind for RestartClients {
         summary: "devices drop their sessions and log in again, all at once; nothing to heal",
         evidence: "the devices confirm that they have dropped their sessions",
         example: "restart_clients: { share: 0.5 }",
-        needs: &[Capability::Sessions],
+        needs: &[capability::SESSIONS],
         heals: false,
     };
+    const LABEL: Option<&'static str> = Some("client restart");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         self.share.check_share()
     }
 
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        Ok(ResolvedFault::for_clients(Action::RestartClients {
-            share: self.share.get(),
-        }))
+        let mut footprint = Footprint::clients();
+        footprint.description = Some(match self.share.get() {
+            1.0.. => "restart of all clients".to_owned(),
+            share => format!("restart of {:.0} % of clients", share * 100.0),
+        });
+        Ok(ResolvedFault::new(self.clone(), footprint))
     }
+}
 
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+#[async_trait]
+impl Injector for RestartClients {
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        let restarted = fault.clients()?.restart(self.share.get(), fault.clock());
+        Ok(Injected::once(restarted.await?.into()))
     }
 }

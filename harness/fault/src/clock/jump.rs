@@ -1,16 +1,12 @@
 //! `clock_jump`: steps the target's wall clocks once.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{self, Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
-use super::offset::ClockOffset;
-use crate::{
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use super::{offset::ClockOffset, shift};
+use crate::prelude::*;
+
+/// How long after a jump each node must have read its clock.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Steps the wall clock of each target node, as NTP or an operator would. The clock runs on from there, also after a
 /// restart, until an opposite jump or the end of the run. Jumps add up.
@@ -23,7 +19,7 @@ pub struct ClockJump {
     pub offset: ClockOffset,
 }
 
-crate::register_fault!(ClockJump);
+register_fault!(ClockJump);
 
 impl FaultKind for ClockJump {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -32,19 +28,25 @@ impl FaultKind for ClockJump {
         summary: "steps the wall clock of nodes forwards or backwards and leaves it there",
         evidence: "every process of the node has loaded libfaketime, and its server reads the shifted clock within 5 s",
         example: "clock_jump: { target: all, offset: +1h }",
-        needs: &[Capability::WallClock],
+        needs: &[Capability::WALL_CLOCK],
         heals: false,
     };
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        Ok(target::check(&self.target, topology)?)
-    }
-
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        context.on_running(&self.target, |nodes| Action::ClockJump(nodes, self.offset))
+        Ok(ResolvedFault::new(self.clone(), context.on_running(&self.target)?))
     }
 
     fn targets(&self) -> Vec<&Target> {
         vec![&self.target]
+    }
+}
+
+#[async_trait]
+impl Injector for ClockJump {
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        let Evidence { at, text } = shift::shift(fault, self.offset).await?;
+        let unread = shift::await_reads(fault.clone(), fault.clock().sleep(READ_TIMEOUT)).await;
+        let text = format!("{text}; {}", shift::confirm_reads(fault, &unread));
+        Ok(Injected::once(Evidence { at, text }))
     }
 }

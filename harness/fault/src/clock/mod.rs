@@ -1,5 +1,10 @@
 //! Faults of the nodes' wall clocks. Monotonic clocks are not affected.
 
-pub(crate) mod jump;
-pub(crate) mod offset;
-pub(crate) mod skew;
+mod jump;
+mod offset;
+mod shift;
+mod skew;
+
+pub use jump::ClockJump;
+pub use offset::ClockOffset;
+pub use skew::ClockSkew;

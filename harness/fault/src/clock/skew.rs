@@ -1,16 +1,10 @@
 //! `clock_skew`: shifts the target's wall clocks until the heal.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{self, Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_backend::BackendError;
+use tokio::{sync::oneshot, task::JoinHandle};
 
-use super::offset::ClockOffset;
-use crate::{
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use super::{offset::ClockOffset, shift};
+use crate::prelude::*;
 
 /// Sets the wall clock of each target node ahead or behind. The heal steps it back. Overlapping offsets add up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -22,7 +16,7 @@ pub struct ClockSkew {
     pub offset: ClockOffset,
 }
 
-crate::register_fault!(ClockSkew);
+register_fault!(ClockSkew);
 
 impl FaultKind for ClockSkew {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -31,19 +25,59 @@ impl FaultKind for ClockSkew {
         summary: "sets the wall clock of nodes ahead or behind; the heal corrects it",
         evidence: "every process of the node has loaded libfaketime, and its server reads the shifted clock before the heal",
         example: "clock_skew: { target: leader, offset: -5m }",
-        needs: &[Capability::WallClock],
+        needs: &[Capability::WALL_CLOCK],
         heals: true,
     };
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        Ok(target::check(&self.target, topology)?)
-    }
-
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        context.on_running(&self.target, |nodes| Action::ClockSkew(nodes, self.offset))
+        let (offset, footprint) = (self.offset, context.on_running(&self.target)?);
+        Ok(ResolvedFault::new(Skew { offset, watch: None }, footprint))
     }
 
     fn targets(&self) -> Vec<&Target> {
         vec![&self.target]
+    }
+}
+
+struct Skew {
+    offset: ClockOffset,
+    /// The task that watches the nodes until its sender is dropped. A check at the heal alone would miss a node that
+    /// has exited since.
+    watch: Option<(oneshot::Sender<()>, JoinHandle<shift::Unread>)>,
+}
+
+#[async_trait]
+impl Injector for Skew {
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        let evidence = shift::shift(fault, self.offset).await?;
+        let (stop, stopped) = oneshot::channel();
+        self.watch = Some((stop, tokio::spawn(shift::await_reads(fault.clone(), stopped))));
+        Ok(Injected::Active(evidence))
+    }
+
+    async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {
+        let mut reads = None;
+        if let Some((stop, task)) = self.watch.take() {
+            drop(stop);
+            let unknown = fault
+                .targets()
+                .iter()
+                .map(|it| (it.clone(), Some(BackendError::Closed)));
+            reads = Some(shift::confirm_reads(fault, &task.await.unwrap_or(unknown.collect())));
+        }
+        if let Ok(clocks) = fault.backend().wall_clocks() {
+            for node in fault.targets() {
+                clocks.clear(node, fault.id())?;
+            }
+        }
+        let at = fault.clock().now();
+        let Some(reads) = reads else {
+            return Ok(Evidence::nothing_to_undo(at));
+        };
+        // The node may have started another program since the injection.
+        if let Err(error) = shift::inspect(fault).await {
+            fault.record_inconclusive(&format!("was incomplete: {error}"));
+        }
+        Ok((at, format!("{reads}; offset removed")).into())
     }
 }

@@ -1,21 +1,8 @@
 //! `disk_delay`: slows down the target's disks.
 
-use firedrill_backend::{
-    Capability,
-    disk::{DiskCall, DiskFault},
-};
-use firedrill_core::{
-    base::HumanDuration,
-    target::{self, Target, Topology},
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_backend::disk::{DiskCall, DiskFault};
 
-use crate::{
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Longest delay of one call.
 const DELAY_MAX: HumanDuration = HumanDuration::from_secs(3600);
@@ -33,7 +20,7 @@ pub struct DiskDelay {
     pub calls: Vec<DiskCall>,
 }
 
-crate::register_fault!(DiskDelay);
+register_fault!(DiskDelay);
 
 impl FaultKind for DiskDelay {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -42,26 +29,18 @@ impl FaultKind for DiskDelay {
         summary: "delays the reads, writes and fsyncs of nodes",
         evidence: "each node's disk counts the calls that it delayed; none makes the run inconclusive",
         example: "disk_delay: { target: leader, delay: 200ms, calls: [fsync] }",
-        needs: &[Capability::FuseDisk],
+        needs: &[Capability::FUSE_DISK],
         heals: true,
     };
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        target::check(&self.target, topology)?;
-        if self.delay.get().is_zero() || self.delay > DELAY_MAX {
-            return Err(SpecError::Invalid(format!(
-                "`delay: {}` is out of range; use more than 0s and at most {DELAY_MAX}",
-                self.delay
-            )));
-        }
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
+        SpecError::check_duration("delay", self.delay, DELAY_MAX)?;
         super::check_calls(&self.calls)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let (calls, delay) = (self.calls.clone(), self.delay.get());
-        context.on_running(&self.target, |nodes| {
-            Action::Disk(nodes, DiskFault::Delay { calls, delay })
-        })
+        super::Impair(DiskFault::Delay { calls, delay }).on(&self.target, context)
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -1,18 +1,8 @@
 //! `disk_error`: fails calls to the target's disks.
 
-use firedrill_backend::{
-    Capability,
-    disk::{DiskCall, DiskFault},
-};
-use firedrill_core::target::{self, Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_backend::disk::{DiskCall, DiskFault};
 
-use crate::{
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Fails calls to the disk of each target node with EIO. A node may exit in response; the heal then restarts it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -28,7 +18,7 @@ pub struct DiskError {
     pub calls: Vec<DiskCall>,
 }
 
-crate::register_fault!(DiskError);
+register_fault!(DiskError);
 
 impl FaultKind for DiskError {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -37,26 +27,18 @@ impl FaultKind for DiskError {
         summary: "fails the reads, writes and fsyncs of nodes with EIO; the heal restarts a node that exited",
         evidence: "each node's disk counts the calls that it failed; none makes the run inconclusive",
         example: "disk_error: { target: leader, percent: 10, calls: [write, fsync] }",
-        needs: &[Capability::FuseDisk],
+        needs: &[Capability::FUSE_DISK],
         heals: true,
     };
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        target::check(&self.target, topology)?;
-        if !(1..=100).contains(&self.percent) {
-            return Err(SpecError::Invalid(format!(
-                "`percent: {}` is out of range; use 1 to 100",
-                self.percent
-            )));
-        }
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
+        SpecError::check_count("percent", self.percent, 100)?;
         super::check_calls(&self.calls)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let (calls, percent) = (self.calls.clone(), self.percent);
-        context.on_running(&self.target, |nodes| {
-            Action::Disk(nodes, DiskFault::Error { calls, percent })
-        })
+        super::Impair(DiskFault::Error { calls, percent }).on(&self.target, context)
     }
 
     fn targets(&self) -> Vec<&Target> {

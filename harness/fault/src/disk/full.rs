@@ -1,15 +1,8 @@
 //! `disk_full`: leaves no free space on the target's disks.
 
-use firedrill_backend::{Capability, disk::DiskFault};
-use firedrill_core::target::{self, Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_backend::disk::DiskFault;
 
-use crate::{
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Fails calls that create or grow a file with ENOSPC, and reports no free space. Overwriting still works. A node may
 /// exit in response; the heal then restarts it.
@@ -20,7 +13,7 @@ pub struct DiskFull {
     pub target: Target,
 }
 
-crate::register_fault!(DiskFull);
+register_fault!(DiskFull);
 
 impl FaultKind for DiskFull {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -29,16 +22,12 @@ impl FaultKind for DiskFull {
         summary: "fails calls that need disk space with ENOSPC; the heal restarts a node that exited",
         evidence: "each node's disk counts the calls that it failed; none makes the run inconclusive",
         example: "disk_full: { target: leader }",
-        needs: &[Capability::FuseDisk],
+        needs: &[Capability::FUSE_DISK],
         heals: true,
     };
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        Ok(target::check(&self.target, topology)?)
-    }
-
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        context.on_running(&self.target, |nodes| Action::Disk(nodes, DiskFault::Full))
+        super::Impair(DiskFault::Full).on(&self.target, context)
     }
 
     fn targets(&self) -> Vec<&Target> {

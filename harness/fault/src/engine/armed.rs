@@ -1,54 +1,61 @@
 //! A fault that is prepared but not yet injected.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::atomic::Ordering;
 
-use firedrill_core::{base::Nanos, history::FaultChange};
+use firedrill_core::{
+    base::Nanos,
+    history::{Event, FaultChange, FaultEvent, FaultOutcome},
+};
 
-use super::{Engine, FaultError, Injection, active::ActiveFault};
-use crate::{
-    registry::FaultSpec,
-    spec_error::SpecError,
+use super::{
+    Engine, FaultError, Injection,
     status_snapshot::{REFRESH_LEAD, StatusSnapshot},
 };
+use crate::{
+    injector::{FaultContext, Injector},
+    registry::FaultSpec,
+    spec_error::SpecError,
+};
+
+/// A journalled fault, or the event of one that matches nothing, with the reason.
+type Ready = Result<(FaultContext, Box<dyn Injector>), (FaultEvent, SpecError)>;
 
 /// A fault that has been resolved and journalled, but not applied.
 #[must_use = "an armed fault does nothing until it is fired"]
 pub struct ArmedFault {
     pub(super) engine: Engine,
     pub(super) id: String,
-    pub(super) kind: &'static str,
-    pub(super) lasts: bool,
-    pub(super) ready: Result<Arc<ActiveFault>, SpecError>,
+    /// Taken when the fault is fired.
+    pub(super) ready: Option<Ready>,
     /// The node statuses that it was resolved against.
     pub(super) snapshot: StatusSnapshot,
-    pub(super) fired: bool,
 }
 
 impl ArmedFault {
-    /// Polls the nodes again until `at`, or briefly if `at` has passed, and re-arms the fault if its resolution
-    /// changed.
+    /// Polls the nodes again until `at`, or briefly if `at` has passed, and re-arms the fault if its footprint changed.
     pub(super) async fn refresh_targets(mut self, spec: &FaultSpec, at: Nanos) -> Result<Self, FaultError> {
         let engine = self.engine.clone();
-        let now = engine.shared.clock.now();
+        let now = engine.shared.nodes.clock.now();
         if self.snapshot.is_fresh_at(now.max(at)) {
             return Ok(self);
         }
         let deadline = if at > now { at } else { now.plus(REFRESH_LEAD) };
         let snapshot = engine.shared.nodes.refresh_snapshot(&self.snapshot, deadline).await;
-        let resolution = engine.resolve(&self.id, spec, &snapshot)?;
-        match (&self.ready, &resolution) {
-            (Ok(tracked), Ok((resolved, needs))) if tracked.resolved == *resolved && tracked.needs == *needs => {
-                tracked.resolved_at.store(snapshot.requested_at.0, Ordering::Relaxed);
-                self.snapshot = snapshot;
-                Ok(self)
-            }
-            _ => {
-                let id = self.id.clone();
-                // Remove this fault from the journal and the active set before arming its replacement.
-                drop(self);
-                engine.arm_with(&id, spec, snapshot).await
-            }
+        if let (Ok(resolved), Some(Ok((fault, injector)))) =
+            (engine.resolve(&self.id, spec, &snapshot)?, &mut self.ready)
+            && fault.state.footprint == resolved.footprint
+        {
+            fault
+                .state
+                .resolved_at
+                .store(snapshot.requested_at.0, Ordering::Relaxed);
+            (*injector, self.snapshot) = (resolved.injector, snapshot);
+            return Ok(self);
         }
+        let id = self.id.clone();
+        // Remove this fault from the journal and the active set before arming its replacement.
+        drop(self);
+        engine.arm_with(&id, spec, snapshot).await
     }
 
     /// Applies the fault and returns once it has taken effect.
@@ -56,37 +63,30 @@ impl ArmedFault {
     /// # Errors
     /// Fails only if the engine's task fails.
     pub async fn fire(mut self) -> Result<Injection, FaultError> {
-        self.fired = true;
-        let shared = Arc::clone(&self.engine.shared);
-        match &self.ready {
-            Err(error) => {
-                let record =
-                    |change| shared.record_without_targets(&self.id, self.kind, self.snapshot.requested_at, change);
-                record(FaultChange::Requested);
-                let reason = error.to_string();
-                record(FaultChange::Skipped { reason: reason.clone() });
-                Ok(Injection {
-                    outcome: "skipped",
-                    lasts: false,
-                    targets: Vec::new(),
-                    effective: None,
-                    evidence: reason,
-                })
-            }
-            Ok(tracked) => {
-                let (tracked, lasts) = (Arc::clone(tracked), self.lasts);
-                // Spawned so that the result is recorded even if the caller is cancelled.
-                let fired = tokio::spawn(async move { shared.fire(&tracked, lasts).await });
-                Ok(fired.await?)
-            }
+        let (event, error) = match self.ready.take().expect("only firing takes it") {
+            // Spawned so that the result is recorded even if the caller is cancelled.
+            Ok((fault, injector)) => return Ok(tokio::spawn(async move { fault.fire(injector).await }).await?),
+            Err(unmatched) => unmatched,
+        };
+        let (nodes, reason) = (&self.engine.shared.nodes, error.to_string());
+        for change in [FaultChange::Requested, FaultChange::Skipped { reason: reason.clone() }] {
+            let (at, event) = (nodes.clock.now(), event.clone());
+            nodes.recorder.record(Event::Fault(FaultEvent { at, change, ..event }));
         }
+        Ok(Injection {
+            outcome: FaultOutcome::Skipped.as_str(),
+            lasts: false,
+            targets: Vec::new(),
+            effective: None,
+            evidence: reason,
+        })
     }
 }
 
 impl Drop for ArmedFault {
     fn drop(&mut self) {
-        if let (false, Ok(tracked)) = (self.fired, &self.ready) {
-            self.engine.shared.unregister(tracked);
+        if let Some(Ok((fault, _))) = &self.ready {
+            fault.unregister();
         }
     }
 }

@@ -1,18 +1,15 @@
-//! Tests of how the engine runs an [`Injector`], in virtual time.
+//! Tests of how the engine runs a [`Toggle`], in virtual time.
 
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use firedrill_core::{
-    base::RunClock,
-    target::{Target, Topology},
-};
+use firedrill_core::base::RunClock;
 
 use crate::{
-    FaultError, FaultGroup, FaultKind, FaultKindInfo, Injection, Injector, InjectorContext, InjectorError,
-    ResolveContext, ResolvedFault, SpecError,
+    BoxError, FaultContext, FaultError, FaultGroup, FaultKind, FaultKindInfo, Footprint, Injection, ResolveContext,
+    ResolvedFault, SpecError, Toggle,
     operation::tests::{Rig, rig},
 };
 
@@ -45,27 +42,22 @@ impl<const HEALS: bool> FaultKind for Switch<HEALS> {
         heals: HEALS,
     };
 
-    fn check(&self, _: &Topology) -> Result<(), SpecError> {
-        Ok(())
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
-    }
-
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        Ok(ResolvedFault::custom(self.clone(), vec!["setting".to_owned()]))
+        Ok(ResolvedFault::new(
+            self.clone(),
+            Footprint::of(vec!["setting".to_owned()]),
+        ))
     }
 }
 
 #[async_trait::async_trait]
-impl<const HEALS: bool> Injector for Switch<HEALS> {
-    async fn set(&self, _: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
+impl<const HEALS: bool> Toggle for Switch<HEALS> {
+    async fn set(&self, _: &FaultContext, active: bool) -> Result<String, BoxError> {
         self.log.lock().unwrap().push(active);
         Ok("set".to_owned())
     }
 
-    async fn verify(&self, _: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
+    async fn verify(&self, _: &FaultContext, active: bool) -> Result<String, BoxError> {
         if self.hangs_when == Some(active) {
             std::future::pending::<()>().await;
         }

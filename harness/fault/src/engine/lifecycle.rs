@@ -1,256 +1,196 @@
 //! The lifecycle of a fault: journalled, applied once and undone once.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, MutexGuard, atomic::AtomicU64},
-};
+use std::sync::{Arc, atomic::AtomicU64};
 
 use firedrill_backend::journal::{JournalAction, Undo};
 use firedrill_core::{
-    base::{Nanos, lock, virtual_time},
-    history::FaultChange,
+    base::virtual_time,
+    history::{
+        FaultChange, FaultEvent,
+        FaultOutcome::{self, Indeterminate, Installed, Skipped},
+    },
 };
 use tokio::sync::watch;
 
-use super::{
-    FaultError, Injection, Shared,
-    actions::InjectionOutcome,
-    active::{ActiveFault, Stage},
-    bursts::FlapSchedule,
-};
+use super::{Engine, FaultError, Injection};
 use crate::{
-    process::nodes::HealError,
-    resolve::{Action, ResolvedFault},
+    footprint::Footprint,
+    injector::{ActiveFault, FaultContext, Injected, Injector, Stage},
+    nodes::HealError,
+    registry::FaultSpec,
 };
 
-impl Shared {
-    pub(super) fn active(&self) -> MutexGuard<'_, BTreeMap<String, Arc<ActiveFault>>> {
-        lock(&self.active)
-    }
-
+impl Engine {
+    /// Journals a fault and registers it as active.
     pub(super) async fn register(
         &self,
-        id: String,
-        kind: &'static str,
-        (resolved, resolved_at): (ResolvedFault, Nanos),
-        needs: Vec<String>,
-        expires: Nanos,
-    ) -> Result<Arc<ActiveFault>, FaultError> {
-        if self.active().contains_key(&id) {
+        event: FaultEvent,
+        spec: &FaultSpec,
+        footprint: Footprint,
+    ) -> Result<FaultContext, FaultError> {
+        let (id, shared) = (event.id.clone(), Arc::clone(&self.shared));
+        if shared.active().contains_key(&id) {
             return Err(FaultError::AlreadyActive(id));
         }
         let act = JournalAction::Fault {
             id: id.clone(),
-            kind: kind.to_owned(),
-            targets: resolved.targets.clone(),
-            undo: match resolved.action {
-                Action::LinkRules(_)
-                | Action::LimitConnections { .. }
-                | Action::Flap { .. }
-                | Action::UntilRepaired { .. }
-                | Action::Load { .. }
-                | Action::PauseClients { .. }
-                | Action::Disconnect { .. }
-                | Action::RestartClients { .. } => Undo::EndsWithHarness,
-                _ => Undo::EndProcesses,
+            kind: event.kind.clone(),
+            targets: event.targets.clone(),
+            undo: match footprint.ends_with_harness {
+                true => Undo::EndsWithHarness,
+                false => Undo::EndProcesses,
             },
         };
-        let journal = self.journal.clone();
-        let seq = virtual_time::blocking(move || journal.begin(act)).await??;
-        let tracked = Arc::new(ActiveFault {
-            id: id.clone(),
-            kind,
-            resolved,
-            needs,
-            resolved_at: AtomicU64::new(resolved_at.0),
-            seq,
-            expires,
+        let journal = shared.journal.clone();
+        let state = Arc::new(ActiveFault {
+            seq: virtual_time::blocking(move || journal.begin(act)).await??,
+            lasts: spec.info().heals,
+            has_bursts: spec.bursts() > 0,
+            resolved_at: AtomicU64::new(event.resolved.unwrap_or(event.at).0),
+            expires: event.at.plus(self.lease),
+            event,
+            footprint,
             cancel: watch::Sender::new(false),
             stage: tokio::sync::Mutex::new(Stage::Armed),
             ended: watch::Sender::new(false),
         });
-        let mut active = self.active();
-        if active.contains_key(&id) {
-            drop(active);
-            self.unregister(&tracked);
+        let registered = shared.active().entry(id.clone()).or_insert(Arc::clone(&state)).seq;
+        let fault = FaultContext { shared, state };
+        if registered != fault.state.seq {
+            fault.unregister();
             return Err(FaultError::AlreadyActive(id));
         }
-        active.insert(id, Arc::clone(&tracked));
-        Ok(tracked)
+        Ok(fault)
     }
+}
 
-    pub(super) async fn fire(self: &Arc<Self>, fault: &Arc<ActiveFault>, lasts: bool) -> Injection {
-        let mut stage = fault.stage.lock().await;
-        let injection = |outcome, lasts, effective, evidence| Injection {
-            outcome,
+impl FaultContext {
+    pub(super) async fn fire(&self, mut injector: Box<dyn Injector>) -> Injection {
+        let (id, mut stage) = (self.id(), self.state.stage.lock().await);
+        let injection = |outcome: FaultOutcome, lasts, effective, evidence| Injection {
+            outcome: outcome.as_str(),
             lasts,
-            targets: fault.resolved.targets.clone(),
+            targets: self.targets().to_vec(),
             effective,
             evidence,
         };
-        if *stage != Stage::Armed {
-            let reason = "healed before it was applied".to_owned();
-            return injection("skipped", false, None, reason);
+        if !matches!(*stage, Stage::Armed) {
+            return injection(Skipped, false, None, "healed before it was applied".to_owned());
         }
-        if let Action::Flap { rules, on, off, times } = &fault.resolved.action {
-            *stage = Stage::Applied;
-            let flap = FlapSchedule {
-                rules,
-                on: *on,
-                off: *off,
-                times: *times,
-            };
-            let bursts = self.flap(fault, flap).await;
-            if bursts.failed {
-                // The fault stays active so that the heal is retried.
-                return injection("indeterminate", true, bursts.effective, bursts.text);
-            }
-            *stage = Stage::Undone;
-            self.unregister(fault);
-            let outcome = if bursts.unverified {
-                "indeterminate"
-            } else {
-                "installed"
-            };
-            return injection(outcome, false, bursts.effective, bursts.text);
+        if !self.state.has_bursts {
+            self.record(id, FaultChange::Requested);
         }
-        if let Action::UntilRepaired { rules, repair } = &fault.resolved.action {
-            *stage = Stage::Applied;
-            let repaired = self.until_repaired(fault, rules, *repair).await;
-            if repaired.healed {
-                *stage = Stage::Undone;
-                self.unregister(fault);
+        let injected = injector.inject(self).await;
+        self.record_skipped_targets();
+        let done = match injected {
+            Ok(Injected::Active(seen)) => {
+                self.record_injection(id, Ok(&seen));
+                injection(Installed, self.state.lasts, Some(seen.at), seen.text)
             }
-            // If the heal failed, the fault stays active so that it is retried.
-            let lasts = !repaired.healed;
-            return match repaired.began {
-                Ok(seen) if repaired.healed => injection("installed", lasts, Some(seen.at), seen.text),
-                Ok(seen) => injection("indeterminate", lasts, Some(seen.at), seen.text),
-                Err(error) => injection("indeterminate", lasts, None, error.to_string()),
-            };
-        }
-        if let Action::Operation(plan) = &fault.resolved.action {
-            *stage = Stage::Applied;
-            let done = self.run_operation(fault, plan).await;
-            *stage = Stage::Undone;
-            self.unregister(fault);
-            return match done {
-                Ok(began) => injection("installed", false, Some(began.at), began.text),
-                Err(error) => injection("indeterminate", false, None, error.to_string()),
-            };
-        }
-        self.record_change(fault, &fault.id, FaultChange::Requested);
-        *stage = Stage::Applied;
-        let applied = self.apply(fault).await;
-        if matches!(
-            applied,
-            InjectionOutcome::Finished { .. } | InjectionOutcome::Rejected(_)
-        ) {
-            // Otherwise a waiting heal would undo and record it a second time.
-            *stage = Stage::Undone;
-        }
-        drop(stage);
-        self.record_skipped_targets(fault);
-        let done = match applied {
-            InjectionOutcome::Active(seen) => {
-                self.record_installed(fault, &fault.id, &seen);
-                injection("installed", lasts, Some(seen.at), seen.text)
+            Ok(Injected::Finished { began, ended }) => {
+                self.record_injection(id, Ok(&began));
+                self.record_heal(id, Ok(ended));
+                injection(Installed, false, Some(began.at), began.text)
             }
-            InjectionOutcome::Finished { began, ended } => {
-                self.record_installed(fault, &fault.id, &began);
-                self.record_healed(fault, &fault.id, ended);
-                self.unregister(fault);
-                return injection("installed", false, Some(began.at), began.text);
+            Ok(Injected::Rejected(reason)) => {
+                self.record(id, FaultChange::Skipped { reason: reason.clone() });
+                injection(Skipped, false, None, reason)
             }
-            InjectionOutcome::Rejected(reason) => {
-                self.record_change(fault, &fault.id, FaultChange::Skipped { reason: reason.clone() });
-                self.unregister(fault);
-                return injection("skipped", false, None, reason);
+            Ok(Injected::Recorded {
+                effective,
+                text,
+                confirmed,
+                undone,
+            }) => {
+                let outcome = if confirmed && undone { Installed } else { Indeterminate };
+                injection(outcome, !undone, effective, text)
             }
-            InjectionOutcome::Unverified(reason) => {
-                self.record_change(fault, &fault.id, FaultChange::Indeterminate { reason: reason.clone() });
-                injection("indeterminate", lasts, None, reason)
+            Err(error) => {
+                self.record_injection(id, Err(error.to_string()));
+                injection(Indeterminate, self.state.lasts, None, error.to_string())
             }
         };
-        if lasts {
-            self.start_lease(fault);
+        if done.lasts {
+            *stage = Stage::Applied(injector);
+            self.start_lease();
         } else {
-            self.unregister(fault);
+            // Otherwise a waiting heal would undo and record it a second time.
+            *stage = Stage::Undone;
+            self.unregister();
         }
         done
     }
 
-    pub(super) async fn heal(&self, fault: &ActiveFault) -> Result<(), FaultError> {
-        fault.cancel.send_replace(true);
-        let is_flap = matches!(fault.resolved.action, Action::Flap { .. });
-        let mut stage = fault.stage.lock().await;
-        match *stage {
-            Stage::Undone => return Ok(()),
-            Stage::Armed => {
-                *stage = Stage::Undone;
-                self.unregister(fault);
-                return Ok(());
-            }
-            Stage::Applied => {}
-        }
-        if !is_flap {
-            self.record_change(fault, &fault.id, FaultChange::HealRequested);
-        }
-        // A flap has already healed its last burst, unless that failed.
-        let healed = self.undo(fault).await;
-        match healed {
-            Ok(evidence) => {
-                *stage = Stage::Undone;
-                if !is_flap {
-                    self.record_healed(fault, &fault.id, evidence);
-                }
-                self.unregister(fault);
-                Ok(())
-            }
-            // The harness undid the fault, but the system did not recover. No heal is recorded, so the run cannot pass.
-            Err(HealError::NotReady(reason)) => {
-                *stage = Stage::Undone;
-                self.unregister(fault);
-                Err(FaultError::NotReady(format!("after fault `{}`: {reason}", fault.id)))
-            }
-            Err(HealError::Dirty(reason)) => {
-                self.record_change(fault, &fault.id, FaultChange::HealFailed { reason: reason.clone() });
-                Err(FaultError::HealFailed(format!(
-                    "fault `{}` could not be undone: {reason}",
-                    fault.id
-                )))
-            }
+    /// Marks the run inconclusive if some targets were skipped, because the fault then differs from the plan.
+    fn record_skipped_targets(&self) {
+        let (applied, skipped) = (self.targets().join(", "), self.state.footprint.not_running.join(", "));
+        if !skipped.is_empty() {
+            self.record_inconclusive(&format!("was applied to {applied} but not {skipped} (not running)"));
         }
     }
 
+    pub(super) async fn heal(&self) -> Result<(), FaultError> {
+        self.state.cancel.send_replace(true);
+        // A fault in bursts is only healed here if the heal of a burst has failed, which that burst has recorded.
+        let (id, is_recorded) = (self.id(), !self.state.has_bursts);
+        let mut stage = self.state.stage.lock().await;
+        let result = match &mut *stage {
+            Stage::Undone => return Ok(()),
+            Stage::Armed => Ok(()),
+            Stage::Applied(injector) => {
+                if is_recorded {
+                    self.record(id, FaultChange::HealRequested);
+                }
+                match injector.heal(self).await {
+                    Ok(evidence) if is_recorded => {
+                        self.record_heal(id, Ok(evidence));
+                        Ok(())
+                    }
+                    Ok(_) => Ok(()),
+                    // The fault is undone, but the system did not recover. No heal is recorded, so the run cannot pass.
+                    Err(HealError::NotReady(why)) => Err(FaultError::NotReady(format!("after fault `{id}`: {why}"))),
+                    Err(HealError::Dirty(why)) => {
+                        self.record_heal(id, Err(why.clone()));
+                        return Err(FaultError::HealFailed(format!(
+                            "fault `{id}` could not be undone: {why}"
+                        )));
+                    }
+                }
+            }
+        };
+        *stage = Stage::Undone;
+        self.unregister();
+        result
+    }
+
     /// Heals the fault when its lease expires, even if the caller is gone.
-    fn start_lease(self: &Arc<Self>, fault: &Arc<ActiveFault>) {
-        let (shared, fault) = (Arc::clone(self), Arc::clone(fault));
+    fn start_lease(&self) {
+        let (fault, clock) = (self.clone(), self.clock());
         tokio::spawn(async move {
-            let mut has_ended = fault.ended.subscribe();
+            let mut has_ended = fault.state.ended.subscribe();
             tokio::select! {
                 biased;
                 _ = has_ended.wait_for(|has_ended| *has_ended) => return,
-                () = shared.clock.sleep_until(fault.expires) => {}
+                () = clock.sleep_until(fault.state.expires) => {}
             }
             // The heal records its own result, and does nothing if the fault is already healed.
-            let _ = shared.heal(&fault).await;
+            let _ = fault.heal().await;
         });
     }
 
     /// Removes a fault that has ended or was never applied.
-    pub(super) fn unregister(&self, fault: &ActiveFault) {
+    pub(super) fn unregister(&self) {
         {
-            let mut active = self.active();
-            if active.get(&fault.id).is_some_and(|active| active.seq == fault.seq) {
-                active.remove(&fault.id);
-                if let Some(problem) = self.network.finish(&fault.id) {
-                    self.record_inconclusive(fault, &problem);
+            let mut active = self.shared.active();
+            if active.get(self.id()).is_some_and(|active| active.seq == self.state.seq) {
+                active.remove(self.id());
+                if let Some(problem) = self.network().finish(self.id()) {
+                    self.record_inconclusive(&problem);
                 }
             }
         }
         // If this write is lost, a later sweep undoes the fault again, which is harmless.
-        let _ = self.journal.done(fault.seq);
-        fault.ended.send_replace(true);
+        let _ = self.shared.journal.done(self.state.seq);
+        self.state.ended.send_replace(true);
     }
 }

@@ -1,48 +1,42 @@
 //! The fault engine: injects faults into one system, verifies them and heals them.
 
-mod actions;
-mod active;
 mod armed;
-mod bursts;
-mod clocks;
-mod crash_loop;
-mod disks;
-mod events;
+mod count_guard;
 #[cfg(test)]
 mod injector_tests;
 mod lifecycle;
-mod operation;
-mod repairs;
+mod status_snapshot;
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
-use active::ActiveFault;
-pub use armed::ArmedFault;
+use count_guard::CountGuard;
 use firedrill_backend::{
     Backend, BackendError,
     journal::{Journal, JournalError},
 };
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock},
-    history::Recorder,
+    history::{FaultChange, FaultEffects, FaultEvent, Recorder},
 };
 use firedrill_system::System;
 use firedrill_workload::{WorkloadControl, WorkloadStats};
-use tokio::{sync::watch, task::JoinHandle};
+use status_snapshot::{REFRESH_LEAD, StatusSnapshot};
+use tokio::sync::watch;
 
 use crate::{
-    network::links::Network,
-    operation::OperationKind,
-    process::{count_guard::CountGuard, freeze_tracker::FreezeTracker, limit_tracker::LimitTracker, nodes::Nodes},
+    footprint::Footprint,
+    injector::{FaultContext, ResolvedFault, Shared},
+    network::{LinkRules, links::Network},
+    nodes::Nodes,
     registry::FaultSpec,
-    resolve::{Action, LinkRules, ResolveContext, ResolvedFault},
+    resolve::ResolveContext,
     spec_error::SpecError,
-    status_snapshot::{REFRESH_LEAD, StatusSnapshot},
 };
+
+pub use armed::ArmedFault;
 
 /// Default lease, after which a fault is healed automatically.
 pub const LEASE: Duration = Duration::from_secs(3600);
@@ -104,34 +98,10 @@ pub struct Injection {
 /// Injects faults into one system. Cheap to clone.
 #[derive(Clone)]
 pub struct Engine {
-    shared: Arc<Shared>,
-    lease: Duration,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) lease: Duration,
 }
 
-struct Shared {
-    nodes: Nodes,
-    network: Network,
-    recorder: Recorder,
-    journal: Journal,
-    clock: RunClock,
-    streams: RngStreams,
-    active: Mutex<BTreeMap<String, Arc<ActiveFault>>>,
-    frozen: Mutex<FreezeTracker>,
-    limited: Mutex<LimitTracker>,
-    /// The task of each crash loop, by fault ID.
-    crash_loops: Mutex<BTreeMap<String, JoinHandle<crash_loop::Crashes>>>,
-    /// The watch of each clock skew, by fault ID.
-    clock_watches: Mutex<BTreeMap<String, clocks::SkewWatch>>,
-    /// Controls the clients, if there is a workload.
-    control: OnceLock<Arc<WorkloadControl>>,
-    /// Live workload statistics, if there is a workload.
-    stats: OnceLock<WorkloadStats>,
-    /// Number of faults currently being written to the journal.
-    registering: watch::Sender<u32>,
-}
-
-/// A resolved fault and all the groups that it affects.
-type Resolution = (ResolvedFault, Vec<String>);
 impl Engine {
     /// Creates an engine for one system.
     #[must_use]
@@ -142,18 +112,13 @@ impl Engine {
                 nodes: Nodes {
                     backend: parts.backend,
                     system: parts.system,
-                    recorder: parts.recorder.clone(),
+                    recorder: parts.recorder,
                     clock: parts.clock,
                 },
-                recorder: parts.recorder,
                 journal: parts.journal,
-                clock: parts.clock,
                 streams: parts.streams,
                 active: Mutex::default(),
-                frozen: Mutex::default(),
-                limited: Mutex::default(),
-                crash_loops: Mutex::default(),
-                clock_watches: Mutex::default(),
+                holds: Mutex::default(),
                 control: OnceLock::new(),
                 stats: OnceLock::new(),
                 registering: watch::Sender::new(0),
@@ -204,7 +169,7 @@ impl Engine {
     /// # Errors
     /// Fails without applying anything if the fault is invalid, is already active, or cannot be journalled.
     pub async fn inject(&self, id: &str, spec: &FaultSpec) -> Result<Injection, FaultError> {
-        self.inject_at(id, spec, self.shared.clock.now()).await
+        self.inject_at(id, spec, self.shared.nodes.clock.now()).await
     }
 
     /// Injects a fault at `at`. Call this about 100 ms early to allow for preparation. Targets are resolved again just
@@ -214,9 +179,9 @@ impl Engine {
     /// Same as [`Engine::inject`].
     pub async fn inject_at(&self, id: &str, spec: &FaultSpec, at: Nanos) -> Result<Injection, FaultError> {
         let armed = self.arm(id, spec).await?;
-        self.shared.clock.sleep_until(at.minus(REFRESH_LEAD)).await;
+        self.shared.nodes.clock.sleep_until(at.minus(REFRESH_LEAD)).await;
         let armed = armed.refresh_targets(spec, at).await?;
-        self.shared.clock.sleep_until(at).await;
+        self.shared.nodes.clock.sleep_until(at).await;
         armed.fire().await
     }
 
@@ -231,35 +196,51 @@ impl Engine {
 
     /// Resolves a fault against `snapshot` and writes it to the journal.
     async fn arm_with(&self, id: &str, spec: &FaultSpec, snapshot: StatusSnapshot) -> Result<ArmedFault, FaultError> {
-        let armed = |ready, snapshot: StatusSnapshot| ArmedFault {
+        let ready = match self.resolve(id, spec, &snapshot)? {
+            Ok(ResolvedFault { injector, footprint }) => {
+                let event = self.event(id, spec, &footprint, &snapshot);
+                let (engine, spec) = (self.clone(), spec.clone());
+                let guard = CountGuard::increment(&self.shared.registering);
+                // Spawned so that `heal_all` finds the fault even if the caller is cancelled during the write.
+                let registered = tokio::spawn(async move {
+                    let _guard = guard;
+                    engine.register(event, &spec, footprint).await
+                });
+                Ok((registered.await??, injector))
+            }
+            Err(error) => Err((self.event(id, spec, &Footprint::default(), &snapshot), error)),
+        };
+        let armed = ArmedFault {
             engine: self.clone(),
             id: id.to_owned(),
-            kind: spec.kind(),
-            lasts: spec.info().heals,
-            ready,
+            ready: Some(ready),
             snapshot,
-            fired: false,
         };
-        let (resolved, needs) = match self.resolve(id, spec, &snapshot)? {
-            Ok(resolution) => resolution,
-            Err(error) => return Ok(armed(Err(error), snapshot)),
-        };
-        if let Action::Operation(plan) = &resolved.action
-            && matches!(&plan.work, OperationKind::Rollout(rollout) if rollout.gate.is_some())
-            && self.shared.stats.get().is_none()
-        {
-            let reason = "a health gate is evaluated on a load; start one, or use `gate: none`";
-            return Err(SpecError::Invalid(reason.to_owned()).into());
+        if let Some(Ok((fault, injector))) = &armed.ready {
+            injector.prepare(fault).await?;
         }
-        if let Action::LinkRules(rules) | Action::Flap { rules, .. } | Action::UntilRepaired { rules, .. } =
-            &resolved.action
-        {
-            self.shared.network.prepare(rules).await;
+        Ok(armed)
+    }
+
+    /// Returns the event that requests a fault, with all that the fault declares.
+    fn event(&self, id: &str, spec: &FaultSpec, footprint: &Footprint, snapshot: &StatusSnapshot) -> FaultEvent {
+        FaultEvent {
+            at: self.shared.nodes.clock.now(),
+            id: id.to_owned(),
+            kind: spec.kind().to_owned(),
+            system: self.shared.nodes.system.name().to_owned(),
+            targets: footprint.targets.clone(),
+            shards: footprint.groups.clone(),
+            effects: FaultEffects {
+                scope: footprint.scope.clone(),
+                may_exit: footprint.may_exit,
+                moves_keys: footprint.moves_keys,
+                label: spec.label.map(str::to_owned),
+                description: footprint.description.clone(),
+            },
+            resolved: Some(snapshot.requested_at),
+            change: FaultChange::Requested,
         }
-        let active = self
-            .register(id, spec.kind(), resolved, needs, snapshot.requested_at)
-            .await?;
-        Ok(armed(Ok(active), snapshot))
     }
 
     /// Resolves a fault's targets and affected groups. The result is deterministic for a given `snapshot`.
@@ -271,23 +252,29 @@ impl Engine {
         id: &str,
         spec: &FaultSpec,
         snapshot: &StatusSnapshot,
-    ) -> Result<Result<Resolution, SpecError>, FaultError> {
+    ) -> Result<Result<ResolvedFault, SpecError>, FaultError> {
         let nodes = &self.shared.nodes;
-        let (running, links) = (nodes.backend.running(), nodes.backend.links());
+        let running = nodes.backend.running();
+        let links = nodes.backend.links().map(|it| it.all()).unwrap_or_default();
         let mut rng = self.shared.streams.stream(&format!("fault:{id}"));
         spec.check(nodes.system.topology())?;
         let topology = &nodes.system.current_topology();
         let resolved = spec.resolve(&mut ResolveContext {
+            id,
             topology,
             statuses: &snapshot.statuses,
             running: &running,
             links: &links,
             rng: &mut rng,
         });
-        let resolution = resolved.map(|resolved| {
-            let mut needs = resolved.needs.clone();
-            needs.extend(nodes.system.affected_groups(&resolved.affected, &snapshot.statuses));
-            (resolved, needs)
+        let resolution = resolved.map(|mut resolved| {
+            let Footprint { groups, affected, .. } = &mut resolved.footprint;
+            groups.extend(firedrill_system::affected_groups(
+                topology,
+                affected,
+                &snapshot.statuses,
+            ));
+            resolved
         });
         match resolution {
             // The target is valid, but selects a spare or a removed node.
@@ -297,26 +284,6 @@ impl Engine {
             Err(error) if error.is_static() => Err(error.into()),
             resolution => Ok(resolution),
         }
-    }
-
-    /// Journals the fault and registers it as active. Runs in its own task, so that [`Engine::heal_all`] finds the
-    /// fault even if the caller is cancelled during the write.
-    async fn register(
-        &self,
-        id: &str,
-        kind: &'static str,
-        resolved: ResolvedFault,
-        needs: Vec<String>,
-        resolved_at: Nanos,
-    ) -> Result<Arc<ActiveFault>, FaultError> {
-        let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
-        let expires = shared.clock.now().plus(self.lease);
-        let guard = CountGuard::increment(&shared.registering);
-        let registered = tokio::spawn(async move {
-            let _guard = guard;
-            shared.register(id, kind, (resolved, resolved_at), needs, expires).await
-        });
-        registered.await?
     }
 
     /// Returns the IDs of the active faults.
@@ -331,16 +298,11 @@ impl Engine {
     /// Fails if the fault could not be undone, which leaves the host dirty.
     pub async fn heal(&self, id: &str) -> Result<(), FaultError> {
         let found = self.shared.active().get(id).cloned();
-        let Some(active) = found else { return Ok(()) };
+        let Some(state) = found else { return Ok(()) };
         let shared = Arc::clone(&self.shared);
         // Spawned so that the heal continues if the caller is cancelled.
-        let healed = tokio::spawn(async move { shared.heal(&active).await });
+        let healed = tokio::spawn(async move { FaultContext { shared, state }.heal().await });
         healed.await?
-    }
-
-    /// Records where each node that lost power has found its data. Call this after the final read.
-    pub fn record_recovery_sources(&self) {
-        self.shared.record_recovery_sources();
     }
 
     /// Heals all active faults, newest first.
@@ -352,11 +314,11 @@ impl Engine {
         let mut registering = self.shared.registering.subscribe();
         let _none = registering.wait_for(|count| *count == 0).await;
         drop(_none);
-        let mut active: Vec<Arc<ActiveFault>> = self.shared.active().values().cloned().collect();
+        let mut active: Vec<_> = self.shared.active().values().cloned().collect();
         active.sort_by_key(|active| std::cmp::Reverse(active.seq));
         let mut failed = Vec::new();
         for fault in active {
-            if let Err(error) = self.heal(&fault.id).await {
+            if let Err(error) = self.heal(&fault.event.id).await {
                 failed.push(error.to_string());
             }
         }

@@ -1,15 +1,6 @@
 //! `bandwidth`: limits the throughput of links.
 
-use firedrill_backend::{Capability, LinkRule, Plane};
-use firedrill_core::target::{Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Allowed limits per link direction. Less amounts to a partition, and more cannot be distinguished from no limit.
 const BYTES_PER_SECOND: std::ops::RangeInclusive<u64> = 1 << 10..=1 << 20;
@@ -30,7 +21,7 @@ pub struct Bandwidth {
     pub plane: Plane,
 }
 
-crate::register_fault!(Bandwidth);
+register_fault!(Bandwidth);
 
 impl FaultKind for Bandwidth {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -40,12 +31,12 @@ impl FaultKind for Bandwidth {
         evidence: "a probe of 200 ms worth of bytes takes at least that long in each limited direction; after the heal \
          it is faster",
         example: "bandwidth: { from: { zone: a }, to: { zone: a }, bytes_per_second: 20000, plane: client }",
-        needs: &[Capability::Bandwidth],
+        needs: &[Capability::BANDWIDTH],
         heals: true,
     };
+    const LABEL: Option<&'static str> = Some("bandwidth limit");
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        super::check_targets(self, topology)?;
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
         if BYTES_PER_SECOND.contains(&self.bytes_per_second) {
             return Ok(());
         }

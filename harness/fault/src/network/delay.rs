@@ -1,18 +1,6 @@
 //! `delay`: adds latency to links without reordering data.
 
-use firedrill_backend::{Capability, LinkRule, Plane};
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Delays traffic in one direction. A round trip between `from` and `to` grows by `delay`, or by twice that if both
 /// targets include both nodes.
@@ -26,18 +14,14 @@ pub struct Delay {
     /// Latency to add.
     pub delay: HumanDuration,
     /// Maximum additional random delay, chosen separately for each packet or proxied chunk.
-    #[serde(default = "no_jitter")]
+    #[serde(default)]
     pub jitter: HumanDuration,
     /// Network plane to affect.
     #[serde(default)]
     pub plane: Plane,
 }
 
-fn no_jitter() -> HumanDuration {
-    HumanDuration::from_millis(0)
-}
-
-crate::register_fault!(Delay);
+register_fault!(Delay);
 
 impl FaultKind for Delay {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -46,17 +30,15 @@ impl FaultKind for Delay {
         summary: "adds latency and jitter to traffic between nodes, without reordering",
         evidence: "a probe byte in each affected direction is delayed as requested; after the heal it is not",
         example: "delay: { from: all, to: all, delay: 100ms, jitter: 20ms }",
-        needs: &[Capability::Delay],
+        needs: &[Capability::DELAY],
         heals: true,
     };
+    const LABEL: Option<&'static str> = Some("network delay");
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        super::check_targets(self, topology)?;
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
         // With jitter alone, the probe byte might not be delayed at all.
         if self.delay.get().is_zero() {
-            return Err(SpecError::Invalid(
-                "a delay of 0s cannot be verified: set a minimum, such as `delay: 10ms`".to_owned(),
-            ));
+            return SpecError::invalid("a delay of 0s cannot be verified: set a minimum, such as `delay: 10ms`");
         }
         let longest = HumanDuration::from_secs(60);
         for (name, value) in [("delay", self.delay), ("jitter", self.jitter)] {

@@ -1,15 +1,6 @@
 //! `duplicate`: delivers packets twice.
 
-use firedrill_backend::{Capability, LinkRule, Plane};
-use firedrill_core::target::{Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Delivers some packets between nodes twice, in one direction. TCP discards the copies; UDP passes them on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -23,7 +14,7 @@ pub struct Duplicate {
     pub percent: u32,
 }
 
-crate::register_fault!(Duplicate);
+register_fault!(Duplicate);
 
 impl FaultKind for Duplicate {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -32,13 +23,13 @@ impl FaultKind for Duplicate {
         summary: "delivers a percentage of the packets between nodes twice",
         evidence: "the number of the nodes' packets that were duplicated",
         example: "duplicate: { from: all, to: all, percent: 10 }",
-        needs: &[Capability::Packets],
+        needs: &[Capability::PACKETS],
         heals: true,
     };
+    const LABEL: Option<&'static str> = Some("packet duplication");
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        super::check_targets(self, topology)?;
-        super::check_percent(self.percent, 100)
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
+        SpecError::check_count("percent", self.percent, 100)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {

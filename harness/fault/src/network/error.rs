@@ -41,10 +41,6 @@ pub(crate) enum LinkError {
     },
     #[error("none of {sent} probe bytes was lost")]
     NoLoss { sent: usize },
-    #[error("{link}: {accepted} concurrent connections were accepted, but the limit is {max}")]
-    NotLimited { link: LinkId, accepted: u32, max: u32 },
-    #[error("{link}: only {accepted} of {tried} connections were accepted after the heal")]
-    StillLimited { link: LinkId, accepted: u32, tried: u32 },
     #[error("no probe passed on {} after the heal", .directions.join(", "))]
     StillBlocked { directions: Vec<String> },
 }

@@ -1,22 +1,16 @@
 //! `flap`: an intermittent partition.
 
-use firedrill_backend::Plane;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
-use crate::{
-    network::partition::Partition,
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use firedrill_core::history::FaultChange;
+
+use super::{partition::Partition, rules::SetRules};
+use crate::prelude::*;
 
 /// Maximum number of bursts in a flap.
-pub const TIMES_MAX: u32 = 1000;
+const TIMES_MAX: u32 = 1000;
+/// How long after its scheduled end a burst's rules expire, in case nothing removes them.
+const BURST_MARGIN: Duration = Duration::from_secs(5);
 
 /// Applies and heals a partition repeatedly. Burst k starts `(k - 1) * (on + off)` after the first. Each burst is
 /// recorded as a separate fault, numbered from 1. The nodes are chosen once, at the first burst.
@@ -34,17 +28,7 @@ pub struct Flap {
     pub times: u32,
 }
 
-impl Flap {
-    /// Returns the time from the start of the first burst to the end of the last, in milliseconds.
-    #[must_use]
-    pub fn duration_ms(&self) -> u64 {
-        let times = u64::from(self.times);
-        let off = self.off.as_millis().saturating_mul(times.saturating_sub(1));
-        self.on.as_millis().saturating_mul(times).saturating_add(off)
-    }
-}
-
-crate::register_fault!(Flap);
+register_fault!(Flap);
 
 impl FaultKind for Flap {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -54,8 +38,9 @@ impl FaultKind for Flap {
         evidence: "same as `partition`, for each burst",
         example: "flap: { partition: { all_nodes: true }, on: 4s, off: 3s, times: 5 }",
         needs: &[],
-        heals: true,
+        heals: false,
     };
+    const LABEL: Option<&'static str> = Some("flapping network");
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         self.partition.check(topology)?;
@@ -65,26 +50,12 @@ impl FaultKind for Flap {
                 self.on, self.off
             )));
         }
-        if !(1..=TIMES_MAX).contains(&self.times) {
-            return Err(SpecError::Invalid(format!(
-                "`times: {}` must be from 1 to {TIMES_MAX}",
-                self.times
-            )));
-        }
-        Ok(())
+        SpecError::check_count("times", self.times, TIMES_MAX)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let mut resolved = self.partition.resolve(context)?;
-        if let Action::LinkRules(rules) = resolved.action {
-            resolved.action = Action::Flap {
-                rules,
-                on: self.on.get(),
-                off: self.off.get(),
-                times: self.times,
-            };
-        }
-        Ok(resolved)
+        let (rules, footprint) = self.partition.cut(context)?;
+        Ok(ResolvedFault::new(Bursts(self.clone(), rules), footprint))
     }
 
     fn targets(&self) -> Vec<&Target> {
@@ -95,7 +66,61 @@ impl FaultKind for Flap {
         Some(self.partition.plane)
     }
 
+    fn duration(&self) -> Option<Duration> {
+        let off = self.off.get().saturating_mul(self.times.saturating_sub(1));
+        Some(self.on.get().saturating_mul(self.times).saturating_add(off))
+    }
+
+    fn bursts(&self) -> u32 {
+        self.times
+    }
+
     fn needs_packets(&self) -> bool {
         self.partition.reject
+    }
+}
+
+/// Runs the bursts on a schedule fixed at the start. A heal ends the current burst and drops the others.
+struct Bursts(Flap, SetRules);
+
+#[async_trait]
+impl Injector for Bursts {
+    async fn prepare(&self, fault: &FaultContext) -> Result<(), SpecError> {
+        self.1.prepare(fault).await
+    }
+
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        let (Flap { on, off, times, .. }, began) = (self.0.clone(), fault.clock().now());
+        let (mut effective, mut confirmed, mut undone, mut played) = (None, true, true, 0);
+        while played < times {
+            let from = began.plus((on.get() + off.get()) * played);
+            if fault.cancelled_before(from).await {
+                break;
+            }
+            played += 1;
+            let (id, until) = (format!("{}.{played}", fault.id()), from.plus(on.get()));
+            fault.record(&id, FaultChange::Requested);
+            let installed = fault.network().install(fault.id(), &self.1.0, until.plus(BURST_MARGIN));
+            let installed = installed.await;
+            fault.record_injection(&id, installed.as_ref().map_err(ToString::to_string));
+            confirmed &= installed.is_ok();
+            effective = effective.or(installed.ok().map(|it| it.at));
+            fault.cancelled_before(until).await;
+            fault.record(&id, FaultChange::HealRequested);
+            let healed = self.1.heal(fault).await;
+            undone &= healed.is_ok();
+            fault.record_heal(&id, healed.map_err(|error| error.to_string()));
+        }
+        let text = format!("{played} of {times} bursts on {} link directions", self.1.0.len());
+        Ok(Injected::Recorded {
+            effective,
+            text,
+            confirmed,
+            undone,
+        })
+    }
+
+    async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {
+        self.1.heal(fault).await
     }
 }

@@ -1,15 +1,8 @@
 //! `isolate`: blocks all traffic to and from the target's nodes.
 
-use firedrill_backend::{Endpoint, Plane};
-use firedrill_core::target::{self, Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_backend::Endpoint;
 
-use crate::{
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Cuts the target off from everything else. Multiple nodes are also cut off from each other, except that the nodes and
 /// gateways of a zone target stay connected to each other.
@@ -23,7 +16,7 @@ pub struct Isolate {
     pub plane: Plane,
 }
 
-crate::register_fault!(Isolate);
+register_fault!(Isolate);
 
 impl FaultKind for Isolate {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -36,10 +29,7 @@ impl FaultKind for Isolate {
         needs: &[],
         heals: true,
     };
-
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        Ok(target::check(&self.target, topology)?)
-    }
+    const LABEL: Option<&'static str> = Some("network isolation");
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let isolated = context.nodes_and_gateways(&self.target)?;
@@ -49,8 +39,8 @@ impl FaultKind for Isolate {
             (true, true) => !is_zone,
             (one, other) => one || other,
         };
-        let affected = isolated.clone();
-        context.cut(self.plane, is_cut, affected)
+        let (rules, footprint) = context.rules(self.plane, LinkRule::CUT, is_cut)?;
+        Ok(ResolvedFault::new(rules, footprint).affecting(isolated))
     }
 
     fn targets(&self) -> Vec<&Target> {
@@ -99,13 +89,14 @@ mod tests {
         let isolate: Isolate = serde_saphyr::from_str(yaml).expect("valid YAML");
         let mut rng = RngStreams::new(1).stream("test");
         let resolved = isolate.resolve(&mut ResolveContext {
+            id: "1-isolate",
             topology: &topology,
             statuses: &Observations::new(),
             running: &BTreeSet::new(),
             links: &links,
             rng: &mut rng,
         });
-        resolved.expect("at least one link is cut").targets
+        resolved.expect("at least one link is cut").footprint.targets
     }
 
     #[test]

@@ -15,8 +15,8 @@ use firedrill_backend::{
 };
 use firedrill_core::base::{Nanos, RunClock, lock, millis};
 
-use super::{error::LinkError, tally::Tally};
-use crate::{evidence::Evidence, resolve::LinkRules};
+use super::{LinkRules, error::LinkError, tally::Tally};
+use crate::evidence::Evidence;
 
 /// How long a probe byte must be missing, while one on an open path arrives, to count as blocked.
 const BLOCKED_AFTER: Duration = Duration::from_millis(10);
@@ -75,10 +75,7 @@ impl Network {
     /// Opens the probe connections for these links before they are cut.
     pub(crate) async fn prepare(&self, rules: &LinkRules) {
         // A probe failure is reported later, during verification.
-        let _ = self
-            .backend
-            .probe_links(&links_of(rules.keys()), 1, BLOCKED_AFTER)
-            .await;
+        let _ = self.probe(&links_of(rules.keys()), 1, BLOCKED_AFTER).await;
     }
 
     /// Applies `rules` for fault `id` until `expires` and returns the start time. [`Network::verify`] confirms the
@@ -104,8 +101,13 @@ impl Network {
         };
         // Kernel rules are installed node by node, so the first is in force before the call returns.
         let at = self.clock.now();
-        self.backend.set_rules(&merged).await?;
+        self.backend.links()?.set_rules(&merged).await?;
         Ok(at)
+    }
+
+    /// Applies and verifies `rules`.
+    pub(crate) async fn install(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Evidence, LinkError> {
+        self.verify(rules, self.apply(id, rules, expires).await?).await
     }
 
     /// Applies `rules` as baseline latency for the rest of the run, in addition to any faults.
@@ -120,11 +122,14 @@ impl Network {
             }
             merged(&active, rules.keys())
         };
-        self.backend.set_rules(&merged).await.map(drop)
+        self.backend.links()?.set_rules(&merged).await.map(drop)
     }
 
     async fn traffic(&self, rules: &LinkRules) -> Result<Traffic, BackendError> {
-        self.backend.traffic(&Vec::from_iter(rules.keys().cloned())).await
+        self.backend
+            .links()?
+            .traffic(&Vec::from_iter(rules.keys().cloned()))
+            .await
     }
 
     /// Forgets fault `id`. Returns why it proves nothing, if it missed some or all of the target's traffic.
@@ -140,7 +145,7 @@ impl Network {
     fn seen_by_probes(&self, rules: &LinkRules) -> LinkRules {
         let mut seen = rules.clone();
         for ((link, _), rule) in &mut seen {
-            if self.backend.acts_on_packets(link) {
+            if self.backend.links().is_ok_and(|it| it.acts_on_packets(link)) {
                 *rule = rule.seen_by_packet_probes();
             }
             rule.reset = false;
@@ -156,7 +161,7 @@ impl Network {
     }
 
     /// Verifies that `rules`, applied at `since`, took effect: probes are blocked, delayed or throttled as requested.
-    pub(crate) async fn verify(&self, rules: &LinkRules, since: Nanos) -> Result<Evidence, LinkError> {
+    async fn verify(&self, rules: &LinkRules, since: Nanos) -> Result<Evidence, LinkError> {
         let mut probed = self.seen_by_probes(rules);
         probed.retain(|_, rule| !rule.is_clear());
         if probed.is_empty() {
@@ -266,74 +271,11 @@ impl Network {
         })
     }
 
-    /// Applies `rules`, which limit each link to `max` connections, closes existing connections, and verifies the
-    /// limit.
-    pub(crate) async fn limit_connections(
-        &self,
-        id: &str,
-        rules: &LinkRules,
-        max: u32,
-        expires: Nanos,
-    ) -> Result<Evidence, LinkError> {
-        let at = self.apply(id, rules, expires).await?;
-        let (mut closed, links) = (0, links_of(rules.keys()));
-        for link in &links {
-            closed += self.backend.reset_link(link).await?;
-        }
-        for link in &links {
-            let accepted = self.backend.probe_connections(link, max + 1).await?;
-            if accepted > max {
-                return Err(LinkError::NotLimited {
-                    link: link.clone(),
-                    accepted,
-                    max,
-                });
-            }
-        }
-        Ok(Evidence {
-            at,
-            text: format!(
-                "closed {closed} connections on {} links; at least one of {} concurrent connections was refused",
-                links.len(),
-                max + 1
-            ),
-        })
-    }
-
-    /// Undoes [`Network::limit_connections`] and verifies that links without another fault accept more than `max`
-    /// connections.
-    pub(crate) async fn unlimit_connections(
-        &self,
-        id: &str,
-        rules: &LinkRules,
-        max: u32,
-    ) -> Result<Evidence, LinkError> {
-        let lifted = self.lift(id, rules).await?;
-        let held = |half: &Half| {
-            let active = lock(&self.active);
-            let mut faults = active.get(half).into_iter().flat_map(BTreeMap::values);
-            faults.any(|rule| rule.cut || rule.connections_max.is_some())
-        };
-        let free: Vec<&Half> = rules.keys().filter(|half| !held(half)).collect();
-        for (link, _) in &free {
-            let accepted = self.backend.probe_connections(link, max + 1).await?;
-            if accepted <= max {
-                return Err(LinkError::StillLimited {
-                    link: link.clone(),
-                    accepted,
-                    tried: max + 1,
-                });
-            }
-        }
-        Ok(Evidence {
-            at: lifted.at,
-            text: format!(
-                "{}; {} concurrent connections were accepted on {} of them",
-                lifted.text,
-                max + 1,
-                free.len()
-            ),
-        })
+    /// Returns whether an active fault cuts `half` or limits its connections.
+    pub(crate) fn refuses_connections(&self, half: &Half) -> bool {
+        let active = lock(&self.active);
+        let mut rules = active.get(half).into_iter().flat_map(BTreeMap::values);
+        rules.any(|rule| rule.cut || rule.connections_max.is_some())
     }
 
     /// Removes the rules of fault `id` and waits until probes pass in every direction that no other fault cuts.
@@ -372,7 +314,7 @@ impl Network {
             .map(|(_, _, rule)| rule.delay + rule.jitter)
             .max()
             .unwrap_or_default();
-        let lifted = self.backend.set_rules(&merged).await?;
+        let lifted = self.backend.links()?.set_rules(&merged).await?;
         let held = rules.len() - free.len();
         let suffix = match held {
             0 => String::new(),
@@ -443,7 +385,7 @@ impl Network {
         bytes: usize,
         timeout: Duration,
     ) -> Result<BTreeMap<LinkId, ProbeResult>, LinkError> {
-        let results = self.backend.probe_links(links, bytes, timeout).await?;
+        let results = self.backend.links()?.probe(links, bytes, timeout).await?;
         Ok(links.iter().cloned().zip(results).collect())
     }
 }

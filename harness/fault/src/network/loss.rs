@@ -1,15 +1,6 @@
 //! `loss`: packet loss.
 
-use firedrill_backend::{LinkRule, Plane};
-use firedrill_core::target::{Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Maximum loss rate. Higher rates block traffic for so long that they amount to a partition.
 const PERCENT_MAX: u32 = 50;
@@ -30,7 +21,7 @@ pub struct Loss {
     pub plane: Plane,
 }
 
-crate::register_fault!(Loss);
+register_fault!(Loss);
 
 impl FaultKind for Loss {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -42,9 +33,9 @@ impl FaultKind for Loss {
         needs: &[],
         heals: true,
     };
+    const LABEL: Option<&'static str> = Some("packet loss");
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        super::check_targets(self, topology)?;
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
         if (1..=PERCENT_MAX).contains(&self.percent) {
             return Ok(());
         }

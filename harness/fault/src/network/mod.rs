@@ -1,35 +1,36 @@
 //! Faults on the links between nodes, and between clients and nodes.
 
-pub(crate) mod bandwidth;
-pub(crate) mod connections;
-pub(crate) mod delay;
-pub(crate) mod duplicate;
-pub(crate) mod error;
-pub(crate) mod flap;
-pub(crate) mod isolate;
+mod bandwidth;
+mod connections;
+mod delay;
+mod duplicate;
+mod error;
+mod flap;
+mod isolate;
 pub(crate) mod links;
-pub(crate) mod loss;
-pub(crate) mod partition;
-pub(crate) mod reorder;
-pub(crate) mod repair;
-pub(crate) mod reset;
+mod loss;
+mod partition;
+mod reorder;
+mod reset;
+mod rules;
 mod tally;
-pub(crate) mod until_repaired;
+mod until_repaired;
 
-use firedrill_core::target::{self, Topology};
+pub use bandwidth::Bandwidth;
+pub use connections::Connections;
+pub use delay::Delay;
+pub use duplicate::Duplicate;
+pub use flap::Flap;
+pub use isolate::Isolate;
+pub use loss::Loss;
+pub use partition::Partition;
+pub use reorder::Reorder;
+pub use reset::Reset;
+pub use until_repaired::{OperatorAccess, UntilRepaired};
 
-use crate::{spec::FaultKind, spec_error::SpecError};
+use std::collections::BTreeMap;
 
-fn check_targets(fault: &impl FaultKind, topology: &Topology) -> Result<(), SpecError> {
-    let mut targets = fault.targets().into_iter();
-    Ok(targets.try_for_each(|target| target::check(target, topology))?)
-}
+use firedrill_backend::{Direction, LinkId, LinkRule};
 
-fn check_percent(percent: u32, max: u32) -> Result<(), SpecError> {
-    if (1..=max).contains(&percent) {
-        return Ok(());
-    }
-    Err(SpecError::Invalid(format!(
-        "`percent: {percent}` is out of range; use 1 to {max}"
-    )))
-}
+/// Link rules by link and direction.
+pub type LinkRules = BTreeMap<(LinkId, Direction), LinkRule>;

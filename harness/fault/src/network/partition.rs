@@ -2,16 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_backend::{Endpoint, LinkRule, Plane};
-use firedrill_core::target::{self, NodeName, Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_backend::Endpoint;
 
-use crate::{
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use super::rules::SetRules;
+use crate::prelude::*;
 
 /// A network partition. Set exactly one of `groups`, `from` with `to`, and `all_nodes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -41,7 +35,7 @@ pub struct Partition {
 
 /// The validated shape of a partition.
 #[derive(Clone, Copy, Debug)]
-pub enum PartitionShape<'a> {
+enum PartitionShape<'a> {
     /// Groups that cannot reach each other.
     Groups(&'a [Target]),
     /// Traffic from the first target to the second is blocked.
@@ -51,71 +45,8 @@ pub enum PartitionShape<'a> {
 }
 
 impl Partition {
-    /// Returns the shape of the partition.
-    ///
-    /// # Errors
-    /// Fails unless exactly one shape is specified and it is valid.
-    pub fn shape(&self) -> Result<PartitionShape<'_>, SpecError> {
-        match (&self.groups, &self.from, &self.to, self.all_nodes) {
-            (Some(groups), None, None, false)
-                if groups.contains(&Target::Minority) && groups.contains(&Target::Majority) =>
-            {
-                Err(SpecError::Invalid(
-                    "`minority` and `majority` are chosen independently and may overlap: use `all` for the \
-                     remaining nodes, as in `groups: [minority, all]`"
-                        .to_owned(),
-                ))
-            }
-            (Some(groups), None, None, false) if groups.len() >= 2 => Ok(PartitionShape::Groups(groups)),
-            (Some(groups), None, None, false) => Err(SpecError::Invalid(format!(
-                "a partition needs at least two groups, but `groups` has {}: add the other side, or use `isolate`",
-                groups.len()
-            ))),
-            (None, Some(from), Some(to), false) => match self.plane {
-                Plane::Peer => Ok(PartitionShape::OneWay(from, to)),
-                plane => Err(SpecError::Invalid(format!(
-                    "`from` and `to` are nodes, so `plane: {}` does not apply: remove `plane`, or use \
-                     `isolate` to cut off clients",
-                    plane.name()
-                ))),
-            },
-            (None, None, None, true) => Ok(PartitionShape::AllNodes),
-            _ => Err(SpecError::Invalid(
-                "a partition needs exactly one of `groups: [..]`, `from` with `to`, and `all_nodes: true`".to_owned(),
-            )),
-        }
-    }
-}
-
-crate::register_fault!(Partition);
-
-impl FaultKind for Partition {
-    const INFO: FaultKindInfo = FaultKindInfo {
-        name: "partition",
-        group: FaultGroup::Network,
-        summary: "blocks traffic between groups of nodes, in one direction, or between all nodes",
-        evidence: "a probe byte is blocked in each cut direction while one on an open path arrives; after the heal it \
-         arrives",
-        example: "partition: { groups: [minority, all] }",
-        needs: &[],
-        heals: true,
-    };
-
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        self.shape()?;
-        if self.reject && self.plane != Plane::Peer {
-            return Err(SpecError::Invalid(format!(
-                "`reject` works only between nodes: remove `plane: {}`, or use `reset` for clients",
-                self.plane.name()
-            )));
-        }
-        for target in self.targets() {
-            target::check(target, topology)?;
-        }
-        Ok(())
-    }
-
-    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+    /// Returns the rules that cut the links.
+    pub(super) fn cut(&self, context: &mut ResolveContext<'_>) -> Result<(SetRules, Footprint), SpecError> {
         let shape = self.shape()?;
         let (partition, affected) = match shape {
             PartitionShape::Groups(targets) => {
@@ -138,7 +69,74 @@ impl FaultKind for Partition {
             reject: self.reject,
             ..LinkRule::CUT
         };
-        context.rules(self.plane, rule, |from, to| partition.is_cut(from, to), affected)
+        let (rules, footprint) = context.rules(self.plane, rule, |from, to| partition.is_cut(from, to))?;
+        Ok((rules, Footprint { affected, ..footprint }))
+    }
+
+    /// Returns the shape of the partition.
+    ///
+    /// # Errors
+    /// Fails unless exactly one shape is specified and it is valid.
+    fn shape(&self) -> Result<PartitionShape<'_>, SpecError> {
+        match (&self.groups, &self.from, &self.to, self.all_nodes) {
+            (Some(groups), None, None, false)
+                if groups.contains(&Target::Minority) && groups.contains(&Target::Majority) =>
+            {
+                SpecError::invalid(
+                    "`minority` and `majority` are chosen independently and may overlap: use `all` for the \
+                     remaining nodes, as in `groups: [minority, all]`",
+                )
+            }
+            (Some(groups), None, None, false) if groups.len() >= 2 => Ok(PartitionShape::Groups(groups)),
+            (Some(groups), None, None, false) => Err(SpecError::Invalid(format!(
+                "a partition needs at least two groups, but `groups` has {}: add the other side, or use `isolate`",
+                groups.len()
+            ))),
+            (None, Some(from), Some(to), false) => match self.plane {
+                Plane::Peer => Ok(PartitionShape::OneWay(from, to)),
+                plane => Err(SpecError::Invalid(format!(
+                    "`from` and `to` are nodes, so `plane: {}` does not apply: remove `plane`, or use \
+                     `isolate` to cut off clients",
+                    plane.name()
+                ))),
+            },
+            (None, None, None, true) => Ok(PartitionShape::AllNodes),
+            _ => SpecError::invalid(
+                "a partition needs exactly one of `groups: [..]`, `from` with `to`, and `all_nodes: true`",
+            ),
+        }
+    }
+}
+
+register_fault!(Partition);
+
+impl FaultKind for Partition {
+    const INFO: FaultKindInfo = FaultKindInfo {
+        name: "partition",
+        group: FaultGroup::Network,
+        summary: "blocks traffic between groups of nodes, in one direction, or between all nodes",
+        evidence: "a probe byte is blocked in each cut direction while one on an open path arrives; after the heal it \
+         arrives",
+        example: "partition: { groups: [minority, all] }",
+        needs: &[],
+        heals: true,
+    };
+    const LABEL: Option<&'static str> = Some("network partition");
+
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
+        self.shape()?;
+        if self.reject && self.plane != Plane::Peer {
+            return Err(SpecError::Invalid(format!(
+                "`reject` works only between nodes: remove `plane: {}`, or use `reset` for clients",
+                self.plane.name()
+            )));
+        }
+        Ok(())
+    }
+
+    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        let (rules, footprint) = self.cut(context)?;
+        Ok(ResolvedFault::new(rules, footprint))
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -1,18 +1,6 @@
 //! `reorder`: lets packets overtake each other.
 
-use firedrill_backend::{Capability, LinkRule, Plane};
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Holds back some packets between nodes, in one direction, while later ones pass.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -28,7 +16,7 @@ pub struct Reorder {
     pub delay: HumanDuration,
 }
 
-crate::register_fault!(Reorder);
+register_fault!(Reorder);
 
 impl FaultKind for Reorder {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -37,19 +25,14 @@ impl FaultKind for Reorder {
         summary: "holds back a percentage of the packets between nodes, so that later ones overtake them",
         evidence: "the number of the nodes' packets that were overtaken",
         example: "reorder: { from: all, to: all, percent: 25, delay: 20ms }",
-        needs: &[Capability::Packets],
+        needs: &[Capability::PACKETS],
         heals: true,
     };
+    const LABEL: Option<&'static str> = Some("packet reordering");
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        super::check_targets(self, topology)?;
-        if self.delay.get().is_zero() || self.delay > HumanDuration::from_secs(60) {
-            let delay = self.delay;
-            return Err(SpecError::Invalid(format!(
-                "`delay: {delay}` is out of range; use 1ms to 60s"
-            )));
-        }
-        super::check_percent(self.percent, 99)
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
+        SpecError::check_duration("delay", self.delay, HumanDuration::from_secs(60))?;
+        SpecError::check_count("percent", self.percent, 99)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {

@@ -1,15 +1,6 @@
 //! `reset`: breaks TCP connections.
 
-use firedrill_backend::{Capability, LinkRule, Plane};
-use firedrill_core::target::{Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Resets both ends of a TCP connection as soon as it carries data in one direction. New connections are accepted, and
 /// reset in turn. Idle connections and UDP are unaffected.
@@ -25,7 +16,7 @@ pub struct Reset {
     pub plane: Plane,
 }
 
-crate::register_fault!(Reset);
+register_fault!(Reset);
 
 impl FaultKind for Reset {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -34,13 +25,10 @@ impl FaultKind for Reset {
         summary: "resets every TCP connection that sends data, until the heal",
         evidence: "the number of the system's packets or connections that were answered with a reset",
         example: "reset: { from: all, to: all }",
-        needs: &[Capability::Connections],
+        needs: &[Capability::CONNECTIONS],
         heals: true,
     };
-
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        super::check_targets(self, topology)
-    }
+    const LABEL: Option<&'static str> = Some("connection resets");
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let rule = LinkRule {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use firedrill_backend::{BackendError, Count, Effect, Traffic};
 use firedrill_core::base::Nanos;
 
-use crate::resolve::LinkRules;
+use super::LinkRules;
 
 /// The traffic that one fault affected, over all of its bursts.
 #[derive(Debug, Default)]

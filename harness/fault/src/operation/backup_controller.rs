@@ -6,27 +6,18 @@
 use std::{sync::Arc, time::Duration};
 
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::Nanos,
     history::{MigrationChange, MigrationEnd, ProgressCounts},
 };
 use firedrill_system::{ABORTING, AppliedIndexes, Backup, BackupApi, BackupProgress, VerifiedBackup, WriterState};
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::{
-    checkpoint::{Checkpoint, CheckpointStore},
+    checkpoint::Checkpoint,
+    context::{Operation, OperationOutcome, POLL_INTERVAL, PROGRESS_INTERVAL},
     error::{ABORT_REASON, CheckpointError, OperationError},
-    outcome::OperationOutcome,
-    progress::ObservedProgress,
-    recorder::OperationRecorder,
     state::BackupCheckpoint,
 };
-use crate::evidence::Evidence;
 
-/// Interval between polls. Together with the response time, it bounds the error of a phase's start time.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Interval between progress events within a phase.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between attempts to start the backup.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between samples of the groups' log positions.
@@ -34,16 +25,10 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of samples. Beyond it, every second sample is dropped.
 const SAMPLES_MAX: usize = 4096;
 
-/// Drives one backup. Its only input from an earlier controller is the checkpoint.
+/// Drives one backup.
 pub(super) struct BackupController {
+    pub(super) op: Operation,
     pub(super) backups: Arc<dyn BackupApi>,
-    pub(super) clock: RunClock,
-    pub(super) checkpoints: Arc<CheckpointStore>,
-    pub(super) recorder: OperationRecorder,
-    pub(super) progress: watch::Sender<ObservedProgress>,
-    pub(super) abort: CancellationToken,
-    /// When the operation times out.
-    pub(super) deadline: Nanos,
     pub(super) state: BackupCheckpoint,
 }
 
@@ -67,14 +52,15 @@ impl BackupController {
             None => self.begin().await?,
         };
         let mut samples = vec![begun];
-        self.progress
+        self.op
+            .progress
             .send_modify(|progress| progress.source.clone_from(&self.state.backup.writers));
         let (mut phase, mut done, mut previous_poll, mut recorded_at) =
-            ("", ProgressCounts::default(), self.clock.now(), Nanos(0));
+            ("", ProgressCounts::default(), self.op.clock.now(), Nanos(0));
         loop {
-            let requested_at = self.clock.now();
+            let requested_at = self.op.clock.now();
             let status = self.backups.status(&self.state.backup).await;
-            let at = self.clock.now();
+            let at = self.op.clock.now();
             sample_positions(&mut samples, requested_at, &status);
             let now = self.amounts(&status, done);
             let next = self.next(&status, at).await?;
@@ -84,58 +70,56 @@ impl BackupController {
                 "copying"
             };
             if name != phase {
-                self.enter(name, (at, previous_poll), now);
+                self.op.enter(name, (at, previous_poll), now);
                 (phase, recorded_at) = (name, at);
             } else if at.since(recorded_at) >= PROGRESS_INTERVAL && now != done {
-                self.record((at, previous_poll), MigrationChange::Advanced { done: now });
-                self.progress.send_modify(|progress| progress.done = now);
+                self.op
+                    .record((at, previous_poll), None, MigrationChange::Advanced { done: now });
+                self.op.progress.send_modify(|progress| progress.done = now);
                 recorded_at = at;
             }
             done = now;
             match next {
                 PollDecision::Finished => return Ok(self.verify((at, previous_poll), done, &samples).await),
                 PollDecision::Failed(reason) => return Ok(self.abort_backup((at, previous_poll), done, reason).await),
-                PollDecision::Wait if self.abort.is_cancelled() => {
+                PollDecision::Wait if self.op.abort.is_cancelled() => {
                     return Ok(self
                         .abort_backup((at, previous_poll), done, ABORT_REASON.to_owned())
                         .await);
                 }
                 PollDecision::Wait => {}
             }
-            if at >= self.deadline {
+            if at >= self.op.deadline {
                 self.backups.abort(&self.state.backup).await;
                 let text = format!(
                     "the backup did not finish in time: {}",
                     describe_writers(&self.state.backup, &status)
                 );
-                return Ok(outcome(MigrationEnd::Unknown, (at, previous_poll), done, text));
+                return Ok(self.op.outcome(MigrationEnd::Unknown, Some(previous_poll), done, text));
             }
             previous_poll = requested_at;
-            self.clock.sleep(POLL_INTERVAL).await;
+            self.op.clock.sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Starts all writers, retrying until the deadline.
     async fn begin(&mut self) -> Result<(Nanos, AppliedIndexes), OperationError> {
         loop {
-            let requested_at = self.clock.now();
+            let requested_at = self.op.clock.now();
             match self.backups.begin(&self.state.backup).await {
                 Ok(points) => {
                     let begun = (requested_at, points);
                     self.state.begun = Some(begun.clone());
                     self.save().await?;
-                    let began = Evidence {
-                        at: requested_at,
-                        text: format!("{} accepted the backup", self.state.backup.writers.join(", ")),
-                    };
-                    self.progress.send_modify(|progress| progress.began = Some(began));
+                    let text = format!("{} accepted the backup", self.state.backup.writers.join(", "));
+                    self.op.mark_began((requested_at, text).into());
                     return Ok(begun);
                 }
-                Err(reason) if self.clock.now() >= self.deadline => {
+                Err(reason) if self.op.clock.now() >= self.op.deadline => {
                     self.backups.abort(&self.state.backup).await;
                     return Err(OperationError::BackupNotStarted(reason));
                 }
-                Err(_) => self.clock.sleep(RETRY_INTERVAL).await,
+                Err(_) => self.op.clock.sleep(RETRY_INTERVAL).await,
             }
         }
     }
@@ -183,57 +167,48 @@ impl BackupController {
         done: ProgressCounts,
         samples: &[(Nanos, AppliedIndexes)],
     ) -> OperationOutcome {
-        self.enter("verifying", when, done);
+        self.op.enter("verifying", when, done);
         match self.backups.verify(&self.state.backup).await {
             Ok(proof) => {
-                let at = self.clock.now();
+                let at = self.op.clock.now();
                 let (until, text) = coverage(&proof, samples);
                 if let Some(until) = until {
-                    self.record((at, at), MigrationChange::Covers { until });
+                    self.op.record((at, at), None, MigrationChange::Covers { until });
                 }
                 let done = ProgressCounts {
                     bytes: proof.bytes,
                     ..done
                 };
-                outcome(MigrationEnd::Completed, (at, at), done, text)
+                self.op.outcome(MigrationEnd::Completed, None, done, text)
             }
             Err(reason) => {
-                let at = self.clock.now();
                 let text = format!("the nodes finished the backup, but it failed verification: {reason}");
-                outcome(MigrationEnd::Unknown, (at, at), done, text)
+                self.op.outcome(MigrationEnd::Unknown, None, done, text)
             }
         }
     }
 
     async fn abort_backup(&self, when: (Nanos, Nanos), done: ProgressCounts, reason: String) -> OperationOutcome {
-        self.enter(ABORTING, when, done);
+        self.op.enter(ABORTING, when, done);
         self.backups.abort(&self.state.backup).await;
-        let at = self.clock.now();
         // The leftover files must fail verification, or they could be mistaken for a valid backup.
         match self.backups.verify(&self.state.backup).await {
             Err(error) => {
                 let text = format!("{reason}; the leftover files are not a valid backup: {error}");
-                outcome(MigrationEnd::Aborted, (at, at), done, text)
+                self.op.outcome(MigrationEnd::Aborted, None, done, text)
             }
             Ok(_) => {
                 let text = format!("{reason}; but the aborted backup still passes verification");
-                outcome(MigrationEnd::Unknown, (at, at), done, text)
+                self.op.outcome(MigrationEnd::Unknown, None, done, text)
             }
         }
     }
 
     async fn save(&self) -> Result<(), CheckpointError> {
-        self.checkpoints
-            .write(&Checkpoint::Keeping(Box::new(self.state.clone())))
+        self.op
+            .checkpoints
+            .write(&Checkpoint::Backup(Box::new(self.state.clone())))
             .await
-    }
-
-    fn enter(&self, phase: &str, when: (Nanos, Nanos), done: ProgressCounts) {
-        self.recorder.enter(&self.progress, phase, when, done);
-    }
-
-    fn record(&self, when: (Nanos, Nanos), change: MigrationChange) {
-        self.recorder.record(when, None, change);
     }
 
     /// Returns the total progress of all writers, or `before` if one did not answer.
@@ -247,17 +222,6 @@ impl BackupController {
             items_total: sum.items_total + share.items_total,
             bytes: sum.bytes + share.bytes,
         })
-    }
-}
-
-fn outcome(end: MigrationEnd, (at, since): (Nanos, Nanos), done: ProgressCounts, text: String) -> OperationOutcome {
-    OperationOutcome {
-        end,
-        at,
-        since,
-        operation: None,
-        done,
-        text,
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use firedrill_backend::journal::{Journal, JournalAction, JournalError};
 use firedrill_core::base::virtual_time;
 use firedrill_core::target::NodeName;
-use firedrill_system::AdminOperation;
+use firedrill_system::{AdminOperation, BACKUP_PHASES, RESTORE_PHASES};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -17,12 +17,12 @@ use super::{
 
 /// The persisted state of an operation. The latest checkpoint wins.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "note", rename_all = "snake_case")]
-pub(super) enum Checkpoint {
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub(crate) enum Checkpoint {
     /// An operation that the system runs. It has been accepted if `operation` is set.
-    Asked {
+    Delegated {
         /// The request.
-        what: AdminOperation,
+        request: AdminOperation,
         /// The operation ID assigned by the system.
         operation: Option<u64>,
         /// Version of the newest shard map seen when the current phase began. Status from older maps is ignored.
@@ -30,16 +30,37 @@ pub(super) enum Checkpoint {
         version: u64,
     },
     /// State of a rollout.
-    Rolling(Box<RolloutCheckpoint>),
+    Rollout(Box<RolloutCheckpoint>),
     /// The steps of a procedure. It is never resumed, because an operator's commands may not be idempotent.
     Procedure {
         /// Each step with its node.
         steps: Vec<(NodeName, ProcedureStep)>,
     },
     /// State of a backup.
-    Keeping(Box<BackupCheckpoint>),
+    Backup(Box<BackupCheckpoint>),
     /// State of a restore.
-    Restoring(Box<RestoreCheckpoint>),
+    Restore(Box<RestoreCheckpoint>),
+}
+
+impl Checkpoint {
+    /// Returns the state of an operation that the system has not accepted yet.
+    pub(crate) const fn request(request: AdminOperation) -> Self {
+        Self::Delegated {
+            request,
+            operation: None,
+            version: 0,
+        }
+    }
+
+    /// Returns the phases in order, or `None` if they repeat.
+    pub(super) fn phase_order(&self) -> Option<&'static [&'static str]> {
+        match self {
+            Self::Delegated { request, .. } => Some(request.phases()),
+            Self::Rollout(_) | Self::Procedure { .. } => None,
+            Self::Backup(_) => Some(BACKUP_PHASES),
+            Self::Restore(_) => Some(RESTORE_PHASES),
+        }
+    }
 }
 
 /// Stores the checkpoints of one operation.
@@ -118,8 +139,8 @@ mod tests {
     use super::*;
 
     fn checkpoint(operation: Option<u64>) -> Checkpoint {
-        Checkpoint::Asked {
-            what: AdminOperation::MoveReplica {
+        Checkpoint::Delegated {
+            request: AdminOperation::MoveReplica {
                 group: "shard:0".to_owned(),
                 from: "n1".to_owned(),
                 to: "n4".to_owned(),

@@ -7,7 +7,7 @@ use firedrill_core::target::NodeName;
 use firedrill_system::{SystemError, Unsupported};
 use tokio::task::JoinError;
 
-use crate::process::nodes::HealError;
+use crate::nodes::HealError;
 
 /// The reason recorded for an operation that was aborted on request.
 pub(super) const ABORT_REASON: &str = "an operator requested the abort";
@@ -37,11 +37,6 @@ pub(crate) enum OperationError {
     Replace(#[source] Box<Self>),
     #[error("the operation has no ID to abort it by")]
     NoId,
-    #[error("the operation was never observed to start: {0}")]
-    NeverStarted(String),
-    /// The controller ended without a known outcome, for the reason that it recorded.
-    #[error("{0}")]
-    Indeterminate(String),
 }
 
 /// Why a checkpoint could not be written or read.

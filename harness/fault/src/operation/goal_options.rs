@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use firedrill_core::target::{self, NodeName, Target, Topology};
+use firedrill_core::target::ShardRef;
 use firedrill_system::{AdminOperation, Goal, MOVE_PHASES, MOVE_REPLICAS, Throttle};
 
-use super::plan::{CommonOptions, OperationKind, check_timeout};
-use crate::{
-    resolve::{ResolveContext, ResolvedFault},
-    spec_error::SpecError,
+use super::{
+    checkpoint::Checkpoint,
+    plan::{CommonOptions, check_timeout},
 };
+use crate::prelude::*;
 
 /// The parameters of such an operation, other than its goal.
 #[derive(Clone, Copy, Debug)]
@@ -71,9 +71,7 @@ impl GoalOptions<'_> {
     /// Validates the options for a procedure with `phases`.
     pub(crate) fn check_procedure(&self, phases: &[&str]) -> Result<(), SpecError> {
         if self.throttle.is_some() {
-            return Err(SpecError::Invalid(
-                "a system of kind command copies data at its own rate; remove `throttle`".to_owned(),
-            ));
+            return SpecError::invalid("a system of kind command copies data at its own rate; remove `throttle`");
         }
         self.common.check_procedure(phases)
     }
@@ -81,26 +79,24 @@ impl GoalOptions<'_> {
     /// Builds the operation for `goal`. See [`CommonOptions::resolve`] for the other arguments.
     pub(crate) fn resolve_goal(&self, goal: Goal, targets: Vec<NodeName>, needs: Vec<String>) -> ResolvedFault {
         let throttle = self.throttle.unwrap_or_default();
-        let work = OperationKind::Delegated(AdminOperation::Migration { goal, throttle });
+        let work = Checkpoint::request(AdminOperation::Migration { goal, throttle });
         self.common.resolve(work, targets, needs)
     }
 }
 
 fn check_throttle(throttle: Throttle) -> Result<(), SpecError> {
-    let reject = |text: String| Err(SpecError::Invalid(text));
     if let Some(bytes) = throttle.bytes_per_second.filter(|bytes| *bytes < Throttle::BYTES_MIN) {
         let minimum = Throttle::BYTES_MIN;
-        return reject(format!(
+        return SpecError::invalid(format!(
             "`bytes_per_second: {bytes}` is too low; use at least {minimum}, or remove it"
         ));
     }
-    match throttle.moves_max {
-        Some(moves) if !(1..=Throttle::MOVES_MAX).contains(&moves) => reject(format!(
-            "`moves_max: {moves}` is out of range; use 1 to {}",
-            Throttle::MOVES_MAX
-        )),
-        _ => Ok(()),
-    }
+    SpecError::check_count("moves_max", throttle.moves_max, Throttle::MOVES_MAX)
+}
+
+/// Validates that `shard` exists.
+pub(crate) fn check_shard(shard: u32, topology: &Topology) -> Result<(), SpecError> {
+    Ok(target::check(&Target::LeaderOf(ShardRef { shard }), topology)?)
 }
 
 /// Validates that `target` exists and is not a gateway.

@@ -55,13 +55,12 @@ impl HealthGate {
     /// Returns the invalid value and a remedy.
     pub fn check(&self) -> Result<(), SpecError> {
         let Some(health) = self.health() else { return Ok(()) };
-        let reject = |text: String| Err(SpecError::Invalid(text));
         if health.require.is_empty() {
-            return reject("the gate has no conditions; add some to `require`, or use `gate: none`".to_owned());
+            return SpecError::invalid("the gate has no conditions; add some to `require`, or use `gate: none`");
         }
         for expr in &health.require {
             if !matches!(expr.metric.name, "success" | "p50" | "p99") || !expr.select.is_empty() {
-                return reject(format!(
+                return SpecError::invalid(format!(
                     "`{expr}` is not available during the run; use success, p50 or p99 of a class across all \
                      clients"
                 ));
@@ -70,7 +69,7 @@ impl HealthGate {
         // Evaluation starts only after the first one-second window.
         let needed = health.lasts.get() + steady::WINDOW;
         if health.lasts.get().is_zero() || needed > health.timeout.get() || health.timeout > TIMEOUT_MAX {
-            return reject(format!(
+            return SpecError::invalid(format!(
                 "`for: {}` and `timeout: {}` are out of range; `for` must be more than 0s and at least a second \
                  less than `timeout`, which must be at most {TIMEOUT_MAX}",
                 health.lasts, health.timeout

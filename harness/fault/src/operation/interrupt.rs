@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::progress::ObservedProgress;
-use crate::{FaultSpec, Kill, Partition, spec_error::SpecError};
+use crate::{network::Partition, process::Kill, registry::FaultSpec, spec_error::SpecError};
 
 /// Default duration of an interrupt.
 const DEFAULT_HEAL_AFTER: HumanDuration = HumanDuration::from_secs(2);
@@ -45,19 +45,8 @@ pub enum Trigger {
     Percent(u8),
 }
 
-/// The text is not a [`Trigger`].
-#[derive(Debug, thiserror::Error)]
-pub enum ParseTriggerError {
-    /// It ends in `%`, but is not a percentage in range.
-    #[error("`{0}` is not a valid percentage; use 1% to 100%")]
-    Percent(String),
-    /// It is not a valid phase name.
-    #[error("expected a phase such as `catch_up`, or a percentage such as `50%`")]
-    Phase,
-}
-
 impl TryFrom<String> for Trigger {
-    type Error = ParseTriggerError;
+    type Error = String;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         if let Some(number) = text.strip_suffix('%') {
@@ -66,13 +55,14 @@ impl TryFrom<String> for Trigger {
                 .parse()
                 .ok()
                 .filter(|percent| (1..=100).contains(percent));
-            return percent.map(Self::Percent).ok_or(ParseTriggerError::Percent(text));
+            let invalid = format!("`{text}` is not a valid percentage; use 1% to 100%");
+            return percent.map(Self::Percent).ok_or(invalid);
         }
         let valid = !text.is_empty() && text.len() <= 64 && text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
         if valid {
             return Ok(Self::Phase(text));
         }
-        Err(ParseTriggerError::Phase)
+        Err("expected a phase such as `catch_up`, or a percentage such as `50%`".to_owned())
     }
 }
 
@@ -140,11 +130,7 @@ impl Interrupt {
     /// # Errors
     /// Returns the valid phases or the allowed duration.
     pub fn check(&self, phases: &[&str]) -> Result<(), SpecError> {
-        if let Some(invalid) = self.heal_after.filter(|it| it.get().is_zero() || *it > HEAL_AFTER_MAX) {
-            return Err(SpecError::Invalid(format!(
-                "`heal_after: {invalid}` is out of range; use more than 0s and at most {HEAL_AFTER_MAX}"
-            )));
-        }
+        SpecError::check_duration("heal_after", self.heal_after, HEAL_AFTER_MAX)?;
         if let (InterruptAction::Abort, Some(back_after)) = (self.with, self.heal_after) {
             return Err(SpecError::Invalid(format!(
                 "`heal_after: {back_after}` does not apply to `with: abort`, which has nothing to heal; remove it"

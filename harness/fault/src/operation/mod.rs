@@ -10,7 +10,7 @@
 //! - `plan`: the work, timeout and expected outcome.
 //! - `goal_options`, `rollout_options`: parameters shared by several fault kinds.
 //! - `runner`: runs the controller and the interrupt.
-//! - `interrupt`, `interrupt_fault`: the interrupt's trigger, and its injection.
+//! - `interrupt`: the interrupt's trigger.
 //! - `watcher`: the controller for operations that the system runs.
 //! - `rollout`, `rollout_controller`, `node_restart`, `health_gate`: rollouts, which the harness drives.
 //! - `procedure`, `procedure_controller`: membership changes, switchovers and commands on external systems.
@@ -20,7 +20,7 @@
 //! - `command_queue`: serialises commands to nodes.
 //! - `checkpoint`: controller state saved for resumption.
 //! - `progress`: the latest observed progress, which triggers interrupts.
-//! - `recorder`: writes operation events to the history.
+//! - `context`: what the controllers share, and the recording of their events.
 
 mod backup_controller;
 #[cfg(test)]
@@ -29,19 +29,17 @@ mod backup_test_system;
 mod backup_tests;
 mod checkpoint;
 mod command_queue;
+mod context;
 mod error;
 mod goal_options;
 mod health_gate;
 mod interrupt;
-mod interrupt_fault;
 mod node_restart;
-mod outcome;
 mod plan;
 mod pod_steps;
 mod procedure;
 mod procedure_controller;
 mod progress;
-mod recorder;
 mod restore_controller;
 #[cfg(test)]
 mod restore_tests;
@@ -57,14 +55,15 @@ mod state;
 pub(crate) mod tests;
 mod watcher;
 
-pub(crate) use error::OperationError;
-pub(crate) use goal_options::{GoalOptions, check_node_list, check_node_target, goal_step, groups_held_by};
+pub(crate) use checkpoint::Checkpoint;
+pub(crate) use goal_options::{
+    GoalOptions, check_node_list, check_node_target, check_shard, goal_step, groups_held_by,
+};
 pub use health_gate::{Health, HealthGate};
-pub use interrupt::{Interrupt, InterruptAction, KillTarget, ParseTriggerError, PartitionSides, Trigger, interrupt_id};
-pub(crate) use plan::{CommonOptions, OperationKind, check_timeout, operation_step};
-pub use plan::{ExpectedOutcome, OperationPlan};
-pub(crate) use pod_steps::PodStep;
-pub(crate) use procedure::{JOIN_PHASES, LEAVE_PHASES, ProcedureStep, SWITCHOVER_PHASES};
-pub use rollout::{BatchSize, OnFailure, ParseBatchSizeError, ReleaseChange, Rollout, RolloutThrottle};
+pub use interrupt::{Interrupt, InterruptAction, KillTarget, PartitionSides, Trigger, interrupt_id};
+pub use plan::ExpectedOutcome;
+pub(crate) use plan::{CommonOptions, check_timeout, operation_step};
+pub(crate) use procedure::{JOIN_PHASES, LEAVE_PHASES, PodStep, ProcedureStep, SWITCHOVER_PHASES};
+pub use rollout::{BatchSize, OnFailure, RolloutThrottle};
 pub(crate) use rollout_options::RolloutOptions;
-pub(crate) use runner::{OperationContext, OperationRunner};
+pub(crate) use state::{BackupCheckpoint, RestoreCheckpoint};

@@ -18,18 +18,17 @@ use firedrill_core::{
 use firedrill_system::SystemError;
 
 use super::{
+    context::POLL_INTERVAL,
     error::{OperationError, RolloutError, StatusError},
     rollout_controller::RolloutController,
     state::{NodeRestart, NodeRoles},
 };
-use crate::process::nodes::Nodes;
+use crate::nodes::Nodes;
 
 /// Timeout for determining a node's roles.
 const ROLES_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a restarted node to apply the entries that were committed when it became ready.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Interval between polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl RolloutController {
     /// Stops and starts `node`, waits for it to catch up, and returns its leaders. The inner error is the reason why it
@@ -39,7 +38,7 @@ impl RolloutController {
         node: &str,
         until: Nanos,
     ) -> Result<Result<(), RolloutError>, OperationError> {
-        let is_rollback = self.state.red.is_some();
+        let is_rollback = self.state.failure.is_some();
         let name = |phase: &str| {
             if is_rollback {
                 format!("back {node}, {phase}")
@@ -51,28 +50,28 @@ impl RolloutController {
             Ok(roles) => roles,
             Err(reason) => return Ok(Err(reason)),
         };
-        if self.state.turn.as_ref().is_none_or(|restart| restart.node != node) {
-            self.state.parts.insert(node.to_owned(), roles.clone());
-            self.state.turn = Some(NodeRestart {
+        if self.state.restart.as_ref().is_none_or(|restart| restart.node != node) {
+            self.state.roles.insert(node.to_owned(), roles.clone());
+            self.state.restart = Some(NodeRestart {
                 node: node.to_owned(),
                 ended: false,
             });
             self.save().await?;
         }
-        self.progress.send_modify(|progress| {
+        self.op.progress.send_modify(|progress| {
             progress.source = vec![node.to_owned()];
             progress.target = vec![node.to_owned()];
         });
         let mut version_before = None;
-        if !self.state.turn.as_ref().is_some_and(|restart| restart.ended) {
-            if self.nodes.system.topology().external.is_some() && !is_rollback {
-                version_before = self.nodes.system.observe(node).await.map(|status| status.release);
+        if !self.state.restart.as_ref().is_some_and(|restart| restart.ended) {
+            if self.op.nodes.system.topology().external.is_some() && !is_rollback {
+                version_before = self.op.nodes.system.observe(node).await.map(|status| status.release);
             }
             self.enter(&name("stop"));
-            if let Err(error) = self.commands.stop(node).await {
+            if let Err(error) = self.op.stop(node).await {
                 return Ok(Err(error.into()));
             }
-            if let Some(restart) = &mut self.state.turn {
+            if let Some(restart) = &mut self.state.restart {
                 restart.ended = true;
             }
             self.save().await?;
@@ -80,7 +79,7 @@ impl RolloutController {
         self.enter(&name("start"));
         let release = self.state.rollout.release(node, is_rollback).map(str::to_owned);
         if let Some(release) = &release
-            && let Err(error) = self.nodes.set_release(node, release).await
+            && let Err(error) = self.op.nodes.set_release(node, release).await
         {
             return Ok(Err(RolloutError::SetRelease {
                 node: node.to_owned(),
@@ -88,15 +87,16 @@ impl RolloutController {
                 source: error.into(),
             }));
         }
-        if let Err(error) = self.commands.start(node).await {
+        if let Err(error) = self.op.start(node).await {
             return Ok(Err(error.into()));
         }
-        if !self.nodes.reports_status(node) {
-            return Ok(self.nodes.check_release(node, release.as_deref(), ""));
+        if !self.op.nodes.reports_status(node) {
+            return Ok(self.op.nodes.check_release(node, release.as_deref(), ""));
         }
         self.enter(&name("catch_up"));
-        let deadline = self.clock.now().plus(CATCH_UP_TIMEOUT).min(until);
+        let deadline = self.op.clock.now().plus(CATCH_UP_TIMEOUT).min(until);
         match self
+            .op
             .nodes
             .wait_for_catch_up(node, release.as_deref(), &roles.held, deadline)
             .await
@@ -110,7 +110,7 @@ impl RolloutController {
             }
             Err(reason) => return Ok(Err(reason)),
         }
-        if self.nodes.system.leadership().is_err() {
+        if self.op.nodes.system.leadership().is_err() {
             return Ok(Ok(()));
         }
         self.enter(&name("lead"));
@@ -128,35 +128,35 @@ impl RolloutController {
     }
 
     fn warn_same_version(&self, release: &str, version: &str) {
-        let releases = self.nodes.system.releases();
+        let releases = self.op.nodes.system.releases();
         let is_simulated = releases.is_ok_and(|it| it.resets_clients(release) == Some(true));
         if !version.is_empty() && !is_simulated {
             let text = format!("nodes report version {version} both before and after the change to release {release}");
-            self.recorder.warn_unconfirmed(&text);
+            self.op.warn_unconfirmed(&text);
         }
     }
 
     /// Returns the roles of `node` before its first restart, polling until it and its groups' leaders have answered.
     async fn initial_roles(&self, node: &str, until: Nanos) -> Result<NodeRoles, RolloutError> {
-        if let Some(roles) = self.state.parts.get(node) {
+        if let Some(roles) = self.state.roles.get(node) {
             return Ok(roles.clone());
         }
-        if !self.nodes.reports_status(node) {
+        if !self.op.nodes.reports_status(node) {
             return Ok(NodeRoles::default());
         }
-        let deadline = self.clock.now().plus(ROLES_TIMEOUT).min(until);
+        let deadline = self.op.clock.now().plus(ROLES_TIMEOUT).min(until);
         loop {
-            let missing = match roles(node, &self.nodes.observe().await) {
+            let missing = match roles(node, &self.op.nodes.observe().await) {
                 Ok(roles) => return Ok(roles),
                 Err(missing) => missing,
             };
-            if self.clock.now() >= deadline {
+            if self.op.clock.now() >= deadline {
                 return Err(RolloutError::UnknownRoles {
                     node: node.to_owned(),
                     source: missing,
                 });
             }
-            self.clock.sleep(POLL_INTERVAL).await;
+            self.op.clock.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -165,13 +165,13 @@ impl RolloutController {
     /// # Errors
     /// Fails if `led` is not empty and every transfer fails.
     async fn restore_leadership(&self, node: &str, led: &[String]) -> Result<(), RolloutError> {
-        let statuses = self.nodes.observe().await;
+        let statuses = self.op.nodes.observe().await;
         let mut errors = Vec::new();
         for group in led {
             if leader_of(group, &statuses).as_deref() == Some(node) {
                 continue;
             }
-            if let Err(reason) = self.nodes.transfer(group, node).await {
+            if let Err(reason) = self.op.nodes.transfer(group, node).await {
                 errors.push(reason.to_string());
             }
         }
@@ -195,10 +195,10 @@ impl Nodes {
                 reset,
                 ..LinkRule::default()
             };
-            let links = self.backend.links().into_iter();
+            let links = self.backend.links()?.all().into_iter();
             let links = links.filter(|link| link.plane == Plane::Client && link.to == node);
             let rules: Vec<_> = links.map(|link| (link, Direction::Forward, rule)).collect();
-            self.backend.set_rules(&rules).await?;
+            self.backend.links()?.set_rules(&rules).await?;
         }
         Ok(())
     }

@@ -2,20 +2,14 @@
 
 use std::time::Duration;
 
-use firedrill_core::{base::HumanDuration, history::MigrationEnd, target::NodeName};
-use firedrill_system::AdminOperation;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_core::history::MigrationEnd;
 
 use super::{
-    interrupt::{Interrupt, InterruptAction},
-    procedure::ProcedureStep,
-    rollout::Rollout,
+    checkpoint::Checkpoint,
+    interrupt::{Interrupt, InterruptAction, KillTarget},
+    procedure::{PodStep, ProcedureStep},
 };
-use crate::{
-    resolve::{Action, ResolvedFault},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Default operation timeout.
 const DEFAULT_TIMEOUT: HumanDuration = HumanDuration::from_secs(60);
@@ -23,16 +17,13 @@ const DEFAULT_TIMEOUT: HumanDuration = HumanDuration::from_secs(60);
 const TIMEOUT_MAX: HumanDuration = HumanDuration::from_secs(3600);
 
 /// A resolved admin operation.
-#[derive(Clone, Debug, PartialEq)]
-pub struct OperationPlan {
-    /// The work to do.
-    pub work: OperationKind,
+pub(super) struct OperationPlan {
+    /// The work to do, as the state from which the first controller starts.
+    pub(super) work: Checkpoint,
     /// Fault to inject mid-operation.
-    pub interrupt: Option<Interrupt>,
-    /// Maximum duration of the operation.
-    pub timeout: Duration,
-    /// The accepted outcome.
-    pub expected_outcome: ExpectedOutcome,
+    pub(super) interrupt: Option<Interrupt>,
+    pub(super) timeout: Duration,
+    pub(super) expected_outcome: ExpectedOutcome,
 }
 
 /// The parameters that every admin operation has.
@@ -44,21 +35,57 @@ pub(crate) struct CommonOptions<'a> {
 }
 
 impl CommonOptions<'_> {
-    /// Builds the fault that runs `work`. `targets` is for display. `needs` lists the affected groups; empty means the
+    /// Builds the fault that runs `work`. `targets` is for display. `groups` lists the affected groups; empty means the
     /// whole service.
-    pub(crate) fn resolve(&self, work: OperationKind, targets: Vec<NodeName>, needs: Vec<String>) -> ResolvedFault {
-        ResolvedFault {
-            targets,
-            affected: Vec::new(),
-            not_running: Vec::new(),
-            needs,
-            action: Action::Operation(Box::new(OperationPlan {
-                work,
-                interrupt: self.interrupt.cloned(),
-                timeout: timeout(self.timeout),
-                expected_outcome: ExpectedOutcome::or_default(self.expected_outcome, self.interrupt),
-            })),
+    pub(crate) fn resolve(&self, work: Checkpoint, targets: Vec<NodeName>, groups: Vec<String>) -> ResolvedFault {
+        let plan = OperationPlan {
+            work,
+            interrupt: self.interrupt.cloned(),
+            timeout: timeout(self.timeout),
+            expected_outcome: ExpectedOutcome::or_default(self.expected_outcome, self.interrupt),
+        };
+        ResolvedFault::new(
+            plan,
+            Footprint {
+                groups,
+                ..Footprint::of(targets)
+            },
+        )
+    }
+
+    /// Validates the options of a procedure with `phases`.
+    pub(crate) fn check_procedure(&self, phases: &[&str]) -> Result<(), SpecError> {
+        check_timeout(self.timeout)?;
+        let Some(interrupt) = self.interrupt else { return Ok(()) };
+        match interrupt.with {
+            InterruptAction::Kill(KillTarget::Source | KillTarget::Target) | InterruptAction::Partition(_) => {
+                interrupt.check(phases)
+            }
+            InterruptAction::Kill(_) | InterruptAction::Abort => SpecError::invalid(
+                "an operator's commands cannot be aborted or resumed; interrupt with `kill: source`, `kill: target` or \
+                 `partition: source_from_target`",
+            ),
         }
+    }
+
+    /// Builds the fault that runs `steps` in order.
+    pub(crate) fn resolve_procedure(self, steps: Vec<(NodeName, ProcedureStep)>) -> ResolvedFault {
+        let mut targets: Vec<NodeName> = steps.iter().map(|(node, _)| node.clone()).collect();
+        targets.dedup();
+        // An interrupt must not excuse a command that would have failed anyway.
+        let expected_outcome = self.expected_outcome.or(Some(ExpectedOutcome::Completed));
+        let options = Self {
+            expected_outcome,
+            ..self
+        };
+        options.resolve(Checkpoint::Procedure { steps }, targets, Vec::new())
+    }
+
+    /// Builds the fault that runs `step`, which concerns all nodes.
+    pub(crate) fn resolve_on_all(self, step: PodStep, context: &ResolveContext<'_>) -> ResolvedFault {
+        let mut fault = self.resolve_procedure(vec![(NodeName::new(), ProcedureStep::Pod(step))]);
+        fault.footprint.targets = context.all_nodes();
+        fault.affecting(context.all_nodes())
     }
 }
 
@@ -102,37 +129,6 @@ macro_rules! operation_step {
     };
 }
 pub(crate) use operation_step;
-
-/// The work that an operation does.
-#[derive(Clone, Debug, PartialEq)]
-pub enum OperationKind {
-    /// The system runs the operation after the harness requests it.
-    Delegated(AdminOperation),
-    /// The harness restarts nodes one at a time.
-    Rollout(Rollout),
-    /// The harness runs these steps on the nodes of an external system.
-    Procedure(Vec<(NodeName, ProcedureStep)>),
-    /// The harness restores all nodes from a backup.
-    Restore {
-        /// All nodes.
-        nodes: Vec<NodeName>,
-        /// ID of the backup. Defaults to the latest.
-        from: Option<String>,
-        /// Read rate limit. Defaults to the nodes' configured limit.
-        bytes_per_second: Option<u64>,
-    },
-    /// Nodes write a backup, and the harness tells them when to finish.
-    Backup {
-        /// Nodes that write the backup.
-        writers: Vec<NodeName>,
-        /// Write rate limit per node. Defaults to the nodes' configured limit.
-        bytes_per_second: Option<u64>,
-        /// Minimum time for which log entries are appended after the snapshots.
-        follow: Duration,
-        /// Whether the writers continue until they are told to finish.
-        held: bool,
-    },
-}
 
 /// The accepted outcome of an operation. Any other outcome makes the run inconclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -195,10 +191,5 @@ pub(crate) fn timeout(configured: Option<HumanDuration>) -> Duration {
 
 /// Validates an operation timeout.
 pub(crate) fn check_timeout(configured: Option<HumanDuration>) -> Result<(), SpecError> {
-    match configured {
-        Some(timeout) if timeout.get().is_zero() || timeout > TIMEOUT_MAX => Err(SpecError::Invalid(format!(
-            "`timeout: {timeout}` is out of range; use more than 0s and at most {TIMEOUT_MAX}"
-        ))),
-        _ => Ok(()),
-    }
+    SpecError::check_duration("timeout", configured, TIMEOUT_MAX)
 }

@@ -4,31 +4,16 @@ use std::time::Duration;
 
 use firedrill_backend::{Orchestrator, Revision};
 use firedrill_core::target::NodeName;
-use serde::{Deserialize, Serialize};
 
-use super::{error::ProcedureError, procedure_controller::ProcedureController};
+use super::{error::ProcedureError, procedure::PodStep, procedure_controller::ProcedureController};
 
 /// Interval between polls of a rolling update.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A change to pods.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum PodStep {
-    /// Evicts the node's pod.
-    Evict,
-    /// Evicts the system's pods from the node's host.
-    DrainHost,
-    /// Replaces all pods.
-    Update(Revision),
-    /// Sets the number of pods.
-    Scale(usize),
-}
-
 impl ProcedureController {
     /// Runs `step` and returns its evidence.
     pub(super) async fn change_pods(&mut self, node: &str, step: &PodStep) -> Result<String, ProcedureError> {
-        let backend = self.nodes.backend.clone();
+        let backend = self.op.nodes.backend.clone();
         let pods = backend.orchestrator()?;
         match step {
             PodStep::Evict => self.evict(pods, node).await,
@@ -40,9 +25,12 @@ impl ProcedureController {
 
     async fn evict(&mut self, pods: &dyn Orchestrator, node: &str) -> Result<String, ProcedureError> {
         self.enter_pod_phase("evict", node);
-        let evicted = pods.evict(node, self.deadline).await?;
+        let evicted = pods.evict(node, self.op.deadline).await?;
         self.enter_pod_phase("start", node);
-        Ok(format!("{evicted}; {}", pods.wait_for_pod(node, self.deadline).await?))
+        Ok(format!(
+            "{evicted}; {}",
+            pods.wait_for_pod(node, self.op.deadline).await?
+        ))
     }
 
     async fn drain_host(&mut self, pods: &dyn Orchestrator, node: &str) -> Result<String, ProcedureError> {
@@ -61,13 +49,13 @@ impl ProcedureController {
     }
 
     async fn update(&mut self, pods: &dyn Orchestrator, revision: &Revision) -> Result<String, ProcedureError> {
-        let members = self.nodes.system.current_topology().nodes;
+        let members = self.op.nodes.system.current_topology().nodes;
         self.done.items_total = members.len() as u64;
         self.enter("update", "template");
         pods.set_revision(revision).await?;
         let mut entered = Vec::new();
         loop {
-            let polled = self.clock.now();
+            let polled = self.op.clock.now();
             let status = pods.rollout_status().await?;
             self.done.items = status.updated.len() as u64;
             for node in status.replacing {
@@ -81,34 +69,34 @@ impl ProcedureController {
             if left.is_empty() {
                 return Ok(format!("{} pods are ready on the wanted revision", members.len()));
             }
-            if polled >= self.deadline {
+            if polled >= self.op.deadline {
                 return Err(ProcedureError::NotUpdated(left));
             }
             self.previous_poll = Some(polled);
-            self.clock.sleep(POLL_INTERVAL).await;
+            self.op.clock.sleep(POLL_INTERVAL).await;
         }
     }
 
     /// The nodes are in the order of the StatefulSet's ordinals.
     async fn scale(&mut self, pods: &dyn Orchestrator, to: usize) -> Result<String, ProcedureError> {
-        let system = self.nodes.system.clone();
+        let system = self.op.nodes.system.clone();
         let (nodes, from) = (&system.topology().nodes, system.current_topology().nodes.len());
         self.done.items_total = from.abs_diff(to) as u64;
         for index in (to..from).rev() {
             let node = &nodes[index].name;
             self.enter_pod_phase("stop", node);
             self.record_membership(node, false);
-            system.set_member(node, false)?;
-            pods.scale(index, self.deadline).await?;
+            system.scaling()?.set_member(node, false)?;
+            pods.scale(index, self.op.deadline).await?;
             self.done.items += 1;
         }
         for (index, node) in nodes.iter().enumerate().take(to).skip(from) {
             self.enter_pod_phase("start", &node.name);
-            pods.scale(index + 1, self.deadline).await?;
+            pods.scale(index + 1, self.op.deadline).await?;
             self.record_membership(&node.name, true);
-            system.set_member(&node.name, true)?;
-            self.commands.start(&node.name).await?;
-            pods.wait_for_pod(&node.name, self.deadline).await?;
+            system.scaling()?.set_member(&node.name, true)?;
+            self.op.start(&node.name).await?;
+            pods.wait_for_pod(&node.name, self.op.deadline).await?;
             self.done.items += 1;
         }
         Ok(format!("scaled from {from} to {to} pods"))
@@ -116,8 +104,9 @@ impl ProcedureController {
 
     /// Enters a phase in which `node` is an interrupt's `target`, and another running node its `source`.
     fn enter_pod_phase(&mut self, phase: &str, node: &str) {
-        let other = self.nodes.backend.running().into_iter().find(|it| it != node);
-        self.progress
+        let other = self.op.nodes.backend.running().into_iter().find(|it| it != node);
+        self.op
+            .progress
             .send_modify(|it| (it.source, it.target) = (Vec::from_iter(other), vec![node.to_owned()]));
         self.enter(phase, node);
     }

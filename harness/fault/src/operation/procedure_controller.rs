@@ -3,34 +3,22 @@
 //! A command's exit status only shows that it was accepted. Wherever nodes report their status, the result is confirmed
 //! from that.
 
-use std::time::Duration;
-
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::Nanos,
     history::{MEMBERS_GAUGE, MigrationChange, MigrationEnd, ProgressCounts},
     target::{NodeName, Observations, busiest_leader, leader_of},
 };
 use firedrill_system::{Hook, HookCall, Operator};
-use tokio::sync::watch;
 
 use super::{
-    command_queue::NodeCommandQueue, error::ProcedureError, outcome::OperationOutcome, procedure::ProcedureStep,
-    progress::ObservedProgress, recorder::OperationRecorder,
+    context::{Operation, OperationOutcome, POLL_INTERVAL},
+    error::ProcedureError,
+    procedure::ProcedureStep,
 };
-use crate::{evidence::Evidence, process::nodes::Nodes};
-
-/// Interval between polls, which bounds the error of the recorded times.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Drives one procedure.
 pub(super) struct ProcedureController {
-    pub(super) nodes: Nodes,
-    pub(super) commands: NodeCommandQueue,
-    pub(super) clock: RunClock,
-    pub(super) recorder: OperationRecorder,
-    pub(super) progress: watch::Sender<ObservedProgress>,
-    /// When the operation times out.
-    pub(super) deadline: Nanos,
+    pub(super) op: Operation,
     /// For a phase whose end is detected by polling, the last poll at which it had not ended.
     pub(super) previous_poll: Option<Nanos>,
     pub(super) done: ProgressCounts,
@@ -47,7 +35,7 @@ impl ProcedureController {
                 .any(|it| it.0 == *node && matches!(it.1, ProcedureStep::Discard))
         };
         for (node, step) in &steps {
-            self.progress.send_modify(|it| it.target = vec![node.clone()]);
+            self.op.progress.send_modify(|it| it.target = vec![node.clone()]);
             let result = match step {
                 ProcedureStep::Exec(command) => self.exec(node, command).await,
                 ProcedureStep::Join if was_erased(node) => self.rejoin(node).await,
@@ -67,19 +55,11 @@ impl ProcedureController {
             }
             self.done.items = self.done.items_total.min(self.done.items + 1);
         }
-        let at = self.clock.now();
-        OperationOutcome {
-            end,
-            at,
-            since: self.previous_poll.unwrap_or(at),
-            operation: None,
-            done: self.done,
-            text: evidence.join("; "),
-        }
+        self.op.outcome(end, self.previous_poll, self.done, evidence.join("; "))
     }
 
     async fn exec(&mut self, node: &str, command: &[String]) -> Result<String, ProcedureError> {
-        let leader = busiest_leader(&self.nodes.system.current_topology(), &self.nodes.observe().await);
+        let leader = busiest_leader(&self.op.nodes.system.current_topology(), &self.op.nodes.observe().await);
         self.hook(Hook::Exec(command), node, node, leader.as_deref()).await?;
         Ok(format!("the command exited with 0 on {node}"))
     }
@@ -91,15 +71,19 @@ impl ProcedureController {
         self.operator()?.join(node, &leader, &printed)?;
         self.hook(Hook::Init, node, node, Some(&leader)).await?;
         self.enter("start", node);
-        let started = self.commands.start(node).await?;
+        let started = self.op.start(node).await?;
         self.hook(Hook::AfterJoin, node, node, Some(&leader)).await?;
-        let groups = self.nodes.system.topology().groups.iter();
+        let groups = self.op.nodes.system.topology().groups.iter();
         let held: Vec<String> = groups.filter(|it| it.1.contains(node)).map(|it| it.0.clone()).collect();
         if held.is_empty() {
             return Ok(started.text);
         }
         self.enter("catch_up", node);
-        let (previous_poll, _) = self.nodes.wait_for_catch_up(node, None, &held, self.deadline).await?;
+        let (previous_poll, _) = self
+            .op
+            .nodes
+            .wait_for_catch_up(node, None, &held, self.op.deadline)
+            .await?;
         self.previous_poll = Some(previous_poll);
         Ok(format!("{} and reports that it has caught up", started.text))
     }
@@ -107,11 +91,8 @@ impl ProcedureController {
     /// Adds a node that was erased. If it keeps its data somewhere else, it has only been restarted.
     async fn rejoin(&mut self, node: &str) -> Result<String, ProcedureError> {
         let joined = self.join(node).await?;
-        match self
-            .nodes
-            .backend
-            .file_written_outside(&self.nodes.system.node_spec(node)?)
-        {
+        let spec = self.op.nodes.system.node_spec(node)?;
+        match self.op.nodes.backend.commands()?.file_written_outside(&spec) {
             Some(file) => Err(ProcedureError::NotErased {
                 node: node.to_owned(),
                 file,
@@ -128,9 +109,9 @@ impl ProcedureController {
         let removed = removed.inspect_err(|_| self.record_membership(node, true))?;
         self.operator()?.leave(node)?;
         self.enter("stop", node);
-        let stopped = self.commands.stop(node).await;
+        let stopped = self.op.stop(node).await;
         // A removed node may exit by itself just before the signal.
-        if self.nodes.backend.running().contains(node) {
+        if self.op.nodes.backend.running().contains(node) {
             stopped?;
         }
         Ok(format!("{node} has exited, and {removed}"))
@@ -138,11 +119,16 @@ impl ProcedureController {
 
     async fn discard(&mut self, node: &str) -> Result<String, ProcedureError> {
         self.enter("stop", node);
-        self.commands.kill_all(&[node.to_owned()]).await?;
+        self.op.kill_all(&[node.to_owned()]).await?;
         self.record_membership(node, false);
         self.operator()?.leave(node)?;
         self.enter("erase", node);
-        self.nodes.backend.erase(&self.nodes.system.node_spec(node)?).await?;
+        self.op
+            .nodes
+            .backend
+            .commands()?
+            .erase(&self.op.nodes.system.node_spec(node)?)
+            .await?;
         let (leader, other) = self.find_members(node).await?;
         let removed = self.remove_member(node, &other, &leader).await?;
         Ok(format!("{node} was killed and erased, and {removed}"))
@@ -151,7 +137,7 @@ impl ProcedureController {
     /// Runs `remove_member`, and waits until the leader counts only the other members. Returns the evidence.
     async fn remove_member(&mut self, node: &str, on: &str, leader: &str) -> Result<String, ProcedureError> {
         self.hook(Hook::RemoveMember, on, node, Some(leader)).await?;
-        let topology = self.nodes.system.current_topology();
+        let topology = self.op.nodes.system.current_topology();
         let others = topology.nodes.iter().filter(|it| it.name != node).count();
         let others = f64::from(u32::try_from(others).unwrap_or(u32::MAX));
         let mut members = None;
@@ -167,16 +153,16 @@ impl ProcedureController {
         }
         let Some(members) = members else {
             let text = format!("the removal of {node} is unconfirmed, because the system does not report its members");
-            self.recorder.warn_unconfirmed(&text);
+            self.op.warn_unconfirmed(&text);
             return Ok(text);
         };
         Ok(format!("the leader reports {members} members"))
     }
 
     async fn switch_over(&mut self, to: &str, group: &str) -> Result<String, ProcedureError> {
-        let from = leader_of(group, &self.nodes.observe().await).filter(|from| from != to);
+        let from = leader_of(group, &self.op.nodes.observe().await).filter(|from| from != to);
         let from = from.ok_or_else(|| ProcedureError::NoFollower(to.to_owned()))?;
-        self.progress.send_modify(|it| it.source = vec![from.clone()]);
+        self.op.progress.send_modify(|it| it.source = vec![from.clone()]);
         self.hook(Hook::Switchover, &from, to, Some(&from)).await?;
         self.enter("lead", to);
         let switched = self.poll(|statuses| is_sole_leader(to, group, statuses).then_some(()));
@@ -190,7 +176,7 @@ impl ProcedureController {
     /// Waits for a leader, if the system reports one. Returns it, or else the first running member, and a member other
     /// than `subject` on which to run commands.
     async fn find_members(&mut self, subject: &str) -> Result<(NodeName, NodeName), ProcedureError> {
-        let (topology, running) = (self.nodes.system.current_topology(), self.nodes.backend.running());
+        let (topology, running) = (self.op.nodes.system.current_topology(), self.op.nodes.backend.running());
         let mut members = topology.nodes.iter().map(|node| &node.name);
         let other = members.find(|name| *name != subject && running.contains(*name));
         let other = other.ok_or(ProcedureError::NoMember)?.clone();
@@ -202,24 +188,24 @@ impl ProcedureController {
             leader.map_err(|_| ProcedureError::NoLeader)?
         };
         let other = if leader == subject { other } else { leader.clone() };
-        self.progress.send_modify(|it| it.source = vec![other.clone()]);
+        self.op.progress.send_modify(|it| it.source = vec![other.clone()]);
         Ok((leader, other))
     }
 
     /// Polls the nodes until `find` returns a value. At the deadline, returns their last statuses as the error.
     async fn poll<T>(&mut self, find: impl Fn(&Observations) -> Option<T>) -> Result<T, Observations> {
-        self.previous_poll = Some(self.clock.now());
+        self.previous_poll = Some(self.op.clock.now());
         loop {
-            let requested_at = self.clock.now();
-            let statuses = self.nodes.observe().await;
+            let requested_at = self.op.clock.now();
+            let statuses = self.op.nodes.observe().await;
             if let Some(found) = find(&statuses) {
                 return Ok(found);
             }
             self.previous_poll = Some(requested_at);
-            if self.clock.now() >= self.deadline {
+            if self.op.clock.now() >= self.op.deadline {
                 return Err(statuses);
             }
-            self.clock.sleep(POLL_INTERVAL).await;
+            self.op.clock.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -240,29 +226,26 @@ impl ProcedureController {
             on,
             target: Some(target),
             leader,
-            timeout: self.deadline.since(self.clock.now()),
+            timeout: self.op.deadline.since(self.op.clock.now()),
         };
-        Ok(self.operator()?.run(self.nodes.backend.as_ref(), call).await?)
+        Ok(self.operator()?.run(self.op.nodes.backend.as_ref(), call).await?)
     }
 
     fn operator(&self) -> Result<&dyn Operator, ProcedureError> {
-        Ok(self.nodes.system.operator()?)
+        Ok(self.op.nodes.system.operator()?)
     }
 
     pub(super) fn record_membership(&self, node: &str, member: bool) {
-        let (at, node) = (self.clock.now(), node.to_owned());
-        self.recorder
+        let (at, node) = (self.op.clock.now(), node.to_owned());
+        self.op
             .record((at, at), None, MigrationChange::Membership { node, member });
     }
 
     pub(super) fn enter(&mut self, phase: &str, node: &str) {
-        let (at, phase) = (self.clock.now(), format!("{phase} {node}"));
+        let (at, phase) = (self.op.clock.now(), format!("{phase} {node}"));
         let since = self.previous_poll.take().unwrap_or(at);
-        self.progress.send_modify(|progress| {
-            let text = format!("began with `{phase}`");
-            progress.began.get_or_insert(Evidence { at, text });
-        });
-        self.recorder.enter(&self.progress, &phase, (at, since), self.done);
+        self.op.mark_began((at, format!("began with `{phase}`")).into());
+        self.op.enter(&phase, (at, since), self.done);
     }
 }
 

@@ -4,49 +4,29 @@
 //! nodes. A replacement controller repeats the step after the last checkpoint, so a half-restored directory is emptied
 //! and restored again before any node starts in it.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::Nanos,
     history::{MigrationChange, MigrationEnd, ProgressCounts},
     target::leader_of,
 };
 use firedrill_system::{Backup, BackupApi, RestoreSummary};
-use tokio::sync::watch;
 
 use super::{
-    checkpoint::{Checkpoint, CheckpointStore},
-    command_queue::NodeCommandQueue,
+    checkpoint::Checkpoint,
+    context::{Operation, OperationOutcome, POLL_INTERVAL, PROGRESS_INTERVAL},
     error::{CheckpointError, CommandError, OperationError},
-    outcome::OperationOutcome,
-    progress::ObservedProgress,
-    recorder::OperationRecorder,
     state::RestoreCheckpoint,
 };
-use crate::process::nodes::Nodes;
 
-/// Interval between progress events.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-/// Interval between polls for leaders.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Drives one restore. Its only input from an earlier controller is the checkpoint.
+/// Drives one restore.
 pub(super) struct RestoreController {
+    pub(super) op: Operation,
     pub(super) backups: Arc<dyn BackupApi>,
-    pub(super) nodes: Nodes,
-    pub(super) commands: NodeCommandQueue,
-    pub(super) clock: RunClock,
-    pub(super) checkpoints: Arc<CheckpointStore>,
-    pub(super) recorder: OperationRecorder,
-    pub(super) progress: watch::Sender<ObservedProgress>,
-    /// When the operation times out.
-    pub(super) deadline: Nanos,
     pub(super) state: RestoreCheckpoint,
 }
 
@@ -61,9 +41,9 @@ impl RestoreController {
             let change = MigrationChange::BeginsFrom {
                 backup: found.id.clone(),
             };
-            let at = self.clock.now();
+            let at = self.op.clock.now();
             if !self.state.successors {
-                self.recorder.record((at, at), None, change);
+                self.op.record((at, at), None, change);
             }
             self.state.backup = Some(Backup {
                 bytes_per_second: self.state.bytes_per_second,
@@ -75,9 +55,9 @@ impl RestoreController {
             return Err(OperationError::NoBackup);
         };
         // Once a node has been restored, all nodes have already been stopped.
-        if self.state.filled.is_empty() {
+        if self.state.restored.is_empty() {
             self.enter("stop");
-            if let Err(error) = self.commands.kill_all(&self.state.nodes).await {
+            if let Err(error) = self.op.kill_all(&self.state.nodes).await {
                 return Ok(self.outcome(MigrationEnd::Unknown, None, error.to_string()));
             }
         }
@@ -85,13 +65,13 @@ impl RestoreController {
             if self.state.is_restored(&node) {
                 continue;
             }
-            if self.clock.now() >= self.deadline {
+            if self.op.clock.now() >= self.op.deadline {
                 let reason = format!("timed out before {node} was restored");
                 return Ok(self.outcome(MigrationEnd::Unknown, None, reason));
             }
             self.enter(&format!("restore {node}"));
             match self.restore_node(&node, &backup).await {
-                Ok(restored) => self.state.filled.push((node, restored)),
+                Ok(restored) => self.state.restored.push((node, restored)),
                 Err(reason) => return Ok(self.outcome(MigrationEnd::Unknown, None, format!("{node}: {reason}"))),
             }
             self.save().await?;
@@ -100,7 +80,12 @@ impl RestoreController {
             let reason = format!("{a} and {b} restored different entries from the same files");
             return Ok(self.outcome(MigrationEnd::Unknown, None, reason));
         }
-        let initial_members: Vec<_> = self.state.filled.iter().filter(|(_, it)| !it.ends.is_empty()).collect();
+        let initial_members: Vec<_> = self
+            .state
+            .restored
+            .iter()
+            .filter(|(_, it)| !it.ends.is_empty())
+            .collect();
         let replayed: u64 = initial_members.iter().map(|(_, it)| it.replayed).sum();
         let text = format!(
             "{} initial members restored the same entries from backup {}, {replayed} entries replayed in total",
@@ -108,7 +93,7 @@ impl RestoreController {
             backup.id
         );
         self.enter("start");
-        if let Err(error) = self.commands.start_all(&self.state.nodes).await {
+        if let Err(error) = self.op.start_all(&self.state.nodes).await {
             return Ok(self.outcome(MigrationEnd::Unknown, None, error.to_string()));
         }
         self.enter("lead");
@@ -121,16 +106,23 @@ impl RestoreController {
     /// Restores one node's data directory and records the progress.
     async fn restore_node(&self, node: &str, backup: &Backup) -> Result<RestoreSummary, CommandError> {
         let bytes_read = Arc::new(AtomicU64::new(0));
-        let restoring = self.commands.restore(&self.backups, node, backup, &bytes_read);
+        let (backups, backup, counter) = (Arc::clone(&self.backups), backup.clone(), Arc::clone(&bytes_read));
+        let (backend, node) = (Arc::clone(&self.op.nodes.backend), node.to_owned());
+        let restoring = self.op.queue(async move {
+            if backend.running().contains(&node) {
+                return Err(CommandError::StillRunning(node));
+            }
+            Ok(backups.restore(&node, &backup, counter).await?)
+        });
         tokio::pin!(restoring);
         loop {
             tokio::select! {
                 biased;
                 filled = &mut restoring => return filled,
-                () = self.clock.sleep(PROGRESS_INTERVAL) => {
-                    let (at, mut done) = (self.clock.now(), self.amounts());
+                () = self.op.clock.sleep(PROGRESS_INTERVAL) => {
+                    let (at, mut done) = (self.op.clock.now(), self.amounts());
                     done.bytes += bytes_read.load(Ordering::Relaxed);
-                    self.recorder.record((at, at), None, MigrationChange::Advanced { done });
+                    self.op.record((at, at), None, MigrationChange::Advanced { done });
                 }
             }
         }
@@ -138,50 +130,43 @@ impl RestoreController {
 
     /// Waits until every group reports a leader. Returns the last time at which one had none.
     async fn wait_for_leaders(&self) -> Result<Nanos, OperationError> {
-        let mut previous_poll = self.clock.now();
+        let mut previous_poll = self.op.clock.now();
         loop {
-            let requested_at = self.clock.now();
-            let statuses = self.nodes.observe().await;
-            let mut groups = self.nodes.system.topology().groups.keys();
+            let requested_at = self.op.clock.now();
+            let statuses = self.op.nodes.observe().await;
+            let mut groups = self.op.nodes.system.topology().groups.keys();
             let Some(missing) = groups.find(|group| leader_of(group, &statuses).is_none()) else {
                 return Ok(previous_poll);
             };
-            if self.clock.now() >= self.deadline {
+            if self.op.clock.now() >= self.op.deadline {
                 return Err(OperationError::NoLeader { group: missing.clone() });
             }
             previous_poll = requested_at;
-            self.clock.sleep(POLL_INTERVAL).await;
+            self.op.clock.sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn save(&self) -> Result<(), CheckpointError> {
-        self.checkpoints
-            .write(&Checkpoint::Restoring(Box::new(self.state.clone())))
+        self.op
+            .checkpoints
+            .write(&Checkpoint::Restore(Box::new(self.state.clone())))
             .await
     }
 
     fn enter(&self, phase: &str) {
-        let at = self.clock.now();
-        self.recorder.enter(&self.progress, phase, (at, at), self.amounts());
+        let at = self.op.clock.now();
+        self.op.enter(phase, (at, at), self.amounts());
     }
 
     fn amounts(&self) -> ProgressCounts {
         ProgressCounts {
-            items: self.state.filled.len() as u64,
+            items: self.state.restored.len() as u64,
             items_total: self.state.nodes.len() as u64,
-            bytes: self.state.filled.iter().map(|(_, it)| it.bytes).sum(),
+            bytes: self.state.restored.iter().map(|(_, it)| it.bytes).sum(),
         }
     }
 
     fn outcome(&self, end: MigrationEnd, previous_poll: Option<Nanos>, text: String) -> OperationOutcome {
-        let at = self.clock.now();
-        OperationOutcome {
-            end,
-            at,
-            since: previous_poll.unwrap_or(at),
-            operation: None,
-            done: self.amounts(),
-            text,
-        }
+        self.op.outcome(end, previous_poll, self.amounts(), text)
     }
 }

@@ -22,15 +22,8 @@ pub enum BatchSize {
     Zone,
 }
 
-/// The text is not a [`BatchSize`].
-#[derive(Debug, thiserror::Error)]
-#[error("`{text}` is not a batch size; use a percentage such as 25%, or `zone`")]
-pub struct ParseBatchSizeError {
-    text: String,
-}
-
 impl TryFrom<String> for BatchSize {
-    type Error = ParseBatchSizeError;
+    type Error = String;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         if text == "zone" {
@@ -40,7 +33,9 @@ impl TryFrom<String> for BatchSize {
         percent
             .filter(|percent| (1..=100).contains(percent))
             .map(Self::Percent)
-            .ok_or(ParseBatchSizeError { text })
+            .ok_or(format!(
+                "`{text}` is not a batch size; use a percentage such as 25%, or `zone`"
+            ))
     }
 }
 
@@ -74,26 +69,26 @@ pub struct RolloutThrottle {
 
 /// A resolved rollout.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Rollout {
+pub(super) struct Rollout {
     /// The nodes of each batch, in order.
-    pub steps: Vec<Vec<NodeName>>,
+    pub(super) steps: Vec<Vec<NodeName>>,
     /// The old and new release of each node. Nodes without an entry keep their release.
-    pub releases: BTreeMap<NodeName, ReleaseChange>,
+    pub(super) releases: BTreeMap<NodeName, ReleaseChange>,
     /// The health gate after each batch.
-    pub gate: Option<Health>,
+    pub(super) gate: Option<Health>,
     /// The action on failure.
-    pub on_red: OnFailure,
+    pub(super) on_failure: OnFailure,
     /// Pause between two nodes, in milliseconds.
-    pub pause_ms: u64,
+    pub(super) pause_ms: u64,
 }
 
 /// A node's change of release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReleaseChange {
+pub(super) struct ReleaseChange {
     /// The release that the node ran when the rollout began.
-    pub from: String,
+    pub(super) from: String,
     /// The release to run.
-    pub to: String,
+    pub(super) to: String,
 }
 
 /// The name of the rollback phase.
@@ -103,14 +98,12 @@ pub(crate) const ROLLOUT_PHASES: &[&str] = &["stop", "start", "catch_up", "lead"
 
 impl Rollout {
     /// Returns the number of nodes.
-    #[must_use]
-    pub fn nodes(&self) -> usize {
+    pub(super) fn nodes(&self) -> usize {
         self.steps.iter().map(Vec::len).sum()
     }
 
     /// Returns the release to start `node` on, going forward or rolling back, or `None` if it keeps its release.
-    #[must_use]
-    pub fn release(&self, node: &str, is_rollback: bool) -> Option<&str> {
+    pub(super) fn release(&self, node: &str, is_rollback: bool) -> Option<&str> {
         let change = self.releases.get(node)?;
         Some(if is_rollback { &change.from } else { &change.to })
     }

@@ -4,43 +4,26 @@
 //! step is checkpointed first. A replacement controller repeats that step, which is safe because starting and stopping
 //! a node are idempotent.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::Nanos,
     history::{MigrationEnd, ProgressCounts},
     target::NodeName,
 };
-use firedrill_workload::WorkloadStats;
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::{
-    checkpoint::{Checkpoint, CheckpointStore},
-    command_queue::NodeCommandQueue,
+    checkpoint::Checkpoint,
+    context::{Operation, OperationOutcome},
     error::{CheckpointError, OperationError, RolloutError},
     health_gate,
-    outcome::OperationOutcome,
-    progress::ObservedProgress,
-    recorder::OperationRecorder,
     rollout::OnFailure,
     state::{RolloutCheckpoint, RolloutFailure},
 };
-use crate::{evidence::Evidence, process::nodes::Nodes};
 
-/// Drives one rollout. Its only input from an earlier controller is the checkpoint.
+/// Drives one rollout.
 pub(super) struct RolloutController {
-    pub(super) nodes: Nodes,
-    pub(super) commands: NodeCommandQueue,
-    pub(super) stats: Option<WorkloadStats>,
-    pub(super) clock: RunClock,
-    pub(super) checkpoints: Arc<CheckpointStore>,
-    pub(super) recorder: OperationRecorder,
-    pub(super) progress: watch::Sender<ObservedProgress>,
-    pub(super) abort: CancellationToken,
-    /// The rollout's timeout, and the resulting deadline.
-    pub(super) timeout: Duration,
-    pub(super) deadline: Nanos,
+    pub(super) op: Operation,
     /// For a phase whose end is detected by polling, the last poll at which it had not ended.
     pub(super) previous_poll: Option<Nanos>,
     pub(super) state: RolloutCheckpoint,
@@ -52,14 +35,14 @@ impl RolloutController {
     /// # Errors
     /// Fails if a checkpoint cannot be written.
     pub(super) async fn run(mut self) -> Result<OperationOutcome, OperationError> {
-        if self.state.red.is_none() {
-            let abort = self.abort.clone();
+        if self.state.failure.is_none() {
+            let abort = self.op.abort.clone();
             // `forward` is safe to cancel: a running node command completes, and the next one waits for it.
             let result = tokio::select! {
                 biased;
                 () = abort.cancelled() => {
                     // An abort always rolls back, whatever `on_failure` is.
-                    self.state.rollout.on_red = OnFailure::Rollback;
+                    self.state.rollout.on_failure = OnFailure::Rollback;
                     Err(RolloutError::Aborted)
                 }
                 result = self.forward() => result?,
@@ -73,10 +56,15 @@ impl RolloutController {
                 Err(why) => self.mark_failed(why.to_string()).await?,
             }
         }
-        let red = self.state.red.clone().map(|red| red.why).unwrap_or_default();
-        match self.state.rollout.on_red {
+        let failure = self
+            .state
+            .failure
+            .clone()
+            .map(|failure| failure.why)
+            .unwrap_or_default();
+        match self.state.rollout.on_failure {
             OnFailure::Stop => {
-                let outcome = self.outcome(MigrationEnd::Stopped, red);
+                let outcome = self.outcome(MigrationEnd::Stopped, failure);
                 self.finish_tracking(false).await;
                 Ok(outcome)
             }
@@ -86,12 +74,12 @@ impl RolloutController {
                 let lost: Vec<&str> = self.state.lost.values().map(String::as_str).collect();
                 // Take the end time now, without waiting for the system's tracking to finish.
                 let outcome = if lost.is_empty() {
-                    self.outcome(MigrationEnd::Aborted, format!("{red}; rolled back, {summary}"))
+                    self.outcome(MigrationEnd::Aborted, format!("{failure}; rolled back, {summary}"))
                 } else {
                     let why = lost.join("; ");
                     self.outcome(
                         MigrationEnd::Stopped,
-                        format!("{red}; rollback failed: {why}; {summary}"),
+                        format!("{failure}; rollback failed: {why}; {summary}"),
                     )
                 };
                 self.finish_tracking(lost.is_empty()).await;
@@ -103,7 +91,7 @@ impl RolloutController {
     /// Runs all batches and health gates. The inner error is the reason why the rollout failed.
     async fn forward(&mut self) -> Result<Result<(), RolloutError>, OperationError> {
         let steps = self.state.rollout.steps.clone();
-        if self.state.operation.is_none() && self.state.turn.is_none() && self.state.done.is_empty() {
+        if self.state.operation.is_none() && self.state.restart.is_none() && self.state.done.is_empty() {
             self.start_tracking(steps.clone(), false).await?;
         }
         for (number, step) in steps.iter().enumerate() {
@@ -112,30 +100,32 @@ impl RolloutController {
                     continue;
                 }
                 self.pause_between_nodes().await;
-                if self.clock.now() >= self.deadline {
+                if self.op.clock.now() >= self.op.deadline {
                     return Ok(Err(RolloutError::TimedOut {
                         node: node.clone(),
-                        timeout: self.timeout,
+                        timeout: self.op.timeout,
                     }));
                 }
-                if let Err(red) = self.restart(node, self.deadline).await? {
-                    return Ok(Err(red));
+                if let Err(failure) = self.restart(node, self.op.deadline).await? {
+                    return Ok(Err(failure));
                 }
                 self.state.done.push(node.clone());
-                self.state.turn = None;
+                self.state.restart = None;
                 self.save().await?;
                 let done = self.amounts();
-                self.progress.send_modify(|progress| progress.done = done);
+                self.op.progress.send_modify(|progress| progress.done = done);
             }
             if number < self.state.gates {
                 continue;
             }
             if let Some(health) = self.state.rollout.gate.clone() {
                 self.enter(&format!("gate {}", number + 1));
-                let Some(stats) = self.stats.clone() else {
+                let Some(stats) = self.op.fault.shared.stats.get().cloned() else {
                     return Ok(Err(RolloutError::NoWorkload));
                 };
-                if let Err(source) = health_gate::wait_until_healthy(&health, &stats, self.clock, self.deadline).await {
+                if let Err(source) =
+                    health_gate::wait_until_healthy(&health, &stats, self.op.clock, self.op.deadline).await
+                {
                     return Ok(Err(RolloutError::HealthGate {
                         batch: number + 1,
                         source,
@@ -151,24 +141,24 @@ impl RolloutController {
     /// Applies the throttle's pause. Skipped before the first node and when resuming a restart in progress.
     async fn pause_between_nodes(&mut self) {
         let pause = Duration::from_millis(self.state.rollout.pause_ms);
-        if pause.is_zero() || self.state.done.is_empty() || self.state.turn.is_some() {
+        if pause.is_zero() || self.state.done.is_empty() || self.state.restart.is_some() {
             return;
         }
         self.enter("pause");
-        let until = self.clock.now().plus(pause).min(self.deadline);
-        self.clock.sleep_until(until).await;
+        let until = self.op.clock.now().plus(pause).min(self.op.deadline);
+        self.op.clock.sleep_until(until).await;
     }
 
     /// Marks the rollout as failed, so that no further node is rolled forward.
     async fn mark_failed(&mut self, why: String) -> Result<(), OperationError> {
-        let until = self.clock.now().plus(self.timeout);
-        self.state.red = Some(RolloutFailure { why, until });
-        if let Some(turn) = &mut self.state.turn {
+        let until = self.op.clock.now().plus(self.op.timeout);
+        self.state.failure = Some(RolloutFailure { why, until });
+        if let Some(restart) = &mut self.state.restart {
             // The node may be running the new release, so a rollback must stop it again.
-            turn.ended = false;
+            restart.ended = false;
         }
         self.save().await?;
-        if self.state.rollout.on_red == OnFailure::Rollback {
+        if self.state.rollout.on_failure == OnFailure::Rollback {
             self.cancel_forward_tracking().await;
         }
         Ok(())
@@ -176,7 +166,11 @@ impl RolloutController {
 
     /// Rolls back all touched nodes in reverse order, continuing past nodes that fail.
     async fn roll_back(&mut self) -> Result<(), OperationError> {
-        let until = self.state.red.as_ref().map_or(self.deadline, |red| red.until);
+        let until = self
+            .state
+            .failure
+            .as_ref()
+            .map_or(self.op.deadline, |failure| failure.until);
         let touched: Vec<NodeName> = self.state.touched().into_iter().rev().collect();
         let begins = self.state.operation.is_none() && self.state.back.is_empty() && self.state.lost.is_empty();
         if begins && !touched.is_empty() {
@@ -186,10 +180,10 @@ impl RolloutController {
             if self.state.back.contains(node) || self.state.lost.contains_key(node) {
                 continue;
             }
-            let result = if self.clock.now() >= until {
+            let result = if self.op.clock.now() >= until {
                 Err(RolloutError::RollbackTimedOut {
                     node: node.clone(),
-                    timeout: self.timeout,
+                    timeout: self.op.timeout,
                 })
             } else {
                 self.enter(&format!("back {node}"));
@@ -199,24 +193,25 @@ impl RolloutController {
                 Ok(()) => self.state.back.push(node.clone()),
                 Err(why) => drop(self.state.lost.insert(node.clone(), why.to_string())),
             }
-            self.state.turn = None;
+            self.state.restart = None;
             self.save().await?;
         }
         Ok(())
     }
 
     pub(super) async fn save(&self) -> Result<(), CheckpointError> {
-        self.checkpoints
-            .write(&Checkpoint::Rolling(Box::new(self.state.clone())))
+        self.op
+            .checkpoints
+            .write(&Checkpoint::Rollout(Box::new(self.state.clone())))
             .await
     }
 
     /// Records the start of `phase`. The time is exact, unless the previous phase ended on a polled condition, in which
     /// case it lies between the last two polls.
     pub(super) fn enter(&mut self, phase: &str) {
-        let at = self.clock.now();
+        let at = self.op.clock.now();
         let since = self.previous_poll.take().unwrap_or(at);
-        self.recorder.enter(&self.progress, phase, (at, since), self.amounts());
+        self.op.enter(phase, (at, since), self.amounts());
     }
 
     fn amounts(&self) -> ProgressCounts {
@@ -256,31 +251,18 @@ impl RolloutController {
     /// Returns the outcome after all nodes have restarted and all gates have passed.
     fn completed(&self) -> OperationOutcome {
         let summary = self.summary();
-        let at = self.clock.now();
+        let at = self.op.clock.now();
         // If nothing has marked the start yet, use the current time.
-        let began = Evidence {
-            at,
-            text: "all nodes had already been restarted".to_owned(),
-        };
-        self.progress.send_modify(|progress| {
-            progress.began.get_or_insert(began);
-        });
-        if at > self.deadline {
-            let text = format!("the rollout finished, but not within {:?}: {summary}", self.timeout);
+        self.op
+            .mark_began((at, "all nodes had already been restarted".to_owned()).into());
+        if at > self.op.deadline {
+            let text = format!("the rollout finished, but not within {:?}: {summary}", self.op.timeout);
             return self.outcome(MigrationEnd::Unknown, text);
         }
         self.outcome(MigrationEnd::Completed, summary)
     }
 
     fn outcome(&self, end: MigrationEnd, text: String) -> OperationOutcome {
-        let at = self.clock.now();
-        OperationOutcome {
-            end,
-            at,
-            since: self.previous_poll.unwrap_or(at),
-            operation: None,
-            done: self.amounts(),
-            text,
-        }
+        self.op.outcome(end, self.previous_poll, self.amounts(), text)
     }
 }

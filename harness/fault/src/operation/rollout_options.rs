@@ -2,21 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::{
-    base::did_you_mean,
-    target::{self, Target, Topology},
-};
+use firedrill_core::base::did_you_mean;
 
 use super::{
+    checkpoint::Checkpoint,
     health_gate::HealthGate,
     interrupt::{InterruptAction, KillTarget, Trigger},
-    plan::{CommonOptions, OperationKind, check_timeout, timeout},
+    plan::{CommonOptions, check_timeout, timeout},
     rollout::{BatchSize, OnFailure, ROLLBACK_PHASE, ROLLOUT_PHASES, ReleaseChange, Rollout, RolloutThrottle, steps},
+    state::RolloutCheckpoint,
 };
-use crate::{
-    resolve::{ResolveContext, ResolvedFault},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// The parameters of a rollout fault.
 #[derive(Clone, Copy, Debug)]
@@ -33,13 +29,8 @@ pub(crate) struct RolloutOptions<'a> {
 
 impl RolloutOptions<'_> {
     pub(crate) fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        if let Some(on) = self.on {
-            target::check(on, topology)?;
-        }
         if self.batch_size == BatchSize::Zone && topology.nodes.iter().all(|node| node.zone.is_empty()) {
-            return Err(SpecError::Invalid(
-                "`batch: zone` needs zones; add `zones` to the system, or use a percentage".to_owned(),
-            ));
+            return SpecError::invalid("`batch: zone` needs zones; add `zones` to the system, or use a percentage");
         }
         self.gate.check()?;
         check_timeout(self.common.timeout)?;
@@ -63,11 +54,10 @@ impl RolloutOptions<'_> {
             let occurs = |phase: &&str| topology.external.is_none() || *phase != "lead";
             interrupt.check(&Vec::from_iter(ROLLOUT_PHASES.iter().copied().filter(occurs)))?;
             if interrupt.with == InterruptAction::Kill(KillTarget::PlacementLeader) {
-                return Err(SpecError::Invalid(
+                return SpecError::invalid(
                     "the placement group does not drive a rollout; kill `source` (the node being restarted) or \
-                     `controller`"
-                        .to_owned(),
-                ));
+                     `controller`",
+                );
             }
             if let (InterruptAction::Abort, Trigger::Phase(phase)) = (interrupt.with, &interrupt.at)
                 && phase == ROLLBACK_PHASE
@@ -77,16 +67,15 @@ impl RolloutOptions<'_> {
                 )));
             }
             if interrupt.at == Trigger::Percent(100) && *self.gate == HealthGate::None {
-                return Err(SpecError::Invalid(
+                return SpecError::invalid(
                     "at `at: 100%` without a gate, nothing is left to interrupt; use a smaller percentage, or \
-                     a phase such as `lead`"
-                        .to_owned(),
-                ));
+                     a phase such as `lead`",
+                );
             }
             if let InterruptAction::Partition(_) = interrupt.with {
-                return Err(SpecError::Invalid(
-                    "the source and target of a rollout are the same node; kill `source` or `controller`".to_owned(),
-                ));
+                return SpecError::invalid(
+                    "the source and target of a rollout are the same node; kill `source` or `controller`",
+                );
             }
         }
         Ok(())
@@ -97,10 +86,8 @@ impl RolloutOptions<'_> {
             Some(on) => context.nodes(on)?,
             None => context.all_nodes(),
         };
-        let (nodes, not_running): (Vec<_>, Vec<_>) = named.into_iter().partition(|node| context.running.contains(node));
-        if nodes.is_empty() {
-            return Err(SpecError::NoMatch("none of the selected nodes is running".to_owned()));
-        }
+        let footprint = context.running_of(named)?;
+        let nodes = &footprint.targets;
         let mut releases = BTreeMap::new();
         let changes = self
             .to
@@ -123,16 +110,15 @@ impl RolloutOptions<'_> {
             );
         }
         let rollout = Rollout {
-            steps: steps(&nodes, self.batch_size, context.topology),
+            steps: steps(nodes, self.batch_size, context.topology),
             releases,
             gate: self.gate.health().cloned(),
-            on_red: self.on_failure,
+            on_failure: self.on_failure,
             pause_ms: self.throttle.map_or(0, |throttle| throttle.pause.as_millis()),
         };
-        Ok(ResolvedFault {
-            affected: nodes.clone(),
-            not_running,
-            ..self.common.resolve(OperationKind::Rollout(rollout), nodes, Vec::new())
-        })
+        let work = Checkpoint::Rollout(Box::new(RolloutCheckpoint::new(rollout)));
+        let mut fault = self.common.resolve(work, Vec::new(), Vec::new());
+        fault.footprint = footprint;
+        Ok(fault)
     }
 }

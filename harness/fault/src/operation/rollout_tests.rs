@@ -197,6 +197,10 @@ impl Leadership for Fleet {
 
 #[async_trait]
 impl Membership for Fleet {
+    async fn wipe(&self, _: &str) -> Result<firedrill_system::WipeOutcome, SystemError> {
+        Err(SystemError::other("it has no data"))
+    }
+
     async fn start_operation(&self, request: &AdminOperation) -> Result<AcceptedOperation, SystemError> {
         let AdminOperation::Migration {
             goal: Goal::RollOut { stages, to },

@@ -45,8 +45,8 @@ impl RolloutController {
         };
         let accepted = tokio::select! {
             biased;
-            accepted = async { self.nodes.system.membership()?.start_operation(&request).await } => accepted,
-            () = self.clock.sleep(timeout) => {
+            accepted = async { self.op.nodes.system.membership()?.start_operation(&request).await } => accepted,
+            () = self.op.clock.sleep(timeout) => {
                 Err(SystemError::Unavailable(format!("the request was not accepted within {timeout:?}")))
             }
         };
@@ -75,16 +75,16 @@ impl RolloutController {
     /// Ends tracking. If `all_restarted` is set, waits for the system to notice the end. Otherwise, or on timeout,
     /// cancels the tracked rollout.
     pub(super) async fn finish_tracking(&self, all_restarted: bool) {
-        let (Some(operation), Ok(membership)) = (self.state.operation, self.nodes.system.membership()) else {
+        let (Some(operation), Ok(membership)) = (self.state.operation, self.op.nodes.system.membership()) else {
             return;
         };
-        let deadline = self.clock.now().plus(TRACKING_TIMEOUT);
-        while all_restarted && self.clock.now() < deadline {
+        let deadline = self.op.clock.now().plus(TRACKING_TIMEOUT);
+        while all_restarted && self.op.clock.now() < deadline {
             let status = membership.operation_status(operation).await;
             if status.is_some_and(|it| it.ended.is_some()) {
                 return;
             }
-            self.clock.sleep(POLL_INTERVAL).await;
+            self.op.clock.sleep(POLL_INTERVAL).await;
         }
         self.cancel_tracking(operation, TRACKING_TIMEOUT).await;
     }
@@ -93,13 +93,13 @@ impl RolloutController {
     async fn cancel_tracking(&self, operation: u64, timeout: Duration) -> bool {
         tokio::select! {
             biased;
-            cancelled = async { self.nodes.system.membership()?.abort_operation(operation).await } => {
+            cancelled = async { self.op.nodes.system.membership()?.abort_operation(operation).await } => {
                 if let Err(reason) = cancelled {
                     tracing::info!(operation, "the rollout was no longer tracked: {reason}");
                 }
                 true
             }
-            () = self.clock.sleep(timeout) => {
+            () = self.op.clock.sleep(timeout) => {
                 tracing::warn!(operation, "the rollout has ended, but cancelling its tracking timed out after {timeout:?}");
                 false
             }

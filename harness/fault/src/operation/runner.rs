@@ -2,558 +2,375 @@
 
 use std::sync::Arc;
 
-use firedrill_backend::{BoxError, journal::Journal};
 use firedrill_core::{
-    base::{Nanos, RunClock, boxed},
-    history::{FaultChange, MigrationChange, MigrationEnd, ProgressCounts, Recorder},
+    base::{Nanos, boxed},
+    history::{Event, FaultChange, FaultEffects, FaultEvent, MigrationChange, MigrationEnd, ProgressCounts},
 };
-use firedrill_system::{
-    AdminOperation, BACKUP_PHASES, Backup, BackupApi, RESTORE_PHASES, SystemError, cluster_move_backup_id,
-};
-use firedrill_workload::WorkloadStats;
-use tokio::{sync::watch, task::JoinHandle};
-use tokio_util::sync::CancellationToken;
+use firedrill_system::{AdminOperation, BackupApi, SystemError, cluster_move_backup_id};
+use tokio::task::JoinHandle;
 
 use super::{
     backup_controller::BackupController,
-    checkpoint::{Checkpoint, CheckpointStore},
-    command_queue::NodeCommandQueue,
+    checkpoint::Checkpoint,
+    context::{Operation, OperationOutcome},
     error::OperationError,
     interrupt::{Interrupt, InterruptAction, interrupt_id},
-    interrupt_fault::{InterruptFault, cancelled},
-    outcome::OperationOutcome,
-    plan::{OperationKind, OperationPlan},
+    plan::OperationPlan,
     procedure_controller::ProcedureController,
-    progress::ObservedProgress,
-    recorder::OperationRecorder,
     restore_controller::RestoreController,
     rollout_controller::RolloutController,
-    state::{BackupCheckpoint, RestoreCheckpoint, RolloutCheckpoint},
+    state::RestoreCheckpoint,
     watcher::OperationWatcher,
 };
-use crate::{FaultSpec, engine::Engine, evidence::Evidence, process::nodes::Nodes};
-
-/// Dependencies of an operation.
-pub(crate) struct OperationContext {
-    /// The engine, used to inject interrupts.
-    pub(crate) engine: Engine,
-    pub(crate) nodes: Nodes,
-    pub(crate) recorder: Recorder,
-    pub(crate) journal: Journal,
-    pub(crate) clock: RunClock,
-    /// Live workload statistics, if there is a workload.
-    pub(crate) stats: Option<WorkloadStats>,
-}
-
-/// Runs one operation.
-pub(crate) struct OperationRunner<'a> {
-    pub(crate) context: &'a OperationContext,
-    pub(crate) id: &'a str,
-    pub(crate) kind: &'static str,
-    pub(crate) plan: &'a OperationPlan,
-}
+use crate::{
+    engine::{Engine, LEASE},
+    prelude::*,
+    registry::FaultSpec,
+};
 
 type Controller = JoinHandle<Result<OperationOutcome, OperationError>>;
 
 /// The interrupt's task. Returns when the interrupt took effect, if known.
 type InterruptTask = JoinHandle<Result<Option<Nanos>, BoxError>>;
 
-/// State shared by the successive controllers of one operation.
-struct SharedState {
-    checkpoints: Arc<CheckpointStore>,
-    commands: NodeCommandQueue,
-    progress: watch::Sender<ObservedProgress>,
-    abort: CancellationToken,
-    cancel: watch::Receiver<bool>,
-    deadline: Nanos,
-}
-
-/// The result of supervising an operation, before it is evaluated.
+/// What happened while an operation was supervised.
+#[derive(Default)]
 struct Supervision {
-    ended: Result<OperationOutcome, OperationError>,
+    /// The evidence that the operation has started.
+    began: Option<Evidence>,
     /// The interrupt's task if it was triggered. `missed` is set if it never was.
     interrupt_task: Option<InterruptTask>,
     missed: bool,
 }
 
-impl OperationRunner<'_> {
-    /// Runs the operation to its end. Calls `began` once, when the operation has started.
-    ///
-    /// # Errors
-    /// Fails if the operation never started or its controller failed.
-    pub(crate) async fn run(
-        &self,
-        cancel: watch::Receiver<bool>,
-        began: &(dyn Fn(&Evidence) + Send + Sync),
-    ) -> Result<OperationOutcome, OperationError> {
-        let progress = watch::Sender::new(ObservedProgress::default());
-        let shared = SharedState {
-            checkpoints: Arc::new(CheckpointStore::new(self.context.journal.clone(), self.id.to_owned())),
-            commands: NodeCommandQueue::new(self.context.nodes.clone(), progress.clone()),
-            progress,
-            abort: CancellationToken::default(),
-            cancel,
-            deadline: self.context.clock.now().plus(self.plan.timeout),
-        };
-        let first = self.plan.work.initial_checkpoint(self.id);
-        shared.checkpoints.write(&first).await?;
-        let supervision = self.supervise(first, &shared, began).await;
-        if !supervision
-            .ended
-            .as_ref()
-            .is_ok_and(OperationOutcome::is_completed_or_aborted)
-        {
-            self.restart_stopped_nodes(&shared).await;
+#[async_trait]
+impl Injector for OperationPlan {
+    async fn prepare(&self, fault: &FaultContext) -> Result<(), SpecError> {
+        let has_gate = matches!(&self.work, Checkpoint::Rollout(state) if state.rollout.gate.is_some());
+        if has_gate && fault.shared.stats.get().is_none() {
+            return SpecError::invalid("a health gate is evaluated on a load; start one, or use `gate: none`");
         }
-        self.check_interrupt(&supervision.ended, supervision.missed, supervision.interrupt_task)
-            .await;
-        shared.checkpoints.close().await;
-        let ended = supervision.ended?;
-        let change = MigrationChange::Ended {
-            how: ended.end,
-            done: ended.done,
-            reason: ended.text.clone(),
-        };
-        let recorder = self.recorder();
-        recorder.record((ended.at, ended.since), ended.operation, change);
-        if ended.end != MigrationEnd::Unknown && !self.plan.expected_outcome.allows(ended.end) {
-            recorder.mark_inconclusive(format!(
-                "{} was expected to end as {} but ended as {}: {}",
-                self.id,
-                self.plan.expected_outcome.as_str(),
-                ended.end.as_str(),
-                ended.text
-            ));
-        }
-        Ok(ended)
+        Ok(())
     }
 
+    /// Runs the operation to its end.
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        let (op, mut seen) = (Operation::new(fault, self.timeout), Supervision::default());
+        op.checkpoints.write(&self.work).await?;
+        let ended = self.supervise(&op, &mut seen).await;
+        let end = ended.as_ref().map(|ended| ended.end);
+        if !matches!(end, Ok(MigrationEnd::Completed | MigrationEnd::Aborted)) {
+            self.restart_stopped_nodes(&op).await;
+        }
+        let began = seen.began.take();
+        self.check_interrupt(&op, ended.as_ref().ok(), seen).await;
+        op.checkpoints.close().await;
+        let OperationOutcome {
+            end,
+            at,
+            since,
+            operation,
+            done,
+            text,
+        } = ended?;
+        let (how, reason) = (end, text.clone());
+        op.record((at, since), operation, MigrationChange::Ended { how, done, reason });
+        if end == MigrationEnd::Unknown {
+            return Err(text.into());
+        }
+        let (id, expected, text) = (fault.id(), self.expected_outcome, format!("{}: {text}", end.as_str()));
+        if !expected.allows(end) {
+            op.mark_inconclusive(format!(
+                "{id} was expected to end as {} but ended as {text}",
+                expected.as_str()
+            ));
+        }
+        let began = began.ok_or_else(|| format!("the operation was never observed to start: {text}"))?;
+        fault.record_heal(id, Ok(Evidence { at, text }));
+        Ok(Injected::Recorded {
+            effective: Some(began.at),
+            text: began.text,
+            confirmed: true,
+            undone: true,
+        })
+    }
+}
+
+impl OperationPlan {
     /// Keeps a controller running until the operation ends, and injects the interrupt when it is due.
-    async fn supervise(
-        &self,
-        first: Checkpoint,
-        shared: &SharedState,
-        began: &(dyn Fn(&Evidence) + Send + Sync),
-    ) -> Supervision {
-        let mut updates = shared.progress.subscribe();
-        let mut cancel = shared.cancel.clone();
-        let mut controller = match self.controller(first, shared) {
-            Ok(controller) => controller,
-            Err(error) => {
-                return Supervision {
-                    ended: Err(error),
-                    interrupt_task: None,
-                    missed: false,
-                };
-            }
-        };
-        let mut interrupt = self.plan.interrupt.as_ref();
-        let (mut start_reported, mut interrupt_task) = (false, None);
-        let ended = loop {
+    async fn supervise(&self, op: &Operation, seen: &mut Supervision) -> Result<OperationOutcome, OperationError> {
+        let mut updates = op.progress.subscribe();
+        let mut controller = op.controller(self.work.clone())?;
+        seen.missed = self.interrupt.is_some();
+        loop {
             let ended = tokio::select! {
                 biased;
-                () = cancelled(&mut cancel) => {
+                () = op.fault.cancelled() => {
                     controller.abort();
                     // Wait for the task to stop, so that it cannot issue another command.
                     let _ = (&mut controller).await;
-                    break Ok(self.cancelled_outcome(&updates.borrow()));
+                    let progress = updates.borrow();
+                    let phase = progress.entered.last().map_or("no phase", String::as_str);
+                    let text = format!("the operation was cancelled in {phase}");
+                    return Ok(op.outcome(MigrationEnd::Unknown, None, progress.done, text));
                 }
                 ended = &mut controller => Some(ended),
                 _ = updates.changed() => None,
             };
             let now = updates.borrow_and_update().clone();
-            if let (false, Some(evidence)) = (start_reported, &now.began) {
-                start_reported = true;
-                began(evidence);
+            if let (None, Some(evidence)) = (&seen.began, &now.began) {
+                op.fault.record_injection(op.fault.id(), Ok(evidence));
+                seen.began = Some(evidence.clone());
             }
             if let Some(ended) = ended {
-                break ended.unwrap_or_else(|error| Err(OperationError::ControllerFailed(error)));
+                return ended.map_err(OperationError::ControllerFailed)?;
             }
-            let due = interrupt.filter(|it| it.is_due(&now, self.plan.work.phase_order()));
+            let pending = self.interrupt.as_ref().filter(|_| seen.missed);
+            let due = pending.filter(|it| it.is_due(&now, self.work.phase_order()));
             // A phase can be reported before the nodes' roles are known, so wait for those.
             let Some((due, fault)) = due.and_then(|it| Some((it, it.fault(&now).ok()?))) else {
                 continue;
             };
-            interrupt = None;
+            seen.missed = false;
             match (fault, due.with) {
-                (Some(fault), _) => interrupt_task = Some(self.inject_interrupt(due, fault, shared)),
-                (None, InterruptAction::Abort) => interrupt_task = Some(self.abort_operation(shared)),
-                (None, _) => match self.replace(controller, shared).await {
-                    Ok(next) => controller = next,
-                    Err(error) => break Err(OperationError::Replace(error.into())),
-                },
+                (Some(fault), _) => {
+                    seen.interrupt_task = Some(tokio::spawn(boxed(op.clone().interrupt(due.clone(), fault))))
+                }
+                (None, InterruptAction::Abort) => seen.interrupt_task = Some(tokio::spawn(boxed(op.clone().abort()))),
+                (None, _) => {
+                    let next = op.replace(controller).await;
+                    controller = next.map_err(|error| OperationError::Replace(error.into()))?;
+                }
             }
-        };
-        Supervision {
-            ended,
-            interrupt_task,
-            missed: interrupt.is_some(),
         }
     }
 
     /// Marks the run inconclusive if the interrupt never fired, or may have taken effect after the operation ended.
-    async fn check_interrupt(
-        &self,
-        ended: &Result<OperationOutcome, OperationError>,
-        missed: bool,
-        interrupt_task: Option<InterruptTask>,
-    ) {
-        let Some(interrupt) = &self.plan.interrupt else {
+    async fn check_interrupt(&self, op: &Operation, ended: Option<&OperationOutcome>, seen: Supervision) {
+        let (Some(interrupt), id) = (&self.interrupt, op.fault.id()) else {
             return;
         };
-        if missed && ended.is_ok() {
-            self.recorder().mark_inconclusive(format!(
-                "the interrupt of {} never fired: the operation ended before it reached {}, or before any node \
+        if seen.missed && ended.is_some() {
+            op.mark_inconclusive(format!(
+                "the interrupt of {id} never fired: the operation ended before it reached {}, or before any node \
                  had the role to interrupt",
-                self.id, interrupt.at
+                interrupt.at
             ));
         }
-        let Some(interrupt_task) = interrupt_task else { return };
+        let Some(task) = seen.interrupt_task else { return };
         // The task heals the interrupt after its duration, or immediately on cancellation.
-        let effective = interrupt_task.await.unwrap_or_else(|error| Err(error.into()));
-        match (effective, ended) {
-            (Err(error), _) => self
-                .recorder()
-                .mark_inconclusive(format!("interrupt {}: {error}", interrupt_id(self.id))),
+        let effective = task.await.unwrap_or_else(|error| Err(error.into()));
+        op.mark_inconclusive(match (effective, ended) {
+            (Err(error), _) => format!("interrupt {}: {error}", interrupt_id(id)),
             // The abort came too late, whichever outcome the step accepts.
-            (Ok(_), Ok(ended)) if interrupt.with == InterruptAction::Abort && ended.end == MigrationEnd::Completed => {
-                self.recorder()
-                    .mark_inconclusive(format!("{} completed although it was asked to abort", self.id))
+            (Ok(_), Some(ended))
+                if interrupt.with == InterruptAction::Abort && ended.end == MigrationEnd::Completed =>
+            {
+                format!("{id} completed although it was asked to abort")
             }
-            (Ok(Some(effective)), Ok(ended)) if effective > ended.since => self.recorder().mark_inconclusive(format!(
-                "the interrupt of {} took effect at {:.3} s, but the operation may have ended as early as {:.3} s",
-                self.id,
+            (Ok(Some(effective)), Some(ended)) if effective > ended.since => format!(
+                "the interrupt of {id} took effect at {:.3} s, but the operation may have ended as early as {:.3} s",
                 effective.as_millis_f64() / 1e3,
                 ended.since.as_millis_f64() / 1e3
-            )),
-            (Ok(_), _) => {}
-        }
+            ),
+            (Ok(_), _) => return,
+        });
     }
 
-    fn recorder(&self) -> OperationRecorder {
-        OperationRecorder {
-            recorder: self.context.recorder.clone(),
-            clock: self.context.clock,
-            id: self.id.to_owned(),
-            kind: self.kind,
-            system: self.context.nodes.system.name().to_owned(),
+    /// Starts any nodes that an unfinished operation may have left stopped.
+    async fn restart_stopped_nodes(&self, op: &Operation) {
+        let stops_nodes = match &self.work {
+            Checkpoint::Delegated { request, .. } => matches!(request, AdminOperation::MoveCluster { .. }),
+            Checkpoint::Rollout(_) | Checkpoint::Restore(_) => true,
+            Checkpoint::Backup(_) | Checkpoint::Procedure { .. } => false,
+        };
+        if !stops_nodes {
+            return;
+        }
+        let id = op.fault.id();
+        let left = match op.checkpoints.read().await {
+            Ok(Checkpoint::Rollout(state)) => state.may_be_down(),
+            Ok(Checkpoint::Delegated { .. } | Checkpoint::Backup(_) | Checkpoint::Procedure { .. }) => return,
+            // Nothing was stopped yet.
+            Ok(Checkpoint::Restore(state)) if state.backup.is_none() => return,
+            Ok(Checkpoint::Restore(state)) if state.can_start() => state.nodes,
+            // A mix of restored and empty initial members cannot form a cluster.
+            Ok(Checkpoint::Restore(_)) => {
+                return op.mark_inconclusive(format!("{id} left all nodes down, with their data directories emptied"));
+            }
+            Err(error) => return op.mark_inconclusive(format!("cannot determine which nodes {id} left down: {error}")),
+        };
+        for node in left {
+            if let Err(reason) = op.start(&node).await {
+                op.mark_inconclusive(format!("{id} left {node} down: {reason}"));
+            }
         }
     }
+}
 
+impl Operation {
     /// Spawns a controller that resumes from `checkpoint`.
     ///
     /// # Errors
     /// Fails if the system does not support the operation.
-    fn controller(&self, checkpoint: Checkpoint, shared: &SharedState) -> Result<Controller, OperationError> {
+    fn controller(&self, checkpoint: Checkpoint) -> Result<Controller, OperationError> {
+        let (op, previous_poll) = (self.clone(), None);
         Ok(match checkpoint {
-            Checkpoint::Asked {
-                what: request,
+            Checkpoint::Delegated {
+                request,
                 operation,
                 version,
             } => {
-                let watcher = OperationWatcher {
-                    system: Arc::clone(&self.context.nodes.system),
-                    clock: self.context.clock,
-                    checkpoints: Arc::clone(&shared.checkpoints),
-                    recorder: self.recorder(),
-                    progress: shared.progress.clone(),
-                    deadline: shared.deadline,
-                };
-                let AdminOperation::MoveCluster { to, bytes_per_second } = &request else {
+                let watcher = OperationWatcher { op: op.clone() };
+                let AdminOperation::MoveCluster { to, bytes_per_second } = request.clone() else {
                     return Ok(tokio::spawn(boxed(watcher.run(request, operation, version))));
                 };
                 // The system only prepares the copy. The harness, as the operator, opens the new cluster from it.
-                let (to, rate) = (to.clone(), *bytes_per_second);
-                let restore_state = move |from| RestoreCheckpoint::for_successors(to, from, rate);
-                let restore_controller =
-                    self.restore_controller(RestoreCheckpoint::new(Vec::new(), None, None), shared)?;
+                let backups = self.backups()?;
                 tokio::spawn(boxed(async move {
                     let left = watcher.run(request, operation, version).await?;
-                    match (left.end, left.operation) {
-                        (MigrationEnd::Completed, Some(operation)) => {
-                            let state = restore_state(cluster_move_backup_id(operation));
-                            let opened = RestoreController {
-                                state,
-                                ..restore_controller
-                            }
-                            .run()
-                            .await?;
-                            Ok(OperationOutcome {
-                                operation: Some(operation),
-                                ..opened
-                            })
-                        }
-                        _ => Ok(left),
-                    }
+                    let (MigrationEnd::Completed, operation @ Some(id)) = (left.end, left.operation) else {
+                        return Ok(left);
+                    };
+                    let state = RestoreCheckpoint::for_successors(to, cluster_move_backup_id(id), bytes_per_second);
+                    let opened = RestoreController { op, backups, state }.run().await?;
+                    Ok(OperationOutcome { operation, ..opened })
                 }))
             }
-            Checkpoint::Rolling(state) => {
-                let rollout_controller = RolloutController {
-                    nodes: self.context.nodes.clone(),
-                    commands: shared.commands.clone(),
-                    stats: self.context.stats.clone(),
-                    clock: self.context.clock,
-                    checkpoints: Arc::clone(&shared.checkpoints),
-                    recorder: self.recorder(),
-                    progress: shared.progress.clone(),
-                    abort: shared.abort.clone(),
-                    timeout: self.plan.timeout,
-                    deadline: shared.deadline,
-                    previous_poll: None,
-                    state: *state,
-                };
-                tokio::spawn(boxed(rollout_controller.run()))
+            Checkpoint::Rollout(state) => {
+                let state = *state;
+                tokio::spawn(boxed(
+                    RolloutController {
+                        op,
+                        previous_poll,
+                        state,
+                    }
+                    .run(),
+                ))
             }
             Checkpoint::Procedure { steps } => {
+                let done = ProgressCounts::default();
                 let controller = ProcedureController {
-                    nodes: self.context.nodes.clone(),
-                    commands: shared.commands.clone(),
-                    clock: self.context.clock,
-                    recorder: self.recorder(),
-                    progress: shared.progress.clone(),
-                    deadline: shared.deadline,
-                    previous_poll: None,
-                    done: ProgressCounts::default(),
+                    op,
+                    previous_poll,
+                    done,
                 };
                 tokio::spawn(boxed(async move { Ok(controller.run(steps).await) }))
             }
-            Checkpoint::Restoring(state) => tokio::spawn(boxed(self.restore_controller(*state, shared)?.run())),
-            Checkpoint::Keeping(state) => {
-                let backup_controller = BackupController {
-                    backups: self.backups()?,
-                    clock: self.context.clock,
-                    checkpoints: Arc::clone(&shared.checkpoints),
-                    recorder: self.recorder(),
-                    progress: shared.progress.clone(),
-                    abort: shared.abort.clone(),
-                    deadline: shared.deadline,
-                    state: *state,
-                };
-                tokio::spawn(boxed(backup_controller.run()))
+            Checkpoint::Restore(state) => {
+                let (backups, state) = (self.backups()?, *state);
+                tokio::spawn(boxed(RestoreController { op, backups, state }.run()))
             }
-        })
-    }
-
-    fn restore_controller(
-        &self,
-        state: RestoreCheckpoint,
-        shared: &SharedState,
-    ) -> Result<RestoreController, OperationError> {
-        Ok(RestoreController {
-            backups: self.backups()?,
-            nodes: self.context.nodes.clone(),
-            commands: shared.commands.clone(),
-            clock: self.context.clock,
-            checkpoints: Arc::clone(&shared.checkpoints),
-            recorder: self.recorder(),
-            progress: shared.progress.clone(),
-            deadline: shared.deadline,
-            state,
+            Checkpoint::Backup(state) => {
+                let (backups, state) = (self.backups()?, *state);
+                tokio::spawn(boxed(BackupController { op, backups, state }.run()))
+            }
         })
     }
 
     fn backups(&self) -> Result<Arc<dyn BackupApi>, OperationError> {
-        let system = &self.context.nodes.system;
-        system
-            .backups()?
-            .api()
-            .ok_or_else(|| SystemError::NotLaidOut(system.name().to_owned()).into())
+        let system = &self.nodes.system;
+        let api = system.backups()?.api();
+        api.ok_or_else(|| SystemError::NotLaidOut(system.name().to_owned()).into())
     }
 
     /// Kills the controller and starts a replacement from the journal.
-    async fn replace(&self, controller: Controller, shared: &SharedState) -> Result<Controller, OperationError> {
-        let recorder = self.recorder();
-        let record = |change| recorder.record_interrupt(("kill", "controller"), change);
+    async fn replace(&self, controller: Controller) -> Result<Controller, OperationError> {
+        let record = |change| self.record_interrupt("kill", "controller", change);
         record(FaultChange::Requested);
         controller.abort();
         match controller.await {
             Err(error) if error.is_cancelled() => {}
             // The controller finished first, so nothing was killed and nothing needs resuming.
             ended => {
-                record(FaultChange::Skipped {
-                    reason: "the controller had already finished".to_owned(),
-                });
-                return match ended {
-                    Ok(ended) => Ok(tokio::spawn(boxed(async move { ended }))),
-                    Err(error) => Err(OperationError::ControllerAlreadyFailed(error)),
-                };
+                let reason = "the controller had already finished".to_owned();
+                record(FaultChange::Skipped { reason });
+                let ended = ended.map_err(OperationError::ControllerAlreadyFailed)?;
+                return Ok(tokio::spawn(boxed(async move { ended })));
             }
         }
-        let killed = self.context.clock.now();
+        let killed = self.clock.now();
         record(FaultChange::Installed {
             effective: killed,
             evidence: "the controller's task was dropped before it finished".to_owned(),
         });
-        let checkpoint = shared.checkpoints.read().await?;
-        let found = serde_json::to_string(&checkpoint).unwrap_or_default();
-        let at = self.context.clock.now();
-        let change = MigrationChange::TakenOver { found: found.clone() };
-        recorder.record((at, killed), None, change);
-        let next = self.controller(checkpoint, shared)?;
+        let checkpoint = self.checkpoints.read().await?;
+        let (found, at) = (serde_json::to_string(&checkpoint).unwrap_or_default(), self.clock.now());
+        let evidence = format!("a replacement controller resumed from checkpoint {found}");
+        self.record((at, killed), None, MigrationChange::TakenOver { found });
+        let next = self.controller(checkpoint)?;
         record(FaultChange::HealRequested);
-        record(FaultChange::Healed {
-            healed: at,
-            evidence: format!("a replacement controller resumed from checkpoint {found}"),
-        });
+        record(FaultChange::Healed { healed: at, evidence });
         Ok(next)
     }
 
-    /// Injects the interrupt as a separate fault and heals it after its duration.
-    fn inject_interrupt(&self, interrupt: &Interrupt, fault: FaultSpec, shared: &SharedState) -> InterruptTask {
-        let inject_interrupt = InterruptFault {
-            engine: self.context.engine.clone(),
-            clock: self.context.clock,
-            id: interrupt_id(self.id),
-            fault,
-            heal_after: interrupt.heal_after(),
-            cancel: shared.cancel.clone(),
-        };
-        tokio::spawn(boxed(async move { Ok(inject_interrupt.run().await?) }))
+    /// Injects the interrupt as a separate fault and heals it after its duration. Returns when it took effect, or
+    /// `None` if it did not or was cancelled first.
+    async fn interrupt(self, interrupt: Interrupt, fault: FaultSpec) -> Result<Option<Nanos>, BoxError> {
+        let (shared, id) = (Arc::clone(&self.fault.shared), interrupt_id(self.fault.id()));
+        let engine = Engine { shared, lease: LEASE };
+        let armed = engine.arm(&id, &fault).await?;
+        // Arming can wait on an unresponsive node. If `heal_all` ran in the meantime, it would miss this fault.
+        if *self.fault.state.cancel.borrow() {
+            return Ok(None);
+        }
+        let injection = armed.fire().await?;
+        if injection.lasts {
+            let heal_at = self.clock.now().plus(interrupt.heal_after());
+            self.fault.cancelled_before(heal_at).await;
+            engine.heal(&id).await?;
+        }
+        Ok(injection.effective)
     }
 
     /// Aborts the operation, through the system or through the controller.
-    fn abort_operation(&self, shared: &SharedState) -> InterruptTask {
-        let (system, clock) = (Arc::clone(&self.context.nodes.system), self.context.clock);
-        let (checkpoints, recorder, abort) = (Arc::clone(&shared.checkpoints), self.recorder(), shared.abort.clone());
-        tokio::spawn(boxed(async move {
-            let record = |change| recorder.record_interrupt(("abort", "operation"), change);
-            record(FaultChange::Requested);
-            let result = match checkpoints.read().await? {
-                Checkpoint::Asked {
-                    operation: Some(operation),
-                    ..
-                } => system
-                    .membership()?
-                    .abort_operation(operation)
-                    .await
-                    .map_err(OperationError::System),
-                Checkpoint::Rolling(_) | Checkpoint::Keeping(_) => {
-                    abort.cancel();
-                    Ok("the controller was told to abort".to_owned())
-                }
-                _ => Err(OperationError::NoId),
-            };
-            let evidence = match result {
-                Ok(evidence) => evidence,
-                Err(error) => {
-                    record(FaultChange::Skipped {
-                        reason: error.to_string(),
-                    });
-                    return Err(error.into());
-                }
-            };
-            let at = clock.now();
-            record(FaultChange::Installed {
-                effective: at,
-                evidence,
-            });
-            record(FaultChange::HealRequested);
-            record(FaultChange::Healed {
-                healed: at,
-                evidence: "an abort has nothing to heal".to_owned(),
-            });
-            // No time is needed: an accepted abort and the final outcome show that the operation was still running.
-            Ok(None)
-        }))
-    }
-
-    /// Starts any nodes that an unfinished operation may have left stopped.
-    async fn restart_stopped_nodes(&self, shared: &SharedState) {
-        let stops_nodes = matches!(
-            self.plan.work,
-            OperationKind::Rollout(_)
-                | OperationKind::Restore { .. }
-                | OperationKind::Delegated(AdminOperation::MoveCluster { .. })
-        );
-        if !stops_nodes {
-            return;
-        }
-        let left = match shared.checkpoints.read().await {
-            Ok(Checkpoint::Rolling(state)) => state.may_be_down(),
-            Ok(Checkpoint::Asked { .. } | Checkpoint::Keeping(_) | Checkpoint::Procedure { .. }) => return,
-            // Nothing was stopped yet.
-            Ok(Checkpoint::Restoring(state)) if state.backup.is_none() => return,
-            Ok(Checkpoint::Restoring(state)) if state.can_start() => state.nodes,
-            Ok(Checkpoint::Restoring(_)) => {
-                // A mix of restored and empty initial members cannot form a cluster.
-                self.recorder().mark_inconclusive(format!(
-                    "{} left all nodes down, with their data directories emptied",
-                    self.id
-                ));
-                return;
-            }
-            Err(error) => {
-                self.recorder()
-                    .mark_inconclusive(format!("cannot determine which nodes {} left down: {error}", self.id));
-                return;
-            }
-        };
-        for node in left {
-            if let Err(reason) = shared.commands.start(&node).await {
-                self.recorder()
-                    .mark_inconclusive(format!("{} left {node} down: {reason}", self.id));
-            }
-        }
-    }
-
-    fn cancelled_outcome(&self, progress: &ObservedProgress) -> OperationOutcome {
-        let at = self.context.clock.now();
-        let phase = progress.entered.last().map_or("no phase", String::as_str);
-        OperationOutcome {
-            end: MigrationEnd::Unknown,
-            at,
-            since: at,
-            operation: None,
-            done: progress.done,
-            text: format!("the operation was cancelled in {phase}"),
-        }
-    }
-}
-
-impl OperationKind {
-    /// Returns the initial checkpoint. `id` identifies the operation within the run.
-    fn initial_checkpoint(&self, id: &str) -> Checkpoint {
-        match self {
-            Self::Delegated(request) => Checkpoint::Asked {
-                what: request.clone(),
-                operation: None,
-                version: 0,
-            },
-            Self::Rollout(rollout) => Checkpoint::Rolling(Box::new(RolloutCheckpoint::new(rollout.clone()))),
-            Self::Procedure(steps) => Checkpoint::Procedure { steps: steps.clone() },
-            Self::Restore {
-                nodes,
-                from,
-                bytes_per_second,
-            } => Checkpoint::Restoring(Box::new(RestoreCheckpoint::new(
-                nodes.clone(),
-                from.clone(),
-                *bytes_per_second,
-            ))),
-            Self::Backup {
-                writers,
-                bytes_per_second,
-                follow,
-                held,
+    async fn abort(self) -> Result<Option<Nanos>, BoxError> {
+        let record = |change| self.record_interrupt("abort", "operation", change);
+        record(FaultChange::Requested);
+        let result = match self.checkpoints.read().await? {
+            Checkpoint::Delegated {
+                operation: Some(id), ..
             } => {
-                let backup = Backup {
-                    id: id.to_owned(),
-                    writers: writers.clone(),
-                    bytes_per_second: *bytes_per_second,
-                    held: *held,
-                };
-                Checkpoint::Keeping(Box::new(BackupCheckpoint::new(backup, *follow)))
+                let aborted = self.nodes.system.membership()?.abort_operation(id).await;
+                aborted.map_err(OperationError::System)
             }
-        }
+            Checkpoint::Rollout(_) | Checkpoint::Backup(_) => {
+                self.abort.cancel();
+                Ok("the controller was told to abort".to_owned())
+            }
+            _ => Err(OperationError::NoId),
+        };
+        let evidence = result.inspect_err(|error| {
+            record(FaultChange::Skipped {
+                reason: error.to_string(),
+            })
+        })?;
+        let effective = self.clock.now();
+        record(FaultChange::Installed { effective, evidence });
+        record(FaultChange::HealRequested);
+        record(FaultChange::Healed {
+            healed: effective,
+            evidence: "an abort has nothing to heal".to_owned(),
+        });
+        // No time is needed: an accepted abort and the final outcome show that the operation was still running.
+        Ok(None)
     }
 
-    /// Returns the phases in order, or `None` if they repeat.
-    fn phase_order(&self) -> Option<&'static [&'static str]> {
-        match self {
-            Self::Delegated(request) => Some(request.phases()),
-            Self::Rollout(_) | Self::Procedure(_) => None,
-            Self::Backup { .. } => Some(BACKUP_PHASES),
-            Self::Restore { .. } => Some(RESTORE_PHASES),
-        }
+    /// Records an event for an interrupt that does not go through the fault engine.
+    fn record_interrupt(&self, kind: &str, target: &str, change: FaultChange) {
+        self.nodes.recorder.record(Event::Fault(FaultEvent {
+            at: self.clock.now(),
+            id: interrupt_id(self.fault.id()),
+            kind: kind.to_owned(),
+            system: self.nodes.system.name().to_owned(),
+            targets: vec![target.to_owned()],
+            shards: Vec::new(),
+            effects: FaultEffects {
+                description: Some(format!("{kind} of {target}")),
+                ..FaultEffects::default()
+            },
+            resolved: None,
+            change,
+        }));
     }
 }

@@ -10,7 +10,7 @@ use super::rollout::Rollout;
 
 /// The persisted state of a backup.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct BackupCheckpoint {
+pub(crate) struct BackupCheckpoint {
     pub(super) backup: Backup,
     /// Minimum time for which log entries are appended after the snapshots.
     pub(super) follow: Duration,
@@ -23,7 +23,7 @@ pub(super) struct BackupCheckpoint {
 }
 
 impl BackupCheckpoint {
-    pub(super) const fn new(backup: Backup, follow: Duration) -> Self {
+    pub(crate) const fn new(backup: Backup, follow: Duration) -> Self {
         Self {
             backup,
             follow,
@@ -36,27 +36,27 @@ impl BackupCheckpoint {
 
 /// The persisted state of a restore.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct RestoreCheckpoint {
+pub(crate) struct RestoreCheckpoint {
     pub(super) nodes: Vec<NodeName>,
     pub(super) from: Option<String>,
     pub(super) bytes_per_second: Option<u64>,
     /// The backup, once it has been found. From then on, nodes may be down.
     pub(super) backup: Option<Backup>,
     /// The nodes restored so far, in order, with their results.
-    pub(super) filled: Vec<(NodeName, RestoreSummary)>,
+    pub(super) restored: Vec<(NodeName, RestoreSummary)>,
     /// Whether these nodes replace a cluster that has stopped permanently, so that no acknowledged write is lost.
     #[serde(default)]
     pub(super) successors: bool,
 }
 
 impl RestoreCheckpoint {
-    pub(super) const fn new(nodes: Vec<NodeName>, from: Option<String>, bytes_per_second: Option<u64>) -> Self {
+    pub(crate) const fn new(nodes: Vec<NodeName>, from: Option<String>, bytes_per_second: Option<u64>) -> Self {
         Self {
             nodes,
             from,
             bytes_per_second,
             backup: None,
-            filled: Vec::new(),
+            restored: Vec::new(),
             successors: false,
         }
     }
@@ -76,31 +76,31 @@ impl RestoreCheckpoint {
 
     /// Returns two initial members that restored different entries, if any.
     pub(super) fn find_mismatch(&self) -> Option<(&NodeName, &NodeName)> {
-        let mut initial_members = self.filled.iter().filter(|(_, it)| !it.ends.is_empty());
+        let mut initial_members = self.restored.iter().filter(|(_, it)| !it.ends.is_empty());
         let (first, restored) = initial_members.next()?;
         let (other, _) = initial_members.find(|(_, it)| it.ends != restored.ends)?;
         Some((first, other))
     }
 
     pub(super) fn is_restored(&self, node: &str) -> bool {
-        self.filled.iter().any(|(filled, _)| filled == node)
+        self.restored.iter().any(|(filled, _)| filled == node)
     }
 }
 
 /// The persisted state of a rollout.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct RolloutCheckpoint {
+pub(crate) struct RolloutCheckpoint {
     pub(super) rollout: Rollout,
     /// The roles of each node before its first restart.
-    pub(super) parts: BTreeMap<NodeName, NodeRoles>,
+    pub(super) roles: BTreeMap<NodeName, NodeRoles>,
     /// Nodes restarted so far, in order.
     pub(super) done: Vec<NodeName>,
     /// Number of health gates passed.
     pub(super) gates: usize,
     /// The restart in progress.
-    pub(super) turn: Option<NodeRestart>,
+    pub(super) restart: Option<NodeRestart>,
     /// Set once the rollout has failed.
-    pub(super) red: Option<RolloutFailure>,
+    pub(super) failure: Option<RolloutFailure>,
     /// Nodes rolled back since the failure.
     pub(super) back: Vec<NodeName>,
     /// Nodes that could not be rolled back, with the reason.
@@ -125,11 +125,11 @@ impl RolloutCheckpoint {
     pub(super) const fn new(rollout: Rollout) -> Self {
         Self {
             rollout,
-            parts: BTreeMap::new(),
+            roles: BTreeMap::new(),
             done: Vec::new(),
             gates: 0,
-            turn: None,
-            red: None,
+            restart: None,
+            failure: None,
             back: Vec::new(),
             lost: BTreeMap::new(),
             reported: BTreeMap::new(),
@@ -141,7 +141,7 @@ impl RolloutCheckpoint {
     pub(super) fn touched(&self) -> Vec<NodeName> {
         let all_nodes = self.rollout.steps.iter().flatten();
         let touched = all_nodes.filter(|node| {
-            let begun = self.turn.as_ref().is_some_and(|turn| turn.node == **node);
+            let begun = self.restart.as_ref().is_some_and(|restart| restart.node == **node);
             begun || self.done.contains(node) || self.back.contains(node) || self.lost.contains_key(*node)
         });
         touched.cloned().collect()
@@ -149,8 +149,8 @@ impl RolloutCheckpoint {
 
     /// Returns the nodes that may have been stopped and not restarted.
     pub(super) fn may_be_down(&self) -> Vec<NodeName> {
-        let turn = self.turn.iter().map(|turn| turn.node.clone());
-        turn.chain(self.lost.keys().cloned()).collect()
+        let restart = self.restart.iter().map(|restart| restart.node.clone());
+        restart.chain(self.lost.keys().cloned()).collect()
     }
 }
 

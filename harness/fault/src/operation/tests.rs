@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
     path::Path,
     sync::{Arc, Mutex},
     time::Duration,
@@ -10,8 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill_backend::{
-    Backend, BackendError, Capability, Direction, LinkId, LinkRule, NodeSignal, NodeSpec, Plane, ProbeResult, Ready,
-    SignalEvidence, Started, TearDownReport,
+    Backend, BackendError, NodeSignal, NodeSpec, Ready, SignalEvidence, Started, TearDownReport,
     journal::{Journal, StateDir},
 };
 use firedrill_core::{
@@ -47,18 +45,6 @@ pub(crate) struct FakeBackend {
 impl Backend for FakeBackend {
     fn name(&self) -> &'static str {
         "names"
-    }
-    fn capabilities(&self) -> BTreeSet<Capability> {
-        BTreeSet::from([Capability::Processes])
-    }
-    async fn reserve(&self, _: &str, _: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
-        Ok(Vec::new())
-    }
-    async fn open_link(&self, link: LinkId, _: SocketAddr) -> Result<SocketAddr, BackendError> {
-        Err(BackendError::UnknownLink(link))
-    }
-    fn links(&self) -> Vec<LinkId> {
-        Vec::new()
     }
     async fn start(&self, node: &NodeSpec) -> Result<Started, BackendError> {
         if let Some(left) = self.start_fails.lock().unwrap().get_mut(&node.name)
@@ -100,21 +86,10 @@ impl Backend for FakeBackend {
                 sent: now,
                 effective: now,
                 text: format!("{node} has exited"),
+                resumed_early: false,
             }
         });
         Ok(ended.collect())
-    }
-    async fn set_rules(&self, _: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
-        Ok(self.clock.now())
-    }
-    async fn traffic(&self, _: &[(LinkId, Direction)]) -> Result<firedrill_backend::Traffic, BackendError> {
-        Ok(Default::default())
-    }
-    async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
-        Err(BackendError::UnknownLink(link.clone()))
-    }
-    async fn probe_links(&self, _: &[LinkId], _: usize, _: Duration) -> Result<Vec<ProbeResult>, BackendError> {
-        Ok(Vec::new())
     }
     fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
         broadcast::channel(1).1
@@ -193,6 +168,10 @@ impl System for ScriptedSystem {
 
 #[async_trait]
 impl Membership for ScriptedSystem {
+    async fn wipe(&self, _: &str) -> Result<firedrill_system::WipeOutcome, SystemError> {
+        Err(SystemError::other("it has no data"))
+    }
+
     async fn start_operation(&self, request: &AdminOperation) -> Result<AcceptedOperation, SystemError> {
         *self.asked.lock().unwrap() += 1;
         *self.request.lock().unwrap() = Some(request.clone());

@@ -1,37 +1,20 @@
 //! The controller for operations that the system runs itself: starts one and records its progress until it ends.
 
-use std::{sync::Arc, time::Duration};
-
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::Nanos,
     history::{MigrationChange, MigrationEnd},
 };
-use firedrill_system::{AdminOperation, OperationProgress, System};
-use tokio::sync::watch;
+use firedrill_system::{AdminOperation, OperationProgress};
 
 use super::{
-    checkpoint::{Checkpoint, CheckpointStore},
+    checkpoint::Checkpoint,
+    context::{Operation, OperationOutcome, POLL_INTERVAL, PROGRESS_INTERVAL},
     error::{CheckpointError, OperationError},
-    outcome::OperationOutcome,
-    progress::ObservedProgress,
-    recorder::OperationRecorder,
 };
-use crate::evidence::Evidence;
 
-/// Interval between polls. Together with the response time, it bounds the error of a phase's start time.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Interval between progress events within a phase.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-
-/// Polls one operation. Its only input from an earlier controller is the checkpoint.
+/// Polls one operation.
 pub(super) struct OperationWatcher {
-    pub(super) system: Arc<dyn System>,
-    pub(super) clock: RunClock,
-    pub(super) checkpoints: Arc<CheckpointStore>,
-    pub(super) recorder: OperationRecorder,
-    pub(super) progress: watch::Sender<ObservedProgress>,
-    /// When the operation times out.
-    pub(super) deadline: Nanos,
+    pub(super) op: Operation,
 }
 
 impl OperationWatcher {
@@ -46,31 +29,31 @@ impl OperationWatcher {
         operation: Option<u64>,
         version: u64,
     ) -> Result<OperationOutcome, OperationError> {
-        let started_at = self.clock.now();
+        let started_at = self.op.clock.now();
         let operation = match operation {
             Some(operation) => operation,
             None => {
                 tokio::select! {
                     biased;
                     requested = self.start(&request) => requested?,
-                    () = self.clock.sleep_until(self.deadline) => return Err(OperationError::NotAccepted),
+                    () = self.op.clock.sleep_until(self.op.deadline) => return Err(OperationError::NotAccepted),
                 }
             }
         };
         let mut last: Option<OperationProgress> = None;
         let (mut previous_poll, mut recorded_at) = (started_at, Nanos(0));
         loop {
-            let requested = self.clock.now();
-            let status = match self.system.membership() {
+            let requested = self.op.clock.now();
+            let status = match self.op.nodes.system.membership() {
                 Ok(membership) => membership.operation_status(operation).await,
                 Err(_) => None,
             };
-            let at = self.clock.now();
+            let at = self.op.clock.now();
             // A status based on an older shard map is stale.
             let known = last.as_ref().map_or(version, |last| last.version);
             if let Some(status) = status.filter(|status| status.version >= known) {
                 self.update(&status);
-                let record = |change| self.recorder.record((at, previous_poll), Some(operation), change);
+                let record = |change| self.op.record((at, previous_poll), Some(operation), change);
                 if let Some((end, reason)) = status.ended.clone() {
                     return Ok(OperationOutcome {
                         end,
@@ -114,7 +97,7 @@ impl OperationWatcher {
                 }
                 last = Some(status);
             }
-            if at >= self.deadline {
+            if at >= self.op.deadline {
                 let state = last.as_ref().map_or_else(
                     || "no node reports it".to_owned(),
                     |it| match &it.waits_for {
@@ -131,34 +114,30 @@ impl OperationWatcher {
                     text: format!("operation {operation} did not end in time: {state}"),
                 });
             }
-            self.clock.sleep(POLL_INTERVAL).await;
+            self.op.clock.sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn start(&self, request: &AdminOperation) -> Result<u64, OperationError> {
-        let at = self.clock.now();
-        let accepted = self.system.membership()?.start_operation(request).await?;
-        let began = Evidence {
-            at,
-            text: accepted.text,
-        };
+        let at = self.op.clock.now();
+        let accepted = self.op.nodes.system.membership()?.start_operation(request).await?;
         self.save(request, accepted.operation, 0).await?;
-        self.progress.send_modify(|progress| progress.began = Some(began));
+        self.op.mark_began((at, accepted.text).into());
         Ok(accepted.operation)
     }
 
     async fn save(&self, request: &AdminOperation, operation: u64, version: u64) -> Result<(), CheckpointError> {
-        let update = Checkpoint::Asked {
-            what: request.clone(),
+        let update = Checkpoint::Delegated {
+            request: request.clone(),
             operation: Some(operation),
             version,
         };
-        self.checkpoints.write(&update).await
+        self.op.checkpoints.write(&update).await
     }
 
     /// Publishes the progress if it changed, so that the interrupt's trigger is evaluated.
     fn update(&self, status: &OperationProgress) {
-        self.progress.send_if_modified(|progress| {
+        self.op.progress.send_if_modified(|progress| {
             let new = progress.entered.last() != Some(&status.phase);
             let changed = new
                 || progress.done != status.done

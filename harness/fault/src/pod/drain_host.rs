@@ -1,13 +1,9 @@
 //! `drain_host`: moves the system's pods off a Kubernetes node.
 
-use firedrill_core::target::{self, Target, Topology};
-
 use super::POD_OPERATION;
 use crate::{
-    operation::{Interrupt, PodStep, ProcedureStep, operation_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{PodStep, ProcedureStep, operation_step},
+    prelude::*,
 };
 
 operation_step! {
@@ -22,7 +18,7 @@ operation_step! {
     interrupt
 }
 
-crate::register_fault!(DrainHost);
+register_fault!(DrainHost);
 
 impl FaultKind for DrainHost {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -33,8 +29,7 @@ impl FaultKind for DrainHost {
         ..POD_OPERATION
     };
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        target::check(&self.of, topology)?;
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
         self.common().check_procedure(&["cordon", "evict", "start"])
     }
 
@@ -43,15 +38,14 @@ impl FaultKind for DrainHost {
         let steps = nodes
             .iter()
             .map(|node| (node.clone(), ProcedureStep::Pod(PodStep::DrainHost)));
-        let fault = self.common().resolve_procedure(steps.collect());
-        Ok(ResolvedFault {
-            affected: context.all_nodes(),
-            ..fault
-        })
+        Ok(self
+            .common()
+            .resolve_procedure(steps.collect())
+            .affecting(context.all_nodes()))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -1,13 +1,9 @@
 //! `evict`: evicts pods through the Eviction API.
 
-use firedrill_core::target::{self, Target, Topology};
-
 use super::POD_OPERATION;
 use crate::{
-    operation::{Interrupt, PodStep, ProcedureStep, operation_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{PodStep, ProcedureStep, operation_step},
+    prelude::*,
 };
 
 operation_step! {
@@ -22,7 +18,7 @@ operation_step! {
     interrupt
 }
 
-crate::register_fault!(Evict);
+register_fault!(Evict);
 
 impl FaultKind for Evict {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -33,8 +29,7 @@ impl FaultKind for Evict {
         ..POD_OPERATION
     };
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        target::check(&self.on, topology)?;
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
         self.common().check_procedure(&["evict", "start"])
     }
 
@@ -43,15 +38,11 @@ impl FaultKind for Evict {
         let steps = nodes
             .iter()
             .map(|node| (node.clone(), ProcedureStep::Pod(PodStep::Evict)));
-        let fault = self.common().resolve_procedure(steps.collect());
-        Ok(ResolvedFault {
-            affected: nodes,
-            ..fault
-        })
+        Ok(self.common().resolve_procedure(steps.collect()).affecting(nodes))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

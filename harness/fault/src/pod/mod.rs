@@ -1,9 +1,14 @@
 //! Steps that Kubernetes carries out: evictions, drains, rolling updates and scaling.
 
-pub(crate) mod drain_host;
-pub(crate) mod evict;
-pub(crate) mod rolling_update;
-pub(crate) mod scale;
+mod drain_host;
+mod evict;
+mod rolling_update;
+mod scale;
+
+pub use drain_host::DrainHost;
+pub use evict::Evict;
+pub use rolling_update::RollingUpdate;
+pub use scale::Scale;
 
 use firedrill_backend::Capability;
 
@@ -16,6 +21,6 @@ const POD_OPERATION: FaultKindInfo = FaultKindInfo {
     summary: "",
     evidence: "",
     example: "",
-    needs: &[Capability::Pods],
+    needs: &[Capability::PODS],
     heals: false,
 };

@@ -1,14 +1,11 @@
 //! `rolling_update`: has Kubernetes replace the pods of a StatefulSet.
 
 use firedrill_backend::Revision;
-use firedrill_core::target::{Target, Topology};
 
 use super::POD_OPERATION;
 use crate::{
-    operation::{Interrupt, PodStep, operation_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{PodStep, operation_step},
+    prelude::*,
 };
 
 operation_step! {
@@ -27,7 +24,7 @@ operation_step! {
     interrupt
 }
 
-crate::register_fault!(RollingUpdate);
+register_fault!(RollingUpdate);
 
 impl FaultKind for RollingUpdate {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -41,9 +38,7 @@ impl FaultKind for RollingUpdate {
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         if self.undo && self.image.is_some() {
-            return Err(SpecError::Invalid(
-                "`undo` returns to the previous image; remove it or `image`".to_owned(),
-            ));
+            return SpecError::invalid("`undo` returns to the previous image; remove it or `image`");
         }
         self.common().check_procedure(&["replace"])
     }
@@ -56,11 +51,7 @@ impl FaultKind for RollingUpdate {
         Ok(self.common().resolve_on_all(PodStep::Update(revision), context))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 }

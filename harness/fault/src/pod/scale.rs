@@ -1,13 +1,9 @@
 //! `scale`: changes the number of replicas of a StatefulSet.
 
-use firedrill_core::target::{Target, Topology};
-
 use super::POD_OPERATION;
 use crate::{
-    operation::{Interrupt, PodStep, operation_step},
-    resolve::{ResolveContext, ResolvedFault},
-    spec::{FaultKind, FaultKindInfo},
-    spec_error::SpecError,
+    operation::{PodStep, operation_step},
+    prelude::*,
 };
 
 operation_step! {
@@ -21,7 +17,7 @@ operation_step! {
     interrupt
 }
 
-crate::register_fault!(Scale);
+register_fault!(Scale);
 
 impl FaultKind for Scale {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -49,11 +45,7 @@ impl FaultKind for Scale {
         Ok(self.common().resolve_on_all(PodStep::Scale(self.to), context))
     }
 
-    fn interrupt(&self) -> Option<&Interrupt> {
-        self.interrupt.as_ref()
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    fn has_interrupt(&self) -> bool {
+        self.interrupt.is_some()
     }
 }

@@ -1,15 +1,8 @@
 //! `limit`: limits the CPU and memory of the target's nodes.
 
-use firedrill_backend::{Capability, NodeLimits};
-use firedrill_core::target::{self, Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use firedrill_backend::NodeLimits;
 
-use crate::{
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use crate::prelude::*;
 
 /// Largest accepted CPU limit. Anything higher has no effect.
 const CPU_PERCENT_MAX: u32 = 10_000;
@@ -31,7 +24,7 @@ pub struct Limit {
     pub memory_mib: Option<u32>,
 }
 
-crate::register_fault!(Limit);
+register_fault!(Limit);
 
 impl FaultKind for Limit {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -40,16 +33,16 @@ impl FaultKind for Limit {
         summary: "limits the CPU time or memory of nodes; the heal removes the limit",
         evidence: "the node's cgroup has the limit; after the heal it does not",
         example: "limit: { target: leader, cpu_percent: 20 }",
-        needs: &[Capability::Limits],
+        needs: &[Capability::LIMITS],
         heals: true,
     };
+    const LABEL: Option<&'static str> = Some("resource limit");
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        target::check(&self.target, topology)?;
+    fn check(&self, _: &Topology) -> Result<(), SpecError> {
         match (self.cpu_percent, self.memory_mib) {
-            (None, None) => Err(SpecError::Invalid(
-                "no limit is set; add one, such as `cpu_percent: 20` or `memory_mib: 64`".to_owned(),
-            )),
+            (None, None) => {
+                SpecError::invalid("no limit is set; add one, such as `cpu_percent: 20` or `memory_mib: 64`")
+            }
             (Some(percent), _) if !(1..=CPU_PERCENT_MAX).contains(&percent) => Err(SpecError::Invalid(format!(
                 "`cpu_percent: {percent}` is out of range; use 1 to {CPU_PERCENT_MAX}, where 100 is one core"
             ))),
@@ -61,14 +54,63 @@ impl FaultKind for Limit {
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let limits = NodeLimits {
-            cpu_percent: self.cpu_percent,
-            memory_bytes: self.memory_mib.map(|mib| u64::from(mib) << 20),
-        };
-        context.on_running(&self.target, |nodes| Action::Limit { nodes, limits })
+        let mut footprint = context.on_running(&self.target)?;
+        footprint.restarts_nodes = self.memory_mib.is_some();
+        Ok(ResolvedFault::new(self.clone(), footprint))
     }
 
     fn targets(&self) -> Vec<&Target> {
         vec![&self.target]
     }
+}
+
+#[async_trait]
+impl Injector for Limit {
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        fault.hold(self.clone());
+        let at = fault.clock().now();
+        Ok(Injected::Active((at, apply(fault).await?.text).into()))
+    }
+
+    async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {
+        fault.release();
+        let mut parts = vec![apply(fault).await?];
+        if self.memory_mib.is_some() {
+            parts.extend(fault.restart_exited().await?);
+        }
+        Ok(Evidence::combine(parts, fault.clock().now()))
+    }
+}
+
+/// Sets the limits of each target to the lowest of all active faults.
+async fn apply(fault: &FaultContext) -> Result<Evidence, BoxError> {
+    let mut parts = Vec::new();
+    for node in fault.targets() {
+        parts.push(
+            fault
+                .backend()
+                .resource_limits()?
+                .limit(node, lowest(&fault.held(node)))
+                .await?
+                .into(),
+        );
+    }
+    Ok(Evidence::combine(parts, fault.clock().now()))
+}
+
+fn lowest(limits: &[Limit]) -> NodeLimits {
+    let memory_mib = limits.iter().filter_map(|it| it.memory_mib).min();
+    NodeLimits {
+        cpu_percent: limits.iter().filter_map(|it| it.cpu_percent).min(),
+        memory_bytes: memory_mib.map(|mib| u64::from(mib) << 20),
+    }
+}
+
+#[test]
+fn lowest_limit_applies() {
+    let limits = ["cpu_percent: 50", "cpu_percent: 20, memory_mib: 1024"];
+    let limits = limits.map(|it| serde_saphyr::from_str(&format!("{{ target: all, {it} }}")).unwrap());
+    let both = lowest(&limits);
+    assert_eq!((both.cpu_percent, both.memory_bytes), (Some(20), Some(1 << 30)));
+    assert_eq!(lowest(&[]), NodeLimits::default());
 }

@@ -1,15 +1,20 @@
 //! Faults that stop, freeze or limit nodes.
 
-pub(crate) mod cold_start;
-pub(crate) mod count_guard;
-pub(crate) mod crash_loop;
-pub(crate) mod freeze;
-pub(crate) mod freeze_tracker;
-pub(crate) mod kill;
-pub(crate) mod limit;
-pub(crate) mod limit_tracker;
-pub(crate) mod nodes;
-pub(crate) mod power_loss;
-pub(crate) mod restart;
-pub(crate) mod stop;
-pub(crate) mod stop_all;
+mod crash_loop;
+mod freeze;
+mod kill;
+mod limit;
+mod power_loss;
+mod restart;
+mod shutdown;
+mod stop;
+mod stop_all;
+
+pub use crash_loop::CrashLoop;
+pub use freeze::Freeze;
+pub use kill::Kill;
+pub use limit::Limit;
+pub use power_loss::PowerLoss;
+pub use restart::Restart;
+pub use stop::Stop;
+pub use stop_all::{StartStage, StopAll};

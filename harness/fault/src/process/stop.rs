@@ -1,22 +1,14 @@
 //! `stop`: shuts down the target's processes gracefully.
 
-use firedrill_backend::Capability;
-use firedrill_core::target::{self, Target, Topology};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use super::shutdown::{Shutdown, take_down};
+use crate::prelude::*;
 
 /// Sends the stop signal (SIGTERM by default). The heal restarts the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Stop(pub Target);
 
-crate::register_fault!(Stop);
+register_fault!(Stop);
 
 impl FaultKind for Stop {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -25,16 +17,12 @@ impl FaultKind for Stop {
         summary: "sends the stop signal (SIGTERM by default); the heal restarts the node",
         evidence: "the process exited",
         example: "stop: { node: n2 }",
-        needs: &[Capability::Processes],
+        needs: &[Capability::PROCESSES],
         heals: true,
     };
 
-    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        Ok(target::check(&self.0, topology)?)
-    }
-
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        context.on_running(&self.0, Action::Stop)
+        take_down(Shutdown(NodeSignal::Term), &self.0, context)
     }
 
     fn targets(&self) -> Vec<&Target> {

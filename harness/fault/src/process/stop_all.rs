@@ -1,19 +1,11 @@
 //! `stop_all`: stops all nodes and gateways at once, then restarts them in stages.
 
-use firedrill_backend::Capability;
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
-use crate::{
-    process::cold_start::ColdStart,
-    resolve::{Action, ResolveContext, ResolvedFault},
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
-    spec_error::SpecError,
-};
+use firedrill_backend::{BackendError, START_TIMEOUT};
+use firedrill_system::wait_until_healthy;
+
+use crate::prelude::*;
 
 /// Maximum pause between stages.
 const PAUSE_MAX: HumanDuration = HumanDuration::from_secs(600);
@@ -69,7 +61,7 @@ impl StopAll {
     }
 }
 
-crate::register_fault!(StopAll);
+register_fault!(StopAll);
 
 impl FaultKind for StopAll {
     const INFO: FaultKindInfo = FaultKindInfo {
@@ -78,32 +70,30 @@ impl FaultKind for StopAll {
         summary: "stops all nodes and gateways at once; the heal starts them in stages, waiting for each to be healthy",
         evidence: "every process exited; after the heal, each stage became healthy",
         example: "stop_all: { start: [nodes, gateways], pause: 1s }",
-        needs: &[Capability::Processes],
+        needs: &[Capability::PROCESSES],
         heals: true,
     };
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        let invalid = |text: String| Err(SpecError::Invalid(text));
         let stages = self.stages(topology);
         if stages.contains(&StartStage::Gateways) && topology.gateways.is_empty() {
-            return invalid("`start` lists `gateways`, but there are none; remove it".to_owned());
+            return SpecError::invalid("`start` lists `gateways`, but there are none; remove it");
         }
         let mut started: Vec<_> = self.cold_start(topology).steps.into_iter().flatten().collect();
         let count = started.len();
         started.sort_unstable();
         started.dedup();
         if started.len() < count || count < topology.nodes.len() + topology.gateways.len() {
-            return invalid(
+            return SpecError::invalid(
                 "`start` must start every process exactly once; use `[nodes, gateways]`, or `[all]` to start \
-                 all at once"
-                    .to_owned(),
+                 all at once",
             );
         }
         match self.pause {
             Some(pause) if pause > PAUSE_MAX => {
-                invalid(format!("`pause: {pause}` is too long; use at most {PAUSE_MAX}"))
+                SpecError::invalid(format!("`pause: {pause}` is too long; use at most {PAUSE_MAX}"))
             }
-            Some(pause) if stages.len() == 1 => invalid(format!(
+            Some(pause) if stages.len() == 1 => SpecError::invalid(format!(
                 "`pause: {pause}` has no effect, because all processes start in one stage; remove it"
             )),
             _ => Ok(()),
@@ -112,24 +102,56 @@ impl FaultKind for StopAll {
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let start = self.cold_start(context.topology);
-        let (running, not_running): (Vec<_>, Vec<_>) = start
-            .processes()
-            .into_iter()
-            .partition(|name| context.running.contains(name));
-        if running.is_empty() {
-            return Err(SpecError::NoMatch("no process is running".to_owned()));
-        }
-        Ok(ResolvedFault {
-            targets: running.clone(),
-            affected: running,
-            needs: Vec::new(),
-            not_running,
-            action: Action::StopAll(start),
-        })
+        let mut footprint = context.running_of(start.steps.concat())?;
+        footprint.restarts_nodes = true;
+        Ok(ResolvedFault::new(start, footprint))
+    }
+}
+
+/// The order in which stopped processes are started.
+struct ColdStart {
+    /// Groups of processes that start together. Each group must be healthy before the next starts.
+    steps: Vec<Vec<NodeName>>,
+    /// Pause between groups.
+    pause: Duration,
+}
+
+#[async_trait]
+impl Injector for ColdStart {
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        let (running, mut processes) = (fault.backend().running(), self.steps.concat());
+        processes.retain(|name| running.contains(name));
+        Ok(Injected::Active(
+            fault.nodes().signal(&processes, NodeSignal::Term).await?,
+        ))
     }
 
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+    async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {
+        let nodes = fault.nodes();
+        let (mut parts, mut started) = (Vec::new(), Vec::new());
+        for step in &self.steps {
+            if !started.is_empty() {
+                nodes.clock.sleep(self.pause).await;
+            }
+            parts.push(nodes.start_together(step).await?);
+            started.extend(step.iter().cloned());
+            let spec = step.first().and_then(|node| nodes.system.node_spec(node).ok());
+            let timeout = spec.map_or(START_TIMEOUT, |spec| spec.start_timeout);
+            let healthy = wait_until_healthy(&nodes.system, nodes.clock, &started, timeout).await;
+            let at = healthy.map_err(|reason| {
+                let names = step.join(", ");
+                let error = BackendError::TimedOut(format!(
+                    "{names} started, but was not healthy within {timeout:?}: {reason}; raise `start_timeout`"
+                ));
+                nodes.record_timeout(&error);
+                HealError::NotReady(error.to_string())
+            })?;
+            parts.push(Evidence {
+                at,
+                text: format!("healthy after starting {}", step.join(", ")),
+            });
+        }
+        Ok(Evidence::combine(parts, nodes.clock.now()))
     }
 }
 

@@ -112,7 +112,7 @@ impl Deployment {
         let backend = backend(plan, &spec.name, logs, &context).await?;
         backend.record_to(&context.recorder);
         if let Some(project) = &spec.project {
-            backend.attach_project(project)?;
+            backend.existing_containers()?.attach_project(project)?;
         }
         if plan::shifts_clocks(plan, &spec.name) {
             backend.wall_clocks()?.enable(&dir.join(".clocks"))?;
@@ -169,7 +169,9 @@ impl Deployment {
         // Operations that time out during a stall would look like an outage of the system.
         let timeouts = loads.iter().map(|load| load.op_timeout_ms);
         let stall_ms = timeouts.fold(plan.validity.driver_stall().as_millis(), u64::min);
-        self.system.set_driver_stall_limit(Duration::from_millis(stall_ms));
+        if let Some(driver) = self.system.driver() {
+            driver.set_stall_limit(Duration::from_millis(stall_ms));
+        }
         let workload_context = Clients {
             recorder: self.context.recorder.clone(),
             clock: self.context.clock,
@@ -185,7 +187,7 @@ impl Deployment {
                     number: self.number,
                     loads,
                     client: closures.open(&self.name, self.context.recorder.clone(), self.context.clock)?,
-                    labels: self.system.client_links().labels,
+                    labels: self.system.endpoints().client_links().labels,
                     recorder: workload_context.recorder,
                     clock: self.context.clock,
                     streams: self.context.streams,
@@ -203,8 +205,8 @@ impl Deployment {
     /// Applies the system's base latency to each link, before any traffic flows.
     async fn apply_base_latency(&self) -> Result<(), Halt> {
         let mut rules = LinkRules::new();
-        for link in self.backend.links() {
-            let delay = self.system.base_latency(&link);
+        for link in self.backend.links().map(|it| it.all()).unwrap_or_default() {
+            let delay = self.system.endpoints().base_latency(&link);
             if delay.is_zero() {
                 continue;
             }
@@ -243,8 +245,8 @@ impl Deployment {
         if let Some(first) = members.first() {
             run_hook(self.system.as_ref(), self.backend.as_ref(), Hook::Setup, first).await?;
         }
-        let one_by_one = self.system.sequential_processes();
-        let mut auxiliary = self.system.auxiliary_processes();
+        let one_by_one = self.system.startup().sequential_processes();
+        let mut auxiliary = self.system.startup().auxiliary_processes();
         auxiliary.retain(|name| !one_by_one.contains(name));
         self.start_together(auxiliary).await?;
         let mut running = Vec::new();
@@ -263,7 +265,9 @@ impl Deployment {
         let RunContext { recorder, clock, .. } = &self.context;
         let stop = self.stop_observing.subscribe();
         (self.statuses, self.observers) = observe(&self.system, recorder, (*clock, self.status_interval), &stop);
-        Arc::clone(&self.system).spawn_samplers(recorder, *clock, self.status_interval, &stop, &mut self.observers);
+        if let Some(sampler) = Arc::clone(&self.system).sampler() {
+            sampler.spawn_samplers(recorder, *clock, self.status_interval, &stop, &mut self.observers);
+        }
         Ok(())
     }
 
@@ -287,7 +291,7 @@ impl Deployment {
 
     /// Brings the system into the initial state that the workload expects.
     pub(super) async fn arrange(&self) -> Result<(), Halt> {
-        let arranged = self.system.apply_initial_placement(self.context.clock).await;
+        let arranged = self.system.startup().apply_initial_placement(self.context.clock).await;
         arranged.map_err(|reason| Halt::Failed(format!("failed to prepare `{}` for the workload: {reason}", self.name)))
     }
 

@@ -48,14 +48,14 @@ impl ClusterView {
                 let (mut names, mut endpoints) = (system.port_names().into_iter(), Vec::new());
                 for address in system.node_spec(&node.name)?.listens {
                     let name = names.next().unwrap_or_else(|| format!("port{}", endpoints.len() + 1));
-                    endpoints.push((name, backend.expose(&node.name, address).await?));
+                    endpoints.push((name, backend.network()?.expose(&node.name, address).await?));
                 }
                 let info = NodeInfo {
                     name: node.name.clone(),
                     system: deployment.name.clone(),
                     zone: node.zone.clone(),
                     endpoints,
-                    client_link: system.client_links().addresses.remove(&node.name),
+                    client_link: system.endpoints().client_links().addresses.remove(&node.name),
                     status: None,
                 };
                 nodes.push((info, deployment.statuses.clone()));

@@ -163,7 +163,7 @@ impl Run {
 
     /// Fails if the driver of a system has.
     pub(super) fn check_drivers(&self) -> Result<(), Halt> {
-        let failure = self.deployments.iter().find_map(|it| it.system.driver_failure());
+        let failure = self.deployments.iter().find_map(|it| it.system.driver()?.failure());
         failure.map_or(Ok(()), |failure| Err(Halt::Driver(failure)))
     }
 

@@ -1,6 +1,6 @@
 //! The phases of a run. [`sequence`] lists them in order.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
@@ -257,7 +257,9 @@ impl Run {
                 .unless_stopped(async {
                     let Deployment { workload, system, .. } = &mut self.deployments[index];
                     let read = workload.read_back().await;
-                    system.record_final_state(&self.recorder, self.clock).await;
+                    if let Some(sampler) = Arc::clone(system).sampler() {
+                        sampler.record_final_state(&self.recorder, self.clock).await;
+                    }
                     Ok(read)
                 })
                 .await?;

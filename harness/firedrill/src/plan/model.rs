@@ -82,5 +82,5 @@ pub(crate) fn is_virtual(plan: &Plan) -> bool {
 /// Returns whether a step shifts the clock of a node of `system`.
 pub(crate) fn shifts_clocks(plan: &Plan, system: &str) -> bool {
     let mut steps = plan.steps.iter().filter(|step| step.system == system);
-    steps.any(|step| step.fault.needs().contains(&Capability::WallClock))
+    steps.any(|step| step.fault.needs().contains(&Capability::WALL_CLOCK))
 }

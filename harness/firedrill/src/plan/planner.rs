@@ -9,7 +9,8 @@ use firedrill_core::{
     history::Class,
     plan::{Start, SteadyState},
 };
-use firedrill_fault::{FaultSpec, Flap, UntilRepaired};
+use firedrill_fault::FaultSpec;
+use firedrill_system::capability;
 use firedrill_system::{System, SystemSpec};
 use firedrill_workload::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};
 use rand::RngExt as _;
@@ -142,11 +143,11 @@ fn plan_step(
         let names: Vec<&str> = missing.iter().map(|capability| capability.name()).collect();
         let remedy = match backend_with(&missing, system) {
             Some(other) => format!("use `--backend {}`", other.name),
-            None if missing.contains(&Capability::FuseDisk) => {
+            None if missing.contains(&Capability::FUSE_DISK) => {
                 "use a system of kind command with `disk: volatile`, on `--backend process`".to_owned()
             }
-            None if missing.contains(&Capability::Pods) => KUBERNETES_MISSING.to_owned(),
-            None if missing.contains(&Capability::Limits) => backend::CONTAINERS_MISSING.unwrap_or(LIST).to_owned(),
+            None if missing.contains(&Capability::PODS) => KUBERNETES_MISSING.to_owned(),
+            None if missing.contains(&Capability::LIMITS) => backend::CONTAINERS_MISSING.unwrap_or(LIST).to_owned(),
             None => command_remedy(&missing, system).unwrap_or(LIST).to_owned(),
         };
         return Err(PlanError::Capability(format!(
@@ -165,28 +166,28 @@ fn plan_step(
         (None, None) => return Err(PlanError::Invalid(format!("step `{id}` needs a time; add `at: 5s`"))),
     };
     let heal_after_ms = step.heal_after.map(|it| it.as_millis());
-    let flap = step.fault.get().map(Flap::duration_ms);
-    let repair = step.fault.get::<UntilRepaired>().map(|it| it.on_site_after.as_millis());
+    let own = step.fault.duration();
+    let own_ms = own.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
     Ok(StepPlan {
         id,
         at,
         fault: step.fault.clone(),
         heal_after_ms,
-        duration_ms: heal_after_ms.or(flap).or(repair).unwrap_or(0),
+        duration_ms: heal_after_ms.or(own_ms).unwrap_or(0),
         system: name.to_owned(),
     })
 }
 
 /// Returns what a system of kind command must define to get one of the `missing` capabilities.
 fn command_remedy(missing: &[Capability], system: &SystemEntry) -> Option<&'static str> {
-    let remedy = |capability: &Capability| match capability {
-        Capability::Exec | Capability::AddMembers => Some("let firedrill start the nodes from `command` or `image`"),
-        Capability::RemoveMembers => {
+    let remedy = |needed: &Capability| match *needed {
+        capability::EXEC | capability::ADD_MEMBERS => Some("let firedrill start the nodes from `command` or `image`"),
+        capability::REMOVE_MEMBERS => {
             Some("add `operations.remove_member`, and `add_member` if nodes must be announced")
         }
-        Capability::LeaderTransfer => Some("add `operations.switchover`"),
-        Capability::Releases => Some("add `releases`"),
-        Capability::Placement => Some(
+        capability::LEADER_TRANSFER => Some("add `operations.switchover`"),
+        capability::RELEASES => Some("add `releases`"),
+        capability::PLACEMENT => Some(
             "to replace a member, use `replace_node` and define `operations.remove_member` and `operations.add_member`",
         ),
         _ => None,
@@ -216,7 +217,7 @@ fn backend_with(missing: &[Capability], system: &SystemEntry) -> Option<&'static
         system.kind != Kind::Scripted
             && !backend.is_virtual()
             && backend.existing == (system.attach.is_some() || system.project.is_some())
-            && (system.pods.is_none() || backend.capabilities.contains(&Capability::Pods))
+            && (system.pods.is_none() || backend.capabilities.contains(&Capability::PODS))
             && (backend.disks || system.disk.is_none())
             && missing
                 .iter()

@@ -25,7 +25,8 @@ backend::inventory::collect!(Preflight);
 pub fn missing(plan: &Plan) -> Option<String> {
     // A backend that is not in this build is reported when the run starts.
     let backend = backend::find(&plan.backend)?;
-    if let Some(reason) = plan.systems.iter().find_map(|spec| unsupported_setting(plan, spec)) {
+    let ignored = |spec| unsupported_setting(plan, spec).or_else(|| unused_peers(plan, spec));
+    if let Some(reason) = plan.systems.iter().find_map(ignored) {
         return Some(reason);
     }
     let mut preflights = backend::inventory::iter::<Preflight>.into_iter();
@@ -78,6 +79,13 @@ pub fn missing(plan: &Plan) -> Option<String> {
             system.name, backend.name
         ));
     }
+    let has_volumes = |spec: &&SystemSpec| command(spec).is_some_and(|command| !command.volumes.is_empty());
+    if let Some(system) = plan.systems.iter().filter(|_| !backend.images).find(has_volumes) {
+        return Some(format!(
+            "system `{}` sets `volumes`, but the backend `{}` does not use containers; remove it, or use `--backend docker`",
+            system.name, backend.name
+        ));
+    }
     let image = |spec| command(spec)?.image.as_deref();
     let images: Vec<&str> = processes.iter().filter_map(image).collect();
     // A program inside an image does not need to be installed on the host.
@@ -85,7 +93,7 @@ pub fn missing(plan: &Plan) -> Option<String> {
     let needs_links = plan
         .steps
         .iter()
-        .any(|step| step.fault.needs().contains(&Capability::Links));
+        .any(|step| step.fault.needs().contains(&Capability::LINKS));
     (backend.missing)(&images)
         .or_else(|| processes.iter().find_map(|spec| missing_namespaces(plan, spec)))
         .or_else(|| on_host.find_map(system::missing))
@@ -109,6 +117,20 @@ fn unsupported_setting(plan: &Plan, spec: &SystemSpec) -> Option<String> {
         "system `{}` sets `{key}`, which the backend `{}` does not support; remove it, or use `--backend process`",
         spec.name, plan.backend
     ))
+}
+
+/// Returns why the `peers` template of `spec` has no effect, if neither the system nor a step uses it.
+fn unused_peers(plan: &Plan, spec: &SystemSpec) -> Option<String> {
+    let command = command(spec).filter(|command| !command.peers.is_empty())?;
+    let steps = plan.steps.iter().filter(|step| step.system == spec.name);
+    let commands = Vec::from_iter(steps.filter_map(|step| step.fault.get::<Exec>()));
+    let templates = serde_json::to_string(&(command, commands)).ok()?;
+    (!templates.contains("{peers}")).then(|| {
+        format!(
+            "system `{}` sets `peers`, but no command or variable uses `{{peers}}`; use it, or set `peers: \"\"`",
+            spec.name
+        )
+    })
 }
 
 /// Returns one spec for each distinct process that `plan` may start on the nodes of `spec`.
@@ -184,7 +206,7 @@ fn missing_namespaces(plan: &Plan, spec: &SystemSpec) -> Option<String> {
         ));
     }
     let mut steps = plan.steps.iter().filter(|step| step.system == spec.name);
-    let step = steps.find(|step| step.fault.needs().contains(&Capability::Packets));
+    let step = steps.find(|step| step.fault.needs().contains(&Capability::PACKETS));
     let setting = system::needs_namespaces(command).filter(|_| on_host);
     let what = step
         .map(|step| format!("step `{}`", step.id))

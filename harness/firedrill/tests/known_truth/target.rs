@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
     path::Path,
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
@@ -11,19 +10,19 @@ use std::{
 use async_trait::async_trait;
 use firedrill::{
     backend::{
-        Backend, BackendError, BackendInfo, Capability, CleanupReport, Direction, LinkId, LinkRule, NodeSignal,
-        NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, register_backend,
+        Backend, BackendError, BackendInfo, CleanupReport, NodeSignal, NodeSpec, SignalEvidence, Started,
+        TearDownReport, register_backend,
     },
     base::{Nanos, RunClock, lock},
     fault::{
-        FaultGroup, FaultKind, FaultKindInfo, Injector, InjectorContext, InjectorError, ResolveContext, ResolvedFault,
-        SpecError, register_fault,
+        BoxError, FaultContext, FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveContext, ResolvedFault,
+        SpecError, Toggle, register_fault,
     },
     history::{Class, ProcessEvent, ReadItem},
     register_system,
     scenario::{Findings, Scenario, SystemEntry, SystemInfo, SystemSettings},
     system::{System, SystemError, WorkloadContext},
-    target::{self, Topology},
+    target::Topology,
     workload::{
         Balancer, LoadSpec, Route, Workload,
         client::{AttemptResult, CallFailure, Consumer, MessageSink, OpClient, Put},
@@ -333,29 +332,24 @@ impl FaultKind for Misbehave {
         heals: true,
     };
 
-    fn check(&self, _: &Topology) -> Result<(), SpecError> {
-        Ok(())
-    }
-
-    fn targets(&self) -> Vec<&target::Target> {
-        Vec::new()
-    }
-
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        Ok(ResolvedFault::custom(self.clone(), vec!["script".to_owned()]))
+        Ok(ResolvedFault::new(
+            self.clone(),
+            Footprint::of(vec!["script".to_owned()]),
+        ))
     }
 }
 
 #[async_trait]
-impl Injector for Misbehave {
-    async fn set(&self, context: InjectorContext<'_>, active: bool) -> Result<String, InjectorError> {
-        let Scripted(target, _) = context.system.downcast_ref().ok_or("not a scripted system")?;
+impl Toggle for Misbehave {
+    async fn set(&self, context: &FaultContext, active: bool) -> Result<String, BoxError> {
+        let Scripted(target, _) = context.system().downcast_ref().ok_or("not a scripted system")?;
         lock(&target.state).log.injected.extend(active.then(|| target.now()));
         Ok(String::new())
     }
 
-    async fn verify(&self, context: InjectorContext<'_>, _: bool) -> Result<String, InjectorError> {
-        let Scripted(target, _) = context.system.downcast_ref().ok_or("not a scripted system")?;
+    async fn verify(&self, context: &FaultContext, _: bool) -> Result<String, BoxError> {
+        let Scripted(target, _) = context.system().downcast_ref().ok_or("not a scripted system")?;
         match lock(&target.state).log.injected.len() == self.0 + 1 {
             true => Ok("the target follows this fault".to_owned()),
             false => Err("the target follows another fault".into()),
@@ -380,20 +374,10 @@ register_backend!(BackendInfo {
     clean_up_run: |_, _, _| Box::pin(async { CleanupReport::default() }),
 });
 
-fn refused<T>() -> Result<T, BackendError> {
-    Err(BackendError::Limit("there are no processes or links".to_owned()))
-}
-
 #[async_trait]
 impl Backend for InMemory {
     fn name(&self) -> &'static str {
         "memory"
-    }
-    fn capabilities(&self) -> BTreeSet<Capability> {
-        BTreeSet::new()
-    }
-    fn links(&self) -> Vec<LinkId> {
-        Vec::new()
     }
     fn running(&self) -> BTreeSet<String> {
         BTreeSet::new()
@@ -404,28 +388,10 @@ impl Backend for InMemory {
     async fn tear_down(&self) -> Result<TearDownReport, BackendError> {
         Ok(TearDownReport::default())
     }
-    async fn reserve(&self, _: &str, _: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
-        refused()
-    }
-    async fn open_link(&self, _: LinkId, _: SocketAddr) -> Result<SocketAddr, BackendError> {
-        refused()
-    }
     async fn start(&self, _: &NodeSpec) -> Result<Started, BackendError> {
-        refused()
+        Err(BackendError::Limit("there are no processes".to_owned()))
     }
     async fn signal(&self, _: &[String], _: NodeSignal) -> Result<Vec<SignalEvidence>, BackendError> {
-        refused()
-    }
-    async fn set_rules(&self, _: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
-        refused()
-    }
-    async fn traffic(&self, _: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
-        refused()
-    }
-    async fn reset_link(&self, _: &LinkId) -> Result<usize, BackendError> {
-        refused()
-    }
-    async fn probe_links(&self, _: &[LinkId], _: usize, _: Duration) -> Result<Vec<ProbeResult>, BackendError> {
-        refused()
+        Err(BackendError::Limit("there are no processes".to_owned()))
     }
 }

@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use super::protocol::{Command, Features, LEASE_TTL, Request};
 use crate::{
     api::{Api, Error},
-    backend::Events,
+    events::Events,
     pod::Pod,
     rpc::Peer,
 };

@@ -9,7 +9,6 @@ use std::{
 };
 
 use firedrill_backend::{
-    RESUMED_EARLY,
     direct_links::{Filter, PacketFilter as _, SourceRule, find_connection},
     journal::{Journal, JournalAction, StateDir},
 };
@@ -119,7 +118,7 @@ impl Lease {
         container.freeze(true, self.clock).await
     }
 
-    async fn thaw(&mut self, container: &Cgroup) -> io::Result<String> {
+    async fn thaw(&mut self, container: &Cgroup) -> io::Result<(String, bool)> {
         let was_frozen = container.is_frozen()?;
         let evidence = match self.frozen.get(container) {
             Some(entry) => {
@@ -131,7 +130,7 @@ impl Lease {
             None => "its cgroup is thawed".to_owned(),
         };
         self.frozen.remove(container);
-        Ok(if was_frozen { evidence } else { evidence + RESUMED_EARLY })
+        Ok((evidence, !was_frozen))
     }
 
     fn shape(&mut self, pod: &str, rules: &[SourceRule]) -> io::Result<()> {

@@ -27,9 +27,10 @@ pub(crate) enum Request {
 pub(crate) enum Command {
     /// Returns the container's first [`Process`], or nothing if it has exited.
     Inspect(String),
-    /// Returns the evidence as text, like the next two.
+    /// Returns the evidence as text, like the next.
     Kill(String),
     Freeze(String),
+    /// Returns the evidence as text, and whether the container was no longer frozen.
     Thaw(String),
     /// Creates an empty packet filter, and returns its probe port.
     OpenFilter,

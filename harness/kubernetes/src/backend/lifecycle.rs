@@ -77,11 +77,25 @@ impl Shared {
         signal: NodeSignal,
     ) -> Result<SignalEvidence, BackendError> {
         let (scope, sent) = (self.scope()?, self.clock.now());
+        let (id, mut resumed_early) = (container.id.clone(), false);
+        let changed = |change| {
+            node.state
+                .send_modify(|state| state.is_frozen = signal == NodeSignal::Stop);
+            self.events.process(&node.name, container.pid, change);
+            self.clock.now()
+        };
         let (effective, text) = match signal {
             NodeSignal::Kill | NodeSignal::PowerLoss => self.kill(scope, &node, &container).await?,
             NodeSignal::Term => self.stop(scope, &node, &container).await?,
-            NodeSignal::Stop => self.freeze(&node, &container, true).await?,
-            NodeSignal::Cont => self.freeze(&node, &container, false).await?,
+            NodeSignal::Stop => {
+                let text = self.agents.run(container.place(), Command::Freeze(id)).await?;
+                (changed(ProcessChange::Stopped { asked_for: true }), text)
+            }
+            NodeSignal::Cont => {
+                let text;
+                (text, resumed_early) = self.agents.run(container.place(), Command::Thaw(id)).await?;
+                (changed(ProcessChange::Continued), text)
+            }
         };
         let Container {
             pod_name,
@@ -94,6 +108,7 @@ impl Shared {
             sent,
             effective,
             text: format!("pod {pod_name} ({pod_uid}) on {host}: {text}"),
+            resumed_early,
         })
     }
 
@@ -136,20 +151,6 @@ impl Shared {
             )),
             false => Err(policy.timed_out(&node.name, "its pod was deleted")),
         }
-    }
-
-    async fn freeze(&self, node: &Node, container: &Container, frozen: bool) -> Result<(Nanos, String), BackendError> {
-        let (command, change) = match frozen {
-            true => (
-                Command::Freeze(container.id.clone()),
-                ProcessChange::Stopped { asked_for: true },
-            ),
-            false => (Command::Thaw(container.id.clone()), ProcessChange::Continued),
-        };
-        let text = self.agents.run(container.place(), command).await?;
-        node.state.send_modify(|state| state.is_frozen = frozen);
-        self.events.process(&node.name, container.pid, change);
-        Ok((self.clock.now(), text))
     }
 }
 

@@ -6,7 +6,6 @@
 
 mod assignment;
 mod deploy;
-mod events;
 mod lifecycle;
 mod network;
 mod node;
@@ -26,14 +25,14 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill_backend::{
-    Backend, BackendConfig, BackendError, Bypass, Capability, Direction, LinkId, LinkRule, NodeSignal, NodeSpec,
-    Orchestrator, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
+    Backend, BackendConfig, BackendError, Bypass, Direction, LinkId, LinkRule, Links, MixedLinks, Network, NodeSignal,
+    NodeSpec, Orchestrator, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
     direct_links::PeerLinks,
     journal::{Journal, JournalAction},
     link_net::LinkNet,
 };
 use firedrill_core::{
-    base::{Nanos, RunClock, lock},
+    base::{RunClock, lock},
     history::{ProcessEvent, Recorder},
 };
 use futures_util::future::join_all;
@@ -44,12 +43,12 @@ use tokio::{
 };
 
 pub use self::deploy::copy_files;
-pub(crate) use self::events::Events;
 use self::{assignment::Assignment, node::Node};
 use crate::{
     agent::client::Agents,
     api::{Api, Error},
     cleanup,
+    events::Events,
     installation::{Installation, run_key},
     pod::Pod,
 };
@@ -185,18 +184,10 @@ impl Shared {
     }
 }
 
-fn is_peer_link(link: &LinkId) -> bool {
-    link.plane == Plane::Peer
-}
-
 #[async_trait]
 impl Backend for KubernetesBackend {
     fn name(&self) -> &'static str {
         crate::NAME
-    }
-
-    fn capabilities(&self) -> BTreeSet<Capability> {
-        crate::INFO.capabilities.iter().copied().collect()
     }
 
     fn orchestrator(&self) -> Result<&dyn Orchestrator, BackendError> {
@@ -205,6 +196,70 @@ impl Backend for KubernetesBackend {
 
     fn record_to(&self, recorder: &Recorder) {
         self.0.events.recorder.get_or_init(|| recorder.clone());
+    }
+
+    async fn start(&self, node: &NodeSpec) -> Result<Started, BackendError> {
+        self.0.start(node).await
+    }
+
+    fn running(&self) -> BTreeSet<String> {
+        let running = self
+            .0
+            .all_nodes()
+            .into_iter()
+            .filter(|it| it.read(|state| state.container.is_some()));
+        running.map(|it| it.name.clone()).collect()
+    }
+
+    async fn signal(&self, nodes: &[String], signal: NodeSignal) -> Result<Vec<SignalEvidence>, BackendError> {
+        let found: Vec<_> = nodes
+            .iter()
+            .map(|name| self.0.running(name))
+            .collect::<Result<_, _>>()?;
+        join_all(found.into_iter().map(|it| self.0.signal(it, signal)))
+            .await
+            .into_iter()
+            .collect()
+    }
+
+    fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
+        self.0.events.processes.subscribe()
+    }
+
+    /// Deletes the run's namespace. Attached pods keep running.
+    async fn tear_down(&self) -> Result<TearDownReport, BackendError> {
+        let (shared, mut left) = (&self.0, Vec::new());
+        self.stop_load().await;
+        if lock(&shared.tasks).is_some() {
+            left.extend(self.finish_updates().await.err().map(|error| error.to_string()));
+        }
+        lock(&shared.tasks).take();
+        left.extend(shared.agents.release().await);
+        shared.clients.close().await;
+        match cleanup::remove_run(&shared.api, &shared.key, shared.clock).await {
+            // If this record is lost, a sweep repeats the cleanup, which is harmless.
+            Ok(()) => drop(lock(&shared.entry).take().map(|entry| shared.journal.done(entry))),
+            Err(error) => left.push(error.to_string()),
+        }
+        Ok(TearDownReport {
+            left,
+            ..TearDownReport::default()
+        })
+    }
+
+    fn network(&self) -> Result<&dyn Network, BackendError> {
+        Ok(self)
+    }
+
+    fn links(&self) -> Result<&dyn Links, BackendError> {
+        Ok(self)
+    }
+}
+
+#[async_trait]
+impl Network for KubernetesBackend {
+    async fn expose(&self, node: &str, address: SocketAddr) -> Result<SocketAddr, BackendError> {
+        self.service_address(node, address)
     }
 
     /// Returns wildcard addresses for a deployed node, and an attached pod's current address with port 0.
@@ -240,16 +295,8 @@ impl Backend for KubernetesBackend {
         Ok(vec![shared.address(name, 0); planes.len()])
     }
 
-    async fn expose(&self, node: &str, address: SocketAddr) -> Result<SocketAddr, BackendError> {
-        self.service_address(node, address)
-    }
-
-    async fn open_shared_proxy(&self, to: &str, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        self.service_address(to, upstream)
-    }
-
     async fn open_link(&self, link: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        if is_peer_link(&link) {
+        if self.is_direct(&link) {
             return self.service_address(&link.to, upstream);
         }
         let dial = self
@@ -262,127 +309,57 @@ impl Backend for KubernetesBackend {
         Ok(dial)
     }
 
-    fn links(&self) -> Vec<LinkId> {
+    async fn open_shared_proxy(&self, to: &str, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
+        self.service_address(to, upstream)
+    }
+}
+
+#[async_trait]
+impl MixedLinks for KubernetesBackend {
+    fn proxies(&self) -> &LinkNet {
+        &self.0.clients
+    }
+
+    fn open_links(&self) -> Vec<LinkId> {
         [self.0.clients.names(), PeerLinks::links(&self.0.networks())].concat()
     }
 
-    async fn start(&self, node: &NodeSpec) -> Result<Started, BackendError> {
-        self.0.start(node).await
-    }
-
-    fn running(&self) -> BTreeSet<String> {
-        let running = self
-            .0
-            .all_nodes()
-            .into_iter()
-            .filter(|it| it.read(|state| state.container.is_some()));
-        running.map(|it| it.name.clone()).collect()
-    }
-
-    async fn signal(&self, nodes: &[String], signal: NodeSignal) -> Result<Vec<SignalEvidence>, BackendError> {
-        let found: Vec<_> = nodes
-            .iter()
-            .map(|name| self.0.running(name))
-            .collect::<Result<_, _>>()?;
-        join_all(found.into_iter().map(|it| self.0.signal(it, signal)))
-            .await
-            .into_iter()
-            .collect()
-    }
-
-    async fn set_rules(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<Nanos, BackendError> {
-        let (peer_side, client_side): (Vec<_>, Vec<_>) = rules.iter().cloned().partition(|it| is_peer_link(&it.0));
-        if !peer_side.is_empty() {
-            let mut links = self.0.peer_links.lock().await;
-            // A pod or an agent may have been replaced since the snapshot.
-            if links
-                .set_rules(&self.0.networks(), &peer_side, self.0.clock)
-                .await
-                .is_err()
-            {
-                self.0.clock.sleep(Duration::from_millis(500)).await;
-                links.set_rules(&self.0.networks(), &peer_side, self.0.clock).await?;
-            }
+    async fn set_direct(&self, rules: &[(LinkId, Direction, LinkRule)]) -> Result<(), BackendError> {
+        let (shared, mut links) = (&self.0, self.0.peer_links.lock().await);
+        if links.set_rules(&shared.networks(), rules, shared.clock).await.is_ok() {
+            return Ok(());
         }
-        self.0.clients.set_rules(&client_side).await
+        // A pod or an agent may have been replaced since the snapshot.
+        shared.clock.sleep(Duration::from_millis(500)).await;
+        links.set_rules(&shared.networks(), rules, shared.clock).await
     }
 
-    async fn traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
-        let (peer_side, client_side): (Vec<_>, Vec<_>) = halves.iter().cloned().partition(|it| is_peer_link(&it.0));
-        let mut traffic = self.0.clients.traffic(&client_side)?;
+    async fn direct_traffic(&self, halves: &[(LinkId, Direction)]) -> Result<Traffic, BackendError> {
         let mut links = self.0.peer_links.lock().await;
-        traffic.merge(
-            &links
-                .traffic(&self.0.networks(), &peer_side, self.0.clock.now())
-                .await?,
-        );
-        for name in peer_side
+        let mut traffic = links.traffic(&self.0.networks(), halves, self.0.clock.now()).await?;
+        let ends = halves
             .iter()
-            .flat_map(|(link, _)| [link.from.to_string(), link.to.clone()])
-        {
+            .flat_map(|(link, _)| [link.from.to_string(), link.to.clone()]);
+        for name in ends {
             let seen = self.0.node(&name)?.read(|state| state.ips_since);
             let text = format!("{name} got a new pod, which ran unfiltered until Kubernetes reported its address");
-            let bypass = Some(Bypass { seen, text });
             traffic.merge(&Traffic {
-                bypass,
+                bypass: Some(Bypass { seen, text }),
                 ..Traffic::default()
             });
         }
         Ok(traffic)
     }
 
-    async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
-        self.0.clients.reset(link).await
-    }
-
-    async fn probe_connections(&self, link: &LinkId, times: u32) -> Result<u32, BackendError> {
-        self.0.clients.probe_connections(link, times).await
-    }
-
-    async fn probe_links(
+    async fn probe_direct(
         &self,
         links: &[LinkId],
         bytes: usize,
         timeout: Duration,
     ) -> Result<Vec<ProbeResult>, BackendError> {
-        let (peer_side, client_side): (Vec<_>, Vec<_>) = links.iter().cloned().partition(is_peer_link);
-        let peers = async {
-            let mut links = self.0.peer_links.lock().await;
-            links
-                .probe(&self.0.networks(), &peer_side, bytes, timeout, self.0.clock)
-                .await
-        };
-        let (peers, clients) = tokio::try_join!(biased; peers, self.0.clients.probe(&client_side, bytes, timeout))?;
-        let results: BTreeMap<_, _> = peer_side
-            .iter()
-            .zip(peers)
-            .chain(client_side.iter().zip(clients))
-            .collect();
-        Ok(links.iter().filter_map(|link| results.get(link).copied()).collect())
-    }
-
-    fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
-        self.0.events.processes.subscribe()
-    }
-
-    /// Deletes the run's namespace. Attached pods keep running.
-    async fn tear_down(&self) -> Result<TearDownReport, BackendError> {
-        let (shared, mut left) = (&self.0, Vec::new());
-        self.stop_load().await;
-        if lock(&shared.tasks).is_some() {
-            left.extend(self.finish_updates().await.err().map(|error| error.to_string()));
-        }
-        lock(&shared.tasks).take();
-        left.extend(shared.agents.release().await);
-        shared.clients.close().await;
-        match cleanup::remove_run(&shared.api, &shared.key, shared.clock).await {
-            // If this record is lost, a sweep repeats the cleanup, which is harmless.
-            Ok(()) => drop(lock(&shared.entry).take().map(|entry| shared.journal.done(entry))),
-            Err(error) => left.push(error.to_string()),
-        }
-        Ok(TearDownReport {
-            left,
-            ..TearDownReport::default()
-        })
+        let (shared, mut peers) = (&self.0, self.0.peer_links.lock().await);
+        peers
+            .probe(&shared.networks(), links, bytes, timeout, shared.clock)
+            .await
     }
 }

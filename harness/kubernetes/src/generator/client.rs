@@ -13,7 +13,7 @@ use super::{
     Addresses, Batch, POLL_TIMEOUT, Request,
     clock::{Reading, RemoteClock},
 };
-use crate::{api::Error, backend::Events, pod::Pod, rpc::Peer};
+use crate::{api::Error, events::Events, pod::Pod, rpc::Peer};
 
 /// Also the longest time for which a generator dials a node's previous pod.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

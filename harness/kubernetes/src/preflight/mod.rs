@@ -176,21 +176,21 @@ async fn check_agent(agent: &Pod, plan: &Plan, spec: &SystemSpec, system: &dyn S
     let features = agent::client::describe(agent).await?;
     let needs = |capability| {
         let mut all = steps(plan, spec).map(|step| step.fault.needs());
-        all.any(|needs| needs.contains(&Capability::Links) && needs.contains(&capability))
+        all.any(|needs| needs.contains(&Capability::LINKS) && needs.contains(&capability))
     };
     let nodes = &system.topology().nodes;
     let mut pairs = nodes
         .iter()
         .flat_map(|from| nodes.iter().map(|to| LinkId::between(&from.name, &to.name)));
-    let delays = needs(Capability::Delay) || pairs.any(|link| !system.base_latency(&link).is_zero());
+    let delays = needs(Capability::DELAY) || pairs.any(|link| !system.endpoints().base_latency(&link).is_zero());
     for (is_needed, why, what) in [
         (
-            needs(Capability::Links),
+            needs(Capability::LINKS),
             features.no_filter,
             "filter packets, which needs nftables",
         ),
         (
-            needs(Capability::Bandwidth),
+            needs(Capability::BANDWIDTH),
             features.no_bandwidth,
             "limit bandwidth, which needs the kernel's ifb and htb",
         ),

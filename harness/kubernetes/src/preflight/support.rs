@@ -3,6 +3,7 @@
 use firedrill::plan::{Plan, StepPlan};
 use firedrill_backend::{Capability, Plane};
 use firedrill_fault::{AddNodes, FaultGroup, RemoveNodes, RollingUpdate, Scale, TransferLeader, Wipe};
+use firedrill_system::capability;
 use firedrill_system::{CommandSpec, System, SystemKind, SystemSpec};
 
 pub(super) const fn command(spec: &SystemSpec) -> Option<&CommandSpec> {
@@ -32,7 +33,7 @@ fn unsupported_system(spec: &SystemSpec, system: &dyn System) -> Option<String> 
     if spec.project.is_some() || matches!(spec.kind, SystemKind::Scripted(_)) {
         return elsewhere("`project` or kind scripted");
     }
-    if !system.auxiliary_processes().is_empty() || !system.topology().gateways.is_empty() {
+    if !system.startup().auxiliary_processes().is_empty() || !system.topology().gateways.is_empty() {
         return elsewhere("gateways");
     }
     if spec.lifecycle.stop_signal.is_some() {
@@ -74,15 +75,15 @@ fn unsupported_step(step: &StepPlan, command: Option<&CommandSpec>) -> Option<&'
     let changes_clients = fault.info().group == FaultGroup::Client || on_plane(Plane::Client) || fault.is::<Scale>();
     let refusals = [
         (
-            needs.contains(&Capability::Backups) || fault.is::<Wipe>(),
+            needs.contains(&capability::BACKUPS) || fault.is::<Wipe>(),
             "needs the nodes' files, which the controller cannot reach in pods; use another backend",
         ),
         (
-            needs.contains(&Capability::Exec) || (runs_hooks && command.is_some()),
+            needs.contains(&capability::EXEC) || (runs_hooks && command.is_some()),
             "runs commands on nodes, which the backend `kubernetes` does not do; use another backend",
         ),
         (
-            needs.contains(&Capability::Connections) && on_plane(Plane::Peer),
+            needs.contains(&Capability::CONNECTIONS) && on_plane(Plane::Peer),
             "needs a proxy between the nodes, which pods lack; use `plane: client`, or `partition`",
         ),
         (

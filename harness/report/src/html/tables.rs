@@ -186,7 +186,7 @@ fn faults(history: &History) -> Vec<Table> {
         };
         vec![
             fault.id.clone(),
-            fault_names::describe(history, fault),
+            fault_names::describe(fault),
             timestamp(fault.effective),
             ended,
             fault.targets.join(" "),

@@ -95,6 +95,7 @@ fn recovery(node: &str, read_disk: bool, outside_bytes: u64) -> Event {
         read_disk,
         outside_file: (outside_bytes > 0).then(|| "wal".to_owned()),
         outside_bytes,
+        incomplete_search: (node == "slow").then(|| "did not finish within 10s".to_owned()),
     })
 }
 
@@ -138,6 +139,21 @@ fn power_loss_must_meet_the_data() {
             .find_map(|it| it.strip_prefix("fault 1-power_loss missed the data of "));
         assert_eq!(found.and_then(|it| it.split(':').next()), missed, "{events:?}");
     }
+}
+
+#[test]
+fn incomplete_search_for_outside_files_is_inconclusive() {
+    let analyse = |node| {
+        run(
+            Some("n1"),
+            &[power_loss(node, Some(4990), 1 << 20), recovery(node, true, 0)],
+        )
+    };
+    assert_eq!(analyse("n2").exit(), Exit::Pass);
+    let analysis = analyse("slow");
+    assert_eq!(analysis.exit(), Exit::Inconclusive);
+    let reason = "may have missed the data of slow: the search for files outside `{disk}` did not finish within 10s";
+    assert!(analysis.reasons[0].contains(reason), "{:?}", analysis.reasons);
 }
 
 #[test]

@@ -144,21 +144,22 @@ fn zero_loss_is_shown_only_if_its_check_passed() {
 
 #[test]
 fn faults_are_named_in_words() {
-    for (kind, parameters, expected) in [
+    for (effects, expected) in [
         (
-            "until_repaired",
-            json!({}),
-            "network partition, until operators repair it",
+            json!({"scope": "system", "label": "load change", "description": "load × 1.3"}),
+            "load × 1.3",
         ),
-        ("load", json!({"factor": 1.3}), "load × 1.3"),
-        ("restart_clients", json!({"share": 0.67}), "restart of 67 % of clients"),
-        ("from_an_extension", json!({}), "from an extension"),
+        (
+            json!({"scope": "nodes", "label": "resource limit"}),
+            "resource limit of n1",
+        ),
+        (json!({"scope": "system"}), "from an extension"),
     ] {
-        let steps = json!([{
-            "id": "1-kill", "at": {"at": {"ms": 0}}, "fault": {kind: parameters}, "duration_ms": 0, "system": "main",
-        }]);
-        let analysis = edited(&with_plan(script(), "/steps", steps), |events| {
-            each(events, fault_mut).for_each(|fault| fault.kind = kind.to_owned());
+        let analysis = edited(&script(), |events| {
+            for fault in each(events, fault_mut) {
+                "from_an_extension".clone_into(&mut fault.kind);
+                fault.effects = serde_json::from_value(effects.clone()).unwrap();
+            }
         });
         assert_eq!(bars(&analysis, "faults")[0].2, expected);
     }

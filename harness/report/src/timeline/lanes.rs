@@ -110,7 +110,7 @@ pub(super) fn faults_and_phases(history: &History, system: &SystemView) -> [Lane
         let operation = operations.iter().find(|it| it.id == fault.id);
         let to = operation.map_or(to, |it| to.max(it.began_ms + it.lasted_ms));
         let bursts = history.faults.iter().filter(|it| it.parent.as_ref() == Some(&fault.id));
-        let label = fault_names::describe(history, fault);
+        let label = fault_names::describe(fault);
         Some(Bar {
             bursts: bursts.filter_map(window).take(BARS_MAX).collect(),
             ..Bar::new((from, to), "ink", label, fault_names::name(fault))

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use firedrill_core::history::ErrorCode;
 use firedrill_workload::{
     Balancer, Route,
     client::{AttemptResult, CallFailure, OpClient},
@@ -65,7 +66,7 @@ impl Http {
             // A proxy also answers 503 when its upstream dies in the middle of a request.
             definitely_failed: (400..500).contains(&status) || (status == 503 && self.idempotent()),
             retryable: matches!(status, 300..400 | 429 | 500..),
-            ..CallFailure::unknown(format!("status {status}"))
+            ..CallFailure::unknown(ErrorCode::Status(status).to_string())
         })
     }
 }

@@ -34,7 +34,7 @@ impl Command {
                 advertised: [(CLIENT.to_owned(), laid_out.client_address.to_string())].into(),
             };
             for (port, (listen, advertised)) in laid_out.ports.iter().filter(|(port, _)| *port != CLIENT) {
-                let direct = backend.expose(name, *listen).await?;
+                let direct = backend.network()?.expose(name, *listen).await?;
                 node.direct.insert(port.clone(), direct.to_string());
                 node.advertised.insert(port.clone(), advertised.to_string());
             }

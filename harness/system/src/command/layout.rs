@@ -17,10 +17,7 @@ use firedrill_backend::{
 use firedrill_core::target::{NodeName, Topology, TopologyNode};
 use firedrill_workload::{RequestSpec, Route};
 
-use super::{
-    placeholders::{ClusterValues, DISK, Placeholders, Scope},
-    program,
-};
+use super::placeholders::{ClusterValues, DISK, Placeholders, Scope};
 use crate::{
     CommandSpec, DiskKind, SystemError,
     clients::{self, ClientNode, Tls},
@@ -147,10 +144,13 @@ pub(super) async fn lay_out(
 
     let mut all = Vec::new();
     for (position, node) in topology.nodes.iter().enumerate() {
-        let local = backend.reserve(&node.name, &planes).await;
+        let local = backend.network()?.reserve(&node.name, &planes).await;
         let local = local.map_err(|e| failed_to("reserve addresses", e.into()))?;
         let mut listens: BTreeMap<String, SocketAddr> = spec.ports.iter().cloned().zip(local).collect();
-        let ip = backend.node_ip(&node.name).unwrap_or_else(|| listens[CLIENT].ip());
+        let ip = backend
+            .network()?
+            .node_ip(&node.name)
+            .unwrap_or_else(|| listens[CLIENT].ip());
         // Fixed ports are accepted only if each node has its own network namespace.
         for (name, port) in &spec.listens {
             if let Some(local) = listens.get_mut(name.as_str()) {
@@ -159,7 +159,7 @@ pub(super) async fn lay_out(
         }
         let mut addresses = BTreeMap::new();
         for (name, local) in &listens {
-            let proxy = backend.open_shared_proxy(&node.name, *local).await;
+            let proxy = backend.network()?.open_shared_proxy(&node.name, *local).await;
             addresses.insert(
                 name.clone(),
                 proxy.map_err(|e| failed_to("open a shared proxy", e.into()))?,
@@ -169,6 +169,7 @@ pub(super) async fn lay_out(
         for other in topology.nodes.iter().filter(|other| other.name != node.name) {
             let link = LinkId::between(&other.name, &node.name);
             backend
+                .network()?
                 .open_link(link, client)
                 .await
                 .map_err(|e| failed_to("open a link", e.into()))?;
@@ -190,7 +191,7 @@ pub(super) async fn lay_out(
     for placeholders in all {
         let name = &placeholders.node.name.clone();
         let client_listen = placeholders.listens[CLIENT];
-        let direct = backend.expose(name, client_listen).await;
+        let direct = backend.network()?.expose(name, client_listen).await;
         let direct = direct.map_err(|e| failed_to("expose a port", e.into()))?;
         let node = NodeLayout {
             attached: None,
@@ -203,7 +204,7 @@ pub(super) async fn lay_out(
         layout.nodes.insert(name.clone(), node);
         layout.placeholders.insert(name.clone(), placeholders);
         let link = LinkId::clients(ALL_CLIENTS, name);
-        let dial = backend.open_link(link, client_listen).await;
+        let dial = backend.network()?.open_link(link, client_listen).await;
         layout
             .client_links
             .insert(name.clone(), dial.map_err(|e| failed_to("open a link", e.into()))?);
@@ -222,16 +223,16 @@ async fn attach(
     let mut layout = Layout::default();
     for (position, node) in topology.nodes.iter().enumerate() {
         if let Some(id) = spec.container_ids.get(&node.name) {
-            backend.select_container(&node.name, id)?;
+            backend.existing_containers()?.select_container(&node.name, id);
         }
-        let local = backend.reserve(&node.name, &[Plane::Client]).await;
+        let local = backend.network()?.reserve(&node.name, &[Plane::Client]).await;
         let local = local?.first().copied().unwrap_or(dummy_address);
         // Readiness checks go through the link, which follows the node if its address changes on restart.
         let (mut address, mut dial, mut readiness) = (dummy_address, dummy_address, Ready::Started);
         if let Some(port) = spec.attach.get(&node.name) {
             address = SocketAddr::new(local.ip(), *port);
             let link = LinkId::clients(ALL_CLIENTS, &node.name);
-            dial = backend.open_link(link, address).await?;
+            dial = backend.network()?.open_link(link, address).await?;
             layout.client_links.insert(node.name.clone(), dial);
             let placeholders = Placeholders {
                 node: node.clone(),
@@ -295,9 +296,8 @@ fn node_spec(
     };
     let found = match (argv.first(), &image) {
         (Some(program), Some(_)) => PathBuf::from(program),
-        (Some(program), None) => {
-            program::find(program).ok_or_else(|| SystemError::Invalid(format!("program `{program}` was not found")))?
-        }
+        (Some(program), None) => crate::executable::find(program)
+            .ok_or_else(|| SystemError::Invalid(format!("program `{program}` was not found")))?,
         // The image has a default command.
         (None, Some(_)) => PathBuf::new(),
         (None, None) => return Err(SystemError::Invalid("the command is empty".to_owned())),

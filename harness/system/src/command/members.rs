@@ -172,7 +172,7 @@ impl Operator for Command {
             process: self.layout_state()?.process(&spec, call.on, &cluster)?,
             timeout: call.timeout,
         };
-        Ok(backend.exec(&command).await?)
+        Ok(backend.commands()?.exec(&command).await?)
     }
 
     fn join(&self, node: &str, leader: &str, printed: &str) -> Result<(), SystemError> {

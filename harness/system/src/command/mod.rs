@@ -8,7 +8,7 @@
 //! - `layout`, `placeholders`: ports, links and command templates.
 //! - `members`: the current members and their releases, and the commands that run on them.
 //! - `network`: namespaces or proxies, and access to outside services.
-//! - `program`: finds programs on the host.
+//! - `program`: reports missing programs.
 //! - `terms`: numbers the leaders of a system without terms.
 
 pub(crate) mod admin_spec;
@@ -44,14 +44,15 @@ use firedrill_workload::{
 };
 
 use self::{layout::Layout, members::Members, terms::InferredTerms};
+use crate::capability;
 use crate::{
-    ClientLinks, CommandSpec, Lifecycle, Operator, Releases, System, SystemError, Unsupported, WorkloadContext,
+    ClientLinks, CommandSpec, Endpoints, Lifecycle, Operator, Releases, Sampler, Scaling, System, SystemError,
+    Unsupported, WorkloadContext,
     clients::{self, ClientInfo, ClientNode, StatusProbe},
     driver::Driver,
 };
 
 pub use network::{ambiguous_port, needs_namespaces, why_not_isolated};
-pub(crate) use program::find as find_program;
 pub use program::{missing, missing_driver, missing_for_clock_faults};
 
 /// Timeout for a node status query.
@@ -205,7 +206,10 @@ impl System for Command {
                 .start_timeout_ms
                 .map_or(START_TIMEOUT, Duration::from_millis);
             let nodes = Vec::from_iter(self.spec.nodes.keys().map(String::as_str));
-            let started = backend.compose(file, &nodes, &self.spec.use_existing, timeout).await;
+            let started = backend
+                .existing_containers()?
+                .compose(file, &nodes, &self.spec.use_existing, timeout)
+                .await;
             started.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         }
         if let Some(pods) = &self.spec.pods {
@@ -216,7 +220,7 @@ impl System for Command {
             "process" => network::isolation(&self.spec, nodes).await?,
             _ => None,
         };
-        let prepared = backend.prepare_network(isolation.as_ref()).await;
+        let prepared = backend.network()?.prepare_network(isolation.as_ref()).await;
         prepared.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         let layout_state = layout::lay_out(&self.name, &self.spec, &self.topology, backend, dir).await?;
         self.layout_state = Some(layout_state);
@@ -237,13 +241,6 @@ impl System for Command {
         lock(&self.members).restrict(self.topology.clone())
     }
 
-    fn set_member(&self, node: &str, is_member: bool) -> Result<(), SystemError> {
-        match is_member {
-            true => self.join(node, node, ""),
-            false => self.leave(node),
-        }
-    }
-
     fn operator(&self) -> Result<&dyn Operator, Unsupported> {
         match self.spec.attach.is_empty() {
             true => Ok(self),
@@ -258,18 +255,6 @@ impl System for Command {
         }
     }
 
-    fn direct_address(&self, node: &str) -> Option<SocketAddr> {
-        Some(self.layout_state.as_ref()?.nodes.get(node)?.client_listen)
-    }
-
-    fn client_links(&self) -> ClientLinks {
-        let addresses = self.layout_state.as_ref().map(|it| it.client_links.clone());
-        ClientLinks {
-            addresses: addresses.unwrap_or_default(),
-            labels: BTreeMap::new(),
-        }
-    }
-
     async fn observe(&self, node: &str) -> Option<NodeStatus> {
         let request = async {
             match &self.driver {
@@ -280,34 +265,6 @@ impl System for Command {
         let mut status = tokio::time::timeout(OBSERVE_TIMEOUT, request).await.ok()??;
         lock(&self.terms).fill(node, &mut status);
         Some(status)
-    }
-
-    fn spawn_samplers(
-        self: Arc<Self>,
-        recorder: &Recorder,
-        clock: RunClock,
-        _interval: std::time::Duration,
-        stop: &tokio::sync::watch::Receiver<bool>,
-        tasks: &mut tokio::task::JoinSet<()>,
-    ) {
-        let Some(driver) = self.driver.clone() else { return };
-        let (recorder, mut stop) = (recorder.clone(), stop.clone());
-        tasks.spawn(async move {
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => {}
-                () = driver.record_delays(&self.name, &recorder, clock) => {}
-            }
-            driver.stop();
-        });
-    }
-
-    fn set_driver_stall_limit(&self, limit: std::time::Duration) {
-        self.driver.iter().for_each(|driver| driver.set_stall_limit(limit));
-    }
-
-    fn driver_failure(&self) -> Option<String> {
-        self.driver.as_ref()?.failure()
     }
 
     fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
@@ -329,17 +286,78 @@ impl System for Command {
         Ok(Box::new(workload?))
     }
 
+    fn endpoints(&self) -> &dyn Endpoints {
+        self
+    }
+
+    fn sampler(self: Arc<Self>) -> Option<Arc<dyn Sampler>> {
+        Some(self)
+    }
+
+    fn scaling(&self) -> Result<&dyn Scaling, Unsupported> {
+        Ok(self)
+    }
+
+    fn driver(&self) -> Option<&Driver> {
+        self.driver.as_deref()
+    }
+
     fn extra_capabilities(&self) -> Vec<Capability> {
-        let observe = (!self.topology.groups.is_empty()).then_some(Capability::Observe);
+        let observe = (!self.topology.groups.is_empty()).then_some(capability::OBSERVE);
         let operations = &self.spec.admin.operations;
         observe
             .into_iter()
-            .chain(operations.switchover.as_ref().map(|_| Capability::LeaderTransfer))
-            .chain(operations.remove_member.as_ref().map(|_| Capability::RemoveMembers))
-            .chain(self.spec.disk.map(|_| Capability::VolatileDisk))
-            .chain(self.spec.disk.map(|_| Capability::FuseDisk))
+            .chain(operations.switchover.as_ref().map(|_| capability::LEADER_TRANSFER))
+            .chain(operations.remove_member.as_ref().map(|_| capability::REMOVE_MEMBERS))
+            .chain(self.spec.disk.map(|_| Capability::VOLATILE_DISK))
+            .chain(self.spec.disk.map(|_| Capability::FUSE_DISK))
             // Whether the host has namespaces is checked with the other requirements of a plan.
-            .chain([Capability::Packets])
+            .chain([Capability::PACKETS])
             .collect()
+    }
+}
+
+impl Endpoints for Command {
+    fn direct_address(&self, node: &str) -> Option<SocketAddr> {
+        Some(self.layout_state.as_ref()?.nodes.get(node)?.client_listen)
+    }
+
+    fn client_links(&self) -> ClientLinks {
+        let addresses = self.layout_state.as_ref().map(|it| it.client_links.clone());
+        ClientLinks {
+            addresses: addresses.unwrap_or_default(),
+            labels: BTreeMap::new(),
+        }
+    }
+}
+
+impl Sampler for Command {
+    fn spawn_samplers(
+        self: Arc<Self>,
+        recorder: &Recorder,
+        clock: RunClock,
+        _interval: std::time::Duration,
+        stop: &tokio::sync::watch::Receiver<bool>,
+        tasks: &mut tokio::task::JoinSet<()>,
+    ) {
+        let Some(driver) = self.driver.clone() else { return };
+        let (recorder, mut stop) = (recorder.clone(), stop.clone());
+        tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => {}
+                () = driver.record_delays(&self.name, &recorder, clock) => {}
+            }
+            driver.stop();
+        });
+    }
+}
+
+impl Scaling for Command {
+    fn set_member(&self, node: &str, is_member: bool) -> Result<(), SystemError> {
+        match is_member {
+            true => self.join(node, node, ""),
+            false => self.leave(node),
+        }
     }
 }

@@ -1,16 +1,15 @@
 //! Finds programs on the host and suggests how to install missing ones.
 
-use std::{
-    env,
-    ffi::OsStr,
-    os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
-};
+use std::path::Path;
 
 use firedrill_backend as backend;
 use firedrill_backend::disk;
 
-use crate::{CommandSpec, SystemKind, SystemSpec, clients::Tls};
+use crate::{
+    CommandSpec, SystemKind, SystemSpec,
+    clients::Tls,
+    executable::{find, find_program},
+};
 
 /// Install hints for the programs that the bundled scenarios use.
 const INSTALL: &[(&str, &str)] = &[
@@ -60,7 +59,7 @@ pub fn missing_driver(spec: &SystemSpec) -> Option<String> {
         "firedrill-driver" => "in firedrill's repository, run `cargo install --path drivers`",
         _ => "install it, or give its path",
     };
-    let is_missing = crate::driver::find_program(program).is_none();
+    let is_missing = find_program(program).is_none();
     is_missing.then(|| {
         format!(
             "system `{}` needs the driver `{program}`, which is not installed; {remedy}",
@@ -154,47 +153,10 @@ fn is_name(word: &str) -> bool {
     word.chars().all(plain) && !word.starts_with('-')
 }
 
-/// Resolves `program` to an absolute path, relative to the working directory or through PATH.
-pub(crate) fn find(program: &str) -> Option<PathBuf> {
-    find_in(program, &env::var_os("PATH").unwrap_or_default())
-}
-
-fn find_in(program: &str, path: &OsStr) -> Option<PathBuf> {
-    if program.contains('/') {
-        return std::path::absolute(program).ok().filter(|path| is_program(path));
-    }
-    env::split_paths(path)
-        .map(|directory| directory.join(program))
-        .find(|path| is_program(path))
-}
-
-fn is_program(path: &Path) -> bool {
-    path.metadata()
-        .is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
-}
-
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
     use crate::CommandSpec;
-
-    #[test]
-    fn finds_only_executables_by_name_or_path() {
-        let dir = tempfile::tempdir().unwrap();
-        let (program, text) = (dir.path().join("server"), dir.path().join("notes"));
-        for path in [&program, &text] {
-            fs::write(path, "").unwrap();
-        }
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-        fs::set_permissions(&text, fs::Permissions::from_mode(0o644)).unwrap();
-        let path = dir.path().as_os_str();
-        assert_eq!(find_in("server", path), Some(program.clone()));
-        assert_eq!(find_in("notes", path), None);
-        assert_eq!(find_in(program.to_str().unwrap(), OsStr::new("")), Some(program));
-        assert_eq!(find_in("absent", path), None);
-    }
 
     fn spec(command: &[&str]) -> CommandSpec {
         CommandSpec {

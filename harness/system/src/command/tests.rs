@@ -163,6 +163,8 @@ async fn peer_traffic_obeys_link_rules() {
         ..LinkRule::default()
     };
     backend
+        .links()
+        .unwrap()
         .set_rules(&[(link.clone(), Direction::Backward, cut)])
         .await
         .unwrap();
@@ -179,7 +181,12 @@ async fn peer_traffic_obeys_link_rules() {
         "n2 still reaches itself"
     );
     let healed = LinkRule::default();
-    backend.set_rules(&[(link, Direction::Backward, healed)]).await.unwrap();
+    backend
+        .links()
+        .unwrap()
+        .set_rules(&[(link, Direction::Backward, healed)])
+        .await
+        .unwrap();
     assert_eq!(with_timeout(ping_via(direct[0])).await.unwrap(), *b"pong");
     backend.tear_down().await.unwrap();
 }

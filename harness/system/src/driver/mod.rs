@@ -34,9 +34,10 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-pub use self::{client::ClientSettings, process::find_program};
+pub use self::client::ClientSettings;
 use self::{operations::Operations, process::DriverProcess};
 use crate::SystemError;
+pub use crate::executable::find_program;
 
 /// The name of the one replica group that a driver reports on.
 pub const GROUP: &str = "cluster";

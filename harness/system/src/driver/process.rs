@@ -5,7 +5,7 @@ use std::{
     io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _},
     net::SocketAddr,
     os::unix::process::CommandExt as _,
-    path::{Path, PathBuf},
+    path::Path,
     process::{Child, ChildStdout, Command, Stdio},
 };
 
@@ -18,6 +18,8 @@ use nix::{
 };
 use tokio::sync::oneshot;
 
+use crate::executable::find_program;
+
 /// How much of the standard output is searched for the address, in bytes.
 const GREETING_MAX: u64 = 64 << 10;
 /// How much of the end of its output an error quotes, in bytes.
@@ -26,15 +28,6 @@ const TAIL_BYTES: u64 = 1000;
 /// A running driver. Dropping it kills its process group.
 pub(super) struct DriverProcess {
     child: Child,
-}
-
-/// Finds `program` like a node's, and otherwise beside this executable, where `cargo install` puts both.
-#[must_use]
-pub fn find_program(program: &str) -> Option<PathBuf> {
-    crate::command::find_program(program).or_else(|| {
-        let beside = std::env::current_exe().ok()?.with_file_name(program);
-        (!program.contains('/') && beside.is_file()).then_some(beside)
-    })
 }
 
 impl DriverProcess {

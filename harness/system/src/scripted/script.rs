@@ -160,6 +160,7 @@ impl OutageRecorder {
             system: self.system.clone(),
             targets: vec![super::SHARD.to_owned()],
             shards: vec![super::SHARD.to_owned()],
+            effects: Default::default(),
             resolved: None,
             change,
         }));

@@ -1,6 +1,7 @@
 //! Records what the consumer of a broker receives.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -13,12 +14,41 @@ use firedrill_core::{
     history::{CONSUMER, ConsumerDrained, Delivered, Event, Outcome},
 };
 
-use super::{FINISH_TIMEOUT, RETRY_INTERVAL, subscription::Canaries};
+use super::{FINISH_TIMEOUT, RETRY_INTERVAL};
 use crate::{
     client::{Consumer, Put},
     engine::Engine,
     payload,
 };
+
+/// The canaries sent so far, and what they have yet to prove.
+#[derive(Debug, Default)]
+pub(super) struct Canaries {
+    /// The log of each item, and its node if it was sent to a particular one.
+    pub(super) sent: BTreeMap<u64, (String, Option<usize>)>,
+    pub(super) logs: BTreeSet<String>,
+    pub(super) nodes: BTreeSet<usize>,
+}
+
+impl Canaries {
+    pub(super) fn contains(&self, item: u64) -> bool {
+        self.sent.contains_key(&item)
+    }
+
+    /// Notes a delivery, and returns whether it was a canary's.
+    pub(super) fn delivered(&mut self, item: u64) -> bool {
+        let Some((log, node)) = self.sent.get(&item) else {
+            return false;
+        };
+        self.logs.remove(log);
+        node.map(|node| self.nodes.remove(&node));
+        true
+    }
+
+    pub(super) fn all_arrived(&self) -> bool {
+        self.logs.is_empty() && self.nodes.is_empty()
+    }
+}
 
 /// The deliveries to one consumer.
 pub(super) struct Deliveries {

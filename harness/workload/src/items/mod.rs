@@ -14,6 +14,7 @@ mod tests;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use firedrill_core::history::ErrorCode;
 use firedrill_core::{
     base::{RngStreams, RunClock, lock},
     history::{Class, Event, HarnessEvent, HarnessKind, ID_SET, ReadBack, ReadItem, Recorder},
@@ -260,7 +261,7 @@ impl Shared {
             let reason = match attempt_result.map(|attempt_result| attempt_result.result) {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(failure)) => failure.reason,
-                Err(_) => "deadline".to_owned(),
+                Err(_) => ErrorCode::Deadline.to_string(),
             };
             if clock.now().plus(RETRY_INTERVAL) >= deadline {
                 return Err(WorkloadError::Incomplete(format!(

@@ -70,8 +70,7 @@ pub(super) fn logs(shared: &Shared) -> Vec<String> {
     logs.into_iter().collect()
 }
 
-/// Returns the name of log `key` of load `number`. The prefix `l:` marks an append-only list; under `k:`, a later item
-/// would replace an earlier one.
+/// Returns the name of log `key` of load `number`. The prefix `l:` marks an append-only list.
 fn log(shared: &Shared, number: usize, key: u32) -> String {
     if shared.client.stores_set() {
         return ID_SET.to_owned();

@@ -3,11 +3,7 @@
 //! A consumer cannot say when it is ready, so canary messages are sent until one has arrived from each log and through
 //! each node. Like health checks, they are not part of the load: they are left out of deliveries and reads.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::lock,
@@ -15,7 +11,10 @@ use firedrill_core::{
 };
 use tokio::task::JoinSet;
 
-use super::{Shared, consumer::Deliveries};
+use super::{
+    Shared,
+    consumer::{Canaries, Deliveries},
+};
 use crate::{Route, client::Put, payload};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -23,35 +22,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const ROUND_MIN: Duration = Duration::from_millis(100);
 const ROUND_MAX: Duration = Duration::from_secs(1);
 const IN_FLIGHT_MAX: usize = 32;
-
-/// The canaries sent so far, and what they have yet to prove.
-#[derive(Debug, Default)]
-pub(super) struct Canaries {
-    /// The log of each item, and its node if it was sent to a particular one.
-    sent: BTreeMap<u64, (String, Option<usize>)>,
-    logs: BTreeSet<String>,
-    nodes: BTreeSet<usize>,
-}
-
-impl Canaries {
-    pub(super) fn contains(&self, item: u64) -> bool {
-        self.sent.contains_key(&item)
-    }
-
-    /// Notes a delivery, and returns whether it was a canary's.
-    pub(super) fn delivered(&mut self, item: u64) -> bool {
-        let Some((log, node)) = self.sent.get(&item) else {
-            return false;
-        };
-        self.logs.remove(log);
-        node.map(|node| self.nodes.remove(&node));
-        true
-    }
-
-    fn all_arrived(&self) -> bool {
-        self.logs.is_empty() && self.nodes.is_empty()
-    }
-}
 
 /// Returns once the consumer receives messages, or with a warning after its timeout. The load then starts anyway, and
 /// the checks report what it loses.

@@ -4,7 +4,7 @@ use firedrill_core::{
     base::HumanDuration,
     target::{self, NodeName, Target, Topology},
 };
-use firedrill_fault::{FaultGroup, FaultKind, FaultKindInfo, ResolveContext, ResolvedFault, SpecError};
+use firedrill_fault::{FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveContext, ResolvedFault, SpecError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -86,11 +86,7 @@ impl FaultKind for Discovery {
         // The service holds one override, so any two of these faults overlap.
         let mut targets = vec!["directory".to_owned()];
         targets.extend(self.withdraw.iter().flatten().cloned());
-        Ok(ResolvedFault::custom(AppFault::Discovery(mode), targets))
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+        Ok(ResolvedFault::new(AppFault::Discovery(mode), Footprint::of(targets)))
     }
 }
 
@@ -115,13 +111,14 @@ mod tests {
         for yaml in ["answer: poison", "withdraw: [gw-a-1]", "ttl: 30s"] {
             let spec: Discovery = serde_saphyr::from_str(yaml).expect("valid YAML");
             let resolved = spec.resolve(&mut ResolveContext {
+                id: "1-discovery",
                 topology: &topology(),
                 statuses: &Default::default(),
                 running: &Default::default(),
                 links: &[],
                 rng: &mut RngStreams::new(1).stream("test"),
             });
-            assert_eq!(resolved.expect("resolved").targets[0], "directory", "{yaml}");
+            assert_eq!(resolved.expect("resolved").footprint.targets[0], "directory", "{yaml}");
         }
     }
 

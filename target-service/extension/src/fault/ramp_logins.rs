@@ -2,9 +2,9 @@
 
 use firedrill_core::{
     base::{HumanDuration, Rate},
-    target::{Target, Topology},
+    target::Topology,
 };
-use firedrill_fault::{FaultGroup, FaultKind, FaultKindInfo, ResolveContext, ResolvedFault, SpecError};
+use firedrill_fault::{FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveContext, ResolvedFault, SpecError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -57,11 +57,7 @@ impl FaultKind for RampLogins {
             to_per_s: self.to.per_s(),
             duration: self.over.get(),
         });
-        Ok(ResolvedFault::custom(ramp, vec!["log-in limit".to_owned()]))
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+        Ok(ResolvedFault::new(ramp, Footprint::of(vec!["log-in limit".to_owned()])))
     }
 }
 

@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use firedrill_core::{
-    base::HumanDuration,
-    target::{Target, Topology},
-};
-use firedrill_fault::{FaultGroup, FaultKind, FaultKindInfo, ResolveContext, ResolvedFault, SpecError};
+use firedrill_core::{base::HumanDuration, target::Topology};
+use firedrill_fault::{FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveContext, ResolvedFault, SpecError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -53,10 +50,9 @@ impl FaultKind for Verification {
             delay: self.delay.map_or(Duration::ZERO, |delay| delay.get()),
             failing: self.failing,
         };
-        Ok(ResolvedFault::custom(provider, vec!["verification".to_owned()]))
-    }
-
-    fn targets(&self) -> Vec<&Target> {
-        Vec::new()
+        Ok(ResolvedFault::new(
+            provider,
+            Footprint::of(vec!["verification".to_owned()]),
+        ))
     }
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 use firedrill_backend::Capability;
 
 /// The system verifies sign-ups through a code provider that can be made to fail.
-pub(crate) const VERIFICATION: Capability = Capability::Custom("verification");
+pub(crate) const VERIFICATION: Capability = Capability::new("verification");
 /// The system has a login rate limit that an operator can ramp.
-pub(crate) const LOGIN_LIMIT: Capability = Capability::Custom("login_limit");
+pub(crate) const LOGIN_LIMIT: Capability = Capability::new("login_limit");
 /// The system has a gateway discovery service whose answers can be overridden.
-pub(crate) const DISCOVERY: Capability = Capability::Custom("discovery");
+pub(crate) const DISCOVERY: Capability = Capability::new("discovery");
 
 /// A fault that the system applies itself on request.
 #[derive(Clone, Debug, PartialEq)]

@@ -68,7 +68,7 @@ pub(super) async fn lay_out(
 ) -> Result<Layout, SystemError> {
     let mut nodes = BTreeMap::new();
     for (id, node) in (1u64..).zip(&topology.nodes) {
-        let reserved = backend.reserve(&node.name, &[Plane::Client]).await?;
+        let reserved = backend.network()?.reserve(&node.name, &[Plane::Client]).await?;
         let no_address = || SystemError::Unavailable(format!("{} has no address", node.name));
         let client_listen = SocketAddr::new(reserved.first().ok_or_else(no_address)?.ip(), CLIENT_PORT);
         let layout = NodeLayout {

@@ -123,6 +123,7 @@ pub(super) async fn lay_out(
     }
     let open = async |link, to| {
         backend
+            .network()?
             .open_link(link, to)
             .await
             .map_err(|e| failed_to("open a link", e.into()))

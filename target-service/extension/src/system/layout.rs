@@ -159,6 +159,7 @@ pub(super) async fn lay_out(
             } else {
                 let link = LinkId::between(&node.name, &other.name);
                 backend
+                    .network()?
                     .open_link(link, reserved)
                     .await
                     .map_err(|e| failed_to("open a link", e.into()))?
@@ -179,7 +180,7 @@ pub(super) async fn lay_out(
         let file = node_dir.join("node.toml");
         std::fs::write(&file, text).map_err(|e| failed_to(&format!("write {}", file.display()), e.into()))?;
         let backups = node_dir.join(BACKUPS).join(format!("node-{number}"));
-        let direct = backend.expose(&node.name, client_listen).await;
+        let direct = backend.network()?.expose(&node.name, client_listen).await;
         let node_layout = NodeLayout {
             spec: node_spec(node, context.program, &file, node_dir, listen),
             files: Some(NodeFiles { config: file, backups }),
@@ -215,6 +216,7 @@ pub(super) async fn with_client_links(
     for group in client_groups(spec) {
         for (name, node) in &nodes {
             let dial = backend
+                .network()?
                 .open_link(LinkId::clients(&group, name), node.client_listen)
                 .await?;
             let links = client_links.entry(group.clone()).or_default();

@@ -22,7 +22,7 @@ pub(super) async fn reserve_addresses(
     node: &str,
     backend: &dyn Backend,
 ) -> Result<(SocketAddr, SocketAddr), SystemError> {
-    let reserved = backend.reserve(node, &[Plane::Client, Plane::Peer]).await;
+    let reserved = backend.network()?.reserve(node, &[Plane::Client, Plane::Peer]).await;
     let failed_to = |e: BoxError| SystemError::failed("reserve addresses", e).in_system(system);
     match reserved.map_err(|e| failed_to(e.into()))?[..] {
         [clients, peers] => Ok((clients, peers)),

@@ -69,6 +69,7 @@ use firedrill_core::{
     history::NodeStatus,
     target::{NodeName, Topology},
 };
+use firedrill_system::capability;
 use firedrill_workload::{LoadSpec, Workload};
 use target_service::{
     client::{ChannelOptions, Channels, Client, DiscoveryServiceClient},
@@ -90,11 +91,11 @@ use self::{
 };
 use crate::workload::{ChatConfig, ChatWorkload, ClientGroup, client::ChatClient};
 use firedrill::scenario::SystemInfo;
-use firedrill_fault::{Injector, InjectorContext, InjectorError};
+use firedrill_fault::{BoxError, FaultContext, Toggle};
 use firedrill_system::{
-    AcceptedOperation, AdminOperation, BackupApi, Backups, ClientLinks, Leadership, Lifecycle, Membership,
-    OperationProgress, OperatorTools, Releases, System, SystemError, SystemSpec, Unsupported, WipeOutcome,
-    WorkloadContext,
+    AcceptedOperation, AdminOperation, BackupApi, Backups, ClientLinks, Endpoints, Leadership, Lifecycle, Membership,
+    OperationProgress, OperatorTools, Releases, Sampler, Startup, System, SystemError, SystemSpec, Unsupported,
+    WipeOutcome, WorkloadContext,
 };
 
 pub use self::settings::*;
@@ -425,48 +426,6 @@ impl System for Messaging {
             .ok_or_else(|| SystemError::unknown_node(node, &self.name))
     }
 
-    fn auxiliary_processes(&self) -> Vec<NodeName> {
-        let edge = self
-            .layout_state
-            .as_ref()
-            .and_then(|layout_state| layout_state.edge.as_ref());
-        edge.map(|edge| edge.processes.keys().cloned().collect())
-            .unwrap_or_default()
-    }
-
-    fn sequential_processes(&self) -> Vec<NodeName> {
-        // Naive gateways send their full registry to every peer on start, so they must not all start at once.
-        let sequential = self.spec.settings.registry.and_then(|it| it.mode) == Some(RegistryMode::Naive);
-        let gateways = self.topology.gateways.iter().filter(|_| sequential);
-        gateways.map(|gateway| gateway.name.clone()).collect()
-    }
-
-    async fn apply_initial_placement(&self, clock: RunClock) -> Result<(), SystemError> {
-        if let Some(discovery) = &self.discovery {
-            discovery::wait_until_listed(discovery, self.topology.gateways.len(), clock).await?;
-        }
-        if !self.spec.has_zone_affinity() {
-            return Ok(());
-        }
-        zones::move_leaders_home(self, &self.spec, clock).await
-    }
-
-    /// Returns the links of the first zone's clients. There are none if clients connect through gateways.
-    fn client_links(&self) -> ClientLinks {
-        let first = self
-            .layout_state
-            .as_ref()
-            .and_then(|it| it.client_links.first_key_value());
-        let Some((group, links)) = first else {
-            return ClientLinks::default();
-        };
-        let parse = |(id, address): (&u64, &String)| Some((layout::node_name(*id), address.parse().ok()?));
-        ClientLinks {
-            addresses: links.iter().filter_map(parse).collect(),
-            labels: self.labels(group, None),
-        }
-    }
-
     async fn observe(&self, node: &str) -> Option<NodeStatus> {
         let direct = self.direct.as_ref()?;
         let status = direct.status(layout::node_id(node)?).await.ok()?;
@@ -474,47 +433,6 @@ impl System for Messaging {
             self.shard_map.update(placement);
         }
         Some(status::translate(&status, &self.attachment))
-    }
-
-    async fn health_check(&self, running: &[NodeName]) -> Option<String> {
-        let (mut led, mut asked) = (BTreeSet::new(), false);
-        for node in running.iter().filter(|name| layout::node_id(name).is_some()) {
-            asked = true;
-            let groups = self.observe(node).await.into_iter().flat_map(|status| status.groups);
-            led.extend(groups.filter(|group| group.leader).map(|group| group.group));
-        }
-        let leaderless = self.topology.groups.keys().find(|group| !led.contains(*group));
-        match leaderless.filter(|_| asked) {
-            Some(group) => Some(format!("{group} has no leader")),
-            None => self.gateway_status.health_check(running).await,
-        }
-    }
-
-    fn base_latency(&self, link: &LinkId) -> Duration {
-        let zone = |name: &str| {
-            let all = self.topology.nodes.iter().chain(&self.topology.gateways);
-            all.filter(|it| it.name == name).map(|it| it.zone.clone()).next()
-        };
-        let from = match &link.from {
-            Endpoint::Node(name) => zone(name),
-            // Client groups are named after their zone.
-            Endpoint::Clients(group) => Some(group.clone()),
-        };
-        let (Some(from), Some(to)) = (from, zone(&link.to)) else {
-            return Duration::ZERO;
-        };
-        let ms = |a: &String, b: &String| {
-            Some(
-                self.spec
-                    .settings
-                    .latency_between_zones
-                    .as_ref()?
-                    .get(a)?
-                    .get(b)?
-                    .as_millis(),
-            )
-        };
-        Duration::from_millis(ms(&from, &to).or_else(|| ms(&to, &from)).unwrap_or(0))
     }
 
     fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
@@ -561,6 +479,118 @@ impl System for Messaging {
         Ok(self)
     }
 
+    fn startup(&self) -> &dyn Startup {
+        self
+    }
+
+    fn endpoints(&self) -> &dyn Endpoints {
+        self
+    }
+
+    fn sampler(self: Arc<Self>) -> Option<Arc<dyn Sampler>> {
+        Some(self)
+    }
+
+    fn extra_capabilities(&self) -> Vec<Capability> {
+        if self.attaches {
+            return vec![capability::OBSERVE, capability::SESSIONS];
+        }
+        let login_limit = self.spec.settings.has(Protection::LoginLimit);
+        let optional = [
+            self.spec
+                .settings
+                .verification
+                .is_some()
+                .then_some(app_fault::VERIFICATION),
+            self.spec.settings.gateways.is_some().then_some(app_fault::DISCOVERY),
+            login_limit.then_some(app_fault::LOGIN_LIMIT),
+        ];
+        let always = [capability::OBSERVE, Capability::VOLATILE_DISK, capability::SESSIONS];
+        always.into_iter().chain(optional.into_iter().flatten()).collect()
+    }
+}
+
+#[async_trait]
+impl Startup for Messaging {
+    fn auxiliary_processes(&self) -> Vec<NodeName> {
+        let edge = self
+            .layout_state
+            .as_ref()
+            .and_then(|layout_state| layout_state.edge.as_ref());
+        edge.map(|edge| edge.processes.keys().cloned().collect())
+            .unwrap_or_default()
+    }
+
+    fn sequential_processes(&self) -> Vec<NodeName> {
+        // Naive gateways send their full registry to every peer on start, so they must not all start at once.
+        let sequential = self.spec.settings.registry.and_then(|it| it.mode) == Some(RegistryMode::Naive);
+        let gateways = self.topology.gateways.iter().filter(|_| sequential);
+        gateways.map(|gateway| gateway.name.clone()).collect()
+    }
+
+    async fn apply_initial_placement(&self, clock: RunClock) -> Result<(), SystemError> {
+        if let Some(discovery) = &self.discovery {
+            discovery::wait_until_listed(discovery, self.topology.gateways.len(), clock).await?;
+        }
+        if !self.spec.has_zone_affinity() {
+            return Ok(());
+        }
+        zones::move_leaders_home(self, &self.spec, clock).await
+    }
+
+    async fn health_check(&self, running: &[NodeName]) -> Option<String> {
+        let (mut led, mut asked) = (BTreeSet::new(), false);
+        for node in running.iter().filter(|name| layout::node_id(name).is_some()) {
+            asked = true;
+            let groups = self.observe(node).await.into_iter().flat_map(|status| status.groups);
+            led.extend(groups.filter(|group| group.leader).map(|group| group.group));
+        }
+        let leaderless = self.topology.groups.keys().find(|group| !led.contains(*group));
+        match leaderless.filter(|_| asked) {
+            Some(group) => Some(format!("{group} has no leader")),
+            None => self.gateway_status.health_check(running).await,
+        }
+    }
+}
+
+impl Endpoints for Messaging {
+    /// Returns the links of the first zone's clients. There are none if clients connect through gateways.
+    fn client_links(&self) -> ClientLinks {
+        let first = self
+            .layout_state
+            .as_ref()
+            .and_then(|it| it.client_links.first_key_value());
+        let Some((group, links)) = first else {
+            return ClientLinks::default();
+        };
+        let parse = |(id, address): (&u64, &String)| Some((layout::node_name(*id), address.parse().ok()?));
+        ClientLinks {
+            addresses: links.iter().filter_map(parse).collect(),
+            labels: self.labels(group, None),
+        }
+    }
+
+    fn base_latency(&self, link: &LinkId) -> Duration {
+        let zone = |name: &str| {
+            let all = self.topology.nodes.iter().chain(&self.topology.gateways);
+            all.filter(|it| it.name == name).map(|it| it.zone.clone()).next()
+        };
+        let from = match &link.from {
+            Endpoint::Node(name) => zone(name),
+            // Client groups are named after their zone.
+            Endpoint::Clients(group) => Some(group.clone()),
+        };
+        let (Some(from), Some(to)) = (from, zone(&link.to)) else {
+            return Duration::ZERO;
+        };
+        let latencies = self.spec.settings.latency_between_zones.as_ref();
+        let ms = |a: &String, b: &String| Some(latencies?.get(a)?.get(b)?.as_millis());
+        Duration::from_millis(ms(&from, &to).or_else(|| ms(&to, &from)).unwrap_or(0))
+    }
+}
+
+#[async_trait]
+impl Sampler for Messaging {
     fn spawn_samplers(
         self: Arc<Self>,
         recorder: &firedrill_core::history::Recorder,
@@ -576,24 +606,6 @@ impl System for Messaging {
         if let Some(direct) = &self.direct {
             digests::record(&self.name, direct, &self.attachment, recorder, clock).await;
         }
-    }
-
-    fn extra_capabilities(&self) -> Vec<Capability> {
-        if self.attaches {
-            return vec![Capability::Observe, Capability::Sessions];
-        }
-        let login_limit = self.spec.settings.has(Protection::LoginLimit);
-        let optional = [
-            self.spec
-                .settings
-                .verification
-                .is_some()
-                .then_some(app_fault::VERIFICATION),
-            self.spec.settings.gateways.is_some().then_some(app_fault::DISCOVERY),
-            login_limit.then_some(app_fault::LOGIN_LIMIT),
-        ];
-        let always = [Capability::Observe, Capability::VolatileDisk, Capability::Sessions];
-        always.into_iter().chain(optional.into_iter().flatten()).collect()
     }
 }
 
@@ -647,8 +659,8 @@ impl Backups for Messaging {
 }
 
 #[async_trait]
-impl Injector for AppFault {
-    async fn set(&self, context: InjectorContext<'_>, on: bool) -> Result<String, InjectorError> {
+impl Toggle for AppFault {
+    async fn set(&self, context: &FaultContext, on: bool) -> Result<String, BoxError> {
         let (system, direct) = admin_client(context)?;
         Ok(match self {
             Self::Discovery(answer) => discovery::set(system.discovery()?, on.then_some(answer)).await?,
@@ -657,7 +669,7 @@ impl Injector for AppFault {
         })
     }
 
-    async fn verify(&self, context: InjectorContext<'_>, on: bool) -> Result<String, InjectorError> {
+    async fn verify(&self, context: &FaultContext, on: bool) -> Result<String, BoxError> {
         let (system, direct) = admin_client(context)?;
         Ok(match self {
             Self::Discovery(answer) => discovery::verify(system.discovery()?, on.then_some(answer)).await?,
@@ -667,9 +679,9 @@ impl Injector for AppFault {
     }
 }
 
-fn admin_client(context: InjectorContext<'_>) -> Result<(&Messaging, &Client), InjectorError> {
+fn admin_client(context: &FaultContext) -> Result<(&Messaging, &Client), BoxError> {
     let system: &Messaging = context
-        .system
+        .system()
         .downcast_ref()
         .ok_or("the system is not the messaging service")?;
     Ok((system, system.direct()?))

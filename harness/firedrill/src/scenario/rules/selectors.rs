@@ -6,7 +6,7 @@ use firedrill_core::base::{
     Expr, did_you_mean,
     expr::{EVERY_FAULT, OPERATION, Scope},
 };
-use firedrill_fault::{FaultGroup, Flap, interrupt_id};
+use firedrill_fault::{FaultGroup, interrupt_id};
 use firedrill_recovery::RUN;
 
 use super::loads::classes;
@@ -108,10 +108,10 @@ fn step_of<'a>(scenario: &'a Scenario, expr: &Expr) -> Result<&'a Step, String> 
     let wanted = expr.fault();
     let mut known = BTreeSet::from([RUN, EVERY_FAULT].map(str::to_owned));
     for (id, step, _) in scenario.faults() {
-        let interrupt = step.fault.interrupt().map(|_| interrupt_id(&id));
+        let interrupt = step.fault.has_interrupt().then(|| interrupt_id(&id));
         let burst = wanted.strip_prefix(id.as_str()).and_then(|rest| rest.strip_prefix('.'));
         let burst = burst.filter(|it| !it.starts_with('0')).and_then(|it| it.parse().ok());
-        let is_burst = (step.fault.get::<Flap>().zip(burst)).is_some_and(|(flap, it)| (1..=flap.times).contains(&it));
+        let is_burst = burst.is_some_and(|it| (1..=step.fault.bursts()).contains(&it));
         if id != wanted && interrupt.as_deref() != Some(wanted) && !is_burst {
             known.extend(interrupt.into_iter().chain([id]));
         } else if expr.metric.scope == Scope::Operation && !(id == wanted && starts_operation(step)) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use firedrill_core::base::{DURATION_MAX, HumanDuration};
-use firedrill_fault::{Exec, Flap};
+use firedrill_fault::Exec;
 
 use super::{admin::Templates, findings::Findings, selectors::reports, systems::named_system};
 use crate::scenario::{WhenEvent, model::Scenario, step::Step};
@@ -52,8 +52,8 @@ fn repetition(step: &Step, path: &str, findings: &mut Findings<'_>) -> Option<Hu
         );
         return None;
     };
-    let lasts = match step.fault.get::<Flap>() {
-        Some(flap) => Some(Duration::from_millis(flap.duration_ms())),
+    let lasts = match step.fault.duration() {
+        Some(duration) => Some(duration),
         None if step.fault.info().heals => step.heal_after.map(HumanDuration::get),
         None => Some(Duration::ZERO),
     };
@@ -99,9 +99,7 @@ fn one_step(scenario: &Scenario, step: &Step, path: &str, findings: &mut Finding
     let info = step.fault.info();
     if let Some(heal_after) = step.heal_after {
         let path = format!("{path}.heal_after");
-        // A flap's duration is determined by its bursts.
-        let self_ending = !info.heals || step.fault.is::<Flap>();
-        findings.check(!self_ending, &path, || {
+        findings.check(info.heals, &path, || {
             format!("`{}` ends by itself; remove `heal_after`", info.name)
         });
         findings.check(!heal_after.get().is_zero(), &path, || {

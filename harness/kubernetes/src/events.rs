@@ -15,12 +15,12 @@ const PROCESS_EVENTS: usize = 1024;
 pub(crate) struct Events {
     pub(crate) system: String,
     pub(crate) clock: RunClock,
-    pub(super) recorder: OnceLock<Recorder>,
-    pub(super) processes: broadcast::Sender<ProcessEvent>,
+    pub(crate) recorder: OnceLock<Recorder>,
+    pub(crate) processes: broadcast::Sender<ProcessEvent>,
 }
 
 impl Events {
-    pub(super) fn new(system: String, clock: RunClock) -> Self {
+    pub(crate) fn new(system: String, clock: RunClock) -> Self {
         Self {
             system,
             clock,
@@ -45,7 +45,7 @@ impl Events {
         self.note(HarnessKind::NotTriggered, text);
     }
 
-    pub(super) fn process(&self, node: &str, pid: u32, change: ProcessChange) {
+    pub(crate) fn process(&self, node: &str, pid: u32, change: ProcessChange) {
         // There is no subscriber after the teardown.
         let _ = self.processes.send(ProcessEvent {
             at: self.clock.now(),

@@ -1,24 +1,21 @@
-//! Node operations used by faults: poll, signal, start and transfer leadership.
+//! Node operations used by faults: poll, signal and start.
 
 use std::sync::Arc;
 
-use firedrill_backend::{Backend, BackendError, NodeSignal};
+use firedrill_backend::{Backend, BackendError, BoxError, NodeSignal};
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::RunClock,
     history::{Event, HarnessEvent, HarnessKind, NodeStatus, Recorder},
     target::{NodeName, Observations, Topology},
 };
 use firedrill_system::System;
 use tokio::task::JoinSet;
 
-use crate::{
-    admin::leader_handoff::{HandoffError, LeaderHandoff},
-    evidence::Evidence,
-};
+use crate::evidence::Evidence;
 
 /// Why a heal failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum HealError {
+pub enum HealError {
     /// The fault could not be undone, so the host is left dirty.
     #[error("{0}")]
     Dirty(String),
@@ -29,14 +26,26 @@ pub(crate) enum HealError {
 
 impl HealError {
     /// Returns a [`Dirty`](Self::Dirty) error with the message of `cause`.
-    pub(crate) fn dirty(cause: impl std::fmt::Display) -> Self {
+    pub fn dirty(cause: impl std::fmt::Display) -> Self {
         Self::Dirty(cause.to_string())
+    }
+}
+
+impl From<BackendError> for HealError {
+    fn from(cause: BackendError) -> Self {
+        Self::dirty(cause)
+    }
+}
+
+impl From<BoxError> for HealError {
+    fn from(cause: BoxError) -> Self {
+        Self::dirty(cause)
     }
 }
 
 /// A system's nodes and the backend that runs them.
 #[derive(Clone)]
-pub(crate) struct Nodes {
+pub struct Nodes {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) system: Arc<dyn System>,
     pub(crate) clock: RunClock,
@@ -45,7 +54,7 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     /// Polls all nodes concurrently. Nodes that do not answer are omitted.
-    pub(crate) async fn observe(&self) -> Observations {
+    pub async fn observe(&self) -> Observations {
         let mut requests = self.spawn_status_requests();
         let mut observed = Observations::new();
         while let Some(answer) = requests.join_next().await {
@@ -71,51 +80,43 @@ impl Nodes {
 
     /// Signals `nodes` together and waits for the evidence.
     ///
-    /// The result is dated at the first signal sent, because a node may refuse requests long before it exits. `Cont` ends a
-    /// fault, so it is dated when the last node runs again.
-    pub(crate) async fn signal(&self, nodes: &[NodeName], signal: NodeSignal) -> Result<Evidence, BackendError> {
+    /// The result is dated at the first signal sent, because a node may refuse requests long before it exits.
+    ///
+    /// # Errors
+    /// Fails if a node is not running, or the effect is not confirmed.
+    pub async fn signal(&self, nodes: &[NodeName], signal: NodeSignal) -> Result<Evidence, BackendError> {
         let requested = self.clock.now();
         let observed = self.backend.signal(nodes, signal).await;
         let observed = observed.inspect_err(|error| self.record_timeout(error))?;
         // A node that is already frozen reports the earlier signal.
         let first_sent = observed.iter().map(|it| it.sent.max(requested)).min();
-        let mut evidence = Evidence::combine(observed.into_iter().map(Evidence::from), self.clock.now());
-        if signal != NodeSignal::Cont {
-            evidence.at = first_sent.unwrap_or(requested);
-        }
-        Ok(evidence)
+        let text = Evidence::combine(observed.into_iter().map(Evidence::from), requested).text;
+        Ok((first_sent.unwrap_or(requested), text).into())
     }
 
     /// Records `error` if it is a start or stop timeout, which makes the run inconclusive.
     pub(crate) fn record_timeout(&self, error: &BackendError) {
         if let BackendError::TimedOut(text) = error {
-            self.recorder.record(Event::Harness(HarnessEvent {
-                at: self.clock.now(),
-                kind: HarnessKind::TimedOut,
-                text: text.clone(),
-            }));
+            self.note(HarnessKind::TimedOut, text.clone());
         }
     }
 
-    /// Resumes `nodes`. A node that has exited counts as resumed.
-    pub(crate) async fn resume(&self, nodes: &[NodeName]) -> Result<Evidence, BackendError> {
-        let mut parts = Vec::new();
-        for node in nodes {
-            match self.signal(std::slice::from_ref(node), NodeSignal::Cont).await {
-                Ok(observed) => parts.push(observed),
-                Err(BackendError::NotRunning { how, .. }) => parts.push(Evidence {
-                    at: self.clock.now(),
-                    text: format!("{node}: process has exited ({how})"),
-                }),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(Evidence::combine(parts, self.clock.now()))
+    pub(crate) fn note(&self, kind: HarnessKind, text: String) {
+        let at = self.clock.now();
+        self.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
+    }
+
+    /// Returns evidence that is dated now.
+    pub(crate) fn seen_now(&self, text: String) -> Evidence {
+        (self.clock.now(), text).into()
     }
 
     /// Starts storage nodes first and then gateways, which depend on them, and waits until all are ready. Skips running
     /// processes.
-    pub(crate) async fn start(&self, nodes: &[NodeName]) -> Result<Evidence, HealError> {
+    ///
+    /// # Errors
+    /// Fails if a node does not start or become ready.
+    pub async fn start(&self, nodes: &[NodeName]) -> Result<Evidence, HealError> {
         let gateways = &self.system.topology().gateways;
         let is_gateway = |name: &NodeName| gateways.iter().any(|gateway| gateway.name == *name);
         let (gateways, nodes): (Vec<_>, Vec<_>) = nodes.iter().cloned().partition(is_gateway);
@@ -157,10 +158,7 @@ impl Nodes {
     async fn start_one(&self, node: &str) -> Result<Evidence, HealError> {
         let has_node = |topology: &Topology| topology.nodes.iter().any(|it| it.name == node);
         if has_node(self.system.topology()) && !has_node(&self.system.current_topology()) {
-            return Ok(Evidence {
-                at: self.clock.now(),
-                text: format!("{node}: removed, so it stays down"),
-            });
+            return Ok(self.seen_now(format!("{node}: removed, so it stays down")));
         }
         let spec = self.system.node_spec(node).map_err(HealError::dirty)?;
         match self.backend.start(&spec).await {
@@ -168,45 +166,16 @@ impl Nodes {
                 at: started.ready,
                 text: format!("{node}: process {} is ready", started.pid),
             }),
-            Err(BackendError::AlreadyRunning(_)) => Ok(Evidence {
-                at: self.clock.now(),
-                text: format!("{node}: already running"),
-            }),
+            Err(BackendError::AlreadyRunning(_)) => Ok(self.seen_now(format!("{node}: already running"))),
             Err(error @ BackendError::RestartedEarly(_)) => {
-                let (at, kind, text) = (self.clock.now(), HarnessKind::NotTriggered, error.to_string());
-                let evidence = Evidence { at, text: text.clone() };
-                self.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
-                Ok(evidence)
+                self.note(HarnessKind::NotTriggered, error.to_string());
+                Ok(self.seen_now(error.to_string()))
             }
             Err(error @ (BackendError::NotReady { .. } | BackendError::TimedOut(_))) => {
                 self.record_timeout(&error);
                 Err(HealError::NotReady(error.to_string()))
             }
             Err(error) => Err(HealError::dirty(error)),
-        }
-    }
-
-    /// Transfers leadership of `group` to `to` and waits until `to` reports that it leads in a later term. Returns the
-    /// evidence for the start, dated at the request because writes may stall from then on, and for the end.
-    pub(crate) async fn transfer(&self, group: &str, to: &str) -> Result<(Evidence, Evidence), HandoffError> {
-        let before = self.observe().await;
-        let handoff = LeaderHandoff {
-            system: &self.system,
-            clock: self.clock,
-            group,
-            to,
-        };
-        let at = self.clock.now();
-        let observed = handoff.confirm(&before).await?;
-        let ended = self.nothing_to_undo(observed.at);
-        Ok((Evidence { at, ..observed }, ended))
-    }
-
-    /// Returns heal evidence for a fault that needs no undoing.
-    pub(crate) fn nothing_to_undo(&self, at: Nanos) -> Evidence {
-        Evidence {
-            at,
-            text: "nothing to undo".to_owned(),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use firedrill_core::{base::Nanos, target::Observations};
 
-use crate::process::nodes::Nodes;
+use crate::nodes::Nodes;
 
 /// How long before injection the snapshot is refreshed. Several times a local round trip, and much less than an
 /// election.

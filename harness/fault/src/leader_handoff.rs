@@ -10,7 +10,7 @@ use firedrill_core::{
 use firedrill_system::{System, SystemError};
 use tokio::task::JoinSet;
 
-use crate::evidence::Evidence;
+use crate::{evidence::Evidence, nodes::Nodes};
 
 /// Maximum wait for the new leader to report its leadership.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,12 +38,30 @@ pub(crate) struct HandoffError {
     refusals: Vec<String>,
 }
 
+impl Nodes {
+    /// Transfers leadership of `group` to `to` and waits until `to` reports that it leads in a later term. Returns the
+    /// evidence for the start, dated at the request because writes may stall from then on, and for the end.
+    pub(crate) async fn transfer(&self, group: &str, to: &str) -> Result<(Evidence, Evidence), HandoffError> {
+        let before = self.observe().await;
+        let handoff = LeaderHandoff {
+            system: &self.system,
+            clock: self.clock,
+            group,
+            to,
+        };
+        let at = self.clock.now();
+        let observed = handoff.confirm(&before).await?;
+        let ended = Evidence::nothing_to_undo(observed.at);
+        Ok((Evidence { at, ..observed }, ended))
+    }
+}
+
 /// One leader transfer.
-pub(crate) struct LeaderHandoff<'a> {
-    pub(crate) system: &'a Arc<dyn System>,
-    pub(crate) clock: RunClock,
-    pub(crate) group: &'a str,
-    pub(crate) to: &'a str,
+struct LeaderHandoff<'a> {
+    system: &'a Arc<dyn System>,
+    clock: RunClock,
+    group: &'a str,
+    to: &'a str,
 }
 
 impl LeaderHandoff<'_> {
@@ -52,7 +70,7 @@ impl LeaderHandoff<'_> {
     ///
     /// # Errors
     /// Fails if the transfer is not observed in time. It may still have happened.
-    pub(crate) async fn confirm(&self, before: &Observations) -> Result<Evidence, HandoffError> {
+    async fn confirm(&self, before: &Observations) -> Result<Evidence, HandoffError> {
         let term = term_of_leader(self.group, before);
         let began = self.clock.now();
         let (mut requests, mut refusals) = (0, Vec::new());
