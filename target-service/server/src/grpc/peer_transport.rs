@@ -228,15 +228,13 @@ impl PeerTransport {
 }
 
 impl Transport for PeerTransport {
-    fn send(&self, to: u64, messages: Vec<PeerMessage>) {
+    fn send(&self, to: u64, mut messages: Vec<PeerMessage>) {
         let Some(peer) = self.peers.get(&to) else {
             tracing::warn!(to, "dropped a message to an unknown peer");
             return;
         };
-        let (small, large): (Vec<_>, Vec<_>) = messages
-            .into_iter()
-            .partition(|message| message.encoded_len() + FRAME_OVERHEAD_BYTES <= FRAME_BYTES_MAX);
-        for message in large {
+        let is_too_large = |message: &mut PeerMessage| message.encoded_len() + FRAME_OVERHEAD_BYTES > FRAME_BYTES_MAX;
+        for message in messages.extract_if(.., is_too_large) {
             let bytes = message.encoded_len();
             tracing::error!(
                 to,
@@ -245,7 +243,7 @@ impl Transport for PeerTransport {
                 "dropped a message that is too large for a frame"
             );
         }
-        peer.queue.push(small);
+        peer.queue.push(messages);
     }
 }
 
