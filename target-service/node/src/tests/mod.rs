@@ -2,6 +2,8 @@
 
 mod accounts;
 mod backup;
+mod bad_admin_input;
+mod bad_input;
 mod clock_skew;
 mod cluster;
 mod cluster_move;
