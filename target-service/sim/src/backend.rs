@@ -33,9 +33,9 @@ use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
 use crate::{
     INFO,
     clocks::{NodeClock, SimClocks},
-    connection::{Connection, Side, SimSocket},
+    connection::{Connection, LATENCY, Link, Side, SimSocket, SocketOwner as _},
     invariants::{Clusters, InvariantChecker},
-    network::{self, LATENCY, Link},
+    network,
     process::Process,
 };
 
@@ -234,7 +234,7 @@ impl SimBackend {
         timeout: Duration,
     ) -> impl Future<Output = HalfProbe> + use<> {
         let connection = Connection::open_unlimited(self.harness.network.next_id(), link, true);
-        let mut ends = Side::BOTH.map(|it| SimSocket::new(Arc::clone(&connection), it, Arc::clone(&self.harness)));
+        let mut ends = Side::BOTH.map(|it| SimSocket::new(Arc::clone(&connection), it, self.harness.clone()));
         ends.rotate_left(side as usize);
         let ([mut writer, mut reader], clock) = (ends, self.config.clock);
         async move {

@@ -22,7 +22,7 @@ use tracing::Dispatch;
 
 use crate::{
     clocks::NodeClock,
-    connection::{Connection, Side},
+    connection::{Connection, Side, SocketOwner},
     network::Network,
 };
 
@@ -56,14 +56,6 @@ impl Process {
         })
     }
 
-    pub(crate) fn is_alive(&self) -> bool {
-        !self.has_ended.load(Relaxed)
-    }
-
-    pub(crate) fn is_frozen(&self) -> bool {
-        self.is_frozen.load(Relaxed)
-    }
-
     /// Returns the number of tasks that have started and not been dropped.
     pub(crate) fn tasks(&self) -> usize {
         lock(&self.resources).tasks.len()
@@ -91,13 +83,23 @@ impl Process {
             connection.close(side);
         }
     }
+}
 
-    pub(crate) fn add_socket(&self, connection: &Arc<Connection>, side: Side) {
+impl SocketOwner for Process {
+    fn is_alive(&self) -> bool {
+        !self.has_ended.load(Relaxed)
+    }
+
+    fn is_frozen(&self) -> bool {
+        self.is_frozen.load(Relaxed)
+    }
+
+    fn add_socket(&self, connection: &Arc<Connection>, side: Side) {
         let key = (connection.id, side);
         lock(&self.resources).sockets.insert(key, Arc::clone(connection));
     }
 
-    pub(crate) fn close_socket(&self, connection: &Arc<Connection>, side: Side) {
+    fn close_socket(&self, connection: &Arc<Connection>, side: Side) {
         let mut resources = lock(&self.resources);
         resources.sockets.remove(&(connection.id, side));
         match self.is_frozen() {
@@ -119,13 +121,13 @@ impl Host for Process {
             if !self.is_alive() {
                 return Err(io::Error::other("the process has ended"));
             }
-            let socket = self.network.connect(Arc::clone(&self), address).await?;
+            let socket = self.network.connect(self.clone(), address).await?;
             Ok(Box::new(socket) as Box<dyn Socket>)
         })
     }
 
     fn listen(self: Arc<Self>, address: SocketAddr) -> io::Result<mpsc::Receiver<Box<dyn Socket>>> {
-        self.network.listen(&self, address)
+        self.network.listen(Arc::<Self>::downgrade(&self), address)
     }
 
     fn adopt(self: Arc<Self>, future: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {

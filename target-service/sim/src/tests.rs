@@ -12,8 +12,8 @@ use tracing::Dispatch;
 
 use crate::{
     clocks::NodeClock,
-    connection::{Connection, Side, SimSocket},
-    network::{LATENCY, Link, Network},
+    connection::{Connection, LATENCY, Link, Side, SimSocket},
+    network::Network,
     process::Process,
 };
 
@@ -37,7 +37,7 @@ impl Pair {
         Self {
             clock,
             link,
-            client: SimSocket::new(Arc::clone(&connection), Side::Client, Arc::clone(&client_process)),
+            client: SimSocket::new(Arc::clone(&connection), Side::Client, client_process.clone()),
             server: SimSocket::new(connection, Side::Server, process()),
             client_process,
         }
