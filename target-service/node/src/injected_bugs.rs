@@ -40,6 +40,11 @@ impl NodeBugs {
         }
     }
 
+    /// Returns whether `ack-before-sync` is in effect.
+    pub(crate) fn acks_before_sync(&self) -> bool {
+        self.restarted && self.config.inject_bug.has(InjectedBug::AckBeforeSync)
+    }
+
     /// Returns whether `stay-down` or `drag-along` makes a shard reject messages. Other shards keep accepting them.
     pub(crate) fn stays_down(&self, shard: u32) -> bool {
         let bugs = self.config.inject_bug;

@@ -47,7 +47,7 @@ injected_bugs! {
     AckBeforeDurable = "ack-before-durable",
     /// Acknowledges once a majority has the entry in memory, before it is written or synced.
     ForgetAfterPowerLoss = "forget-after-power-loss",
-    /// Sends votes and append acknowledgements before the log is synced. Only the `sim` backend detects it.
+    /// After a restart, sends votes and acknowledgements before syncing the log. Only the `sim` backend detects it.
     AckBeforeSync = "ack-before-sync",
     /// Appends every 50th delivery to the user's log twice, under two sequence numbers.
     Redeliver = "redeliver",

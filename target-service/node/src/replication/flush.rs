@@ -6,7 +6,6 @@ use std::time::Duration;
 use chat_state::{
     chat::Committed,
     consensus::{Effects, LateEffects, changes_members},
-    injected_bug::InjectedBug,
     placement,
     storage::log::WriteBatch,
 };
@@ -120,7 +119,7 @@ impl Node {
         for (id, effects) in &mut *rounds {
             self.replicas
                 .send_raft(*id, std::mem::take(&mut effects.messages), &mut self.peers);
-            if self.config.inject_bug.has(InjectedBug::AckBeforeSync) {
+            if self.bugs.acks_before_sync() {
                 self.replicas
                     .send_raft(*id, std::mem::take(&mut effects.persisted_messages), &mut self.peers);
             }

@@ -89,12 +89,4 @@ shards = 2
         absent.config = dir.path().join("absent.toml");
         assert!(absent.node_config().unwrap_err().to_string().contains("absent.toml"));
     }
-
-    #[test]
-    fn usage_errors_are_2() {
-        assert_eq!(
-            format!("{:?}", run_from_args(["target-service"])),
-            format!("{:?}", ExitCode::from(2))
-        );
-    }
 }

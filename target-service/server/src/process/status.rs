@@ -227,12 +227,4 @@ mod tests {
             "{page}"
         );
     }
-
-    #[test]
-    fn unreachable_exits_69_and_usage_exits_2() {
-        let code = |args: &[&str]| format!("{:?}", show(args.iter().map(OsString::from).collect()));
-        assert_eq!(code(&["status"]), format!("{:?}", ExitCode::from(2)));
-        let silent = ["status", "--addr", "127.0.0.1:1", "--timeout-ms", "200"];
-        assert_eq!(code(&silent), format!("{:?}", ExitCode::from(69)));
-    }
 }

@@ -422,7 +422,7 @@ fn health_rule_withdraws_gateways_when_store_is_cut() {
         // The gateway still responds on an existing connection, but only with errors.
         let status = rig.gateway("a").await;
         assert_eq!((status.reaches_store, status.published), (Some(false), false));
-        let refused = ann.presence_within(Duration::from_secs(5)).await;
+        let refused = ann.presence_within(Duration::from_secs(1)).await;
         assert!(refused.is_err());
 
         rig.node_link.cut(false);

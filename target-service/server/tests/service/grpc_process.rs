@@ -155,3 +155,10 @@ fn exits_when_parent_dies() {
     parent.0.stdout.take().unwrap().read_to_string(&mut rest).unwrap();
     assert_eq!(rest, "");
 }
+
+#[test]
+fn usage_errors_exit_2_and_an_unreachable_node_69() {
+    expect_exit(&[], 2, &["Usage"]);
+    expect_exit(&["status"], 2, &["--addr"]);
+    expect_exit(&["status", "--addr", "127.0.0.1:1"], 69, &["127.0.0.1:1"]);
+}
