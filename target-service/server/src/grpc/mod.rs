@@ -1,7 +1,7 @@
 //! A node's gRPC servers and the transport between nodes.
 //!
 //! There are two planes on separate listeners, so that either can be cut independently. The **client plane** serves
-//! Messaging, Admin, health and reflection; its handlers only translate between gRPC and `node::ClientApi`. The **peer
+//! Messaging, Admin and health; its handlers only translate between gRPC and `node::ClientApi`. The **peer
 //! plane** serves Replication: each node opens a one-way stream to each of its peers.
 
 mod admin_plane;

@@ -51,7 +51,7 @@ impl Default for ClientPlaneOptions {
 /// A listener's error.
 pub type ServeError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Serves Messaging, Admin, health and reflection on `listener` until `shutdown` completes and in-flight calls have
+/// Serves Messaging, Admin and health on `listener` until `shutdown` completes and in-flight calls have
 /// ended.
 ///
 /// # Errors
@@ -66,13 +66,6 @@ pub async fn serve_clients(
     for service in [MESSAGING, ADMIN] {
         reporter.set_service_status(service, ServingStatus::Serving).await;
     }
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(firedrill_proto::DESCRIPTORS)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-        .with_service_name(MESSAGING)
-        .with_service_name(ADMIN)
-        .with_service_name("grpc.health.v1.Health")
-        .build_v1()?;
     let messaging = MessagingServer::new(ClientFrontend::new(api.clone(), options.calls_max))
         .max_decoding_message_size(options.request_bytes_max);
     let admin = AdminServer::new(AdminPlane::new(api)).max_decoding_message_size(options.request_bytes_max);
@@ -92,10 +85,7 @@ pub async fn serve_clients(
         // those resets as an attack and close the connection.
         .http2_max_pending_accept_reset_streams(Some(options.streams_per_connection as usize))
         .http2_max_local_error_reset_streams(Some(options.streams_per_connection as usize));
-    let routes = Routes::new(messaging)
-        .add_service(admin)
-        .add_service(health)
-        .add_service(reflection);
+    let routes = Routes::new(messaging).add_service(admin).add_service(health);
     listen(server, routes, map_decode_error, listener, Box::pin(draining)).await?;
     Ok(())
 }

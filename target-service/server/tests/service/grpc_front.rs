@@ -571,12 +571,8 @@ async fn unread_streams_do_not_block_shared_connection() {
 }
 
 #[tokio::test]
-async fn serves_health_and_reflection() {
+async fn serves_health_and_refuses_oversized_requests() {
     use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
-    use tonic_reflection::pb::v1::{
-        ServerReflectionRequest, server_reflection_client::ServerReflectionClient,
-        server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
-    };
     let server = StubServer::start(ClientPlaneOptions::default());
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", server.address)).unwrap();
     let channel = channel.connect().await.unwrap();
@@ -591,24 +587,6 @@ async fn serves_health_and_reflection() {
             .into_inner();
         assert_eq!(health.status, 1, "{service:?} must be serving");
     }
-    let ask = ServerReflectionRequest {
-        host: String::new(),
-        message_request: Some(MessageRequest::ListServices(String::new())),
-    };
-    let mut reflection = ServerReflectionClient::new(channel.clone());
-    let mut answers = reflection
-        .server_reflection_info(tokio_stream::iter([ask]))
-        .await
-        .unwrap()
-        .into_inner();
-    let Some(MessageResponse::ListServicesResponse(list)) = answers.message().await.unwrap().unwrap().message_response
-    else {
-        panic!("no list")
-    };
-    let mut names: Vec<_> = list.service.into_iter().map(|service| service.name).collect();
-    names.sort();
-    assert_eq!(names, ["chat.v1.Admin", "chat.v1.Messaging", "grpc.health.v1.Health"]);
-
     // A request over the bound is refused before it is read.
     let body = vec![0; 300 << 10];
     let mut messaging = MessagingClient::new(channel);
