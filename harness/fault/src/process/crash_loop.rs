@@ -58,8 +58,11 @@ const fn one_second() -> HumanDuration {
     HumanDuration::from_secs(1)
 }
 
-/// The injector, with the task that repeats the crash.
-struct Crashes(CrashLoop, Option<JoinHandle<(u64, Result<(), BoxError>)>>);
+/// The task that repeats the crash. It returns the number of kills.
+type Repeater = JoinHandle<(u64, Result<(), BoxError>)>;
+
+/// The injector.
+struct Crashes(CrashLoop, Option<Repeater>);
 
 #[async_trait]
 impl Injector for Crashes {
