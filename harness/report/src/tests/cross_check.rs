@@ -66,13 +66,18 @@ fn node_may_answer_once_its_heal_is_requested_or_it_runs_again() {
         vec![killed(heal)],
         vec![unreachable(Unreachable::CutOff, heal)],
         vec![killed(5010), build::process(5400, "n1", 8, ProcessChange::Started)],
-        vec![
-            unreachable(Unreachable::Frozen, 5010),
-            build::process(5400, "n1", 7, ProcessChange::Continued),
-        ],
     ] {
         assert_eq!(run(Some("n1"), &events).reasons, [""; 0], "{events:?}");
     }
+    // The answers of a resumed node contradict nothing, but its fault was too short.
+    let resumed = [
+        unreachable(Unreachable::Frozen, 5010),
+        build::process(5400, "n1", 7, ProcessChange::Continued),
+    ];
+    assert_eq!(
+        run(Some("n1"), &resumed).reasons,
+        ["fault 1-kill ended early: something else resumed n1 at 5.400 s"]
+    );
 }
 
 fn power_loss(node: &str, last_write_ms: Option<u64>, bytes_written: u64) -> Event {

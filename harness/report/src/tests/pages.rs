@@ -174,7 +174,7 @@ fn pages_are_self_contained_and_escape_input() {
             (fault.id, fault.kind) = (format!("1-{evil}"), evil.to_owned());
         }
     });
-    assert_eq!(bars(&analysis, "faults")[0].2, evil);
+    assert_eq!(bars(&analysis, "faults")[0].2, format!("{evil} of n1"));
     for name in ["report.html", "chart.svg"] {
         let text = output(&analysis, name);
         assert!(
