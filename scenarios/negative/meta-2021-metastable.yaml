@@ -17,7 +17,7 @@ system:
 load:
   - send: { users: 20, devices: 1, size: 256B }
     rate: 24/s
-    retry: { attempts: 4, base: 20ms, cap: 1s, back_off: false, budget: false }
+    retry: { attempts: 4, back_off: false, budget: false }
     timeout: 1s
 steady_state: { for: 3s, timeout: 20s, require: ["send.success >= 99%", "send.p99 < 1s"] }
 steps:

@@ -19,12 +19,12 @@ load:
     system: w
   - sign_up: { again_percent: 0, at_once_percent: 0, spillover: { of: w, after: 500ms } }
     rate: 4/s
-    retry: { attempts: 4, base: 20ms, cap: 1s, back_off: false, budget: false }
+    retry: { attempts: 4, back_off: false, budget: false }
     timeout: 1s
     system: t
   - send: { users: 30, devices: 1, size: 128B }
     rate: 10/s
-    retry: { attempts: 4, base: 20ms, cap: 1s, back_off: false, budget: false }
+    retry: { attempts: 4, back_off: false, budget: false }
     timeout: 1s
     system: t
 steady_state: { for: 5s, timeout: 30s }

@@ -6,9 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use firedrill_check::Verdict;
 use firedrill_core::base::Exit;
 use firedrill_report as report;
-use firedrill_report::Readings;
+use firedrill_report::{Readings, RunResult};
 use serde_json::{Value, json};
 
 use crate::error::FileError;
@@ -34,9 +35,27 @@ pub(crate) struct Outcome {
     pub(crate) job: Job,
     pub(crate) dir: PathBuf,
     pub(crate) exit: Exit,
-    pub(crate) verdict: String,
+    /// `None` if the run could not be analyzed.
+    pub(crate) result: Option<RunResult>,
     /// The run's run.json, or null if the run could not be analyzed.
     pub(crate) run_json: serde_json::Value,
+}
+
+impl Outcome {
+    /// Creates the outcome of a run from its run.json, which is empty if it could not be analyzed.
+    pub(crate) fn new(job: Job, dir: PathBuf, exit: Exit, run_json: &str) -> Self {
+        Self {
+            job,
+            dir,
+            exit,
+            result: serde_json::from_str(run_json).ok(),
+            run_json: serde_json::from_str(run_json).unwrap_or_default(),
+        }
+    }
+
+    fn verdict(&self) -> &'static str {
+        self.result.as_ref().map_or(Verdict::Unknown, |it| it.verdict).as_str()
+    }
 }
 
 const SUMMARY_SCHEMA: &str = "firedrill.summary/v1";
@@ -107,13 +126,7 @@ pub(crate) fn create_numbered_dir(runs: &Path, prefix: &str) -> Result<PathBuf, 
 pub(crate) fn table(done: &[Outcome], exit: Exit) -> String {
     let mut text = format!("\n{} runs, exit {}\n", done.len(), exit.code());
     for outcome in done {
-        let Outcome {
-            job,
-            dir,
-            exit,
-            verdict,
-            ..
-        } = outcome;
+        let (Outcome { job, dir, exit, .. }, verdict) = (outcome, outcome.verdict());
         text.push_str(&format!(
             "  {verdict:<8} exit {:<3} {} seed {}  {}\n",
             exit.code(),
@@ -129,7 +142,7 @@ pub(crate) fn table(done: &[Outcome], exit: Exit) -> String {
 fn readings(done: &[Outcome]) -> Readings {
     let mut readings = Readings::default();
     for outcome in done {
-        readings.add_run(&outcome.run_json);
+        readings.add_run(outcome.result.as_ref());
     }
     readings
 }
@@ -144,7 +157,7 @@ pub(crate) fn summary(done: &[Outcome], exit: Exit, stopped: Option<&str>) -> Va
                 "scenario": outcome.job.scenario,
                 "seed": outcome.job.seed,
                 "dir": outcome.dir,
-                "verdict": outcome.verdict,
+                "verdict": outcome.verdict(),
                 "exit_code": outcome.exit.code(),
             })
         })
@@ -191,7 +204,10 @@ pub(crate) fn document(done: &[Outcome], mut summary: Value, several: bool) -> V
 
 #[cfg(test)]
 mod tests {
+    use firedrill::recovery::{Measurement, Row};
+
     use super::*;
+    use crate::tests::run_json;
 
     fn job(seed: u64) -> Job {
         Job {
@@ -234,18 +250,17 @@ mod tests {
     fn summary_has_statistics_for_each_metric() {
         let dir = tempfile::tempdir().unwrap();
         let done: Vec<Outcome> = (1..=6_u32)
-            .map(|seed| Outcome {
-                job: job(u64::from(seed)),
-                dir: dir.path().join(seed.to_string()),
-                exit: Exit::Pass,
-                verdict: "pass".to_owned(),
-                run_json: json!({
-                    "scenario": "x", "exit_code": 0,
-                    "recovery": [{
-                        "fault": "run", "system": "main", "class": "send", "group": "all",
-                        "downtime_ms": if seed == 6 { json!("never") } else { json!(f64::from(seed) * 100.0) },
-                    }],
-                }),
+            .map(|seed| {
+                let downtime = Measurement::count(f64::from(seed) * 100.0);
+                let row = Row {
+                    fault: "run".to_owned(),
+                    class: "send",
+                    group: "all".to_owned(),
+                    downtime_ms: if seed == 6 { Measurement::Never } else { downtime },
+                    ..Row::default()
+                };
+                let dir = dir.path().join(seed.to_string());
+                Outcome::new(job(u64::from(seed)), dir, Exit::Pass, &run_json(Exit::Pass, vec![row]))
             })
             .collect();
         let output = table(&done, Exit::Pass);

@@ -124,8 +124,6 @@ enum LoadError {
     #[error("failed to analyze {}: {source}", .run.display())]
     Analyze { run: PathBuf, source: HistoryError },
     #[error(transparent)]
-    Serialize(#[from] serde_json::Error),
-    #[error(transparent)]
     Relabel(#[from] report::RelabelError),
 }
 
@@ -142,8 +140,7 @@ fn readings(dir: &Path) -> Result<Readings, LoadError> {
     let mut readings = Readings::default();
     for run in find_runs(dir)? {
         let analysis = report::analyze(&run).map_err(|source| LoadError::Analyze { run, source })?;
-        let document = serde_json::to_value(report::document(&analysis))?;
-        readings.add_run(&document);
+        readings.add_run(Some(&report::RunResult::of(&analysis)));
     }
     Ok(readings)
 }

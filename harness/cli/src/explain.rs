@@ -147,15 +147,7 @@ fn target_text(name: &str) -> Option<String> {
 fn system_text(name: &str) -> Option<String> {
     let kind: scenario::SystemKind = name.parse().ok()?;
     let about = kind.description();
-    let required = |key: &str| scenario::FIELDS.iter().any(|field| field.name == key && field.required);
-    let label = |key: String| {
-        if required(&key) {
-            format!("{key} (required)")
-        } else {
-            key
-        }
-    };
-    let fields: Vec<String> = kind.keys().into_iter().map(label).collect();
+    let fields = kind.keys();
     Some(format!(
         "{name} is a kind of system\n  {about}\n  specific fields  {}\n",
         fields.join(", ")

@@ -8,7 +8,6 @@ use std::{
 
 use firedrill_core::base::Exit;
 use firedrill_proto::firedrill::v1::{RunEnded, Verdict};
-use serde_json::Value;
 
 use crate::{batch::Job, grpc::verdict_name, output::github};
 
@@ -82,11 +81,8 @@ fn line_of(job: &Job, ended: &RunEnded) -> u64 {
     if !is(Exit::Budget) {
         return 0;
     }
-    let run: Value = serde_json::from_str(&ended.run_json).unwrap_or_default();
-    let budgets = run["budgets"].as_array().into_iter().flatten();
-    let mut exceeded = budgets.filter(|budget| budget["verdict"] == "fail");
-    let expression = exceeded.next().and_then(|budget| budget["expr"].as_str());
-    expression.map_or(0, |expression| line_with(&source, expression))
+    let exceeded = ended.budgets.iter().find(|budget| budget.verdict() == Verdict::Fail);
+    exceeded.map_or(0, |budget| line_with(&source, &budget.expression))
 }
 
 /// Returns the 1-based number of the first non-comment line that contains the text, ignoring whitespace, or 0.
@@ -101,7 +97,7 @@ fn line_with(yaml: &str, needle: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use firedrill_proto::firedrill::v1::Budget;
 
     use super::*;
 
@@ -124,16 +120,20 @@ expect:
     }
 
     fn ended(exit: Exit, verdict: Verdict) -> RunEnded {
-        let budget = |expr: &str, verdict: &str| json!({ "expr": expr, "verdict": verdict });
+        let budget = |expression: &str, verdict: Verdict| Budget {
+            expression: expression.to_owned(),
+            verdict: verdict.into(),
+            ..Budget::default()
+        };
         let budgets = [
-            budget("send.time_to_recover < 5s", "pass"),
-            budget("deliver.drained < 5s", "fail"),
+            budget("send.time_to_recover < 5s", Verdict::Pass),
+            budget("deliver.drained < 5s", Verdict::Fail),
         ];
         RunEnded {
             verdict: verdict.into(),
             exit_code: i32::from(exit.code()),
             reasons: vec!["one lost".to_owned()],
-            run_json: json!({ "budgets": budgets }).to_string(),
+            budgets: budgets.into(),
             summary: "what a person reads".to_owned(),
             ..RunEnded::default()
         }

@@ -55,7 +55,7 @@ pub(crate) fn main(args: &Args) -> Exit {
         };
         let out_dir = args.out.clone().unwrap_or_else(|| run.clone());
         let in_place = out_dir.canonicalize().ok() == run.canonicalize().ok();
-        let mut files = report::OUTPUTS.iter().map(|output| out_dir.join(output.file_name()));
+        let mut files = report::OUTPUTS.iter().map(|output| out_dir.join(output.file_name));
         if !in_place && let Some(existing) = files.find(|file| file.symlink_metadata().is_ok()) {
             note(&format!(
                 "{} already exists: remove it, or name another directory with --out",
@@ -71,8 +71,8 @@ pub(crate) fn main(args: &Args) -> Exit {
         for output in report::OUTPUTS {
             out(&format!(
                 "{}  {}\n",
-                out_dir.join(output.file_name()).display(),
-                output.about()
+                out_dir.join(output.file_name).display(),
+                output.description
             ));
         }
     }

@@ -262,12 +262,10 @@ fn is_non_empty(dir: &Path) -> bool {
 }
 
 /// Returns the exit code and run.json of the run in `dir`, if it ran to completion and was analyzed.
-fn ended(dir: &Path) -> Option<(Exit, serde_json::Value)> {
-    let text = std::fs::read(dir.join("run.json")).ok()?;
-    let run_json: serde_json::Value = serde_json::from_slice(&text).ok()?;
-    let exit = Exit::from_code(u8::try_from(run_json["exit_code"].as_u64()?).ok()?)?;
-    let completed = matches!(exit, Exit::Pass | Exit::Inconclusive | Exit::Budget | Exit::Violation);
-    completed.then_some((exit, run_json))
+fn ended(dir: &Path) -> Option<(Exit, String)> {
+    let run_json = std::fs::read_to_string(dir.join("run.json")).ok()?;
+    let result: firedrill_report::RunResult = serde_json::from_str(&run_json).ok()?;
+    Some((result.completed()?, run_json))
 }
 
 /// Returns the directory in which to resume the run for `dir`. An interrupted attempt keeps its directory, and the next
@@ -325,14 +323,7 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
             && let Some((exit, run_json)) = ended(&dir)
         {
             note(&format!("\n{} seed {} already finished", job.scenario, job.seed));
-            let verdict = run_json["verdict"].as_str().unwrap_or_default().to_owned();
-            done.push(batch::Outcome {
-                job,
-                dir,
-                exit,
-                verdict,
-                run_json,
-            });
+            done.push(batch::Outcome::new(job, dir, exit, &run_json));
             continue;
         }
         if several && args.format == Format::Human {
@@ -349,13 +340,7 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
         };
         let exit = exit_of(&ended);
         show(args.format, &job, &dir, &ended);
-        done.push(batch::Outcome {
-            job,
-            dir,
-            exit,
-            verdict: grpc::verdict_name(&ended).to_owned(),
-            run_json: serde_json::from_str(&ended.run_json).unwrap_or_default(),
-        });
+        done.push(batch::Outcome::new(job, dir, exit, &ended.run_json));
         // A signal during the analysis no longer changes the verdict, but it stops the batch.
         if signals.any_received() {
             stopped = Some((Exit::Interrupted, "interrupted".to_owned()));
@@ -666,11 +651,11 @@ mod tests {
         assert_eq!(resume_dir(&dir), dir, "no earlier attempt");
         std::fs::create_dir(&dir).unwrap();
         std::fs::write(dir.join(history::FILE_NAME), "").unwrap();
-        let ends_with = |code: u8| std::fs::write(dir.join("run.json"), format!("{{\"exit_code\": {code}}}")).unwrap();
-        ends_with(Exit::Interrupted.code());
+        let ends_with = |exit| std::fs::write(dir.join("run.json"), crate::tests::run_json(exit, Vec::new())).unwrap();
+        ends_with(Exit::Interrupted);
         assert_eq!(resume_dir(&dir), batch_dir.path().join("7-2"));
         assert_eq!(ended(&dir), None);
-        ends_with(Exit::Budget.code());
+        ends_with(Exit::Budget);
         assert_eq!(resume_dir(&dir), dir);
         assert_eq!(ended(&dir).map(|(exit, _)| exit), Some(Exit::Budget));
     }

@@ -17,6 +17,19 @@ pub(crate) fn run_in(dir: &Path, script: &Script) {
     recorder.finish().unwrap();
 }
 
+/// Returns the part of a run.json that a batch reads.
+pub(crate) fn run_json(exit: Exit, recovery: Vec<firedrill::recovery::Row>) -> String {
+    let result = firedrill_report::RunResult {
+        scenario: "x".to_owned(),
+        backend: "process".to_owned(),
+        verdict: firedrill_check::Verdict::Pass,
+        exit_code: exit.code(),
+        recovery,
+        versions: [].into(),
+    };
+    serde_json::to_string(&result).unwrap()
+}
+
 #[test]
 fn command_definition_is_valid() {
     command().debug_assert();

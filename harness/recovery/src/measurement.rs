@@ -1,15 +1,16 @@
 //! A measured value with its error bound.
 
 use firedrill_core::base::Nanos;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The minimum error bound in milliseconds, about the cost of taking and recording a timestamp.
 const BOUND_MS_MIN: f64 = 0.1;
 
 /// A measured value, or the reason why there is none.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Measurement {
     /// The metric does not apply.
+    #[default]
     None,
     /// A value and the limits of its error, in the same unit and rounded for display.
     Value {
@@ -214,6 +215,25 @@ fn step_within(bound: f64) -> f64 {
 /// Rounds to three decimals to remove floating-point noise.
 fn round_to_thousandths(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
+}
+
+/// Reads a value without its error bound, which run.json stores separately.
+impl<'de> Deserialize<'de> for Measurement {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        enum Written {
+            Never,
+            Unresolved,
+            #[serde(untagged)]
+            Number(Option<f64>),
+        }
+        Ok(match Written::deserialize(deserializer)? {
+            Written::Never => Self::Never,
+            Written::Unresolved => Self::Unresolved,
+            Written::Number(value) => value.map_or(Self::None, Self::count),
+        })
+    }
 }
 
 impl Serialize for Measurement {

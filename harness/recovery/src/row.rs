@@ -2,19 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use firedrill_core::history::Class;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{episode::RUN, gaps::ClientGaps, measurement::Measurement, sample::ALL_CLIENTS};
 
+/// An alias, because serde would borrow a `&str` from its input.
+type ClassName = &'static str;
+
+fn class_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClassName, D::Error> {
+    Class::deserialize(deserializer).map(Class::name)
+}
+
 /// One row of the recovery table. Times without `_after_heal` count from the fault's effect.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     /// The fault's id, or `run`.
     pub fault: String,
     /// The system.
     pub system: String,
     /// The operation class.
-    pub class: &'static str,
+    #[serde(deserialize_with = "class_name")]
+    pub class: ClassName,
     /// `all`, or a label such as `zone:europe`.
     pub group: String,
     /// Whether the fault needed healing, so that metrics from the heal apply.
@@ -61,13 +70,13 @@ pub struct Row {
     /// The largest error bound among this row's times, in milliseconds.
     pub bound_ms: f64,
     /// The error bound of each time, in milliseconds.
-    pub bounds_ms: BTreeMap<&'static str, f64>,
+    pub bounds_ms: BTreeMap<String, f64>,
     /// The smallest and the largest value that each time may have, in milliseconds.
-    pub intervals_ms: BTreeMap<&'static str, [f64; 2]>,
+    pub intervals_ms: BTreeMap<String, [f64; 2]>,
     /// The error bound of each other metric, in that metric's unit.
-    pub bounds: BTreeMap<&'static str, f64>,
+    pub bounds: BTreeMap<String, f64>,
     /// `time_to_recover_ms` for other success ratios.
-    pub time_to_recover_at_ms: BTreeMap<&'static str, Measurement>,
+    pub time_to_recover_at_ms: BTreeMap<String, Measurement>,
     /// The distribution of each client's longest latency.
     pub client_gap_ms: Option<ClientGaps>,
 }
@@ -97,8 +106,8 @@ fn times(row: &Row) -> [(&'static str, &Measurement); 14] {
 impl Row {
     /// Copies the bounds of the times into `bounds_ms`, `intervals_ms` and `bound_ms`.
     pub(crate) fn collect_bounds(&mut self) {
-        let bound = |(name, time): (_, &Measurement)| Some((name, time.bound()?));
-        let interval = |(name, time): (_, &Measurement)| Some((name, [time.low()?, time.high()?]));
+        let bound = |(name, time): (&str, &Measurement)| Some((name.to_owned(), time.bound()?));
+        let interval = |(name, time): (&str, &Measurement)| Some((name.to_owned(), [time.low()?, time.high()?]));
         self.bounds_ms = times(self).into_iter().filter_map(bound).collect();
         self.intervals_ms = times(self).into_iter().filter_map(interval).collect();
         self.bound_ms = self.bounds_ms.values().copied().fold(0.0, f64::max);
@@ -128,6 +137,18 @@ impl Row {
             "goodput" => &self.goodput,
             "amplification" => &self.amplification,
             _ => return None,
+        })
+    }
+
+    /// Returns the metric that run.json calls `column`, with the larger of its errors on both sides.
+    #[must_use]
+    pub fn column(&self, column: &str) -> Option<Measurement> {
+        let time = times(self).into_iter().find(|(name, _)| *name == column);
+        let measurement = time.map(|(_, time)| time).or_else(|| self.metric(column))?;
+        let bound = self.bounds_ms.get(column).or(self.bounds.get(column));
+        Some(match measurement.value() {
+            Some(value) => Measurement::symmetric(value, bound.copied().unwrap_or(0.0)),
+            None => *measurement,
         })
     }
 

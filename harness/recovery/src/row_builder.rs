@@ -211,7 +211,7 @@ impl RowBuilder<'_> {
             ("second_dip", &row.second_dip),
         ]
         .into_iter()
-        .filter_map(|(name, measurement)| Some((name, measurement.bound()?)))
+        .filter_map(|(name, measurement)| Some((name.to_owned(), measurement.bound()?)))
         .collect();
         row
     }
@@ -596,18 +596,19 @@ impl RowBuilder<'_> {
 
     /// Returns `time_to_recover` for other success ratios. A ratio is unresolved if a window has too few operations to measure
     /// it.
-    fn steady_at(&self, episode: &Episode) -> BTreeMap<&'static str, Measurement> {
+    fn steady_at(&self, episode: &Episode) -> BTreeMap<String, Measurement> {
         let stable_for = self.history.stable_for();
         let window = self
             .between(episode.effective, episode.effective.plus(stable_for))
             .len();
-        let told = |ratio: f64, found: &[(Outage, Option<Nanos>)]| {
+        let time_at = |ratio: f64, found: &[(Outage, Option<Nanos>)]| {
             if count(window) + 0.5 < 1.0 / (1.0 - ratio) {
                 return Measurement::Unresolved;
             }
             self.steady(episode, &self.slices(episode, found), episode.effective)
         };
         let each = self.outages_by_threshold.iter();
-        each.map(|(name, ratio, found)| (*name, told(*ratio, found))).collect()
+        each.map(|(name, ratio, found)| ((*name).to_owned(), time_at(*ratio, found)))
+            .collect()
     }
 }

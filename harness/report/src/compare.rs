@@ -6,11 +6,12 @@
 //! ranks.
 
 use firedrill_core::base::stats::{median, runs_needed, shift};
+use firedrill_recovery::Measurement;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
-    readings::{Key, Reading, Readings},
+    readings::{Key, Readings},
     spread::{aligned, json_number},
 };
 
@@ -108,7 +109,7 @@ pub fn compare(a: &Readings, b: &Readings, wanted: &[String]) -> Comparison {
 
 /// Returns the number of readings of `key`, including unresolved ones.
 fn reading_count(readings: &Readings, key: &Key) -> usize {
-    readings.numbers(key).len() + readings.count(key, Reading::Unresolved)
+    readings.numbers(key).len() + readings.count(key, Measurement::Unresolved)
 }
 
 fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparison {
@@ -139,7 +140,10 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
         bound,
         change,
         why,
-        unresolved: (a.count(key, Reading::Unresolved), b.count(key, Reading::Unresolved)),
+        unresolved: (
+            a.count(key, Measurement::Unresolved),
+            b.count(key, Measurement::Unresolved),
+        ),
     }
 }
 
@@ -353,12 +357,12 @@ mod tests {
     #[test]
     fn notes_list_excluded_runs_and_version_changes() {
         let mut a = around(1000.0, 8);
-        a.add_run(&run(&json!(1.0), 130));
+        a.add_run(Some(&run(&json!(1.0), 130)));
         let mut other = run(&json!(1.0), 5);
-        other["scenario"] = json!("another");
-        other["versions"]["build"] = json!("debug");
+        other.scenario = "another".to_owned();
+        other.versions.insert("build".to_owned(), "debug".to_owned());
         let mut b = around(1000.0, 8);
-        b.add_run(&other);
+        b.add_run(Some(&other));
         let notes = compare(&a, &b, &[]).notes.join("\n");
         for expected in [
             "1 runs of A did not complete",

@@ -15,53 +15,39 @@ use hdrhistogram::{
     },
 };
 
-use crate::{analysis::RunAnalysis, output::Output, render_error::RenderError};
+use crate::{analysis::RunAnalysis, render_error::RenderError};
 
 /// Largest recordable latency. The precision is three significant digits.
 const HIGHEST_US: u64 = 3_600_000_000;
 /// Later operations are counted in the last interval.
 const SECONDS_MAX: u64 = 100_000;
 
-/// Writes latency.hlog.
-pub(crate) struct LatencyLog;
-
-impl Output for LatencyLog {
-    fn file_name(&self) -> &'static str {
-        "latency.hlog"
-    }
-
-    fn about(&self) -> &'static str {
-        "latency per second and class, as an HdrHistogram interval log"
-    }
-
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-        let mut log = Vec::new();
-        let mut serializer = V2DeflateSerializer::new();
-        let mut writer = IntervalLogWriterBuilder::new()
-            .add_comment(
-                "latency in microseconds from the scheduled time; timestamps in seconds from the start of the run",
+/// Renders latency.hlog.
+pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
+    let mut log = Vec::new();
+    let mut serializer = V2DeflateSerializer::new();
+    let mut writer = IntervalLogWriterBuilder::new()
+        .add_comment("latency in microseconds from the scheduled time; timestamps in seconds from the start of the run")
+        .with_base_time(std::time::UNIX_EPOCH)
+        .with_max_value_divisor(1000.0)
+        .begin_log_with(&mut log, &mut serializer)?;
+    // One histogram is reused, because each takes 188 kB.
+    let mut histogram = Histogram::<u64>::new_with_bounds(1, HIGHEST_US, 3)?;
+    for ((second, class), latencies) in latencies_us(&analysis.history) {
+        histogram.reset();
+        latencies
+            .into_iter()
+            .for_each(|us| histogram.saturating_record(us.into()));
+        writer
+            .write_histogram(
+                &histogram,
+                Duration::from_secs(second),
+                Duration::from_secs(1),
+                Tag::new(class.name()),
             )
-            .with_base_time(std::time::UNIX_EPOCH)
-            .with_max_value_divisor(1000.0)
-            .begin_log_with(&mut log, &mut serializer)?;
-        // One histogram is reused, because each takes 188 kB.
-        let mut histogram = Histogram::<u64>::new_with_bounds(1, HIGHEST_US, 3)?;
-        for ((second, class), latencies) in latencies_us(&analysis.history) {
-            histogram.reset();
-            latencies
-                .into_iter()
-                .for_each(|us| histogram.saturating_record(us.into()));
-            writer
-                .write_histogram(
-                    &histogram,
-                    Duration::from_secs(second),
-                    Duration::from_secs(1),
-                    Tag::new(class.name()),
-                )
-                .map_err(std::io::Error::other)?;
-        }
-        Ok(log)
+            .map_err(std::io::Error::other)?;
     }
+    Ok(log)
 }
 
 /// Returns the latencies by second and class.

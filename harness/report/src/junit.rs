@@ -6,50 +6,38 @@ use firedrill_check::Verdict;
 use firedrill_core::base::Nanos;
 use quick_junit::{NonSuccessKind, Report, TestCase, TestCaseStatus, TestSuite};
 
-use crate::{analysis::RunAnalysis, budget::BudgetVerdict, output::Output, render_error::RenderError};
+use crate::{analysis::RunAnalysis, budget::BudgetVerdict, render_error::RenderError};
 
-/// Writes junit.xml.
-pub(crate) struct Junit;
-
-impl Output for Junit {
-    fn file_name(&self) -> &'static str {
-        "junit.xml"
+/// Renders junit.xml.
+pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
+    let plan = analysis.history.plan();
+    let mut suite = TestSuite::new(format!("{} seed {}", plan.scenario, plan.seed));
+    suite.set_time(duration(analysis));
+    suite.add_test_case(run_case(analysis));
+    for finding in &analysis.findings {
+        let status = match finding.verdict {
+            Verdict::Pass => TestCaseStatus::success(),
+            Verdict::Fail => failure(finding.counterexample.as_deref().unwrap_or_default()),
+            Verdict::Unknown => error(finding.reason.as_deref().unwrap_or_default()),
+            Verdict::NotExercised => {
+                let mut skipped = TestCaseStatus::skipped();
+                skipped.set_message(finding.reason.as_deref().unwrap_or_default());
+                skipped
+            }
+        };
+        suite.add_test_case(case(format!("check {}", finding.name), "checks", status));
     }
-
-    fn about(&self) -> &'static str {
-        "the run as a test suite, for CI"
+    for budget in &analysis.budgets {
+        let status = match budget.verdict {
+            BudgetVerdict::Pass => TestCaseStatus::success(),
+            BudgetVerdict::Fail => failure(&format!("measured: {}", budget.format_actual())),
+            BudgetVerdict::Unknown => error(&budget.why),
+        };
+        suite.add_test_case(case(format!("budget {}", budget.expr), "budgets", status));
     }
-
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-        let plan = analysis.history.plan();
-        let mut suite = TestSuite::new(format!("{} seed {}", plan.scenario, plan.seed));
-        suite.set_time(duration(analysis));
-        suite.add_test_case(run_case(analysis));
-        for finding in &analysis.findings {
-            let status = match finding.verdict {
-                Verdict::Pass => TestCaseStatus::success(),
-                Verdict::Fail => failure(finding.counterexample.as_deref().unwrap_or_default()),
-                Verdict::Unknown => error(finding.reason.as_deref().unwrap_or_default()),
-                Verdict::NotExercised => {
-                    let mut skipped = TestCaseStatus::skipped();
-                    skipped.set_message(finding.reason.as_deref().unwrap_or_default());
-                    skipped
-                }
-            };
-            suite.add_test_case(case(format!("check {}", finding.name), "checks", status));
-        }
-        for budget in &analysis.budgets {
-            let status = match budget.verdict {
-                BudgetVerdict::Pass => TestCaseStatus::success(),
-                BudgetVerdict::Fail => failure(&format!("measured: {}", budget.format_actual())),
-                BudgetVerdict::Unknown => error(&budget.why),
-            };
-            suite.add_test_case(case(format!("budget {}", budget.expr), "budgets", status));
-        }
-        let mut report = Report::new("firedrill");
-        report.add_test_suite(suite);
-        Ok(report.to_string()?.into_bytes())
-    }
+    let mut report = Report::new("firedrill");
+    report.add_test_suite(suite);
+    Ok(report.to_string()?.into_bytes())
 }
 
 fn run_case(analysis: &RunAnalysis) -> TestCase {
@@ -115,7 +103,7 @@ mod tests {
         analysis.findings[0].counterexample = Some(RAW.to_owned());
         analysis.findings[1].verdict = Verdict::Unknown;
         analysis.findings[1].reason = Some(RAW.to_owned());
-        let xml = String::from_utf8(Junit.render(&analysis).unwrap()).unwrap();
+        let xml = String::from_utf8(render(&analysis).unwrap()).unwrap();
 
         let document = Document::parse(&xml).unwrap();
         let report = document.root_element();

@@ -3,7 +3,7 @@
 use firedrill_core::history::{History, LogicalOp, Outcome};
 
 /// Counts of the offered operations by outcome, and the load generator's health.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize)]
 pub struct LoadSummary {
     /// Operations scheduled.
     pub offered: u64,
@@ -18,9 +18,30 @@ pub struct LoadSummary {
     /// The generator's p99 lag, in milliseconds.
     pub lag_p99_ms: f64,
     /// The average number of processors used by the harness process under load. `None` if the OS does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub processors: Option<f64>,
     /// The average number of idle processors on the host meanwhile. `None` if the OS does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub idle_processors: Option<f64>,
+}
+
+impl LoadSummary {
+    /// Returns the load totals as label and value, for a table.
+    pub(crate) fn cells(&self) -> Vec<(&'static str, String)> {
+        let mut cells = vec![
+            ("offered", self.offered.to_string()),
+            ("ok", self.ok.to_string()),
+            ("failed", self.failed.to_string()),
+            ("unknown", self.unknown.to_string()),
+            ("shed", self.shed.to_string()),
+            ("generator lag p99", format!("{:.2} ms", self.lag_p99_ms)),
+        ];
+        cells.extend(
+            self.processors
+                .map(|it| ("processors used by the harness", format!("{it:.2}"))),
+        );
+        cells
+    }
 }
 
 /// Returns the operations that count as load, which excludes setup, reconnects and checks.

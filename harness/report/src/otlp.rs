@@ -12,50 +12,38 @@ use opentelemetry_proto::tonic::{
     },
 };
 
-use crate::{analysis::RunAnalysis, output::Output, render_error::RenderError, trace};
+use crate::{analysis::RunAnalysis, render_error::RenderError, trace};
 
-/// Writes trace.otlp.json.
-pub(crate) struct TraceJson;
-
-impl Output for TraceJson {
-    fn file_name(&self) -> &'static str {
-        "trace.otlp.json"
-    }
-
-    fn about(&self) -> &'static str {
-        "the run as an OTLP/JSON trace, with a span for each phase, fault and outage"
-    }
-
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-        let header = &analysis.history.header;
-        let origin = trace::origin(header)?;
-        let version = header.versions.get("firedrill").map_or("", String::as_str);
-        let spans = trace::run_trace(analysis).into_iter();
-        let scope_spans = ScopeSpans {
-            scope: Some(InstrumentationScope {
-                name: "firedrill".to_owned(),
-                version: version.to_owned(),
-                ..InstrumentationScope::default()
+/// Renders trace.otlp.json.
+pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
+    let header = &analysis.history.header;
+    let origin = trace::origin(header)?;
+    let version = header.versions.get("firedrill").map_or("", String::as_str);
+    let spans = trace::run_trace(analysis).into_iter();
+    let scope_spans = ScopeSpans {
+        scope: Some(InstrumentationScope {
+            name: "firedrill".to_owned(),
+            version: version.to_owned(),
+            ..InstrumentationScope::default()
+        }),
+        spans: spans.map(|span| convert_span(span, origin)).collect(),
+        schema_url: trace::SCHEMA_URL.to_owned(),
+    };
+    let service = [("service.name", "firedrill"), ("service.version", version)];
+    let resource = service.into_iter().chain(trace::run_attributes(header));
+    let document = TracesData {
+        resource_spans: vec![ResourceSpans {
+            resource: Some(Resource {
+                attributes: attributes(resource.map(|(name, value)| (name.to_owned(), value.into()))),
+                ..Resource::default()
             }),
-            spans: spans.map(|span| convert_span(span, origin)).collect(),
-            schema_url: trace::SCHEMA_URL.to_owned(),
-        };
-        let service = [("service.name", "firedrill"), ("service.version", version)];
-        let resource = service.into_iter().chain(trace::run_attributes(header));
-        let document = TracesData {
-            resource_spans: vec![ResourceSpans {
-                resource: Some(Resource {
-                    attributes: attributes(resource.map(|(name, value)| (name.to_owned(), value.into()))),
-                    ..Resource::default()
-                }),
-                scope_spans: vec![scope_spans],
-                ..ResourceSpans::default()
-            }],
-        };
-        let mut bytes = serde_json::to_vec_pretty(&document)?;
-        bytes.push(b'\n');
-        Ok(bytes)
-    }
+            scope_spans: vec![scope_spans],
+            ..ResourceSpans::default()
+        }],
+    };
+    let mut bytes = serde_json::to_vec_pretty(&document)?;
+    bytes.push(b'\n');
+    Ok(bytes)
 }
 
 fn convert_span(span: trace::Span, origin: u64) -> Span {

@@ -1,11 +1,12 @@
-//! Collects recovery metrics from the run.json files of many runs.
+//! Collects recovery metrics from the results of many runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::base::Exit;
 use firedrill_recovery::Measurement;
 use serde::Serialize;
-use serde_json::Value;
+
+use crate::run_json::RunResult;
 
 /// The metrics used in statistics, with their units, in the order of the recovery table. Lower is better for all of
 /// them.
@@ -111,24 +112,11 @@ impl Key {
     }
 }
 
-/// The value of one metric in one run.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Reading {
-    /// A number and its error bound.
-    Value(f64, f64),
-    /// The event did not happen within the run.
-    Never,
-    /// There were too few operations to measure it.
-    Unresolved,
-    /// The metric does not apply.
-    Absent,
-}
-
 /// The metrics of a set of runs.
 #[derive(Clone, Debug, Default)]
 pub struct Readings {
     /// Each run's reading, by metric.
-    pub metrics: BTreeMap<Key, Vec<Reading>>,
+    pub metrics: BTreeMap<Key, Vec<Measurement>>,
     /// Number of included runs, by scenario.
     pub runs: BTreeMap<String, usize>,
     /// Number of runs excluded because the harness failed, was interrupted or could not heal.
@@ -151,45 +139,29 @@ pub enum RelabelError {
 }
 
 impl Readings {
-    /// Adds a run from its run.json.
-    pub fn add_run(&mut self, run: &Value) {
-        let code = run["exit_code"].as_u64().and_then(|code| u8::try_from(code).ok());
-        let exit = code.and_then(Exit::from_code);
-        let (Some(scenario), Some(rows)) = (run["scenario"].as_str(), run["recovery"].as_array()) else {
+    /// Adds a run. `None` stands for one that was not analyzed.
+    pub fn add_run(&mut self, run: Option<&RunResult>) {
+        let Some((run, exit)) = run.and_then(|run| Some((run, run.completed()?))) else {
             self.excluded += 1;
             return;
         };
-        if !matches!(
-            exit,
-            Some(Exit::Pass | Exit::Inconclusive | Exit::Budget | Exit::Violation)
-        ) {
-            self.excluded += 1;
-            return;
+        self.inconclusive += usize::from(exit == Exit::Inconclusive);
+        *self.runs.entry(run.scenario.clone()).or_default() += 1;
+        let versions = run.versions.iter().map(|(name, value)| (name.as_str(), value));
+        for (name, value) in versions.chain([("backend", &run.backend)]) {
+            self.versions.entry(name.to_owned()).or_default().insert(value.clone());
         }
-        self.inconclusive += usize::from(exit == Some(Exit::Inconclusive));
-        *self.runs.entry(scenario.to_owned()).or_default() += 1;
-        let version_fields = run["versions"].as_object().into_iter().flatten();
-        let version_fields = version_fields.map(|(name, value)| (name.as_str(), value));
-        for (name, value) in version_fields.chain([("backend", &run["backend"])]) {
-            if let Some(value) = value.as_str() {
-                self.versions
-                    .entry(name.to_owned())
-                    .or_default()
-                    .insert(value.to_owned());
-            }
-        }
-        for row in rows {
-            let text = |key: &str| row[key].as_str().unwrap_or_default().to_owned();
+        for row in &run.recovery {
             for (place, (metric, _)) in METRICS.iter().enumerate() {
                 let key = Key {
-                    scenario: scenario.to_owned(),
-                    system: text("system"),
-                    fault: text("fault"),
-                    class: text("class"),
-                    group: text("group"),
+                    scenario: run.scenario.clone(),
+                    system: row.system.clone(),
+                    fault: row.fault.clone(),
+                    class: row.class.to_owned(),
+                    group: row.group.clone(),
                     place,
                 };
-                self.metrics.entry(key).or_default().push(reading(row, metric));
+                self.metrics.entry(key).or_default().extend(row.column(metric));
             }
         }
     }
@@ -226,10 +198,10 @@ impl Readings {
     pub fn numbers(&self, key: &Key) -> Vec<f64> {
         let readings = self.metrics.get(key).into_iter().flatten();
         let mut numbers: Vec<f64> = readings
-            .filter_map(|reading| match reading {
-                Reading::Value(value, _) => Some(*value),
-                Reading::Never => Some(f64::INFINITY),
-                Reading::Unresolved | Reading::Absent => None,
+            .filter_map(|reading| {
+                reading
+                    .value()
+                    .or((*reading == Measurement::Never).then_some(f64::INFINITY))
             })
             .collect();
         numbers.sort_by(f64::total_cmp);
@@ -240,63 +212,53 @@ impl Readings {
     #[must_use]
     pub fn bound(&self, key: &Key) -> f64 {
         let readings = self.metrics.get(key).into_iter().flatten();
-        let mut bounds: Vec<f64> = readings
-            .filter_map(|reading| match reading {
-                Reading::Value(_, bound) => Some(*bound),
-                _ => None,
-            })
-            .collect();
+        let mut bounds: Vec<f64> = readings.filter_map(Measurement::bound).collect();
         bounds.sort_by(f64::total_cmp);
         firedrill_core::base::stats::median(&bounds).unwrap_or(0.0)
     }
 
     /// Returns the number of readings of `key` that equal `expected`.
     #[must_use]
-    pub fn count(&self, key: &Key, expected: Reading) -> usize {
+    pub fn count(&self, key: &Key, expected: Measurement) -> usize {
         let readings = self.metrics.get(key).into_iter().flatten();
         readings.filter(|reading| **reading == expected).count()
     }
 }
 
-fn reading(row: &Value, metric: &str) -> Reading {
-    match &row[metric] {
-        Value::String(text) if text == "never" => Reading::Never,
-        Value::String(_) => Reading::Unresolved,
-        Value::Number(number) => match number.as_f64() {
-            Some(value) if value.is_finite() => {
-                let bound = row["bounds_ms"][metric]
-                    .as_f64()
-                    .or_else(|| row["bounds"][metric].as_f64());
-                Reading::Value(value, bound.unwrap_or(0.0))
-            }
-            _ => Reading::Unresolved,
-        },
-        _ => Reading::Absent,
-    }
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
-    use serde_json::json;
+    use firedrill_check::Verdict;
+    use firedrill_recovery::Row;
+    use serde_json::{Value, json};
 
     use super::*;
 
-    /// Returns a run.json whose only row has this downtime.
-    pub(crate) fn run(downtime: &Value, exit_code: u8) -> Value {
-        json!({
-            "scenario": "drill", "seed": 1, "backend": "process", "exit_code": exit_code,
-            "versions": {"firedrill": "0.1.0", "build": "release"},
-            "recovery": [{
-                "fault": "run", "system": "main", "class": "send", "group": "all",
-                "downtime_ms": downtime, "relapses": 0.0, "bounds_ms": {"downtime_ms": 20.0},
+    /// Returns a result whose only row has this downtime.
+    pub(crate) fn run(downtime: &Value, exit_code: u8) -> RunResult {
+        let versions = [("firedrill", "0.1.0"), ("build", "release")];
+        RunResult {
+            scenario: "drill".to_owned(),
+            backend: "process".to_owned(),
+            verdict: Verdict::Pass,
+            exit_code,
+            versions: versions.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            recovery: vec![Row {
+                fault: "run".to_owned(),
+                system: "main".to_owned(),
+                class: "send",
+                group: "all".to_owned(),
+                downtime_ms: serde_json::from_value(downtime.clone()).unwrap(),
+                relapses: Measurement::count(0.0),
+                bounds_ms: [("downtime_ms".to_owned(), 20.0)].into(),
+                ..Row::default()
             }],
-        })
+        }
     }
 
     pub(crate) fn readings(downtimes: &[Value]) -> Readings {
         let mut readings = Readings::default();
         for downtime in downtimes {
-            readings.add_run(&run(downtime, 0));
+            readings.add_run(Some(&run(downtime, 0)));
         }
         readings
     }
@@ -324,9 +286,9 @@ pub(crate) mod tests {
         let readings = readings(&values);
         let key = downtime();
         assert_eq!(readings.numbers(&key), [100.0, 300.0, f64::INFINITY]);
-        assert_eq!(readings.count(&key, Reading::Never), 1);
-        assert_eq!(readings.count(&key, Reading::Unresolved), 1);
-        assert_eq!(readings.count(&key, Reading::Absent), 1);
+        assert_eq!(readings.count(&key, Measurement::Never), 1);
+        assert_eq!(readings.count(&key, Measurement::Unresolved), 1);
+        assert_eq!(readings.count(&key, Measurement::None), 1);
         assert_eq!((readings.runs["drill"], readings.excluded), (5, 0));
         assert!((readings.bound(&key) - 20.0).abs() < 1e-9);
         assert!(key.is_headline());
@@ -337,9 +299,9 @@ pub(crate) mod tests {
     fn excludes_and_counts_incomplete_runs() {
         let mut readings = Readings::default();
         for exit in [0, 5, 6, 7, 1, 8, 130] {
-            readings.add_run(&run(&json!(1.0), exit));
+            readings.add_run(Some(&run(&json!(1.0), exit)));
         }
-        readings.add_run(&json!({"scenario": "drill"}));
+        readings.add_run(None);
         assert_eq!(
             (readings.runs["drill"], readings.excluded, readings.inconclusive),
             (4, 4, 1)
@@ -352,7 +314,7 @@ pub(crate) mod tests {
         let outage = readings(&[json!(300.0)]);
         let of = |scenario: &str| {
             let mut run = run(&json!(100.0), 0);
-            run["scenario"] = scenario.into();
+            run.scenario = scenario.into();
             run
         };
         let mut mitigation = Readings::default();
@@ -360,7 +322,7 @@ pub(crate) mod tests {
             mitigation.clone().relabel_as(&outage).is_err(),
             "an empty set is an error"
         );
-        mitigation.add_run(&of("gate"));
+        mitigation.add_run(Some(&of("gate")));
         let relabeled = mitigation
             .clone()
             .relabel_as(&outage)
@@ -369,7 +331,7 @@ pub(crate) mod tests {
             (relabeled.numbers(&downtime()), relabeled.runs["drill"]),
             (vec![100.0], 1)
         );
-        mitigation.add_run(&of("other"));
+        mitigation.add_run(Some(&of("other")));
         let why = mitigation.relabel_as(&outage).expect_err("two scenarios").to_string();
         assert!(why.contains("gate and other"), "{why}");
     }
@@ -380,8 +342,14 @@ pub(crate) mod tests {
         let analysis = crate::analyze_events(history.header(), history.events(), None);
         let document = serde_json::to_value(crate::document(&analysis)).unwrap();
         let row = document["recovery"][0].as_object().unwrap();
+        let read: RunResult = serde_json::from_value(document.clone()).unwrap();
+        assert_eq!(json!(read.recovery), document["recovery"]);
+        let mut incomplete = document.clone();
+        incomplete["recovery"][0].as_object_mut().unwrap().remove("downtime_ms");
+        assert!(serde_json::from_value::<RunResult>(incomplete).is_err());
         for (metric, unit) in METRICS {
             assert!(row.contains_key(*metric), "{metric}");
+            assert!(read.recovery[0].column(metric).is_some(), "{metric}");
             assert_eq!(metric.ends_with("_ms"), *unit == Unit::Millis, "{metric}");
         }
         let missing = row.keys().filter(|key| key.ends_with("_ms") && row[*key].is_number());

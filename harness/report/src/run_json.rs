@@ -1,17 +1,24 @@
 //! Generates run.json, the machine-readable result. Its format is defined by `run.schema.json`, and a test checks that
 //! the two agree.
 
-use firedrill_core::{base::Nanos, history::NodeResult};
+use std::collections::BTreeMap;
+
+use firedrill_check::Verdict;
+use firedrill_core::{
+    base::{Exit, Nanos},
+    history::NodeResult,
+};
 use firedrill_recovery::Row;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     analysis::RunAnalysis,
     budget::BudgetResult,
     errors::{self, CommonError},
-    extension, nodes,
+    extension,
+    load::LoadSummary,
+    nodes,
     operations::{OperationMetrics, operations},
-    output::Output,
     pod_restarts::{self, RestartBreakdown},
     render_error::RenderError,
     repeated::FaultDistribution,
@@ -20,20 +27,49 @@ use crate::{
 /// Version of the run.json format.
 pub const SCHEMA: &str = "firedrill.run/v2";
 
-/// Writes run.json.
-pub(crate) struct RunJson;
+/// Renders run.json.
+pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
+    Ok((document(analysis).to_json()? + "\n").into_bytes())
+}
 
-impl Output for RunJson {
-    fn file_name(&self) -> &'static str {
-        "run.json"
+/// The part of run.json that batches and comparisons read.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RunResult {
+    /// The scenario's name.
+    pub scenario: String,
+    /// The backend's name.
+    pub backend: String,
+    /// The verdict.
+    pub verdict: Verdict,
+    /// The run's exit code.
+    pub exit_code: u8,
+    /// The recovery table.
+    pub recovery: Vec<Row>,
+    /// Versions of the harness and its platform.
+    pub versions: BTreeMap<String, String>,
+}
+
+impl RunResult {
+    /// Extracts the result of an analysis.
+    #[must_use]
+    pub fn of(analysis: &RunAnalysis) -> Self {
+        let header = &analysis.history.header;
+        Self {
+            scenario: header.plan.scenario.clone(),
+            backend: header.plan.backend.clone(),
+            verdict: analysis.verdict(),
+            exit_code: analysis.exit().code(),
+            recovery: analysis.rows().cloned().collect(),
+            versions: header.versions.clone(),
+        }
     }
 
-    fn about(&self) -> &'static str {
-        "verdict, faults, recovery metrics, checks and budgets as JSON"
-    }
-
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-        Ok((document(analysis).to_json()? + "\n").into_bytes())
+    /// Returns how the run ended, unless the harness failed, was interrupted or could not heal.
+    #[must_use]
+    pub fn completed(&self) -> Option<Exit> {
+        let is_complete =
+            |exit: &Exit| matches!(exit, Exit::Pass | Exit::Inconclusive | Exit::Budget | Exit::Violation);
+        Exit::from_code(self.exit_code).filter(is_complete)
     }
 }
 
@@ -41,17 +77,15 @@ impl Output for RunJson {
 #[derive(Debug, Serialize)]
 pub struct RunDocument<'a> {
     schema: &'static str,
-    scenario: &'a str,
+    #[serde(flatten)]
+    result: RunResult,
     description: &'a str,
     seed: u64,
-    backend: &'a str,
     started: &'a str,
     run_id: &'a str,
     /// The id of the run's trace, as 32 hexadecimal digits.
     trace_id: String,
     duration_ms: f64,
-    verdict: &'static str,
-    exit_code: u8,
     /// All exit codes that apply, in order of precedence.
     exit_codes: Vec<u8>,
     reasons: &'a [String],
@@ -62,7 +96,6 @@ pub struct RunDocument<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<&'a str>,
     faults: Vec<FaultDocument<'a>>,
-    recovery: Vec<&'a Row>,
     /// Null if data loss was not checked.
     data_loss: Option<firedrill_check::DataLoss>,
     /// Distributions over faults of the same kind.
@@ -75,16 +108,15 @@ pub struct RunDocument<'a> {
     pod_restarts: Vec<RestartBreakdown<'a>>,
     /// The metrics that extensions report.
     #[serde(flatten)]
-    sections: std::collections::BTreeMap<&'static str, serde_json::Value>,
+    sections: BTreeMap<&'static str, serde_json::Value>,
     checks: Vec<CheckDocument<'a>>,
     budgets: &'a [BudgetResult],
-    load: LoadDocument,
+    load: LoadSummary,
     /// Results for each node of an external system.
     nodes: Vec<NodeResult<'a>>,
     /// The most common errors, the most frequent first.
     errors: Vec<CommonError<'a>>,
     reproduce: String,
-    versions: &'a std::collections::BTreeMap<String, String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -121,20 +153,6 @@ struct CheckDocument<'a> {
     reason: Option<&'a str>,
 }
 
-#[derive(Debug, Serialize)]
-struct LoadDocument {
-    offered: u64,
-    ok: u64,
-    failed: u64,
-    unknown: u64,
-    shed: u64,
-    lag_p99_ms: f64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    processors: Option<f64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    idle_processors: Option<f64>,
-}
-
 #[expect(
     clippy::trivially_copy_pass_by_ref,
     reason = "serde's skip_serializing_if passes a reference"
@@ -153,16 +171,13 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
     let plan = analysis.history.plan();
     RunDocument {
         schema: SCHEMA,
-        scenario: &plan.scenario,
+        result: RunResult::of(analysis),
         description: &plan.description,
         seed: plan.seed,
-        backend: &plan.backend,
         started: &analysis.history.header.started,
         run_id: &analysis.history.header.run_id,
         trace_id: format!("{:032x}", analysis.history.trace_ids.trace),
         duration_ms: ms(Some(analysis.history.ended)).unwrap_or_default(),
-        verdict: analysis.verdict().as_str(),
-        exit_code: analysis.exit().code(),
         exit_codes: analysis.exits.iter().map(|e| e.code()).collect(),
         reasons: &analysis.reasons,
         blames_host: analysis.blames_host,
@@ -189,7 +204,6 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
                 bursts: fault.bursts,
             })
             .collect(),
-        recovery: analysis.rows().collect(),
         data_loss: crate::headline::data_loss(analysis).ok(),
         repeated: &analysis.repeated,
         operations: operations(&analysis.history),
@@ -210,20 +224,10 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
             })
             .collect(),
         budgets: &analysis.budgets,
-        load: LoadDocument {
-            offered: analysis.load.offered,
-            ok: analysis.load.ok,
-            failed: analysis.load.failed,
-            unknown: analysis.load.unknown,
-            shed: analysis.load.shed,
-            lag_p99_ms: analysis.load.lag_p99_ms,
-            processors: analysis.load.processors,
-            idle_processors: analysis.load.idle_processors,
-        },
+        load: analysis.load,
         nodes: nodes::results(&analysis.history),
         errors: errors::most_common(&analysis.history),
         reproduce: analysis.reproduce(),
-        versions: &analysis.history.header.versions,
     }
 }
 
@@ -234,23 +238,5 @@ impl RunDocument<'_> {
     /// Fails if a value cannot be serialized.
     pub fn to_json(&self) -> serde_json::Result<String> {
         serde_json::to_string_pretty(self)
-    }
-
-    /// Returns the load totals as label and value, for a table.
-    pub(crate) fn load_cells(&self) -> Vec<(&'static str, String)> {
-        let load = &self.load;
-        let mut cells = vec![
-            ("offered", load.offered.to_string()),
-            ("ok", load.ok.to_string()),
-            ("failed", load.failed.to_string()),
-            ("unknown", load.unknown.to_string()),
-            ("shed", load.shed.to_string()),
-            ("generator lag p99", format!("{:.2} ms", load.lag_p99_ms)),
-        ];
-        cells.extend(
-            load.processors
-                .map(|it| ("processors used by the harness", format!("{it:.2}"))),
-        );
-        cells
     }
 }

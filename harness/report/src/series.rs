@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
     time::Duration,
 };
 
@@ -13,7 +12,7 @@ use firedrill_core::{
 };
 use firedrill_recovery::{pending_series, sessions_series};
 
-use crate::{analysis::RunAnalysis, losses::Losses, output::Output, render_error::RenderError};
+use crate::losses::Losses;
 
 /// Maximum number of buckets. This bounds the chart's resolution and the file size.
 const BUCKETS_MAX: u64 = 600;
@@ -175,59 +174,4 @@ fn at_ends(changes: impl Iterator<Item = (Nanos, u64)>, width: Duration, buckets
             last
         })
         .collect()
-}
-
-/// Writes series.csv.
-pub(crate) struct SeriesCsv;
-
-impl Output for SeriesCsv {
-    fn file_name(&self) -> &'static str {
-        "series.csv"
-    }
-
-    fn about(&self) -> &'static str {
-        "the run over time: one row for each bucket and class"
-    }
-
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-        let mut csv = String::from(
-            "t_ms,system,class,offered,done_ok,failed,unknown,shed,p50_ms,p99_ms,sessions,owed_deliveries,lost\n",
-        );
-        for system in analysis.history.systems.values() {
-            let series = analysis.series(system);
-            let width = series.width.as_millis();
-            for (class, buckets) in &series.classes {
-                for (number, b) in (0u128..).zip(buckets) {
-                    let at = usize::try_from(number).unwrap_or(usize::MAX);
-                    let cell = |ms: Option<f64>| ms.map_or_else(String::new, |ms| format!("{ms:.3}"));
-                    writeln!(
-                        csv,
-                        "{},{},{},{},{},{},{},{},{},{},{},{},{}",
-                        number * width,
-                        quoted(&system.name),
-                        class.name(),
-                        b.offered,
-                        b.done_ok,
-                        b.failed,
-                        b.unknown,
-                        b.shed,
-                        cell(b.p50_ms),
-                        cell(b.p99_ms),
-                        series.sessions.get(at).copied().unwrap_or(0),
-                        series.pending.get(at).copied().unwrap_or(0),
-                        b.lost,
-                    )?;
-                }
-            }
-        }
-        Ok(csv.into_bytes())
-    }
-}
-
-fn quoted(cell: &str) -> String {
-    if cell.contains([',', '"', '\n']) {
-        format!("\"{}\"", cell.replace('"', "\"\""))
-    } else {
-        cell.to_owned()
-    }
 }

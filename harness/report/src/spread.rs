@@ -3,10 +3,11 @@
 use std::fmt::Write as _;
 
 use firedrill_core::base::stats::{median, median_interval, quantile};
+use firedrill_recovery::Measurement;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::readings::{Key, Reading, Readings, Unit, rounded};
+use crate::readings::{Key, Readings, Unit, rounded};
 
 /// Confidence level of the median's interval.
 pub(crate) const CONFIDENCE: f64 = 0.95;
@@ -76,15 +77,15 @@ pub fn spreads(readings: &Readings) -> Vec<Spread> {
 
 fn spread(readings: &Readings, key: &Key) -> Spread {
     let numbers = readings.numbers(key);
-    let never = readings.count(key, Reading::Never);
+    let never = readings.count(key, Measurement::Never);
     Spread {
         key: key.clone(),
         metric: key.metric(),
         unit: key.unit(),
         values: numbers.len() - never,
         never,
-        unresolved: readings.count(key, Reading::Unresolved),
-        absent: readings.count(key, Reading::Absent),
+        unresolved: readings.count(key, Measurement::Unresolved),
+        absent: readings.count(key, Measurement::None),
         min: numbers.first().copied(),
         median: median(&numbers),
         p95: quantile(&numbers, 0.95),
@@ -241,8 +242,8 @@ mod tests {
     #[test]
     fn table_mentions_excluded_runs() {
         let mut few = readings(&[json!(300.0), json!("never"), json!("unresolved")]);
-        few.add_run(&run(&json!(1.0), 130));
-        few.add_run(&run(&json!(700.0), 5));
+        few.add_run(Some(&run(&json!(1.0), 130)));
+        few.add_run(Some(&run(&json!(700.0), 5)));
         let table = spread_table(&few);
         let line = table
             .lines()

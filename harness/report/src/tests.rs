@@ -72,8 +72,8 @@ fn harness(kind: HarnessKind) -> Event {
 }
 
 pub(crate) fn output(analysis: &RunAnalysis, name: &str) -> String {
-    let output = OUTPUTS.iter().find(|o| o.file_name() == name).unwrap();
-    String::from_utf8(output.render(analysis).unwrap()).unwrap()
+    let output = OUTPUTS.iter().find(|o| o.file_name == name).unwrap();
+    String::from_utf8((output.render)(analysis).unwrap()).unwrap()
 }
 
 #[test]
@@ -736,14 +736,14 @@ fn reanalysis_from_disk_gives_identical_output() {
     );
     write_all(&again, dir.path()).unwrap();
     for output in OUTPUTS {
-        let written = std::fs::read(dir.path().join(output.file_name())).unwrap();
+        let written = std::fs::read(dir.path().join(output.file_name)).unwrap();
         assert!(
-            written == output.render(&analyze_script(&script)).unwrap(),
+            written == (output.render)(&analyze_script(&script)).unwrap(),
             "{}: the same history gives the same bytes",
-            output.file_name()
+            output.file_name
         );
-        assert!(written.len() > 100, "{}", output.file_name());
-        assert!(output.about().len() > 10);
+        assert!(written.len() > 100, "{}", output.file_name);
+        assert!(output.description.len() > 10);
     }
     let left: Vec<_> = std::fs::read_dir(dir.path())
         .unwrap()
@@ -762,7 +762,7 @@ fn renders_empty_and_partial_histories() {
         let analysis = analyze_events(script.header(), events, None);
         assert_eq!(analysis.exit(), Exit::Inconclusive);
         for output in OUTPUTS {
-            output.render(&analysis).unwrap();
+            (output.render)(&analysis).unwrap();
         }
         assert!(summary(&analysis, false).contains("INCONCLUSIVE"));
     }
@@ -845,8 +845,8 @@ fn trace_rejects_invalid_start_time() {
     let mut header = script.header();
     header.started = "yesterday".to_owned();
     let analysis = analyze_events(header, script.events(), None);
-    let otlp = OUTPUTS.iter().find(|o| o.file_name() == "trace.otlp.json").unwrap();
-    assert!(otlp.render(&analysis).unwrap_err().to_string().contains("yesterday"));
+    let otlp = OUTPUTS.iter().find(|o| o.file_name == "trace.otlp.json").unwrap();
+    assert!((otlp.render)(&analysis).unwrap_err().to_string().contains("yesterday"));
 }
 
 #[test]
@@ -950,6 +950,6 @@ fn failed_driver_leaves_the_system_unmeasured() {
         "{text}"
     );
     for output in OUTPUTS {
-        output.render(&analysis).unwrap();
+        (output.render)(&analysis).unwrap();
     }
 }

@@ -211,12 +211,12 @@ pub struct TlsSpec {
 }
 
 /// The kinds of emulated disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskKind {
-    /// Loses unsynced writes.
+    /// A power loss discards unsynced writes.
     Volatile,
-    /// Reports success for fsync but persists nothing.
+    /// fsync succeeds but does nothing, so a power loss discards all writes.
     IgnoreFsync,
 }
 

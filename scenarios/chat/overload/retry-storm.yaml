@@ -10,7 +10,7 @@ load:
   - send: { users: 20, devices: 1, size: 256B }
     rate: 16/s
     # No back-off. See retry-storm-backed-off for the same scenario with back-off.
-    retry: { attempts: 100, base: 50ms, cap: 1s, back_off: false, budget: false }
+    retry: { attempts: 100, back_off: false, budget: false }
     timeout: 1s
 steady_state: { for: 5s, timeout: 20s, require: ["send.success >= 99%", "send.p99 < 1s"] }
 steps:

@@ -11,8 +11,8 @@ use std::{
 
 use firedrill::{plan, scenario};
 use firedrill_core::base::Exit;
+use firedrill_proto::firedrill::v1 as wire;
 use serde::Serialize;
-use serde_json::Value;
 
 use self::candidate::Candidate;
 use crate::{
@@ -280,12 +280,11 @@ impl Runner {
         if exit == Exit::Interrupted || self.signals.any_received() {
             return Err((Exit::Interrupted, format!("interrupted at seed {}", job.seed)));
         }
-        let run_json: Value = serde_json::from_str(&ended.run_json).unwrap_or_default();
-        let checks = run_json["checks"].as_array().into_iter().flatten();
-        let violated: BTreeSet<String> = checks
-            .filter(|check| check["verdict"] == "fail")
-            .filter_map(|check| check["name"].as_str().map(str::to_owned))
-            .collect();
+        let failed = ended
+            .checks
+            .iter()
+            .filter(|check| check.verdict() == wire::Verdict::Fail);
+        let violated: BTreeSet<String> = failed.map(|check| check.name.clone()).collect();
         Ok(match exit {
             Exit::Pass => Verdict::Passed,
             Exit::Violation if !violated.is_empty() => Verdict::Violated(violated),

@@ -19,11 +19,8 @@ pub(crate) fn verdict_name(ended: &wire::RunEnded) -> &'static str {
 }
 
 pub(super) fn run_ended(ended: RunOutcome) -> wire::RunEnded {
-    let known = [Verdict::Pass, Verdict::Fail]
-        .into_iter()
-        .find(|it| it.as_str() == ended.verdict);
     let mut converted = wire::RunEnded {
-        verdict: verdict(known.unwrap_or(Verdict::Unknown)),
+        verdict: verdict(ended.verdict.unwrap_or(Verdict::Unknown)),
         exit_code: ended.exit_code,
         reasons: ended.reasons,
         run_json: ended.run_json,

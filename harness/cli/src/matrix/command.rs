@@ -256,8 +256,8 @@ impl Matrix<'_> {
             if exit == Exit::Interrupted || signals.any_received() {
                 return Err((Exit::Interrupted, format!("interrupted in {name}")));
             }
-            let run_json = serde_json::from_str(&ended.run_json).unwrap_or_default();
-            let outcome = Outcome::new(&name, seed, exit, &run_json, &ended.reasons);
+            let outcome = Outcome::new(&name, seed, exit, &ended.run_json, &ended.reasons)
+                .map_err(|error| (Exit::Internal, format!("{name}: failed to read run.json: {error}")))?;
             // Do not retry on a host that could not be cleaned up.
             if exit == Exit::HealFailed {
                 return Err((exit, format!("{name}: {}", outcome.reasons.join("; "))));

@@ -1,8 +1,8 @@
 //! The result of a cell, extracted from its run.json.
 
+use firedrill_check::Verdict;
 use firedrill_core::base::Exit;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 /// The result of a cell.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -17,9 +17,9 @@ pub(super) struct Outcome {
     pub(super) ended: String,
     /// Phase of the operation, or of one of its moves, when the interrupt took effect; `-` if there was none.
     pub(super) hit_in: String,
-    /// Number of checks that passed. `broken` is the number that were violated.
-    pub(super) kept: u64,
-    pub(super) broken: u64,
+    /// Number of checks that passed. `violated` is the number that were violated.
+    pub(super) passed: u64,
+    pub(super) violated: u64,
     /// Total time of all attempts, including startup and analysis.
     pub(super) seconds: f64,
     /// Number of attempts.
@@ -28,37 +28,80 @@ pub(super) struct Outcome {
     pub(super) reasons: Vec<String>,
 }
 
+/// The part of run.json that a cell reports.
+#[derive(Default, Deserialize)]
+struct Run {
+    faults: Vec<Fault>,
+    /// Absent if no operation started.
+    #[serde(default)]
+    operations: Vec<Operation>,
+    checks: Vec<Check>,
+}
+
+#[derive(Deserialize)]
+struct Fault {
+    id: String,
+    effective_ms: Option<f64>,
+}
+
+#[derive(Deserialize)]
+struct Operation {
+    id: String,
+    outcome: String,
+    phases: Vec<Phase>,
+    /// Absent if no replica moved.
+    #[serde(default)]
+    moves: Vec<Move>,
+}
+
+#[derive(Deserialize)]
+struct Move {
+    phases: Vec<Phase>,
+}
+
+#[derive(Deserialize)]
+struct Phase {
+    name: String,
+    from_ms: f64,
+    to_ms: Option<f64>,
+}
+
+#[derive(Deserialize)]
+struct Check {
+    verdict: Verdict,
+}
+
 impl Outcome {
-    /// Builds the outcome from a run's run.json.
-    pub(super) fn new(cell: &str, seed: u64, exit: Exit, run_json: &Value, reasons: &[String]) -> Self {
-        let all = |key: &str| run_json[key].as_array().into_iter().flatten();
-        let count_checks = |verdict: &str| all("checks").filter(|it| it["verdict"] == verdict).count() as u64;
-        let interrupt = all("faults").find(|it| it["id"].as_str().is_some_and(|id| id.ends_with(INTERRUPT)));
-        let id = interrupt
-            .and_then(|it| it["id"].as_str())
-            .and_then(|id| id.strip_suffix(INTERRUPT));
+    /// Builds the outcome from a run's run.json, which is empty if the run was not analyzed.
+    pub(super) fn new(
+        cell: &str,
+        seed: u64,
+        exit: Exit,
+        run_json: &str,
+        reasons: &[String],
+    ) -> serde_json::Result<Self> {
+        let run = match run_json {
+            "" => Run::default(),
+            text => serde_json::from_str(text)?,
+        };
+        let count_checks = |verdict| run.checks.iter().filter(|it| it.verdict == verdict).count() as u64;
+        let interrupt = run.faults.iter().find(|it| it.id.ends_with(INTERRUPT));
+        let id = interrupt.and_then(|it| it.id.strip_suffix(INTERRUPT));
         // Without an interrupt, use the operation that started last.
-        let interrupted = all("operations").rfind(|it| id.is_none_or(|id| it["id"] == id));
-        let effective_ms = interrupt.and_then(|it| it["effective_ms"].as_f64());
-        Self {
+        let interrupted = run.operations.iter().rfind(|it| id.is_none_or(|id| it.id == id));
+        let hit_in = || phase_at(interrupted?, interrupt?.effective_ms?);
+        Ok(Self {
             cell: cell.to_owned(),
             seed,
             exit_code: exit.code(),
-            ended: interrupted
-                .and_then(|it| it["outcome"].as_str())
-                .unwrap_or(NONE)
-                .to_owned(),
-            hit_in: interrupted
-                .zip(effective_ms)
-                .and_then(|(interrupted, effective_ms)| phase_at(interrupted, effective_ms))
-                .unwrap_or(NONE)
-                .to_owned(),
-            kept: count_checks("pass"),
-            broken: count_checks("fail"),
+            ended: interrupted.map_or(NONE, |it| &it.outcome).to_owned(),
+            hit_in: hit_in().unwrap_or(NONE).to_owned(),
+            passed: count_checks(Verdict::Pass),
+            violated: count_checks(Verdict::Fail),
             seconds: 0.0,
             tries: 1,
             reasons: reasons.to_vec(),
-        }
+        })
     }
 
     /// Returns the exit code.
@@ -76,24 +119,21 @@ const INTERRUPT: &str = "-interrupt";
 const NONE: &str = "-";
 
 /// Returns the phase at time `at` of a move that was active then, or else of the operation itself.
-fn phase_at(operation: &Value, at: f64) -> Option<&str> {
-    let mut all = operation["moves"].as_array().into_iter().flatten().chain([operation]);
-    all.find_map(|one| in_phase(one, at))
+fn phase_at(operation: &Operation, at: f64) -> Option<&str> {
+    let mut all = operation.moves.iter().map(|it| &it.phases).chain([&operation.phases]);
+    all.find_map(|phases| in_phase(phases, at))
 }
 
 /// Returns the phase of an operation or move at time `at`, or `None` outside its lifetime. The end is inclusive,
 /// because the interrupt may have caused it.
-fn in_phase(one: &Value, at: f64) -> Option<&str> {
-    let phases = one["phases"].as_array()?.iter();
-    let mut started = phases.filter(|it| it["from_ms"].as_f64().is_some_and(|from| from <= at));
-    let last = started.next_back()?;
-    let over = last["to_ms"].as_f64().is_some_and(|to| to < at);
-    if over { None } else { last["name"].as_str() }
+fn in_phase(phases: &[Phase], at: f64) -> Option<&str> {
+    let last = phases.iter().rfind(|it| it.from_ms <= at)?;
+    last.to_ms.is_none_or(|to| to >= at).then_some(&last.name)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -125,10 +165,10 @@ mod tests {
     #[test]
     fn reports_the_interrupted_operation_and_phase() {
         let mut document = document();
-        let outcome = |document: &Value| Outcome::new("it", 7, Exit::Violation, document, &[]);
+        let outcome = |document: &Value| Outcome::new("it", 7, Exit::Violation, &document.to_string(), &[]).unwrap();
         let one = outcome(&document);
         assert_eq!((&*one.ended, &*one.hit_in), ("aborted", "catch_up"));
-        assert_eq!((one.kept, one.broken, one.exit()), (2, 1, Exit::Violation));
+        assert_eq!((one.passed, one.violated, one.exit()), (2, 1, Exit::Violation));
         // Between two moves, the operation's own phase applies.
         document["faults"][2]["effective_ms"] = json!(1350.0);
         assert_eq!(outcome(&document).hit_in, "move_replicas");
@@ -141,7 +181,7 @@ mod tests {
 
     #[test]
     fn only_verdicts_on_the_system_are_conclusive() {
-        let conclusive = |exit| Outcome::new("it", 7, exit, &Value::Null, &[]).is_conclusive();
+        let conclusive = |exit| Outcome::new("it", 7, exit, "", &[]).unwrap().is_conclusive();
         assert!(conclusive(Exit::Pass) && conclusive(Exit::Violation));
         assert!(!conclusive(Exit::Inconclusive) && !conclusive(Exit::Internal));
     }

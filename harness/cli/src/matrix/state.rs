@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     fn outcome(cell: &str, exit: Exit) -> Outcome {
-        Outcome::new(cell, 7, exit, &serde_json::Value::Null, &["because".to_owned()])
+        Outcome::new(cell, 7, exit, "", &["because".to_owned()]).unwrap()
     }
 
     #[test]

@@ -42,9 +42,9 @@ pub(super) fn table(done: &[Outcome], missing: usize, exit: Exit) -> String {
 
 /// Formats the line for one cell.
 pub(super) fn line(it: &Outcome, width: usize) -> String {
-    let checks = match it.broken {
-        0 => format!("{} passed", it.kept),
-        violated => format!("{} passed, {violated} violated", it.kept),
+    let checks = match it.violated {
+        0 => format!("{} passed", it.passed),
+        violated => format!("{} passed, {violated} violated", it.passed),
     };
     let tries = if it.tries > 1 {
         format!("  {} tries", it.tries)
@@ -76,10 +76,10 @@ mod tests {
         let with = |cell: &str, ended: &str, exit| Outcome {
             ended: ended.to_owned(),
             seconds: 8.0,
-            ..Outcome::new(cell, 7, exit, &Value::Null, &[])
+            ..Outcome::new(cell, 7, exit, "", &[]).unwrap()
         };
         let mut violated = with("roll-stop-kill-source", "completed", Exit::Violation);
-        violated.broken = 1;
+        violated.violated = 1;
         violated.reasons.push("check stuck is violated".to_owned());
         let done = [
             with("a-cell", "completed", Exit::Pass),

@@ -98,7 +98,7 @@ fn each_request_key_is_rejected_by_the_clients_that_lack_it() {
         for client in ["tcp", "http", "grpc_health", "driver", "scripted"] {
             let system = match client {
                 "driver" => command("driver: [driver]"),
-                "scripted" => "system: { kind: scripted, nodes: 1, outages: [] }".to_owned(),
+                "scripted" => "system: { kind: scripted, outages: [] }".to_owned(),
                 _ => command(&format!("client: {client}")),
             };
             let load = format!("load: [{{ request: {{ {key}: {value} }}, rate: 1/s }}]");
@@ -129,6 +129,14 @@ fn settings_without_an_effect_are_rejected() {
             "`budget_per_s: 1` has no effect",
         ),
         (
+            "  - { request: {}, rate: 1/s, retry: { attempts: 2, cap: 1s, back_off: false } }",
+            "`cap: 1s` has no effect",
+        ),
+        (
+            "  - { request: {}, rate: 1/s, retry: { attempts: 2, cap: 1s } }",
+            "`base` is missing",
+        ),
+        (
             "steps: [{ when: { event: leader_elected, timeout: 1s }, kill: all }]",
             "never occurs",
         ),
@@ -155,15 +163,20 @@ fn settings_without_an_effect_are_rejected() {
     let start = format!("{HEADER}load: [{{ request: {{}}, rate: 1/s }}]\n");
     check(
         &start,
-        "system: { kind: scripted, nodes: 1, outages: [], stop_timeout: 1s }",
+        "system: { kind: scripted, outages: [], stop_timeout: 1s }",
         "no processes",
     );
     let guarantee = command("driver: [driver], guarantee: [at_least_once]");
     check(&start, &guarantee, "no effect without a `put` load");
     check(
         &start,
-        "system: { kind: scripted, nodes: 1, outages: [], zones: [a] }",
-        "`zones: [a]` has no effect",
+        "system: { kind: scripted, outages: [], zones: [a] }",
+        "`zones` has no effect",
+    );
+    check(
+        &start,
+        "system: { kind: scripted, outages: [], nodes: 3 }",
+        "`nodes` has no effect",
     );
     check(
         &format!("{HEADER}load: [{{ send: {{ users: 10 }}, rate: 1/s }}]\n"),

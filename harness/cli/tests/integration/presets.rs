@@ -2,7 +2,7 @@
 
 use firedrill::{
     plan,
-    scenario::{self, LoadedScenario, Preset, Ready, ScenarioError},
+    scenario::{self, LoadedScenario, Preset, ScenarioError},
 };
 
 use crate::common::{Bench, assert_output};
@@ -14,14 +14,13 @@ fn read(system: &str) -> Result<LoadedScenario, ScenarioError> {
 
 #[test]
 fn overrides_change_only_their_own_keys() {
-    let mut expected = read("").unwrap().scenario;
-    let system = expected.system.as_mut().unwrap();
-    let env = system.env.as_mut().unwrap();
-    env.insert("OPTIONS".to_owned(), "1.10".to_owned()).unwrap();
+    let mut expected = serde_json::json!(read("").unwrap().scenario);
+    let env = expected["system"]["env"].as_object_mut().unwrap();
+    env.insert("OPTIONS".to_owned(), "1.10".into()).unwrap();
     env.remove("FAILOVER_MODE").unwrap();
-    system.ready = Some(Ready::Http("/up".to_owned()));
+    expected["system"]["ready"] = serde_json::json!({ "http": "/up" });
     let changed = read("  env: { OPTIONS: 1.10, FAILOVER_MODE: null }\n  ready: { http: /up }\n");
-    assert_eq!(changed.unwrap().scenario, expected);
+    assert_eq!(serde_json::json!(changed.unwrap().scenario), expected);
 }
 
 #[test]
@@ -68,7 +67,7 @@ const OUTAGE: &str = "\
 version: 2
 name: outage
 description: X.
-system: { kind: scripted, nodes: 1, outages: [] }
+system: { kind: scripted, outages: [] }
 load: [{ put: { keys: 1 }, rate: 1/s }]
 portable:
   description: Y.
@@ -139,9 +138,9 @@ fn preset_file_is_relative_to_the_file_that_names_it() {
         std::fs::write(bench.path(name), text).unwrap();
         bench.path(name).display().to_string()
     };
-    let base = "system: { kind: scripted, nodes: 2, outages: [] }\nload: [{ put: { keys: 3 }, rate: 7/s }]";
+    let base = "system: { kind: scripted, outages: [] }\nload: [{ put: { keys: 3 }, rate: 7/s }]";
     let base_file = write("shared/base.yaml", base);
-    let ours = write("shared/ours.yaml", "system: { preset: base.yaml, nodes: 4 }");
+    let ours = write("shared/ours.yaml", "system: { preset: base.yaml, service_time: 4ms }");
     let header = "version: 2\nname: x\ndescription: X.\n";
     let outages = "outages: [{ at: 5s, for: 2s, effect: dead }]";
     let file = write(
@@ -149,7 +148,10 @@ fn preset_file_is_relative_to_the_file_that_names_it() {
         &format!("{header}system: {{ preset: shared/ours.yaml, {outages} }}"),
     );
     let loaded = scenario::load(file.as_ref()).unwrap();
-    let inline = format!("{header}{}", base.replace("2, outages: []", &format!("4, {outages}")));
+    let inline = format!(
+        "{header}{}",
+        base.replace("outages: []", &format!("service_time: 4ms, {outages}"))
+    );
     assert_eq!(loaded.scenario, scenario::read("x.yaml", &inline).unwrap().scenario);
     let elsewhere = scenario::read("/nowhere/x.yaml", &loaded.standalone_text()).unwrap();
     assert_eq!(elsewhere.scenario, loaded.scenario);

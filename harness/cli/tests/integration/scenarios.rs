@@ -241,7 +241,7 @@ fn negative_scenarios_declare_expected_failure() {
             system
                 .settings::<MessagingEntry>()
                 .is_some_and(|it| it.inject_bug.is_some())
-                || system.command.is_some()
+                || system.command().is_some()
         });
         assert_eq!(
             code == 7,

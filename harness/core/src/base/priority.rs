@@ -57,13 +57,23 @@ mod tests {
     }
 
     #[test]
-    fn realtime_priority_is_not_inherited() {
+    fn realtime_priority_is_granted_if_allowed_and_never_inherited() {
+        use nix::libc::{
+            SCHED_OTHER, SCHED_RESET_ON_FORK, SCHED_RR, sched_getscheduler, sched_param, sched_setscheduler,
+        };
         // SAFETY: takes only an integer; 0 means the calling thread.
-        let policy = || unsafe { nix::libc::sched_getscheduler(0) };
+        let policy = || unsafe { sched_getscheduler(0) };
+        // SAFETY: only reads the struct, which outlives the call.
+        let probe = || unsafe { sched_setscheduler(0, SCHED_RR, &sched_param { sched_priority: 1 }) };
+        let inherited = policy();
+        let expected = match std::thread::spawn(probe).join().expect("thread panicked") {
+            0 => (SCHED_RR | SCHED_RESET_ON_FORK, SCHED_OTHER),
+            _ => (inherited, inherited),
+        };
         let handle = std::thread::spawn(move || {
             set_realtime_priority();
-            std::thread::spawn(policy).join().expect("thread panicked")
+            (policy(), std::thread::spawn(policy).join().expect("thread panicked"))
         });
-        assert_eq!(handle.join().expect("thread panicked"), nix::libc::SCHED_OTHER);
+        assert_eq!(handle.join().expect("thread panicked"), expected);
     }
 }

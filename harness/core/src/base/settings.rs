@@ -2,14 +2,15 @@
 //!
 //! Errors have the path of the offending key or value, which the scenario reader converts to a line and column.
 
-use serde::de::DeserializeOwned;
+use std::fmt::Display;
+
+use serde::de::{
+    self, DeserializeOwned, DeserializeSeed, Expected, IntoDeserializer as _, Unexpected, Visitor,
+    value::MapAccessDeserializer,
+};
 use serde_json::Value;
-use serde_path_to_error::Segment;
 
 use super::suggest::did_you_mean;
-
-/// Maximum number of times that one value is parsed again, to convert scalars or to probe lists.
-const RETRIES_MAX: usize = 1000;
 
 /// An invalid key or value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,129 +43,180 @@ impl SettingsError {
     }
 }
 
+impl de::Error for SettingsError {
+    fn custom<T: Display>(message: T) -> Self {
+        Self {
+            path: Vec::new(),
+            in_key: false,
+            message: message.to_string(),
+        }
+    }
+
+    fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self::custom(format!("expected {expected}, found {found}"))
+    }
+
+    fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self::custom(format!("invalid value: {found}; use {expected}"))
+    }
+
+    fn unknown_variant(value: &str, known: &'static [&'static str]) -> Self {
+        Self::custom(format!(
+            "unknown value `{value}`; {}",
+            did_you_mean(value, known.iter().copied())
+        ))
+    }
+
+    fn unknown_field(key: &str, known: &'static [&'static str]) -> Self {
+        Self::unknown_key(key, known.iter().copied())
+    }
+
+    fn missing_field(key: &'static str) -> Self {
+        Self::custom(format!("`{key}` is missing; add `{key}: ...`"))
+    }
+}
+
 /// Parses `value` as a `T`. As in YAML, an integer or a boolean is accepted as text, and a quoted one as its value.
 ///
 /// # Errors
 /// Returns the first invalid key or value.
 pub fn parse_settings<T: DeserializeOwned>(value: &Value) -> Result<T, SettingsError> {
-    let parse = |value: &Value| serde_path_to_error::deserialize::<_, T>(value);
-    let value = coerce(value.clone(), &|value| parse(value).err())?;
-    parse(&value).map_err(|error| explain(&value, &error))
+    T::deserialize(Setting(value))
 }
 
-type ParseError = serde_path_to_error::Error<serde_json::Error>;
-/// Returns the first error in a value.
-type Check<'a> = &'a dyn Fn(&Value) -> Option<ParseError>;
+/// Deserializes a value as YAML would, and tracks the path of an error.
+struct Setting<'a>(&'a Value);
 
-/// Converts scalars to the types that `check` expects, until it finds no error.
-fn coerce(mut root: Value, check: Check<'_>) -> Result<Value, SettingsError> {
-    let mut coerced: Vec<SettingsError> = Vec::new();
-    while let Some(cause) = check(&root) {
-        let error = explain(&root, &cause);
-        if !cause.inner().to_string().starts_with("invalid type: ") || coerced.len() >= RETRIES_MAX {
-            return Err(error);
+macro_rules! unquoted {
+    ($($method:ident)*) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SettingsError> {
+            let parsed = self.0.as_str().and_then(|text| text.parse::<Value>().ok());
+            let scalar = parsed.filter(|it| it.is_number() || it.is_boolean());
+            Setting(scalar.as_ref().unwrap_or(self.0)).deserialize_any(visitor)
         }
-        // Neither type fits, so report the value as it was written.
-        if let Some(first) = coerced.pop_if(|first| first.path == error.path) {
-            return Err(first);
-        }
-        let is_number_or_bool = |value: &Value| value.is_number() || value.is_boolean();
-        let Some(scalar) = value_at(&mut root, &error.path) else {
-            return Err(error);
-        };
-        let converted = match &*scalar {
-            Value::String(text) => text.parse().ok().filter(is_number_or_bool),
-            // The text of a float would change: 1.10 is not 1.1.
-            other => (is_number_or_bool(other) && !other.is_f64()).then(|| other.to_string().into()),
-        };
-        *scalar = converted.ok_or_else(|| error.clone())?;
-        coerced.push(error);
-    }
-    reject_lists_as_structs(&root, check)?;
-    Ok(root)
+    )*};
 }
 
-/// `serde_json` fills a struct from a list, in field order. To find such a list, replaces each with a number and looks at
-/// what the parser expected there.
-fn reject_lists_as_structs(root: &Value, check: Check<'_>) -> Result<(), SettingsError> {
-    let mut pending = vec![(Vec::new(), root)];
-    let mut probes = 0;
-    while let Some((path, value)) = pending.pop().filter(|_| probes < RETRIES_MAX) {
-        let child = |key: String| [&path[..], &[key]].concat();
-        match value {
-            Value::Object(map) => pending.extend(map.iter().map(|(key, it)| (child(key.clone()), it))),
+impl<'de> de::Deserializer<'de> for Setting<'_> {
+    type Error = SettingsError;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SettingsError> {
+        match self.0 {
+            Value::Null => visitor.visit_unit(),
+            Value::Bool(value) => visitor.visit_bool(*value),
+            Value::Number(number) => match (number.as_u64(), number.as_i64()) {
+                (Some(number), _) => visitor.visit_u64(number),
+                (_, Some(number)) => visitor.visit_i64(number),
+                _ => visitor.visit_f64(number.as_f64().unwrap_or(f64::NAN)),
+            },
+            Value::String(text) => visitor.visit_str(text),
             Value::Array(list) => {
-                probes += 1;
-                let mut probe = root.clone();
-                value_at(&mut probe, &path).into_iter().for_each(|it| *it = 0.into());
-                if check(&probe).is_some_and(|error| error.inner().to_string().contains(", expected struct ")) {
-                    let message = "expected a mapping, found a list; write `{ key: value }`".to_owned();
-                    return Err(SettingsError {
-                        path,
-                        in_key: false,
-                        message,
-                    });
+                let mut items = Items(list.iter().enumerate());
+                let parsed = visitor.visit_seq(&mut items)?;
+                match items.0.len() {
+                    0 => Ok(parsed),
+                    extra => Err(de::Error::invalid_length(
+                        list.len(),
+                        &&*format!("{}", list.len() - extra),
+                    )),
                 }
-                pending.extend(
-                    list.iter()
-                        .enumerate()
-                        .map(|(index, it)| (child(index.to_string()), it)),
-                );
             }
-            _ => {}
+            Value::Object(map) => visitor.visit_map(Entries(map.iter(), None)),
         }
     }
-    Ok(())
-}
 
-fn value_at<'a>(root: &'a mut Value, path: &[String]) -> Option<&'a mut Value> {
-    path.iter().try_fold(root, |value, key| match value {
-        Value::Array(list) => list.get_mut(key.parse::<usize>().ok()?),
-        other => other.get_mut(key),
-    })
-}
-
-fn explain(root: &Value, error: &ParseError) -> SettingsError {
-    let mut path: Vec<String> = (error.path().iter())
-        .filter_map(|segment| match segment {
-            Segment::Seq { index } => Some(index.to_string()),
-            Segment::Map { key } | Segment::Enum { variant: key } => Some(key.clone()),
-            Segment::Unknown => None,
-        })
-        .collect();
-    let text = error.inner().to_string();
-    let mut in_key = text.starts_with("unknown field ");
-    // The path to an unknown variant ends at the map whose only key it is.
-    if text.starts_with("unknown variant ")
-        && let Some(Value::Object(map)) = value_at(&mut root.clone(), &path)
-    {
-        path.extend(map.keys().next().cloned());
-        in_key = true;
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SettingsError> {
+        match self.0 {
+            // The text of a float would change: 1.10 is not 1.1.
+            Value::Bool(_) | Value::Number(_) if !self.0.is_f64() => visitor.visit_str(&self.0.to_string()),
+            _ => self.deserialize_any(visitor),
+        }
     }
-    SettingsError {
-        path,
-        in_key,
-        message: reword(&text),
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SettingsError> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SettingsError> {
+        match self.0 {
+            Value::Null => visitor.visit_none(),
+            _ => visitor.visit_some(self),
+        }
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, SettingsError> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SettingsError> {
+        match self.0 {
+            // A derived struct would take its fields from the list, in order.
+            Value::Array(_) => Err(de::Error::custom(
+                "expected a mapping, found a list; write `{ key: value }`",
+            )),
+            _ => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value, SettingsError> {
+        self.deserialize_map(visitor)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value, SettingsError> {
+        match self.0 {
+            Value::String(name) => visitor.visit_enum(name.as_str().into_deserializer()),
+            Value::Object(map) if map.len() == 1 => {
+                visitor.visit_enum(MapAccessDeserializer::new(Entries(map.iter(), None)))
+            }
+            Value::Object(_) => Err(de::Error::invalid_value(Unexpected::Map, &"map with a single key")),
+            Value::Bool(_) | Value::Number(_) => visitor.visit_enum(self.0.to_string().into_deserializer()),
+            _ => self.deserialize_any(visitor),
+        }
+    }
+
+    unquoted!(deserialize_bool deserialize_f32 deserialize_f64);
+    unquoted!(deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64);
+    unquoted!(deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64);
+    serde::forward_to_deserialize_any!(char bytes byte_buf unit unit_struct seq tuple tuple_struct identifier ignored_any);
+}
+
+/// The remaining items of a list.
+struct Items<'a>(std::iter::Enumerate<std::slice::Iter<'a, Value>>);
+
+impl<'de> de::SeqAccess<'de> for Items<'_> {
+    type Error = SettingsError;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, SettingsError> {
+        let Some((index, item)) = self.0.next() else {
+            return Ok(None);
+        };
+        let parsed = seed.deserialize(Setting(item));
+        parsed.map(Some).map_err(|error| error.below(&[&index.to_string()]))
     }
 }
 
-/// Rewrites serde's standard messages as `problem; remedy`.
-fn reword(text: &str) -> String {
-    let mut quoted = text.split('`').skip(1).step_by(2);
-    let first = quoted.next().unwrap_or_default();
-    let found_and_expected = |prefix| text.strip_prefix(prefix)?.rsplit_once(", expected ");
-    if text.starts_with("unknown field ") {
-        format!("unknown key `{first}`; {}", did_you_mean(first, quoted))
-    } else if text.starts_with("unknown variant ") {
-        format!("unknown value `{first}`; {}", did_you_mean(first, quoted))
-    } else if text.starts_with("missing field ") {
-        format!("`{first}` is missing; add `{first}: ...`")
-    } else if let Some((found, expected)) = found_and_expected("invalid type: ") {
-        format!("expected {expected}, found {found}")
-    } else if let Some((found, expected)) = found_and_expected("invalid value: ") {
-        format!("invalid value: {found}; use {expected}")
-    } else {
-        text.to_owned()
+/// The remaining entries of a map, and the one whose key was read last.
+struct Entries<'a>(serde_json::map::Iter<'a>, Option<(&'a String, &'a Value)>);
+
+impl<'de> de::MapAccess<'de> for Entries<'_> {
+    type Error = SettingsError;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, SettingsError> {
+        self.1 = self.0.next();
+        let Some((key, _)) = self.1 else { return Ok(None) };
+        let in_key = |error| SettingsError {
+            path: vec![key.clone()],
+            in_key: true,
+            ..error
+        };
+        seed.deserialize(Setting(&key.as_str().into()))
+            .map(Some)
+            .map_err(in_key)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, SettingsError> {
+        let (key, value) = self.1.take().expect("serde reads a key before its value");
+        seed.deserialize(Setting(value)).map_err(|error| error.below(&[key]))
     }
 }
 

@@ -101,7 +101,6 @@ pub(super) fn spawn_with(launch: Launch, execute: RunBody) {
 
 fn failed(exit: Exit, reason: String) -> RunOutcome {
     RunOutcome {
-        verdict: "unknown".to_owned(),
         exit_code: i32::from(exit.code()),
         reasons: vec![reason],
         ..RunOutcome::default()
@@ -423,7 +422,7 @@ fn conclude(recorder: &Recorder, dir: &Path) -> Result<(RunOutcome, RunAnalysis)
     report::write_all(&analysis, dir)?;
     let document = report::document(&analysis);
     let outcome = RunOutcome {
-        verdict: analysis.verdict().as_str().to_owned(),
+        verdict: Some(analysis.verdict()),
         exit_code: i32::from(analysis.exit().code()),
         reasons: analysis.reasons.clone(),
         summary: report::summary(&analysis, false),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use firedrill_check::{DataLoss, Finding};
+use firedrill_check::{DataLoss, Finding, Verdict};
 use firedrill_core::{
     base::{Nanos, boxed},
     history::{
@@ -73,8 +73,8 @@ pub struct Tick {
 pub struct RunOutcome {
     /// Time at which the run ended.
     pub at: Nanos,
-    /// `pass`, `fail` or `unknown`.
-    pub verdict: String,
+    /// The verdict. `None` if the run was not analyzed.
+    pub verdict: Option<Verdict>,
     /// The exit code that `firedrill run` reports.
     pub exit_code: i32,
     /// Why the run did not pass.
@@ -94,7 +94,7 @@ pub struct RunOutcome {
 }
 
 /// The results of a run's analysis, without its history.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RunResults {
     /// One result per check.
     pub findings: Vec<Finding>,
@@ -188,7 +188,6 @@ impl Feed {
         let mut ended = self.ended.clone();
         let ended = ended.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
         ended.unwrap_or_else(|| RunOutcome {
-            verdict: "unknown".to_owned(),
             exit_code: 1,
             reasons: vec!["the controller ended before the run did".to_owned()],
             ..RunOutcome::default()

@@ -15,9 +15,9 @@ use tokio::task::JoinSet;
 use super::{
     deployment::{Deployment, RunContext},
     error::{Halt, RunError},
-    nodes::ClusterView,
     requests::{Action, Command, ManualDriver, RecoveryStatus, Reply},
     run::{Run, TICK, stopped},
+    view::cluster_view,
 };
 
 /// Maximum number of concurrent waits for recovery. Each analyzes its own copy of the history.
@@ -38,7 +38,7 @@ pub(super) async fn manual_sequence(run: &mut Run, context: &RunContext, mut dri
     }
     run.enter(Phase::Prepare);
     run.start_systems().await?;
-    driver.up.send_replace(Some(Arc::new(ClusterView::of(run).await?)));
+    driver.up.send_replace(Some(Arc::new(cluster_view(run).await?)));
 
     run.channels.faults_refused = Some(NO_BASELINE);
     let baseline = match run.await_load(context, &mut driver).await? {

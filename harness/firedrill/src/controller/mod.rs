@@ -35,6 +35,7 @@ mod run_dir;
 mod runs;
 mod sequence;
 mod steps;
+mod view;
 
 pub use cluster::ClusterGuard;
 pub use error::RunError;

@@ -4,12 +4,12 @@ use std::{net::SocketAddr, sync::Arc};
 
 use firedrill_core::{
     base::RunClock,
-    history::{Class, Event, HarnessEvent, HarnessKind, NodeStatus, Recorder},
+    history::{Event, HarnessEvent, HarnessKind, NodeStatus, Recorder},
     target::NodeName,
 };
-use firedrill_workload::{caller::CallerLog, engine::Engine};
+use firedrill_workload::caller::CallerLog;
 
-use super::{error::Halt, observer::StatusCache, run::Run};
+use super::observer::StatusCache;
 
 /// A node of a running cluster.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub struct NodeInfo {
 /// The parts of a run that its driver uses directly, without waiting for the run's task.
 #[derive(Debug)]
 pub(super) struct ClusterView {
-    nodes: Vec<(NodeInfo, StatusCache)>,
+    pub(super) nodes: Vec<(NodeInfo, StatusCache)>,
     pub(super) clock: RunClock,
     pub(super) recorder: Recorder,
     /// `None` if the run has several systems.
@@ -39,41 +39,6 @@ pub(super) struct ClusterView {
 }
 
 impl ClusterView {
-    /// Makes the ports of a run's started nodes reachable.
-    pub(super) async fn of(run: &mut Run) -> Result<Self, Halt> {
-        let mut nodes = Vec::new();
-        for deployment in &mut run.deployments {
-            let (system, backend) = (Arc::clone(&deployment.system), Arc::clone(&deployment.backend));
-            for node in &system.topology().nodes {
-                let (mut names, mut endpoints) = (system.port_names().into_iter(), Vec::new());
-                for address in system.node_spec(&node.name)?.listens {
-                    let name = names.next().unwrap_or_else(|| format!("port{}", endpoints.len() + 1));
-                    endpoints.push((name, backend.network()?.expose(&node.name, address).await?));
-                }
-                let info = NodeInfo {
-                    name: node.name.clone(),
-                    system: deployment.name.clone(),
-                    zone: node.zone.clone(),
-                    endpoints,
-                    client_link: system.endpoints().client_links().addresses.remove(&node.name),
-                    status: None,
-                };
-                nodes.push((info, deployment.statuses.clone()));
-            }
-        }
-        let (clock, recorder) = (run.clock, run.recorder.clone());
-        let caller = (run.deployments.len() == 1).then(|| {
-            let engine = Engine::new(&run.deployments[0].name, 0, recorder.clone(), clock, run.plan.streams());
-            CallerLog::new(engine, run.plan.loads.iter().any(|load| load.class != Class::Request))
-        });
-        Ok(Self {
-            nodes,
-            clock,
-            recorder,
-            caller,
-        })
-    }
-
     pub(super) fn nodes(&self) -> Vec<NodeInfo> {
         let current = |(node, statuses): &(NodeInfo, StatusCache)| NodeInfo {
             status: statuses.snapshot().remove(&node.name),

@@ -104,7 +104,9 @@ fn check_simulated(scenario: &Scenario, backend: &backend::BackendInfo) -> Resul
     let Some((name, system)) = systems.find(|(_, it)| !backend.simulates.contains(&it.kind.name())) else {
         return Ok(());
     };
-    let program = system.command.iter().flatten().next().or(system.image.as_ref());
+    let program = system
+        .command()
+        .and_then(|own| own.command.iter().flatten().next().or(own.image.as_ref()));
     let what = program.map_or_else(
         || format!("is of kind {}", system.kind.name()),
         |program| format!("runs the external program `{program}`"),
@@ -213,12 +215,13 @@ pub(crate) fn check_manual_fault(fault: &FaultSpec, backend: &str, system: &dyn 
 
 /// Returns a backend that provides all of `missing` and can run `system`.
 fn backend_with(missing: &[Capability], system: &SystemEntry) -> Option<&'static backend::BackendInfo> {
+    let own = system.command().cloned().unwrap_or_default();
     backend::ALL.iter().find(|backend| {
         system.kind != Kind::Scripted
             && !backend.is_virtual()
-            && backend.existing == (system.attach.is_some() || system.project.is_some())
-            && (system.pods.is_none() || backend.capabilities.contains(&Capability::PODS))
-            && (backend.disks || system.disk.is_none())
+            && backend.existing == (own.attach.is_some() || system.project.is_some())
+            && (own.pods.is_none() || backend.capabilities.contains(&Capability::PODS))
+            && (backend.disks || own.disk.is_none())
             && missing
                 .iter()
                 .all(|capability| backend.capabilities.contains(capability))
@@ -254,8 +257,8 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
         schedule: schedule(&load.rate),
         retry: load.retry.as_ref().map_or_else(RetrySpec::default, |retry| RetrySpec {
             attempts: retry.attempts,
-            base_ms: retry.base.as_millis(),
-            cap_ms: retry.cap.as_millis(),
+            base_ms: retry.base.unwrap_or_default().as_millis(),
+            cap_ms: retry.cap.unwrap_or_default().as_millis(),
             budget_percent: retry.budget_percent,
             budget_per_s: retry.budget_per_s,
             back_off: retry.back_off,

@@ -6,13 +6,13 @@ use std::{
 };
 
 use firedrill_system::{
-    Command, CommandSpec, DiskKind, DriverSpec, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage,
-    ScriptedSpec, System, SystemError, SystemKind, SystemSpec, TlsSpec, scripted::Scripted,
+    Command, CommandSpec, DriverSpec, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage, ScriptedSpec, System,
+    SystemError, SystemKind, SystemSpec, TlsSpec, scripted::Scripted,
 };
 
 use super::error::PlanError;
 use crate::scenario::{
-    ClientKind, DiskKind as DiskEntry, EffectEntry, GuaranteeEntry, Ready, Scenario, SystemEntry, SystemInfo,
+    ClientKind, CommandEntry, EffectEntry, GuaranteeEntry, Ready, Scenario, ScriptedEntry, SystemEntry, SystemInfo,
     SystemKind as Kind, SystemSettings,
 };
 
@@ -59,19 +59,20 @@ pub(crate) fn systems(scenario: &Scenario, path: &str) -> Result<Vec<SystemSpec>
 }
 
 fn plan_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str) -> Result<SystemSpec, PlanError> {
-    let kind = match system.kind {
-        Kind::Command => SystemKind::Command(command(system, path)),
-        Kind::Scripted => SystemKind::Scripted(scripted(system)),
-        kind => {
-            let invalid = |reason: &dyn std::fmt::Display| PlanError::Invalid(format!("system `{name}`: {reason}"));
-            let settings = system
-                .registered_settings()
-                .ok_or_else(|| invalid(&"invalid settings"))?;
-            SystemKind::Registered(RegisteredSpec {
-                kind: kind.name().to_owned(),
-                settings: settings.plan(name, system, scenario).map_err(|error| invalid(&error))?,
-            })
-        }
+    let invalid = |reason: &dyn std::fmt::Display| PlanError::Invalid(format!("system `{name}`: {reason}"));
+    let kind = if let Some(own) = system.command() {
+        SystemKind::Command(command(system, own, path))
+    } else if let Some(own) = system.scripted() {
+        SystemKind::Scripted(scripted(own))
+    } else {
+        let settings = system
+            .registered_settings()
+            .ok_or_else(|| invalid(&"invalid settings"))?;
+        let settings = settings.plan(name, system, &scenario.systems());
+        SystemKind::Registered(RegisteredSpec {
+            kind: system.kind.name().to_owned(),
+            settings: settings.map_err(|error| invalid(&error))?,
+        })
     };
     Ok(SystemSpec {
         name: name.to_owned(),
@@ -79,20 +80,20 @@ fn plan_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str
         lifecycle: Lifecycle {
             start_timeout_ms: system.start_timeout.map(|it| it.as_millis()),
             stop_timeout_ms: system.stop_timeout.map(|it| it.as_millis()),
-            stop_signal: system.stop_signal,
+            stop_signal: system.command().and_then(|own| own.stop_signal),
         },
         project: system.project.clone(),
     })
 }
 
-fn command(system: &SystemEntry, path: &str) -> CommandSpec {
-    let ready = match &system.ready {
+fn command(system: &SystemEntry, own: &CommandEntry, path: &str) -> CommandSpec {
+    let ready = match &own.ready {
         Some(Ready::Tcp(port)) => format!("tcp:{port}"),
         Some(Ready::Http(path)) => format!("http:{path}"),
         Some(Ready::Grpc(service)) => format!("grpc:{service}"),
         None => String::new(),
     };
-    let client = system.client.map_or("", ClientKind::name);
+    let client = own.client.map_or("", ClientKind::name);
     CommandSpec {
         nodes: system
             .topology()
@@ -100,54 +101,50 @@ fn command(system: &SystemEntry, path: &str) -> CommandSpec {
             .into_iter()
             .map(|node| (node.name, node.zone))
             .collect(),
-        command: system.command.clone().unwrap_or_default(),
-        image: system.image.clone(),
-        install: system.install.clone(),
+        command: own.command.clone().unwrap_or_default(),
+        image: own.image.clone(),
+        install: own.install.clone(),
         template: None,
-        volumes: system.volumes.clone().unwrap_or_default(),
-        listens: system.listens.clone().unwrap_or_default(),
-        attach: match &system.pods {
+        volumes: own.volumes.clone().unwrap_or_default(),
+        listens: own.listens.clone().unwrap_or_default(),
+        attach: match &own.pods {
             Some(pods) => system
                 .topology()
                 .nodes
                 .into_iter()
                 .map(|node| (node.name, pods.port))
                 .collect(),
-            None => system.attach.clone().unwrap_or_default(),
+            None => own.attach.clone().unwrap_or_default(),
         },
-        pods: system.pods.clone(),
-        generators: system.generators,
+        pods: own.pods.clone(),
+        generators: own.generators,
         container_ids: BTreeMap::new(),
-        compose: system.compose.as_ref().map(|file| Path::new(path).with_file_name(file)),
-        use_existing: system.use_existing.clone().unwrap_or_default(),
-        env: system.env.clone().unwrap_or_default(),
+        compose: own.compose.as_ref().map(|file| Path::new(path).with_file_name(file)),
+        use_existing: own.use_existing.clone().unwrap_or_default(),
+        env: own.env.clone().unwrap_or_default(),
         ports: system.port_names(),
-        peers: system.peers.clone().unwrap_or_default(),
+        peers: own.peers.clone().unwrap_or_default(),
         ready,
-        disk: system.disk.map(|disk| match disk {
-            DiskEntry::Volatile => DiskKind::Volatile,
-            DiskEntry::IgnoreFsync => DiskKind::IgnoreFsync,
-        }),
-        tls: system.tls.as_ref().map(|tls| TlsSpec {
+        disk: own.disk,
+        tls: own.tls.as_ref().map(|tls| TlsSpec {
             ca: tls.ca.as_ref().map(|file| Path::new(path).with_file_name(file)),
             server_name: tls.server_name.as_deref().unwrap_or("localhost").to_owned(),
         }),
         client: client.to_owned(),
-        driver: system.driver.clone().map(|command| DriverSpec {
+        driver: own.driver.clone().map(|command| DriverSpec {
             command,
-            guarantee: GuaranteeEntry::resolve(system.guarantee.as_deref()),
+            guarantee: GuaranteeEntry::resolve(own.guarantee.as_deref()),
         }),
-        isolation: system.isolation,
-        egress: system.egress.clone().unwrap_or_default(),
+        isolation: own.isolation,
+        egress: own.egress.clone().unwrap_or_default(),
         admin: system.admin_spec(),
     }
 }
 
-fn scripted(system: &SystemEntry) -> ScriptedSpec {
-    let outages = system
+fn scripted(own: &ScriptedEntry) -> ScriptedSpec {
+    let outages = own
         .outages
         .iter()
-        .flatten()
         .map(|outage| ScriptedOutage {
             at_ms: outage.at.as_millis(),
             for_ms: outage.lasts.as_millis(),
@@ -165,7 +162,7 @@ fn scripted(system: &SystemEntry) -> ScriptedSpec {
         })
         .collect();
     ScriptedSpec {
-        service_us: system
+        service_us: own
             .service_time
             .map_or(SERVICE_US, |time| time.as_millis().saturating_mul(1000)),
         outages,

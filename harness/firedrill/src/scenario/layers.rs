@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{
     error::ScenarioError,
     locate::Outline,
-    reader::{LoadedScenario, options, read_with},
+    parser::{LoadedScenario, options, parse},
     rules::Driver,
 };
 
@@ -36,18 +36,19 @@ pub(super) fn merge(base: &mut Value, patch: &Value) {
     *base = merged.into();
 }
 
-/// Turns the numbers of a system section into text where they would be written back differently, so that an argument
-/// such as `1.10` or `0x10` reaches the program as written.
+/// Turns the fractions of a system section into text, and other numbers that would be written back differently, so that
+/// an argument such as `1.10` or `0x10` reaches the program as written.
 pub(super) fn keep_spelling(file: &mut Value, text: &str) {
     fn visit(value: &mut Value, path: &mut Vec<String>, outline: &Outline, text: &str) {
         let children: Vec<(String, &mut Value)> = match value {
             Value::Object(map) => map.iter_mut().map(|(key, child)| (key.clone(), child)).collect(),
             Value::Array(list) => (0u32..).map(|index| index.to_string()).zip(list).collect(),
             Value::Number(_) | Value::Bool(_) => {
-                let written = outline
-                    .token(path, text)
-                    .filter(|token| *token != value.to_string().as_str());
-                *value = written.map_or(value.clone(), Value::from);
+                let plain = value.to_string();
+                let written = outline.token(path, text).unwrap_or(&plain);
+                if value.is_f64() || written != plain {
+                    *value = written.into();
+                }
                 return;
             }
             Value::Null | Value::String(_) => return,
@@ -85,7 +86,7 @@ pub(super) fn read_merged(
 ) -> Result<LoadedScenario, ScenarioError> {
     // JSON is valid YAML, and serialising a `Value` cannot fail.
     let text = serde_json::to_string_pretty(value).unwrap_or_default();
-    read_with(path, &text, driver).map_err(|error| relocate(&error, &text, sources).unwrap_or(error))
+    parse(path, &text, value.clone(), driver).map_err(|error| relocate(&error, &text, sources).unwrap_or(error))
 }
 
 fn relocate(error: &ScenarioError, merged: &str, sources: &[Source<'_>]) -> Option<ScenarioError> {

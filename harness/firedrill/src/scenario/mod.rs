@@ -7,8 +7,10 @@
 //! checked later, during planning.
 
 mod client_kind;
+mod command;
 mod error;
 mod files;
+mod findings;
 mod guarantee;
 mod layers;
 mod load;
@@ -16,6 +18,8 @@ mod load_kind;
 mod locate;
 mod model;
 mod names;
+mod nodes;
+mod parser;
 mod paths;
 mod portable;
 mod preset;
@@ -23,34 +27,38 @@ mod profile;
 mod reader;
 mod rules;
 mod schema;
+mod scripted;
 mod step;
 mod system;
-mod system_kind;
 mod units;
 
 pub use client_kind::ClientKind;
+pub use command::{CommandEntry, Ready, TlsEntry};
 pub use error::{Problem, ScenarioError};
 pub use files::{PRESETS_DIR, files};
+pub use findings::Findings;
 pub use guarantee::GuaranteeEntry;
 pub use load::{
     ExpectedStatus, LoadEntry, PutEntry, RampEntry, RateStep, RequestEntry, RetryEntry, Schedule, SendEntry,
 };
 pub use load_kind::{LoadContext, LoadKind, LoadOutline, LoadSettings};
-pub use model::{ProfileEntry, SCALED, Scenario, VERSION};
+pub use model::{PortableEntry, ProfileEntry, SCALED, Scenario, TimelineEntry, VERSION};
 pub use names::UnknownName;
-pub use portable::{OnSystemError, PortableEntry, TimelineEntry};
+pub use nodes::{NODES_MAX, Nodes};
+pub(crate) use parser::options as yaml_limits;
+pub use parser::{BYTES_MAX, LoadedScenario};
+pub use portable::OnSystemError;
 pub(crate) use preset::preset_file;
 pub use preset::{Preset, load_preset};
-pub(crate) use reader::options as yaml_limits;
 pub(crate) use reader::read_with;
-pub use reader::{BYTES_MAX, LoadedScenario, fuzz_load, load, read};
-pub use rules::{Context, Driver, Findings};
+pub use reader::{fuzz_load, load, read};
+pub use rules::{Context, Driver};
 pub use schema::{schema, schema_text};
+pub use scripted::{EffectEntry, OutageEntry, ScriptedEntry};
 pub use step::{Step, When};
 pub use system::{
-    DiskKind, EffectEntry, FIELDS, KindSpecificField, NODES_MAX, Nodes, OutageEntry, Ready, SystemEntry, TlsEntry,
+    BuildSystem, NodeMain, RegisteredSystem, SystemEntry, SystemInfo, SystemKind, SystemSettings, Systems,
 };
-pub use system_kind::{BuildSystem, NodeMain, RegisteredSystem, SystemInfo, SystemKind, SystemSettings};
 pub use units::{Name, Size};
 
 pub use firedrill_core::{

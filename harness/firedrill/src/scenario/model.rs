@@ -8,12 +8,15 @@ use firedrill_core::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
-use super::{load::LoadEntry, portable::PortableEntry, step::Step, system::SystemEntry, units::Name};
+use super::{load::LoadEntry, step::Step, system::SystemEntry, units::Name};
 
 /// The version of the scenario format that this build reads.
 pub const VERSION: u32 = 2;
+
+/// Maximum faults per scenario, counting each repetition.
+pub(super) const FAULTS_MAX: u32 = 1000;
 
 /// A scenario: a system, a load, the faults to inject and the expectations.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -93,6 +96,77 @@ const fn drain() -> HumanDuration {
 
 const fn once() -> u32 {
     1
+}
+
+impl Scenario {
+    /// Returns the systems by name. A single system is called `main`.
+    #[must_use]
+    pub fn systems(&self) -> Vec<(&str, &SystemEntry)> {
+        let single = self.system.iter().map(|system| ("main", system));
+        let several = self
+            .systems
+            .iter()
+            .flatten()
+            .map(|(name, system)| (name.as_str(), system));
+        single.chain(several).collect()
+    }
+
+    /// Returns the system called `name`, or the only system if `name` is `None`.
+    #[must_use]
+    pub fn system_named(&self, name: Option<&str>) -> Option<(&str, &SystemEntry)> {
+        let systems = self.systems();
+        match name {
+            Some(name) => systems.into_iter().find(|(known, _)| *known == name),
+            None if systems.len() == 1 => systems.first().copied(),
+            None => None,
+        }
+    }
+
+    /// Returns each fault's ID, its step, and the number of earlier repetitions of that step. An ID is the step number,
+    /// starting at 1, and the fault kind, such as `2-kill`. A repeated step has one for each repetition: `2-kill-3`.
+    pub(crate) fn faults(&self) -> impl Iterator<Item = (String, &Step, u32)> {
+        (1..).zip(&self.steps).flat_map(|(number, step): (u32, _)| {
+            let id = format!("{number}-{}", step.fault.kind());
+            // Validation also calls this, before `times` is known to be in range.
+            (0..step.times.unwrap_or(1).min(FAULTS_MAX)).map(move |earlier| match step.times {
+                Some(_) => (format!("{id}-{}", earlier + 1), step, earlier),
+                None => (id.clone(), step, earlier),
+            })
+        })
+    }
+}
+
+/// The scenario's timeline in steps that apply to external systems. `--system` runs it with that system's load.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PortableEntry {
+    /// One sentence that describes what the replay tests.
+    pub description: String,
+    /// The parts of the original mechanism that the replay lacks. `firedrill plan` prints them.
+    pub not_carried_over: Vec<String>,
+    /// Overrides the system's `settle`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settle: Option<Settle>,
+    /// Alternative timelines. The first whose `needs` the system meets is run.
+    pub timelines: Vec<TimelineEntry>,
+}
+
+/// One way to replay a scenario.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TimelineEntry {
+    /// The keys that the system must have, such as `system.releases.bad`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs: Vec<String>,
+    /// What this timeline omits or substitutes, in addition to the section's list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_carried_over: Vec<String>,
+    /// Keys that are merged into the system, such as `spares`.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub system: Map<String, Value>,
+    /// The steps. `$release` stands for the release on which the system starts, and `$spare` for its first spare.
+    #[schemars(with = "Vec<Step>")]
+    pub steps: Vec<Value>,
 }
 
 /// A variant of a scenario at another scale.

@@ -2,53 +2,19 @@
 
 use std::path::Path;
 
-use firedrill_core::{base::Exit, plan::Settle};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use firedrill_core::base::Exit;
+use serde_json::{Value, json};
 
 use super::{
     error::ScenarioError,
     layers::{Source, keep_spelling, merge, read_merged},
+    model::{PortableEntry, TimelineEntry},
+    parser::{LoadedScenario, read_text, untyped},
     paths::value_at,
     preset::{self, Preset},
-    reader::{LoadedScenario, read, read_text, untyped},
+    reader::read,
     rules::Driver,
-    step::Step,
 };
-
-/// The scenario's timeline in steps that apply to external systems. `--system` runs it with that system's load.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct PortableEntry {
-    /// One sentence that describes what the replay tests.
-    pub description: String,
-    /// The parts of the original mechanism that the replay lacks. `firedrill plan` prints them.
-    pub not_carried_over: Vec<String>,
-    /// Overrides the system's `settle`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub settle: Option<Settle>,
-    /// Alternative timelines. The first whose `needs` the system meets is run.
-    pub timelines: Vec<TimelineEntry>,
-}
-
-/// One way to replay a scenario.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct TimelineEntry {
-    /// The keys that the system must have, such as `system.releases.bad`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub needs: Vec<String>,
-    /// What this timeline omits or substitutes, in addition to the section's list.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub not_carried_over: Vec<String>,
-    /// Keys that are merged into the system, such as `spares`.
-    #[serde(default, skip_serializing_if = "Map::is_empty")]
-    pub system: Map<String, Value>,
-    /// The steps. `$release` stands for the release on which the system starts, and `$spare` for its first spare.
-    #[schemars(with = "Vec<Step>")]
-    pub steps: Vec<Value>,
-}
 
 /// Why a scenario cannot run on another system.
 #[derive(Debug, thiserror::Error)]

@@ -7,7 +7,6 @@ use std::{
 
 use firedrill_core::base::did_you_mean;
 use include_dir::{Dir, include_dir};
-use schemars::Schema;
 use serde_json::{Value, json};
 
 use super::{
@@ -15,7 +14,7 @@ use super::{
     layers::{Source, keep_spelling, merge, read_merged},
     locate::locate,
     model::VERSION,
-    reader::{LoadedScenario, options, read_text, untyped},
+    parser::{LoadedScenario, options, read_text, untyped},
     rules::Driver,
 };
 
@@ -260,8 +259,7 @@ fn expand_at(
 }
 
 /// Adds `preset` to the schema of a system. The model lacks that key, because it is replaced before parsing.
-pub(super) fn add_to_schema(schema: &mut Schema) {
-    let mut value = Value::from(std::mem::take(schema));
+pub(super) fn add_to_schema(schema: &mut Value) {
     let names: Vec<&str> = Preset::all().iter().map(|preset| preset.name).collect();
     let patch = json!({
         "properties": { "preset": {
@@ -276,6 +274,5 @@ pub(super) fn add_to_schema(schema: &mut Schema) {
         "required": null,
         "anyOf": [{ "required": ["kind"] }, { "required": ["preset"] }],
     });
-    merge(&mut value, &patch);
-    *schema = value.try_into().unwrap_or_default();
+    merge(schema, &patch);
 }

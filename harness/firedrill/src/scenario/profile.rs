@@ -8,8 +8,9 @@ use firedrill_core::base::did_you_mean;
 use super::{
     error::ScenarioError,
     model::SCALED,
+    parser::{LoadedScenario, untyped},
     paths::place_at,
-    reader::{LoadedScenario, read, untyped},
+    reader::read,
 };
 
 impl LoadedScenario {
@@ -65,7 +66,7 @@ mod tests {
 version: 2
 name: x
 description: It breaks.
-system: { kind: scripted, nodes: 1, outages: [] }
+system: { kind: scripted, outages: [] }
 load: [{ put: { keys: 2, size: 256B }, rate: 1/s }]
 profiles:
   full: { description: As many as there were., set: { \"load[0].rate\": 500/s, \"load[0].put.keys\": 900 } }

@@ -1,63 +1,16 @@
-//! Parses and validates a scenario file.
-//!
-//! Parsing is strict. Unknown keys, duplicate keys, multiple YAML documents and input beyond the size limits are
-//! rejected with their location.
+//! Reads a scenario file, with its presets filled in.
 
-use std::{fs::File, io::Read as _, path::Path};
+use std::path::Path;
 
-use firedrill_core::base::SettingsError;
 use serde_json::Value;
-use serde_saphyr::Options;
 
 use super::{
     error::ScenarioError,
-    locate::locate,
-    model::{Scenario, VERSION},
+    layers::{Source, keep_spelling, read_merged},
+    parser::{BYTES_MAX, LoadedScenario, decode, parse, read_text, untyped},
     preset,
-    rules::{Context, Driver},
-    step, system_kind,
+    rules::Driver,
 };
-
-/// Maximum size of a scenario file, in bytes.
-pub const BYTES_MAX: usize = 1 << 20;
-
-/// A scenario and the file that it came from.
-#[derive(Clone, Debug)]
-pub struct LoadedScenario {
-    /// The scenario.
-    pub scenario: Scenario,
-    /// The file's path, as given by the user.
-    pub path: String,
-    /// The file's text.
-    pub text: String,
-    /// The text with its preset files filled in, if it names any.
-    pub inlined: Option<String>,
-}
-
-pub(crate) fn options() -> Options {
-    serde_saphyr::options! {
-        budget: serde_saphyr::budget! {
-            max_depth: 32,
-            flow_nesting_limit: 32,
-            max_events: 100_000,
-            max_nodes: 50_000,
-            max_aliases: 100,
-            max_anchors: 100,
-            max_documents: 1,
-            max_total_scalar_bytes: BYTES_MAX,
-            max_merge_keys: 0,
-        },
-        alias_limits: serde_saphyr::alias_limits! {
-            max_total_replayed_events: 10_000,
-            max_replay_stack_depth: 8,
-            max_alias_expansions_per_anchor: 100,
-        },
-        duplicate_keys: serde_saphyr::DuplicateKeyPolicy::Error,
-        strict_booleans: true,
-        // Errors carry their own excerpt.
-        with_snippet: false,
-    }
-}
 
 /// Parses the scenario in `text`. `path` is used in error messages.
 ///
@@ -77,55 +30,32 @@ pub(crate) fn read_with(path: &str, text: &str, driver: Driver) -> Result<Loaded
         ));
     }
     let value = untyped(path, text)?;
-    // Before the keys, which differ between versions.
-    if let Some(version) = value["version"]
-        .as_u64()
-        .filter(|version| *version != u64::from(VERSION))
-    {
-        let location = locate(text, options(), &["version".to_owned()], false);
-        let message =
-            format!("format version {version} is not supported; write version {VERSION}, as in docs/scenarios.md");
-        return Err(ScenarioError::located(path, text, location, &message));
-    }
     if let Some(expanded) = preset::expand(path, text, &value, driver)? {
         let mut loaded = expanded.read(path, text, driver)?;
         let merged = std::mem::replace(&mut loaded.text, text.to_owned());
         loaded.inlined = expanded.uses_files().then_some(merged);
         return Ok(loaded);
     }
-    if let Err(error) = check_registered(&value) {
-        let location = locate(text, options(), &error.path, error.in_key);
-        return Err(ScenarioError::located(path, text, location, &error.message));
+    let mut spelled = value.clone();
+    keep_spelling(&mut spelled, text);
+    // The keys of a system's kind are parsed from untyped values, which lose the spelling of numbers.
+    if spelled == value && !has_numeric_key(&value) {
+        return parse(path, text, value, driver);
     }
-    let context = Context { value, driver };
-    let scenario = serde_saphyr::from_str_with_options_context_valid(text, options(), &context)
-        .map_err(|error| ScenarioError::from_yaml(path, text, &error))?;
+    let source = Source {
+        path,
+        text,
+        prefix: &[],
+    };
     Ok(LoadedScenario {
-        scenario,
-        path: path.to_owned(),
         text: text.to_owned(),
-        inlined: None,
+        ..read_merged(path, &spelled, driver, &[source])?
     })
 }
 
-/// Checks the settings of registered systems, loads and faults. They are parsed from untyped values, so the YAML parser
-/// cannot locate their errors.
-fn check_registered(scenario: &Value) -> Result<(), SettingsError> {
-    system_kind::check_registered(&scenario["system"]).map_err(|error| error.below(&["system"]))?;
-    for (name, system) in scenario["systems"].as_object().into_iter().flatten() {
-        system_kind::check_registered(system).map_err(|error| error.below(&["systems", name]))?;
-    }
-    let each = |key: &str, check: fn(&Value) -> Result<(), SettingsError>| {
-        let mut entries = scenario[key].as_array().into_iter().flatten().enumerate();
-        entries.try_for_each(|(index, entry)| check(entry).map_err(|error| error.below(&[key, &index.to_string()])))
-    };
-    each("load", super::load::check_registered)?;
-    each("steps", step::check_registered)
-}
-
-/// Parses `text` into an untyped value.
-pub(super) fn untyped(path: &str, text: &str) -> Result<Value, ScenarioError> {
-    serde_saphyr::from_str_with_options(text, options()).map_err(|error| ScenarioError::from_yaml(path, text, &error))
+fn has_numeric_key(value: &Value) -> bool {
+    let mut entries = value.as_object().into_iter().flatten();
+    entries.any(|(key, child)| key.parse::<f64>().is_ok() || has_numeric_key(child))
 }
 
 /// Reads and parses a scenario file.
@@ -136,40 +66,34 @@ pub fn load(path: &Path) -> Result<LoadedScenario, ScenarioError> {
     read(&path.display().to_string(), &read_text(path)?)
 }
 
-pub(super) fn read_text(path: &Path) -> Result<String, ScenarioError> {
-    let name = path.display().to_string();
-    let failed = |error: std::io::Error| {
-        ScenarioError::for_file(
-            &name,
-            format!("failed to read the file: {error}"),
-            "see `firedrill list scenarios`",
-        )
-    };
-    let file = File::open(path).map_err(failed)?;
-    let mut bytes = Vec::new();
-    // Read one byte past the limit to detect a file that is too large.
-    file.take(BYTES_MAX as u64 + 1)
-        .read_to_end(&mut bytes)
-        .map_err(failed)?;
-    decode(&name, bytes)
-}
-
-fn decode(name: &str, bytes: Vec<u8>) -> Result<String, ScenarioError> {
-    match String::from_utf8(bytes) {
-        Ok(text) => Ok(text),
-        Err(error) => Err(ScenarioError::for_file(
-            name,
-            format!("byte {} is not UTF-8", error.utf8_error().valid_up_to() + 1),
-            "save the scenario as UTF-8 text",
-        )),
-    }
-}
-
 /// Fuzzing entry point: parses arbitrary bytes as a scenario. A panic indicates a bug in the parser.
 #[doc(hidden)]
 pub fn fuzz_load(bytes: &[u8]) {
     if let Err(error) = decode("fuzz.yaml", bytes.to_vec()).and_then(|text| read("fuzz.yaml", &text)) {
         assert!(!error.problems.is_empty(), "an error has at least one problem");
         let _ = (error.to_string(), error.render(false));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_reach_a_command_as_written() {
+        for (keys, argument, release) in [
+            ("command: [web, 1.10], releases: { a: {} }", "1.10", "a"),
+            ("command: [web, 0.5], releases: { a: {} }", "0.5", "a"),
+            ("command: [web, 7], releases: { 2: {} }", "7", "2"),
+        ] {
+            let text = format!(
+                "version: 2\nname: x\ndescription: X.\nload: [{{ request: {{}}, rate: 1/s }}]\n\
+                 system: {{ kind: command, nodes: 1, ready: {{ tcp: client }}, client: tcp, {keys} }}"
+            );
+            let loaded = read("x.yaml", &text).unwrap_or_else(|error| panic!("{error}"));
+            let own = loaded.scenario.system.unwrap().command().unwrap().clone();
+            assert_eq!(own.command.unwrap(), ["web", argument]);
+            assert!(own.releases.unwrap().contains_key(release));
+        }
     }
 }

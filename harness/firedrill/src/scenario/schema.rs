@@ -2,14 +2,15 @@
 
 use serde_json::Value;
 
-use super::model::Scenario;
+use super::{model::Scenario, preset};
 
 /// Returns the schema.
 #[must_use]
 pub fn schema() -> Value {
-    let mut schema = schemars::schema_for!(Scenario);
-    schema.insert("title".to_owned(), "firedrill scenario".into());
-    schema.into()
+    let mut schema = Value::from(schemars::schema_for!(Scenario));
+    schema["title"] = "firedrill scenario".into();
+    preset::add_to_schema(&mut schema["$defs"]["SystemEntry"]);
+    schema
 }
 
 /// Returns the schema as it is committed: indented, with a trailing newline.

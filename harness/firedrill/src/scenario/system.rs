@@ -1,32 +1,48 @@
-//! The `system` section, which describes the system under test.
+//! The `system` section: the keys that all systems have, and the registry of kinds that define the others.
 //!
-//! The built-in kinds share one flat struct, which keeps error locations exact. [`FIELDS`] lists the fields that belong
-//! to each of them, and the rules enforce it. Any other key belongs to a registered kind.
+//! `command` and `scripted` are built in. Other crates add kinds with [`register_system!`](crate::register_system).
 
-use std::{borrow::Cow, collections::BTreeMap, fmt};
+use std::{
+    any::Any,
+    borrow::Cow,
+    ffi::OsString,
+    fmt::Debug,
+    path::PathBuf,
+    process::ExitCode,
+    sync::{Arc, LazyLock, OnceLock},
+};
 
-use firedrill_core::base::{HumanDuration, StopSignal};
-use firedrill_system::{Isolation, Operations, Release, Role};
+use firedrill_core::{
+    base::{HumanDuration, SettingsError, deserialize_text, parse_settings},
+    history::Class,
+    registry::{inventory, merge},
+    target::{ExternalNodes, Topology, TopologyNode},
+};
+use firedrill_system::{AdminSpec, System, SystemError, SystemSpec};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
+use serde_json::{Map, Value};
 
 use super::{
     client_kind::ClientKind,
-    guarantee::GuaranteeEntry,
-    system_kind::{RegisteredSettings, SystemKind},
+    command::CommandEntry,
+    findings::Findings,
+    names::{UnknownName, names_schema},
+    nodes::{NODES_MAX, Nodes},
+    scripted::ScriptedEntry,
     units::Name,
 };
 
-/// Maximum nodes per system.
-pub const NODES_MAX: usize = 15;
+/// The systems of a scenario, by name.
+pub type Systems<'a> = [(&'a str, &'a SystemEntry)];
 
 /// The system under test.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(deny_unknown_fields, transform = super::preset::add_to_schema)]
+#[schemars(deny_unknown_fields)]
 pub struct SystemEntry {
     /// The kind of system. Required unless `preset` is set.
     pub kind: SystemKind,
-    /// Number of nodes (named n1, n2, ...), or their names. Required unless `services` is set.
+    /// Number of nodes (named n1, n2, ...), or their names. Required unless `services` is set, or the kind is scripted.
     #[serde(default, skip_serializing_if = "Nodes::is_unspecified")]
     pub nodes: Nodes,
     /// Zone names. Nodes are assigned to them round-robin.
@@ -44,158 +60,20 @@ pub struct SystemEntry {
     /// outside it. A system of kind command also needs `attach`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// command: the program and its arguments. Placeholders: `{name}`, `{index}` (starting at 1), `{zone}`, `{ip}`,
-    /// `{dir}` (the node's directory), `{disk}` (its disk), `{listen:client}` (the address to listen on), `{port:client}`
-    /// (that address's port), `{address:client}` (the address that others connect to) and `{peers}`. A prefix selects
-    /// another node, as in `{n1.address:client}` or `{leader.ip}`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub command: Option<Vec<String>>,
-    /// command: the image to use when nodes run as containers. The program is then looked up in the image instead of on
-    /// the host. Without `command`, the image's default command runs. Defaults to plain Debian with the host's program.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image: Option<String>,
-    /// command: the command that installs the program, shown if it is missing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub install: Option<String>,
-    /// command: with `image`, host files and directories to mount, keyed by container path, such as `{ /data:
-    /// "{dir}/data" }`. Placeholders: `{name}`, `{index}`, `{zone}` and `{dir}`. A missing path is created as a
-    /// directory. Paths outside the run's directory are read-only unless `use_existing` lists them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub volumes: Option<BTreeMap<String, String>>,
-    /// command: the fixed ports that the program listens on, by name, such as `{ client: 6379 }`. Needs namespaces or
-    /// containers, where each node has its own IP address.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub listens: Option<BTreeMap<String, u16>>,
-    /// command: attaches to running containers instead of starting `command`. Maps each node that receives load to its
-    /// port, such as `{ web: 8080 }`. A node's name is its Compose service name or container name, with dashes for
-    /// underscores.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub attach: Option<BTreeMap<String, u16>>,
-    /// command: attaches to existing Kubernetes pods instead of starting `command`, for `--backend kubernetes`. They
-    /// become the `nodes` in the order of their names. `spares` stand for the pods that `scale` adds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pods: Option<firedrill_backend::PodSelector>,
-    /// command: the number of generator pods, from 1 to 64, that share the load's rate equally with the controller, for
-    /// `--backend kubernetes`. Defaults to none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub generators: Option<u16>,
-    /// command: a Compose file to start instead of `command`, relative to the scenario file. It runs under its own
-    /// project name and is removed after the run. `attach` lists the services that receive load, and their ports.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub compose: Option<String>,
-    /// command: with `compose` and instead of `nodes`, the services that are the nodes, with dashes for underscores.
-    /// List the replicas of a service as `NAME-1`, `NAME-2` and so on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub services: Option<Vec<Name>>,
-    /// command: resources outside the run that nodes may use and change: volumes, networks and containers by their Docker
-    /// names, and host paths as written in the compose file or in `volumes`. Write `volume:NAME`, `network:NAME` or
-    /// `container:NAME` if two of them share a name. The run never removes them. Defaults to none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub use_existing: Option<Vec<String>>,
-    /// command: environment variables, with the same placeholders as `command`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub env: Option<std::collections::BTreeMap<String, String>>,
-    /// command: groups of nodes with their own `command`, `env` or `init`, by name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub roles: Option<BTreeMap<String, Role>>,
-    /// command: runs on each node before its first start, and again after its data was erased. It has the node's
-    /// placeholders, environment and network, and must succeed within `start_timeout`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub init: Option<Vec<String>>,
-    /// command: like `init`, but runs once, on the first node, when all nodes are ready.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub setup: Option<Vec<String>>,
-    /// command: the releases that `release`, `upgrade` and `rollback` can name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub releases: Option<BTreeMap<String, Release>>,
-    /// command: the commands behind `transfer_leader`, `add_nodes`, `remove_nodes` and `replace_node`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub operations: Option<Operations>,
-    /// command: names of the ports that each node listens on. `client` receives the load. Defaults to `[client]`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ports: Option<Vec<Name>>,
-    /// command: the template for each node's entry in `{peers}`. Entries are joined with commas. Placeholders:
-    /// `{name}`, `{index}`, `{zone}`, `{ip}` and `{address:peer}`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub peers: Option<String>,
-    /// command: gives each node a disk, mounted at `{disk}`, that can simulate power loss. Requires FUSE.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub disk: Option<DiskKind>,
-    /// command: how the process backend separates the nodes. Defaults to namespaces where the host allows them, and
-    /// otherwise to proxies.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub isolation: Option<Isolation>,
-    /// command: TCP services outside the system that nodes in namespaces may reach, such as `["localhost:5432"]`. OTLP
-    /// collectors need not be listed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub egress: Option<Vec<String>>,
-    /// command: the readiness probe.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ready: Option<Ready>,
     /// How long a node may take to become ready after each start. Beyond it the run is inconclusive. Defaults to 2m.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_timeout: Option<HumanDuration>,
     /// How long a node may take to exit after the stop signal. Beyond it the run is inconclusive. Defaults to 30s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_timeout: Option<HumanDuration>,
-    /// command: the signal for graceful shutdown. Defaults to the container's own stop signal, or SIGTERM.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stop_signal: Option<StopSignal>,
-    /// command: the client port uses TLS, for the load and for `ready.http`. Needs `client: http`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<TlsEntry>,
-    /// command: the built-in client that sends the load. Required unless `driver` is set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub client: Option<ClientKind>,
-    /// command: instead of `client`, the program and arguments of a driver, such as `[firedrill-driver, nats]`. It runs
-    /// on the host. See docs/drivers.md.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub driver: Option<Vec<String>>,
-    /// command: with `driver`, what acknowledged puts are checked against: `at_least_once` or `exactly_once`, and
-    /// optionally `ordered`. Defaults to `[exactly_once, ordered]`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub guarantee: Option<Vec<GuaranteeEntry>>,
-    /// scripted: response time when healthy. Defaults to 1ms.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub service_time: Option<HumanDuration>,
-    /// scripted: the outages, in chronological order.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outages: Option<Vec<OutageEntry>>,
-    /// The keys of a registered kind. See [`SystemEntry::settings`].
+    /// The keys of its kind.
     #[serde(flatten)]
-    pub(super) registered: RegisteredSettings,
-}
-
-/// A field that is valid for only one system kind.
-pub struct KindSpecificField {
-    /// The key in scenario files.
-    pub name: &'static str,
-    /// The kind that it belongs to.
-    pub kind: SystemKind,
-    /// Whether that kind requires it.
-    pub required: bool,
-    /// Returns whether a system sets it.
-    pub is_set: fn(&SystemEntry) -> bool,
-}
-
-const fn field(
-    name: &'static str,
-    kind: SystemKind,
-    required: bool,
-    is_set: fn(&SystemEntry) -> bool,
-) -> KindSpecificField {
-    KindSpecificField {
-        name,
-        kind,
-        required,
-        is_set,
-    }
+    own: KindKeys,
 }
 
 /// The keys that all kinds accept.
-pub(super) const COMMON_KEYS: &[&str] = &[
+const COMMON_KEYS: &[&str] = &[
     "kind",
-    "preset",
     "nodes",
     "zones",
     "spares",
@@ -205,202 +83,425 @@ pub(super) const COMMON_KEYS: &[&str] = &[
     "stop_timeout",
 ];
 
-/// The fields of the built-in kinds. Add a line for each new one.
-pub const FIELDS: &[KindSpecificField] = &[
-    field("command", SystemKind::Command, false, |s| s.command.is_some()),
-    field("attach", SystemKind::Command, false, |s| s.attach.is_some()),
-    field("pods", SystemKind::Command, false, |s| s.pods.is_some()),
-    field("generators", SystemKind::Command, false, |s| s.generators.is_some()),
-    field("compose", SystemKind::Command, false, |s| s.compose.is_some()),
-    field("services", SystemKind::Command, false, |s| s.services.is_some()),
-    field("use_existing", SystemKind::Command, false, |s| s.use_existing.is_some()),
-    field("image", SystemKind::Command, false, |s| s.image.is_some()),
-    field("install", SystemKind::Command, false, |s| s.install.is_some()),
-    field("volumes", SystemKind::Command, false, |s| s.volumes.is_some()),
-    field("listens", SystemKind::Command, false, |s| s.listens.is_some()),
-    field("env", SystemKind::Command, false, |s| s.env.is_some()),
-    field("roles", SystemKind::Command, false, |s| s.roles.is_some()),
-    field("init", SystemKind::Command, false, |s| s.init.is_some()),
-    field("setup", SystemKind::Command, false, |s| s.setup.is_some()),
-    field("releases", SystemKind::Command, false, |s| s.releases.is_some()),
-    field("operations", SystemKind::Command, false, |s| s.operations.is_some()),
-    field("ports", SystemKind::Command, false, |s| s.ports.is_some()),
-    field("peers", SystemKind::Command, false, |s| s.peers.is_some()),
-    field("disk", SystemKind::Command, false, |s| s.disk.is_some()),
-    field("isolation", SystemKind::Command, false, |s| s.isolation.is_some()),
-    field("egress", SystemKind::Command, false, |s| s.egress.is_some()),
-    field("stop_signal", SystemKind::Command, false, |s| s.stop_signal.is_some()),
-    field("ready", SystemKind::Command, true, |s| s.ready.is_some()),
-    field("tls", SystemKind::Command, false, |s| s.tls.is_some()),
-    field("client", SystemKind::Command, true, |s| s.client.is_some()),
-    field("driver", SystemKind::Command, false, |s| s.driver.is_some()),
-    field("guarantee", SystemKind::Command, false, |s| s.guarantee.is_some()),
-    field("service_time", SystemKind::Scripted, false, |s| {
-        s.service_time.is_some()
-    }),
-    field("outages", SystemKind::Scripted, true, |s| s.outages.is_some()),
-];
-
-/// The nodes of a system, as a count or a list of names.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Nodes {
-    /// This many, named n1, n2, ...
-    Count(u32),
-    /// Nodes with these names.
-    Named(Vec<Name>),
-}
-
-impl Default for Nodes {
-    fn default() -> Self {
-        Self::Count(0)
-    }
-}
-
-impl Nodes {
-    /// Returns whether the nodes were left unspecified.
-    #[must_use]
-    pub const fn is_unspecified(&self) -> bool {
-        matches!(self, Self::Count(0))
+impl SystemEntry {
+    fn kind_settings(&self) -> Option<&KindSettings> {
+        let parse = || parse(self.kind, self.own.keys.clone()).ok();
+        self.own.parsed.get_or_init(parse).as_ref()
     }
 
-    /// Returns the node names. An excessive count, which validation rejects, is capped here.
+    /// Returns the settings of a system of kind command.
     #[must_use]
-    pub fn names(&self) -> Vec<String> {
-        match self {
-            Self::Count(_) => (1..=self.count().min(NODES_MAX)).map(|i| format!("n{i}")).collect(),
-            Self::Named(names) => names.iter().map(ToString::to_string).collect(),
+    pub fn command(&self) -> Option<&CommandEntry> {
+        match self.kind_settings()? {
+            KindSettings::Command(command) => Some(command),
+            _ => None,
         }
     }
 
-    /// Returns the number of nodes.
+    /// Returns the settings of a scripted system.
     #[must_use]
-    pub fn count(&self) -> usize {
-        match self {
-            Self::Count(count) => usize::try_from(*count).unwrap_or(usize::MAX),
-            Self::Named(names) => names.len(),
+    pub fn scripted(&self) -> Option<&ScriptedEntry> {
+        match self.kind_settings()? {
+            KindSettings::Scripted(scripted) => Some(scripted),
+            _ => None,
+        }
+    }
+
+    /// Returns the settings of a registered kind, or `None` if the kind is built in or its settings are invalid.
+    #[must_use]
+    pub fn registered_settings(&self) -> Option<&dyn SystemSettings> {
+        match self.kind_settings()? {
+            KindSettings::Registered(settings) => Some(settings.as_ref()),
+            _ => None,
+        }
+    }
+
+    /// Returns the settings of a registered kind, if they are an `S`.
+    #[must_use]
+    pub fn settings<S: SystemSettings>(&self) -> Option<&S> {
+        (self.registered_settings()? as &dyn Any).downcast_ref()
+    }
+
+    /// Returns the built-in client that sends the load, if any.
+    pub(crate) fn client(&self) -> Option<ClientKind> {
+        self.command()?.client
+    }
+
+    /// Returns whether a driver sends the load.
+    pub(crate) fn has_driver(&self) -> bool {
+        self.command().is_some_and(|command| command.driver.is_some())
+    }
+
+    /// Returns the nodes, from either `services` or `nodes`.
+    #[must_use]
+    pub fn all_nodes(&self) -> Nodes {
+        let services = self.command().and_then(|it| it.services.clone()).map(Nodes::Named);
+        services.unwrap_or_else(|| self.nodes.clone())
+    }
+
+    /// Returns the topology against which steps are validated.
+    #[must_use]
+    pub fn topology(&self) -> Topology {
+        match self.registered_settings() {
+            Some(settings) => settings.topology(self),
+            None if self.kind == SystemKind::Command => Topology {
+                releases: self.admin_spec().release_names(),
+                external: Some(ExternalNodes {
+                    spares: self.spare_names().into_iter().collect(),
+                    ..ExternalNodes::default()
+                }),
+                ..self.topology_of([self.all_nodes().names(), self.spare_names()].concat())
+            },
+            None => Topology::default(),
+        }
+    }
+
+    /// Returns the names of the spares. An excessive count, which validation rejects, is capped here.
+    #[must_use]
+    pub fn spare_names(&self) -> Vec<String> {
+        let numbers = self.all_nodes().count().saturating_add(1)..=NODES_MAX;
+        let numbers = numbers.zip(0..self.spares.unwrap_or(0));
+        numbers.map(|(number, _)| format!("n{number}")).collect()
+    }
+
+    pub(crate) fn admin_spec(&self) -> AdminSpec {
+        let own = self.command().cloned().unwrap_or_default();
+        AdminSpec {
+            roles: own.roles.unwrap_or_default(),
+            init: own.init.unwrap_or_default(),
+            setup: own.setup.unwrap_or_default(),
+            releases: own.releases.unwrap_or_default(),
+            release: self.release.clone(),
+            spares: self.spare_names().into_iter().collect(),
+            operations: own.operations.unwrap_or_default(),
+        }
+    }
+
+    /// Returns a topology of the nodes called `names`, assigned to the zones round-robin.
+    #[must_use]
+    pub fn topology_of(&self, names: Vec<String>) -> Topology {
+        let zones = self.zones.as_deref().unwrap_or_default();
+        let nodes = names
+            .into_iter()
+            .zip((0..zones.len().max(1)).cycle())
+            .map(|(name, zone)| TopologyNode {
+                name,
+                zone: zones.get(zone).map(ToString::to_string).unwrap_or_default(),
+            })
+            .collect();
+        Topology {
+            nodes,
+            ..Topology::default()
+        }
+    }
+
+    /// Returns the names of the ports that each node listens on. Defaults to `client`.
+    #[must_use]
+    pub fn port_names(&self) -> Vec<String> {
+        match self.command().map(|own| (&own.ports, &own.listens)) {
+            Some((Some(ports), _)) if !ports.is_empty() => ports.iter().map(ToString::to_string).collect(),
+            Some((_, Some(listens))) => listens.keys().cloned().collect(),
+            _ => vec!["client".to_owned()],
         }
     }
 }
 
-impl Serialize for Nodes {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Count(count) => serializer.serialize_u32(*count),
-            Self::Named(names) => names.serialize(serializer),
+/// The scenario keys of a registered kind of system, other than those that all kinds have.
+///
+/// `system` is the section that holds them, and `systems` are all of the scenario's.
+pub trait SystemSettings: Any + Debug + Send + Sync {
+    /// Reports invalid values. `path` is the path of the section, such as `systems.eu`.
+    fn validate(&self, system: &SystemEntry, systems: &Systems<'_>, path: &str, findings: &mut Findings<'_>);
+
+    /// Returns the topology against which steps are validated. It is also called with invalid settings, so it must cap
+    /// any counts.
+    fn topology(&self, system: &SystemEntry) -> Topology {
+        system.topology_of(system.nodes.names())
+    }
+
+    /// Returns the resolved settings to store in the plan for the system called `name`.
+    ///
+    /// # Errors
+    /// Fails if they cannot be serialized.
+    fn plan(&self, name: &str, system: &SystemEntry, systems: &Systems<'_>) -> serde_json::Result<Value>;
+
+    /// Returns whether the system can use the running containers of a `project` instead of starting nodes.
+    fn can_attach(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the system uses the keys `spares` and `release`.
+    fn has_spares_and_releases(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the system must start after those that depend on no other.
+    fn depends_on_other_system(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the system reports what `metric` is computed from. Asked only about `detect`, `failover`,
+    /// `replica_catch_up`, `sessions_back` and `all_clear`.
+    fn reports(&self, _metric: &str) -> bool {
+        false
+    }
+
+    /// Returns whether a consumer receives what a `put` load writes, so that the class `deliver` exists. The plan must
+    /// then hold the system's [`Guarantee`](firedrill_core::plan::Guarantee) at `driver.guarantee`.
+    fn has_consumer(&self) -> bool {
+        false
+    }
+
+    /// Returns the names of the client cohorts that budgets can select.
+    fn cohorts(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// Runs a node if the program's arguments ask for one, and otherwise returns `None`.
+pub type NodeMain = fn(&[OsString]) -> Option<ExitCode>;
+
+/// Creates a system from its plan and the run's seed, without allocating or starting anything. The path overrides the
+/// executable that runs its nodes.
+pub type BuildSystem = fn(&SystemSpec, u64, Option<PathBuf>) -> Result<Box<dyn System>, SystemError>;
+
+/// A kind of system that another crate provides.
+#[derive(Clone, Copy, Debug)]
+pub struct SystemInfo {
+    /// The value of `kind` in scenarios.
+    pub name: &'static str,
+    /// One-line description.
+    pub description: &'static str,
+    /// The classes of the loads that it can run.
+    pub loads: &'static [Class],
+    /// Creates the system.
+    pub build: BuildSystem,
+    /// Describes a planned system in one line.
+    pub describe: fn(&SystemSpec) -> String,
+    /// Set if the nodes run in the harness's own executable. See [`run_node`](crate::run_node).
+    pub node_main: Option<NodeMain>,
+}
+
+/// Makes a kind of system available to scenarios: `register_system!(MySettings, SystemInfo { .. });`.
+///
+/// The first argument implements [`SystemSettings`], `Deserialize` and `JsonSchema`.
+#[macro_export]
+macro_rules! register_system {
+    ($settings:ty, $info:expr) => {
+        $crate::registry::inventory::submit!($crate::scenario::RegisteredSystem::of::<$settings>($info));
+    };
+}
+
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct RegisteredSystem {
+    info: SystemInfo,
+    parse: fn(&Value) -> Result<Arc<dyn SystemSettings>, SettingsError>,
+    schema: fn(&mut SchemaGenerator) -> Schema,
+}
+
+inventory::collect!(RegisteredSystem);
+
+impl RegisteredSystem {
+    #[must_use]
+    pub const fn of<S: SystemSettings + DeserializeOwned + JsonSchema>(info: SystemInfo) -> Self {
+        Self {
+            info,
+            parse: |value| Ok(Arc::new(parse_settings::<S>(value)?)),
+            schema: S::json_schema,
         }
     }
 }
 
-impl<'de> Deserialize<'de> for Nodes {
+/// The kind of system under test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct SystemKind(&'static str);
+
+#[expect(non_upper_case_globals, reason = "used like the variants of an enum")]
+impl SystemKind {
+    /// An external system: any command, started once per node.
+    pub const Command: Self = Self("command");
+    /// A simulated system with scripted outages and no processes, used to calibrate measurements.
+    pub const Scripted: Self = Self("scripted");
+}
+
+impl SystemKind {
+    /// Returns all kinds.
+    #[must_use]
+    pub fn all() -> &'static [Self] {
+        static ALL: LazyLock<Vec<SystemKind>> = LazyLock::new(|| {
+            let registered = inventory::iter::<RegisteredSystem>.into_iter();
+            let registered = registered.map(|system| SystemKind(system.info.name));
+            merge(
+                "kind of system",
+                [SystemKind::Command, SystemKind::Scripted],
+                registered,
+                |kind| kind.0,
+            )
+        });
+        &ALL
+    }
+
+    /// Returns the name used in scenario files.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        self.0
+    }
+
+    /// Returns a one-line description.
+    #[must_use]
+    pub fn description(self) -> &'static str {
+        match self.info() {
+            Some(info) => info.description,
+            None if self == Self::Command => "an external system: any command, started once per node",
+            None => "a simulated system with scripted outages, used to calibrate measurements",
+        }
+    }
+
+    /// Returns what another crate registered for this kind, or `None` if it is built in.
+    #[must_use]
+    pub fn info(self) -> Option<&'static SystemInfo> {
+        self.registered().map(|system| &system.info)
+    }
+
+    /// Returns the keys that only this kind accepts.
+    #[must_use]
+    pub fn keys(self) -> Vec<String> {
+        let properties = self.properties(&mut SchemaGenerator::default());
+        properties.into_iter().map(|(key, _)| key).collect()
+    }
+
+    /// Returns the schema of each of those keys.
+    fn properties(self, generator: &mut SchemaGenerator) -> Map<String, Value> {
+        let schema = match self.registered() {
+            Some(system) => (system.schema)(generator),
+            None if self == Self::Command => CommandEntry::json_schema(generator),
+            None => ScriptedEntry::json_schema(generator),
+        };
+        let properties = schema.get("properties").and_then(Value::as_object);
+        properties.cloned().unwrap_or_default()
+    }
+
+    fn registered(self) -> Option<&'static RegisteredSystem> {
+        inventory::iter::<RegisteredSystem>
+            .into_iter()
+            .find(|system| system.info.name == self.0)
+    }
+}
+
+impl std::str::FromStr for SystemKind {
+    type Err = UnknownName;
+
+    fn from_str(name: &str) -> Result<Self, UnknownName> {
+        UnknownName::find(name, Self::all().iter().map(|kind| kind.0)).map(Self)
+    }
+}
+
+impl<'de> Deserialize<'de> for SystemKind {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct NodesVisitor;
-        impl<'de> de::Visitor<'de> for NodesVisitor {
-            type Value = Nodes;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a number of nodes such as 3, or a list of their names")
-            }
-            fn visit_u64<E: de::Error>(self, count: u64) -> Result<Nodes, E> {
-                u32::try_from(count)
-                    .map(Nodes::Count)
-                    .map_err(|_| E::custom(format!("`{count}` is too many nodes")))
-            }
-            fn visit_i64<E: de::Error>(self, count: i64) -> Result<Nodes, E> {
-                let count = u64::try_from(count)
-                    .map_err(|_| E::custom(format!("`{count}` is not a valid node count: use 1 or more")))?;
-                self.visit_u64(count)
-            }
-            fn visit_seq<A: de::SeqAccess<'de>>(self, mut names: A) -> Result<Nodes, A::Error> {
-                let mut found = Vec::new();
-                while let Some(name) = names.next_element()? {
-                    found.push(name);
-                }
-                Ok(Nodes::Named(found))
-            }
-        }
-        deserializer.deserialize_any(NodesVisitor)
+        deserialize_text(deserializer, "a name")
     }
 }
 
-impl JsonSchema for Nodes {
+impl JsonSchema for SystemKind {
     fn schema_name() -> Cow<'static, str> {
-        "Nodes".into()
+        "SystemKind".into()
     }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        let kinds = Self::all().iter().map(|kind| (kind.name(), kind.description()));
+        names_schema("The kind of system under test.", kinds)
+    }
+}
+
+/// The parsed keys of one kind of system.
+#[derive(Clone, Debug)]
+enum KindSettings {
+    Command(Box<CommandEntry>),
+    Scripted(ScriptedEntry),
+    Registered(Arc<dyn SystemSettings>),
+}
+
+/// The keys of a `system` section that are specific to its kind.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+struct KindKeys {
+    keys: Map<String, Value>,
+    /// Parsed on first use, because that needs the kind.
+    #[serde(skip)]
+    parsed: OnceLock<Option<KindSettings>>,
+}
+
+impl PartialEq for KindKeys {
+    fn eq(&self, other: &Self) -> bool {
+        self.keys == other.keys
+    }
+}
+
+impl JsonSchema for KindKeys {
+    fn schema_name() -> Cow<'static, str> {
+        "KindKeys".into()
+    }
+
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        let name = generator.subschema_for::<Name>();
-        json_schema!({
-            "description": "Number of nodes (named n1, n2, ...), or their names.",
-            "oneOf": [
-                { "type": "integer", "minimum": 1 },
-                { "type": "array", "items": name, "minItems": 1 },
-            ],
-        })
+        let kinds = SystemKind::all().iter();
+        let properties: Map<String, Value> = kinds.flat_map(|it| it.properties(generator)).collect();
+        json_schema!({ "type": "object", "properties": properties })
     }
 }
 
-/// The readiness probe for a node of a command system.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Ready {
-    /// The port with this name accepts a connection.
-    Tcp(Name),
-    /// This path on the client port answers with a 2xx status.
-    Http(String),
-    /// The gRPC health service on the client port reports this service as serving.
-    Grpc(String),
+/// Checks the keys of an untyped `system` section that are specific to its kind. An invalid `kind` is left to the typed
+/// parser.
+pub(super) fn check_kind_keys(system: &Value) -> Result<(), SettingsError> {
+    let Some(mut keys) = system.as_object().cloned() else {
+        return Ok(());
+    };
+    let Some(kind) = system["kind"].as_str().and_then(|kind| kind.parse().ok()) else {
+        // A misspelled `kind` key would otherwise be reported as missing.
+        let misspelled = keys
+            .keys()
+            .find(|key| !COMMON_KEYS.contains(&key.as_str()) && owner(key).is_none());
+        return match misspelled.filter(|_| !keys.contains_key("kind")) {
+            Some(key) => Err(SettingsError::unknown_key(
+                key,
+                COMMON_KEYS.iter().copied().chain(["preset"]),
+            )),
+            None => Ok(()),
+        };
+    };
+    keys.retain(|key, _| !COMMON_KEYS.contains(&key.as_str()));
+    parse(kind, keys).map(drop)
 }
 
-/// How the certificate of a client port is verified.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct TlsEntry {
-    /// A PEM file of trusted certificates, relative to the scenario file. Defaults to the system's trust store.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ca: Option<String>,
-    /// The name that the certificate must be valid for, also sent as SNI and `Host`. Defaults to `localhost`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub server_name: Option<String>,
+/// Returns the first kind that accepts `key`.
+fn owner(key: &str) -> Option<SystemKind> {
+    let mut kinds = SystemKind::all().iter().copied();
+    kinds.find(|kind| kind.keys().iter().any(|own| own == key))
 }
 
-/// How a node's simulated disk behaves on power loss.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum DiskKind {
-    /// A power loss discards unsynced writes.
-    Volatile,
-    /// fsync succeeds but does nothing, so a power loss discards all writes.
-    IgnoreFsync,
-}
-
-/// One outage of a scripted system.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct OutageEntry {
-    /// Start time, measured from the first operation.
-    pub at: HumanDuration,
-    /// Duration of the outage.
-    #[serde(rename = "for")]
-    pub lasts: HumanDuration,
-    /// How the system fails during the outage.
-    pub effect: EffectEntry,
-}
-
-/// How a scripted system fails during an outage.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum EffectEntry {
-    /// Every attempt is rejected immediately.
-    Dead,
-    /// No attempt gets a response.
-    Silent,
-    /// This fraction of attempts, from 0 to 1, is rejected.
-    Errors(f64),
-    /// Response times are multiplied by this factor.
-    Slow(f64),
-    /// Alternates between dead and healthy, starting with dead.
-    Flapping {
-        /// Duration of each dead period.
-        on: HumanDuration,
-        /// Duration of each healthy period.
-        off: HumanDuration,
-    },
+fn parse(kind: SystemKind, keys: Map<String, Value>) -> Result<KindSettings, SettingsError> {
+    let own = kind.keys();
+    if let Some(key) = keys.keys().find(|key| !own.contains(key)) {
+        return Err(match owner(key) {
+            Some(owner) => SettingsError {
+                path: vec![key.clone()],
+                in_key: false,
+                message: format!("`{key}` is only valid for kind {}, not {}; remove it", owner.0, kind.0),
+            },
+            None => SettingsError::unknown_key(
+                key,
+                COMMON_KEYS
+                    .iter()
+                    .copied()
+                    .chain(["preset"])
+                    .chain(own.iter().map(String::as_str)),
+            ),
+        });
+    }
+    let keys = keys.into();
+    Ok(match kind.registered() {
+        Some(system) => KindSettings::Registered((system.parse)(&keys)?),
+        None if kind == SystemKind::Command => KindSettings::Command(parse_settings(&keys)?),
+        None => KindSettings::Scripted(parse_settings(&keys)?),
+    })
 }

@@ -5,8 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use firedrill_check::Verdict;
 use firedrill_core::base::Exit;
-use serde_json::Value;
 
 use super::error::SuiteError;
 use crate::{
@@ -104,10 +104,8 @@ impl Run {
             let report = expected.unwrap_or_default() + &self.report();
             return Err(SuiteError::NotPassed { report });
         }
-        // An unreadable document shows no violation, so it cannot make a negative control pass.
-        let document: Value = serde_json::from_str(&self.ended.run_json).unwrap_or_default();
-        let checks = document["checks"].as_array().map_or(&[][..], Vec::as_slice);
-        let violated = |name: &str| checks.iter().any(|it| it["name"] == name && it["verdict"] == "fail");
+        let findings = self.ended.results.as_ref().map_or(&[][..], |it| &it.findings);
+        let violated = |name: &str| findings.iter().any(|it| it.name == name && it.verdict == Verdict::Fail);
         match violates.iter().find(|name| !violated(name)) {
             Some(name) => Err(SuiteError::NotPassed {
                 report: format!("expected a violation of {name}, but got: {}", self.report()),
@@ -128,7 +126,7 @@ impl Run {
         let message = if self.ended_with(Exit::Inconclusive) {
             "inconclusive"
         } else {
-            self.ended.verdict.as_str()
+            self.ended.verdict.unwrap_or(Verdict::Unknown).as_str()
         };
         format!(
             "{message} (exit {})\n{}\n{}\n{}",
@@ -184,10 +182,22 @@ mod tests {
 
     #[test]
     fn negative_control_must_fail_as_expected() {
+        let finding = |name, verdict| firedrill_check::Finding {
+            name,
+            verdict,
+            assertions: 1,
+            violated: 0,
+            counterexample: None,
+            reason: None,
+        };
+        let results = || crate::controller::RunResults {
+            findings: vec![finding("a", Verdict::Fail), finding("b", Verdict::Pass)],
+            ..Default::default()
+        };
         let run = |exit_code| Run {
             ended: RunOutcome {
                 exit_code,
-                run_json: r#"{"checks": [{"name": "a", "verdict": "fail"}, {"name": "b", "verdict": "pass"}]}"#.into(),
+                results: Some(results().into()),
                 ..RunOutcome::default()
             },
             dir: PathBuf::new(),

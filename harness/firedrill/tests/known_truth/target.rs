@@ -20,7 +20,7 @@ use firedrill::{
     },
     history::{Class, ProcessEvent, ReadItem},
     register_system,
-    scenario::{Findings, Scenario, SystemEntry, SystemInfo, SystemSettings},
+    scenario::{Findings, SystemEntry, SystemInfo, SystemSettings, Systems},
     system::{System, SystemError, WorkloadContext},
     target::Topology,
     workload::{
@@ -248,9 +248,9 @@ struct Settings {
 }
 
 impl SystemSettings for Settings {
-    fn validate(&self, _: &SystemEntry, _: &Scenario, _: &str, _: &mut Findings<'_>) {}
+    fn validate(&self, _: &SystemEntry, _: &Systems<'_>, _: &str, _: &mut Findings<'_>) {}
 
-    fn plan(&self, _: &str, _: &SystemEntry, _: &Scenario) -> serde_json::Result<Value> {
+    fn plan(&self, _: &str, _: &SystemEntry, _: &Systems<'_>) -> serde_json::Result<Value> {
         let guarantee = json!({ "exactly_once": true, "ordered": false });
         Ok(json!({ "target": self.target, "driver": { "guarantee": guarantee } }))
     }

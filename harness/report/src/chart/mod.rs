@@ -12,7 +12,6 @@ use self::lanes::{PlacedLane, place};
 use crate::{
     analysis::RunAnalysis,
     headline::{Answer, answers, verdict_word},
-    output::Output,
     render_error::RenderError,
     timeline::{ClassSeries, PALETTE, SystemTimeline, Timeline},
 };
@@ -35,54 +34,42 @@ const POINTS_MAX: f64 = 110.0;
 /// The scale ends at this multiple of the offered load, or the catch-up after an outage would flatten the outage.
 const HEADROOM: f64 = 2.0;
 
-/// Writes chart.svg.
-pub(crate) struct Chart;
-
-impl Output for Chart {
-    fn file_name(&self) -> &'static str {
-        "chart.svg"
+/// Renders chart.svg.
+pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
+    let plan = analysis.history.plan();
+    let timeline = Timeline::of(analysis);
+    let time = TimeAxis {
+        from_ms: timeline.from_ms,
+        to_ms: timeline.load_end_ms,
+    };
+    let mut height = HEADER;
+    let mut panels = Vec::new();
+    for system in &timeline.systems {
+        let panel = panel(&timeline, system, time, height);
+        height = panel.bottom + FOOTER;
+        panels.push(panel);
     }
-
-    fn about(&self) -> &'static str {
-        "the run as a standalone image"
-    }
-
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-        let plan = analysis.history.plan();
-        let timeline = Timeline::of(analysis);
-        let time = TimeAxis {
-            from_ms: timeline.from_ms,
-            to_ms: timeline.load_end_ms,
-        };
-        let mut height = HEADER;
-        let mut panels = Vec::new();
-        for system in &timeline.systems {
-            let panel = panel(&timeline, system, time, height);
-            height = panel.bottom + FOOTER;
-            panels.push(panel);
-        }
-        let incident = (!timeline.incident.bars.is_empty()).then(|| place(&timeline.incident, time, height + HEADING));
-        let height = incident.as_ref().map_or(height, |lane| lane.bottom + 12.0);
-        let mut environment = Environment::new();
-        environment.set_auto_escape_callback(|_| AutoEscape::Html);
-        let svg = environment.template_from_str(TEMPLATE)?.render(context! {
-            palette => Value::from_safe_string(PALETTE.to_owned()),
-            width => WIDTH,
-            height => height,
-            left => LEFT,
-            right => RIGHT,
-            title => shortened(&plan.scenario, 60),
-            verdict => analysis.verdict().as_str(),
-            verdict_word => verdict_word(analysis),
-            seed => plan.seed,
-            time_scale => plan.incident.as_ref().map_or(0, |it| it.time_scale),
-            answers => Value::from(Serde(answers(analysis).map(leading_value))),
-            ticks => Value::from(Serde(time.ticks())),
-            panels => Value::from(Serde(panels)),
-            incident => Value::from(Serde(incident)),
-        })?;
-        Ok(svg.into_bytes())
-    }
+    let incident = (!timeline.incident.bars.is_empty()).then(|| place(&timeline.incident, time, height + HEADING));
+    let height = incident.as_ref().map_or(height, |lane| lane.bottom + 12.0);
+    let mut environment = Environment::new();
+    environment.set_auto_escape_callback(|_| AutoEscape::Html);
+    let svg = environment.template_from_str(TEMPLATE)?.render(context! {
+        palette => Value::from_safe_string(PALETTE.to_owned()),
+        width => WIDTH,
+        height => height,
+        left => LEFT,
+        right => RIGHT,
+        title => shortened(&plan.scenario, 60),
+        verdict => analysis.verdict().as_str(),
+        verdict_word => verdict_word(analysis),
+        seed => plan.seed,
+        time_scale => plan.incident.as_ref().map_or(0, |it| it.time_scale),
+        answers => Value::from(Serde(answers(analysis).map(leading_value))),
+        ticks => Value::from(Serde(time.ticks())),
+        panels => Value::from(Serde(panels)),
+        incident => Value::from(Serde(incident)),
+    })?;
+    Ok(svg.into_bytes())
 }
 
 /// Returns the caption and the text of a result's worst value.

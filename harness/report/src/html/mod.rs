@@ -13,9 +13,7 @@ use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
 use crate::{
     analysis::RunAnalysis,
     headline::{answers, full_recovery, verdict_word},
-    output::Output,
     render_error::RenderError,
-    run_json,
     timeline::{PALETTE, Timeline},
 };
 
@@ -23,48 +21,36 @@ const TEMPLATE: &str = include_str!("page.html.jinja");
 const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = concat!(include_str!("charts.js"), include_str!("page.js"));
 
-/// Writes report.html.
-pub(crate) struct Html;
-
-impl Output for Html {
-    fn file_name(&self) -> &'static str {
-        "report.html"
-    }
-
-    fn about(&self) -> &'static str {
-        "the run as one self-contained page"
-    }
-
-    fn render(&self, analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-        let mut environment = Environment::new();
-        environment.set_auto_escape_callback(|_| AutoEscape::Html);
-        let plan = analysis.history.plan();
-        let page = environment.template_from_str(TEMPLATE)?.render(context! {
-            title => plan.scenario.as_str(),
-            description => plan.description.as_str(),
-            verdict => analysis.verdict().as_str(),
-            verdict_word => verdict_word(analysis),
-            exit => analysis.exit().code(),
-            exit_description => analysis.exit().description(),
-            answers => Value::from(Serde(answers(analysis))),
-            full_recovery => Value::from(Serde(full_recovery(analysis))),
-            reasons => Value::from(Serde(&analysis.reasons)),
-            warnings => Value::from_iter(analysis.warnings()),
-            errors => Value::from(Serde(crate::errors::lines(analysis))),
-            sections => Value::from(Serde(tables::sections(analysis))),
-            load => Value::from(Serde(run_json::document(analysis).load_cells())),
-            seed => plan.seed,
-            backend => plan.backend.as_str(),
-            started => analysis.history.header.started.as_str(),
-            trace_id => format!("{:032x}", analysis.history.trace_ids.trace),
-            versions => Value::from(Serde(&analysis.history.header.versions)),
-            reproduce => analysis.reproduce(),
-            style => Value::from_safe_string(format!("{PALETTE}{STYLE}")),
-            script => Value::from_safe_string(SCRIPT.to_owned()),
-            data => Value::from_safe_string(chart_data(analysis)?),
-        })?;
-        Ok(page.into_bytes())
-    }
+/// Renders report.html.
+pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
+    let mut environment = Environment::new();
+    environment.set_auto_escape_callback(|_| AutoEscape::Html);
+    let plan = analysis.history.plan();
+    let page = environment.template_from_str(TEMPLATE)?.render(context! {
+        title => plan.scenario.as_str(),
+        description => plan.description.as_str(),
+        verdict => analysis.verdict().as_str(),
+        verdict_word => verdict_word(analysis),
+        exit => analysis.exit().code(),
+        exit_description => analysis.exit().description(),
+        answers => Value::from(Serde(answers(analysis))),
+        full_recovery => Value::from(Serde(full_recovery(analysis))),
+        reasons => Value::from(Serde(&analysis.reasons)),
+        warnings => Value::from_iter(analysis.warnings()),
+        errors => Value::from(Serde(crate::errors::lines(analysis))),
+        sections => Value::from(Serde(tables::sections(analysis))),
+        load => Value::from(Serde(analysis.load.cells())),
+        seed => plan.seed,
+        backend => plan.backend.as_str(),
+        started => analysis.history.header.started.as_str(),
+        trace_id => format!("{:032x}", analysis.history.trace_ids.trace),
+        versions => Value::from(Serde(&analysis.history.header.versions)),
+        reproduce => analysis.reproduce(),
+        style => Value::from_safe_string(format!("{PALETTE}{STYLE}")),
+        script => Value::from_safe_string(SCRIPT.to_owned()),
+        data => Value::from_safe_string(chart_data(analysis)?),
+    })?;
+    Ok(page.into_bytes())
 }
 
 /// Returns the timeline as JSON. Names are untrusted, so none may be able to close the script element.

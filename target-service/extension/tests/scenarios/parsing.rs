@@ -50,7 +50,8 @@ fn valid_file_parses() {
     let loaded = read("s.yaml", GOOD).unwrap_or_else(|error| panic!("{}", error.render(false)));
     let scenario = loaded.scenario;
     assert_eq!(scenario.name.as_str(), "leader-kill-under-load");
-    assert_eq!(scenario.fault_ids(), ["1-kill", "2-transfer_leader"]);
+    let kinds: Vec<&str> = scenario.steps.iter().map(|step| step.fault.kind()).collect();
+    assert_eq!(kinds, ["kill", "transfer_leader"]);
     assert_eq!(scenario.steps[0].heal_after.unwrap().as_millis(), 4000);
     assert_eq!(scenario.load[0].send.as_ref().unwrap().devices, 1);
     // The scenario survives a serialisation round trip.
@@ -382,10 +383,9 @@ fn steps_can_target_spares() {
 
 #[test]
 fn multiple_systems_must_be_named() {
-    let text = GOOD.replace("system: {", "systems: { w: {").replace(
-        "shards: 4 }",
-        "shards: 4 }, t: { kind: scripted, nodes: 1, outages: [] } }",
-    );
+    let text = GOOD
+        .replace("system: {", "systems: { w: {")
+        .replace("shards: 4 }", "shards: 4 }, t: { kind: scripted, outages: [] } }");
     let error = read("s.yaml", &text).unwrap_err();
     assert!(error.to_string().contains("name one: t, w"), "{error}");
     let text = text

@@ -162,7 +162,7 @@ fn scripted_system_rejects_faults() {
     let scripted = SCENARIO
         .replace(
             "kind: messaging, nodes: 3, zones: [a, b], shards: 2, login_limit: 90/s, election_timeout: 200ms",
-            "kind: scripted, nodes: 1, outages: [{ at: 5s, for: 2s, effect: dead }, { at: 9s, for: 1s, effect: { errors: 0.3 } }, { at: 12s, for: 3s, effect: { flapping: { on: 1s, off: 500ms } } }]",
+            "kind: scripted, outages: [{ at: 5s, for: 2s, effect: dead }, { at: 9s, for: 1s, effect: { errors: 0.3 } }, { at: 12s, for: 3s, effect: { flapping: { on: 1s, off: 500ms } } }]",
         )
         .replace("send: { users: 50, devices: 2, size: 1KiB }", "put: { keys: 50 }")
         .split("\nsteps:")

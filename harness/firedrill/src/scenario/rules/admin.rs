@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::base::{Template, did_you_mean};
 
-use super::{
-    command::{COMMAND_FIELDS, template},
-    findings::Findings,
-};
-use crate::scenario::system::SystemEntry;
+use crate::scenario::{CommandEntry, Findings, SystemEntry};
+
+/// Placeholders allowed in `command` and `env`.
+const COMMAND_FIELDS: &[&str] = &[
+    "name", "index", "zone", "ip", "dir", "disk", "port", "listen", "address", "peers",
+];
 
 /// Checks the placeholders of commands.
 pub(super) struct Templates {
@@ -58,7 +59,7 @@ impl Templates {
     }
 }
 
-pub(super) fn commands(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
+pub(super) fn commands(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
     let (admin, mut templates) = (system.admin_spec(), Templates::new(system));
     let mut process = |path: &str, command: &Option<Vec<String>>, env, findings: &mut Findings<'_>| {
         findings.check(
@@ -73,8 +74,8 @@ pub(super) fn commands(system: &SystemEntry, path: &str, findings: &mut Findings
         );
         templates.env(env, &format!("{path}.env"), findings);
     };
-    let env = system.env.clone().unwrap_or_default();
-    process(path, &system.command, &env, findings);
+    let env = own.env.clone().unwrap_or_default();
+    process(path, &own.command, &env, findings);
     for (name, role) in &admin.roles {
         process(&format!("{path}.roles.{name}"), &role.command, &role.env, findings);
     }
@@ -93,11 +94,11 @@ pub(super) fn commands(system: &SystemEntry, path: &str, findings: &mut Findings
         templates.command(init, &format!("{path}.roles.{name}.init"), findings);
     }
     findings.check(
-        templates.uses_disk || system.disk.is_none(),
+        templates.uses_disk || own.disk.is_none(),
         &format!("{path}.disk"),
         || "the disk is unused; put `{disk}` in `command`, `env`, `init` or `setup` as the data directory".to_owned(),
     );
-    roles(system, path, findings);
+    roles(system, own, path, findings);
     if let Some(release) = &admin.release {
         findings.check(admin.releases.contains_key(release), &format!("{path}.release"), || {
             let hint = did_you_mean(release, admin.releases.keys().map(String::as_str));
@@ -105,7 +106,7 @@ pub(super) fn commands(system: &SystemEntry, path: &str, findings: &mut Findings
         });
     }
     let (operations, path) = (&admin.operations, format!("{path}.operations"));
-    let runs_image_command = system.command.is_none() && system.image.is_some();
+    let runs_image_command = own.command.is_none() && own.image.is_some();
     findings.check(
         operations.join_args.is_empty() || !runs_image_command,
         &format!("{path}.join_args"),
@@ -123,10 +124,10 @@ pub(super) fn commands(system: &SystemEntry, path: &str, findings: &mut Findings
     }
 }
 
-fn roles(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
+fn roles(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
     let nodes: Vec<String> = system.topology().nodes.into_iter().map(|node| node.name).collect();
     let mut assigned = BTreeSet::new();
-    for (name, role) in system.roles.iter().flatten() {
+    for (name, role) in own.roles.iter().flatten() {
         let path = format!("{path}.roles.{name}.nodes");
         for node in &role.nodes {
             findings.check(nodes.contains(node), &path, || {
@@ -143,7 +144,7 @@ fn roles(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
 }
 
 /// Returns whether each node has a command or an image on every release.
-pub(super) fn every_node_can_start(system: &SystemEntry) -> bool {
+pub(super) fn every_node_can_start(system: &SystemEntry, own: &CommandEntry) -> bool {
     let admin = system.admin_spec();
     let from_role = |node: &String| {
         admin
@@ -155,8 +156,41 @@ pub(super) fn every_node_can_start(system: &SystemEntry) -> bool {
         let release = admin.releases.get(name);
         release.is_some_and(|it| it.command.is_some() || it.program.is_some() || it.image.is_some())
     };
-    system.command.is_some()
-        || system.image.is_some()
+    own.command.is_some()
+        || own.image.is_some()
         || admin.release_names().iter().all(from_release)
-        || (system.roles.is_some() && system.topology().nodes.iter().all(|node| from_role(&node.name)))
+        || (own.roles.is_some() && system.topology().nodes.iter().all(|node| from_role(&node.name)))
+}
+
+/// Reports unmatched braces, unknown placeholders and unknown ports in `text`.
+pub(super) fn template(text: &str, fields: &[&str], ports: &[String], path: &str, findings: &mut Findings<'_>) {
+    let template = match Template::parse(text) {
+        Ok(template) => template,
+        Err(error) => return findings.add(path, error.to_string()),
+    };
+    for field in template.fields() {
+        let known = fields.iter().any(|known| *known == field.name);
+        let name = field.name.rsplit('.').next().unwrap_or_default();
+        let chooses_port = matches!(name, "port" | "listen" | "address");
+        if matches!(field.name.as_str(), "port" | "listen") && !known {
+            findings.add(
+                path,
+                format!(
+                    "`{field}` would bypass the links that faults act on; use `{{address:{}}}`",
+                    field.argument
+                ),
+            );
+        } else if !known {
+            let hint = did_you_mean(&field.name, fields.iter().copied());
+            findings.add(path, format!("unknown placeholder `{field}`; {hint}"));
+        } else if chooses_port && !ports.contains(&field.argument) {
+            let hint = did_you_mean(&field.argument, ports.iter().map(String::as_str));
+            findings.add(
+                path,
+                format!("`{field}`: no port is named `{}`; {hint}", field.argument),
+            );
+        } else if !chooses_port && name != "printed" && !field.argument.is_empty() {
+            findings.add(path, format!("`{field}` takes no argument; use `{{{}}}`", field.name));
+        }
+    }
 }

@@ -1,18 +1,10 @@
 //! Validates external (`command`) systems.
 
-use firedrill_core::base::{Template, did_you_mean};
+use firedrill_core::base::did_you_mean;
 
-use super::{admin, findings::Findings};
-use crate::scenario::{
-    client_kind::ClientKind,
-    system::{Ready, SystemEntry},
-    system_kind::SystemKind,
-};
+use super::admin::{self, template};
+use crate::scenario::{ClientKind, CommandEntry, Findings, Ready, SystemEntry};
 
-/// Placeholders allowed in `command` and `env`.
-pub(super) const COMMAND_FIELDS: &[&str] = &[
-    "name", "index", "zone", "ip", "dir", "disk", "port", "listen", "address", "peers",
-];
 /// Placeholders allowed in a volume's host path.
 const VOLUME_FIELDS: &[&str] = &["name", "index", "zone", "dir"];
 /// Placeholders allowed in the `peers` template.
@@ -21,16 +13,25 @@ const PEERS_FIELDS: &[&str] = &["name", "index", "zone", "ip", "address"];
 /// Maximum generator pods per system.
 const GENERATORS_MAX: u16 = 64;
 
-/// Validates the fields that are specific to `command` systems.
-pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    if system.kind != SystemKind::Command {
-        return;
+/// Validates a system of kind command. `own_client` says that a test sends the load.
+pub(super) fn command(
+    system: &SystemEntry,
+    own: &CommandEntry,
+    own_client: bool,
+    path: &str,
+    findings: &mut Findings<'_>,
+) {
+    let has_client = own_client || own.client.is_some() || own.driver.is_some();
+    for (key, is_set) in [("ready", own.ready.is_some()), ("client", has_client)] {
+        findings.check(is_set, path, || {
+            format!("a system of kind command needs `{key}`; add `{key}: ...`")
+        });
     }
-    attach(system, path, findings);
-    super::driver::driver(system, path, findings);
-    generators(system, &format!("{path}.generators"), findings);
-    let http = matches!(system.client, None | Some(ClientKind::Http)) && !matches!(system.ready, Some(Ready::Grpc(_)));
-    findings.check(system.tls.is_none() || http, &format!("{path}.tls"), || {
+    attach(system, own, path, findings);
+    super::driver::driver(own, path, findings);
+    generators(own, &format!("{path}.generators"), findings);
+    let http = matches!(own.client, None | Some(ClientKind::Http)) && !matches!(own.ready, Some(Ready::Grpc(_)));
+    findings.check(own.tls.is_none() || http, &format!("{path}.tls"), || {
         "`tls` needs `client: http`, and `ready` by `tcp` or `http`; change those or remove `tls`".to_owned()
     });
     let ports = system.port_names();
@@ -39,34 +40,29 @@ pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<
         &format!("{path}.ports"),
         || "no port is named `client`, which receives the load; add it".to_owned(),
     );
-    admin::commands(system, path, findings);
-    volumes(system, &format!("{path}.volumes"), findings);
+    admin::commands(system, own, path, findings);
+    volumes(own, &format!("{path}.volumes"), findings);
     // Entries for a compose file are checked once Compose has resolved it.
-    for entry in system
-        .use_existing
-        .iter()
-        .flatten()
-        .filter(|_| system.compose.is_none())
-    {
-        let mounted = system.volumes.iter().flatten().any(|(_, source)| source == entry);
+    for entry in own.use_existing.iter().flatten().filter(|_| own.compose.is_none()) {
+        let mounted = own.volumes.iter().flatten().any(|(_, source)| source == entry);
         findings.check(mounted, &format!("{path}.use_existing"), || {
             format!("`{entry}` is not a host path in `volumes`; write it exactly as it is written there")
         });
     }
-    for (i, target) in system.egress.iter().flatten().enumerate() {
+    for (i, target) in own.egress.iter().flatten().enumerate() {
         let port = target.rsplit_once(':').filter(|(host, _)| !host.is_empty());
         let valid = port.is_some_and(|(_, port)| port.parse::<std::num::NonZeroU16>().is_ok());
         findings.check(valid, &format!("{path}.egress[{i}]"), || {
             format!("`{target}` is not a host and port; write it like `localhost:5432`")
         });
-        let mut own = system.listens.iter().flatten().map(|(_, own)| own.to_string());
+        let mut own = own.listens.iter().flatten().map(|(_, own)| own.to_string());
         let taken = port.is_some_and(|(_, port)| own.any(|own| own == port));
         findings.check(!taken, &format!("{path}.egress[{i}]"), || {
             format!("nodes listen on the port of `{target}` themselves; give them another one in `listens`")
         });
     }
     let listens = format!("{path}.listens");
-    for name in system.listens.iter().flatten().map(|(name, _)| name) {
+    for name in own.listens.iter().flatten().map(|(name, _)| name) {
         findings.check(ports.contains(name), &listens, || {
             format!(
                 "no port is named `{name}`; {}",
@@ -74,10 +70,10 @@ pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<
             )
         });
     }
-    if let Some(peers) = &system.peers {
+    if let Some(peers) = &own.peers {
         template(peers, PEERS_FIELDS, &ports, &format!("{path}.peers"), findings);
     }
-    if let Some(Ready::Tcp(port)) = &system.ready {
+    if let Some(Ready::Tcp(port)) = &own.ready {
         findings.check(
             ports.iter().any(|known| known == port.as_str()),
             &format!("{path}.ready.tcp"),
@@ -91,22 +87,22 @@ pub(super) fn command(system: &SystemEntry, path: &str, findings: &mut Findings<
     }
 }
 
-fn generators(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    let Some(count) = system.generators else { return };
+fn generators(own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
+    let Some(count) = own.generators else { return };
     findings.check((1..=GENERATORS_MAX).contains(&count), path, || {
         format!("`generators: {count}` is out of range; use 1 to {GENERATORS_MAX}, or remove it")
     });
-    findings.check(system.driver.is_none() && system.tls.is_none(), path, || {
+    findings.check(own.driver.is_none() && own.tls.is_none(), path, || {
         "generator pods run only built-in clients without TLS; remove `generators`, or `driver` and `tls`".to_owned()
     });
 }
 
-fn volumes(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    let has_image = system.image.is_some() || system.releases.iter().flatten().any(|(_, it)| it.image.is_some());
-    findings.check(system.volumes.is_none() || has_image, path, || {
+fn volumes(own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
+    let has_image = own.image.is_some() || own.releases.iter().flatten().any(|(_, it)| it.image.is_some());
+    findings.check(own.volumes.is_none() || has_image, path, || {
         "`volumes` requires an image; add `image`, or remove `volumes`".to_owned()
     });
-    for (container_path, host_path) in system.volumes.iter().flatten() {
+    for (container_path, host_path) in own.volumes.iter().flatten() {
         findings.check(container_path.starts_with('/'), path, || {
             format!("`{container_path}` is not an absolute container path; use a path such as `/data`")
         });
@@ -115,46 +111,46 @@ fn volumes(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
 }
 
 /// Validates that nodes come from exactly one source: a command or image, running containers, pods or a Compose file.
-fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    let composed = system.compose.is_some();
-    findings.check(composed == system.services.is_some(), path, || {
+fn attach(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
+    let composed = own.compose.is_some();
+    findings.check(composed == own.services.is_some(), path, || {
         "`compose` needs `services` to say which services are the nodes; set both or neither".to_owned()
     });
-    findings.check(system.services.is_none() || system.nodes.is_unspecified(), path, || {
+    findings.check(own.services.is_none() || system.nodes.is_unspecified(), path, || {
         "`services` already lists the nodes; remove it or `nodes`".to_owned()
     });
-    if system.attach.is_none() && system.pods.is_none() && !composed {
-        return findings.check(admin::every_node_can_start(system), path, || {
+    if own.attach.is_none() && own.pods.is_none() && !composed {
+        return findings.check(admin::every_node_can_start(system, own), path, || {
             "a system of kind command needs `command`, `image`, `compose`, `pods`, or `attach` for running containers; \
              add one"
                 .to_owned()
         });
     }
-    let has_pods = system.pods.is_some();
+    let has_pods = own.pods.is_some();
     let source_key = match (has_pods, composed) {
         (true, _) => "pods",
         (false, true) => "compose",
         (false, false) => "attach",
     };
     let started = [
-        ("command", system.command.is_some()),
-        ("image", system.image.is_some()),
-        ("volumes", system.volumes.is_some()),
-        ("listens", system.listens.is_some()),
-        ("env", system.env.is_some()),
-        ("roles", system.roles.is_some()),
-        ("init", system.init.is_some()),
-        ("setup", system.setup.is_some()),
-        ("releases", system.releases.is_some()),
+        ("command", own.command.is_some()),
+        ("image", own.image.is_some()),
+        ("volumes", own.volumes.is_some()),
+        ("listens", own.listens.is_some()),
+        ("env", own.env.is_some()),
+        ("roles", own.roles.is_some()),
+        ("init", own.init.is_some()),
+        ("setup", own.setup.is_some()),
+        ("releases", own.releases.is_some()),
         ("spares", system.spares.is_some() && !has_pods),
-        ("attach", system.attach.is_some() && has_pods),
+        ("attach", own.attach.is_some() && has_pods),
         ("compose", composed && has_pods),
-        ("operations", system.operations.is_some()),
-        ("ports", system.ports.is_some()),
-        ("peers", system.peers.is_some()),
-        ("disk", system.disk.is_some()),
-        ("isolation", system.isolation.is_some()),
-        ("egress", system.egress.is_some()),
+        ("operations", own.operations.is_some()),
+        ("ports", own.ports.is_some()),
+        ("peers", own.peers.is_some()),
+        ("disk", own.disk.is_some()),
+        ("isolation", own.isolation.is_some()),
+        ("egress", own.egress.is_some()),
     ];
     for (name, _) in started.iter().filter(|(_, given)| *given) {
         findings.add(
@@ -162,7 +158,7 @@ fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
             format!("with `{source_key}`, containers are configured outside the scenario; remove it or `{name}`"),
         );
     }
-    if let Some(pods) = &system.pods {
+    if let Some(pods) = &own.pods {
         return findings.check(
             !pods.selector.trim().is_empty(),
             &format!("{path}.pods.selector"),
@@ -170,7 +166,7 @@ fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
         );
     }
     let path = format!("{path}.attach");
-    let mut ports = system.attach.iter().flatten().map(|(node, _)| node).peekable();
+    let mut ports = own.attach.iter().flatten().map(|(node, _)| node).peekable();
     findings.check(ports.peek().is_some(), &path, || {
         "no node receives load; list a node and its port, such as `attach: { web: 8080 }`".to_owned()
     });
@@ -178,38 +174,5 @@ fn attach(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
     for node in ports.filter(|node| !nodes.contains(node)) {
         let hint = did_you_mean(node, nodes.iter().map(String::as_str));
         findings.add(&path, format!("there is no node `{node}`; {hint}"));
-    }
-}
-
-/// Reports unmatched braces, unknown placeholders and unknown ports in `text`.
-pub(super) fn template(text: &str, fields: &[&str], ports: &[String], path: &str, findings: &mut Findings<'_>) {
-    let template = match Template::parse(text) {
-        Ok(template) => template,
-        Err(error) => return findings.add(path, error.to_string()),
-    };
-    for field in template.fields() {
-        let known = fields.iter().any(|known| *known == field.name);
-        let name = field.name.rsplit('.').next().unwrap_or_default();
-        let chooses_port = matches!(name, "port" | "listen" | "address");
-        if matches!(field.name.as_str(), "port" | "listen") && !known {
-            findings.add(
-                path,
-                format!(
-                    "`{field}` would bypass the links that faults act on; use `{{address:{}}}`",
-                    field.argument
-                ),
-            );
-        } else if !known {
-            let hint = did_you_mean(&field.name, fields.iter().copied());
-            findings.add(path, format!("unknown placeholder `{field}`; {hint}"));
-        } else if chooses_port && !ports.contains(&field.argument) {
-            let hint = did_you_mean(&field.argument, ports.iter().map(String::as_str));
-            findings.add(
-                path,
-                format!("`{field}`: no port is named `{}`; {hint}", field.argument),
-            );
-        } else if !chooses_port && name != "printed" && !field.argument.is_empty() {
-            findings.add(path, format!("`{field}` takes no argument; use `{{{}}}`", field.name));
-        }
     }
 }

@@ -1,21 +1,21 @@
 //! Validates the `driver` and `guarantee` keys of a system.
 
-use super::{findings::Findings, loads::classes};
-use crate::scenario::{GuaranteeEntry, Scenario, SystemEntry};
+use super::loads::classes;
+use crate::scenario::{CommandEntry, Findings, GuaranteeEntry, Scenario, SystemEntry};
 
-pub(super) fn driver(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
-    if let Some(command) = &system.driver {
+pub(super) fn driver(own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
+    if let Some(command) = &own.driver {
         let path = format!("{path}.driver");
         findings.check(!command.is_empty(), &path, || {
             "the driver is empty; write its program and arguments".to_owned()
         });
-        findings.check(system.client.is_none() && system.tls.is_none(), &path, || {
+        findings.check(own.client.is_none() && own.tls.is_none(), &path, || {
             "a driver replaces the built-in client; remove `driver`, or remove `client` and `tls`".to_owned()
         });
     }
-    if let Some(entries) = &system.guarantee {
+    if let Some(entries) = &own.guarantee {
         let path = format!("{path}.guarantee");
-        findings.check(system.driver.is_some(), &path, || {
+        findings.check(own.driver.is_some(), &path, || {
             "`guarantee` needs a `driver`; built-in clients are always checked for duplicates and order".to_owned()
         });
         let has = |entry| entries.contains(&entry);
@@ -34,10 +34,12 @@ pub(super) fn guarantee_applies(
     path: &str,
     findings: &mut Findings<'_>,
 ) {
-    let Some(entries) = &system.guarantee else { return };
+    let Some(entries) = system.command().and_then(|own| own.guarantee.as_ref()) else {
+        return;
+    };
     // A cluster or a preset may leave the load to others.
     let applies = scenario.load.is_empty() || classes(scenario, name, system).contains("put");
-    findings.check(applies || system.driver.is_none(), &format!("{path}.guarantee"), || {
+    findings.check(applies || !system.has_driver(), &format!("{path}.guarantee"), || {
         format!(
             "`guarantee: {}` has no effect without a `put` load on this system; add one, or remove the key \
              (`guarantee: null` removes a preset's)",

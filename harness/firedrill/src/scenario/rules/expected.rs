@@ -6,11 +6,8 @@ use firedrill_core::base::{
     expr::{Op, Scope},
 };
 
-use super::{
-    findings::Findings,
-    selectors::{check_selection, starts_operation},
-};
-use crate::scenario::{CheckSelection, model::Scenario};
+use super::selectors::{check_selection, starts_operation};
+use crate::scenario::{CheckSelection, Findings, Scenario};
 
 pub(super) fn steady(scenario: &Scenario, findings: &mut Findings<'_>) {
     let steady = &scenario.steady_state;

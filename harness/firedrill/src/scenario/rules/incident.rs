@@ -2,7 +2,7 @@
 
 use firedrill_core::plan::Incident;
 
-use super::findings::Findings;
+use crate::scenario::Findings;
 
 /// Maximum time scale.
 const TIME_SCALE_MAX: u32 = 100_000;

@@ -2,20 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use firedrill_core::history::{Class, Trigger};
+use firedrill_core::{
+    base::did_you_mean,
+    history::{Class, Trigger},
+};
 use hyper::{
     Method, Uri,
     header::{HeaderName, HeaderValue},
 };
 
-use super::{findings::Findings, systems::named_system};
 use crate::scenario::{
-    client_kind::ClientKind,
-    load::{LoadEntry, RequestEntry, Schedule, SendEntry, budget_per_s, budget_percent},
+    ClientKind, Findings, Scenario, SystemEntry, SystemKind,
+    load::{LoadEntry, RequestEntry, RetryEntry, Schedule, SendEntry, budget_per_s, budget_percent},
     load_kind::{LoadContext, LoadKind, LoadOutline},
-    model::Scenario,
-    system::SystemEntry,
-    system_kind::SystemKind,
 };
 
 /// Maximum loads per scenario.
@@ -121,8 +120,8 @@ fn one_probe(scenario: &Scenario, index: usize, path: &str, findings: &mut Findi
 fn supported_operations(system: &SystemEntry) -> Vec<&'static str> {
     let classes: &[Class] = match system.kind.info() {
         Some(info) => info.loads,
-        None if system.kind == SystemKind::Scripted || system.driver.is_some() => &[Class::Put, Class::Request],
-        None if system.client.is_some_and(ClientKind::stores_items) => &[Class::Put],
+        None if system.kind == SystemKind::Scripted || system.has_driver() => &[Class::Put, Class::Request],
+        None if system.client().is_some_and(ClientKind::stores_items) => &[Class::Put],
         None => &[Class::Request],
     };
     classes.iter().map(|class| class.name()).collect()
@@ -201,8 +200,8 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
         ),
     }
     // A missing client has its own finding.
-    let with_client = system.filter(|it| it.client.is_some() || it.driver.is_some() || it.kind != SystemKind::Command);
-    if let (Some(request), Some(client)) = (&load.request, with_client.map(|system| system.client)) {
+    let with_client = system.filter(|it| it.client().is_some() || it.has_driver() || it.kind != SystemKind::Command);
+    if let (Some(request), Some(client)) = (&load.request, with_client.map(SystemEntry::client)) {
         if client == Some(ClientKind::Http) {
             http_request(request, &format!("{path}.request"), findings);
         }
@@ -229,35 +228,8 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
             );
         }
     }
-    if let Some(retry) = &load.retry {
-        for (key, value, default) in [
-            ("budget_percent", retry.budget_percent, budget_percent()),
-            ("budget_per_s", retry.budget_per_s, budget_per_s()),
-        ] {
-            findings.check(retry.budget || value == default, &format!("{path}.retry.{key}"), || {
-                format!("`{key}: {value}` has no effect with `budget: false`; remove one of them")
-            });
-        }
-        findings.check(
-            (1..=ATTEMPTS_MAX).contains(&retry.attempts),
-            &format!("{path}.retry.attempts"),
-            || {
-                format!(
-                    "`attempts: {}` is out of range; use 1 to {ATTEMPTS_MAX}, including the first",
-                    retry.attempts
-                )
-            },
-        );
-        findings.check(
-            !retry.base.get().is_zero() && retry.base <= retry.cap,
-            &format!("{path}.retry.base"),
-            || {
-                format!(
-                    "`base: {}` is out of range; use more than 0s and at most `cap`, which is {}",
-                    retry.base, retry.cap
-                )
-            },
-        );
+    if let Some(entry) = &load.retry {
+        retry(entry, path, findings);
     }
     if let Some(timeout) = load.timeout {
         findings.check(
@@ -280,6 +252,44 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
     }
 }
 
+fn retry(retry: &RetryEntry, path: &str, findings: &mut Findings<'_>) {
+    for (key, value, default) in [
+        ("budget_percent", retry.budget_percent, budget_percent()),
+        ("budget_per_s", retry.budget_per_s, budget_per_s()),
+    ] {
+        findings.check(retry.budget || value == default, &format!("{path}.retry.{key}"), || {
+            format!("`{key}: {value}` has no effect with `budget: false`; remove one of them")
+        });
+    }
+    findings.check(
+        (1..=ATTEMPTS_MAX).contains(&retry.attempts),
+        &format!("{path}.retry.attempts"),
+        || {
+            format!(
+                "`attempts: {}` is out of range; use 1 to {ATTEMPTS_MAX}, including the first",
+                retry.attempts
+            )
+        },
+    );
+    for (key, value) in [("base", retry.base), ("cap", retry.cap)] {
+        findings.check(
+            value.is_some() == retry.back_off,
+            &format!("{path}.retry.{key}"),
+            || match value {
+                Some(value) => format!("`{key}: {value}` has no effect with `back_off: false`; remove one of them"),
+                None => format!("`{key}` is missing; add `{key}: ...`"),
+            },
+        );
+    }
+    if let Some((base, cap)) = retry.base.zip(retry.cap) {
+        findings.check(
+            !base.get().is_zero() && base <= cap,
+            &format!("{path}.retry.base"),
+            || format!("`base: {base}` is out of range; use more than 0s and at most `cap`, which is {cap}"),
+        );
+    }
+}
+
 /// Returns the operation classes that the loads generate on the system called `name`.
 pub(super) fn classes(scenario: &Scenario, name: &str, system: &SystemEntry) -> BTreeSet<&'static str> {
     let mut classes = Vec::new();
@@ -288,7 +298,7 @@ pub(super) fn classes(scenario: &Scenario, name: &str, system: &SystemEntry) -> 
         classes.push(class);
         classes.extend(LoadKind::of(class).map_or(&[][..], |kind| kind.other_classes));
     }
-    let has_consumer = system.driver.is_some() || system.registered_settings().is_some_and(|it| it.has_consumer());
+    let has_consumer = system.has_driver() || system.registered_settings().is_some_and(|it| it.has_consumer());
     if classes.contains(&Class::Put) && has_consumer {
         classes.push(Class::Deliver);
     }
@@ -302,4 +312,28 @@ pub(super) fn classes(scenario: &Scenario, name: &str, system: &SystemEntry) -> 
         );
     }
     classes.into_iter().map(Class::name).collect()
+}
+
+/// Returns the system called `name`. Reports an unknown name, or a missing name if there are several systems.
+pub(super) fn named_system<'a>(
+    scenario: &'a Scenario,
+    name: Option<&str>,
+    path: &str,
+    findings: &mut Findings<'_>,
+) -> Option<&'a SystemEntry> {
+    let system = scenario.system_named(name);
+    if system.is_none() && !scenario.systems().is_empty() {
+        let names: Vec<&str> = scenario.systems().into_iter().map(|(name, _)| name).collect();
+        match name {
+            Some(name) => findings.add(
+                path,
+                format!("there is no system `{name}`; {}", did_you_mean(name, names)),
+            ),
+            None => findings.add(
+                path,
+                format!("there are several systems; name one: {}", names.join(", ")),
+            ),
+        }
+    }
+    system.map(|(_, system)| system)
 }

@@ -6,7 +6,6 @@ mod admin;
 mod command;
 mod driver;
 mod expected;
-mod findings;
 mod incident;
 mod loads;
 mod profiles;
@@ -15,5 +14,4 @@ mod steps;
 mod systems;
 mod top_level;
 
-pub use findings::Findings;
 pub use top_level::{Context, Driver};

@@ -3,8 +3,7 @@
 use firedrill_core::base::did_you_mean;
 use serde_json::Value;
 
-use super::findings::Findings;
-use crate::scenario::{Name, SCALED, model::Scenario, paths::place_at};
+use crate::scenario::{Findings, Name, SCALED, Scenario, paths::place_at};
 
 /// Validates the profile definitions in `file`. The scenario that a profile produces is validated when it is applied.
 pub(super) fn profiles(scenario: &Scenario, file: &Value, findings: &mut Findings<'_>) {

@@ -10,9 +10,7 @@ use firedrill_fault::{FaultGroup, interrupt_id};
 use firedrill_recovery::RUN;
 
 use super::loads::classes;
-use crate::scenario::{
-    client_kind::ClientKind, model::Scenario, step::Step, system::SystemEntry, system_kind::SystemKind,
-};
+use crate::scenario::{ClientKind, Scenario, Step, SystemEntry, SystemKind};
 
 type Systems<'a> = Vec<(&'a str, &'a SystemEntry)>;
 
@@ -141,7 +139,7 @@ pub(super) fn reports(system: &SystemEntry, metric: &str) -> bool {
         (Some(settings), _) => settings.reports(metric),
         (None, "all_clear") => false,
         (None, "sessions_back") => system.kind == SystemKind::Scripted,
-        (None, _) if system.driver.is_some() => true,
-        (None, _) => system.kind == SystemKind::Scripted || system.client.is_some_and(ClientKind::reports_leader),
+        (None, _) if system.has_driver() => true,
+        (None, _) => system.kind == SystemKind::Scripted || system.client().is_some_and(ClientKind::reports_leader),
     }
 }

@@ -5,13 +5,11 @@ use std::time::Duration;
 use firedrill_core::base::{DURATION_MAX, HumanDuration};
 use firedrill_fault::Exec;
 
-use super::{admin::Templates, findings::Findings, selectors::reports, systems::named_system};
-use crate::scenario::{WhenEvent, model::Scenario, step::Step};
+use super::{admin::Templates, loads::named_system, selectors::reports};
+use crate::scenario::{Findings, Scenario, Step, WhenEvent, model::FAULTS_MAX};
 
 /// Maximum steps per scenario.
 const STEPS_MAX: usize = 100;
-/// Maximum faults per scenario, counting each repetition.
-pub(super) const FAULTS_MAX: u32 = 1000;
 
 pub(super) fn steps(scenario: &Scenario, findings: &mut Findings<'_>) {
     findings.check(scenario.steps.len() <= STEPS_MAX, "steps", || {

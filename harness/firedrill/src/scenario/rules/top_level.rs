@@ -3,11 +3,10 @@
 use garde::{Path, Report, Validate};
 use serde_json::Value;
 
-use super::{expected, findings::Findings, incident, loads, profiles, steps, systems};
+use super::{expected, incident, loads, profiles, steps, systems};
 use crate::scenario::{
+    findings::Findings,
     model::{Scenario, VERSION},
-    step::Step,
-    system::SystemEntry,
 };
 
 /// Maximum runs of one scenario.
@@ -81,8 +80,8 @@ impl Validate for Scenario {
             });
         }
         if let Some(stall) = self.validity.driver_stall {
-            let mut systems = self.system.iter().chain(self.systems.iter().flat_map(|it| it.values()));
-            findings.check(systems.any(|it| it.driver.is_some()), "validity.driver_stall", || {
+            let mut systems = self.systems().into_iter();
+            findings.check(systems.any(|(_, it)| it.has_driver()), "validity.driver_stall", || {
                 "no system has a `driver`; remove `driver_stall`".to_owned()
             });
             findings.check(
@@ -95,49 +94,5 @@ impl Validate for Scenario {
         findings.check((0.0..=100.0).contains(&shed), "validity.shed_percent", || {
             format!("`{shed}` is not a percentage; use 0 to 100")
         });
-    }
-}
-
-impl Scenario {
-    /// Returns the systems by name. A single system is called `main`.
-    #[must_use]
-    pub fn systems(&self) -> Vec<(&str, &SystemEntry)> {
-        let single = self.system.iter().map(|system| ("main", system));
-        let several = self
-            .systems
-            .iter()
-            .flatten()
-            .map(|(name, system)| (name.as_str(), system));
-        single.chain(several).collect()
-    }
-
-    /// Returns the system called `name`, or the only system if `name` is `None`.
-    #[must_use]
-    pub fn system_named(&self, name: Option<&str>) -> Option<(&str, &SystemEntry)> {
-        let systems = self.systems();
-        match name {
-            Some(name) => systems.into_iter().find(|(known, _)| *known == name),
-            None if systems.len() == 1 => systems.first().copied(),
-            None => None,
-        }
-    }
-
-    /// Returns the fault IDs in step order. An ID is the step number, starting at 1, and the fault kind, such as
-    /// `2-kill`. A repeated step has one for each repetition, such as `2-kill-3`.
-    #[must_use]
-    pub fn fault_ids(&self) -> Vec<String> {
-        self.faults().map(|(id, ..)| id).collect()
-    }
-
-    /// Returns each fault's ID, its step, and the number of earlier repetitions of that step.
-    pub(crate) fn faults(&self) -> impl Iterator<Item = (String, &Step, u32)> {
-        (1..).zip(&self.steps).flat_map(|(number, step): (u32, _)| {
-            let id = format!("{number}-{}", step.fault.kind());
-            // Validation also calls this, before `times` is known to be in range.
-            (0..step.times.unwrap_or(1).min(steps::FAULTS_MAX)).map(move |earlier| match step.times {
-                Some(_) => (format!("{id}-{}", earlier + 1), step, earlier),
-                None => (id.clone(), step, earlier),
-            })
-        })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use firedrill::scenario::{Name, Scenario};
+use firedrill::scenario::{Name, Systems};
 use firedrill_core::base::{HumanDuration, Rate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -113,8 +113,8 @@ impl MessagingEntry {
 }
 
 /// Returns the messaging systems of `scenario`, by name.
-pub(super) fn messaging_systems(scenario: &Scenario) -> Vec<(&str, &MessagingEntry)> {
-    let systems = scenario.systems().into_iter();
+pub(super) fn messaging_systems<'a>(systems: &Systems<'a>) -> Vec<(&'a str, &'a MessagingEntry)> {
+    let systems = systems.iter().copied();
     systems
         .filter_map(|(name, system)| Some((name, system.settings()?)))
         .collect()

@@ -11,7 +11,7 @@ pub use entry::{
     CohortEntry, DiscoveryEntry, HealthRule, LoginRampEntry, MessagingEntry, Protection, RegistryEntry, RegistryMode,
     SHARDS, StatusPageEntry, VerificationEntry,
 };
-use firedrill::scenario::{Findings, Scenario, SystemEntry, SystemSettings};
+use firedrill::scenario::{Findings, SystemEntry, SystemSettings, Systems};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
 pub use injected_bugs::{InjectedBugs, injected_bugs};
 pub use spec::{MessagingSpec, RELEASES};
@@ -21,8 +21,8 @@ pub(super) use spec::{protocol_and_build, whole_rate};
 const PLACEMENT_MEMBERS_MAX: usize = 5;
 
 impl SystemSettings for MessagingEntry {
-    fn validate(&self, system: &SystemEntry, scenario: &Scenario, path: &str, findings: &mut Findings<'_>) {
-        rules::validate(self, system, scenario, path, findings);
+    fn validate(&self, system: &SystemEntry, systems: &Systems<'_>, path: &str, findings: &mut Findings<'_>) {
+        rules::validate(self, system, systems, path, findings);
     }
 
     fn topology(&self, system: &SystemEntry) -> Topology {
@@ -42,8 +42,8 @@ impl SystemSettings for MessagingEntry {
         }
     }
 
-    fn plan(&self, name: &str, system: &SystemEntry, scenario: &Scenario) -> serde_json::Result<serde_json::Value> {
-        serde_json::to_value(MessagingSpec::new(self, system, name, scenario))
+    fn plan(&self, name: &str, system: &SystemEntry, systems: &Systems<'_>) -> serde_json::Result<serde_json::Value> {
+        serde_json::to_value(MessagingSpec::new(self, system, name, systems))
     }
 
     fn has_spares_and_releases(&self) -> bool {

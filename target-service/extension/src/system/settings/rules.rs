@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use firedrill::scenario::{Findings, Name, Scenario, SystemEntry};
+use firedrill::scenario::{Findings, Name, SystemEntry, Systems};
 use firedrill_core::base::{HumanDuration, did_you_mean};
 
 use super::{
@@ -28,7 +28,7 @@ pub(super) const SHARDS_MAX: u32 = 64;
 pub(super) fn validate(
     system: &MessagingEntry,
     common: &SystemEntry,
-    scenario: &Scenario,
+    systems: &Systems<'_>,
     path: &str,
     findings: &mut Findings<'_>,
 ) {
@@ -95,7 +95,7 @@ pub(super) fn validate(
         });
     }
     overload(system, common, path, findings);
-    discovery(scenario, system, path, findings);
+    discovery(systems, system, path, findings);
     if common.project.is_some() {
         attached(system, common, path, findings);
     }
@@ -117,7 +117,7 @@ fn attached(system: &MessagingEntry, common: &SystemEntry, path: &str, findings:
     }
 }
 
-fn discovery(scenario: &Scenario, system: &MessagingEntry, path: &str, findings: &mut Findings<'_>) {
+fn discovery(systems: &Systems<'_>, system: &MessagingEntry, path: &str, findings: &mut Findings<'_>) {
     if let Some(capacity) = system.discovery.as_ref().and_then(|it| it.capacity) {
         let path = format!("{path}.discovery.capacity");
         findings.check(capacity.per_s() >= 1.0, &path, || {
@@ -131,7 +131,7 @@ fn discovery(scenario: &Scenario, system: &MessagingEntry, path: &str, findings:
         }
     }
     let Some(host) = system.discovery_host() else { return };
-    let mut hosts = messaging_systems(scenario);
+    let mut hosts = messaging_systems(systems);
     hosts.retain(|(_, it)| it.gateways.is_some() && it.discovery_host().is_none());
     if hosts.iter().all(|(name, _)| *name != host) {
         let remedy = if hosts.is_empty() {

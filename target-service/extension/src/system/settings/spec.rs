@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use firedrill::scenario::{Scenario, SystemEntry};
+use firedrill::scenario::{SystemEntry, Systems};
 use firedrill_core::base::Rate;
 use firedrill_system::SystemError;
 use serde::{Deserialize, Serialize};
@@ -37,8 +37,8 @@ pub struct MessagingSpec {
 
 impl MessagingSpec {
     /// Resolves the system called `name`.
-    pub(super) fn new(settings: &MessagingEntry, common: &SystemEntry, name: &str, scenario: &Scenario) -> Self {
-        let guests = messaging_systems(scenario)
+    pub(super) fn new(settings: &MessagingEntry, common: &SystemEntry, name: &str, systems: &Systems<'_>) -> Self {
+        let guests = messaging_systems(systems)
             .into_iter()
             .filter(|(_, it)| it.discovery_host() == Some(name));
         Self {

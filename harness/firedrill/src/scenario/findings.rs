@@ -2,7 +2,7 @@
 
 use garde::{Path, Report};
 
-use crate::scenario::paths::{Segment, segments};
+use super::paths::{Segment, segments};
 
 /// Collects the problems found while validating a scenario.
 #[derive(Debug)]
