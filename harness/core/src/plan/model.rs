@@ -75,6 +75,7 @@ pub struct Step<Fault> {
 
 /// When a step begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Start {
     /// At a fixed time.
     At {

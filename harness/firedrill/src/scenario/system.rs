@@ -152,7 +152,8 @@ impl SystemEntry {
                 }),
                 ..self.topology_of([self.all_nodes().names(), self.spare_names()].concat())
             },
-            None => Topology::default(),
+            // A scripted system has no nodes. With a placeholder, the planner can say which capability a fault lacks.
+            None => self.topology_of(Nodes::Count(1).names()),
         }
     }
 

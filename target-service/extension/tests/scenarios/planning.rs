@@ -69,26 +69,16 @@ fn planning_is_deterministic_and_seed_overrides() {
 }
 
 #[test]
-fn plan_json_has_fields_used_by_analysis() {
-    let plan = plan(&read(SCENARIO), None, "process").unwrap();
-    let json = serde_json::to_value(&plan).unwrap();
-    for pointer in [
-        "/scenario",
-        "/systems/0/name",
-        "/systems/0/kind/messaging/nodes",
-        "/loads/0/system",
-        "/loads/0/class",
-        "/steady/require/0",
-        "/settle/hold_ms",
-        "/expect/recovery/0",
-        "/expect/promises",
-        "/limits/lag_p99_ms",
-        "/limits/shed_ratio",
-        "/limits/phase_operations",
-        "/steps/0/id",
-    ] {
-        assert!(json.pointer(pointer).is_some(), "{pointer} in {json}");
-    }
+fn recorded_plan_is_complete() {
+    let planned = plan(&read(SCENARIO), None, "process").unwrap();
+    let json = serde_json::to_value(firedrill::plan::record(&planned).unwrap()).unwrap();
+    let recorded = firedrill::plan::RecordedPlan::parse(&json).unwrap();
+    assert_eq!(
+        (&recorded.expect, &recorded.validity),
+        (&planned.expect, &planned.validity)
+    );
+    assert_eq!(recorded.systems[0].kind, "messaging");
+    assert_eq!(recorded.steps[0].id, "1-kill");
 }
 
 #[test]
