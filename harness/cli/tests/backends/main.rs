@@ -149,7 +149,11 @@ fn main() -> ExitCode {
             },
         ));
     }
-    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+    let mut arguments = Arguments::from_args();
+    // Unlike the standard runner, this one does not read the variable.
+    let threads = || std::env::var("RUST_TEST_THREADS").ok()?.parse().ok();
+    arguments.test_threads = arguments.test_threads.or_else(threads);
+    libtest_mimic::run(&arguments, trials).exit_code()
 }
 
 /// Returns the tests of the process backend that need etcd, Redis, FUSE or libfaketime.

@@ -20,6 +20,11 @@ fn root() -> PathBuf {
 
 /// Returns all scenarios, keyed by their path under `scenarios/`.
 fn all() -> BTreeMap<String, LoadedScenario> {
+    static ALL: std::sync::OnceLock<BTreeMap<String, LoadedScenario>> = std::sync::OnceLock::new();
+    ALL.get_or_init(load_all).clone()
+}
+
+fn load_all() -> BTreeMap<String, LoadedScenario> {
     let dir = root().join("scenarios");
     let files = scenario::files(&dir).expect("the directory is readable");
     let loaded = files.into_iter().map(|path| {
