@@ -38,7 +38,7 @@ pub(super) fn text(spec: &MessagingSpec, page: &StatusPageEntry, inputs: &PageIn
     let PageInputs { listen, directory, .. } = inputs;
     let (shards, backlog_threshold) = (spec.shards(), page.backlog_threshold.unwrap_or(BACKLOG_THRESHOLD));
     let mut text = format!(
-        "listen = \"{listen}\"\ndirectory = \"{directory}\"\nshards = {shards}\nbacklog_calm = {backlog_threshold}\n\
+        "listen = \"{listen}\"\ndirectory = \"{directory}\"\nshards = {shards}\nbacklog_threshold = {backlog_threshold}\n\
          service = \"{}\"\ndata_dir = \"{}\"\n",
         inputs.service,
         inputs.data_dir.display()

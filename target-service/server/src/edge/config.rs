@@ -388,7 +388,6 @@ impl PageConfig {
             hold: Duration::from_millis(self.hold_ms),
             backlog_threshold: self.backlog_threshold,
             rule: self.rule(),
-            ..BoardOptions::default()
         }
     }
 }
