@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # nftables 1.0.6 (Debian 12): in `nft --interactive`, `reset counters` prints the values of its first call again and again,
 # although the kernel's counters are reset each time. The packets counted in between are never reported. `list counters`
-# is correct. firedrill therefore lists its drop counters and subtracts: harness/backend/src/docker/filter.rs.
+# is correct. firedrill therefore lists its drop counters and subtracts: harness/backend/src/direct_links/filter.rs.
 #
 # Output, after batches of 1, 0 and 2 packets:
 #   reset: 1 1 1

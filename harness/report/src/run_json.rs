@@ -64,12 +64,14 @@ impl RunResult {
         }
     }
 
-    /// Returns how the run ended, unless the harness failed, was interrupted or could not heal.
+    /// Returns how the run ended, unless the harness failed, was interrupted or could not heal, or the exit code
+    /// contradicts the verdict.
     #[must_use]
     pub fn completed(&self) -> Option<Exit> {
         let is_complete =
             |exit: &Exit| matches!(exit, Exit::Pass | Exit::Inconclusive | Exit::Budget | Exit::Violation);
-        Exit::from_code(self.exit_code).filter(is_complete)
+        let agrees = |exit: &Exit| (*exit == Exit::Pass) == (self.verdict == Verdict::Pass);
+        Exit::from_code(self.exit_code).filter(is_complete).filter(agrees)
     }
 }
 

@@ -100,4 +100,9 @@ fn resume_reuses_only_a_run_of_the_same_plan() {
     assert!(code == Some(0) && message.contains("already finished"), "{message}");
     let (code, message) = resume(&yaml.replace("checks: all", "slo: [send.p99 < 1ms]"));
     assert!(code == Some(2) && message.contains("send.p99 < 1ms"), "{message}");
+    let mut contradictory = bench.run_json();
+    contradictory["verdict"] = "fail".into();
+    fs::write(bench.path("out/run.json"), contradictory.to_string()).unwrap();
+    let (_, message) = resume(&yaml);
+    assert!(!message.contains("already finished"), "{message}");
 }

@@ -521,7 +521,6 @@ pub struct FaultEvent {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<String>,
     /// What the fault declares about itself.
-    #[serde(default)]
     pub effects: super::FaultEffects,
     /// The time of the oldest status sample used to resolve the targets, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
