@@ -8,7 +8,7 @@ system:
   nodes: 3
   zones: [a, b, c]
   shards: 2
-  inject_bug: [rewind, skip-entry, call-current]
+  inject_bug: [rewind, skip-entry, false-current]
 load:
   - send: { users: 40, devices: 2 }
     rate: 80/s

@@ -3,7 +3,7 @@ version: 2
 name: cascading-shard-failure
 description: Must fail. All shards stop accepting messages when one loses its leader.
 seed: 1
-system: { kind: messaging, nodes: 3, zones: [a, b, c], shards: 3, inject_bug: drag-along }
+system: { kind: messaging, nodes: 3, zones: [a, b, c], shards: 3, inject_bug: cascade-shard-failure }
 load:
   - send: { users: 40, devices: 1 }
     rate: 80/s

@@ -3,7 +3,7 @@ version: 2
 name: duplicate-account
 description: Must fail. A repeated sign-up with the same phone number creates another account.
 seed: 1
-system: { kind: messaging, nodes: 3, zones: [a, b, c], shards: 2, inject_bug: double-account }
+system: { kind: messaging, nodes: 3, zones: [a, b, c], shards: 2, inject_bug: duplicate-account }
 load:
   - send: { users: 60, devices: 2, size: 256B }
     rate: 100/s

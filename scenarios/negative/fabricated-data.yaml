@@ -10,7 +10,7 @@ system:
   nodes: 3
   zones: [a, b, c]
   shards: 2
-  inject_bug: [invent, refuse-stored, misattribute, store-twice, take-back-receipts, diverge]
+  inject_bug: [invent, refuse-stored, misattribute, store-twice, regress-receipts, diverge]
 load:
   - send: { users: 20, devices: 2 }
     rate: 80/s

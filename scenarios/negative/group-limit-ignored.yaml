@@ -3,7 +3,7 @@ version: 2
 name: group-limit-ignored
 description: Must fail. The service lets groups exceed 200 members.
 seed: 1
-system: { kind: messaging, nodes: 3, zones: [a, b, c], shards: 2, inject_bug: no-limit }
+system: { kind: messaging, nodes: 3, zones: [a, b, c], shards: 2, inject_bug: ignore-group-limit }
 load:
   - group: { users: 230, groups: 2, members: 198, changes_percent: 70 }
     rate: 16/s

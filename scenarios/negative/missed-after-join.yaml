@@ -3,7 +3,7 @@ version: 2
 name: missed-after-join
 description: Must fail. The service does not deliver the first message after a join to the new member.
 seed: 1
-system: { kind: messaging, nodes: 3, zones: [a, b, c], shards: 2, inject_bug: miss-joined }
+system: { kind: messaging, nodes: 3, zones: [a, b, c], shards: 2, inject_bug: skip-after-join }
 load:
   - group: { users: 30, devices: 2, groups: 2, members: 20, changes_percent: 40 }
     rate: 40/s

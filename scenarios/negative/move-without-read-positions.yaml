@@ -3,7 +3,7 @@ version: 2
 name: move-without-read-positions
 description: Must fail. Conversations move to another shard without their members' delivered and read positions.
 seed: 1
-system: { kind: messaging, nodes: 3, shards: 2, inject_bug: move-without-marks }
+system: { kind: messaging, nodes: 3, shards: 2, inject_bug: move-without-read-positions }
 load:
   - send: { users: 40, devices: 1, size: 256B }
     rate: 60/s

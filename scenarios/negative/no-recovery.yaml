@@ -10,7 +10,7 @@ system:
   nodes: 3
   zones: [a, b, c]
   shards: 2
-  inject_bug: [stay-down, resume-late, end-by-itself]
+  inject_bug: [stay-down, resume-late, unexpected-exit]
 load:
   - send: { users: 40, devices: 2 }
     rate: 80/s

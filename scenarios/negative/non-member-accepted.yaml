@@ -3,7 +3,7 @@ version: 2
 name: non-member-accepted
 description: Must fail. The service accepts group messages from non-members.
 seed: 1
-system: { kind: messaging, nodes: 3, zones: [a, b, c], shards: 2, inject_bug: accept-strangers }
+system: { kind: messaging, nodes: 3, zones: [a, b, c], shards: 2, inject_bug: accept-non-members }
 load:
   - group: { users: 30, devices: 2, groups: 2, members: 20, changes_percent: 40 }
     rate: 40/s

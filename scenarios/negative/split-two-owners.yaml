@@ -3,7 +3,7 @@ version: 2
 name: split-two-owners
 description: Must fail. All conversations of one shard move to another, and the source shard keeps serving them.
 seed: 1
-system: { kind: messaging, nodes: 3, shards: 2, stale_reader: true, inject_bug: serve-both-sides }
+system: { kind: messaging, nodes: 3, shards: 2, stale_reader: true, inject_bug: split-two-owners }
 load:
   - send: { users: 40, devices: 2, size: 256B }
     rate: 60/s

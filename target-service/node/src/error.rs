@@ -73,7 +73,7 @@ pub enum NodeError {
         /// The cause.
         source: ReplicaError,
     },
-    /// The injected bug `end-by-itself` stopped the node.
+    /// The injected bug `unexpected-exit` stopped the node.
     #[error("injected bug: the node exits by itself")]
     InjectedExit,
 }

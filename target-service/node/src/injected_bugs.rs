@@ -16,10 +16,10 @@ use crate::{
     },
 };
 
-/// How long the `end-by-itself` node runs after a restart. This is long enough for it to be observed as up.
+/// How long the `unexpected-exit` node runs after a restart. This is long enough for it to be observed as up.
 const EXIT_AFTER: Duration = Duration::from_secs(2);
 
-/// Number of messages after which `drag-along` assumes that shard 0 has a stable leader.
+/// Number of messages after which `cascade-shard-failure` assumes that shard 0 has a stable leader.
 const IN_USE: u64 = 20;
 
 /// The state of the bugs that depend on a node's past.
@@ -45,24 +45,24 @@ impl NodeBugs {
         self.restarted && self.config.inject_bug.has(InjectedBug::AckBeforeSync)
     }
 
-    /// Returns whether `stay-down` or `drag-along` makes a shard reject messages. Other shards keep accepting them.
+    /// Returns whether `stay-down` or `cascade-shard-failure` makes a shard reject messages. Other shards keep accepting them.
     pub(crate) fn stays_down(&self, shard: u32) -> bool {
         let bugs = self.config.inject_bug;
         let (first, dragged) = (shard == 0, self.first_shard_leader.is_some_and(|(_, lost)| lost));
         bugs.has(InjectedBug::StayDown) && first && self.restarted
-            || bugs.has(InjectedBug::DragAlong) && !first && dragged
+            || bugs.has(InjectedBug::CascadeShardFailure) && !first && dragged
     }
 
-    /// Runs the time-based bugs: `end-by-itself` exits, and `drag-along` tracks the leader of shard 0.
+    /// Runs the time-based bugs: `unexpected-exit` exits, and `cascade-shard-failure` tracks the leader of shard 0.
     pub(crate) fn tick(&mut self, replicas: &Replicas, ticks: u64) -> Result<(), NodeError> {
         let bugs = self.config.inject_bug;
         let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
         let uptime = self.config.timing.tick().saturating_mul(ticks);
-        let is_victim = bugs.has(InjectedBug::EndByItself) && self.config.node == 1;
+        let is_victim = bugs.has(InjectedBug::UnexpectedExit) && self.config.node == 1;
         if is_victim && self.restarted && uptime >= EXIT_AFTER {
             return Err(NodeError::InjectedExit);
         }
-        if bugs.has(InjectedBug::DragAlong)
+        if bugs.has(InjectedBug::CascadeShardFailure)
             && let Some(first) = replicas.shards.get(&0)
             && first.machine.counts().messages >= IN_USE
             && first.replica.leader() != 0

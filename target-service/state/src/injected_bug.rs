@@ -62,15 +62,15 @@ injected_bugs! {
     /// Serves conversation reads from the replica's local state, even if it is not the leader.
     Stale = "stale",
     /// Lets groups exceed the member limit.
-    NoLimit = "no-limit",
+    IgnoreGroupLimit = "ignore-group-limit",
     /// Keeps delivering an open group's messages to users who were removed from it.
     LeakMembership = "leak-membership",
     /// Lets a new member read messages sent before it joined.
     LeakHistory = "leak-history",
     /// Does not deliver the first message after a join to the member who joined.
-    MissJoined = "miss-joined",
+    SkipAfterJoin = "skip-after-join",
     /// Accepts group messages from non-members.
-    AcceptStrangers = "accept-strangers",
+    AcceptNonMembers = "accept-non-members",
     /// Also adds a matched contact to an unrelated user's contact list.
     PhantomContact = "phantom-contact",
     /// Does not count every 10th message as unread.
@@ -78,7 +78,7 @@ injected_bugs! {
     /// Accepts receipts for messages that have not been delivered.
     EarlyReceipt = "early-receipt",
     /// Creates a second account on a repeated sign-up.
-    DoubleAccount = "double-account",
+    DuplicateAccount = "duplicate-account",
     /// Also delivers every 10th message to an unrelated user.
     CrossLeak = "cross-leak",
     /// Does not deliver every 10th message to the sender's own devices.
@@ -95,11 +95,11 @@ injected_bugs! {
     /// pending entries.
     LoseCursors = "lose-cursors",
     /// After a slot handoff, the source and all other nodes behave as if it had not happened.
-    ServeBothSides = "serve-both-sides",
+    SplitTwoOwners = "split-two-owners",
     /// Omits used client ids from a slot handoff.
     MoveWithoutDedup = "move-without-dedup",
     /// Omits members' delivered and read positions from a slot handoff.
-    MoveWithoutMarks = "move-without-marks",
+    MoveWithoutReadPositions = "move-without-read-positions",
     /// Stores every 50th message at two positions.
     StoreTwice = "store-twice",
     /// Stores every 100th message but reports it to the sender as rejected.
@@ -109,7 +109,7 @@ injected_bugs! {
     /// Inserts a message that was never sent before every 100th delivery.
     Invent = "invent",
     /// Makes every third receipt report that nothing was delivered or read.
-    TakeBackReceipts = "take-back-receipts",
+    RegressReceipts = "regress-receipts",
     /// Sends every 16th entry of a device's log twice on the same stream.
     Rewind = "rewind",
     /// Skips every 16th entry of a device's log until the stream is reopened.
@@ -117,13 +117,13 @@ injected_bugs! {
     /// Skips the first entry after the device's cursor when a stream is resumed.
     ResumeLate = "resume-late",
     /// Reports a newly opened stream as up to date before sending its pending entries.
-    CallCurrent = "call-current",
+    FalseCurrent = "false-current",
     /// Makes a restarted node of the first shard reject all messages.
     StayDown = "stay-down",
     /// Makes the first node exit shortly after it is restarted.
-    EndByItself = "end-by-itself",
+    UnexpectedExit = "unexpected-exit",
     /// Makes the other shards reject messages too once the first shard has lost its leader.
-    DragAlong = "drag-along",
+    CascadeShardFailure = "cascade-shard-failure",
     /// Makes the first node's replicas skip every 100th delivery, so they diverge from the others.
     Diverge = "diverge",
     /// Keeps a cluster serving after another cluster has replaced it.

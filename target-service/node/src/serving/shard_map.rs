@@ -25,7 +25,7 @@ pub(crate) struct ShardMap {
 }
 
 fn routes_of(config: &NodeConfig, map: &PlacementMap) -> Routes {
-    if config.inject_bug.has(InjectedBug::ServeBothSides) && config.node % 2 == 1 {
+    if config.inject_bug.has(InjectedBug::SplitTwoOwners) && config.node % 2 == 1 {
         return Routes::from_map(map).without_slots();
     }
     Routes::from_map(map)

@@ -109,12 +109,12 @@ impl Streams {
         self
     }
 
-    /// Applies the `call-current` and `resume-late` bugs to a newly opened stream.
+    /// Applies the `false-current` and `resume-late` bugs to a newly opened stream.
     pub(crate) fn apply_open_bugs(&mut self, device: DeviceKey, incarnation: u64) {
         let Some(stream) = self.streams.get_mut(&device) else {
             return;
         };
-        if self.bugs.has(InjectedBug::CallCurrent) {
+        if self.bugs.has(InjectedBug::FalseCurrent) {
             stream.push(Event::Position(Position {
                 last_sequence: stream.after,
                 incarnation,

@@ -45,7 +45,7 @@ pub(super) fn tamper_with_handoff(bugs: InjectedBugs, key: &[u8], value: Option<
     if bugs.has(InjectedBug::MoveWithoutDedup) && (is(Space::Dedup) || is(Space::MovedDedup)) {
         return None;
     }
-    if !bugs.has(InjectedBug::MoveWithoutMarks) || !is(Space::Member) {
+    if !bugs.has(InjectedBug::MoveWithoutReadPositions) || !is(Space::Member) {
         return Some(value);
     }
     Some(value.map(|value| {
@@ -152,9 +152,9 @@ impl Applier<'_> {
         Ok(Ok(()))
     }
 
-    /// `take-back-receipts`: returns the delivered and read positions reported to other members.
+    /// `regress-receipts`: returns the delivered and read positions reported to other members.
     pub(super) const fn reported_marks(&self, (delivered, read): (u64, u64)) -> (u64, u64) {
-        if self.bugs.has(InjectedBug::TakeBackReceipts) && read.is_multiple_of(3) {
+        if self.bugs.has(InjectedBug::RegressReceipts) && read.is_multiple_of(3) {
             return (0, 0);
         }
         (delivered, read)
@@ -186,7 +186,7 @@ impl Applier<'_> {
             let removed = store::scan::<Present>(self.table, &removed, HELD_MAX, usize::MAX)?;
             members.extend(removed.iter().filter_map(|(key, _)| u64_at(key, 9)));
         }
-        if self.bugs.has(InjectedBug::MissJoined) {
+        if self.bugs.has(InjectedBug::SkipAfterJoin) {
             let record: Conversation = store::get(self.table, &Key::conversation(id))?.unwrap_or_default();
             let last = record.last_position;
             let mut kept = Vec::with_capacity(members.len());
@@ -198,7 +198,7 @@ impl Applier<'_> {
             }
             *members = kept;
         }
-        if self.bugs.has(InjectedBug::AcceptStrangers) && !members.contains(&sender) {
+        if self.bugs.has(InjectedBug::AcceptNonMembers) && !members.contains(&sender) {
             members.push(sender);
         }
         Ok(())

@@ -161,7 +161,7 @@ impl Machine {
     /// # Errors
     /// Outer: the database fails or is corrupt. Inner: another shard owns it.
     pub fn owns(&self, conversation: u64) -> QueryResult<()> {
-        if self.bugs.has(super::InjectedBug::ServeBothSides)
+        if self.bugs.has(super::InjectedBug::SplitTwoOwners)
             && ids::owner(conversation, self.meta.shards) == self.meta.shard
         {
             return Ok(Ok(()));

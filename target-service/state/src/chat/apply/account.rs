@@ -28,7 +28,7 @@ impl Applier<'_> {
         }
         let by_phone = Key::account_by_phone(&phone);
         let known: Option<Mark> = store::get(self.table, &by_phone)?;
-        let known = known.filter(|_| !self.bugs.has(crate::chat::InjectedBug::DoubleAccount));
+        let known = known.filter(|_| !self.bugs.has(crate::chat::InjectedBug::DuplicateAccount));
         if let Some(Mark { through: user }) = known {
             return Ok(Ok(Reply::SignedUp { user, created: false }));
         }

@@ -168,7 +168,7 @@ impl Applier<'_> {
     }
 
     const fn group_max(&self) -> u64 {
-        if self.bugs.has(crate::chat::InjectedBug::NoLimit) {
+        if self.bugs.has(crate::chat::InjectedBug::IgnoreGroupLimit) {
             return u64::MAX;
         }
         self.settings.group_max

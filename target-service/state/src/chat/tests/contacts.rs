@@ -204,7 +204,7 @@ fn account_and_contact_bugs_take_effect() {
     shard.pump();
     shard.pump();
     assert_eq!(list(&shard, carl).len(), 1, "the phantom contact");
-    shard.machine.set_injected_bugs(Some(InjectedBug::DoubleAccount));
+    shard.machine.set_injected_bugs(Some(InjectedBug::DuplicateAccount));
     let again = shard.run(sign_up(ANN));
     assert!(matches!(again, Reply::SignedUp { created: true, .. }));
 }

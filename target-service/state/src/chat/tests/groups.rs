@@ -463,10 +463,10 @@ fn group_and_receipt_bugs_take_effect() {
     };
     let correct = run_with(None);
     assert_eq!(correct, (true, true, 4, 24, 24, 2, true));
-    assert!(!run_with(Some(InjectedBug::NoLimit)).0);
-    assert!(!run_with(Some(InjectedBug::AcceptStrangers)).1);
+    assert!(!run_with(Some(InjectedBug::IgnoreGroupLimit)).0);
+    assert!(!run_with(Some(InjectedBug::AcceptNonMembers)).1);
     assert!(run_with(Some(InjectedBug::LeakMembership)).2 > correct.2);
-    assert!(run_with(Some(InjectedBug::MissJoined)).3 < correct.3);
+    assert!(run_with(Some(InjectedBug::SkipAfterJoin)).3 < correct.3);
     assert!(run_with(Some(InjectedBug::ForgetOwnDevices)).4 < correct.4);
     assert_eq!(run_with(Some(InjectedBug::LeakHistory)).5, 1);
     assert!(!run_with(Some(InjectedBug::EarlyReceipt)).6);

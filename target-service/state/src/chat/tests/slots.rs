@@ -362,9 +362,9 @@ fn random_handoffs_preserve_invariants() {
 #[test]
 fn each_handoff_bug_violates_its_invariant() {
     for (bug, invariant) in [
-        (InjectedBug::ServeBothSides, "one owner"),
+        (InjectedBug::SplitTwoOwners, "one owner"),
         (InjectedBug::MoveWithoutDedup, "stored once"),
-        (InjectedBug::MoveWithoutMarks, "marks"),
+        (InjectedBug::MoveWithoutReadPositions, "marks"),
     ] {
         let caught = (0..20).filter(|seed| {
             let mut world = World::new(*seed, Some(bug));

@@ -79,7 +79,7 @@ impl Applier<'_> {
 
     /// Checks that this shard owns a conversation, frozen or not.
     pub(super) fn owns(&self, conversation: u64) -> Step<()> {
-        if self.bugs.has(crate::chat::InjectedBug::ServeBothSides)
+        if self.bugs.has(crate::chat::InjectedBug::SplitTwoOwners)
             && ids::owner(conversation, self.meta.shards) == self.meta.shard
         {
             return Ok(Ok(()));
