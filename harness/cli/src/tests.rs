@@ -22,7 +22,11 @@ pub(crate) fn run_json(exit: Exit, recovery: Vec<firedrill::recovery::Row>) -> S
     let result = firedrill_report::RunResult {
         scenario: "x".to_owned(),
         backend: "process".to_owned(),
-        verdict: firedrill_check::Verdict::Pass,
+        verdict: match exit {
+            Exit::Pass => firedrill_check::Verdict::Pass,
+            Exit::Budget | Exit::Violation => firedrill_check::Verdict::Fail,
+            _ => firedrill_check::Verdict::Unknown,
+        },
         exit_code: exit.code(),
         recovery,
         versions: [].into(),

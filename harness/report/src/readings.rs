@@ -239,7 +239,11 @@ pub(crate) mod tests {
         RunResult {
             scenario: "drill".to_owned(),
             backend: "process".to_owned(),
-            verdict: Verdict::Pass,
+            verdict: if exit_code == 0 {
+                Verdict::Pass
+            } else {
+                Verdict::Unknown
+            },
             exit_code,
             versions: versions.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             recovery: vec![Row {
