@@ -145,7 +145,10 @@ pub(crate) fn replaces_a_member_although_the_leader_is_killed() {
 
 pub(crate) fn missing_program_is_named() {
     let bench = Bench::new();
-    let absent = with_preset("command: [etcd-that-is-not-there]", "  - { at: 0s, kill: leader }");
+    let absent = with_preset(
+        "command: [etcd-that-is-not-there, '{peers}']",
+        "  - { at: 0s, kill: leader }",
+    );
     let output = bench.run(&absent);
     let text = text(&output);
     assert_eq!(output.status.code(), Some(4), "{text}");
