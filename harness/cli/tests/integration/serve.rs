@@ -57,6 +57,7 @@ impl Server {
         let mut child = command
             .args(options)
             .stdout(Stdio::piped())
+            .stderr(std::fs::File::create(bench.path("serve.log")).expect("the directory is writable"))
             .spawn()
             .expect("the command starts");
         let mut line = String::new();
