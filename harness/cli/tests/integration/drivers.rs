@@ -158,7 +158,11 @@ fn a_replica_that_never_catches_up_does_not_pass() {
     ];
     for_each(&cases, |(defect, exit, text)| {
         let yaml = yaml(&command(defect), "exactly_once", steps).replace("timeout: 30s", "timeout: 4s");
-        assert_output(&Bench::new().run(&yaml), *exit, &[text]);
+        let output = match exit {
+            5 => Bench::new().run(&yaml),
+            _ => conclusive(|bench| bench.run(&yaml)).1,
+        };
+        assert_output(&output, *exit, &[text]);
     });
 }
 
