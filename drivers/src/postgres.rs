@@ -304,7 +304,10 @@ mod tests {
     #[tokio::test]
     #[ignore = "needs initdb and postgres on PATH"]
     async fn a_row_that_no_standby_has_is_never_acknowledged() {
-        Command::new("initdb").arg("--version").output().expect("initdb is not on PATH");
+        Command::new("initdb")
+            .arg("--version")
+            .output()
+            .expect("initdb is not on PATH");
         let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let (address, port) = (free.to_string(), free.port().to_string());
         let mut command = Command::new("sh");
