@@ -2,7 +2,7 @@
 
 /// The name of a feature that a fault may require. A plan is rejected if neither the backend nor the system provides it.
 ///
-/// Whoever adds a primitive defines its capability as a constant beside it. Those of backends are here.
+/// Each primitive defines its capability as a constant beside it. This file has those of backends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Capability(&'static str);
 
