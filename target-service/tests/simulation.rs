@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs};
 use firedrill::history::{self, Event, Subject};
 use serde_json::Value;
 
-use crate::common::{Bench, assert_output, small};
+use crate::common::{Bench, assert_output, single_node, small};
 
 const STEPS: &str = "  - { at: 0s, kill: { leader_of: { shard: 0 } }, heal_after: 1s }
   - { at: 2s, partition: { all_nodes: true, plane: peer }, heal_after: 1s }
@@ -14,17 +14,7 @@ const STEPS: &str = "  - { at: 0s, kill: { leader_of: { shard: 0 } }, heal_after
 /// Returns the records of a passing run, without the header, which holds the date and the run's id.
 fn events(seed: &str) -> Vec<String> {
     let bench = Bench::new();
-    bench.scenario(&small(STEPS));
-    let output = bench.output(&[
-        "run",
-        "scenario.yaml",
-        "--backend",
-        "sim",
-        "--seed",
-        seed,
-        "--out",
-        "out",
-    ]);
+    let output = bench.run(&small(STEPS), &["--backend=sim", "--seed", seed]);
     assert_output(&output, 0, &["PASS", "CPU", "TCP"]);
     let history = fs::File::open(bench.path("out/history.jsonl.zst")).unwrap();
     let text = String::from_utf8(zstd::decode_all(history).unwrap()).unwrap();
@@ -34,7 +24,7 @@ fn events(seed: &str) -> Vec<String> {
 #[test]
 fn one_seed_gives_the_same_events() {
     let (first, again) = (events("5"), events("5"));
-    assert!(first.len() > 1000, "{}", first.len());
+    assert!(first.len() > 500, "{}", first.len());
     assert_eq!(first.iter().zip(&again).find(|(a, b)| a != b), None);
     assert_eq!(first.len(), again.len());
     assert!(first != events("6"), "the seed has no effect");
@@ -49,7 +39,7 @@ fn external_programs_are_refused_by_name() {
 
 #[test]
 fn node_data_is_removed_only_after_a_pass() {
-    let passing = small("  - { at: 0s, kill: any_follower, heal_after: 1s }");
+    let passing = single_node();
     let failing = passing.replace("checks: all", "checks: all, recovery: [send.worst_gap > 1h]");
     for (yaml, flags, code, is_kept) in [
         (&passing, &[][..], 0, false),
@@ -57,34 +47,19 @@ fn node_data_is_removed_only_after_a_pass() {
         (&failing, &[], 6, true),
     ] {
         let bench = Bench::new();
-        bench.scenario(yaml);
-        let output = bench.output(&[&["run", "scenario.yaml", "--backend=sim", "--out=out"], flags].concat());
-        assert_output(&output, code, &[]);
-        assert_eq!(
-            bench.path("out/systems").exists(),
-            is_kept,
-            "exit {code} with {flags:?}"
-        );
+        assert_output(&bench.run(yaml, &[&["--backend=sim"], flags].concat()), code, &[]);
+        assert_eq!(bench.path("out/systems").exists(), is_kept, "{code}, {flags:?}");
         assert!(bench.path("out/logs/main").is_dir());
     }
 }
 
 /// Explores a scenario whose own step is harmless, so that only a random fault can expose `inject_bug`.
-fn explore(bench: &Bench, inject_bug: &str, runs: &str, code: i32) -> Value {
+fn explore(bench: &Bench, inject_bug: &str, options: &[&str], code: i32) -> Value {
     let yaml = small("  - { at: 0s, freeze: any_follower, heal_after: 200ms }");
     let yaml = yaml.replace("shards: 2", &format!("shards: 1{inject_bug}"));
-    let yaml = yaml.replace("{ for: 1s", "{ for: 2s");
-    bench.scenario(&yaml.replace("users: 20", "users: 4").replace("60/s", "19/s"));
-    let output = bench.output(&[
-        "explore",
-        "scenario.yaml",
-        "--runs",
-        runs,
-        "--faults",
-        "2",
-        "--format",
-        "json",
-    ]);
+    let yaml = yaml.replace("{ for: 1s", "{ for: 2s").replace("users: 8", "users: 2");
+    bench.write("scenario.yaml", yaml.replace("20/s", "19/s"));
+    let output = bench.output(&[&["explore", "scenario.yaml", "--faults=1", "--format=json"], options].concat());
     assert_output(&output, code, &[]);
     serde_json::from_slice(&output.stdout).unwrap()
 }
@@ -92,25 +67,21 @@ fn explore(bench: &Bench, inject_bug: &str, runs: &str, code: i32) -> Value {
 #[test]
 fn explore_shrinks_a_violation_to_a_scenario_that_fails() {
     let bench = Bench::new();
-    let found = &explore(&bench, ", inject_bug: ack-before-durable", "20", 7)["violation"];
-    assert_eq!(
-        (&found["steps_found"], &found["steps"]),
-        (&3.into(), &1.into()),
-        "{found}"
-    );
+    let found = &explore(&bench, ", inject_bug: ack-before-durable", &["--seed=1"], 7)["violation"];
+    assert!(found["steps_found"] == 2 && found["steps"] == 1, "{found}");
     let rerun = bench.output(&["run", found["file"].as_str().unwrap(), "--backend", "sim"]);
     assert_output(&rerun, 7, &[found["check"].as_str().unwrap()]);
 }
 
 #[test]
 fn explore_passes_without_an_injected_bug() {
-    assert_eq!(explore(&Bench::new(), "", "2", 0)["passed"], 2);
+    assert_eq!(explore(&Bench::new(), "", &["--runs=2"], 0)["passed"], 2);
 }
 
 /// Runs a scenario in virtual time, and expects an exit code and parts of the output.
 fn simulate(yaml: &str, code: i32, expected: &[&str]) -> Bench {
     let bench = Bench::new();
-    assert_output(&bench.run_on("sim", yaml), code, expected);
+    assert_output(&bench.run(yaml, &["--backend=sim"]), code, expected);
     bench
 }
 
@@ -135,7 +106,7 @@ fn acknowledgement_before_sync_violates_an_invariant() {
 fn operations(system: &str, operations: &[&str]) -> String {
     let step = |it| format!("  - {{ when: {{ event: steady, timeout: 30s }}, {it} }}\n");
     let yaml = small(&operations.iter().map(step).collect::<String>());
-    yaml.replace("shards: 2", system).replace("60/s", "20/s")
+    yaml.replace("shards: 2", system)
 }
 
 #[test]

@@ -15,14 +15,14 @@ name: two-systems
 description: Two services in one run, of which one is hit, and people who have enough of it.
 seed: 7
 systems:
-  t: { kind: messaging, nodes: 3, shards: 2 }
-  w: { kind: messaging, nodes: 3, shards: 2 }
+  t: { kind: messaging, nodes: 1, shards: 2 }
+  w: { kind: messaging, nodes: 3, shards: 1 }
 load:
   - send: { users: 20, devices: 1, size: 128B }
-    rate: 40/s
+    rate: 20/s
     system: w
   - send: { users: 20, devices: 1, size: 128B }
-    rate: 40/s
+    rate: 20/s
     system: t
   - sign_up: { again_percent: 0, at_once_percent: 0, spillover: { of: w, after: 1s, return_percent: 50 } }
     rate: 30/s
@@ -38,14 +38,14 @@ expect:
   recovery: [\"send[system:w].downtime > 3s\"]
   slo: [\"send[system:w].success < 95%\", \"send[system:t].success >= 95%\"]
   checks: [lost-acked, account, duplicate-stored]
-validity: { lag_p99: 250ms }
+status_interval: 500ms
 ";
 
 #[test]
 fn fault_is_attributed_to_its_system_and_users_spill_over() {
     let bench = Bench::new();
-    let output = bench.simulate(SCENARIO);
-    let run = bench.run_json();
+    let output = bench.run(SCENARIO, &["--backend=sim"]);
+    let run = bench.json("out/run.json");
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
 
     let fault = &run["faults"][0];
@@ -82,12 +82,12 @@ fn fault_is_attributed_to_its_system_and_users_spill_over() {
 #[test]
 fn bystander_survives_30x_load_on_shared_discovery() {
     let scenario = include_str!("../../scenarios/chat/overload/shared-directory.yaml");
-    let bench = Bench::new();
-    let output = bench.simulate(scenario);
+    let (bench, scenario) = (Bench::new(), format!("{scenario}status_interval: 500ms\n"));
+    let output = bench.run(&scenario, &["--backend=sim"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     let has_discovery = |system| bench.path("out/logs").join(system).join("directory.log").is_file();
     assert_eq!((has_discovery("gone"), has_discovery("bystander")), (true, false));
-    let run = bench.run_json();
+    let run = bench.json("out/run.json");
     let peak_ratio = |system: &str| {
         let of = run["discovery"].as_array()?.iter().find(|it| it["system"] == system)?;
         Some(of["peak_per_s"].as_f64()? / of["steady_per_s"].as_f64()?)

@@ -1,31 +1,12 @@
 //! Runs on the containers of a running Compose project.
 
-use firedrill::backend::{BackendError, BackendInfo, Plane, journal::unique_run};
-use libtest_mimic::Trial;
+use firedrill::backend::{BackendError, Plane, journal::unique_run};
 
-use super::{
-    common::{Bench, poll_until, text},
-    compose,
-    external::docker,
-    peer_faults::existing,
-    runtime, trial,
+use crate::{
+    cli::{Run, docker, inspect, poll_until},
+    compose::IMAGE,
+    rig::Rig,
 };
-
-pub(super) fn trials(info: &BackendInfo) -> [Trial; 2] {
-    let missing = compose::missing(info);
-    [
-        trial(
-            "existing::project_confines_and_admits_one_run".to_owned(),
-            missing.as_ref(),
-            || runtime().block_on(confines()),
-        ),
-        trial(
-            "existing::project_fault_that_something_else_ends_is_inconclusive".to_owned(),
-            missing.as_ref(),
-            ended_early,
-        ),
-    ]
-}
 
 /// A Redis container that is the service `store` of a project. The container, its network and the project share a name.
 struct Project(String);
@@ -37,7 +18,7 @@ impl Project {
         let run = format!(
             "run --detach --name {name} --network {name} --restart unless-stopped \
              --label com.docker.compose.project={name} --label com.docker.compose.service=store \
-             firedrill-redis:local redis-server --protected-mode no"
+             {IMAGE} redis-server --protected-mode no"
         );
         docker(&Vec::from_iter(run.split(' ')));
         Self(name)
@@ -51,38 +32,22 @@ impl Drop for Project {
     }
 }
 
-async fn confines() {
+pub(super) async fn project_confines_and_admits_one_run() {
     let (project, outsider) = (Project::up(), Project::up());
-    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (first, _) = super::start(existing(), dirs[0].path()).await;
-    let (second, _) = super::start(existing(), dirs[1].path()).await;
-    first.existing_containers().unwrap().attach_project(&project.0).unwrap();
-    first
-        .network()
-        .unwrap()
-        .reserve("store", &[Plane::Client])
-        .await
-        .unwrap();
-    let refused = first.network().unwrap().reserve(&outsider.0, &[Plane::Client]).await;
+    let (first, second) = (Rig::on("existing").await, Rig::on("existing").await);
+    let attach = |rig: &Rig| rig.backend.existing_containers().unwrap().attach_project(&project.0);
+    attach(&first).unwrap();
+    first.network().reserve("store", &[Plane::Client]).await.unwrap();
+    let refused = first.network().reserve(&outsider.0, &[Plane::Client]).await;
     assert!(matches!(refused, Err(BackendError::NotRunning { .. })), "{refused:?}");
 
-    let busy = second
-        .existing_containers()
-        .unwrap()
-        .attach_project(&project.0)
-        .unwrap_err()
-        .to_string();
+    let busy = attach(&second).unwrap_err().to_string();
     assert!(busy.contains("another run"), "{busy}");
-    first.tear_down().await.unwrap();
-    // A process that another test is spawning holds a copy of the claim until it calls exec.
-    assert!(poll_until(|| second
-        .existing_containers()
-        .unwrap()
-        .attach_project(&project.0)
-        .is_ok()));
+    first.backend.tear_down().await.unwrap();
+    attach(&second).unwrap();
 }
 
-fn ended_early() {
+pub(super) fn fault_that_something_else_ends_is_inconclusive() {
     let project = Project::up();
     let name = &project.0;
     let scenario = format!(
@@ -92,28 +57,23 @@ description: Something else ends two faults.
 system: {{ kind: command, project: {name}, nodes: [store], attach: {{ store: 6379 }}, ready: {{ tcp: client }}, client: tcp }}
 load:
   - {{ request: {{ send: "PING\r\n", expect: "+PONG" }}, rate: 20/s, timeout: 500ms }}
-steady_state: {{ for: 1s, timeout: 60s }}
+steady_state: {{ for: 1s, timeout: 60s, require: ["request.success >= 99%", "request.p99 < 400ms"] }}
 steps:
-  - {{ at: 0s, freeze: all, heal_after: 5s }}
-  - {{ at: 6s, kill: all, heal_after: 8s }}
+  - {{ at: 0s, freeze: all, heal_after: 4s }}
+  - {{ at: 5s, kill: all, heal_after: 7s }}
 settle: {{ stable_for: 1s, timeout: 30s }}
 validity: {{ lag_p99: 250ms }}
 "#
     );
-    let bench = Bench::new();
+    let reasons = ["1-freeze ended early", "`store` was restarted by something else"];
     let run = std::thread::scope(|scope| {
-        let run = scope.spawn(|| bench.run_on("existing", &scenario));
+        let run = scope.spawn(|| Run::expect(&scenario, "existing", 5, &[]));
         for (state, undo) in [("paused", "unpause"), ("exited", "start")] {
-            let is_reached = || docker(&["inspect", "--format", "{{.State.Status}}", name]) == state;
-            if poll_until(|| run.is_finished() || is_reached()) && !run.is_finished() {
-                docker(&[undo, name]);
-            }
+            poll_until(|| run.is_finished() || inspect(name, "State.Status") == state);
+            docker(&[undo, name]);
         }
         run.join().unwrap()
     });
-    assert_eq!(run.status.code(), Some(5), "{}", text(&run));
-    let json = bench.run_json().to_string();
-    for reason in ["1-freeze ended early", "`store` was restarted by something else"] {
-        assert!(json.contains(reason), "{reason}: {}", text(&run));
-    }
+    let json = run.json.to_string();
+    assert!(reasons.iter().all(|it| json.contains(it)), "{}", run.text);
 }

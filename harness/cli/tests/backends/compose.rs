@@ -1,138 +1,75 @@
-//! A compose project is started for a run, receives faults and is removed completely, by teardown or by a sweep.
+//! A Compose project is started for a run, receives faults and is removed completely. Network faults between its
+//! containers take effect inside them, traffic that escapes them is reported, and no rule outlives the harness.
 
-use std::{net::SocketAddr, path::Path, process::Command, sync::Arc};
+use std::{net::SocketAddr, path::Path, process::Command, time::Duration};
 
-use firedrill::{
-    backend::{self, Backend, BackendInfo, LinkId, NodeLimits, NodeSignal, NodeSpec, Ready, docker},
-    base::RunClock,
-    history::ProcessChange,
-};
+use firedrill::backend::{self, Direction, LinkId, LinkRule, NodeLimits, NodeSignal};
+use nix::sys::signal::Signal;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
 
-use super::{
-    common::{conclusive, text},
-    runtime, with_timeout,
+use crate::{
+    cli::{Run, Running, docker, inspect, poll_until, signal},
+    common::{Bench, text},
+    rig::{Rig, TIMEOUT, next_exit, with_timeout},
 };
 
-pub(super) const NAME: &str = "existing::compose_project_takes_faults_and_is_removed";
+pub(super) const IMAGE: &str = "firedrill-redis:local";
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-pub(super) const ALL: &[(&str, fn())] = &[
-    ("link_to_a_dead_container_reaches_no_other", || {
-        runtime().block_on(link_to_a_dead_container_reaches_no_other());
-    }),
-    ("listed_service_starts_without_the_rest_of_its_profile", || {
-        runtime().block_on(listed_service_starts_without_the_rest_of_its_profile());
-    }),
-    ("memory_kill_is_named_and_the_node_restarts", || {
-        runtime().block_on(memory_kill_is_named_and_the_node_restarts());
-    }),
-];
-
-const SCENARIO: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../scenarios/containers/compose-file.yaml"
-);
-pub(super) const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docker/redis/docker-compose.yml");
-
-/// Returns what this machine lacks to run the test.
-pub(super) fn missing(info: &BackendInfo) -> Option<String> {
-    let image = (info.missing)(&["firedrill-redis:local"]);
-    image.or_else(|| docker::compose_lacks(Path::new(FILE), &["one", "other"], &[]))
+/// Returns what this machine lacks to start a project.
+pub(super) fn missing() -> Option<String> {
+    backend::docker::compose_lacks(&Path::new(ROOT).join("docker/redis/docker-compose.yml"), &[], &[])
 }
 
-pub(super) fn test() {
-    let args = ["run", SCENARIO, "--backend", "existing", "--out", "out"];
-    let (bench, run) = conclusive(|bench| bench.firedrill(&args).output().unwrap());
-    assert_eq!(run.status.code(), Some(0), "{}", text(&run));
-    let json = bench.run_json();
-    for fault in json["faults"].as_array().unwrap() {
-        assert!(
-            fault["outcome"] == "installed" && fault["healed_ms"].is_number(),
-            "{fault:#}"
-        );
+pub(super) fn shipped_project_takes_faults_and_is_removed() {
+    let (bench, scenario) = (Bench::new(), format!("{ROOT}/scenarios/containers/compose-file.yaml"));
+    let output = bench.output(&["run", &scenario, "--backend", "existing", "--out", "out"]);
+    for fault in Run::of(bench, &output, 0, &[]).json["faults"].as_array().unwrap() {
+        let was_healed = fault["outcome"] == "installed" && fault["healed_ms"].is_number();
+        assert!(was_healed, "{fault:#}");
     }
-    assert_eq!(resources_named("firedrill-compose-file-"), "");
-    runtime().block_on(sweep_removes_project());
+    assert_eq!(resources_named("firedrill-compose-file-"), 0);
 }
 
-/// Lists the containers, networks and volumes whose names contain `name`.
-pub(super) fn resources_named(name: &str) -> String {
-    let mut all = String::new();
-    for list in [&["ps", "--all"][..], &["network", "ls"], &["volume", "ls"]] {
-        let mut docker = Command::new("docker");
-        docker.args(list).args(["--quiet", "--filter", &format!("name={name}")]);
-        all += &String::from_utf8(docker.output().unwrap().stdout).unwrap();
+/// Counts the containers, networks and volumes whose names contain `name`.
+pub(super) fn resources_named(name: &str) -> usize {
+    let filter = format!("--filter=name={name}");
+    let lists = [["ps", "--all"], ["network", "ls"], ["volume", "ls"]];
+    let lists = lists.map(|[command, list]| docker(&[command, list, "--quiet", &filter]));
+    lists.iter().map(|list| list.lines().count()).sum()
+}
+
+impl Rig {
+    /// Starts the project of `yaml` for a run that lists `nodes`.
+    pub(super) async fn compose(&self, yaml: &str, nodes: &[&str], use_existing: &[String]) {
+        let file = self.dir.join("compose.yml");
+        std::fs::write(&file, yaml).unwrap();
+        let containers = self.backend.existing_containers().unwrap();
+        containers.compose(&file, nodes, use_existing, TIMEOUT).await.unwrap();
     }
-    all
-}
 
-/// A sweep removes the project that is recorded in the journal.
-async fn sweep_removes_project() {
-    let dir = tempfile::tempdir().unwrap();
-    let (backend, journal) = super::start(backend::find("existing").unwrap(), dir.path()).await;
-    backend
-        .existing_containers()
-        .unwrap()
-        .compose(Path::new(FILE), &[], &[], crate::TIMEOUT)
-        .await
-        .unwrap();
-    let name = format!("firedrill-{}", journal.run());
-    // Two containers, a network and a volume.
-    assert_eq!(resources_named(&name).lines().count(), 4);
-    let report = backend::clean_up_run(journal.run(), Some(journal.outstanding()), RunClock::start()).await;
-    assert_eq!((report.left, resources_named(&name)), (vec![], String::new()));
-}
+    pub(super) fn project(&self) -> String {
+        format!("firedrill-{}-main", self.journal.run())
+    }
 
-/// A project of Redis servers.
-struct Servers {
-    backend: Arc<dyn Backend>,
-    project: String,
-    /// Each node, and the address of a link to it.
-    nodes: Vec<(NodeSpec, SocketAddr)>,
-    _dir: tempfile::TempDir,
-}
+    /// Starts a project of Redis servers. `services` are names with further keys.
+    async fn of_servers(services: &[(&str, &str)], nodes: &[&str]) -> Self {
+        let server = format!("image: '{IMAGE}', command: redis-server --protected-mode no");
+        let service = |(name, keys): &(&str, &str)| format!("  {name}: {{ {server}, {keys} }}\n");
+        let yaml = format!("services:\n{}", String::from_iter(services.iter().map(service)));
+        let rig = Self::on("existing").await;
+        rig.compose(&yaml, nodes, &[]).await;
+        rig
+    }
 
-impl Servers {
-    /// `services` are names with further keys, and `nodes` those that the run lists.
-    async fn up(services: &[(&str, &str)], nodes: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let server = "image: 'firedrill-redis:local', command: redis-server --protected-mode no";
-        let services = services
-            .iter()
-            .map(|(name, keys)| format!("  {name}: {{ {server}, {keys} }}\n"));
-        let file = dir.path().join("compose.yml");
-        std::fs::write(&file, format!("services:\n{}", String::from_iter(services))).unwrap();
-        let (backend, journal) = super::start(backend::find("existing").unwrap(), dir.path()).await;
-        backend
-            .existing_containers()
-            .unwrap()
-            .compose(&file, nodes, &[], crate::TIMEOUT)
-            .await
-            .unwrap();
-        let mut started = Vec::new();
-        for name in nodes {
-            let mut spec = super::node(backend.as_ref(), dir.path(), name, "").await;
-            let address = SocketAddr::new(spec.listens[0].ip(), 6379);
-            spec.ready = Ready::Started;
-            backend.start(&spec).await.unwrap();
-            let link = backend
-                .network()
-                .unwrap()
-                .open_link(LinkId::clients("all", name), address)
-                .await
-                .unwrap();
-            until_serving(link).await;
-            started.push((spec, link));
-        }
-        Self {
-            backend,
-            project: format!("firedrill-{}-main", journal.run()),
-            nodes: started,
-            _dir: dir,
-        }
+    /// Returns the ID of the running container of `service`, or nothing.
+    fn container(&self, service: &str) -> String {
+        let [project, service] = [("project", &*self.project()), ("service", service)]
+            .map(|(key, value)| format!("--filter=label=com.docker.compose.{key}={value}"));
+        docker(&["ps", "--quiet", &project, &service])
     }
 }
 
@@ -149,59 +86,149 @@ async fn until_serving(address: SocketAddr) {
     with_timeout(async { while !replies(address, "PING").await {} }).await;
 }
 
-async fn link_to_a_dead_container_reaches_no_other() {
-    // `front` starts first and gets the lower address, which Docker gives to the next container that starts.
-    let servers = Servers::up(&[("front", ""), ("other", "depends_on: [front]")], &["front", "other"]).await;
-    let (backend, [(front, to_front), (other, to_other)]) = (&servers.backend, &servers.nodes[..]) else {
-        unreachable!()
-    };
-    let both = ["front", "other"].map(str::to_owned);
-    backend.signal(&both, NodeSignal::Kill).await.unwrap();
-    backend.start(other).await.unwrap();
-    until_serving(*to_other).await;
-    assert!(!replies(*to_front, "PING").await);
-    backend.start(front).await.unwrap();
-    until_serving(*to_front).await;
-    backend.tear_down().await.unwrap();
-}
+pub(super) async fn listed_services_start_and_are_restarted_after_kills() {
+    let tools = "profiles: [tools], depends_on: [front]";
+    let services = [("web", ""), ("front", ""), ("admin", tools), ("reset", tools)];
+    let rig = Rig::of_servers(&services, &["front", "admin"]).await;
+    let has_started = services.map(|(name, _)| !rig.container(name).is_empty());
+    assert_eq!(has_started, [true, true, true, false], "not the rest of a profile");
 
-async fn listed_service_starts_without_the_rest_of_its_profile() {
-    let tools = "profiles: [tools]";
-    let servers = Servers::up(&[("web", ""), ("admin", tools), ("reset", tools)], &["admin"]).await;
-    let count = |service: &str| {
-        let names = ['-', '_'].map(|separator| format!("{}{separator}{service}", servers.project));
-        names
-            .iter()
-            .map(|it| resources_named(it).lines().count())
-            .sum::<usize>()
-    };
-    assert_eq!(["web", "admin", "reset"].map(count), [1, 1, 0]);
-    servers.backend.tear_down().await.unwrap();
-    assert_eq!(resources_named(&servers.project), "");
-}
+    // `front` started first and has the lower address, which Docker gives to the next container that starts.
+    let ((to_front, front), (to_admin, admin)) = (rig.adopt("front", 6379).await, rig.adopt("admin", 6379).await);
+    until_serving(to_front).await;
+    rig.signal("front", NodeSignal::Kill).await;
+    rig.signal("admin", NodeSignal::Kill).await;
+    rig.start(&admin).await;
+    until_serving(to_admin).await;
+    assert!(!replies(to_front, "PING").await, "the link reaches no other container");
+    rig.start(&front).await;
+    until_serving(to_front).await;
 
-async fn memory_kill_is_named_and_the_node_restarts() {
-    let servers = Servers::up(&[("web", "")], &["web"]).await;
-    let (backend, (spec, link)) = (&servers.backend, &servers.nodes[0]);
-    let mut events = backend.process_events();
+    let mut events = rig.backend.process_events();
     let limits = NodeLimits {
         memory_bytes: Some(64 << 20),
         ..NodeLimits::default()
     };
-    backend.resource_limits().unwrap().limit("web", limits).await.unwrap();
-    assert!(!replies(*link, "SETRANGE key 400000000 x").await);
-    let change = with_timeout(events.recv()).await.unwrap().change;
-    assert!(
-        matches!(&change, ProcessChange::Ended { how, asked_for: false } if how.contains("out of memory")),
-        "{change:?}"
+    rig.limit("front", limits).await;
+    assert!(!replies(to_front, "SETRANGE key 400000000 x").await);
+    let (how, asked_for) = next_exit(&mut events).await;
+    assert!(how.contains("out of memory") && !asked_for, "{how}");
+    rig.limit("front", NodeLimits::default()).await;
+    rig.start(&front).await;
+    until_serving(to_front).await;
+
+    rig.backend.tear_down().await.unwrap();
+    assert_eq!(resources_named(&rig.project()), 0);
+}
+
+fn link() -> LinkId {
+    LinkId::between("one", "other")
+}
+
+/// Returns whether Redis at `address` answers a client in the container `from`, independently of the harness.
+fn can_ping(from: &str, address: &str, timeout_s: u32) -> bool {
+    let ping = format!("exec {from} timeout {timeout_s} redis-cli -u redis://{address} ping");
+    text(&Command::new("docker").args(ping.split(' ')).output().unwrap()).contains("PONG")
+}
+
+fn has_filter_table(container: &str) -> bool {
+    let list = format!("--net --target {} nft list tables", inspect(container, "State.Pid"));
+    text(&Command::new("nsenter").args(list.split(' ')).output().unwrap()).contains("firedrill")
+}
+
+const APART: &str = r#"version: 2
+name: apart
+description: Two external containers are cut off from each other for long.
+system: { kind: command, nodes: [one, other], attach: { one: 6379 }, ready: { tcp: client }, client: tcp }
+load: [{ request: { send: "PING\r\n", expect: "+PONG" }, rate: 30/s }]
+steady_state: { for: 1s, timeout: 60s, require: ["request.success >= 99%", "request.p99 < 1s"] }
+steps: [{ at: 0s, partition: { all_nodes: true }, heal_after: 10m }]
+"#;
+
+pub(super) async fn peer_faults_take_effect_and_leave_no_rules() {
+    let rig = Rig::of_servers(&[("one", ""), ("other", "ports: ['6379']")], &[]).await;
+    let (_, (_, spec)) = (rig.adopt("one", 6379).await, rig.adopt("other", 6379).await);
+    let (one, other, link) = (rig.container("one"), rig.container("other"), link());
+    let is_connected = || can_ping(&one, "other", 1);
+    poll_until(is_connected);
+    assert!(!has_filter_table(&other));
+
+    let bench = Bench::new();
+    let mut command = bench.command(APART, &["--backend", "existing"]);
+    let mut run = Running::of(command.env("COMPOSE_PROJECT_NAME", rig.project()));
+    run.until("1-partition installed");
+    assert!(!is_connected() && has_filter_table(&one) && has_filter_table(&other));
+    run.signal(Signal::SIGKILL);
+    poll_until(|| is_connected() && !has_filter_table(&one) && !has_filter_table(&other));
+
+    let (open, moment) = (LinkRule::default(), Duration::from_millis(100));
+    assert_eq!(rig.probe(&link, TIMEOUT).await, [true, true]);
+    let slow = [(link.clone(), Direction::Forward, LinkRule { delay: moment, ..open })];
+    let slow = rig.links().set_rules(&slow).await.unwrap_err();
+    assert!(slow.to_string().contains("only cuts and packet loss"), "{slow}");
+
+    let loss_percent = 50;
+    let lossy = LinkRule { loss_percent, ..open };
+    rig.set_rule(&link, Direction::Forward, lossy).await;
+    let mut arrived = 0;
+    for _ in 0..60 {
+        arrived += u32::from(rig.probe(&link, moment).await[0]);
+    }
+    assert!((8..=52).contains(&arrived), "{arrived} of 60");
+
+    rig.set_rule(&link, Direction::Forward, LinkRule::CUT).await;
+    assert!(!is_connected());
+    assert_eq!(rig.probe(&link, moment * 5).await, [false, true]);
+    assert_eq!(rig.bypass(&link).await, None);
+
+    let gateway = "--format={{range .NetworkSettings.Networks}}{{.Gateway}}{{end}}";
+    let published = docker(&["port", &other, "6379"]);
+    let port = published.lines().next().unwrap().rsplit_once(':').unwrap().1;
+    let published = format!("{}:{port}", docker(&["inspect", gateway, &one]));
+    assert!(can_ping(&one, &published, 30));
+    let text = rig.bypass(&link).await.unwrap().text;
+    assert!(text.starts_with("one reaches other through a published port"), "{text}");
+    assert!(text.contains(&format!("-> {published}")), "{text}");
+
+    rig.signal("other", NodeSignal::Kill).await;
+    rig.start(&spec).await;
+    let after_restart = rig.probe(&link, moment * 5).await;
+    assert_eq!(after_restart, [false, true]);
+
+    let lease = LinkRule::cut_until(rig.clock.now().plus(Duration::from_secs(3)));
+    rig.set_rule(&link, Direction::Forward, lease).await;
+    assert!(!rig.probe(&link, moment).await[0]);
+    // The kernel expires the cut.
+    poll_until(is_connected);
+}
+
+pub(super) async fn self_restart_is_followed_and_is_a_bypass() {
+    let rig = Rig::of_servers(&[("one", ""), ("other", "restart: always")], &[]).await;
+    let (_, (_, spec)) = (rig.adopt("one", 6379).await, rig.adopt("other", 6379).await);
+    let (one, other, link) = (rig.container("one"), rig.container("other"), link());
+    let is_connected = || can_ping(&one, "other", 1);
+    poll_until(is_connected);
+    rig.set_rule(&link, Direction::Forward, LinkRule::CUT).await;
+    rig.signal("other", NodeSignal::Kill).await;
+    rig.start(&spec).await;
+    assert_eq!(rig.bypass(&link).await, None, "a requested restart keeps the filter");
+
+    signal(inspect(&other, "State.Pid").parse().unwrap(), Signal::SIGKILL);
+    // The new network namespace has no filter.
+    poll_until(|| is_connected() && rig.backend.running().contains("other"));
+
+    // Another fault reinstalls the filter, which must not hide the gap.
+    rig.set_rule(&link, Direction::Forward, LinkRule::CUT).await;
+    assert!(!is_connected());
+    let found = rig.bypass(&link).await.unwrap();
+    let expected = "the container of other restarted by itself";
+    assert!(found.text.starts_with(expected), "{found:?}");
+    assert_eq!(
+        rig.bypass(&link).await,
+        Some(found),
+        "later faults ignore it by its time"
     );
-    backend
-        .resource_limits()
-        .unwrap()
-        .limit("web", NodeLimits::default())
-        .await
-        .unwrap();
-    backend.start(spec).await.unwrap();
-    until_serving(*link).await;
-    backend.tear_down().await.unwrap();
+
+    rig.signal("other", NodeSignal::Kill).await;
+    assert_eq!(inspect(&other, "State.Status"), "exited");
 }

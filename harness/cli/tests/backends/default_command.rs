@@ -1,27 +1,26 @@
-//! Tests a node that runs its image's default command on fixed ports.
+//! Tests nodes that run their image's default command on fixed ports.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, process::Command};
+use std::{collections::BTreeMap, path::PathBuf, process::Command};
 
-use firedrill::backend::{self, Image, NodeLimits, NodeSignal, NodeSpec, Plane, Ready};
+use firedrill::{
+    backend::{Image, NodeLimits, NodeSignal},
+    drill::{Cluster, Result},
+};
 
-use super::{Bench, TIMEOUT, external::docker, roles, runtime};
-
-/// Tests for the `docker` backend only.
-pub(super) const ALL: &[(&str, fn())] = &[("node_runs_image_default_command", || {
-    runtime().block_on(runs_default_command());
-})];
-
-/// The fixed ports on which the image's program listens.
-pub(super) const PORTS: [u16; 2] = [7000, 7001];
+use crate::{
+    cli::docker,
+    drills::{isolate_from_closure, kill_during_closure, two_nodes},
+    rig::Rig,
+    roles::{FIXED_PORTS, ROLE, program, relay_on_fixed_ports},
+};
 
 /// An image with a default command. Dropping it removes the image.
-pub(super) struct TestImage(pub(super) String);
+struct TestImage(String);
 
 impl TestImage {
-    pub(super) fn new() -> Self {
-        let [clients, nodes] = PORTS;
+    fn new() -> Self {
         let program = r#"ENTRYPOINT ["/server"]"#;
-        let role = format!("ENV {}=\"relay 0.0.0.0:{clients} 0.0.0.0:{nodes}\"", roles::ROLE);
+        let role = format!("ENV {ROLE}=\"{}\"", relay_on_fixed_ports());
         let plain = docker(&["create", "debian:bookworm-slim"]);
         let image = docker(&["commit", "--change", program, "--change", &role, &plain]);
         docker(&["rm", &plain]);
@@ -30,8 +29,7 @@ impl TestImage {
 }
 
 impl Drop for TestImage {
-    /// Removes containers first, because one may still be running after a failed test. Errors are ignored, since a
-    /// second panic would abort all tests.
+    /// Removes containers first, because one may still be running after a failed test.
     fn drop(&mut self) {
         let remove = r#"docker ps --all --quiet --filter "ancestor=$0" | xargs --no-run-if-empty docker rm --force
             docker rmi --force "$0""#;
@@ -39,79 +37,46 @@ impl Drop for TestImage {
     }
 }
 
-async fn runs_default_command() {
+pub(super) async fn drill_faults_work_on_an_image() -> Result {
     let image = TestImage::new();
-    let bench = Bench::new(backend::find("docker").unwrap()).await;
-    let own = bench
-        .backend
-        .network()
-        .unwrap()
-        .reserve("n1", &[Plane::Client])
-        .await
-        .unwrap()[0];
-    let listens = PORTS.map(|port| SocketAddr::new(own.ip(), port));
-    let spec = NodeSpec {
-        name: "n1".to_owned(),
-        zone: String::new(),
-        image: Some(Image {
-            name: image.0.clone(),
-            volumes: BTreeMap::from([("/server".into(), std::env::current_exe().unwrap())]),
-            writable: [].into(),
-            template: None,
-        }),
-        program: PathBuf::new(),
-        args: Vec::new(),
-        env: BTreeMap::new(),
-        dir: bench.dir.path().join("n1"),
-        disk: None,
-        listens: listens.to_vec(),
-        ready: Ready::Line("ready".to_owned()),
-        start_timeout: TIMEOUT,
-        stop: Default::default(),
-    };
-    let first = bench.backend.start(&spec).await.unwrap();
+    let system = two_nodes(Cluster::image(&image.0)).listens("client", FIXED_PORTS[1]);
+    let system = system.field("volumes", serde_json::json!({ "/server": program() }));
+    let (killed, isolated) = tokio::join!(kill_during_closure(system.clone()), isolate_from_closure(system));
+    killed.and(isolated)
+}
+
+pub(super) async fn node_runs_image_default_command() {
+    let image = TestImage::new();
+    let rig = Rig::on("docker").await;
+    let mut spec = rig.node("n1", "").await;
+    spec.image = Some(Image {
+        name: image.0.clone(),
+        volumes: BTreeMap::from([("/server".into(), program().into())]),
+        writable: [].into(),
+        template: None,
+    });
+    (spec.program, spec.env) = (PathBuf::new(), BTreeMap::new());
+    spec.listens = FIXED_PORTS.map(|port| (spec.listens[0].ip(), port).into()).into();
     let cgroup = |pid| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    let first = cgroup(first.pid);
-    let dead = bench
-        .backend
-        .signal(&["n1".to_owned()], NodeSignal::Kill)
-        .await
-        .unwrap()
-        .remove(0);
-    assert!(dead.text.contains(&format!("{} refuses", listens[1])), "{dead:?}");
+    let first = cgroup(rig.start(&spec).await);
+    let dead = rig.signal("n1", NodeSignal::Kill).await.text;
+    assert!(dead.contains(&format!("{} refuses", spec.listens[1])), "{dead}");
 
     // The same container starts again, with limits that were set meanwhile and without repeating its output.
     let limits = NodeLimits {
         cpu_percent: Some(50),
         memory_bytes: None,
     };
-    bench
-        .backend
-        .resource_limits()
-        .unwrap()
-        .limit("n1", limits)
-        .await
-        .unwrap();
-    let second = bench.backend.start(&spec).await.unwrap();
-    assert_eq!(cgroup(second.pid), first);
-    bench
-        .backend
-        .resource_limits()
-        .unwrap()
-        .limit("n1", limits)
-        .await
-        .unwrap();
+    rig.limit("n1", limits).await;
+    assert_eq!(cgroup(rig.start(&spec).await), first);
+    rig.limit("n1", limits).await;
 
-    let mut absent = NodeSpec {
-        name: "n2".to_owned(),
-        ..spec
-    };
-    absent.image.as_mut().unwrap().name = "127.0.0.1:1/absent:1".to_owned();
-    let error = bench.backend.start(&absent).await.unwrap_err().to_string();
+    spec.name = "n2".to_owned();
+    spec.image.as_mut().unwrap().name = "127.0.0.1:1/absent:1".to_owned();
+    let error = rig.backend.start(&spec).await.unwrap_err().to_string();
     assert!(error.contains("run `docker pull"), "it is not pulled: {error}");
 
-    let report = bench.backend.tear_down().await.unwrap();
-    assert!(report.left.is_empty(), "{report:?}");
-    let log = std::fs::read_to_string(bench.dir.path().join("logs/n1.log")).unwrap();
+    assert_eq!(rig.backend.tear_down().await.unwrap().left, [""; 0]);
+    let log = std::fs::read_to_string(rig.dir.join("logs/n1.log")).unwrap();
     assert_eq!(log, "ready\nready\n");
 }

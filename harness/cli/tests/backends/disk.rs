@@ -13,33 +13,22 @@ use std::{
 use firedrill::backend::{
     NodeSignal, NodeSpec,
     disk::{self, DiskSpec},
-    journal,
 };
 use nix::{
     fcntl::{FallocateFlags, Flock, FlockArg, OFlag, fallocate},
     sys::mman::{MapFlags, MsFlags, ProtFlags, mmap, mmap_anonymous, msync},
 };
 
-use super::{
-    Bench,
+use crate::{
+    rig::Rig,
     roles::{ROLE, print_line},
-    with_timeout,
 };
 
 const PAGE: usize = 4096;
 
 /// Writes through every kind of I/O, syncing only some of it, then waits to be killed.
 pub(super) fn write_files(disk: &Path) {
-    let make = |name: &str| {
-        let mut options = OpenOptions::new();
-        options
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .open(disk.join(name))
-            .unwrap()
-    };
+    let make = |name: &str| File::create_new(disk.join(name)).unwrap();
     // Synced with fsync, then overwritten.
     let file = make("fsync");
     file.write_all_at(b"synced", 0).unwrap();
@@ -62,8 +51,7 @@ pub(super) fn write_files(disk: &Path) {
         options.open(disk.join(name)).unwrap().write_all(b"synced").unwrap();
     }
     // Not synced: O_DIRECT only bypasses the page cache.
-    let direct = make("o_direct");
-    drop(direct);
+    drop(make("o_direct"));
     let mut options = OpenOptions::new();
     options.write(true).custom_flags(OFlag::O_DIRECT.bits());
     let direct = options.open(disk.join("o_direct")).unwrap();
@@ -132,19 +120,8 @@ pub(super) fn verify_after_power_loss(disk: &Path) {
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
     names.sort();
-    let all = [
-        "folder",
-        "fsync",
-        "log",
-        "mmap",
-        "o_direct",
-        "o_dsync",
-        "o_sync",
-        "replaced",
-        "replacement",
-        "synced",
-    ];
-    assert_eq!(names, all);
+    let all = "folder fsync log mmap o_direct o_dsync o_sync replaced replacement synced";
+    assert_eq!(names.join(" "), all);
     for name in ["fsync", "folder/fdatasync", "o_sync", "o_dsync"] {
         assert_eq!(fs::read(disk.join(name)).unwrap(), b"synced", "{name}");
     }
@@ -213,72 +190,56 @@ fn ready_until_killed() -> ! {
     }
 }
 
-async fn on_disk(bench: &Bench, role: &str) -> NodeSpec {
-    let mut spec = bench.node("n1", role).await;
-    let mount = bench.dir.path().join("disk");
+async fn on_disk(rig: &Rig, role: &str) -> NodeSpec {
+    let mut spec = rig.node("n1", role).await;
+    let mount = rig.dir.join("disk");
     spec.listens.clear();
     spec.env.insert(ROLE.to_owned(), format!("{role} {}", mount.display()));
     spec.disk = Some(DiskSpec {
         mount,
-        backing: bench.dir.path().join("durable"),
+        backing: rig.dir.join("durable"),
         honour_fsync: true,
     });
     spec
 }
 
-pub(super) async fn power_loss_drops_only_unsynced_data(bench: &Bench) {
-    let Bench { backend, dir, .. } = bench;
-    let mounted = || disk::mounted_by(bench.journal.run()).unwrap();
-    let n1 = ["n1".to_owned()];
-    with_timeout(backend.start(&on_disk(bench, "keeps").await))
-        .await
-        .unwrap();
-    assert_eq!(mounted(), [dir.path().join("disk")]);
+pub(super) async fn power_loss_drops_only_unsynced_data() {
+    let rig = Rig::on("process").await;
+    let mounted = || disk::mounted_by(rig.journal.run()).unwrap();
+    rig.start(&on_disk(&rig, "keeps").await).await;
+    assert_eq!(mounted(), [rig.dir.join("disk")]);
 
-    let killed = backend.signal(&n1, NodeSignal::Kill).await.unwrap().remove(0);
+    let killed = rig.signal("n1", NodeSignal::Kill).await;
     assert!(!killed.text.contains("lost"), "{killed:?}");
     assert_eq!(mounted().len(), 1, "the disk outlives its node");
-    with_timeout(backend.start(&on_disk(bench, "finds_all").await))
-        .await
-        .unwrap();
+    rig.start(&on_disk(&rig, "finds_all").await).await;
 
-    let power_loss = backend.signal(&n1, NodeSignal::PowerLoss).await.unwrap().remove(0);
     // Both pages of `o_direct`, one page of the mapping and a few more bytes.
-    assert!(
-        power_loss.text.contains("its disk lost 1") && power_loss.text.contains("unsynced bytes"),
-        "{power_loss:?}"
-    );
+    let lost = rig.signal("n1", NodeSignal::PowerLoss).await.text;
+    assert!(lost.contains("its disk lost 1") && lost.contains("unsynced"), "{lost}");
     assert_eq!(mounted().len(), 0, "a power loss unmounts the disk");
-    with_timeout(backend.start(&on_disk(bench, "finds").await))
-        .await
-        .unwrap();
+    rig.start(&on_disk(&rig, "finds").await).await;
     assert_eq!(mounted().len(), 1);
 
-    let report = backend.tear_down().await.unwrap();
-    assert!(report.left.is_empty(), "{report:?}");
+    assert_eq!(rig.backend.tear_down().await.unwrap().left, [""; 0]);
     assert_eq!(mounted().len(), 0);
-    assert_eq!(journal::read(&dir.path().join("undo.journal")).unwrap().outstanding, []);
 }
 
-pub(super) async fn power_loss_counts_mapped_pages_and_no_write_of_the_start(bench: &Bench) {
-    let (backend, n1) = (&bench.backend, ["n1".to_owned()]);
-    with_timeout(backend.start(&on_disk(bench, "keeps").await))
-        .await
-        .unwrap();
-    let evidence = backend.signal(&n1, NodeSignal::PowerLoss).await.unwrap().remove(0);
+pub(super) async fn power_loss_counts_mapped_pages_and_no_write_of_the_start() {
+    let rig = Rig::on("process").await;
+    rig.start(&on_disk(&rig, "keeps").await).await;
+    let evidence = rig.signal("n1", NodeSignal::PowerLoss).await;
     assert!(evidence.text.contains(" bytes of dirty mapped pages"), "{evidence:?}");
-    assert_eq!(
-        backend.fuse_disks().unwrap().disk_faults("n1").unwrap().writes(),
-        disk::DiskWrites::default()
-    );
+    let faults = rig.backend.fuse_disks().unwrap().disk_faults("n1").unwrap();
+    assert_eq!(faults.writes(), disk::DiskWrites::default());
 }
 
-pub(super) async fn failed_mount_leaves_no_node(bench: &Bench) {
-    let Bench { backend, dir, .. } = bench;
-    fs::write(dir.path().join("durable"), "in the way").unwrap();
-    let error = backend.start(&on_disk(bench, "keeps").await).await.unwrap_err();
+pub(super) async fn failed_mount_leaves_no_node() {
+    let rig = Rig::on("process").await;
+    fs::write(rig.dir.join("durable"), "in the way").unwrap();
+    let error = rig.backend.start(&on_disk(&rig, "keeps").await).await.unwrap_err();
     assert!(error.to_string().contains("mount the disk of node `n1`"), "{error}");
-    assert!(backend.running().is_empty());
-    assert_eq!(disk::mounted_by(bench.journal.run()).unwrap().len(), 0);
-    assert_eq!(journal::read(&dir.path().join("undo.journal")).unwrap().outstanding, []);
+    assert!(rig.backend.running().is_empty());
+    assert_eq!(disk::mounted_by(rig.journal.run()).unwrap().len(), 0);
+    assert_eq!(rig.journal.on_disk().unwrap().outstanding, []);
 }

@@ -1,145 +1,159 @@
-//! The drill API behaves the same on every backend and leaves nothing behind.
+//! Tests the drill API as a user would call it. It behaves the same on every backend and leaves nothing behind.
+
+#[path = "../../examples/kept_writes.rs"]
+#[expect(dead_code, reason = "the example's `main` is not used here")]
+mod kept_writes;
+#[path = "../../../../target-service/examples/kill_leader.rs"]
+#[expect(dead_code, reason = "the example's `main` is not used here")]
+mod kill_leader;
 
 use std::{
+    fs,
     net::TcpStream,
     panic::{AssertUnwindSafe, catch_unwind},
-    path::{Path, PathBuf},
-    process::Stdio,
+    path::Path,
+    process::Command,
+    sync::Mutex,
 };
 
 use firedrill::{
     backend::journal,
-    drill::{Builder, Client, Cluster, Operations, Plane, Request, Result, SendMessages, Target, millis, secs},
+    drill::{Builder, Client, Cluster, Error, Operations, Plane, Request, Result, SendMessages, Target, millis, secs},
     fault::Kill,
 };
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
-use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    process::Command,
-};
+use nix::sys::signal::Signal;
+use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{
-    common::{assert_drill_passes, processes_of},
-    roles, runtime, with_timeout,
+pub(super) use self::kill_leader::killed_leader_is_replaced as kill_leader_example_passes;
+use crate::{
+    cli::{Running, poll_until, processes_of},
+    roles::{ROLE, program},
+    runner::{dir_in, drill_name},
 };
 
-/// A test that takes the name of a backend.
-type Test = fn(&'static str);
-
-/// Tests that run on every backend.
-pub(super) const ALL: &[(&str, Test)] = &[
-    ("drills::killed_leader_is_replaced", |backend| {
-        runtime().block_on(passes(|| killed_leader_is_replaced(backend)));
-    }),
-    ("drills::concurrent_drills_heal_when_closure_ends", |backend| {
-        runtime().block_on(async {
-            let drill = || kill_during_closure(echo_cluster(backend));
-            tokio::join!(passes(drill), passes(drill));
-        });
-    }),
-    ("drills::closure_workload_meets_client_faults", |backend| {
-        runtime().block_on(passes(|| isolate_from_closure(echo_cluster(backend))));
-    }),
-    ("drills::panic_leaves_nothing_behind", panic_leaves_nothing_behind),
-    ("drills::ctrl_c_leaves_nothing_behind", |backend| {
-        runtime().block_on(ctrl_c_leaves_nothing_behind(backend));
-    }),
-];
-
-/// Test for backends that run container images.
-#[cfg(feature = "docker")]
-pub(super) const IMAGE_TEST: (&str, fn()) = ("drills::faults_work_on_image_default_command", || {
-    let image = super::default_command::TestImage::new();
-    runtime().block_on(passes(|| kill_during_closure(image_cluster(&image.0))));
-    runtime().block_on(passes(|| isolate_from_closure(image_cluster(&image.0))));
-});
-
-/// Asserts that the drill passes, retrying inconclusive attempts.
-async fn passes<F: Future<Output = Result>>(drill: impl Fn() -> F) {
-    assert_drill_passes(drill).await;
-}
-
-fn service(backend: &str) -> Builder {
-    firedrill_chat::cluster()
-        .backend(backend)
-        .program(env!("CARGO_BIN_EXE_firedrill"))
-        .name("drills-service")
-        .field("shards", 2)
-        .lag_p99(secs(1))
-        .hold(secs(1))
+/// Names the drill, and shortens and loosens it for a busy machine.
+pub(super) fn brief(system: Builder) -> Builder {
+    system.name(&drill_name()).lag_p99(secs(1)).hold(secs(1))
 }
 
 /// Configures two echo nodes.
-fn two_nodes(system: Builder) -> Builder {
-    let two_nodes = system.nodes(2).ready_tcp("client").client(Client::Tcp);
-    two_nodes.lag_p99(secs(1)).hold(secs(1))
+pub(super) fn two_nodes(system: Builder) -> Builder {
+    brief(system).nodes(2).ready_tcp("client").client(Client::Tcp)
 }
 
-/// An external system that runs this test binary.
 fn echo_cluster(backend: &str) -> Builder {
-    let program = std::env::current_exe().unwrap().display().to_string();
-    let system = Cluster::command([program]).backend(backend).name("drills-program");
-    // The relay echoes on its second (peer) address, so pass the client port there.
-    two_nodes(system)
-        .ports(["client", "other"])
-        .env(roles::ROLE, "relay {listen:other} {listen:client}")
+    // The arguments are for `processes_of`. The relay echoes on its second address.
+    let system = two_nodes(Cluster::command([&program(), "{dir}", "__node"])).backend(backend);
+    let system = system.ports(["client", "other"]);
+    system.env(ROLE, "relay {listen:other} {listen:client}")
 }
 
-/// The same system as an image with its own default command and fixed ports.
-#[cfg(feature = "docker")]
-fn image_cluster(image: &str) -> Builder {
-    let program = std::env::current_exe().unwrap().display().to_string();
-    two_nodes(Cluster::image(image).name("drills-image"))
-        .listens("client", super::default_command::PORTS[1])
-        .field("volumes", serde_json::json!({ "/server": program }))
-}
-
-async fn killed_leader_is_replaced(backend: &str) -> Result {
-    // By default, a busy host's delays after the heal would be a relapse that the wait for recovery did not see.
-    let baseline = serde_json::json!({ "require": ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"], "timeout": "60s" });
-    let cluster = service(backend).scenario("steady_state", baseline).start().await?;
-    let load = cluster.load(SendMessages::per_second(60).users(20)).start().await?;
-    load.steady(secs(1)).await?;
-    let fault = cluster.kill(Target::Leader).await?;
-    let recovery = fault.recovered(secs(60)).await?;
-    fault.heal().await?;
-    let run = load.finish().await?;
-    assert!(recovery.time_to_recover < secs(60), "{recovery}");
-    run.verdict()
-}
-
-async fn kill_during_closure(system: Builder) -> Result {
-    let cluster = system.start().await?;
-    let address = cluster.addresses("n1")[0];
+fn pings() -> Request {
     let pings = Request::per_second(60).send("ping\n").expect("ping");
-    let load = cluster.load(pings.timeout(millis(500)).probe(50)).start().await?;
+    pings.timeout(millis(500))
+}
+
+pub(super) fn n1() -> Target {
+    Target::Node("n1".to_owned())
+}
+
+/// Returns the message of a drill that must fail, and passes any other error on.
+pub(super) fn failure(result: Result) -> Result<String> {
+    match result.expect_err("the drill passed") {
+        Error::Failed(message) => Ok(message),
+        error => Err(error),
+    }
+}
+
+#[track_caller]
+pub(super) fn assert_rejected<T: std::fmt::Debug>(result: Result<T>, expected: &str) {
+    let error = result.unwrap_err();
+    assert!(matches!(error, Error::Invalid(_) | Error::Missing(_)), "{error}");
+    assert!(error.to_string().contains(expected), "{error}");
+}
+
+pub(super) async fn redis_example_keeps_acked_writes_only_with_aof(has_aof: bool) -> Result {
+    if has_aof {
+        let options = ["--appendonly", "yes", "--appendfsync", "always"].map(str::to_owned);
+        return kept_writes::acked_writes_survive_kills(&options).await;
+    }
+    let message = failure(kept_writes::acked_writes_survive_kills(&[]).await)?;
+    assert!(message.contains("lost-acked"), "{message}");
+    fs::remove_dir_all(dir_in(&message).unwrap()).unwrap();
+    Ok(())
+}
+
+pub(super) async fn chat_recovers_in_containers() -> Result {
+    // By default, a busy host's delays after the heal would be a relapse that the wait for recovery did not see.
+    let baseline = json!({ "require": ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"], "timeout": "60s" });
+    let system = brief(firedrill_chat::cluster()).backend("docker").field("shards", 1);
+    let system = system.program(env!("CARGO_BIN_EXE_firedrill"));
+    let cluster = system.scenario("steady_state", baseline).start().await?;
+    let load = cluster.load(SendMessages::per_second(30).users(8)).start().await?;
     load.steady(secs(1)).await?;
-    let recovery = cluster
-        .during(Kill(Target::Node("n1".to_owned())), async |fault| {
-            assert!(TcpStream::connect(address).is_err(), "the node is down");
-            fault.recovered(secs(60)).await
-        })
-        .await?;
-    assert_eq!(recovery.targets, ["n1"]);
-    TcpStream::connect(address).expect("healed when the closure ends");
+    let isolated = cluster.isolate(Target::Leader, Plane::Peer).await?;
+    let recovery = isolated.recovered(secs(60)).await?;
+    assert!(recovery.rows.iter().any(|row| row.class == "deliver"), "{recovery}");
+    isolated.heal().await?;
+    cluster.kill(Target::Leader).await?.heal().await?;
     load.finish().await?.verdict()
 }
 
-async fn isolate_from_closure(system: Builder) -> Result {
+pub(super) async fn concurrent_drills_heal_when_closure_ends(backend: &str) -> Result {
+    let drill = || kill_during_closure(echo_cluster(backend));
+    let (one, other) = tokio::join!(drill(), drill());
+    one.and(other)
+}
+
+pub(super) async fn kill_during_closure(system: Builder) -> Result {
+    let cluster = system.start().await?;
+    let address = cluster.addresses("n1")[0];
+    let load = cluster.load(pings().probe(50)).start().await?;
+    load.steady(secs(1)).await?;
+    let recovery = cluster.during(Kill(n1()), async |fault| {
+        assert!(TcpStream::connect(address).is_err(), "the node is down");
+        fault.recovered(secs(60)).await
+    });
+    let recovery = recovery.await?;
+    assert_eq!(recovery.targets, ["n1"]);
+    assert!(recovery.time_to_recover < secs(60), "{recovery}");
+    assert!(recovery.to_string().contains("time_to_recover"), "{recovery}");
+    TcpStream::connect(address).expect("healed when the closure ends");
+    let run = load.finish().await?;
+    run.verdict()?;
+    let [fault] = &run.analysis().history.faults[..] else {
+        panic!("expected one fault")
+    };
+    assert!(run.recovery(&fault.id).unwrap().rows.iter().all(|row| row.heals));
+    let dir = cluster.dir().to_owned();
+    drop(cluster);
+    assert!(!dir.exists(), "a pass removes the directory");
+    Ok(())
+}
+
+pub(super) async fn closure_workload_meets_client_faults(backend: &str) -> Result {
+    isolate_from_closure(echo_cluster(backend)).await
+}
+
+pub(super) async fn isolate_from_closure(system: Builder) -> Result {
     let cluster = system.start().await?;
     let address = cluster.client_address("n1")?;
+    // The first operation uses a connection of the test's runtime.
+    let first = Mutex::new(tokio::net::TcpStream::connect(address).await.ok());
     let pings = Operations::per_second(60, async move |id| {
-        let mut stream = tokio::net::TcpStream::connect(address).await?;
+        let first = first.lock().unwrap().take();
+        let mut stream = match first {
+            Some(stream) => stream,
+            None => tokio::net::TcpStream::connect(address).await?,
+        };
         stream.write_u64(id).await?;
         assert_eq!(stream.read_u64().await?, id);
         Ok(())
     });
     let load = cluster.load(pings.timeout(millis(500))).start().await?;
     load.steady(secs(1)).await?;
-    let fault = cluster.isolate(Target::Node("n1".to_owned()), Plane::Client).await?;
+    let fault = cluster.isolate(n1(), Plane::Client).await?;
     let id = fault.id().to_owned();
     assert!(fault.recovered(millis(100)).await.is_err(), "the closure is cut off");
     fault.heal().await?;
@@ -149,63 +163,93 @@ async fn isolate_from_closure(system: Builder) -> Result {
     Ok(())
 }
 
-/// Asserts that an aborted drill left only its directory, then removes that.
-fn assert_only_dir_remains(dir: &Path) {
-    // This also finds processes in containers.
-    let nodes = processes_of(dir);
-    assert!(nodes.is_empty(), "{nodes:?}");
-    let journal = journal::read(&dir.join("undo.journal")).unwrap();
-    assert_eq!(journal.outstanding, [], "the journal has no outstanding actions");
-    std::fs::remove_dir_all(dir).unwrap();
+pub(super) async fn invalid_calls_are_rejected_and_a_lasting_outage_is_reported() -> Result {
+    assert_rejected(echo_cluster("process").nodes(0).start().await, "nodes");
+    let nowhere = two_nodes(Cluster::command(["/nowhere/at/all"]));
+    assert_rejected(nowhere.start().await, "/nowhere/at/all");
+    let cluster = echo_cluster("process").start().await?;
+    assert_rejected(cluster.kill(n1()).await, "steady");
+    assert_rejected(cluster.load(SendMessages::per_second(5)).start().await, "send");
+    let load = cluster.load(pings()).start().await?;
+    assert_rejected(cluster.kill(n1()).await, "steady");
+    load.steady(secs(1)).await?;
+    assert_rejected(cluster.load(pings()).start().await, "once");
+    assert_rejected(load.steady(secs(1)).await, "once");
+    assert_rejected(cluster.kill(Target::Node("n9".to_owned())).await, "n9");
+
+    let is_up = || TcpStream::connect(cluster.addresses("n1")[0]).is_ok();
+    let failing = cluster.during(Kill(n1()), async |_| -> Result {
+        Err(Error::Invalid("mine".to_owned()))
+    });
+    assert_rejected(failing.await, "mine");
+    assert!(is_up(), "healed when the closure fails");
+
+    let fault = cluster.kill(Target::All).await?;
+    let error = fault.recovered(secs(2)).await.unwrap_err();
+    let Error::NeverRecovered { recovery, timeout } = &error else {
+        panic!("{error}")
+    };
+    assert!(*timeout == secs(2) && recovery.time_to_recover > secs(3600), "{error}");
+    assert!(error.to_string().contains("never") && !is_up(), "{error}");
+    drop(fault);
+    poll_until(is_up);
+    Ok(())
 }
 
-fn panic_leaves_nothing_behind(backend: &'static str) {
+pub(super) async fn unsteady_load_is_inconclusive() -> Result {
+    let system = echo_cluster("process").scenario("steady_state", json!({ "for": "1s", "timeout": "2s" }));
+    let cluster = system.start().await?;
+    let load = cluster.load(pings().expect("pong")).start().await?;
+    let error = load.steady(secs(1)).await.unwrap_err();
+    assert!(matches!(error, Error::Inconclusive(_)), "{error}");
+    let message = error.to_string();
+    for part in ["steady state was not reached", "reproduce: FIREDRILL_SEED=1 "] {
+        assert!(message.contains(part), "{message}");
+    }
+    // Later calls return the same error.
+    assert!(matches!(load.finish().await, Err(Error::Inconclusive(_))));
+    drop(cluster);
+    assert!(dir_in(&message).unwrap().join("report.html").is_file(), "it is kept");
+    Ok(())
+}
+
+/// Asserts that an aborted drill left only its directory.
+fn assert_only_dir_remains(dir: &Path) {
+    assert_eq!(processes_of(dir), [0; 0]);
+    assert_eq!(journal::read(&dir.join("undo.journal")).unwrap().outstanding, []);
+}
+
+pub(super) fn panic_leaves_nothing_behind(backend: &str) {
     let mut dir = None;
-    let result = catch_unwind(AssertUnwindSafe(|| {
-        runtime().block_on(async {
-            let cluster = service(backend).start().await.unwrap();
-            let load = cluster
-                .load(SendMessages::per_second(60).users(20))
-                .start()
-                .await
-                .unwrap();
-            load.steady(secs(1)).await.unwrap();
-            let _frozen = cluster.freeze(Target::AnyFollower).await.unwrap();
-            assert!(processes_of(cluster.dir()).len() >= 3);
-            dir = Some(cluster.dir().to_owned());
-            panic!("on purpose");
-        });
-    }));
-    assert!(result.is_err());
-    // Cleanup is synchronous: the nodes are gone once the cluster has been dropped.
-    assert_only_dir_remains(&dir.expect("the drill reached the intended panic"));
+    let drill = async {
+        let cluster = echo_cluster(backend).start().await.unwrap();
+        let load = cluster.load(pings()).start().await.unwrap();
+        load.steady(secs(1)).await.unwrap();
+        let _frozen = cluster.freeze(n1()).await.unwrap();
+        assert!(processes_of(cluster.dir()).len() >= 2);
+        dir = Some(cluster.dir().to_owned());
+        panic!("on purpose");
+    };
+    // Cleanup must not need the test's only thread, and must be complete once the cluster has been dropped.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    assert!(catch_unwind(AssertUnwindSafe(|| runtime.unwrap().block_on(drill))).is_err());
+    let dir = dir.expect("the drill reached the intended panic");
+    assert_only_dir_remains(&dir);
+    assert!(dir.join("report.html").is_file(), "the report is kept after a panic");
 }
 
 /// Starts a drill and waits to be interrupted.
-pub(super) fn run_until_interrupted(backend: &str) {
-    runtime().block_on(async {
-        let cluster = service(backend).start().await.unwrap();
-        roles::print_line(&cluster.dir().display().to_string());
-        std::future::pending::<()>().await;
-    });
+pub(super) async fn run_until_interrupted(backend: &str, name: &str) {
+    let cluster = echo_cluster(backend).name(name).start().await.unwrap();
+    eprintln!("{}", cluster.dir().display());
+    std::future::pending::<()>().await;
 }
 
-async fn ctrl_c_leaves_nothing_behind(backend: &str) {
-    let mut command = Command::new(std::env::current_exe().unwrap());
-    command
-        .env(roles::ROLE, format!("drill {backend}"))
-        .stdout(Stdio::piped())
-        .kill_on_drop(true);
-    let mut program = command.spawn().unwrap();
-    let mut lines = BufReader::new(program.stdout.take().unwrap()).lines();
-    let dir = with_timeout(lines.next_line())
-        .await
-        .unwrap()
-        .expect("its nodes started");
-    let dir = PathBuf::from(dir);
-    assert!(processes_of(&dir).len() >= 3);
-    let pid = i32::try_from(program.id().unwrap()).unwrap();
-    kill(Pid::from_raw(pid), Signal::SIGINT).unwrap();
-    assert_eq!(with_timeout(program.wait()).await.unwrap().code(), Some(130));
-    assert_only_dir_remains(&dir);
+pub(super) fn ctrl_c_leaves_nothing_behind(backend: &str) {
+    let mut drill = Running::of(Command::new(program()).env(ROLE, format!("drill {backend} {}", drill_name())));
+    let dir = drill.until(&drill_name());
+    assert!(processes_of(dir.as_ref()).len() >= 2);
+    drill.signal(Signal::SIGINT);
+    assert_eq!(drill.wait(), Some(130));
+    assert_only_dir_remains(dir.as_ref());
 }

@@ -11,13 +11,12 @@ use firedrill::{
 use firedrill_chat::image::ChatNode;
 use target_service::client::{ChannelOptions, Channels, Client};
 
-use super::{
-    common::{conclusive, small, text},
-    external::docker,
-    runtime, with_timeout,
+use crate::{
+    cli::docker,
+    common::{Bench, single_node, text},
+    rig::with_timeout,
+    runner,
 };
-
-pub(super) const NAME: &str = "docker::chat_and_controller_images_start_and_serve";
 
 const DOCKERFILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docker/Dockerfile");
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
@@ -52,17 +51,14 @@ impl Tag {
 impl Drop for Tag {
     fn drop(&mut self) {
         let image = format!("firedrill:{}", self.0);
-        // A second panic would abort the other tests.
         let _ = Command::new("docker").args(["rmi", &image]).output();
     }
 }
 
-pub(super) fn test() {
+pub(super) async fn chat_and_controller_start_and_serve() {
     let tag = Tag::build();
-    runtime().block_on(async {
-        chat_node_keeps_an_account_over_a_restart(&tag.0).await;
-        controller_runs_a_scenario(&tag.0).await;
-    });
+    chat_node_keeps_an_account_over_a_restart(&tag.0).await;
+    controller_runs_a_scenario(&tag.0).await;
 }
 
 async fn chat_node_keeps_an_account_over_a_restart(tag: &str) {
@@ -92,12 +88,13 @@ async fn controller_runs_a_scenario(tag: &str) {
     let controller = image.with_tag(tag).start().await.unwrap();
     let port = controller.get_host_port_ipv4(ControllerImage::PORT).await.unwrap();
     let url = format!("--controller=https://127.0.0.1:{port}");
-    let (_, run) = conclusive(|bench| {
-        fs::write(bench.path("ca.pem"), pair.cert.pem()).unwrap();
-        fs::write(bench.path("token"), TOKEN).unwrap();
-        bench.scenario(&small("  - at: 0s\n    kill: leader\n    heal_after: 1s"));
-        bench.output(&["run", "scenario.yaml", &url, "--tls-ca=ca.pem", "--token-file=token"])
-    });
-    assert_eq!(run.status.code(), Some(0), "{}", text(&run));
-    docker(&["exec", controller.id(), "test", "-s", "/data/runs/small/7/run.json"]);
+    let bench = Bench::new();
+    bench.write("ca.pem", pair.cert.pem());
+    bench.write("token", TOKEN);
+    bench.write("scenario.yaml", single_node());
+    let run = bench.output(&["run", "scenario.yaml", &url, "--tls-ca=ca.pem", "--token-file=token"]);
+    let json = docker(&["exec", controller.id(), "cat", "/data/runs/small/7/run.json"]);
+    if !run.status.success() {
+        runner::fail(bench.write("run.json", json).parent().unwrap(), &text(&run));
+    }
 }

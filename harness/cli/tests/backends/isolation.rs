@@ -9,18 +9,20 @@ use std::{
 use firedrill::backend::{
     self, Direction, Effect, Egress, IsolationSpec, LinkId, LinkRule, NodeSignal, NodeSpec, Traffic, procfs,
 };
-use firedrill::history::ProcessChange;
-use libtest_mimic::Trial;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
 
-use crate::{Bench, agent, roles::ROLE, with_timeout};
+use crate::{
+    agent,
+    rig::{Rig, next_exit, with_timeout},
+    roles::ROLE,
+};
 
 /// How the nodes are separated and addressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mode {
+pub(super) enum Mode {
     /// Namespaces, with the same fixed port on each node's own address.
     OwnAddress,
     /// Namespaces, with reserved loopback ports.
@@ -28,32 +30,9 @@ enum Mode {
     Proxy,
 }
 
-pub(super) fn trials() -> Vec<Trial> {
-    let no_namespaces = backend::process::namespaces_unavailable().map(str::to_owned);
-    let mut trials = Vec::new();
-    macro_rules! add {
-        ($test:ident: $($mode:ident),*) => {$(
-            let name = format!("isolation::{}::{:?}", stringify!($test), Mode::$mode);
-            let missing = no_namespaces.as_ref().filter(|_| Mode::$mode != Mode::Proxy);
-            trials.push(crate::trial(name, missing, || {
-                crate::run(backend::find("process").unwrap(), |bench| Box::pin($test(bench, Mode::$mode)));
-            }));
-        )*};
-    }
-    add!(sockets_behave_as_without_the_harness: OwnAddress, Loopback, Proxy);
-    add!(faults_hit_daemonised_descendants: Loopback, Proxy);
-    add!(server_exit_ends_node_despite_helper: Loopback, Proxy);
-    add!(power_loss_discards_unsent_data: Loopback);
-    add!(rules_act_on_tcp_and_udp_packets: OwnAddress, Loopback);
-    add!(nodes_have_host_names_and_reach_listed_services: OwnAddress);
-    add!(start_failure_names_what_the_namespaces_hid: Loopback);
-    add!(connect_check_during_a_cut_is_a_bypass: Proxy);
-    trials
-}
-
 /// Two agents. n1 makes the observations.
-struct Pair<'a> {
-    bench: &'a Bench,
+struct Pair {
+    rig: Rig,
     control: SocketAddr,
     /// Where n1 reaches n2's peer port.
     n2: String,
@@ -61,65 +40,40 @@ struct Pair<'a> {
     closed: String,
 }
 
-async fn prepare(bench: &Bench, mode: Mode, egress: Vec<Egress>) -> [NodeSpec; 2] {
+async fn prepare(mode: Mode, egress: Vec<Egress>) -> (Rig, [NodeSpec; 2]) {
+    let rig = Rig::on("process").await;
     let isolation = IsolationSpec {
         nodes: vec!["n1".to_owned(), "n2".to_owned()],
         shared_loopback: mode == Mode::Loopback,
         egress,
     };
     let isolation = (mode != Mode::Proxy).then_some(&isolation);
-    bench
-        .backend
-        .network()
-        .unwrap()
-        .prepare_network(isolation)
-        .await
-        .unwrap();
-    let mut nodes = [bench.node("n1", "agent").await, bench.node("n2", "agent").await];
+    rig.network().prepare_network(isolation).await.unwrap();
+    let mut nodes = [rig.node("n1", "agent").await, rig.node("n2", "agent").await];
     for node in nodes.iter_mut().filter(|_| mode == Mode::OwnAddress) {
-        let ip = bench.backend.network().unwrap().node_ip(&node.name).unwrap();
+        let ip = rig.network().node_ip(&node.name).unwrap();
         node.listens = vec![(ip, 80).into(), (ip, 7000).into()];
         node.env.insert(ROLE.to_owned(), format!("agent {ip}:80 {ip}:7000"));
     }
-    nodes
+    (rig, nodes)
 }
 
-impl<'a> Pair<'a> {
-    async fn start(bench: &'a Bench, mode: Mode, egress: Vec<Egress>) -> Self {
-        let (backend, [n1, n2]) = (&bench.backend, prepare(bench, mode, egress).await);
-        let mut unused = backend
-            .network()
-            .unwrap()
-            .reserve("n2", &[backend::Plane::Peer])
-            .await
-            .unwrap()[0];
+impl Pair {
+    async fn start(mode: Mode, egress: Vec<Egress>) -> Self {
+        let (rig, [n1, n2]) = prepare(mode, egress).await;
+        let network = rig.network();
+        let mut unused = network.reserve("n2", &[backend::Plane::Peer]).await.unwrap()[0];
         unused.set_ip(n2.listens[1].ip());
-        let address = backend
-            .network()
-            .unwrap()
-            .open_shared_proxy("n2", n2.listens[1])
-            .await
-            .unwrap();
-        let closed = backend
-            .network()
-            .unwrap()
-            .open_shared_proxy("n2", unused)
-            .await
-            .unwrap();
-        backend
-            .network()
-            .unwrap()
-            .open_link(link(), n2.listens[1])
-            .await
-            .unwrap();
-        for node in [&n1, &n2] {
-            backend.start(node).await.unwrap();
-        }
+        let address = network.open_shared_proxy("n2", n2.listens[1]).await.unwrap();
+        let closed = network.open_shared_proxy("n2", unused).await.unwrap();
+        rig.open_link(&link(), n2.listens[1]).await;
+        rig.start(&n1).await;
+        rig.start(&n2).await;
         Self {
-            bench,
-            control: backend.network().unwrap().expose("n1", n1.listens[0]).await.unwrap(),
+            control: network.expose("n1", n1.listens[0]).await.unwrap(),
             n2: address.to_string(),
             closed: closed.to_string(),
+            rig,
         }
     }
 
@@ -146,18 +100,11 @@ impl<'a> Pair<'a> {
     async fn set(&self, change: impl FnOnce(&mut LinkRule)) {
         let mut rule = LinkRule::default();
         change(&mut rule);
-        let rules = [(link(), Direction::Forward, rule)];
-        self.bench.backend.links().unwrap().set_rules(&rules).await.unwrap();
+        self.rig.set_rule(&link(), Direction::Forward, rule).await;
     }
 
     async fn traffic(&self) -> Traffic {
-        self.bench
-            .backend
-            .links()
-            .unwrap()
-            .traffic(&[(link(), Direction::Forward)])
-            .await
-            .unwrap()
+        self.rig.links().traffic(&[(link(), Direction::Forward)]).await.unwrap()
     }
 }
 
@@ -166,41 +113,25 @@ fn link() -> LinkId {
 }
 
 /// The differences are those that docs/isolation.md lists.
-async fn sockets_behave_as_without_the_harness(bench: &Bench, mode: Mode) {
-    let pair = Pair::start(bench, mode, Vec::new()).await;
+pub(super) async fn sockets_behave_as_without_the_harness(mode: Mode) {
+    let pair = Pair::start(mode, Vec::new()).await;
     let server = agent::serve("127.0.0.1:0").to_string();
     let mut differences = BTreeMap::new();
-    let mut compare = |name: &str, direct: String, observed: String| {
-        if direct != observed {
+    let mut compare = async |name: &str, behaviour: &str, direct: &str, peer: &str| {
+        let observed = pair.observe_at(behaviour, peer).await;
+        if agent::observe(behaviour, direct) != observed {
             differences.insert(name.to_owned(), observed);
         }
     };
     let tcp = "connect half-close bulk many server-close server-reset send-and-close client-reset from-child source";
     for behaviour in tcp.split(' ').chain(["udp", "udp-fragments", "udp-burst"]) {
-        compare(
-            behaviour,
-            agent::observe(behaviour, &server),
-            pair.observe(behaviour).await,
-        );
+        compare(behaviour, behaviour, &server, &pair.n2).await;
     }
     // Nothing listens on port 1.
-    let refused = |behaviour| agent::observe(behaviour, "127.0.0.1:1");
-    compare(
-        "closed port",
-        refused("source"),
-        pair.observe_at("source", &pair.closed).await,
-    );
-    compare(
-        "closed UDP port",
-        refused("udp"),
-        pair.observe_at("udp", &pair.closed).await,
-    );
-    bench
-        .backend
-        .signal(&["n2".to_owned()], NodeSignal::Kill)
-        .await
-        .unwrap();
-    compare("dead node", refused("connect"), pair.observe("connect").await);
+    compare("closed port", "source", "127.0.0.1:1", &pair.closed).await;
+    compare("closed UDP port", "udp", "127.0.0.1:1", &pair.closed).await;
+    pair.rig.signal("n2", NodeSignal::Kill).await;
+    compare("dead node", "connect", "127.0.0.1:1", &pair.n2).await;
 
     let expected: &[&str] = match mode {
         Mode::OwnAddress => &["source"],
@@ -211,15 +142,14 @@ async fn sockets_behave_as_without_the_harness(bench: &Bench, mode: Mode) {
     assert_eq!(pair.traffic().await.affected.values().find(|it| !it.is_zero()), None);
 }
 
-async fn faults_hit_daemonised_descendants(bench: &Bench, mode: Mode) {
-    let [mut node, _] = prepare(bench, mode, Vec::new()).await;
+pub(super) async fn faults_hit_daemonised_descendants(mode: Mode) {
+    let (rig, [mut node, _]) = prepare(mode, Vec::new()).await;
     let program = std::mem::replace(&mut node.program, "/bin/sh".into());
     // The shell exits at once. The server is the child of an orphan in another session.
     let script = r#"setsid sh -c '"$0"; true' "$0" &"#;
-    let (backend, n1) = (&bench.backend, ["n1".to_owned()]);
     // The marker in their environment finds the processes independently of the process tree.
     let states = || {
-        let marked = procfs::marked(bench.journal.run());
+        let marked = procfs::marked(rig.journal.run());
         String::from_iter(marked.iter().map(|process| procfs::thread_states(process.pid)))
     };
     for (script, ending) in [
@@ -228,65 +158,47 @@ async fn faults_hit_daemonised_descendants(bench: &Bench, mode: Mode) {
         (r#""$0" &"#, NodeSignal::Term),
     ] {
         node.args = vec!["-c".to_owned(), script.to_owned(), program.display().to_string()];
-        backend.start(&node).await.unwrap();
-        backend.signal(&n1, NodeSignal::Stop).await.unwrap();
-        assert!(
-            states().len() >= 2 && states().chars().all(|it| it == 'T'),
-            "{}",
-            states()
-        );
-        backend.signal(&n1, NodeSignal::Cont).await.unwrap();
+        rig.start(&node).await;
+        rig.signal("n1", NodeSignal::Stop).await;
+        let frozen = states();
+        assert!(frozen.len() >= 2 && frozen.chars().all(|it| it == 'T'), "{frozen}");
+        rig.signal("n1", NodeSignal::Cont).await;
         assert!(!states().contains('T'), "{}", states());
-        assert!(backend.running().contains("n1"));
-        backend.signal(&n1, ending).await.unwrap();
+        assert!(rig.backend.running().contains("n1"));
+        rig.signal("n1", ending).await;
         assert_eq!(states(), "");
     }
 }
 
-async fn server_exit_ends_node_despite_helper(bench: &Bench, mode: Mode) {
-    let [mut node, _] = prepare(bench, mode, Vec::new()).await;
+pub(super) async fn server_exit_ends_node_despite_helper(mode: Mode) {
+    let (rig, [mut node, _]) = prepare(mode, Vec::new()).await;
     let program = std::mem::replace(&mut node.program, "/bin/sh".into());
     let script = r#"sleep 600 & "$0" &"#;
     node.args = vec!["-c".to_owned(), script.to_owned(), program.display().to_string()];
-    let mut events = bench.backend.process_events();
-    bench.backend.start(&node).await.unwrap();
-    let control = bench
-        .backend
-        .network()
-        .unwrap()
-        .expose("n1", node.listens[0])
-        .await
-        .unwrap();
+    let mut events = rig.backend.process_events();
+    rig.start(&node).await;
+    let control = rig.network().expose("n1", node.listens[0]).await.unwrap();
     let mut stream = TcpStream::connect(control).await.unwrap();
     stream.write_all(b"exit 127.0.0.1:1\n").await.unwrap();
-    events.recv().await.unwrap();
-    let change = with_timeout(events.recv()).await.unwrap().change;
-    assert!(
-        matches!(change, ProcessChange::Ended { asked_for: false, .. }),
-        "{change:?}"
-    );
-    assert_eq!(procfs::marked(bench.journal.run()), []);
+    assert!(!next_exit(&mut events).await.1, "the exit was not requested");
+    assert_eq!(procfs::marked(rig.journal.run()), []);
 }
 
-async fn power_loss_discards_unsent_data(bench: &Bench, mode: Mode) {
-    let pair = Pair::start(bench, mode, Vec::new()).await;
+pub(super) async fn power_loss_discards_unsent_data() {
+    let pair = Pair::start(Mode::Loopback, Vec::new()).await;
     assert_eq!(pair.observe("hold").await, "held");
     pair.set(|rule| rule.cut = true).await;
     assert_eq!(pair.observe("write-held").await, "written");
-    bench
-        .backend
-        .signal(&["n1".to_owned()], NodeSignal::PowerLoss)
-        .await
-        .unwrap();
+    pair.rig.signal("n1", NodeSignal::PowerLoss).await;
     // After a plain kill, n1's kernel retransmits the data within 250 ms.
-    bench.clock.sleep(Duration::from_millis(50)).await;
+    pair.rig.clock.sleep(Duration::from_millis(50)).await;
     let before = pair.traffic().await;
-    bench.clock.sleep(Duration::from_secs(1)).await;
+    pair.rig.clock.sleep(Duration::from_secs(1)).await;
     assert_eq!(pair.traffic().await, before);
 }
 
-async fn rules_act_on_tcp_and_udp_packets(bench: &Bench, mode: Mode) {
-    let pair = Pair::start(bench, mode, Vec::new()).await;
+pub(super) async fn rules_act_on_tcp_and_udp_packets(mode: Mode) {
+    let pair = Pair::start(mode, Vec::new()).await;
     let packets = async |effect| pair.traffic().await.count(effect).packets;
     let all = Vec::from_iter(0..50);
 
@@ -306,17 +218,17 @@ async fn rules_act_on_tcp_and_udp_packets(bench: &Bench, mode: Mode) {
 
     let delay = Duration::from_millis(100);
     pair.set(|rule| rule.delay = delay).await;
-    let began = bench.clock.now();
+    let began = pair.rig.clock.now();
     assert_eq!(pair.observe("server-close").await, "bye");
     assert!(
-        bench.clock.now().since(began) >= 2 * delay,
+        pair.rig.clock.now().since(began) >= 2 * delay,
         "the handshake is delayed too"
     );
 
     pair.set(|rule| rule.bytes_per_s = Some(8_000_000)).await;
-    let began = bench.clock.now();
+    let began = pair.rig.clock.now();
     assert_eq!(pair.observe("bulk").await, "intact: true");
-    assert!(bench.clock.now().since(began) >= Duration::from_millis(500));
+    assert!(pair.rig.clock.now().since(began) >= Duration::from_millis(500));
 
     pair.set(|rule| rule.reset = true).await;
     assert_eq!(pair.observe("connect").await, "connected");
@@ -326,8 +238,7 @@ async fn rules_act_on_tcp_and_udp_packets(bench: &Bench, mode: Mode) {
     assert_eq!(pair.observe("udp").await, "[]");
     assert_eq!(pair.observe("connect").await, "TimedOut");
     assert!(packets(Effect::Blocked).await >= 2);
-    let probed = bench.backend.links().unwrap().probe(&[link()], 1, delay).await.unwrap()[0];
-    assert!(probed.forward.arrived.is_none() && probed.backward.arrived.is_some());
+    assert_eq!(pair.rig.probe(&link(), delay * 5).await, [false, true]);
 
     pair.set(|rule| (rule.cut, rule.reject) = (true, true)).await;
     assert_eq!(pair.observe("udp").await, "ConnectionRefused");
@@ -337,20 +248,20 @@ async fn rules_act_on_tcp_and_udp_packets(bench: &Bench, mode: Mode) {
     assert_eq!(pair.burst().await, all);
 }
 
-async fn nodes_have_host_names_and_reach_listed_services(bench: &Bench, mode: Mode) {
+pub(super) async fn nodes_have_host_names_and_reach_listed_services() {
     let [address, unlisted] = [(); 2].map(|()| agent::serve("127.0.0.1:0"));
     let ipv6 = SocketAddr::from((Ipv6Addr::LOCALHOST, address.port()));
     let egress = [address, ipv6].map(|address| Egress {
         host: "localhost".to_owned(),
         address,
     });
-    let pair = Pair::start(bench, mode, egress.into()).await;
+    let pair = Pair::start(Mode::OwnAddress, egress.into()).await;
     // The host's kernel may have no IPv6.
     if std::fs::exists("/proc/net/if_inet6").unwrap() {
         assert_eq!(pair.observe_at("server-close", &ipv6.to_string()).await, "bye");
     }
     assert_eq!(pair.observe("hostname").await, "n1");
-    let own = bench.backend.network().unwrap().node_ip("n1").unwrap().to_string();
+    let own = pair.rig.network().node_ip("n1").unwrap().to_string();
     assert_eq!(pair.observe_at("source", "n2:7000").await, own);
     assert_eq!(pair.observe_at("bulk", &address.to_string()).await, "intact: true");
     // The second is an address for documentation, which the gateway rejects.
@@ -359,12 +270,12 @@ async fn nodes_have_host_names_and_reach_listed_services(bench: &Bench, mode: Mo
     }
 }
 
-async fn start_failure_names_what_the_namespaces_hid(bench: &Bench, mode: Mode) {
-    let [mut exits, mut hangs] = prepare(bench, mode, Vec::new()).await;
+pub(super) async fn start_failure_names_what_the_namespaces_hid() {
+    let (rig, [mut exits, mut hangs]) = prepare(Mode::Loopback, Vec::new()).await;
     exits
         .env
         .insert(ROLE.to_owned(), "observe connect 192.0.2.1:80".to_owned());
-    let error = bench.backend.start(&exits).await.unwrap_err().to_string();
+    let error = rig.backend.start(&exits).await.unwrap_err().to_string();
     assert!(
         error.contains("192.0.2.1:80 was refused; if it needs that service, list it in `egress`"),
         "{error}"
@@ -372,21 +283,20 @@ async fn start_failure_names_what_the_namespaces_hid(bench: &Bench, mode: Mode) 
     assert!(!error.contains("isolation: proxy"), "{error}");
 
     (hangs.ready, hangs.start_timeout) = (backend::Ready::Line("never".to_owned()), Duration::from_millis(100));
-    let error = bench.backend.start(&hangs).await.unwrap_err().to_string();
+    let error = rig.backend.start(&hangs).await.unwrap_err().to_string();
     assert!(
         error.contains("`isolation: proxy`") && !error.contains("was refused"),
         "{error}"
     );
 }
 
-async fn connect_check_during_a_cut_is_a_bypass(bench: &Bench, mode: Mode) {
-    let pair = Pair::start(bench, mode, Vec::new()).await;
+pub(super) async fn connect_check_during_a_cut_is_a_bypass() {
+    let pair = Pair::start(Mode::Proxy, Vec::new()).await;
     pair.set(|rule| rule.cut = true).await;
     assert_eq!(pair.observe("connect").await, "connected", "a proxy cannot prevent it");
-    with_timeout(async {
-        while pair.traffic().await.bypass.is_none() {
-            bench.clock.sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    let deadline = pair.rig.clock.now().plus(crate::rig::TIMEOUT);
+    while pair.rig.bypass(&link()).await.is_none() {
+        assert!(pair.rig.clock.now() < deadline);
+        pair.rig.clock.sleep(Duration::from_millis(5)).await;
+    }
 }

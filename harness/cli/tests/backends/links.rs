@@ -1,157 +1,90 @@
 //! Link tests for every backend: a fault affects only the requested link and direction.
 
-use std::{net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 
-use firedrill::backend::{Direction, LinkId, LinkRule, NodeSpec};
+use firedrill::backend::{Direction, LinkId, LinkRule};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
 
-use super::{Bench, TIMEOUT, with_timeout};
+use crate::rig::{QUIET_PERIOD, Rig, TIMEOUT, assert_echo, assert_held, receive, with_timeout};
 
-/// How long to wait for events that must not happen. A busy machine can cause a false pass but not a false failure.
-const QUIET_PERIOD: Duration = Duration::from_millis(200);
-
-const CUT: LinkRule = LinkRule::CUT;
-
-/// Connects a client to n1, which relays the connection to `far`.
-async fn connect_via(bench: &Bench, n1: &NodeSpec, far: SocketAddr) -> TcpStream {
-    let link = LinkId::clients("all", "n1");
-    let n1 = bench
-        .backend
-        .network()
-        .unwrap()
-        .open_link(link, n1.listens[0])
-        .await
-        .unwrap();
-    let mut client = with_timeout(TcpStream::connect(n1)).await.unwrap();
+/// Connects to the echo server at `far` through the node at `relay`.
+async fn connect_via(relay: SocketAddr, far: SocketAddr) -> TcpStream {
+    let mut client = with_timeout(TcpStream::connect(relay)).await.unwrap();
     client.write_all(format!("{far}\n").as_bytes()).await.unwrap();
+    assert_echo(&mut client).await;
     client
 }
 
-pub(super) async fn assert_echo(client: &mut TcpStream, payload: &[u8; 4]) {
-    client.write_all(payload).await.unwrap();
-    let mut bytes = [0; 4];
-    with_timeout(client.read_exact(&mut bytes)).await.unwrap();
-    assert_eq!(&bytes, payload);
-}
-
-/// Cuts each direction between n1 and n2 in turn, and asserts that no echo returns during the cut.
-async fn assert_cuts_hold_data(bench: &Bench, client: &mut TcpStream) {
-    let backend = &bench.backend;
-    let link = LinkId::between("n1", "n2");
-    assert_echo(client, b"one.").await;
+pub(super) async fn faults_affect_only_their_link_and_direction(backend: &str) {
+    let (rig, link) = (Rig::on(backend).await, LinkId::between("n1", "n2"));
+    let (n1, n2) = (rig.relay("n1").await, rig.relay("n2").await);
+    let n1 = rig.open_link(&LinkId::clients("all", "n1"), n1.listens[0]).await;
+    // A shared proxy must identify the dialling node.
+    let shared = rig.network().open_shared_proxy("n2", n2.listens[1]).await.unwrap();
+    let own = rig.open_link(&link, n2.listens[1]).await;
+    let mut clients = [connect_via(n1, own).await, connect_via(n1, shared).await];
     // Open the probe connection first, because it cannot be opened through a cut.
-    let links = std::slice::from_ref(&link);
-    backend.links().unwrap().probe(links, 1, TIMEOUT).await.unwrap();
+    rig.probe(&link, TIMEOUT).await;
     for direction in Direction::BOTH {
-        backend
-            .links()
-            .unwrap()
-            .set_rules(&[(link.clone(), direction, CUT)])
-            .await
-            .unwrap();
-        let probed = backend.links().unwrap().probe(links, 1, QUIET_PERIOD).await.unwrap();
-        for half in Direction::BOTH {
-            assert_eq!(probed[0].half(half).arrived.is_none(), half == direction, "{probed:?}");
+        rig.set_rule(&link, direction, LinkRule::CUT).await;
+        let expected = Direction::BOTH.map(|half| half != direction);
+        assert_eq!(rig.probe(&link, QUIET_PERIOD).await, expected);
+        for client in &mut clients {
+            assert_held(client).await;
         }
-        client.write_all(b"two.").await.unwrap();
-        let mut bytes = [0; 4];
-        tokio::select! {
-            biased;
-            read = client.read_exact(&mut bytes) => panic!("{read:?} through a cut"),
-            () = bench.clock.sleep(QUIET_PERIOD) => {}
+        rig.set_rule(&link, direction, LinkRule::default()).await;
+        for client in &mut clients {
+            receive(client).await;
         }
-        let clear = (link.clone(), direction, LinkRule::default());
-        backend.links().unwrap().set_rules(&[clear]).await.unwrap();
-        // The cancelled read consumed nothing, and the cut held the bytes instead of dropping them.
-        with_timeout(client.read_exact(&mut bytes)).await.unwrap();
-        assert_eq!(&bytes, b"two.");
     }
-}
-
-pub(super) async fn peer_link_supports_one_way_cut_and_delay(bench: &Bench) {
-    let backend = &bench.backend;
-    let (n1, n2) = (bench.node("n1", "relay").await, bench.node("n2", "relay").await);
-    let link = LinkId::between("n1", "n2");
-    let far = backend
-        .network()
-        .unwrap()
-        .open_link(link.clone(), n2.listens[1])
-        .await
-        .unwrap();
-    for node in [&n1, &n2] {
-        backend.start(node).await.unwrap();
-    }
-    let mut client = connect_via(bench, &n1, far).await;
-    assert_cuts_hold_data(bench, &mut client).await;
 
     let slow = LinkRule {
         delay: QUIET_PERIOD,
         ..LinkRule::default()
     };
-    let rules = Direction::BOTH.map(|direction| (link.clone(), direction, slow));
-    backend.links().unwrap().set_rules(&rules).await.unwrap();
-    let began = bench.clock.now();
-    assert_echo(&mut client, b"slow").await;
-    assert!(bench.clock.now().since(began) >= QUIET_PERIOD * 2);
+    for direction in Direction::BOTH {
+        rig.set_rule(&link, direction, slow).await;
+    }
+    let began = rig.clock.now();
+    assert_echo(&mut clients[0]).await;
+    assert!(rig.clock.now().since(began) >= QUIET_PERIOD * 2);
 
-    assert!(backend.links().unwrap().reset(&link).await.unwrap() >= 1);
-    let mut byte = [0];
-    let after = with_timeout(client.read(&mut byte)).await;
-    assert!(matches!(after, Ok(0) | Err(_)), "{after:?} after a reset");
+    assert!(rig.links().reset(&link).await.unwrap() >= 1);
+    let after = with_timeout(clients[0].read_u8()).await;
+    assert!(after.is_err(), "{after:?} after a reset");
 }
 
-pub(super) async fn link_enforces_connection_limit(bench: &Bench) {
-    let backend = &bench.backend;
-    let n2 = bench.node("n2", "relay").await;
+pub(super) async fn link_enforces_connection_limit(backend: &str) {
+    let rig = Rig::on(backend).await;
+    let n2 = rig.node("n2", "relay").await;
     let links = [LinkId::clients("all", "n2"), LinkId::between("n1", "n2")];
-    for (link, own) in links.into_iter().zip(&n2.listens) {
-        backend.network().unwrap().open_link(link.clone(), *own).await.unwrap();
-        let few = LinkRule {
-            connections_max: Some(2),
-            ..LinkRule::default()
-        };
-        let rules = |rule| [(link.clone(), Direction::Forward, rule)];
-        backend.links().unwrap().set_rules(&rules(few)).await.unwrap();
-        assert_eq!(
-            with_timeout(backend.links().unwrap().probe_connections(&link, 5))
-                .await
-                .unwrap(),
-            2,
-            "{link}"
-        );
-        backend
-            .links()
-            .unwrap()
-            .set_rules(&rules(LinkRule::default()))
-            .await
-            .unwrap();
-        assert_eq!(
-            with_timeout(backend.links().unwrap().probe_connections(&link, 5))
-                .await
-                .unwrap(),
-            5,
-            "{link}"
-        );
+    for (link, own) in links.iter().zip(n2.listens) {
+        rig.open_link(link, own).await;
+        for (connections_max, expected) in [(Some(2), 2), (None, 5)] {
+            let rule = LinkRule {
+                connections_max,
+                ..LinkRule::default()
+            };
+            rig.set_rule(link, Direction::Forward, rule).await;
+            let admitted = with_timeout(rig.links().probe_connections(link, 5)).await;
+            assert_eq!(admitted.unwrap(), expected, "{link}");
+        }
     }
 }
 
-pub(super) async fn shared_proxy_identifies_dialling_node(bench: &Bench) {
-    let backend = &bench.backend;
-    let (n1, n2) = (bench.node("n1", "relay").await, bench.node("n2", "relay").await);
-    let proxy = backend
-        .network()
-        .unwrap()
-        .open_shared_proxy("n2", n2.listens[1])
-        .await
-        .unwrap();
-    let link = LinkId::between("n1", "n2");
-    backend.network().unwrap().open_link(link, n2.listens[1]).await.unwrap();
-    for node in [&n1, &n2] {
-        backend.start(node).await.unwrap();
-    }
-    let mut client = connect_via(bench, &n1, proxy).await;
-    assert_cuts_hold_data(bench, &mut client).await;
+pub(super) async fn direct_connection_between_containers_is_a_bypass() {
+    let (rig, link) = (Rig::on("docker").await, LinkId::between("n1", "n2"));
+    rig.network().prepare_network(None).await.unwrap();
+    let (n1, n2) = (rig.relay("n1").await.listens[0], rig.relay("n2").await.listens[1]);
+    let _open = connect_via(n1, rig.open_link(&link, n2).await).await;
+    assert_eq!(rig.bypass(&link).await, None);
+
+    rig.set_rule(&link, Direction::Forward, LinkRule::CUT).await;
+    let _open = connect_via(n1, n2).await;
+    let text = rig.bypass(&link).await.unwrap().text;
+    assert!(text.starts_with("n1 and n2 use the direct connection"), "{text}");
+    assert!(text.ends_with(&format!("-> {n2}")), "{text}");
 }

@@ -2,27 +2,23 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use firedrill::{
-    backend::{ExecSpec, NodeSignal, NodeSpec},
-    drill::{Request, Traffic as _},
-};
+use firedrill::backend::{ExecSpec, NodeSignal, NodeSpec};
 use serde_json::{Value, json};
 
 use crate::{
-    common::{Bench, assert_output, conclusive, poll_until, processes_of, text},
-    roles::ROLE,
+    cli::{Run, Scenario, poll_until, processes_of},
+    rig::{Rig, TIMEOUT},
+    roles::program,
 };
 
-/// Serves HTTP if `init` has run: 200, or the status in `STATUS`. Exits once the file `removed` appears.
+/// Serves HTTP if `init` has run. Exits once the file `removed` appears.
 pub(super) fn serve(address: &str) {
     assert!(Path::new("initialised").exists(), "`init` has not run");
-    let status = std::env::var("STATUS").unwrap_or_else(|_| "200".to_owned());
     std::thread::spawn(|| {
-        if poll_until(|| Path::new("removed").exists()) {
-            std::process::exit(0);
-        }
+        poll_until(|| Path::new("removed").exists());
+        std::process::exit(0);
     });
-    crate::http::respond(address, &status);
+    crate::http::serve(address);
 }
 
 fn sh(script: &str) -> Value {
@@ -30,49 +26,25 @@ fn sh(script: &str) -> Value {
 }
 
 /// Returns a scenario of three nodes and a spare. `system` adds keys to its system.
-fn scenario(system: Value, steps: Value) -> String {
-    let mut scenario = json!({
-        "version": 2,
-        "name": "migrations",
-        "description": "Admin operations on HTTP servers.",
-        "system": {
-            "kind": "command",
-            "nodes": 3,
-            "spares": 1,
-            "command": [std::env::current_exe().unwrap()],
-            "env": { ROLE: "member {listen:client}" },
-            // It fails if the node still has its data.
-            "init": sh("mkdir initialised"),
-            "ready": { "tcp": "client" },
-            "client": "http",
-        },
-        "load": [Request::per_second(60).header("X-Token", "test").entry()],
-        "steady_state": { "for": "1s", "timeout": "30s", "require": ["request.success >= 99%", "request.p99 < 1s"] },
-        "steps": steps,
-        "settle": { "stable_for": "1s", "timeout": "4s" },
-        "validity": { "lag_p99": "250ms" },
-    });
-    for (key, value) in system.as_object().unwrap() {
-        scenario["system"][key] = value.clone();
-    }
-    format!("{scenario:#}")
-}
-
-fn log(bench: &Bench, name: &str) -> String {
-    fs::read_to_string(bench.path(&format!("out/logs/main/{name}.log"))).unwrap_or_default()
+fn scenario(system: Value, steps: Value) -> Scenario {
+    let scenario = Scenario::new(steps).role("member {listen:client}");
+    // `init` fails if the node still has its data.
+    let common = json!({ "system": { "spares": 1, "init": sh("mkdir initialised") }, "settle": { "timeout": "4s" } });
+    scenario.with(common).system(system)
 }
 
 /// Returns the phases of each operation, joined by commas.
-pub(super) fn phases(run: &Value) -> Vec<String> {
+pub(super) fn phases(run: &Run) -> Vec<String> {
     let names = |operation: &Value| {
         let phases = operation["phases"].as_array().unwrap().iter();
         Vec::from_iter(phases.map(|phase| phase["name"].as_str().unwrap())).join(", ")
     };
-    run["operations"].as_array().unwrap().iter().map(names).collect()
+    run.json["operations"].as_array().unwrap().iter().map(names).collect()
 }
 
-pub(super) async fn commands_report_failure_and_leave_no_process(bench: &crate::Bench) {
-    let node = bench.node("n1", "relay").await;
+pub(super) async fn commands_report_failure_and_leave_no_process(backend: &str) {
+    let rig = Rig::on(backend).await;
+    let (node, commands) = (rig.node("n1", "relay").await, rig.backend.commands().unwrap());
     let exec = async |script: String, timeout| {
         let process = NodeSpec {
             program: "/bin/bash".into(),
@@ -80,22 +52,17 @@ pub(super) async fn commands_report_failure_and_leave_no_process(bench: &crate::
             ..node.clone()
         };
         let name = "exec";
-        bench
-            .backend
-            .commands()
-            .unwrap()
-            .exec(&ExecSpec { name, process, timeout })
-            .await
+        commands.exec(&ExecSpec { name, process, timeout }).await
     };
     fs::create_dir_all(&node.dir).unwrap();
-    bench.backend.start(&node).await.unwrap();
+    rig.start(&node).await;
     let (address, dir) = (node.listens[1], node.dir.display());
     let daemon = format!("setsid bash -c 'sleep 600; :' {dir} __node &");
     let dial = format!("exec 3<>/dev/tcp/{}/{}", address.ip(), address.port());
     let script = format!("{daemon} {dial} && echo ping >&3 && head -1 <&3 | tee data");
-    assert_eq!(exec(script, crate::TIMEOUT).await.unwrap(), "ping\n");
+    assert_eq!(exec(script, TIMEOUT).await.unwrap(), "ping\n");
     // Docker does not keep the order between a container's two output streams.
-    let failed = exec("seq 50 >&2; echo sorry >&2; exit 7".to_owned(), crate::TIMEOUT).await;
+    let failed = exec("seq 50 >&2; echo sorry >&2; exit 7".to_owned(), TIMEOUT).await;
     let failed = failed.unwrap_err().to_string();
     assert!(
         failed.contains("exit 7") && failed.contains("sorry") && !failed.contains("\n1\n"),
@@ -105,20 +72,13 @@ pub(super) async fn commands_report_failure_and_leave_no_process(bench: &crate::
     assert!(slow.unwrap_err().to_string().contains("did not finish within 0.5 s"));
     assert_eq!(processes_of(&node.dir), [0; 0]);
 
-    assert!(
-        bench.backend.commands().unwrap().erase(&node).await.is_err(),
-        "the node is running"
-    );
+    assert!(commands.erase(&node).await.is_err(), "the node is running");
     assert!(node.dir.join("data").exists());
-    let outside = bench.dir.path().join("outside");
+    let outside = rig.dir.join("outside");
     fs::create_dir_all(outside.join("kept")).unwrap();
     std::os::unix::fs::symlink(&outside, node.dir.join("link")).unwrap();
-    bench
-        .backend
-        .signal(std::slice::from_ref(&node.name), NodeSignal::Kill)
-        .await
-        .unwrap();
-    bench.backend.commands().unwrap().erase(&node).await.unwrap();
+    rig.signal("n1", NodeSignal::Kill).await;
+    commands.erase(&node).await.unwrap();
     assert!(fs::read_dir(&node.dir).unwrap().next().is_none() && outside.join("kept").exists());
 }
 
@@ -140,16 +100,10 @@ pub(super) fn nodes_are_added_removed_and_restarted() {
         { "when": { "event": "steady", "timeout": "30s" }, "rolling_restart": { "batch": "100%", "gate": "none", "throttle": { "pause": "500ms" } } },
         { "when": { "event": "steady", "timeout": "30s" }, "exec": { "on": "all", "command": sh("echo {n2.name}") } },
     ]);
-    let (bench, output) = conclusive(|bench| bench.run(&scenario(system.clone(), steps.clone())));
-    assert_output(
-        &output,
-        0,
-        &["warning: 2-remove_nodes: the removal of n1 is unconfirmed"],
-    );
+    let run = scenario(system, steps).expect(0, &["warning: 2-remove_nodes: the removal of n1 is unconfirmed"]);
     for unexpected in ["did not settle", "unspecified"] {
-        assert!(!text(&output).contains(unexpected), "{}", text(&output));
+        assert!(!run.text.contains(unexpected), "{}", run.text);
     }
-    let run = bench.run_json();
     assert_eq!(
         phases(&run),
         [
@@ -159,10 +113,10 @@ pub(super) fn nodes_are_added_removed_and_restarted() {
             "exec n2, exec n3, exec n4",
         ]
     );
-    assert_eq!([0, 3].map(|n| &run["nodes"][n]["state"]), ["removed", "serving"]);
-    assert_eq!(log(&bench, "n1.setup"), "hello n1,n2,n3\n");
-    assert_eq!(log(&bench, "n4.after_join"), "n4-via-n1 with n1,n2,n3,n4\n");
-    assert_eq!(log(&bench, "n4.exec"), "n2\n");
+    assert_eq!([0, 3].map(|n| &run.json["nodes"][n]["state"]), ["removed", "serving"]);
+    assert_eq!(run.log("n1.setup"), "hello n1,n2,n3\n");
+    assert_eq!(run.log("n4.after_join"), "n4-via-n1 with n1,n2,n3,n4\n");
+    assert_eq!(run.log("n4.exec"), "n2\n");
 }
 
 pub(super) fn new_node_that_never_serves_fails_the_run() {
@@ -171,27 +125,19 @@ pub(super) fn new_node_that_never_serves_fails_the_run() {
         { "at": "0s", "kill": { "node": "n2" } },
         { "at": "500ms", "replace_node": { "on": { "node": "n2" }, "with": "n4" } },
     ]);
-    let (_, output) = conclusive(|bench| bench.run(&scenario(system.clone(), steps.clone())));
-    assert_output(
-        &output,
-        7,
-        &["n4 was added, but failed", "n2: removed, so it stays down"],
-    );
+    scenario(system, steps).expect(7, &["n4 was added, but failed", "n2: removed, so it stays down"]);
 }
 
 pub(super) fn replacement_that_keeps_its_data_is_inconclusive() {
     let steps = json!([{ "at": "0s", "replace_node": { "on": { "node": "n2" } } }]);
-    let program = std::env::current_exe().unwrap();
-    let writing_to = |file: &str| {
-        let command = json!(["sh", "-c", format!("exec \"$0\" 5>>{file}"), program]);
-        scenario(
-            json!({ "command": command, "operations": { "remove_member": ["sleep", "1"] } }),
-            steps.clone(),
-        )
-    };
-    assert_output(&conclusive(|bench| bench.run(&writing_to("{dir}/data"))).1, 0, &[]);
-    let output = Bench::new().run(&writing_to("{dir}.data"));
-    assert_output(&output, 5, &["n2.data, which was not erased"]);
+    for (file, code, expected) in [
+        ("{dir}/data", 0, ""),
+        ("{dir}.data", 5, "n2.data, which was not erased"),
+    ] {
+        let command = json!(["sh", "-c", format!("exec \"$0\" 5>>{file}"), program()]);
+        let system = json!({ "command": command, "operations": { "remove_member": ["sleep", "1"] } });
+        scenario(system, steps.clone()).expect(code, &[expected]);
+    }
 }
 
 pub(super) fn health_gate_rolls_back_a_bad_release() {
@@ -200,10 +146,9 @@ pub(super) fn health_gate_rolls_back_a_bad_release() {
     let gate = json!({ "health": { "require": ["request.success >= 95%"], "for": "1s", "timeout": "2s" } });
     let upgrade =
         json!({ "to": "bad", "batch": "100%", "gate": gate, "on_failure": "rollback", "expect_outcome": "aborted" });
-    let yaml = scenario(system, json!([{ "at": "0s", "upgrade": upgrade }]));
-    let (bench, output) = conclusive(|bench| bench.run(&yaml));
-    assert_output(&output, 0, &[]);
-    let run = bench.run_json();
+    let run = scenario(system, json!([{ "at": "0s", "upgrade": upgrade }]))
+        .expect(0, &[])
+        .json;
     let reason = run["operations"][0]["reason"].as_str().unwrap();
     assert!(
         reason.contains("health gate failed") && reason.contains("n1 was started on release initial"),
@@ -223,8 +168,7 @@ pub(super) fn failing_command_makes_the_run_inconclusive() {
         (json!({ "setup": fails }), "`setup` on n1"),
         (json!({}), "`exec` on n2"),
     ] {
-        let output = Bench::new().run(&scenario(system, exec(&fails)));
-        assert_output(&output, 5, &[&format!("{name} failed with exit 9"), "no such luck"]);
+        scenario(system, exec(&fails)).expect(5, &[&format!("{name} failed with exit 9"), "no such luck"]);
     }
 }
 
@@ -233,36 +177,20 @@ pub(super) fn missing_program_or_operation_is_refused() {
     let step = |kind: &str, settings| json!([{ "at": "0s", kind: settings }]);
     let add = || step("add_nodes", json!({ "nodes": ["n4"] }));
     let on_n1 = || json!({ "on": { "node": "n1" } });
-    for (system, steps, expected) in [
-        (
-            json!({ "roles": { "a": { "nodes": ["n4"], "command": absent } } }),
-            add(),
-            "`absent-program`",
-        ),
-        (json!({ "setup": absent }), add(), "`absent-program`"),
-        (
-            json!({ "releases": { "b": { "program": absent[0] } } }),
-            add(),
-            "`absent-program`",
-        ),
-        (
-            json!({ "operations": { "add_member": absent } }),
-            add(),
-            "`absent-program`",
-        ),
-        (
-            json!({}),
-            step("exec", json!({ "on": "all", "command": absent })),
-            "`absent-program`",
-        ),
-        (
-            json!({ "releases": { "b": { "image": "b" } } }),
-            add(),
-            "release `b` is an image",
-        ),
-        (json!({}), step("replace_node", on_n1()), "`operations.remove_member`"),
-        (json!({}), step("wipe", on_n1()), "use `replace_node`"),
+    for system in [
+        json!({ "roles": { "a": { "nodes": ["n4"], "command": absent } } }),
+        json!({ "setup": absent }),
+        json!({ "releases": { "b": { "program": absent[0] } } }),
+        json!({ "operations": { "add_member": absent } }),
     ] {
-        assert_output(&Bench::new().run(&scenario(system, steps)), 4, &[expected]);
+        scenario(system, add()).expect(4, &["`absent-program`"]);
+    }
+    scenario(json!({ "releases": { "b": { "image": "b" } } }), add()).expect(4, &["release `b` is an image"]);
+    for (kind, settings, expected) in [
+        ("exec", json!({ "on": "all", "command": absent }), "`absent-program`"),
+        ("replace_node", on_n1(), "`operations.remove_member`"),
+        ("wipe", on_n1(), "use `replace_node`"),
+    ] {
+        scenario(json!({}), step(kind, settings)).expect(4, &[expected]);
     }
 }

@@ -3,18 +3,14 @@
 use std::{
     io::{Read as _, Write as _},
     net::{TcpListener, TcpStream},
-    process::Output,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use firedrill::base::{Nanos, RunClock};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::{
-    common::{Bench, conclusive, text},
-    roles::ROLE,
-};
+use crate::{cli::Scenario, common::assert_output};
 
 /// Answers clients only while it hears its peer. Like gossiping servers, it joins at the address that it was given and
 /// then sends heartbeats to the listen address that it learns there. With `silent`, it needs no peer.
@@ -62,77 +58,41 @@ pub(super) fn serve(client: &str, own: &str, index: &str, peers: &str) {
     });
 }
 
-fn scenario(isolation: &str, peers: &str, partition: &Value) -> String {
-    let scenario = json!({
-        "version": 2,
-        "name": "missed",
-        "description": "Two nodes are partitioned.",
+/// Returns a scenario that partitions two nodes, which hear each other unless `peers` is `silent`.
+fn scenario(isolation: &str, peers: &str) -> Scenario {
+    let steps = json!([{ "at": "0s", "partition": { "all_nodes": true }, "heal_after": "2s" }]);
+    let role = format!("gossip {{listen:client}} {{listen:peer}} {{index}} {peers}");
+    Scenario::new(steps).role(&role).with(json!({
         "system": {
-            "kind": "command",
             "nodes": 2,
             "isolation": isolation,
-            "command": [std::env::current_exe().unwrap()],
-            "env": { ROLE: format!("gossip {{listen:client}} {{listen:peer}} {{index}} {peers}") },
             "ports": ["client", "peer"],
             "peers": if peers == "{peers}" { "{address:peer}" } else { "" },
-            "ready": { "tcp": "client" },
             "client": "tcp",
         },
         "load": [{ "request": { "send": "?", "expect": "up" }, "rate": "50/s", "timeout": "500ms" }],
-        "steady_state": { "for": "1s", "timeout": "10s", "require": ["request.success >= 99%", "request.p99 < 400ms"] },
-        "steps": [{ "at": "0s", "partition": partition, "heal_after": "2s" }],
-        "settle": { "stable_for": "1s", "timeout": "10s" },
+        "steady_state": { "require": ["request.success >= 99%", "request.p99 < 400ms"] },
         "expect": { "recovery": ["request.downtime < 500ms"] },
-    });
-    format!("{scenario:#}")
-}
-
-fn assert_ends(run: &Output, code: i32, needles: &[&str]) {
-    let text = text(run);
-    assert_eq!(run.status.code(), Some(code), "{text}");
-    needles
-        .iter()
-        .for_each(|it| assert!(text.contains(it), "no `{it}` in {text}"));
+    }))
 }
 
 pub(super) fn namespaces_cut_connections_to_learnt_addresses() {
-    let yaml = scenario("namespaces", "{peers}", &json!({ "all_nodes": true }));
-    let (bench, run) = conclusive(|bench| bench.run(&yaml));
-    assert_ends(&run, 6, &[]);
-    let fault = bench.run_json()["faults"][0].to_string();
-    assert!(
-        fault.contains("bytes of the system's own traffic were blocked"),
-        "{fault}"
-    );
+    let fault = scenario("namespaces", "{peers}").expect(6, &[]).json["faults"][0].to_string();
+    let expected = "bytes of the system's own traffic were blocked";
+    assert!(fault.contains(expected), "{fault}");
 }
 
 pub(super) fn proxies_name_the_connection_that_bypasses_them() {
-    let run = Bench::new().run(&scenario("proxy", "{peers}", &json!({ "all_nodes": true })));
-    assert_ends(
-        &run,
-        5,
-        &["use the direct TCP connection 127.0.0.1:", "runs behind proxies"],
-    );
+    scenario("proxy", "{peers}").expect(5, &["use the direct TCP connection 127.0.0.1:", "runs behind proxies"]);
 }
 
-pub(super) fn idle_partition_is_inconclusive_in_namespaces() {
-    idle_partition_is_inconclusive("namespaces");
-}
-
-pub(super) fn idle_partition_is_inconclusive_behind_proxies() {
-    idle_partition_is_inconclusive("proxy");
-}
-
-fn idle_partition_is_inconclusive(isolation: &str) {
-    let run = Bench::new().run(&scenario(isolation, "silent", &json!({ "all_nodes": true })));
-    assert_ends(&run, 5, &["fault 1-partition had no effect"]);
+pub(super) fn idle_partition_is_inconclusive(isolation: &str) {
+    scenario(isolation, "silent").expect(5, &["fault 1-partition had no effect"]);
 }
 
 pub(super) fn proxies_refuse_packet_faults_and_show_in_the_plan() {
-    let bench = Bench::new();
-    let yaml = scenario("proxy", "silent", &json!({ "all_nodes": true, "reject": true }));
-    assert_ends(&bench.run(&yaml), 4, &["step `1-partition` needs each node"]);
-    let file = bench.scenario(&yaml);
-    let plan = bench.firedrill(&["plan", file.to_str().unwrap()]).output().unwrap();
-    assert_ends(&plan, 0, &["runs behind proxies"]);
+    let mut scenario = scenario("proxy", "silent");
+    scenario.0["steps"][0]["partition"]["reject"] = true.into();
+    let bench = scenario.expect(4, &["step `1-partition` needs each node"]).bench;
+    assert_output(&bench.output(&["plan", "scenario.yaml"]), 0, &["runs behind proxies"]);
 }

@@ -3,20 +3,29 @@
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
     net::{Shutdown, TcpListener, TcpStream},
+    process::ExitCode,
 };
 
 use nix::sys::signal::{SigHandler, Signal, signal};
 
+use crate::runner::block_on;
+
 /// Environment variable that holds the role and its arguments, such as the client and peer addresses.
 pub(super) const ROLE: &str = "FIREDRILL_TEST_ROLE";
+/// The client and peer ports of a relay in its own container.
+pub(super) const FIXED_PORTS: [u16; 2] = [7000, 7001];
 
-/// Returns this process's role, or `None` if it is the test runner.
-pub(super) fn from_env() -> Option<String> {
-    std::env::var(ROLE).ok()
+/// Returns the path of this test binary.
+pub(super) fn program() -> String {
+    std::env::current_exe().unwrap().display().to_string()
+}
+
+pub(super) fn relay_on_fixed_ports() -> String {
+    format!("relay 0.0.0.0:{} 0.0.0.0:{}", FIXED_PORTS[0], FIXED_PORTS[1])
 }
 
 /// Runs `role` to completion.
-pub(super) fn run(role: &str) {
+pub(super) fn run(role: &str) -> ExitCode {
     let words: Vec<&str> = role.split(' ').collect();
     match words[..] {
         ["relay", clients, nodes] => relay(clients, nodes),
@@ -25,25 +34,28 @@ pub(super) fn run(role: &str) {
             unsafe { signal(Signal::SIGTERM, SigHandler::SigIgn) }.unwrap();
             relay(clients, nodes);
         }
-        ["agent", control, peer] => super::agent::run(control, peer),
-        ["observe", behaviour, peer] => print_line(&super::agent::observe(behaviour, peer)),
-        ["gossip", client, own, index, peers] => super::missed_faults::serve(client, own, index, peers),
-        ["keeps", dir] => super::disk::write_files(dir.as_ref()),
-        ["finds_all", dir] => super::disk::verify_after_kill(dir.as_ref()),
-        ["finds", dir] => super::disk::verify_after_power_loss(dir.as_ref()),
-        ["drains", address] => super::lifecycle::serve(address),
-        ["http-token", address, after_restart] => super::http::serve(address, after_restart),
-        ["member", address] => super::migrations::serve(address),
-        ["witness", address, task] => super::server_faults::serve(address, task),
+        ["agent", control, peer] => crate::agent::run(control, peer),
+        ["observe", behaviour, peer] => print_line(&crate::agent::observe(behaviour, peer)),
+        ["gossip", client, own, index, peers] => crate::missed_faults::serve(client, own, index, peers),
+        ["keeps", dir] => crate::disk::write_files(dir.as_ref()),
+        ["finds_all", dir] => crate::disk::verify_after_kill(dir.as_ref()),
+        ["finds", dir] => crate::disk::verify_after_power_loss(dir.as_ref()),
+        ["drains", address] => crate::lifecycle::serve(address),
+        ["http", address] => crate::http::serve(address),
+        ["member", address] => crate::migrations::serve(address),
+        ["witness", address, index, tasks] => crate::server_faults::serve(address, index, tasks),
+        ["store"] => crate::closures::kv_store::main().unwrap(),
+        ["driver", traits] => crate::fake_broker::serve(traits),
+        ["harness", dir] => block_on(crate::residue::harness(dir.as_ref())),
+        ["drill", backend, name] => block_on(crate::drills::run_until_interrupted(backend, name)),
+        ["suite", backend] => return crate::suite::run(backend),
         ["early", ..] => {
             eprintln!("no such luck");
-            std::process::exit(3)
+            return 3.into();
         }
-        #[cfg(feature = "docker")]
-        ["harness", dir] => super::residue::harness(std::path::Path::new(dir)),
-        ["drill", backend] => super::drills::run_until_interrupted(backend),
         _ => panic!("no role {role}"),
     }
+    ExitCode::SUCCESS
 }
 
 /// Prints and flushes a line for the parent process.

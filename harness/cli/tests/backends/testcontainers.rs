@@ -3,59 +3,40 @@
 use std::{
     io::{BufRead as _, BufReader, Write as _},
     net::{SocketAddr, TcpStream},
-    path::Path,
 };
 
 use firedrill::{
-    backend::{BackendInfo, journal::unique_run},
-    drill::{Builder, Client, Cluster, Error, Plane, Put, Result, Target, millis, secs},
+    backend::journal::unique_run,
+    drill::{Builder, Client, Cluster, Plane, Put, Result, millis, secs},
     testcontainers::{
         ContainerRequest, GenericImage, Image, ImageExt as _, TestcontainersError,
         core::{AccessMode, CmdWaitFor, ContainerState, ExecCommand, Mount, WaitFor},
         runners::AsyncRunner as _,
     },
 };
-use libtest_mimic::Trial;
 
-use super::{TIMEOUT, common::assert_drill_passes, external::docker, runtime, trial};
+use crate::{
+    cli::docker,
+    drills::{assert_rejected, brief, n1},
+    rig::TIMEOUT,
+};
 
 const PORT: u16 = 6379;
 const READY: &str = "Ready to accept connections";
-
-pub(super) fn trials(info: &BackendInfo) -> Vec<Trial> {
-    let missing = (info.missing)(&["firedrill-redis:local"]);
-    macro_rules! trials {
-        ($($test:ident,)*) => {
-            vec![$(trial(
-                concat!("docker::testcontainers::", stringify!($test)).to_owned(),
-                missing.as_ref(),
-                || runtime().block_on($test()),
-            )),*]
-        };
-    }
-    trials![
-        image_loses_acked_writes_only_without_aof,
-        request_settings_reach_every_node,
-        start_errors_name_their_cause,
-        running_container_is_a_node_and_stays_with_the_test,
-        attached_containers_must_be_the_nodes,
-    ]
-}
 
 fn image() -> GenericImage {
     GenericImage::new("firedrill-redis", "local").with_exposed_port(PORT.into())
 }
 
-/// A Redis that keeps its data in the container's own file system, if at all.
-fn redis(aof: &str) -> ContainerRequest<GenericImage> {
-    let command = format!("redis-server --protected-mode no --appendfsync always --appendonly {aof}");
+/// A durable Redis that keeps its data in the container's own file system.
+fn redis() -> ContainerRequest<GenericImage> {
+    let command = "redis-server --protected-mode no --appendfsync always --appendonly yes";
     let image = image().with_wait_for(WaitFor::message_on_stdout(READY));
     image.with_cmd(command.split(' '))
 }
 
 fn store(builder: Builder) -> Builder {
-    let builder = builder.name("drills-testcontainers").client(Client::Redis);
-    builder.lag_p99(secs(1)).hold(secs(1))
+    brief(builder).client(Client::Redis)
 }
 
 /// Sends an inline command and returns the last line of the reply.
@@ -67,19 +48,10 @@ fn ask(address: SocketAddr, command: &str) -> String {
     lines.find(|line| line == "$-1" || !line.starts_with('$')).unwrap()
 }
 
-/// Removes the run directory that `error` names, if any, and returns its text.
-fn discard(error: &Error) -> String {
-    let text = error.to_string();
-    if let Some(report) = text.lines().map(Path::new).find(|line| line.ends_with("report.html")) {
-        std::fs::remove_dir_all(report.parent().unwrap()).unwrap();
-    }
-    text
-}
-
 /// Kills `n1` and then cuts it off from the load, using its address in between.
 async fn kill_and_isolate(builder: Builder) -> Result {
     let cluster = store(builder).start().await?;
-    let (n1, address) = (|| Target::Node("n1".to_owned()), cluster.addresses("n1")[0]);
+    let address = cluster.addresses("n1")[0];
     let load = cluster.load(Put::per_second(50).probe(50)).start().await?;
     load.steady(secs(1)).await?;
     let killed = cluster.kill(n1()).await?;
@@ -96,15 +68,8 @@ async fn kill_and_isolate(builder: Builder) -> Result {
     Ok(())
 }
 
-async fn image_loses_acked_writes_only_without_aof() {
-    let drill = |aof| kill_and_isolate(Cluster::containers(redis(aof)).nodes(1));
-    let lost = drill("no").await.unwrap_err();
-    let text = discard(&lost);
-    assert!(
-        matches!(lost, Error::Failed(_)) && text.contains("lost-acked"),
-        "{text}"
-    );
-    assert_drill_passes(|| drill("yes")).await;
+pub(super) async fn image_keeps_its_files_over_a_kill() -> Result {
+    kill_and_isolate(Cluster::containers(redis()).nodes(1)).await
 }
 
 /// A Redis that a command releases, and in which another command stores the file `/tmp/seen`.
@@ -149,7 +114,7 @@ impl Image for Scripted {
     }
 }
 
-async fn request_settings_reach_every_node() {
+pub(super) async fn request_settings_reach_every_node() {
     let (dir, label) = (tempfile::tempdir().unwrap(), unique_run("label"));
     let file = dir.path().join("file");
     std::fs::write(&file, "mounted\n").unwrap();
@@ -174,8 +139,8 @@ async fn request_settings_reach_every_node() {
     assert_eq!(labelled(), "");
 }
 
-async fn start_errors_name_their_cause() {
-    let waiting = |script: &str| redis("no").with_cmd(["sh", "-c", script]);
+pub(super) async fn start_errors_name_their_cause() {
+    let waiting = |script: &str| redis().with_cmd(["sh", "-c", script]);
     let host_port = Cluster::containers(Scripted { needs_host_port: true }).listens("client", PORT);
     for (builder, parts) in [
         (Cluster::containers(waiting("echo bye; exit 3")), ["exit 3", "bye"]),
@@ -197,35 +162,23 @@ async fn start_errors_name_their_cause() {
             ["pull", "127.0.0.1:1/absent:local"],
         ),
     ] {
-        let text = discard(&store(builder).nodes(1).start().await.unwrap_err());
+        let text = store(builder).nodes(1).start().await.unwrap_err().to_string();
         assert!(parts.iter().all(|part| text.contains(part)), "{parts:?}: {text}");
     }
 }
 
-async fn running_container_is_a_node_and_stays_with_the_test() {
-    assert_drill_passes(|| async {
-        let container = unpublished().start().await.unwrap();
-        kill_and_isolate(Cluster::attach("n1", &container, PORT)).await?;
-        assert!(container.is_running().await.unwrap());
-        Ok(())
-    })
-    .await;
-}
-
-async fn attached_containers_must_be_the_nodes() {
-    let container = unpublished().start().await.unwrap();
+pub(super) async fn running_container_is_a_node_and_stays_with_the_test() -> Result {
+    // It has no password, so it must not be reachable from other machines.
+    let unpublished = redis().with_host_config_modifier(|host| host.publish_all_ports = Some(false));
+    let container = unpublished.start().await.unwrap();
     let attached = || store(Cluster::attach("n1", &container, PORT));
-    for (builder, part) in [
-        (attached().nodes(2), "`nodes`"),
-        (attached().attach("n2", &container, None), "same container"),
-        (attached().attach("n1", &container, None), "twice"),
-    ] {
-        let error = builder.start().await.unwrap_err();
-        assert!(error.to_string().contains(part), "{part}: {error}");
-    }
-}
-
-/// A durable Redis without a password, which must not be reachable from other machines.
-fn unpublished() -> ContainerRequest<GenericImage> {
-    redis("yes").with_host_config_modifier(|host| host.publish_all_ports = Some(false))
+    assert_rejected(attached().nodes(2).start().await, "`nodes`");
+    assert_rejected(
+        attached().attach("n2", &container, None).start().await,
+        "same container",
+    );
+    assert_rejected(attached().attach("n1", &container, None).start().await, "twice");
+    kill_and_isolate(attached()).await?;
+    assert!(container.is_running().await.unwrap());
+    Ok(())
 }

@@ -2,29 +2,14 @@
 
 use std::{fs, process::Command};
 
-use firedrill::{
-    backend::{self, journal::unique_run},
-    base::RunClock,
-    drill::Cluster,
-    scenario::ClientKind,
-};
+use firedrill::{backend::journal::unique_run, drill::Cluster, scenario::ClientKind};
 use serde_json::json;
 
-use super::{external::docker, runtime};
-
-pub(super) const ALL: &[(&str, fn())] = &[
-    ("user_data::compose_leaves_resources_with_the_same_names", || {
-        runtime().block_on(compose(false))
-    }),
-    ("user_data::sweep_keeps_an_opted_in_volume", || {
-        runtime().block_on(compose(true))
-    }),
-    ("user_data::host_paths_are_read_only_without_opt_in", || {
-        runtime().block_on(host_paths())
-    }),
-];
-
-const IMAGE: &str = "firedrill-redis:local";
+use crate::{
+    cli::docker,
+    compose::{IMAGE, resources_named},
+    rig::Rig,
+};
 
 /// The name shared by a user's container, volume, network and image tag. Removes them when dropped.
 struct UserResources(String);
@@ -37,7 +22,8 @@ impl Drop for UserResources {
     }
 }
 
-async fn compose(opt_in: bool) {
+/// With the opt-in, a sweep removes the project. Without it, the teardown does.
+pub(super) async fn compose_changes_existing_resources_only_with_opt_in(opt_in: bool) {
     let resources = UserResources(unique_run("user"));
     let name = resources.0.as_str();
     let mount = format!("--volume={name}:/data");
@@ -49,8 +35,7 @@ async fn compose(opt_in: bool) {
     let ids = || ["container", "network", "image"].map(|kind| docker(&[kind, "inspect", "--format={{.Id}}", name]));
     let before = ids();
 
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("compose.yml");
+    let rig = Rig::on("existing").await;
     let options = if opt_in { "" } else { ", internal: true" };
     let yaml = format!(
         "
@@ -60,48 +45,35 @@ services:
     image: {name}
     container_name: {name}
     command: redis-server --save ''
-    volumes: ['data:/data']
-volumes: {{ data: {{ name: {name} }} }}
+    volumes: ['data:/data', 'own:/own']
+volumes: {{ data: {{ name: {name} }}, own: {{}} }}
 networks: {{ default: {{ name: {name}{options} }} }}
 "
     );
-    fs::write(&file, yaml).unwrap();
-    fs::write(dir.path().join("Dockerfile"), format!("FROM {IMAGE}\nENV RUN={name}\n")).unwrap();
-    let (backend, journal) = super::start(backend::find("existing").unwrap(), dir.path()).await;
+    fs::write(rig.dir.join("Dockerfile"), format!("FROM {IMAGE}\nENV RUN={name}\n")).unwrap();
     let listed = [format!("volume:{name}"), format!("network:{name}")];
-    let use_existing = if opt_in { &listed[..] } else { &[] };
-    backend
-        .existing_containers()
-        .unwrap()
-        .compose(&file, &[], use_existing, crate::TIMEOUT)
-        .await
-        .unwrap();
-    let project = format!("firedrill-{}-main", journal.run());
+    rig.compose(&yaml, &[], if opt_in { &listed } else { &[] }).await;
+    let project = rig.project();
     let script = format!("touch /data/new && getent hosts {name}");
     docker(&["exec", &format!("{project}-store"), "sh", "-c", &script]);
-    let left = if opt_in {
-        backend::clean_up_run(journal.run(), Some(journal.outstanding()), RunClock::start())
-            .await
-            .left
+    // The container and its own volume, and without the opt-in a second volume and a network.
+    assert_eq!(resources_named(&project), if opt_in { 2 } else { 4 });
+    if opt_in {
+        rig.sweep(rig.journal.outstanding()).await;
     } else {
         let network = format!("{project}_default");
-        assert_eq!(
-            docker(&["network", "inspect", "--format={{.Internal}}", &network]),
-            "true"
-        );
-        backend.tear_down().await.unwrap().left
-    };
+        let is_internal = docker(&["network", "inspect", "--format={{.Internal}}", &network]);
+        assert_eq!(is_internal, "true");
+        assert_eq!(rig.backend.tear_down().await.unwrap().left, [""; 0]);
+    }
 
-    assert!(left.is_empty(), "{left:?}");
     assert_eq!(in_volume("ls /data"), if opt_in { "mine\nnew" } else { "mine" });
     assert_eq!(ids(), before);
-    assert_eq!(
-        super::compose::resources_named(&project) + &docker(&["images", "--quiet", &project]),
-        ""
-    );
+    assert_eq!(resources_named(&project), 0);
+    assert_eq!(docker(&["images", "--quiet", &project]), "");
 }
 
-async fn host_paths() {
+pub(super) async fn host_paths_are_read_only_without_opt_in() {
     let [protected, shared] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let script = "touch /protected/new /shared/new; touch /own/new && exec redis-server --port {port:client}";
     let volumes = json!({ "/protected": protected.path(), "/shared": shared.path(), "/own": "{dir}/data" });

@@ -1,165 +1,126 @@
-//! Tests the output and exit codes of the subcommands that start no run.
+//! Tests the output and exit codes of the subcommands that start no run, and of input that is rejected before one.
 
-use std::{
-    path::Path,
-    process::{Command, Output},
-};
+use serde_json::Value;
 
-fn firedrill(dir: &Path, args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_firedrill"))
-        .args(args)
-        .current_dir(dir)
-        .output()
-        .expect("the command runs")
-}
-
-fn code(output: &Output) -> i32 {
-    output.status.code().expect("it exits by itself")
-}
-
-fn out(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
-fn err(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
+use crate::common::{Bench, assert_output, small};
 
 /// Creates a directory that contains the scenario `good.yaml`.
-fn scenario_dir() -> tempfile::TempDir {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let created = firedrill(dir.path(), &["new", "good"]);
-    assert_eq!(code(&created), 0, "{}", err(&created));
-    dir
+fn with_scenario() -> Bench {
+    let bench = Bench::new();
+    assert_output(&bench.output(&["new", "good"]), 0, &[]);
+    bench
+}
+
+/// Runs a command, which must exit with `code`, and returns its standard output.
+#[track_caller]
+fn stdout(bench: &Bench, command: &str, code: i32) -> String {
+    let output = bench.output(&Vec::from_iter(command.split(' ')));
+    assert_output(&output, code, &[]);
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[track_caller]
+fn json(bench: &Bench, command: &str, code: i32) -> Value {
+    serde_json::from_str(&stdout(bench, command, code)).unwrap()
 }
 
 #[test]
 fn new_scenario_validates_and_plans() {
-    let dir = scenario_dir();
-    let valid = firedrill(dir.path(), &["validate", "good.yaml"]);
-    assert_eq!((code(&valid), out(&valid).as_str()), (0, "ok      good.yaml good\n"));
-    let plan = firedrill(dir.path(), &["plan", "good.yaml", "--seed", "9", "--format", "json"]);
-    assert_eq!(code(&plan), 0, "{}", err(&plan));
-    let plan: serde_json::Value = serde_json::from_str(&out(&plan)).expect("JSON");
-    assert_eq!(
-        (plan["seed"].as_u64(), plan["steps"][0]["id"].as_str()),
-        (Some(9), Some("1-kill"))
-    );
-    // The output is deterministic.
-    let twice = [0, 1].map(|_| out(&firedrill(dir.path(), &["plan", "good.yaml", "--format", "json"])));
-    assert_eq!(twice[0], twice[1]);
-    let again = firedrill(dir.path(), &["new", "good"]);
-    assert_eq!(code(&again), 2, "a file is never overwritten");
+    let bench = with_scenario();
+    assert_eq!(stdout(&bench, "validate good.yaml", 0), "ok      good.yaml good\n");
+    let plan = json(&bench, "plan good.yaml --seed 9 --format json", 0);
+    assert!(plan["seed"] == 9 && plan["steps"][0]["id"] == "1-kill", "{plan}");
+    let [first, second] = [(); 2].map(|()| stdout(&bench, "plan good.yaml --format json", 0));
+    assert_eq!(first, second, "the output is deterministic");
+    // A file is never overwritten.
+    stdout(&bench, "new good", 2);
 }
 
 #[test]
 fn invalid_files_exit_with_3_and_a_location() {
-    let dir = scenario_dir();
-    let good = std::fs::read_to_string(dir.path().join("good.yaml")).expect("it was written");
-    let bomb = "a: &a [x,x,x,x,x,x,x,x]\nb: &b [*a,*a,*a,*a,*a,*a,*a,*a]\nc: &c [*b,*b,*b,*b,*b,*b,*b,*b]\nd: &d [*c,*c,*c,*c,*c,*c,*c,*c]\ne: &e [*d,*d,*d,*d,*d,*d,*d,*d]\nf: [*e,*e,*e,*e,*e,*e,*e,*e]\n";
-    for (name, text, expected) in [
-        (
-            "key.yaml",
-            good.replace("heal_after", "heel_after"),
-            "did you mean `heal_after`",
-        ),
-        ("target.yaml", good.replace("shard: 0", "shard: 44"), "shard 44"),
-        (
-            "node.yaml",
-            good.replace("{ leader_of: { shard: 0 } }", "{ node: n9 }"),
-            "`n9`",
-        ),
-        ("bomb.yaml", bomb.to_owned(), "aliases"),
-        ("noise.yaml", "\u{7f}\u{1}%&*[[{{".to_owned(), "noise.yaml:1:"),
-    ] {
-        std::fs::write(dir.path().join(name), text).expect("a file");
-        let result = firedrill(dir.path(), &["validate", name]);
-        assert_eq!(code(&result), 3, "{name}");
-        assert!(err(&result).contains(expected), "{name}: {}", err(&result));
-        assert!(err(&result).contains(&format!("{name}:")), "{name}: {}", err(&result));
-        assert_eq!(
-            code(&firedrill(dir.path(), &["plan", name])),
-            3,
-            "{name}: `plan` rejects it too"
-        );
+    let bench = with_scenario();
+    let mut bomb = "a: &a [x, x, x, x, x, x, x, x]\n".to_owned();
+    for (last, next) in ('a'..'i').zip('b'..) {
+        bomb += &format!("{next}: &{next} [{}]\n", format!("*{last}, ").repeat(8));
     }
-    let annotated = firedrill(dir.path(), &["validate", "--format", "github", "key.yaml", "good.yaml"]);
-    assert_eq!(code(&annotated), 3);
-    assert!(
-        out(&annotated).starts_with("::error file=key.yaml,line="),
-        "{}",
-        out(&annotated)
+    let step = |step: &str| small(&format!("  - at: 1s\n    {step}"));
+    let interrupt = "spread_leaders: { interrupt: { at: move_leader, with: { kill: source } } }";
+    let cases = [
+        (step("heal_aftr: 2s"), ["bad.yaml:12:5", "did you mean `heal_after`"]),
+        (step("kill: { node: n9 }"), ["`n9`", "n1"]),
+        (step("drain: { on: { node: n9 } }"), ["n9", "n1, n2, n3"]),
+        (
+            step("migrate: { shards: [2], to: all }"),
+            ["no shard 2", "shard:0, shard:1"],
+        ),
+        (step(interrupt), ["move_leader", "did you mean `move_leaders`?"]),
+        (bomb, ["bad.yaml:", "aliases"]),
+        ("\u{7f}\u{1}%&*[[{{".to_owned(), ["bad.yaml:1:", ""]),
+    ];
+    for (text, expected) in cases {
+        bench.write("bad.yaml", text);
+        for command in ["validate", "plan", "run"] {
+            let output = bench.output(&[command, "bad.yaml"]);
+            assert_output(&output, 3, &expected);
+            assert!(String::from_utf8_lossy(&output.stderr).contains("bad.yaml:"));
+        }
+    }
+    assert!(!bench.path("runs").exists(), "a rejected scenario gets no directory");
+    let annotated = stdout(&bench, "validate --format github bad.yaml good.yaml", 3);
+    assert!(annotated.starts_with("::error file=bad.yaml,line="), "{annotated}");
+    let results = json(&bench, "validate --format json .", 3);
+    assert_eq!(results.as_array().map(Vec::len), Some(2));
+    for command in ["validate", "run"] {
+        assert_output(&bench.output(&[command, "missing.yaml"]), 3, &["missing.yaml"]);
+    }
+    assert_output(
+        &bench.output(&["plan", "good.yaml", "--backend=nomad"]),
+        3,
+        &["`nomad`"],
     );
-    let json = firedrill(dir.path(), &["validate", "--format", "json", "."]);
-    let json: serde_json::Value = serde_json::from_str(&out(&json)).expect("JSON");
-    assert_eq!(json.as_array().map(Vec::len), Some(6));
-    assert_eq!(code(&firedrill(dir.path(), &["validate", "missing.yaml"])), 3);
-}
-
-#[test]
-fn unknown_backend_is_refused_by_name() {
-    let dir = scenario_dir();
-    let backend = firedrill(dir.path(), &["plan", "good.yaml", "--backend", "nomad"]);
-    assert_ne!(code(&backend), 0);
-    assert!(err(&backend).contains("`nomad`"), "{}", err(&backend));
 }
 
 #[test]
 fn usage_errors_exit_with_2_and_a_hint() {
-    let dir = scenario_dir();
+    let bench = Bench::new();
     for (args, expected) in [
-        (vec!["validat"], "validate"),
-        (vec!["list", "fault"], "faults"),
-        (vec!["explain", "partitoin"], "did you mean `partition`"),
-        (vec!["new", "Not A Name"], "lower-case"),
-        (vec!["list", "scenarios", "--dir", "missing"], "--dir"),
+        (&["validat"][..], "validate"),
+        (&["run", "--sede", "1"], "--seed"),
+        (&["list", "fault"], "faults"),
+        (&["explain", "partitoin"], "did you mean `partition`"),
+        (&["new", "Not A Name"], "lower-case"),
+        (&["list", "scenarios", "--dir", "missing"], "--dir"),
     ] {
-        let result = firedrill(dir.path(), &args);
-        assert_eq!(code(&result), 2, "{args:?}");
-        assert!(err(&result).contains(expected), "{args:?}: {}", err(&result));
+        assert_output(&bench.output(args), 2, &[expected]);
     }
-    for args in [vec!["--help"], vec!["--version"], vec!["plan", "--help"]] {
-        assert_eq!(code(&firedrill(dir.path(), &args)), 0, "{args:?}");
+    for command in ["--help", "--version", "plan --help"] {
+        stdout(&bench, command, 0);
     }
 }
 
 #[test]
 fn generates_completions_man_pages_schema_and_lists() {
-    let dir = scenario_dir();
+    let bench = Bench::new();
     for shell in ["bash", "zsh", "fish"] {
-        assert!(
-            out(&firedrill(dir.path(), &["completions", shell])).contains("validate"),
-            "{shell}"
-        );
+        assert!(stdout(&bench, &format!("completions {shell}"), 0).contains("validate"));
     }
-    assert!(out(&firedrill(dir.path(), &["man"])).contains("firedrill"));
-    assert_eq!(code(&firedrill(dir.path(), &["man", "--dir", "pages"])), 0);
-    assert!(dir.path().join("pages/firedrill-plan.1").is_file());
-    let schema: serde_json::Value =
-        serde_json::from_str(&out(&firedrill(dir.path(), &["schema"]))).expect("the schema is JSON");
-    assert_eq!(schema["title"], "firedrill scenario");
+    assert!(stdout(&bench, "man", 0).contains("firedrill"));
+    stdout(&bench, "man --dir pages", 0);
+    assert!(bench.path("pages/firedrill-plan.1").is_file());
+    assert_eq!(json(&bench, "schema", 0)["title"], "firedrill scenario");
     for what in ["faults", "targets", "systems", "backends", "checks"] {
-        let rows: Vec<serde_json::Value> =
-            serde_json::from_str(&out(&firedrill(dir.path(), &["list", what, "--format", "json"]))).expect("JSON");
-        assert!(!rows.is_empty(), "{what}");
-        let name = rows[0]["name"].as_str().expect("a name");
-        assert_eq!(code(&firedrill(dir.path(), &["explain", name])), 0, "{name}");
+        let rows = json(&bench, &format!("list {what} --format json"), 0);
+        assert_output(&bench.output(&["explain", rows[0]["name"].as_str().unwrap()]), 0, &[]);
     }
 }
 
 #[test]
 fn shipped_scenarios_are_available_outside_the_checkout() {
-    let elsewhere = tempfile::tempdir().unwrap();
-    for args in [
-        ["plan", "whatsapp-2014-vlan"],
-        ["explain", "whatsapp-2014-vlan"],
-        ["list", "scenarios"],
+    for command in [
+        "plan whatsapp-2014-vlan",
+        "explain whatsapp-2014-vlan",
+        "list scenarios",
     ] {
-        let output = firedrill(elsewhere.path(), &args);
-        let printed = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            output.status.success() && printed.contains("whatsapp-2014-vlan"),
-            "{args:?}: {output:?}"
-        );
+        assert!(stdout(&Bench::new(), command, 0).contains("whatsapp-2014-vlan"));
     }
 }

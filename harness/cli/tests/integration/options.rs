@@ -161,23 +161,16 @@ fn settings_without_an_effect_are_rejected() {
         check(&format!("{HEADER}{}\n", command("client: http")), &load, expected);
     }
     let start = format!("{HEADER}load: [{{ request: {{}}, rate: 1/s }}]\n");
-    check(
-        &start,
-        "system: { kind: scripted, outages: [], stop_timeout: 1s }",
-        "no processes",
-    );
+    for (key, expected) in [
+        ("stop_timeout: 1s", "no processes"),
+        ("zones: [a]", "`zones` has no effect"),
+        ("nodes: 3", "`nodes` has no effect"),
+    ] {
+        let system = format!("system: {{ kind: scripted, outages: [], {key} }}");
+        check(&start, &system, expected);
+    }
     let guarantee = command("driver: [driver], guarantee: [at_least_once]");
     check(&start, &guarantee, "no effect without a `put` load");
-    check(
-        &start,
-        "system: { kind: scripted, outages: [], zones: [a] }",
-        "`zones` has no effect",
-    );
-    check(
-        &start,
-        "system: { kind: scripted, outages: [], nodes: 3 }",
-        "`nodes` has no effect",
-    );
     check(
         &format!("{HEADER}load: [{{ send: {{ users: 10 }}, rate: 1/s }}]\n"),
         "system: { kind: messaging, nodes: 3, login_limit: 90/s, disable_protections: [login_limit] }",
@@ -197,28 +190,17 @@ fn settings_without_an_effect_are_rejected() {
     }
 }
 
-#[cfg(feature = "docker")]
 #[test]
-fn settings_of_the_process_backend_are_rejected_on_others() {
-    for (key, value) in [("isolation", "proxy"), ("egress", "['localhost:5432']")] {
-        let system = command(&format!("client: tcp, {key}: {value}"));
-        let text = format!("{HEADER}{system}\nload: [{{ request: {{}}, rate: 1/s }}]");
-        let plan = firedrill::plan::plan(&scenario::read("x.yaml", &text).unwrap(), None, "docker").unwrap();
-        let missing = firedrill::plan::missing(&plan).unwrap();
-        assert!(missing.contains(&format!("sets `{key}`")), "{missing}");
-    }
-}
-
-#[test]
-fn settings_without_effect_are_rejected() {
-    let cases = [
-        ("peers", "peers: '{name}'"),
-        ("volumes", "image: redis, volumes: { /data: '{dir}/data' }"),
-    ];
-    for (key, settings) in cases {
+fn settings_that_the_backend_would_ignore_are_rejected() {
+    for (backend, key, settings) in [
+        ("docker", "isolation", "isolation: proxy"),
+        ("docker", "egress", "egress: ['localhost:5432']"),
+        ("process", "peers", "peers: '{name}'"),
+        ("process", "volumes", "image: redis, volumes: { /data: '{dir}/data' }"),
+    ] {
         let system = command(&format!("client: tcp, {settings}"));
         let text = format!("{HEADER}{system}\nload: [{{ request: {{}}, rate: 1/s }}]");
-        let plan = firedrill::plan::plan(&scenario::read("x.yaml", &text).unwrap(), None, "process").unwrap();
+        let plan = firedrill::plan::plan(&scenario::read("x.yaml", &text).unwrap(), None, backend).unwrap();
         let missing = firedrill::plan::missing(&plan).unwrap();
         assert!(missing.contains(&format!("sets `{key}`")), "{missing}");
     }

@@ -45,12 +45,8 @@ fn errors_point_into_the_scenario_file() {
 fn new_scenario_of_each_preset_says_how_to_install_its_server() {
     for preset in Preset::all() {
         let bench = Bench::new();
-        let run = |args: &[&str]| {
-            let mut command = bench.firedrill(args);
-            // Presets may start their server through a shell.
-            let output = command.current_dir(bench.path("")).env("PATH", bench.path("")).output();
-            output.unwrap()
-        };
+        let run = |args: &[&str]| bench.firedrill(args).env("PATH", bench.path("")).output().unwrap();
+        // Presets may start their server through a shell.
         std::os::unix::fs::symlink("/bin/sh", bench.path("sh")).unwrap();
         let file = format!("{}-drill.yaml", preset.name);
         assert_output(&run(&["new", "--system", preset.name]), 0, &[&file]);
@@ -83,7 +79,7 @@ portable:
 #[test]
 fn replay_uses_the_first_timeline_that_fits_the_system() {
     let bench = Bench::new();
-    let (outage, system) = (bench.scenario(OUTAGE), bench.path("mine.yaml"));
+    let (outage, system) = (bench.write("scenario.yaml", OUTAGE), bench.path("mine.yaml"));
     for (keys, code, expected) in [
         ("egress: []", 0, &["outage-on-mine", "n2", "the phones"][..]),
         ("zones: [a]", 0, &["a freeze stands in", "the phones"]),
@@ -133,11 +129,7 @@ fn outages_plan_on_every_preset_or_name_the_missing_key() {
 #[test]
 fn preset_file_is_relative_to_the_file_that_names_it() {
     let bench = Bench::new();
-    std::fs::create_dir(bench.path("shared")).unwrap();
-    let write = |name: &str, text: &str| {
-        std::fs::write(bench.path(name), text).unwrap();
-        bench.path(name).display().to_string()
-    };
+    let write = |name: &str, text: &str| bench.write(name, text).display().to_string();
     let base = "system: { kind: scripted, outages: [] }\nload: [{ put: { keys: 3 }, rate: 7/s }]";
     let base_file = write("shared/base.yaml", base);
     let ours = write("shared/ours.yaml", "system: { preset: base.yaml, service_time: 4ms }");

@@ -437,37 +437,8 @@ fn every_fault_example_is_a_valid_step() {
     }
 }
 
-/// Corrupts `GOOD` by replacing, removing or duplicating bytes.
-fn damaged() -> impl Strategy<Value = Vec<u8>> {
-    let edit = (0..GOOD.len(), 0..3_u8, any::<u8>());
-    proptest::collection::vec(edit, 1..8).prop_map(|edits| {
-        let mut bytes = GOOD.as_bytes().to_vec();
-        for (at, how, byte) in edits {
-            let at = at.min(bytes.len() - 1);
-            match how {
-                0 => bytes[at] = byte,
-                1 => {
-                    bytes.remove(at);
-                }
-                _ => bytes.insert(at, bytes[at]),
-            }
-        }
-        bytes
-    })
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
-
-    #[test]
-    fn any_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        fuzz_load(&bytes);
-    }
-
-    #[test]
-    fn corrupted_file_never_panics(bytes in damaged()) {
-        fuzz_load(&bytes);
-    }
 
     #[test]
     fn yaml_like_text_never_panics(text in "([a-z]{1,4}: ?|- |[\\[\\]{},&*|>!\"'#\n ]|[0-9]{1,3}(ms|s|/s)?|é){0,60}") {

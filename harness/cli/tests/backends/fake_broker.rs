@@ -1,4 +1,4 @@
-//! A driver with a broker in its own memory and a selectable defect. Its nodes are example stores, which only show
+//! A driver with a broker in its own memory and a selectable defect. Its nodes are HTTP servers, which only show
 //! whether a node can be reached.
 
 use std::{
@@ -28,6 +28,8 @@ use tokio::{
 use tokio_stream::{Stream, StreamExt as _, wrappers::UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming, transport::server::TcpIncoming};
 
+use crate::roles::{ROLE, program};
+
 /// The put at which a defect strikes.
 const VICTIM: u64 = 30;
 /// How long a returning node is out of sync.
@@ -37,29 +39,14 @@ pub(crate) const STATUS_DELAY_MS: u32 = 5000;
 type Reply<T> = Result<Response<T>, Status>;
 type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Returns the command of the driver with the space-separated `traits`.
+/// Returns the command of the driver with the comma-separated `traits`.
 pub(crate) fn command(traits: &str) -> Vec<String> {
-    let program = std::env::current_exe().unwrap().display().to_string();
-    let role = [
-        &program,
-        "--exact",
-        "fake_broker::as_driver",
-        "--nocapture",
-        "--",
-        "--traits",
-        traits,
-    ];
-    role.map(str::to_owned).to_vec()
+    vec!["env".to_owned(), format!("{ROLE}=driver {traits}"), program()]
 }
 
-/// Entry point of the driver's process, not a real test.
-#[test]
-fn as_driver() {
-    let Some(traits) = std::env::args().skip_while(|arg| arg != "--traits").nth(1) else {
-        return;
-    };
+pub(crate) fn serve(traits: &str) {
     let broker = Broker {
-        traits: traits.split(' ').map(str::to_owned).collect(),
+        traits: traits.split(',').map(str::to_owned).collect(),
         clock: RunClock::start(),
         state: Arc::default(),
     };
@@ -69,7 +56,7 @@ fn as_driver() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.unwrap().block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        println!("\n{}", listener.local_addr().unwrap());
+        println!("{}", listener.local_addr().unwrap());
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
         let mut server = tonic::transport::Server::builder();
         server
@@ -107,7 +94,7 @@ impl State {
     }
 }
 
-/// Sends `body` to the store at `address` and waits for the first byte of its answer.
+/// Sends `body` to the server at `address` and waits for the first byte of its answer.
 async fn touch(address: &str, body: &[u8]) -> std::io::Result<u8> {
     let mut stream = TcpStream::connect(address).await?;
     let head = format!("GET /healthz HTTP/1.1\r\nContent-Length: {}\r\n\r\n", body.len());
@@ -170,8 +157,7 @@ impl Broker {
             eprintln!("out of luck");
             std::process::exit(3);
         } else if strikes("stalls") {
-            #[expect(clippy::disallowed_methods, reason = "the stall is the defect")]
-            std::thread::sleep(Duration::from_millis(900));
+            crate::cli::pause(900);
         } else if strikes("ignores") {
             return None;
         } else if strikes("garbles") {

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeSet,
     convert::Infallible,
-    fs,
     net::SocketAddr,
     process::{Command, Output},
     sync::{Arc, Mutex},
@@ -23,7 +22,11 @@ use tokio_rustls::{
     rustls::{RootCertStore, ServerConfig, pki_types::PrivateKeyDer, server::WebPkiClientVerifier},
 };
 
-use crate::common::{Bench, conclusive, small, text};
+use crate::{
+    cli::{Run, Scenario},
+    common::{Bench, assert_output, small, text},
+    rig::with_timeout,
+};
 
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 const KILL: &str = "  - at: 1s\n    kill: leader\n    heal_after: 1s";
@@ -49,16 +52,8 @@ async fn collect(
             }
         }
     };
-    let drained = tokio::time::timeout(crate::common::WAIT_TIMEOUT, drain).await;
-    drained.expect("the command ends");
+    with_timeout(drain).await;
     (run.await.unwrap().unwrap(), spans, metrics)
-}
-
-fn run_command(bench: &Bench, endpoint: &str) -> Command {
-    let scenario = bench.scenario(&small(KILL));
-    let mut command = bench.firedrill(&["run", scenario.to_str().unwrap(), "--out", "out"]);
-    command.env(ENDPOINT, endpoint);
-    command
 }
 
 /// Returns the ids of the spans that the harness made.
@@ -72,19 +67,21 @@ fn harness_spans(spans: &[ExportedSpan]) -> BTreeSet<(&str, &str)> {
         .collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
+pub(super) async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
     let mut collector = FakeCollectorServer::start().await.unwrap();
     let bench = Bench::new();
-    let mut command = run_command(&bench, &collector.endpoint());
+    // At this rate, some operation is certain to be sampled and to meet the fault.
+    let mut command = bench.command(&small(KILL).replace("20/s", "60/s"), &[]);
+    command.env(ENDPOINT, collector.endpoint());
     command.env("TRACEPARENT", format!("00-{CALLER_TRACE}-{CALLER_SPAN}-01"));
     let (output, spans, metrics) = collect(command, &mut collector).await;
-    assert!(
-        output.status.success() && !text(&output).contains("telemetry"),
-        "{}",
-        text(&output)
-    );
-    assert_eq!(bench.run_json()["trace_id"], CALLER_TRACE);
+    let Run {
+        bench,
+        text: printed,
+        json,
+    } = Run::of(bench, &output, 0, &[]);
+    assert!(!printed.contains("telemetry"), "{printed}");
+    assert_eq!(json["trace_id"], CALLER_TRACE);
 
     let (run, operations): (Vec<_>, Vec<_>) = spans.iter().partition(|span| span.trace_id == CALLER_TRACE);
     let named = |name: &str| run.iter().find(|span| span.name == name).expect(name);
@@ -133,8 +130,7 @@ async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
     assert_eq!(harness_spans(&again), harness_spans(&spans));
 }
 
-#[test]
-fn bad_collector_costs_one_warning_and_not_the_verdict() {
+pub(super) fn bad_collector_costs_one_warning_and_not_the_verdict() {
     // The kernel accepts connections to it, and nothing ever answers.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap();
@@ -142,13 +138,10 @@ fn bad_collector_costs_one_warning_and_not_the_verdict() {
         (format!("https://{address}"), "collector"),
         (address.to_string(), "expected a URL"),
     ] {
-        let (_, output) = conclusive(|bench| run_command(bench, &endpoint).output().unwrap());
-        let text = text(&output);
-        let warnings: Vec<_> = text
-            .lines()
-            .filter(|line| line.contains("warning: telemetry"))
-            .collect();
-        assert!(output.status.success(), "{text}");
+        let bench = Bench::new();
+        let mut command = bench.command(&Scenario::new(serde_json::json!([])).to_string(), &[]);
+        let text = Run::of(bench, &command.env(ENDPOINT, endpoint).output().unwrap(), 0, &[]).text;
+        let warnings = Vec::from_iter(text.lines().filter(|line| line.contains("warning: telemetry")));
         assert!(matches!(warnings[..], [line] if line.contains(cause)), "{text}");
     }
 }
@@ -160,13 +153,9 @@ fn finished_run() -> Bench {
         outages: vec![OutageSpec::ms(5000, 6000, Effect::Refuse)],
         ..Script::default()
     };
-    fs::create_dir(bench.path("out")).unwrap();
-    let recorder = Recorder::create(
-        &bench.path("out").join(FILE_NAME),
-        script.header(),
-        RecorderLimits::default(),
-    )
-    .unwrap();
+    std::fs::create_dir(bench.path("out")).unwrap();
+    let file = bench.path("out").join(FILE_NAME);
+    let recorder = Recorder::create(&file, script.header(), RecorderLimits::default()).unwrap();
     script.events().into_iter().for_each(|event| recorder.record(event));
     recorder.finish().unwrap();
     bench
@@ -211,9 +200,9 @@ async fn http_collector() -> (SocketAddr, Arc<Mutex<Vec<Parts>>>) {
 async fn with_tls(plain: SocketAddr, bench: &Bench) -> String {
     let generate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let (own, client) = (generate(), generate());
-    fs::write(bench.path("server.pem"), own.cert.pem()).unwrap();
-    fs::write(bench.path("client.pem"), client.cert.pem()).unwrap();
-    fs::write(bench.path("client.key"), client.signing_key.serialize_pem()).unwrap();
+    bench.write("server.pem", own.cert.pem());
+    bench.write("client.pem", client.cert.pem());
+    bench.write("client.key", client.signing_key.serialize_pem());
     let mut clients = RootCertStore::empty();
     clients.add(client.cert.der().clone()).unwrap();
     let mut config = ServerConfig::builder()
@@ -236,9 +225,9 @@ async fn with_tls(plain: SocketAddr, bench: &Bench) -> String {
     format!("https://{}", server(relay).await)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn export_uses_each_protocol_with_mutual_tls_and_headers() {
+pub(super) async fn export_uses_each_protocol_with_mutual_tls_and_headers() {
     let bench = finished_run();
+    assert_output(&bench.output(&["export", "out"]), 2, &[ENDPOINT]);
     let mut grpc = FakeCollectorServer::start().await.unwrap();
     let (http, requests) = http_collector().await;
     for (protocol, content_type) in [
@@ -279,11 +268,4 @@ async fn export_uses_each_protocol_with_mutual_tls_and_headers() {
             assert_eq!(request.headers["content-type"], content_type);
         }
     }
-}
-
-#[test]
-fn export_without_a_collector_is_a_usage_error() {
-    let output = finished_run().output(&["export", "out"]);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(text(&output).contains(ENDPOINT), "{}", text(&output));
 }

@@ -1,0 +1,226 @@
+//! Runs each test in its own process, and shows its output only if it fails or with `--nocapture`.
+//!
+//! Most tests only wait, so many run at once: each takes a share of the processors according to its [`Need`]s.
+//! `--test-threads` sets a lower limit. A test whose tool is missing is skipped with the reason. In CI it fails
+//! instead, because there it means a broken setup.
+//!
+//! A test is retried only if its run was inconclusive and blames the host. It then runs alone.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    path::Path,
+    process::{Command, ExitCode},
+    sync::{Arc, LazyLock},
+};
+
+use firedrill::{backend, base::Exit, controller::create_test_run_dir, drill};
+use libtest_mimic::{Arguments, Failed, Trial};
+use serde_json::Value;
+use tokio::{runtime::Runtime, sync::Semaphore};
+
+/// The argument that runs one test in the current process.
+const RUN: &str = "--run-here";
+const ATTEMPTS: u32 = 3;
+/// A test that only waits takes one share.
+const SHARES_PER_PROCESSOR: usize = 5;
+/// The disk and the Docker engine do not grow with the processors.
+const PROCESSORS_MAX: usize = 4;
+
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.worker_threads(2).enable_all().build().unwrap()
+});
+
+/// What a test needs from the host.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Need {
+    /// Much of a processor, as a cluster of the chat service or of etcd does.
+    Processor,
+    Docker,
+    RedisImage,
+    Compose,
+    /// Packet filters in the network namespaces of containers.
+    Filters,
+    Etcd,
+    Redis,
+    Fuse,
+    Faketime,
+    Namespaces,
+}
+
+impl Need {
+    fn shares(self) -> u32 {
+        match self {
+            Self::Processor => 3,
+            Self::Docker | Self::RedisImage | Self::Compose => 2,
+            _ => 1,
+        }
+    }
+
+    /// Returns why the host does not meet the need, if it does not.
+    fn missing(self) -> Option<String> {
+        let docker = |images| (backend::find("docker").unwrap().missing)(images);
+        let program = |name: &str| {
+            let help = Command::new(name).arg("--help").output();
+            help.is_err().then(|| format!("{name} is not installed"))
+        };
+        match self {
+            Self::Processor => None,
+            Self::Docker => docker(&[]),
+            Self::RedisImage => docker(&[crate::compose::IMAGE]),
+            Self::Compose => Self::RedisImage.missing().or_else(crate::compose::missing),
+            Self::Filters => (backend::find("existing").unwrap().missing_for_links)(),
+            Self::Etcd => program("etcd").or_else(|| program("etcdctl")),
+            Self::Redis => program("redis-server"),
+            Self::Fuse => backend::disk::available().err().map(|error| error.to_string()),
+            Self::Faketime => backend::clock::library().err().map(|error| error.to_string()),
+            Self::Namespaces => backend::process::namespaces_unavailable().map(str::to_owned),
+        }
+    }
+}
+
+/// What a test function may return: nothing, a drill's result, or a future of either. `IS_FUTURE` keeps the
+/// implementations from overlapping.
+pub(crate) trait Outcome<const IS_FUTURE: bool> {
+    fn into_result(self) -> drill::Result;
+}
+
+impl Outcome<false> for () {
+    fn into_result(self) -> drill::Result {
+        Ok(())
+    }
+}
+
+impl Outcome<false> for drill::Result {
+    fn into_result(self) -> drill::Result {
+        self
+    }
+}
+
+impl<F: Future<Output: Outcome<false>>> Outcome<true> for F {
+    fn into_result(self) -> drill::Result {
+        block_on(self).into_result()
+    }
+}
+
+pub(crate) struct Test {
+    name: String,
+    needs: Vec<Need>,
+    body: Box<dyn FnOnce() -> drill::Result>,
+}
+
+impl Test {
+    pub(crate) fn new<const IS_FUTURE: bool, T: Outcome<IS_FUTURE>>(
+        name: &str,
+        needs: &[Need],
+        body: impl FnOnce() -> T + 'static,
+    ) -> Self {
+        Self {
+            name: name.to_owned(),
+            needs: needs.to_vec(),
+            body: Box::new(|| body().into_result()),
+        }
+    }
+}
+
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    RUNTIME.block_on(future)
+}
+
+/// The payload of the panic that asks for a retry.
+struct BlamesHost;
+
+/// Fails the test because of the run in `dir`.
+#[track_caller]
+pub(crate) fn fail(dir: &Path, message: &str) -> ! {
+    let json = fs::read(dir.join("run.json")).unwrap_or_default();
+    let json: Value = serde_json::from_slice(&json).unwrap_or_default();
+    if json["exit_code"] == Exit::Inconclusive.code() && json["blames_host"] == true {
+        eprintln!("{message}");
+        resume_unwind(Box::new(BlamesHost));
+    }
+    panic!("{message}");
+}
+
+/// Returns the run directory that the message of a drill or a suite names.
+pub(crate) fn dir_in(message: &str) -> Option<&Path> {
+    let dir = message.lines().find_map(|line| line.strip_suffix("/report.html"));
+    dir.map(|dir| Path::new(dir.trim()))
+}
+
+/// Returns the name for this test's drills. Their directories are removed if it passes.
+pub(crate) fn drill_name() -> String {
+    format!("backends-{}", std::process::id())
+}
+
+pub(crate) fn main(tests: Vec<Test>) -> ExitCode {
+    if let Some(name) = std::env::args().skip_while(|it| it != RUN).nth(1) {
+        return run_here(tests.into_iter().find(|test| test.name == name).unwrap());
+    }
+    let mut arguments = Arguments::from_args();
+    // Every test waits for its shares on its own thread, so a retry comes after all first attempts.
+    arguments.test_threads.get_or_insert(tests.len());
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    let all = SHARES_PER_PROCESSOR * processors.min(PROCESSORS_MAX);
+    let (shares, all) = (Arc::new(Semaphore::new(all)), u32::try_from(all).unwrap());
+    let mut missing = BTreeMap::new();
+    let trials = tests.into_iter().map(|Test { name, needs, .. }| {
+        let mut reasons = needs
+            .iter()
+            .map(|it| missing.entry(*it).or_insert_with(|| it.missing()).clone());
+        if let Some(why) = reasons.find_map(|reason| reason) {
+            let kind = format!("skipped: {why}");
+            let trial = Trial::test(name, move || Err(why.into()));
+            return match std::env::var_os("CI") {
+                Some(_) => trial,
+                None => trial.with_kind(kind).with_ignored_flag(true),
+            };
+        }
+        let own = needs.iter().map(|need| need.shares()).max().unwrap_or(1);
+        let (shares, captures) = (Arc::clone(&shares), !arguments.nocapture);
+        Trial::test(name.clone(), move || supervise(&name, &shares, [own, all], captures))
+    });
+    libtest_mimic::run(&arguments, trials.collect()).exit_code()
+}
+
+/// Runs a test in a child process, with its `own` shares at first and with `all` of them on a retry.
+fn supervise(name: &str, shares: &Semaphore, [own, all]: [u32; 2], captures: bool) -> Result<(), Failed> {
+    // A pipe could be held open by a process that outlives the test.
+    let log = tempfile::NamedTempFile::new()?;
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args([RUN, name]);
+    if captures {
+        command
+            .stdout(log.as_file().try_clone()?)
+            .stderr(log.as_file().try_clone()?);
+    }
+    for attempt in 1..=ATTEMPTS {
+        let _held = block_on(shares.acquire_many(if attempt == 1 { own } else { all }))?;
+        match command.status()?.code() {
+            Some(0) => return Ok(()),
+            Some(code) if code == i32::from(Exit::Inconclusive.code()) => {}
+            _ => break,
+        }
+    }
+    Err(String::from_utf8_lossy(&fs::read(log.path())?).into())
+}
+
+fn run_here(test: Test) -> ExitCode {
+    let run = || {
+        if let Err(error) = (test.body)() {
+            let message = error.to_string();
+            let dir = dir_in(&message).filter(|_| error.exit() == Exit::Inconclusive);
+            dir.map_or_else(|| panic!("{message}"), |dir| fail(dir, &message));
+        }
+    };
+    match catch_unwind(AssertUnwindSafe(run)) {
+        Ok(()) => {
+            fs::remove_dir_all(create_test_run_dir(&drill_name()).unwrap().parent().unwrap()).unwrap();
+            ExitCode::SUCCESS
+        }
+        Err(panic) if panic.is::<BlamesHost>() => Exit::Inconclusive.code().into(),
+        Err(_) => ExitCode::FAILURE,
+    }
+}
