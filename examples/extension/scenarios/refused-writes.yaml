@@ -15,12 +15,12 @@ load:
     probe: 50/s
     timeout: 2s
     retry: { attempts: 2, base: 20ms, cap: 100ms }
-steady_state: { for: 2s, timeout: 20s, require: ["put.success >= 99%", "put.p99 < 1s"] }
+steady_state: { for: 1s, timeout: 20s, require: ["put.success >= 99%", "put.p99 < 1s"] }
 steps:
-  - at: 500ms
+  - at: 0s
     refuse_writes: { node: n1 }
     heal_after: 1s
-settle: { stable_for: 2s, timeout: 8s }
+settle: { stable_for: 1s, timeout: 8s }
 expect:
   recovery: ["put.time_to_recover < 5s"]
   checks: all

@@ -46,7 +46,7 @@ fn redis() -> ContainerRequest<GenericImage> {
 async fn store_recovers_and_keeps_acknowledged_writes() -> TestResult {
     let builder = Cluster::containers(redis()).nodes(1).client(Client::Redis);
     // Tolerate a busy machine, at the cost of wider error bounds.
-    let cluster = builder.lag_p99(secs(1)).start().await?;
+    let cluster = builder.lag_p99(secs(1)).hold(secs(1)).start().await?;
     let load = cluster.load(Put::per_second(50).probe(50)).start().await?;
     load.steady(secs(1)).await?;
     let killed = cluster.kill(Target::All).await?;

@@ -10,9 +10,7 @@ use firedrill_proto::chat::v1::{
     status_page_client::StatusPageClient, subscribe_event::Event,
 };
 use target_service::{
-    client::{
-        CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient, GatewayPool, StreamEnd, Subscription,
-    },
+    client::{CallError, ChannelOptions, Client, DiscoveryServiceClient, GatewayPool, StreamEnd, Subscription},
     discovery::{GatewayEndpoint, HealthRule, Publication},
     edge::{DiscoveryConfig, GatewayConfig, PageConfig, serve_discovery, serve_gateway, serve_page},
     env::Clock,
@@ -25,7 +23,7 @@ use tokio::{
     sync::watch,
 };
 
-use crate::program::single_node;
+use crate::program::{client_of, single_node};
 
 /// Generous timeout that only a failing test reaches.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -234,12 +232,15 @@ impl Rig {
         self.until(&format!("the page says {status:?}"), says).await;
     }
 
+    async fn until_page_names(&self, reason: &str) {
+        let names = async |rig: &Self| rig.page_status().await.reasons.iter().any(|it| it.contains(reason));
+        self.until(&format!("the page says `{reason}`"), names).await;
+    }
+
     /// Returns whether the node reports that it leads all shards.
     async fn leads_all(&self) -> bool {
         let Some(node) = &self.node else { return false };
-        let address = node.client_address().to_string();
-        let channels = Channels::new([(1, address)].into(), ChannelOptions::default());
-        let status = Client::new(channels).with_timeout(TIMEOUT).status(1).await;
+        let status = client_of(node.client_address()).status(1).await;
         status.is_ok_and(|it| it.shards.iter().all(|shard| shard.role() == Role::Leader))
     }
 
@@ -250,17 +251,6 @@ impl Rig {
         })
         .await;
     }
-}
-
-/// Runs a test body on its own runtime, with an overall timeout.
-fn run(body: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(async { tokio::time::timeout(2 * TIMEOUT, body).await.expect("test timed out") });
-    runtime.shutdown_background();
 }
 
 struct TestUser {
@@ -357,340 +347,295 @@ impl TestUser {
     }
 }
 
-#[test]
-fn clients_use_local_gateway_and_sessions_are_shared() {
-    run(async {
-        let rig = Rig::start(HealthRule::FailStatic).await;
-        let ann = connect_user(&rig.gateway_pool("a"), "+4912345001").await;
-        let mut bob = connect_user(&rig.gateway_pool("b"), "+4912345002").await;
-        assert_eq!((&*ann.endpoint.name, &*bob.endpoint.name), ("gw-a", "gw-b"));
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_use_local_gateway_until_it_stops_and_sessions_are_shared() {
+    let mut rig = Rig::start(HealthRule::On).await;
+    let gateway_pool = rig.gateway_pool("a");
+    let mut ann = connect_user(&gateway_pool, "+4912345001").await;
+    let mut bob = connect_user(&rig.gateway_pool("b"), "+4912345002").await;
+    assert_eq!((&*ann.endpoint.name, &*bob.endpoint.name), ("gw-a", "gw-b"));
 
-        assert_eq!(ann.send(bob.user, 1).await, Ok(1));
-        let delivery = bob.next_delivery().await;
-        assert_eq!((delivery.sender, &delivery.body[..]), (ann.user, &b"hello"[..]));
-        bob.acknowledge(delivery.sequence).await;
+    assert_eq!(ann.send(bob.user, 1).await, Ok(1));
+    let delivery = bob.next_delivery().await;
+    assert_eq!((delivery.sender, &delivery.body[..]), (ann.user, &b"hello"[..]));
+    bob.acknowledge(delivery.sequence).await;
 
-        rig.until("each gateway's registry knows both sessions", async |rig| {
-            let (a, b) = (rig.gateway("a").await, rig.gateway("b").await);
-            let known = |status: &GatewayStatusResponse| {
-                let registry = status.registry.clone().unwrap();
-                (
-                    status.sessions,
-                    registry.own_sessions,
-                    registry.sessions,
-                    registry.peers_up,
-                )
-            };
-            known(&a) == (1, 1, 2, 1) && known(&b) == (1, 1, 2, 1)
-        })
-        .await;
-        drop(bob);
-        rig.until("the registry drops the closed session", async |rig| {
-            rig.gateway("a").await.registry.unwrap().sessions == 1
-        })
-        .await;
+    rig.until("each gateway's registry knows both sessions", async |rig| {
+        let (a, b) = (rig.gateway("a").await, rig.gateway("b").await);
+        let known = |status: &GatewayStatusResponse| {
+            let registry = status.registry.clone().unwrap();
+            (
+                status.sessions,
+                registry.own_sessions,
+                registry.sessions,
+                registry.peers_up,
+            )
+        };
+        known(&a) == (1, 1, 2, 1) && known(&b) == (1, 1, 2, 1)
+    })
+    .await;
+    drop(bob);
+    rig.until("the registry drops the closed session", async |rig| {
+        rig.gateway("a").await.registry.unwrap().sessions == 1
+    })
+    .await;
 
-        // Gateways reject admin calls, and the registry rejects unknown gateways.
-        let fence = ann.client.fence(0, &[1]).await.outcome.unwrap_err();
-        assert!(
-            matches!(&fence, CallError::Refused(refusal) if refusal.reason == Reason::Invalid),
-            "{fence}"
-        );
-        let mut registry = RegistryClient::connect(format!("http://{}", rig.gateways["a"].peer))
+    // Gateways reject admin calls, and the registry rejects unknown gateways.
+    let fence = ann.client.fence(0, &[1]).await.outcome.unwrap_err();
+    assert!(
+        matches!(&fence, CallError::Refused(refusal) if refusal.reason == Reason::Invalid),
+        "{fence}"
+    );
+    let mut registry = RegistryClient::connect(format!("http://{}", rig.gateways["a"].peer))
+        .await
+        .unwrap();
+    let unknown = RegistryBatch {
+        from: "gw-x".to_owned(),
+        ..RegistryBatch::default()
+    };
+    let refused = registry.exchange(unknown).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::PermissionDenied);
+
+    // A stopping gateway tells its clients, which fail over.
+    let gateway = rig.gateways.remove("a").unwrap();
+    gateway.stop.send_replace(true);
+    let end = ann.stream_end().await;
+    assert!(end.to_string().contains("stopping"), "{end}");
+    gateway.ended.await.unwrap();
+    assert_eq!(rig.names().await, ["gw-b"]);
+    rig.until("the client fails over to the other zone", async |_| {
+        gateway_pool
+            .endpoint(1)
             .await
-            .unwrap();
-        let unknown = RegistryBatch {
-            from: "gw-x".to_owned(),
-            ..RegistryBatch::default()
+            .is_ok_and(|through| through.endpoint.name == "gw-b")
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn users_are_readmitted_gradually_after_outage() {
+    // The ramp is so long that the test ends before this user is admitted.
+    let rig = Rig::start_with(HealthRule::On, "", "admit_over_ms = 86400000\n").await;
+    rig.wait_until_healthy().await;
+    let ann = connect_user(&rig.gateway_pool("a"), "+4912345013").await;
+    rig.node_link.cut(true);
+    rig.until_listed(0).await;
+    rig.node_link.cut(false);
+    rig.until_listed(2).await;
+    let rejection = ann.client.presence(ann.presence_request()).await.outcome.unwrap_err();
+    let CallError::Refused(refusal) = &rejection else {
+        panic!("{rejection}")
+    };
+    assert_eq!(refusal.reason, Reason::Overloaded, "{rejection}");
+    let after = rejection.retry_after().expect("the refusal has a retry delay");
+    assert!(after <= Duration::from_secs(1), "{after:?}");
+    // Route lookups bypass admission.
+    ann.client.refresh_routes().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fail_static_keeps_endpoints_and_connections() {
+    let rig = Rig::start(HealthRule::FailStatic).await;
+    let gateway_pool = rig.gateway_pool("b");
+    let mut ann = connect_user(&gateway_pool, "+4912345004").await;
+    rig.node_link.cut(true);
+    rig.until("the gateway reports the store as unreachable", async |rig| {
+        rig.gateway("b").await.reaches_store == Some(false)
+    })
+    .await;
+    // The stream ends with an explicit refusal, not a broken connection.
+    let end = ann.stream_end().await;
+    assert!(
+        matches!(&end, StreamEnd::Refused(CallError::Refused(why)) if why.reason == Reason::NoQuorum),
+        "{end}"
+    );
+    let until_refused = async |_: &Rig| {
+        let outcome = ann.presence_within(Duration::from_secs(5)).await;
+        matches!(outcome, Err(CallError::Refused(refusal)) if refusal.reason == Reason::NoQuorum)
+    };
+    rig.until("calls are refused with NO_QUORUM", until_refused).await;
+    assert_eq!(rig.names().await.len(), 2, "both gateways must stay listed");
+    assert_eq!(gateway_pool.endpoint(1).await.unwrap().endpoint.name, "gw-b");
+
+    rig.node_link.cut(false);
+    rig.until("calls succeed again on the same connection", async |_| {
+        ann.client.presence(ann.presence_request()).await.outcome.is_ok()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn discovery_services_share_only_the_queue() {
+    let (server_socket, at) = listener().await;
+    let (_stops, stop) = watch::channel(false);
+    let text = format!("listen = \"{at}\"\nanswers_per_second = 5\n[guests.shop]\nttl_ms = 70\n");
+    let config = DiscoveryConfig::parse(&text).unwrap();
+    let invalid = DiscoveryConfig::parse(&text.replace("= 70", "= 0"))
+        .unwrap_err()
+        .to_string();
+    assert!(invalid.contains("guests.shop.ttl_ms is 0"), "{invalid}");
+    tokio::spawn(async move {
+        serve_discovery(server_socket.into(), &config, Clock::system(), stop)
+            .await
+            .unwrap()
+    });
+    let [own, shop, unknown] =
+        ["", "shop", "bank"].map(|service| DiscoveryServiceClient::new(&at.to_string(), TIMEOUT).for_service(service));
+
+    let endpoint = Publication {
+        name: "gw-1".to_owned(),
+        zone: String::new(),
+        address: "127.0.0.1:1".to_owned(),
+        generation: 1,
+        lease: TIMEOUT,
+        healthy: true,
+    };
+    own.publish(&endpoint).await.unwrap();
+    shop.publish(&endpoint).await.unwrap();
+    own.withdraw("gw-1", 1).await.unwrap();
+    let refused = unknown.publish(&endpoint).await.unwrap_err().to_string();
+    assert!(refused.contains("unknown service `bank`"), "{refused}");
+
+    let clock = Clock::system();
+    let began = clock.now();
+    assert_eq!(own.resolve().await.unwrap().endpoints, []);
+    let answer = shop.resolve().await.unwrap();
+    assert_eq!((answer.endpoints.len(), answer.ttl.as_millis()), (1, 70));
+    assert!(
+        clock.now() >= began + Duration::from_millis(200),
+        "the second query must queue behind the first"
+    );
+    let counted = shop.status().await.unwrap();
+    assert_eq!((counted.queries, counted.withdrawn), (1, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn discovery_applies_overrides_and_rejects_old_incarnation() {
+    let rig = Rig::start(HealthRule::FailStatic).await;
+    let set_override = async |kind: OverrideKind, address: &str, duration_ms: u64| {
+        let request = SetOverrideRequest {
+            kind: kind.into(),
+            address: address.to_owned(),
+            duration_ms,
+            ..SetOverrideRequest::default()
         };
-        let refused = registry.exchange(unknown).await.unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::PermissionDenied);
-    });
+        rig.directory.set_override(request).await
+    };
+    set_override(OverrideKind::Empty, "", 60_000).await.unwrap();
+    assert!(rig.names().await.is_empty());
+    set_override(OverrideKind::Poison, "127.0.0.1:1", 60_000).await.unwrap();
+    let poisoned = rig.directory.resolve().await.unwrap();
+    assert!(
+        poisoned
+            .endpoints
+            .iter()
+            .all(|endpoint| endpoint.address == "127.0.0.1:1")
+    );
+    // Nothing listens at the poisoned address, so the call is definitely not sent. The other endpoint is poisoned
+    // too.
+    let through = rig.gateway_pool("a").endpoint(1).await.unwrap();
+    let outcome = through.client.refresh_routes().await;
+    assert!(matches!(outcome, Err(CallError::NotSent(_))), "{outcome:?}");
+    set_override(OverrideKind::None, "", 0).await.unwrap();
+    assert_eq!(rig.names().await.len(), 2);
+    assert!(set_override(OverrideKind::Empty, "", 0).await.is_err());
+    assert!(set_override(OverrideKind::Poison, "", 1000).await.is_err());
+    let late = Publication {
+        name: "gw-a".to_owned(),
+        zone: "a".to_owned(),
+        address: "127.0.0.1:1".to_owned(),
+        generation: 1,
+        lease: Duration::from_secs(1),
+        healthy: true,
+    };
+    assert!(rig.directory.publish(&late).await.is_err());
+    let status = rig.directory.status().await.unwrap();
+    assert_eq!((status.live, status.refused), (2, 1));
 }
 
-#[test]
-fn health_rule_withdraws_gateways_when_store_is_cut() {
-    run(async {
-        let rig = Rig::start(HealthRule::On).await;
-        let gateway_pool = rig.gateway_pool("a");
-        let ann = connect_user(&gateway_pool, "+4912345003").await;
-        rig.node_link.cut(true);
-        rig.until_listed(0).await;
-        let no_endpoint = async || matches!(gateway_pool.endpoint(1).await, Err(CallError::NotSent(_)));
-        rig.until("clients have no endpoint", async |_| no_endpoint().await)
-            .await;
-        // The gateway still responds on an existing connection, but only with errors.
-        let status = rig.gateway("a").await;
-        assert_eq!((status.reaches_store, status.published), (Some(false), false));
-        let refused = ann.presence_within(Duration::from_secs(1)).await;
-        assert!(refused.is_err());
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_rule_withdraws_gateways_and_status_page_tracks_the_outage() {
+    let mut rig = Rig::start(HealthRule::On).await;
+    let gateway_pool = rig.gateway_pool("a");
+    let ann = connect_user(&gateway_pool, "+4912345006").await;
+    rig.until("the page counts the session", async |rig| {
+        let statement = rig.page_status().await;
+        statement.health() == ServiceHealth::AllClear && statement.baseline_sessions == 1
+    })
+    .await;
 
-        rig.node_link.cut(false);
-        rig.until_listed(2).await;
-        rig.until("clients have an endpoint again", async |_| !no_endpoint().await)
-            .await;
-        rig.until("calls succeed again", async |_| {
-            ann.client.presence(ann.presence_request()).await.outcome.is_ok()
-        })
+    rig.node_link.cut(true);
+    rig.until_page_reports(ServiceHealth::Down).await;
+    rig.until_listed(0).await;
+    let no_endpoint = async || matches!(gateway_pool.endpoint(1).await, Err(CallError::NotSent(_)));
+    rig.until("clients have no endpoint", async |_| no_endpoint().await)
         .await;
-    });
-}
+    // The gateway still responds on an existing connection, but only with errors.
+    let status = rig.gateway("a").await;
+    assert_eq!((status.reaches_store, status.published), (Some(false), false));
+    let refused = ann.presence_within(Duration::from_secs(1)).await;
+    assert!(refused.is_err());
 
-#[test]
-fn users_are_readmitted_gradually_after_outage() {
-    run(async {
-        // The ramp is so long that the test ends before this user is admitted.
-        let rig = Rig::start_with(HealthRule::On, "", "admit_over_ms = 86400000\n").await;
-        rig.wait_until_healthy().await;
-        let ann = connect_user(&rig.gateway_pool("a"), "+4912345013").await;
-        rig.node_link.cut(true);
-        rig.until_listed(0).await;
-        rig.node_link.cut(false);
-        rig.until_listed(2).await;
-        let rejection = ann.client.presence(ann.presence_request()).await.outcome.unwrap_err();
-        let CallError::Refused(refusal) = &rejection else {
-            panic!("{rejection}")
-        };
-        assert_eq!(refusal.reason, Reason::Overloaded, "{rejection}");
-        let after = rejection.retry_after().expect("the refusal has a retry delay");
-        assert!(after <= Duration::from_secs(1), "{after:?}");
-        // Route lookups bypass admission.
-        ann.client.refresh_routes().await.unwrap();
-    });
-}
-
-#[test]
-fn fail_static_keeps_endpoints_and_connections() {
-    run(async {
-        let rig = Rig::start(HealthRule::FailStatic).await;
-        let gateway_pool = rig.gateway_pool("b");
-        let mut ann = connect_user(&gateway_pool, "+4912345004").await;
-        rig.node_link.cut(true);
-        rig.until("the gateway reports the store as unreachable", async |rig| {
-            rig.gateway("b").await.reaches_store == Some(false)
-        })
+    rig.node_link.cut(false);
+    rig.until_listed(2).await;
+    rig.until("clients have an endpoint again", async |_| !no_endpoint().await)
         .await;
-        // The stream ends with an explicit refusal, not a broken connection.
-        let end = ann.stream_end().await;
-        assert!(
-            matches!(&end, StreamEnd::Refused(CallError::Refused(why)) if why.reason == Reason::NoQuorum),
-            "{end}"
-        );
-        let until_refused = async |_: &Rig| {
-            let outcome = ann.presence_within(Duration::from_secs(5)).await;
-            matches!(outcome, Err(CallError::Refused(refusal)) if refusal.reason == Reason::NoQuorum)
-        };
-        rig.until("calls are refused with NO_QUORUM", until_refused).await;
-        assert_eq!(rig.names().await.len(), 2, "both gateways must stay listed");
-        assert_eq!(gateway_pool.endpoint(1).await.unwrap().endpoint.name, "gw-b");
-
-        rig.node_link.cut(false);
-        rig.until("calls succeed again on the same connection", async |_| {
-            ann.client.presence(ann.presence_request()).await.outcome.is_ok()
-        })
+    rig.until("calls succeed again", async |_| {
+        ann.client.presence(ann.presence_request()).await.outcome.is_ok()
+    })
+    .await;
+    rig.until("the outage ends", async |rig| {
+        rig.page_status().await.health() != ServiceHealth::Down
+    })
+    .await;
+    // All processes are healthy, but a previous session has not reconnected.
+    drop(ann);
+    rig.until("the session is gone", async |rig| rig.gateway("a").await.sessions == 0)
         .await;
-    });
+    rig.until_page_names("0 of 1 sessions are connected").await;
+    assert_ne!(rig.page_status().await.health(), ServiceHealth::AllClear);
+    let back = connect_user(&rig.gateway_pool("a"), "+4912345006").await;
+    rig.until_page_reports(ServiceHealth::AllClear).await;
+
+    // The page keeps responding after everything that it monitors has died.
+    drop(back);
+    drop(rig.node.take());
+    rig.stop_directory.send_replace(true);
+    for gateway in std::mem::take(&mut rig.gateways).into_values() {
+        gateway.ended.abort();
+    }
+    rig.until_page_reports(ServiceHealth::Down).await;
+    rig.until_page_names("node n1").await;
 }
 
-#[test]
-fn stopping_gateway_notifies_clients_which_fail_over() {
-    run(async {
-        let mut rig = Rig::start(HealthRule::On).await;
-        let gateway_pool = rig.gateway_pool("a");
-        let mut ann = connect_user(&gateway_pool, "+4912345005").await;
-        let gateway = rig.gateways.remove("a").unwrap();
-        gateway.stop.send_replace(true);
-        let end = ann.stream_end().await;
-        assert!(end.to_string().contains("stopping"), "{end}");
-        gateway.ended.await.unwrap();
-        assert_eq!(rig.names().await, ["gw-b"]);
-        rig.until("the client fails over to the other zone", async |_| {
-            gateway_pool
-                .endpoint(1)
-                .await
-                .is_ok_and(|through| through.endpoint.name == "gw-b")
-        })
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gateway_forwards_each_callers_protocol_versions() {
+    let rig = Rig::start_with(HealthRule::FailStatic, "[versions]\nbuild = \"2-bad\"\n", "").await;
+    rig.until_listed(2).await;
+    // This build cannot send, so the page never reports all clear. The test only needs a leader.
+    rig.until("the node leads every shard", async |rig| rig.leads_all().await)
         .await;
-    });
-}
-
-#[test]
-fn discovery_services_share_only_the_queue() {
-    run(async {
-        let (server_socket, at) = listener().await;
-        let (_stops, stop) = watch::channel(false);
-        let text = format!("listen = \"{at}\"\nanswers_per_second = 5\n[guests.shop]\nttl_ms = 70\n");
-        let config = DiscoveryConfig::parse(&text).unwrap();
-        let invalid = DiscoveryConfig::parse(&text.replace("= 70", "= 0"))
-            .unwrap_err()
-            .to_string();
-        assert!(invalid.contains("guests.shop.ttl_ms is 0"), "{invalid}");
-        tokio::spawn(async move {
-            serve_discovery(server_socket.into(), &config, Clock::system(), stop)
-                .await
-                .unwrap()
+    let mut ann = connect_user(&rig.gateway_pool("a"), "+4912345001").await;
+    let to = ann.user + 1;
+    let (broken, none_shared) = (Reason::BrokenBuild, Reason::UnsupportedVersion);
+    let versions = |least, most| Protocols::new(least, most).unwrap();
+    for (id, protocols, expected) in [
+        (1, versions(1, 2), Err(broken)),
+        (2, versions(2, 2), Err(broken)),
+        (3, versions(3, 4), Err(none_shared)),
+        (4, Protocols::FIRST, Ok(1)),
+    ] {
+        ann.client = ann.client.with_protocols(protocols);
+        let sent = ann.send(to, id).await.map_err(|error| match error {
+            CallError::Refused(refusal) => refusal.reason,
+            other => panic!("{other}"),
         });
-        let [own, shop, unknown] = ["", "shop", "bank"]
-            .map(|service| DiscoveryServiceClient::new(&at.to_string(), TIMEOUT).for_service(service));
-
-        let endpoint = Publication {
-            name: "gw-1".to_owned(),
-            zone: String::new(),
-            address: "127.0.0.1:1".to_owned(),
-            generation: 1,
-            lease: TIMEOUT,
-            healthy: true,
-        };
-        own.publish(&endpoint).await.unwrap();
-        shop.publish(&endpoint).await.unwrap();
-        own.withdraw("gw-1", 1).await.unwrap();
-        let refused = unknown.publish(&endpoint).await.unwrap_err().to_string();
-        assert!(refused.contains("unknown service `bank`"), "{refused}");
-
-        let clock = Clock::system();
-        let began = clock.now();
-        assert_eq!(own.resolve().await.unwrap().endpoints, []);
-        let answer = shop.resolve().await.unwrap();
-        assert_eq!((answer.endpoints.len(), answer.ttl.as_millis()), (1, 70));
-        assert!(
-            clock.now() >= began + Duration::from_millis(200),
-            "the second query must queue behind the first"
-        );
-        let counted = shop.status().await.unwrap();
-        assert_eq!((counted.queries, counted.withdrawn), (1, 0));
-    });
-}
-
-#[test]
-fn discovery_applies_overrides_and_rejects_old_incarnation() {
-    run(async {
-        let rig = Rig::start(HealthRule::FailStatic).await;
-        let set_override = async |kind: OverrideKind, address: &str, duration_ms: u64| {
-            let request = SetOverrideRequest {
-                kind: kind.into(),
-                address: address.to_owned(),
-                duration_ms,
-                ..SetOverrideRequest::default()
-            };
-            rig.directory.set_override(request).await
-        };
-        set_override(OverrideKind::Empty, "", 60_000).await.unwrap();
-        assert!(rig.names().await.is_empty());
-        set_override(OverrideKind::Poison, "127.0.0.1:1", 60_000).await.unwrap();
-        let poisoned = rig.directory.resolve().await.unwrap();
-        assert!(
-            poisoned
-                .endpoints
-                .iter()
-                .all(|endpoint| endpoint.address == "127.0.0.1:1")
-        );
-        // Nothing listens at the poisoned address, so the call is definitely not sent. The other endpoint is poisoned
-        // too.
-        let through = rig.gateway_pool("a").endpoint(1).await.unwrap();
-        let outcome = through.client.refresh_routes().await;
-        assert!(matches!(outcome, Err(CallError::NotSent(_))), "{outcome:?}");
-        set_override(OverrideKind::None, "", 0).await.unwrap();
-        assert_eq!(rig.names().await.len(), 2);
-        assert!(set_override(OverrideKind::Empty, "", 0).await.is_err());
-        assert!(set_override(OverrideKind::Poison, "", 1000).await.is_err());
-        let late = Publication {
-            name: "gw-a".to_owned(),
-            zone: "a".to_owned(),
-            address: "127.0.0.1:1".to_owned(),
-            generation: 1,
-            lease: Duration::from_secs(1),
-            healthy: true,
-        };
-        assert!(rig.directory.publish(&late).await.is_err());
-        let status = rig.directory.status().await.unwrap();
-        assert_eq!((status.live, status.refused), (2, 1));
-    });
-}
-
-#[test]
-fn status_page_tracks_health_and_survives_outage() {
-    run(async {
-        let mut rig = Rig::start(HealthRule::On).await;
-        let condition =
-            async |rig: &Rig, expected_status: ServiceHealth| rig.page_status().await.health() == expected_status;
-        rig.until_page_reports(ServiceHealth::AllClear).await;
-        let ann = connect_user(&rig.gateway_pool("a"), "+4912345006").await;
-        rig.until("the page counts the session", async |rig| {
-            let statement = rig.page_status().await;
-            statement.health() == ServiceHealth::AllClear && statement.baseline_sessions == 1
-        })
-        .await;
-
-        rig.node_link.cut(true);
-        rig.until_page_reports(ServiceHealth::Down).await;
-        rig.node_link.cut(false);
-        rig.until("the outage ends", async |rig| {
-            let names = rig.names().await;
-            !names.is_empty() && !condition(rig, ServiceHealth::Down).await
-        })
-        .await;
-        // All processes are healthy, but a previous session has not reconnected.
-        drop(ann);
-        rig.until("the session is gone", async |rig| rig.gateway("a").await.sessions == 0)
-            .await;
-        rig.until("the page reports the missing session", async |rig| {
-            let statement = rig.page_status().await;
-            statement
-                .reasons
-                .iter()
-                .any(|reason| reason.contains("0 of 1 sessions are connected"))
-        })
-        .await;
-        assert!(!condition(&rig, ServiceHealth::AllClear).await);
-        let back = connect_user(&rig.gateway_pool("a"), "+4912345006").await;
-        rig.until_page_reports(ServiceHealth::AllClear).await;
-
-        // The page keeps responding after everything that it monitors has died.
-        drop(back);
-        drop(rig.node.take());
-        rig.stop_directory.send_replace(true);
-        for gateway in std::mem::take(&mut rig.gateways).into_values() {
-            gateway.ended.abort();
-        }
-        rig.until_page_reports(ServiceHealth::Down).await;
-        rig.until("the page names the failed node", async |rig| {
-            let reasons = rig.page_status().await.reasons;
-            reasons.iter().any(|reason| reason.starts_with("node n1"))
-        })
-        .await;
-    });
-}
-
-#[test]
-fn gateway_forwards_each_callers_protocol_versions() {
-    run(async {
-        let rig = Rig::start_with(HealthRule::FailStatic, "[versions]\nbuild = \"2-bad\"\n", "").await;
-        rig.until_listed(2).await;
-        // This build cannot send, so the page never reports all clear. The test only needs a leader.
-        rig.until("the node leads every shard", async |rig| rig.leads_all().await)
-            .await;
-        let mut ann = connect_user(&rig.gateway_pool("a"), "+4912345001").await;
-        let to = ann.user + 1;
-        let (broken, none_shared) = (Reason::BrokenBuild, Reason::UnsupportedVersion);
-        let versions = |least, most| Protocols::new(least, most).unwrap();
-        for (id, protocols, expected) in [
-            (1, versions(1, 2), Err(broken)),
-            (2, versions(2, 2), Err(broken)),
-            (3, versions(3, 4), Err(none_shared)),
-            (4, Protocols::FIRST, Ok(1)),
-        ] {
-            ann.client = ann.client.with_protocols(protocols);
-            let sent = ann.send(to, id).await.map_err(|error| match error {
-                CallError::Refused(refusal) => refusal.reason,
-                other => panic!("{other}"),
-            });
-            assert_eq!(sent, expected, "{protocols}");
-        }
-        // What a gateway answers by itself is no exception.
-        let refused = ann.client.with_protocols(versions(3, 4)).routes().await.unwrap_err();
-        assert!(
-            matches!(&refused, CallError::Refused(refusal) if refusal.reason == none_shared),
-            "{refused}"
-        );
-    });
+        assert_eq!(sent, expected, "{protocols}");
+    }
+    // What a gateway answers by itself is no exception.
+    let refused = ann.client.with_protocols(versions(3, 4)).routes().await.unwrap_err();
+    assert!(
+        matches!(&refused, CallError::Refused(refusal) if refusal.reason == none_shared),
+        "{refused}"
+    );
 }

@@ -2,8 +2,6 @@
 
 use std::{fs, path::Path, process::Command};
 
-use nix::sys::signal::{Signal, kill};
-
 use crate::program::{PROGRAM, Running};
 
 fn start(dir: &Path, role: &str, text: &str) -> Running {
@@ -29,9 +27,7 @@ fn each_role_prints_ready_and_stops_on_sigterm() {
         let mut running = start(dir.path(), role, text);
         let line = running.line();
         assert!(line.starts_with(ready), "{role}: {line:?}");
-        kill(running.pid(), Signal::SIGTERM).unwrap();
-        let (code, log_output) = running.end();
-        assert_eq!(code, Some(0), "{role}: {log_output}");
+        running.stop();
     }
 }
 

@@ -2,7 +2,6 @@
 //! classifies outcomes.
 
 use std::{
-    collections::BTreeMap,
     net::{SocketAddr, TcpListener as StdListener},
     sync::{Arc, Mutex},
     time::Duration,
@@ -21,7 +20,7 @@ use firedrill_proto::chat::v1::{
     messaging_client::MessagingClient, subscribe_event::Event,
 };
 use target_service::{
-    client::{CallError, ChannelOptions, Channels, Client, StreamEnd, UnknownCause},
+    client::{CallError, Client, StreamEnd, UnknownCause},
     edge::{GatewayConfig, serve_gateway},
     env::Clock,
     grpc::{ClientPlaneOptions, serve_clients},
@@ -31,6 +30,8 @@ use tokio::{
     net::TcpListener,
     sync::{Notify, Semaphore, mpsc, watch},
 };
+
+use crate::program::client_of;
 
 /// A stub node that records sends and chooses its response by the recipient id.
 #[derive(Default)]
@@ -256,18 +257,6 @@ impl Drop for StubServer {
             runtime.shutdown_background();
         }
     }
-}
-
-/// Returns a client with long timeouts, since the machine may be busy.
-fn client_of(address: SocketAddr) -> Client {
-    let options = ChannelOptions {
-        connect_timeout: Duration::from_secs(20),
-        ..ChannelOptions::default()
-    };
-    let channels = Channels::new(BTreeMap::from([(1, address.to_string())]), options);
-    Client::new(channels)
-        .with_timeout(Duration::from_secs(30))
-        .with_silence_max(Duration::from_secs(30))
 }
 
 fn send(recipient: u64) -> SendRequest {
@@ -526,15 +515,7 @@ async fn unread_streams_do_not_block_shared_connection() {
     const SILENT: usize = 300;
     const BEATS: u64 = 150;
     let server = StubServer::start(ClientPlaneOptions::default());
-    let options = ChannelOptions {
-        connections_per_node: 1,
-        connect_timeout: Duration::from_secs(20),
-        ..ChannelOptions::default()
-    };
-    let channels = Channels::new(BTreeMap::from([(1, server.address.to_string())]), options);
-    let client = Client::new(channels).with_timeout(Duration::from_secs(30));
-    let client = client.with_silence_max(Duration::from_secs(30));
-    client.refresh_routes().await.unwrap();
+    let client = server.client().await;
     let mut silent = Vec::new();
     for _ in 0..SILENT {
         silent.push(client.subscribe(SubscribeRequest::default()).await.outcome.unwrap());

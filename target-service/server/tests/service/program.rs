@@ -1,20 +1,69 @@
 //! Runs the service, as an executable or in this process.
 
 use std::{
+    fs,
     io::{BufRead as _, BufReader, Read as _},
     net::TcpListener,
+    path::Path,
     process::{Child, Command, Output, Stdio},
     sync::Arc,
+    time::Duration,
 };
 
-use nix::unistd::Pid;
-use target_service::{env::SimDisk, node::NodeConfig, process::RunningNode};
+use firedrill_proto::chat::v1::SignUpResponse;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use target_service::{
+    client::{ChannelOptions, Channels, Client},
+    env::{Clock, SimDisk},
+    node::NodeConfig,
+    process::RunningNode,
+};
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_target-service");
 
 pub(crate) fn free_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().to_string()
+}
+
+/// Writes the config of a single-node cluster and returns its path.
+pub(crate) fn config(dir: &Path, client: &str) -> String {
+    let (peer, file) = (free_address(), dir.join("node.toml"));
+    let (data, backups) = (dir.join("data"), dir.join("backups"));
+    let text = format!(
+        "node = 1\nzone = \"a\"\nclient_listen = {client:?}\npeer_listen = {peer:?}\ndata_dir = {data:?}\n\
+         backup_dir = {backups:?}\nshards = 2\n[peers]\n1 = {peer:?}\n"
+    );
+    fs::write(&file, text).unwrap();
+    file.to_str().unwrap().to_owned()
+}
+
+/// Returns a client of one node, with long timeouts, since the machine may be busy.
+pub(crate) fn client_of(address: impl ToString) -> Client {
+    let long = Duration::from_secs(30);
+    let options = ChannelOptions {
+        connections_per_node: 1,
+        connect_timeout: long,
+        ..ChannelOptions::default()
+    };
+    let channels = Channels::new([(1, address.to_string())].into(), options);
+    Client::new(channels).with_timeout(long).with_silence_max(long)
+}
+
+/// Signs up a phone number, retrying until the node is leader.
+pub(crate) async fn sign_up(client: &Client, phone: &str) -> SignUpResponse {
+    for _ in 0..1000 {
+        if client.refresh_routes().await.is_ok()
+            && let Ok(account) = client.sign_up(phone).await.outcome
+        {
+            return account;
+        }
+        Clock::system().sleep(Duration::from_millis(30)).await;
+    }
+    panic!("the sign-up of {phone} kept failing");
 }
 
 /// A child process that is killed on drop.
@@ -33,8 +82,16 @@ impl Running {
         line
     }
 
-    pub(crate) fn pid(&self) -> Pid {
-        Pid::from_raw(self.0.id().try_into().unwrap())
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.0.id().cast_signed()), signal).unwrap();
+    }
+
+    /// Stops the process gracefully and returns its log.
+    pub(crate) fn stop(&mut self) -> String {
+        self.signal(Signal::SIGTERM);
+        let (code, log) = self.end();
+        assert_eq!(code, Some(0), "{log}");
+        log
     }
 
     pub(crate) fn end(&mut self) -> (Option<i32>, String) {
@@ -45,9 +102,7 @@ impl Running {
 
     /// Starts a node and waits until it is ready.
     pub(crate) fn node(config: &str, extra_args: &[&str]) -> Self {
-        let mut command = Command::new(PROGRAM);
-        command.args(["--config", config]).args(extra_args);
-        let mut node = Self(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+        let mut node = Self::start(Command::new(PROGRAM).args(["--config", config]).args(extra_args));
         let line = node.line();
         assert!(line.starts_with("ready"), "{line:?}");
         node
@@ -61,18 +116,13 @@ impl Drop for Running {
     }
 }
 
-pub(crate) fn run_cli(args: &[&str]) -> (Option<i32>, String) {
-    let Output { status, stdout, stderr } = Command::new(PROGRAM).args(args).output().unwrap();
-    let output = [stdout, stderr].concat();
-    (status.code(), String::from_utf8_lossy(&output).into_owned())
-}
-
-/// Runs the executable, asserts its exit code and that its output contains `expected`, and returns the output.
+/// Runs the executable, and asserts its exit code and that its output contains all of `expected`.
 #[track_caller]
-pub(crate) fn expect_cli(args: &[&str], code: i32, expected: &str) -> String {
-    let (actual, output) = run_cli(args);
-    assert!(actual == Some(code) && output.contains(expected), "{actual:?} {output}");
-    output
+pub(crate) fn expect_exit(args: &[&str], code: i32, expected: &[&str]) {
+    let Output { status, stdout, stderr } = Command::new(PROGRAM).args(args).output().unwrap();
+    let output = String::from_utf8([stdout, stderr].concat()).unwrap();
+    assert_eq!(status.code(), Some(code), "{output}");
+    assert!(expected.iter().all(|it| output.contains(it)), "{output}");
 }
 
 /// Starts a single-node cluster in this process, on a simulated disk. `settings` is appended to its configuration.

@@ -11,15 +11,12 @@ use std::{
 };
 
 use firedrill_proto::chat::v1::SendRequest;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use target_service::{
-    client::{ChannelOptions, Channels, Client},
-    env::Clock,
-};
+use target_service::{client::Client, env::Clock};
 use tempfile::TempDir;
 
-use crate::program::{PROGRAM, Running, free_address};
+use crate::program::{PROGRAM, Running, client_of, free_address, sign_up};
 
 /// A process of the service, with only the given `OTEL_*` variables.
 struct Process {
@@ -78,21 +75,14 @@ impl Process {
 
     /// Returns a client once sign-ups succeed. Its calls are not sampled.
     async fn client(&self) -> Client {
-        let channels = Channels::new([(1, self.address.clone())].into(), ChannelOptions::default());
-        let client = Client::new(channels).with_timeout(Duration::from_secs(30));
-        let client = client.traced_under(None);
-        for _ in 0..1000 {
-            if client.refresh_routes().await.is_ok() && client.sign_up("15550000").await.outcome.is_ok() {
-                return client;
-            }
-            Clock::system().sleep(Duration::from_millis(30)).await;
-        }
-        panic!("{} does not serve", self.address);
+        let client = client_of(&self.address).traced_under(None);
+        sign_up(&client, "15550000").await;
+        client
     }
 
     /// Stops the process gracefully and returns its log.
     fn stop(mut self) -> String {
-        kill(self.running.pid(), Signal::SIGTERM).unwrap();
+        self.running.signal(Signal::SIGTERM);
         let (code, log) = (self.running.0.wait().unwrap().code(), self.log());
         assert_eq!(code, Some(0), "{log}");
         log
