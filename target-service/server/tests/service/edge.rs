@@ -301,12 +301,16 @@ impl TestUser {
         self.client.send(request).await.outcome.map(|answer| answer.position)
     }
 
-    async fn next_delivery(&mut self) -> Delivery {
-        loop {
-            if let Event::Delivery(delivery) = self.events.next().await.unwrap() {
-                return delivery;
+    /// Returns the next delivery, or why the stream ended.
+    async fn next_delivery(&mut self) -> Result<Delivery, StreamEnd> {
+        let next = async {
+            loop {
+                if let Event::Delivery(delivery) = self.events.next().await? {
+                    return Ok(delivery);
+                }
             }
-        }
+        };
+        tokio::time::timeout(TIMEOUT, next).await.expect("a delivery or an end")
     }
 
     /// Returns a presence request for the user's own devices.
@@ -325,14 +329,6 @@ impl TestUser {
     async fn presence_within(&self, timeout: Duration) -> Result<(), CallError> {
         let client = self.client.with_timeout(timeout);
         client.presence(self.presence_request()).await.outcome.map(drop)
-    }
-
-    async fn stream_end(&mut self) -> StreamEnd {
-        loop {
-            if let Err(end) = self.events.next().await {
-                return end;
-            }
-        }
     }
 
     async fn acknowledge(&self, sequence: u64) {
@@ -356,7 +352,7 @@ async fn clients_use_local_gateway_until_it_stops_and_sessions_are_shared() {
     assert_eq!((&*ann.endpoint.name, &*bob.endpoint.name), ("gw-a", "gw-b"));
 
     assert_eq!(ann.send(bob.user, 1).await, Ok(1));
-    let delivery = bob.next_delivery().await;
+    let delivery = bob.next_delivery().await.unwrap();
     assert_eq!((delivery.sender, &delivery.body[..]), (ann.user, &b"hello"[..]));
     bob.acknowledge(delivery.sequence).await;
 
@@ -399,9 +395,9 @@ async fn clients_use_local_gateway_until_it_stops_and_sessions_are_shared() {
     // A stopping gateway tells its clients, which fail over.
     let gateway = rig.gateways.remove("a").unwrap();
     gateway.stop.send_replace(true);
-    let end = ann.stream_end().await;
+    let end = ann.next_delivery().await.unwrap_err();
     assert!(end.to_string().contains("stopping"), "{end}");
-    gateway.ended.await.unwrap();
+    tokio::time::timeout(TIMEOUT, gateway.ended).await.unwrap().unwrap();
     assert_eq!(rig.names().await, ["gw-b"]);
     rig.until("the client fails over to the other zone", async |_| {
         gateway_pool
@@ -444,7 +440,7 @@ async fn fail_static_keeps_endpoints_and_connections() {
     })
     .await;
     // The stream ends with an explicit refusal, not a broken connection.
-    let end = ann.stream_end().await;
+    let end = ann.next_delivery().await.unwrap_err();
     assert!(
         matches!(&end, StreamEnd::Refused(CallError::Refused(why)) if why.reason == Reason::NoQuorum),
         "{end}"
