@@ -156,6 +156,12 @@ impl BackendError {
     }
 }
 
+impl From<journal::JournalError> for BackendError {
+    fn from(error: journal::JournalError) -> Self {
+        Self::os(&format!("{} {}", error.what, error.path.display()))(error.source)
+    }
+}
+
 /// Maximum size of one link probe in each direction, in bytes.
 pub const PROBE_BYTES_MAX: usize = 128 << 10;
 

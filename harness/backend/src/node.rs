@@ -47,6 +47,26 @@ pub struct NodeSpec {
     pub stop: StopPolicy,
 }
 
+impl NodeSpec {
+    /// Describes a node that runs `program` in `dir` on the host, without ports, and is ready at once.
+    pub fn new(name: &str, program: impl Into<PathBuf>, dir: impl Into<PathBuf>) -> Self {
+        Self {
+            name: name.to_owned(),
+            zone: String::new(),
+            image: None,
+            program: program.into(),
+            args: Vec::new(),
+            env: BTreeMap::new(),
+            dir: dir.into(),
+            disk: None,
+            listens: Vec::new(),
+            ready: Ready::Started,
+            start_timeout: START_TIMEOUT,
+            stop: StopPolicy::default(),
+        }
+    }
+}
+
 #[cfg(feature = "docker")]
 impl NodeSpec {
     /// Returns whether the node runs the command of its image or template, instead of a program.
@@ -223,6 +243,20 @@ pub struct SignalEvidence {
     pub text: String,
     /// For a resume: whether something else had already resumed part of the node.
     pub resumed_early: bool,
+}
+
+impl SignalEvidence {
+    /// Creates the evidence of a signal that nothing else had anticipated.
+    #[must_use]
+    pub fn new(node: &str, sent: Nanos, effective: Nanos, text: String) -> Self {
+        Self {
+            node: node.to_owned(),
+            sent,
+            effective,
+            text,
+            resumed_early: false,
+        }
+    }
 }
 
 /// The result of a teardown.

@@ -15,6 +15,7 @@ use firedrill_core::{
     base::{Nanos, lock},
     history::ProcessEvent,
 };
+use futures_util::future::join_all;
 use tokio::{sync::broadcast, task::JoinSet};
 
 use super::{
@@ -50,7 +51,7 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 const EVENTS: usize = 1024;
 
 /// Runs nodes as Docker containers.
-pub struct DockerBackend {
+pub(super) struct DockerBackend {
     config: BackendConfig,
     containers: Containers,
     net: LinkNet,
@@ -83,20 +84,12 @@ enum Node {
     },
 }
 
-impl std::fmt::Debug for DockerBackend {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("DockerBackend")
-            .field("owner", &self.containers.owner)
-            .finish_non_exhaustive()
-    }
-}
-
 impl DockerBackend {
     /// Creates the backend and its networks.
     ///
     /// # Errors
     /// Fails if the Docker engine is unreachable or rejects a request.
-    pub async fn start(config: BackendConfig) -> Result<Self, BackendError> {
+    pub(super) async fn start(config: BackendConfig) -> Result<Self, BackendError> {
         let docker = engine::connect(REQUEST_TIMEOUT).await;
         let docker = docker.map_err(failed("reach the Docker engine"))?;
         let owner = Owner {
@@ -378,19 +371,16 @@ impl Backend for DockerBackend {
                 container.kill_directly();
             }
         }
-        let mut all = JoinSet::new();
-        for (index, (container, listens)) in found.into_iter().enumerate() {
-            all.spawn(async move { (index, container.signal(&listens, signal, sent).await) });
-        }
-        let mut results = BTreeMap::new();
-        while let Some(done) = all.join_next().await {
-            let (index, evidence) = done.map_err(|_| BackendError::Closed)?;
+        let signals = found
+            .iter()
+            .map(|(container, listens)| container.signal(listens, signal, sent));
+        let results = join_all(signals).await;
+        for (node, evidence) in nodes.iter().zip(&results) {
             if evidence.is_ok() && !matches!(signal, NodeSignal::Stop | NodeSignal::Cont) {
-                self.net.is_up(&nodes[index]).send_replace(false);
+                self.net.is_up(node).send_replace(false);
             }
-            results.insert(index, evidence);
         }
-        results.into_values().collect()
+        results.into_iter().collect()
     }
 
     fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
@@ -405,10 +395,8 @@ impl Backend for DockerBackend {
         let killed = self
             .signal_and_wait(&running, NodeSignal::Term, TEAR_DOWN_TIMEOUT)
             .await;
-        let survivors = running.iter().filter(|(name, _)| killed.contains(*name));
-        let survivors = survivors
-            .map(|(name, container)| (name.clone(), Arc::clone(container)))
-            .collect();
+        let mut survivors = running.clone();
+        survivors.retain(|name, _| killed.contains(name));
         let unkilled = self
             .signal_and_wait(&survivors, NodeSignal::Kill, TEAR_DOWN_TIMEOUT)
             .await;
@@ -419,15 +407,9 @@ impl Backend for DockerBackend {
         let left = removed.unwrap_or_else(|error| vec![format!("containers of system `{system}`: {error}")]);
         self.net.close().await;
         if left.is_empty()
-            && let Some((seq, guard)) = { lock(&self.undo).take() }
+            && let Some(undo) = { lock(&self.undo).take() }
         {
-            let journal = self.config.journal.clone();
-            let settle = move || {
-                guard.dismiss();
-                // If this record is lost, a sweep repeats the cleanup, which is harmless.
-                let _ = journal.done(seq);
-            };
-            let _ = tokio::task::spawn_blocking(settle).await;
+            guard::settle(&self.config.journal, undo).await;
         }
         Ok(TearDownReport {
             stopped: running.keys().filter(|name| !killed.contains(*name)).cloned().collect(),
@@ -557,12 +539,6 @@ impl Limits for DockerBackend {
         let text = limited.inspect_err(|_| {
             lock(&self.limits).insert(node.to_owned(), before);
         })?;
-        Ok(SignalEvidence {
-            node: node.to_owned(),
-            sent,
-            effective: self.config.clock.now(),
-            text,
-            resumed_early: false,
-        })
+        Ok(SignalEvidence::new(node, sent, self.config.clock.now(), text))
     }
 }

@@ -143,26 +143,14 @@ impl Project {
         let _ = self.call(None, &["stop", "--timeout", "5"], STOP_TIMEOUT).await;
         let left = take_down(&self.name, Path::new(&self.file), self.clock).await;
         if left.is_empty() {
-            let ((seq, guard), journal) = (self.undo, self.journal);
-            let settle = move || {
-                guard.dismiss();
-                // If this record is lost, a sweep repeats the cleanup, which is harmless.
-                let _ = journal.done(seq);
-            };
-            let _ = tokio::task::spawn_blocking(settle).await;
+            guard::settle(&self.journal, self.undo).await;
         }
         left
     }
 
     async fn call(&self, run: Option<&str>, args: &[&str], timeout: Duration) -> Result<String, CommandError> {
-        let project = [
-            "--project-name",
-            &self.name,
-            "--file",
-            &self.file,
-            "--file",
-            &self.overrides,
-        ];
+        let (name, file, overrides) = (&*self.name, &*self.file, &*self.overrides);
+        let project = ["--project-name", name, "--file", file, "--file", overrides];
         let profiles = Vec::from_iter(self.profiles.iter().map(String::as_str));
         call(self.compose, run, &[&project, &*profiles, args].concat(), timeout).await
     }
@@ -207,32 +195,32 @@ async fn isolate(
         source,
     };
     let base = ["--project-name", project, "--file", &path];
+    let query = |args: &[&str]| {
+        let args = Vec::from_iter(base.iter().chain(args).map(ToString::to_string));
+        async move {
+            call(
+                compose,
+                None,
+                &Vec::from_iter(args.iter().map(String::as_str)),
+                QUERY_TIMEOUT,
+            )
+            .await
+        }
+    };
     let parse = |output: Result<String, CommandError>| -> Result<Value, Requirement> {
         let output = output.map_err(|error| invalid(error.into()))?;
         serde_saphyr::from_str(&output).map_err(|error| invalid(error.into()))
     };
-    let mut config = parse(call(compose, None, &[&base[..], &["config"]].concat(), QUERY_TIMEOUT).await)?;
+    let mut config = parse(query(&["config"]).await)?;
     let has_default = entries(&config["services"]).next().is_some();
     let mut profiles = Vec::new();
     // Compose 2 omits the services of inactive profiles, and Compose 1 lists them.
     if unknown(&replica_counts(&config), services).is_some() || !optional(&config, services).is_empty() {
         // Versions without profiles reject this option.
-        let names = call(
-            compose,
-            None,
-            &[&base[..], &["config", "--profiles"]].concat(),
-            QUERY_TIMEOUT,
-        )
-        .await;
-        profiles.extend(
-            names
-                .unwrap_or_default()
-                .lines()
-                .map(|name| format!("--profile={name}")),
-        );
-        let all = profiles.iter().map(String::as_str);
-        let args = Vec::from_iter(base.into_iter().chain(all).chain(["config"]));
-        config = parse(call(compose, None, &args, QUERY_TIMEOUT).await)?;
+        let names = query(&["config", "--profiles"]).await.unwrap_or_default();
+        profiles.extend(names.lines().map(|name| format!("--profile={name}")));
+        let args = Vec::from_iter(profiles.iter().map(String::as_str).chain(["config"]));
+        config = parse(query(&args).await)?;
     }
     if let Some(missing) = unknown(&replica_counts(&config), services) {
         return Err(Requirement::Service { missing, path });
@@ -314,15 +302,11 @@ async fn call(
         .process_group(0)
         .stdin(Stdio::null())
         .kill_on_drop(true);
-    match tokio::time::timeout(timeout, command.output()).await {
-        Err(_) => Err(CommandError::TimedOut {
-            command: command_line(compose),
-            timeout,
-        }),
-        Ok(Err(source)) => Err(CommandError::Spawn {
-            command: command_line(compose),
-            source,
-        }),
+    let output = tokio::time::timeout(timeout, command.output()).await;
+    let command = command_line(compose);
+    match output {
+        Err(_) => Err(CommandError::TimedOut { command, timeout }),
+        Ok(Err(source)) => Err(CommandError::Spawn { command, source }),
         Ok(Ok(done)) if done.status.success() => Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
         Ok(Ok(done)) => Err(CommandError::Failed {
             stderr: tail(&String::from_utf8_lossy(&done.stderr)),

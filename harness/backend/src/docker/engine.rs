@@ -12,7 +12,8 @@ use bollard::{
     },
 };
 use firedrill_core::base::RunClock;
-use tokio::{sync::oneshot, task::JoinSet};
+use futures_util::future::join_all;
+use tokio::sync::oneshot;
 
 use super::{
     error::Requirement,
@@ -317,12 +318,7 @@ pub(super) async fn remove_labelled(
             settled = true;
             continue;
         }
-        let mut removals = JoinSet::new();
-        for id in owned.containers {
-            let docker = docker.clone();
-            removals.spawn(async move { remove(&docker, &id).await });
-        }
-        while removals.join_next().await.is_some() {}
+        join_all(owned.containers.iter().map(|id| remove(&docker, id))).await;
         for id in owned.networks {
             // The next poll shows the outcome. Another process may be removing it too.
             let _ = docker.remove_network(&id).await;

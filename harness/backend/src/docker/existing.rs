@@ -18,6 +18,7 @@ use firedrill_core::{
     base::{RunClock, lock},
     history::ProcessEvent,
 };
+use futures_util::future::join_all;
 use tokio::{
     sync::{broadcast, oneshot},
     task::JoinSet,
@@ -51,7 +52,7 @@ const RESTART_INTERVAL: Duration = Duration::from_millis(100);
 type NodeNetworks = BTreeMap<String, NetworkState>;
 
 /// Uses running containers as nodes.
-pub struct ExistingBackend {
+pub(super) struct ExistingBackend {
     config: BackendConfig,
     net: LinkNet,
     peer_links: tokio::sync::Mutex<PeerLinks>,
@@ -67,20 +68,12 @@ pub struct ExistingBackend {
     attached: Mutex<Option<AttachedProject>>,
 }
 
-impl std::fmt::Debug for ExistingBackend {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ExistingBackend")
-            .field("system", &self.config.system)
-            .finish_non_exhaustive()
-    }
-}
-
 impl ExistingBackend {
     /// Creates a backend without nodes.
     ///
     /// # Errors
     /// Fails if the link thread or its sockets cannot be created.
-    pub async fn start(config: BackendConfig) -> Result<Self, BackendError> {
+    pub(super) async fn start(config: BackendConfig) -> Result<Self, BackendError> {
         Ok(Self {
             net: LinkNet::start(config.clock, config.streams).await?,
             peer_links: tokio::sync::Mutex::default(),
@@ -114,31 +107,23 @@ impl ExistingBackend {
             candidates.extend([(service, Some(number)), (&underscored[..service.len()], Some(number))]);
         }
         candidates.dedup();
-        let mut id = None;
         for (service, replica) in candidates {
-            id = engine::service_container(service, replica, own).await?;
-            if id.is_some() {
-                break;
+            if let Some(id) = engine::service_container(service, replica, own).await? {
+                return Ok(id);
             }
         }
-        if let (None, Some(project)) = (&id, project.as_ref()) {
-            return Err(BackendError::NotRunning {
-                node: name.to_owned(),
-                how: format!(
-                    "its service has exited; the end of its log:\n{}",
-                    project.log(name).await
-                ),
-            });
-        }
-        if let (None, Some(attached)) = (&id, &attached) {
-            return Err(BackendError::NotRunning {
-                node: name.to_owned(),
-                how: format!(
-                    "the Compose project `{attached}` has no such running service; start it, or correct `project`"
-                ),
-            });
-        }
-        Ok(id.unwrap_or_else(|| name.to_owned()))
+        let how = match (project.as_ref(), attached) {
+            (Some(project), _) => format!(
+                "its service has exited; the end of its log:\n{}",
+                project.log(name).await
+            ),
+            (_, Some(it)) => {
+                format!("the Compose project `{it}` has no such running service; start it, or correct `project`")
+            }
+            (None, None) => return Ok(name.to_owned()),
+        };
+        let node = name.to_owned();
+        Err(BackendError::NotRunning { node, how })
     }
 
     async fn find(&self, name: &str) -> Result<Arc<ExternalNode>, BackendError> {
@@ -264,16 +249,8 @@ impl Backend for ExistingBackend {
             }
             found.push(node);
         }
-        let mut all = JoinSet::new();
-        for (index, node) in found.into_iter().enumerate() {
-            all.spawn(async move { (index, node.signal(signal).await) });
-        }
-        let mut observed = BTreeMap::new();
-        while let Some(done) = all.join_next().await {
-            let (index, evidence) = done.map_err(|_| BackendError::Closed)?;
-            observed.insert(index, evidence);
-        }
-        observed.into_values().collect()
+        let results = join_all(found.iter().map(|node| node.signal(signal))).await;
+        results.into_iter().collect()
     }
 
     fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
@@ -426,13 +403,7 @@ impl Limits for ExistingBackend {
     async fn limit(&self, node: &str, limits: NodeLimits) -> Result<SignalEvidence, BackendError> {
         let sent = self.config.clock.now();
         let observed = self.node(node)?.limit(limits).await?;
-        Ok(observed.unwrap_or_else(|| SignalEvidence {
-            node: node.to_owned(),
-            sent,
-            effective: sent,
-            text: "it was not limited".to_owned(),
-            resumed_early: false,
-        }))
+        Ok(observed.unwrap_or_else(|| SignalEvidence::new(node, sent, sent, "it was not limited".to_owned())))
     }
 }
 

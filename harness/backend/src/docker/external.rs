@@ -70,9 +70,10 @@ struct Incarnation {
     container: Arc<Container>,
     /// Its start time, as reported by Docker.
     started_at: Option<String>,
-    attachment: Attachment,
-    networks: BTreeMap<String, Vec<IpAddr>>,
-    published: Vec<u16>,
+    /// The first network, by name, on which it has an address, and that address.
+    network: String,
+    address: IpAddr,
+    state: NetworkState,
 }
 
 /// A container's process and addresses, as other containers reach it.
@@ -121,15 +122,6 @@ impl NodeNetwork for NetworkState {
         let connection = find_connection(self.pid?, is_published)?;
         Some(format!("a published port ({connection}); use the service name instead"))
     }
-}
-
-/// The container's attachment to one network.
-#[derive(Clone, Debug)]
-struct Attachment {
-    network: String,
-    address: IpAddr,
-    /// The network's gateway, if the inspect response includes it.
-    gateway: Option<IpAddr>,
 }
 
 /// An active kill, stop or freeze of a container. Dropping it undoes the fault in the background.
@@ -194,7 +186,7 @@ impl ExternalContainer {
     /// Returns the container's own IP address with `port`, bypassing published ports. Both can change on restart.
     #[must_use]
     pub fn at(&self, port: u16) -> SocketAddr {
-        (self.now().attachment.address, port).into()
+        (self.now().address, port).into()
     }
 
     /// Makes the links to `node` that are opened later lead to this container's current address. They refuse
@@ -210,7 +202,7 @@ impl ExternalContainer {
                 }
                 let (container, address) = {
                     let now = external.now();
-                    (Arc::clone(&now.container), now.attachment.address)
+                    (Arc::clone(&now.container), now.address)
                 };
                 tokio::select! {
                     biased;
@@ -227,11 +219,8 @@ impl ExternalContainer {
     /// # Errors
     /// Fails if this machine has no address on that network.
     pub async fn host(&self) -> Result<IpAddr, BackendError> {
-        let Attachment { network, gateway, .. } = self.now().attachment.clone();
-        let host = match gateway {
-            None => addresses::gateway(&self.docker, &network).await?,
-            known => known,
-        };
+        let network = self.now().network.clone();
+        let host = addresses::gateway(&self.docker, &network).await?;
         host.filter(|host| addresses::is_local(*host)).ok_or_else(|| {
             BackendError::Limit(format!(
                 "this machine has no address on the network `{network}`, so containers cannot reach it; use a \
@@ -328,9 +317,8 @@ impl ExternalContainer {
     pub(super) fn network_state(&self) -> NetworkState {
         let now = self.now();
         NetworkState {
-            pid: (!now.container.has_ended()).then_some(now.container.pid),
-            networks: now.networks.clone(),
-            published: now.published.clone(),
+            pid: now.state.pid.filter(|_| !now.container.has_ended()),
+            ..now.state.clone()
         }
     }
 
@@ -400,18 +388,25 @@ async fn watch_container(
             mode.unwrap_or("none")
         ))
     };
-    let attachment = attachment_of(observed).ok_or_else(none)?;
+    let networks = networks_of(observed);
+    let ipv4 = |(name, all): (&String, &Vec<IpAddr>)| Some((name.clone(), all.iter().copied().find(IpAddr::is_ipv4)?));
+    let (network, address) = networks.iter().find_map(ipv4).ok_or_else(none)?;
     let at = (clock, clock.now());
     let event_names = (names.system.as_str(), name.as_str());
     let watched = Container::watch(docker, id.clone(), event_names, at, names.events.clone()).await;
     let container = watched.map_err(failed(format!("watch container {name}")))?;
     let started_at = observed.state.as_ref().and_then(|state| state.started_at.clone());
+    let (pid, published) = (Some(container.pid), published_ports(observed));
     Ok(Incarnation {
         container,
         started_at,
-        attachment,
-        networks: networks_of(observed),
-        published: published_ports(observed),
+        network,
+        address,
+        state: NetworkState {
+            pid,
+            networks,
+            published,
+        },
     })
 }
 
@@ -435,20 +430,6 @@ fn networks_of(observed: &ContainerInspectResponse) -> BTreeMap<String, Vec<IpAd
             (network.clone(), both.filter_map(|it| it.parse().ok()).collect())
         })
         .collect()
-}
-
-/// Returns the attachment to the first network, by name, on which the container has an address.
-fn attachment_of(observed: &ContainerInspectResponse) -> Option<Attachment> {
-    let networks = observed.network_settings.as_ref()?.networks.as_ref()?;
-    let mut all: Vec<_> = networks.iter().collect();
-    all.sort_by_key(|(name, _)| *name);
-    all.into_iter().find_map(|(network, on)| {
-        Some(Attachment {
-            network: network.clone(),
-            address: on.ip_address.as_ref()?.parse().ok()?,
-            gateway: on.gateway.as_ref().and_then(|gateway| gateway.parse().ok()),
-        })
-    })
 }
 
 #[cfg(test)]

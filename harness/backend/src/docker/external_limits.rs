@@ -62,14 +62,9 @@ impl ExternalContainer {
         let Some(observed) = observed.filter(|observed| is_within(*observed, limits)) else {
             return Err(unconfirmed(&what, observed));
         };
+        let text = format!("the kernel limits its container to {observed}");
         Ok(AppliedLimits {
-            evidence: SignalEvidence {
-                node: container.node.clone(),
-                sent,
-                effective: container.clock.now(),
-                text: format!("the kernel limits its container to {observed}"),
-                resumed_early: false,
-            },
+            evidence: SignalEvidence::new(&container.node, sent, container.clock.now(), text),
             container,
             restore: Box::new(restore),
             before,
@@ -82,16 +77,10 @@ impl ExternalContainer {
     /// # Errors
     /// Fails if they cannot be restored. The guard process then tries again.
     pub async fn restore_limits(&self, limited: AppliedLimits) -> Result<SignalEvidence, BackendError> {
-        let AppliedLimits {
-            container,
-            restore,
-            before,
-            guard,
-            ..
-        } = limited;
+        let (container, before) = (limited.container, limited.before);
         let what = format!("restore the limits of container {}", short(&container.id));
         let sent = container.clock.now();
-        let updated = container.docker.update_container(&container.id, *restore).await;
+        let updated = container.docker.update_container(&container.id, *limited.restore).await;
         updated.map_err(failed(&*what))?;
         let text = match self.current().await {
             Ok(now) => match cgroup_limits(now.pid) {
@@ -106,14 +95,8 @@ impl ExternalContainer {
             }
             Err(error) => return Err(error),
         };
-        let _ = tokio::task::spawn_blocking(|| guard.dismiss()).await;
-        Ok(SignalEvidence {
-            node: container.node.clone(),
-            sent,
-            effective: container.clock.now(),
-            text,
-            resumed_early: false,
-        })
+        let _ = tokio::task::spawn_blocking(|| limited.guard.dismiss()).await;
+        Ok(SignalEvidence::new(&container.node, sent, container.clock.now(), text))
     }
 
     /// Returns the journal action to record before applying `limits`.

@@ -154,13 +154,8 @@ impl ExternalNode {
             Err(BackendError::NotRunning { node, how }) => {
                 let _ = self.journal.done(seq);
                 limited.deferred = Some(limits);
-                Ok(Some(SignalEvidence {
-                    node,
-                    sent,
-                    effective: self.clock.now(),
-                    text: format!("it is not running ({how}) and will be limited to {limits} when it starts"),
-                    resumed_early: false,
-                }))
+                let text = format!("it is not running ({how}) and will be limited to {limits} when it starts");
+                Ok(Some(SignalEvidence::new(&node, sent, self.clock.now(), text)))
             }
             Err(error) => Err(error),
         }

@@ -36,11 +36,18 @@ done"#;
 pub(super) async fn journal_action(journal: &Journal, act: JournalAction) -> Result<u64, BackendError> {
     let journal = journal.clone();
     let begun = tokio::task::spawn_blocking(move || journal.begin(act)).await;
-    let begun = begun.map_err(|_| BackendError::Closed)?;
-    begun.map_err(|error| BackendError::Os {
-        what: format!("{} {}", error.what, error.path.display()),
-        source: error.source,
-    })
+    Ok(begun.map_err(|_| BackendError::Closed)??)
+}
+
+/// Stops `guard` and closes its journal record, once nothing is left to clean up.
+pub(super) async fn settle(journal: &Journal, (seq, guard): (u64, Guard)) {
+    let journal = journal.clone();
+    let settle = move || {
+        guard.dismiss();
+        // If this record is lost, a sweep repeats the cleanup, which is harmless.
+        let _ = journal.done(seq);
+    };
+    let _ = tokio::task::spawn_blocking(settle).await;
 }
 
 /// A shell that runs a cleanup command when this value is dropped or the harness dies.

@@ -18,7 +18,6 @@ use tokio::sync::broadcast;
 
 use super::{
     container::Container,
-    container_limits,
     engine::{self, failed},
     limits,
     managed::{Containers, Handle, RunImage},
@@ -115,7 +114,7 @@ impl Launch {
     async fn restart(&self, handle: &Handle, what: &str) -> Result<output::Chunks, BackendError> {
         let docker = &self.containers.docker;
         if let Some(limits) = self.limits {
-            let updated = container_limits::replace(docker, handle.id(), limits).await;
+            let updated = docker.update_container(handle.id(), limits::update(None, limits)).await;
             updated.map_err(failed(what))?;
         }
         let stream = output::from_next_start(docker, handle.id()).await;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use bollard::models::HostConfig;
+use bollard::models::{ContainerUpdateBody, HostConfig};
 
-use super::cgroup::read_cgroup_file;
+use super::{cgroup::read_cgroup_file, container::Container, engine::failed};
 use crate::{BackendError, NodeLimits};
 
 /// The CFS scheduling period, in microseconds.
@@ -24,17 +24,41 @@ pub(super) fn memory(limits: NodeLimits) -> i64 {
     bytes.unwrap_or(UNLIMITED_MEMORY)
 }
 
-/// Adds `limits` to the configuration of a container that is about to be created.
-pub(super) fn with_limits(limits: NodeLimits, host: HostConfig) -> HostConfig {
-    let (set_cpu, set_memory) = (limits.cpu_percent.is_some(), limits.memory_bytes.is_some());
-    HostConfig {
+impl Container {
+    /// Changes the container's limits from `before` to `limits`. Returns the evidence text.
+    pub(super) async fn limit(&self, before: NodeLimits, limits: NodeLimits) -> Result<String, BackendError> {
+        let what = format!("limit the resources of node `{}`", self.node);
+        if before != limits {
+            let updated = self.docker.update_container(&self.id, update(Some(before), limits));
+            updated.await.map_err(failed(&*what))?;
+        }
+        match cgroup_limits(self.pid) {
+            Some(enforced) if enforced == limits => Ok(format!("the kernel limits its container to {limits}")),
+            enforced => Err(unconfirmed(&what, enforced)),
+        }
+    }
+}
+
+/// Returns the request that sets those of `limits` that differ from `before`, or both if that is unknown.
+pub(super) fn update(before: Option<NodeLimits>, limits: NodeLimits) -> ContainerUpdateBody {
+    let set_cpu = before.is_none_or(|it| it.cpu_percent != limits.cpu_percent);
+    let set_memory = before.is_none_or(|it| it.memory_bytes != limits.memory_bytes);
+    ContainerUpdateBody {
         cpu_period: set_cpu.then_some(PERIOD_US),
         cpu_quota: set_cpu.then(|| quota_us(limits)),
         memory: set_memory.then(|| memory(limits)),
-        // This is memory plus swap, so an equal value disables swap.
+        // This is memory plus swap, so an equal value disables swap. Docker ignores -1.
         memory_swap: set_memory.then(|| memory(limits)),
-        ..host
+        ..ContainerUpdateBody::default()
     }
+}
+
+/// Adds `limits` to the configuration of a container that is about to be created.
+pub(super) fn with_limits(limits: NodeLimits, mut host: HostConfig) -> HostConfig {
+    let set = update(Some(NodeLimits::default()), limits);
+    (host.cpu_period, host.cpu_quota) = (set.cpu_period, set.cpu_quota);
+    (host.memory, host.memory_swap) = (set.memory, set.memory_swap);
+    host
 }
 
 /// Returns the error for an unconfirmed limit change. `enforced` is what the cgroup shows, if it is readable.

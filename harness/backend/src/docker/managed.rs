@@ -20,12 +20,12 @@ use bollard::{
     query_parameters::InspectNetworkOptions,
 };
 use firedrill_core::base::lock;
+use futures_util::future::join_all;
 use testcontainers::{
     ContainerAsync, ContainerRequest, CopyToContainer, ImageExt as _,
     core::{WaitFor, client::docker_client_instance},
     runners::AsyncRunner as _,
 };
-use tokio::task::JoinSet;
 
 use super::engine::{self, Owner, REQUEST_TIMEOUT, failed, on_own_thread};
 use crate::BackendError;
@@ -180,12 +180,7 @@ impl Containers {
     /// Removes all containers concurrently.
     pub(super) async fn remove_all(&self) {
         let names: Vec<String> = lock(&self.handles).keys().cloned().collect();
-        let mut removals = JoinSet::new();
-        for name in names {
-            let containers = self.clone();
-            removals.spawn(async move { containers.remove(&name).await });
-        }
-        while removals.join_next().await.is_some() {}
+        join_all(names.iter().map(|name| self.remove(name))).await;
     }
 }
 

@@ -20,7 +20,6 @@ mod collectors;
 mod compose;
 mod compose_isolation;
 mod container;
-mod container_limits;
 mod engine;
 mod error;
 mod exec;
@@ -40,16 +39,15 @@ mod template_rules;
 
 use std::sync::Arc;
 
-pub use backend::DockerBackend;
 pub use compose::compose_lacks;
 pub use engine::left_by;
-pub use existing::ExistingBackend;
 pub use external::{AppliedSignal, ExternalContainer};
 pub use external_limits::AppliedLimits;
 pub use template::ContainerTemplate;
 pub use template_rules::UnsupportedSetting;
 pub use testcontainers;
 
+use self::{backend::DockerBackend, existing::ExistingBackend};
 use crate::{Backend, BackendInfo, Capability, info::CleanupReport, journal::JournalAction};
 
 /// Registry entry of the `docker` backend.
@@ -69,13 +67,7 @@ pub(crate) const INFO: BackendInfo = BackendInfo {
     ],
     missing: engine::missing,
     missing_for_links: || None,
-    start: |config| {
-        Box::pin(async {
-            DockerBackend::start(config)
-                .await
-                .map(|it| Arc::new(it) as Arc<dyn Backend>)
-        })
-    },
+    start: |config| Box::pin(async { Ok(Arc::new(DockerBackend::start(config).await?) as Arc<dyn Backend>) }),
     disks: false,
     images: true,
     existing: false,
@@ -123,13 +115,7 @@ pub(crate) const EXISTING: BackendInfo = BackendInfo {
         let why = crate::direct_links::why_no_filter()?;
         Some(format!("faults between existing containers need {needs}: {why}"))
     },
-    start: |config| {
-        Box::pin(async {
-            ExistingBackend::start(config)
-                .await
-                .map(|it| Arc::new(it) as Arc<dyn Backend>)
-        })
-    },
+    start: |config| Box::pin(async { Ok(Arc::new(ExistingBackend::start(config).await?) as Arc<dyn Backend>) }),
     disks: false,
     images: false,
     existing: true,

@@ -1,7 +1,7 @@
 //! Copies a container's output from the Docker log stream to the node's log.
 
 use std::{
-    io::{self, Read, Write as _},
+    io::{self, Write as _},
     pin::Pin,
 };
 
@@ -11,16 +11,10 @@ use bollard::{
     errors::Error,
     query_parameters::{AttachContainerOptions, LogsOptions},
 };
-use tokio::{
-    sync::{mpsc, oneshot},
-    task::JoinHandle,
-};
+use tokio::{io::AsyncWriteExt as _, net::unix::pipe, sync::oneshot, task::JoinHandle};
 use tokio_stream::{Stream, StreamExt as _};
 
 use crate::{Ready, node_log::NodeLog};
-
-/// Maximum output chunks waiting to be written.
-const QUEUE_MAX: usize = 64;
 
 /// The output of one incarnation of a node.
 pub(super) struct Output {
@@ -58,12 +52,9 @@ pub(super) async fn from_next_start(docker: &Docker, id: &str) -> Result<Chunks,
 
 /// Copies `output` to `log` and watches for the readiness line.
 pub(super) fn follow(mut output: Chunks, log: &NodeLog, ready_by: &Ready) -> io::Result<Output> {
-    let (chunks, to_copy) = mpsc::channel(QUEUE_MAX);
+    let (copied, chunks) = io::pipe()?;
+    let mut chunks = pipe::Sender::from_owned_fd(chunks.into())?;
     let (ready, line) = oneshot::channel();
-    let copied = ChunkReader {
-        chunks: to_copy,
-        current: Vec::new(),
-    };
     let prefix = match ready_by {
         Ready::Line(prefix) => Some(prefix.clone()),
         _ => None,
@@ -75,51 +66,9 @@ pub(super) fn follow(mut output: Chunks, log: &NodeLog, ready_by: &Ready) -> io:
             match chunk {
                 // Keep draining the output on write errors, so that a full disk does not block the node.
                 LogOutput::StdErr { message } => drop(errors.write_all(&message)),
-                chunk => drop(chunks.send(chunk.into_bytes().to_vec()).await),
+                chunk => drop(chunks.write_all(&chunk.into_bytes()).await),
             }
         }
     });
     Ok(Output { line, task })
-}
-
-/// Adapts a channel of chunks to `Read`.
-struct ChunkReader {
-    chunks: mpsc::Receiver<Vec<u8>>,
-    current: Vec<u8>,
-}
-
-impl Read for ChunkReader {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.current.is_empty() {
-            match self.chunks.blocking_recv() {
-                Some(chunk) => self.current = chunk,
-                None => return Ok(0),
-            }
-        }
-        let count = into.len().min(self.current.len());
-        into[..count].copy_from_slice(&self.current[..count]);
-        self.current.drain(..count);
-        Ok(count)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reader_concatenates_chunks() {
-        let (sender, chunks) = mpsc::channel(8);
-        for chunk in ["one ", "", "two\nth", "ree"] {
-            sender.try_send(chunk.as_bytes().to_vec()).unwrap();
-        }
-        drop(sender);
-        let mut read = String::new();
-        let mut chunks = ChunkReader {
-            chunks,
-            current: Vec::new(),
-        };
-        chunks.read_to_string(&mut read).unwrap();
-        assert_eq!(read, "one two\nthree");
-    }
 }

@@ -75,14 +75,8 @@ impl Container {
                 observed: format!("state: {:?}; Docker error: {docker_error}", *self.state().borrow()),
             });
         };
-        Ok(SignalEvidence {
-            node: self.node.clone(),
-            sent,
-            // If the condition already held, it counts from the time of the request.
-            effective: at.max(sent),
-            text,
-            resumed_early: false,
-        })
+        // If the condition already held, it counts from the time of the request.
+        Ok(SignalEvidence::new(&self.node, sent, at.max(sent), text))
     }
 
     /// Waits until the container has exited and its ports refuse connections. Returns the time and the evidence text,

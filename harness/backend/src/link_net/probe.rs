@@ -18,7 +18,7 @@ use tokio::{
     },
 };
 
-use crate::{Direction, HalfProbe, PROBE_BYTES_MAX, ProbeResult};
+use crate::{HalfProbe, PROBE_BYTES_MAX, ProbeResult};
 
 /// Timeout for opening the connection on a link that is not cut.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,7 +83,7 @@ impl PendingProbe {
             near.set_nodelay(true)?;
             far.set_nodelay(true)?;
             Ok(Probe {
-                ends: [End::new(near), End::new(far)],
+                ends: [near, far].map(split),
                 round: 0,
                 complete: true,
             })
@@ -99,15 +99,10 @@ impl PendingProbe {
 /// An open probe connection.
 pub(super) struct Probe {
     /// The dialling end and the dialled end.
-    ends: [End; 2],
+    ends: [(FrameReader, OwnedWriteHalf); 2],
     round: u64,
     /// Whether the last frames were written completely. If not, the connection cannot be reused.
     complete: bool,
-}
-
-struct End {
-    reader: FrameReader,
-    out: OwnedWriteHalf,
 }
 
 /// The receiving side of one end.
@@ -135,9 +130,9 @@ impl Probe {
         let round = self.round;
         let words = bytes.clamp(WORD, PROBE_BYTES_MAX).div_ceil(WORD);
         let frame = round.to_be_bytes().repeat(words);
-        let [near, far] = &mut self.ends;
-        let ((near, near_out), (far, far_out)) = (near.parts(), far.parts());
-        let sent = [clock.now(); 2];
+        let [(near, near_out), (far, far_out)] = &mut self.ends;
+        (near.received, far.received) = (0, 0);
+        let sent = clock.now();
         let writing = async { tokio::try_join!(near_out.write_all(&frame), far_out.write_all(&frame)) };
         let mut arrived = [None; 2];
         tokio::pin!(deadline, writing);
@@ -161,34 +156,25 @@ impl Probe {
                 () = &mut deadline => break,
             }
         }
-        let half = |direction: Direction| HalfProbe {
-            sent: sent[direction as usize],
-            arrived: arrived[direction as usize],
-        };
+        let [forward, backward] = arrived.map(|arrived| HalfProbe { sent, arrived });
         Ok(ProbeResult {
-            forward: half(Direction::Forward),
-            backward: half(Direction::Backward),
+            forward,
+            backward,
             tried: true,
         })
     }
 }
 
-impl End {
-    fn new(stream: TcpStream) -> Self {
-        let (stream, out) = stream.into_split();
-        let reader = FrameReader {
+fn split(stream: TcpStream) -> (FrameReader, OwnedWriteHalf) {
+    let (stream, out) = stream.into_split();
+    (
+        FrameReader {
             stream,
             partial: Vec::new(),
             received: 0,
-        };
-        Self { reader, out }
-    }
-
-    /// Resets the reader for a new round and returns it with the writer.
-    fn parts(&mut self) -> (&mut FrameReader, &mut OwnedWriteHalf) {
-        self.reader.received = 0;
-        (&mut self.reader, &mut self.out)
-    }
+        },
+        out,
+    )
 }
 
 impl FrameReader {

@@ -125,31 +125,21 @@ async fn cut_holds_one_direction_without_loss() {
 }
 
 #[tokio::test]
-async fn eof_after_data_waits_for_heal() {
-    let fixture = Fixture::new().await;
-    let (mut client, mut server) = fixture.pair().await;
-    fixture.set(Direction::Forward, CUT).await;
-    client.write_all(b"last words").await.unwrap();
-    client.shutdown().await.unwrap();
-    let mut all = Vec::new();
-    assert!(fixture.nothing_within(QUIET_PERIOD, server.read_to_end(&mut all)).await);
-    fixture.set(Direction::Forward, LinkRule::default()).await;
-    with_timeout(fixture.clock, server.read_to_end(&mut all)).await.unwrap();
-    assert_eq!(all, b"last words");
-    server.write_all(b"still open").await.unwrap();
-    assert_eq!(with_timeout(fixture.clock, read(&mut client, 10)).await, b"still open");
-}
-
-#[tokio::test]
-async fn eof_without_data_waits_for_heal() {
-    let fixture = Fixture::new().await;
-    let (mut client, mut server) = fixture.pair().await;
-    fixture.set(Direction::Forward, CUT).await;
-    client.shutdown().await.unwrap();
-    let mut one = [0; 1];
-    assert!(fixture.nothing_within(QUIET_PERIOD, server.read(&mut one)).await);
-    fixture.set(Direction::Forward, LinkRule::default()).await;
-    assert_eq!(with_timeout(fixture.clock, server.read(&mut one)).await.unwrap(), 0);
+async fn eof_with_or_without_data_waits_for_heal() {
+    for data in [&b"last words"[..], b""] {
+        let fixture = Fixture::new().await;
+        let (mut client, mut server) = fixture.pair().await;
+        fixture.set(Direction::Forward, CUT).await;
+        client.write_all(data).await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut all = Vec::new();
+        assert!(fixture.nothing_within(QUIET_PERIOD, server.read_to_end(&mut all)).await);
+        fixture.set(Direction::Forward, LinkRule::default()).await;
+        with_timeout(fixture.clock, server.read_to_end(&mut all)).await.unwrap();
+        assert_eq!(all, data);
+        server.write_all(b"still open").await.unwrap();
+        assert_eq!(with_timeout(fixture.clock, read(&mut client, 10)).await, b"still open");
+    }
 }
 
 #[tokio::test]

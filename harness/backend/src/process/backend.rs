@@ -78,6 +78,18 @@ pub(super) enum Node {
     },
 }
 
+/// Returns the nodes whose exit has not been announced.
+fn alive(nodes: &Mutex<BTreeMap<String, Node>>) -> BTreeMap<String, Arc<Process>> {
+    let nodes = lock(nodes);
+    let running = nodes.iter().filter_map(|(name, node)| match node {
+        Node::Known { process, .. } if !matches!(*process.state().borrow(), ProcessState::Ended { .. }) => {
+            Some((name.clone(), Arc::clone(process)))
+        }
+        _ => None,
+    });
+    running.collect()
+}
+
 impl ProcessBackend {
     /// Creates a backend without nodes.
     ///
@@ -145,14 +157,7 @@ impl ProcessBackend {
         &self,
         write: impl FnOnce(&Journal) -> Result<T, JournalError> + Send + 'static,
     ) -> Result<T, BackendError> {
-        let journal = self.config.journal.clone();
-        let written = tokio::task::spawn_blocking(move || write(&journal)).await;
-        written
-            .map_err(|_| BackendError::Closed)?
-            .map_err(|error| BackendError::Os {
-                what: format!("{} {}", error.what, error.path.display()),
-                source: error.source,
-            })
+        Ok(self.disks(|_, journal| write(journal)).await??)
     }
 
     /// Runs a blocking disk operation off the async runtime.
@@ -214,18 +219,13 @@ impl Backend for ProcessBackend {
         }
         let node = &self.clocks.preload(node)?;
         self.claim(&node.name)?;
-        let launched = self.launch(node).await;
-        let mut launched = match launched {
-            Ok(launched) => launched,
-            Err(error) => {
-                let mut nodes = self.nodes();
-                // If a process was spawned despite the error, keep it so that teardown stops it.
-                if matches!(nodes.get(&node.name), Some(Node::Starting)) {
-                    nodes.remove(&node.name);
-                }
-                return Err(error);
+        let mut launched = self.launch(node).await.inspect_err(|_| {
+            let mut nodes = self.nodes();
+            // If a process was spawned despite the error, keep it so that teardown stops it.
+            if matches!(nodes.get(&node.name), Some(Node::Starting)) {
+                nodes.remove(&node.name);
             }
-        };
+        })?;
         // A concurrent teardown would have missed this node.
         let ready = if self.closed.load(Ordering::Acquire) {
             Err(StartFailure::Ended(
@@ -258,13 +258,7 @@ impl Backend for ProcessBackend {
     }
 
     fn running(&self) -> BTreeSet<String> {
-        let alive = |node: &Node| match node {
-            Node::Known { process, .. } => !matches!(*process.state().borrow(), ProcessState::Ended { .. }),
-            Node::Starting => false,
-        };
-        let nodes = self.nodes();
-        let running = nodes.iter().filter(|(_, node)| alive(node));
-        running.map(|(name, _)| name.clone()).collect()
+        alive(&self.nodes).into_keys().collect()
     }
 
     async fn signal(&self, nodes: &[String], signal: NodeSignal) -> Result<Vec<SignalEvidence>, BackendError> {
@@ -293,12 +287,9 @@ impl Backend for ProcessBackend {
             NodeSignal::Stop => Signal::SIGSTOP,
             NodeSignal::Cont => Signal::SIGCONT,
         };
-        found
-            .iter()
-            .for_each(|(process, _)| process.signal_first(number(process)));
-        found
-            .iter()
-            .for_each(|(process, _)| process.signal_rest(number(process)));
+        let processes = || found.iter().map(|(process, _)| process);
+        processes().for_each(|it| it.signal_first(number(it)));
+        processes().for_each(|it| it.signal_rest(number(it)));
         if let Some(outage) = &mut outage {
             outage.killed();
         }
@@ -337,15 +328,7 @@ impl Backend for ProcessBackend {
         for (_, command) in lock(&self.commands).drain(..) {
             command.signal(Signal::SIGKILL);
         }
-        let running: BTreeMap<String, Arc<Process>> = self
-            .nodes()
-            .iter()
-            .filter_map(|(name, node)| match node {
-                Node::Known { process, .. } => Some((name.clone(), Arc::clone(process))),
-                Node::Starting => None,
-            })
-            .filter(|(_, process)| !matches!(*process.state().borrow(), ProcessState::Ended { .. }))
-            .collect();
+        let running = alive(&self.nodes);
         for process in running.values() {
             process.signal_first(process.stop_signal());
         }
@@ -550,12 +533,6 @@ pub(super) const CAPABILITIES: &[Capability] = &[
 
 /// Returns the pids of the running nodes' supervisors, by node name.
 fn supervisors(nodes: &Mutex<BTreeMap<String, Node>>) -> BTreeMap<String, u32> {
-    let nodes = lock(nodes);
-    let running = nodes.iter().filter_map(|(name, node)| match node {
-        Node::Known { process, .. } if !matches!(*process.state().borrow(), ProcessState::Ended { .. }) => {
-            Some((name.clone(), process.supervisor))
-        }
-        _ => None,
-    });
-    running.collect()
+    let running = alive(nodes).into_iter();
+    running.map(|(name, process)| (name, process.supervisor)).collect()
 }

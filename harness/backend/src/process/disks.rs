@@ -60,34 +60,19 @@ impl Disks {
             node: node.name.clone(),
             at: spec.mount.clone(),
         };
-        let seq = journal.begin(act).map_err(|error| BackendError::Os {
-            what: format!("{} {}", error.what, error.path.display()),
-            source: error.source,
-        })?;
-        match MountedDisk::with_faults(spec, journal.run(), faults) {
-            Ok(disk) => {
-                let spec = spec.clone();
-                lock(&self.mounted).insert(
-                    node.name.clone(),
-                    Entry {
-                        disk,
-                        spec,
-                        paths: likely_data_paths(node),
-                        seq,
-                        mapped_when_ready: 0,
-                    },
-                );
-                Ok(())
-            }
-            Err(source) => {
-                // If this record is lost, a sweep repeats the cleanup, which is harmless.
-                let _ = journal.done(seq);
-                Err(BackendError::Os {
-                    what: format!("mount the disk of node `{}` at {}", node.name, spec.mount.display()),
-                    source,
-                })
-            }
-        }
+        let seq = journal.begin(act)?;
+        let what = format!("mount the disk of node `{}` at {}", node.name, spec.mount.display());
+        // If this record is lost, a sweep repeats the cleanup, which is harmless.
+        let disk = MountedDisk::with_faults(spec, journal.run(), faults).inspect_err(|_| drop(journal.done(seq)));
+        let entry = Entry {
+            disk: disk.map_err(BackendError::os(&what))?,
+            spec: spec.clone(),
+            paths: likely_data_paths(node),
+            seq,
+            mapped_when_ready: 0,
+        };
+        lock(&self.mounted).insert(node.name.clone(), entry);
+        Ok(())
     }
 
     /// Starts counting the writes of `node`, which has become ready with `mapped` bytes of dirty pages.

@@ -42,20 +42,9 @@ impl Ports {
         let (first, size) = (u32::from(*range.start()), u32::from(range.end() - range.start()) + 1);
         // Start at a pid-dependent offset, so that concurrent runs rarely collide.
         let offset = std::process::id().wrapping_mul(97) % size;
-        let mut sockets = Vec::with_capacity(count);
-        let mut ports = Vec::with_capacity(count);
-        for step in 0..size {
-            if ports.len() == count {
-                break;
-            }
-            let Ok(port) = u16::try_from(first + (offset + step) % size) else {
-                continue;
-            };
-            if let Ok(socket) = bind_reservation(port) {
-                sockets.push(socket);
-                ports.push(port);
-            }
-        }
+        let candidates = (0..size).filter_map(|step| u16::try_from(first + (offset + step) % size).ok());
+        let bound = candidates.filter_map(|port| Some((bind_reservation(port).ok()?, port)));
+        let (mut sockets, ports): (Vec<_>, Vec<_>) = bound.take(count).unzip();
         if ports.len() < count {
             return Err(BackendError::Limit(format!(
                 "cannot reserve {count} ports: only {} are free between {} and {}",

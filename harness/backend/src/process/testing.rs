@@ -37,22 +37,12 @@ pub async fn with_timeout<T>(what: impl Future<Output = T>) -> T {
 /// Returns a node that runs this test binary in `role`.
 pub fn node(name: &str, role: &str, port: u16, dir: &Path) -> NodeSpec {
     NodeSpec {
-        name: name.to_owned(),
-        zone: String::new(),
-        image: None,
-        program: std::env::current_exe().unwrap(),
         args: ROLE_ARGS.map(str::to_owned).to_vec(),
         env: BTreeMap::from([(ROLE.to_owned(), format!("{role} {port} {}", dir.display()))]),
-        dir: dir.join(name),
-        disk: None,
-        listens: if port == 0 {
-            Vec::new()
-        } else {
-            vec![SocketAddr::from((Ipv4Addr::LOCALHOST, port))]
-        },
+        listens: Vec::from_iter((port != 0).then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))),
         ready: Ready::Line("ready".to_owned()),
         start_timeout: TIMEOUT,
-        stop: Default::default(),
+        ..NodeSpec::new(name, std::env::current_exe().unwrap(), dir.join(name))
     }
 }
 

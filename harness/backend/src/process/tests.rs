@@ -23,6 +23,14 @@ fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
+/// Starts a backend, and returns it with a node in `role` that has a port but is not started.
+async fn with_node(role: &str) -> (tempfile::TempDir, ProcessBackend, crate::NodeSpec) {
+    let dir = tempfile::tempdir().unwrap();
+    let backend = backend(dir.path(), "run").await;
+    let spec = node("n1", role, ports(&backend, 1).await[0], dir.path());
+    (dir, backend, spec)
+}
+
 async fn wait_for_exit(process: ProcessId) {
     let clock = RunClock::start();
     with_timeout(async {
@@ -35,11 +43,8 @@ async fn wait_for_exit(process: ProcessId) {
 
 #[tokio::test]
 async fn node_starts_freezes_resumes_dies_and_restarts() {
-    let dir = tempfile::tempdir().unwrap();
-    let backend = backend(dir.path(), "r1").await;
+    let (dir, backend, spec) = with_node("echo").await;
     let mut events = backend.process_events();
-    let port = ports(&backend, 1).await[0];
-    let spec = node("n1", "echo", port, dir.path());
     let started = backend.start(&spec).await.unwrap();
     assert_eq!(started.line.as_deref(), Some(&*format!("ready {}", started.pid)));
     assert!(started.ready >= started.at);
@@ -106,11 +111,9 @@ async fn node_starts_freezes_resumes_dies_and_restarts() {
 
 #[tokio::test]
 async fn unrequested_exit_is_flagged() {
-    let dir = tempfile::tempdir().unwrap();
-    let backend = backend(dir.path(), "r2").await;
+    let (_dir, backend, spec) = with_node("echo").await;
     let mut events = backend.process_events();
-    let port = ports(&backend, 1).await[0];
-    let started = backend.start(&node("n1", "echo", port, dir.path())).await.unwrap();
+    let started = backend.start(&spec).await.unwrap();
     let pid = nix::unistd::Pid::from_raw(i32::try_from(started.pid).unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
     assert_eq!(events.recv().await.unwrap().change, ProcessChange::Started);
@@ -170,10 +173,7 @@ async fn failed_start_leaves_no_process() {
 
 #[tokio::test]
 async fn tcp_readiness_waits_for_port() {
-    let dir = tempfile::tempdir().unwrap();
-    let backend = backend(dir.path(), "r5").await;
-    let port = ports(&backend, 1).await[0];
-    let mut spec = node("n1", "echo", port, dir.path());
+    let (_dir, backend, mut spec) = with_node("echo").await;
     spec.ready = crate::Ready::Tcp(spec.listens[0]);
     backend.start(&spec).await.unwrap();
     let link = backend
@@ -197,10 +197,8 @@ async fn tcp_readiness_waits_for_port() {
 
 #[tokio::test]
 async fn teardown_kills_node_that_ignores_sigterm() {
-    let dir = tempfile::tempdir().unwrap();
-    let backend = backend(dir.path(), "r6").await;
-    let port = ports(&backend, 1).await[0];
-    let started = backend.start(&node("n1", "stubborn", port, dir.path())).await.unwrap();
+    let (_dir, backend, spec) = with_node("stubborn").await;
+    let started = backend.start(&spec).await.unwrap();
     let report = backend.tear_down().await.unwrap();
     assert_eq!((report.killed, report.left), (names(&["n1"]), vec![]));
     assert!(ProcessId::of(started.pid).is_none());
@@ -257,10 +255,8 @@ async fn teardown_kills_program_that_outlives_wrapper() {
 
 #[tokio::test]
 async fn dropping_backend_kills_nodes() {
-    let dir = tempfile::tempdir().unwrap();
-    let backend = backend(dir.path(), "r7").await;
-    let port = ports(&backend, 1).await[0];
-    let started = backend.start(&node("n1", "echo", port, dir.path())).await.unwrap();
+    let (_dir, backend, spec) = with_node("echo").await;
+    let started = backend.start(&spec).await.unwrap();
     let process = ProcessId::of(started.pid).unwrap();
     drop(backend);
     wait_for_exit(process).await;
