@@ -206,7 +206,7 @@ impl WorkloadControl {
             applied_factor.wait_for(|applied_factor| applied_factor.is_some_and(|(pace, _)| is_expected(pace)));
         let since = tokio::select! {
             biased;
-            applied_factor = wait_applied => applied_factor.ok().and_then(|applied_factor| applied_factor.map(|(_, since)| since)),
+            applied = wait_applied => applied.ok().and_then(|it| it.map(|(_, since)| since)),
             () = clock.sleep(APPLY_TIMEOUT) => None,
         };
         let since = since.ok_or_else(|| {
@@ -316,21 +316,31 @@ mod tests {
         Nanos::from_millis(ms)
     }
 
+    /// The instants that were dispatched, each with the number of its schedule.
+    type Submitted = Arc<Mutex<Vec<(Nanos, usize)>>>;
+
+    /// Dispatches a load of 100/s, which is schedule 0, and a probe of 50/s.
+    fn dispatch(clock: RunClock) -> (Arc<WorkloadControl>, Dispatcher, Submitted) {
+        let of = |per_s| Schedule::new(&ScheduleSpec::Constant { per_s }, Nanos(0), &RngStreams::new(1), "x");
+        let mut schedules = MergedSchedules::default();
+        schedules.add_paced(of(100.0).unwrap());
+        schedules.add(of(50.0).unwrap());
+        let (control, submitted) = (Arc::default(), Submitted::default());
+        let (executor, sink) = (Executor::new(&clock).unwrap(), Arc::clone(&submitted));
+        let submit = move |at, number| lock(&sink).push((at, number));
+        let dispatcher = Dispatcher::start(&executor, clock, schedules, Arc::clone(&control), submit);
+        (control, dispatcher.unwrap(), submitted)
+    }
+
+    fn count(submitted: &Submitted, number: usize, times: std::ops::Range<Nanos>) -> usize {
+        let is_counted = |it: &&(Nanos, usize)| it.1 == number && times.contains(&it.0);
+        lock(submitted).iter().filter(is_counted).count()
+    }
+
     #[tokio::test(start_paused = true)]
     async fn rate_factor_scales_load_but_not_probes() {
         let clock = RunClock::start_virtual();
-        let executor = Executor::new(&clock).expect("the runtime");
-        let control = Arc::new(WorkloadControl::default());
-        let mut schedules = MergedSchedules::default();
-        let of = |per_s| {
-            Schedule::new(&ScheduleSpec::Constant { per_s }, Nanos(0), &RngStreams::new(1), "x").expect("valid")
-        };
-        let (load, probe) = (schedules.add_paced(of(100.0)), schedules.add(of(50.0)));
-        let submitted = Arc::new(Mutex::new(Vec::new()));
-        let sink = Arc::clone(&submitted);
-        let submit = move |at, number| lock(&sink).push((at, number));
-        let mut release =
-            Dispatcher::start(&executor, clock, schedules, Arc::clone(&control), submit).expect("started");
+        let (control, mut release, submitted) = dispatch(clock);
         clock.sleep(Duration::from_millis(1005)).await;
         let (since, evidence) = control.hold("a", 3.0, clock).await.expect("the factor is applied");
         assert!(since >= at(1005) && since <= at(1006), "{since:?}");
@@ -339,37 +349,22 @@ mod tests {
         let (until, _) = control.release("a", clock).await.expect("the factor is removed");
         clock.sleep_until(at(3005)).await;
         release.stop();
-        let submitted = lock(&submitted);
-        let count = |number: usize, from: Nanos, to: Nanos| {
-            submitted
-                .iter()
-                .filter(|it| it.1 == number && it.0 >= from && it.0 < to)
-                .count()
-        };
-        assert_eq!(count(load, Nanos(0), at(1005)), 101);
-        assert!(
-            count(load, since, until).abs_diff(300) <= 1,
-            "{}",
-            count(load, since, until)
-        );
-        assert!(count(load, until, at(3005)).abs_diff(100) <= 1);
-        assert!(count(probe, at(1000), at(3000)).abs_diff(100) <= 1);
-        assert!(submitted.is_sorted_by_key(|it| it.0));
+        assert_eq!(count(&submitted, 0, Nanos(0)..at(1005)), 101);
+        for (number, times, expected) in [
+            (0, since..until, 300),
+            (0, until..at(3005), 100),
+            (1, at(1000)..at(3000), 100),
+        ] {
+            let count = count(&submitted, number, times);
+            assert!(count.abs_diff(expected) <= 1, "{count}, not {expected}");
+        }
+        assert!(lock(&submitted).is_sorted_by_key(|it| it.0));
     }
 
     #[tokio::test(start_paused = true)]
     async fn ramp_follows_its_slope_and_stops_when_healed() {
         let clock = RunClock::start_virtual();
-        let executor = Executor::new(&clock).expect("the runtime");
-        let control = Arc::new(WorkloadControl::default());
-        let mut schedules = MergedSchedules::default();
-        let spec = ScheduleSpec::Constant { per_s: 100.0 };
-        schedules.add_paced(Schedule::new(&spec, Nanos(0), &RngStreams::new(1), "x").expect("valid"));
-        let submitted = Arc::new(Mutex::new(Vec::new()));
-        let sink = Arc::clone(&submitted);
-        let submit = move |at, _| lock(&sink).push(at);
-        let mut release =
-            Dispatcher::start(&executor, clock, schedules, Arc::clone(&control), submit).expect("started");
+        let (control, mut release, submitted) = dispatch(clock);
         clock.sleep_until(at(1000)).await;
         let over = Duration::from_secs(10);
         let (since, evidence) = control.ramp("a", 5.0, over, clock).await.expect("the ramp starts");
@@ -381,8 +376,7 @@ mod tests {
         control.release("b", clock).await.expect("the factor is removed");
         clock.sleep_until(at(20_000)).await;
         release.stop();
-        let submitted = lock(&submitted);
-        let count = |from: u64, to: u64| submitted.iter().filter(|it| **it >= at(from) && **it < at(to)).count();
+        let count = |from, to| count(&submitted, 0, at(from)..at(to));
         // From 100 to 500 per second, lagging by at most 0.1 s.
         assert!(count(1000, 11_000).abs_diff(3000) <= 40, "{}", count(1000, 11_000));
         assert!(count(11_000, 13_000).abs_diff(1000) <= 2, "{}", count(11_000, 13_000));

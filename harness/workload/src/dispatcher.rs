@@ -176,7 +176,17 @@ impl Dispatcher {
             .spawn(move || {
                 minimize_timer_slack();
                 set_realtime_priority();
-                dispatch(clock, &mut schedules, &mut paced, &stopped, &mut submit);
+                while let Some(due) = schedules.next_due().filter(|_| !stopped.load(Ordering::Relaxed)) {
+                    let now = clock.now();
+                    if now < due && paced.requested_factor.has_changed().unwrap_or(false) {
+                        paced.follow(&mut schedules, now);
+                    } else if now < due {
+                        clock.block_until(due.min(now.plus(STOP_CHECK_INTERVAL)));
+                    } else if let Some((at, number)) = schedules.take() {
+                        paced.count_dispatched(&schedules, number);
+                        submit(at, number);
+                    }
+                }
             })
             .map_err(|e| WorkloadError::context("failed to start the dispatcher thread", e))?;
         Ok(Self {
@@ -239,33 +249,6 @@ impl RateFollower {
 impl Drop for RateFollower {
     fn drop(&mut self) {
         self.control.set_applied_factor(None);
-    }
-}
-
-fn dispatch(
-    clock: RunClock,
-    schedules: &mut MergedSchedules,
-    paced: &mut RateFollower,
-    stopped: &AtomicBool,
-    submit: &mut impl FnMut(firedrill_core::base::Nanos, usize),
-) {
-    while let Some(due) = schedules.next_due() {
-        if stopped.load(Ordering::Relaxed) {
-            return;
-        }
-        let now = clock.now();
-        if now < due && paced.requested_factor.has_changed().unwrap_or(false) {
-            paced.follow(schedules, now);
-            continue;
-        }
-        if now < due {
-            clock.block_until(due.min(now.plus(STOP_CHECK_INTERVAL)));
-            continue;
-        }
-        if let Some((at, number)) = schedules.take() {
-            paced.count_dispatched(schedules, number);
-            submit(at, number);
-        }
     }
 }
 

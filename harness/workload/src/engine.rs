@@ -12,10 +12,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock, lock},
-    history::{
-        Class, Event, Header, Operation, Outcome, Recorder, Subject, TraceContext, TraceIds, Trigger,
-        is_application_error,
-    },
+    history::{Class, Event, Header, Operation, Outcome, Recorder, Subject, TraceIds, Trigger, is_application_error},
 };
 use tokio::sync::watch;
 
@@ -263,7 +260,15 @@ impl Engine {
         let (mut attempt, mut traced) = (1, false);
         loop {
             traced = traced || (!intent.probe && lock(&self.sampler).sample(intent.class, attempt, self.clock.now()));
-            let (answer, mut operation) = self.attempt(intent, attempt, traced, policy.timeout, &call).await;
+            let mut operation = self.operation(intent, attempt, self.clock.now());
+            let mut context = self.trace_ids.operation(intent.id, attempt.into());
+            (operation.traced, context.sampled) = (traced, traced);
+            if attempt == 1 && !Self::is_setup(intent) {
+                self.meter().lagged(operation.sent.since(intent.intended));
+            }
+            lock(&self.open).insert((intent.id, attempt), operation.clone());
+            let answer = tokio::time::timeout(policy.timeout, ATTEMPT.scope(context, async { call().await }));
+            let answer = answer.await.ok();
             let timeout_reason = route.take_timeout_reason();
             let attempt_result = answer.unwrap_or_else(|| AttemptResult::failed(CallFailure::unknown(timeout_reason)));
             operation.node = route.take_node();
@@ -286,36 +291,6 @@ impl Engine {
             }
             attempt += 1;
         }
-    }
-
-    /// Makes one attempt. Its result is `None` if it timed out.
-    async fn attempt<A, C, F>(
-        &self,
-        intent: &Intent,
-        attempt: u32,
-        traced: bool,
-        timeout: Duration,
-        call: &C,
-    ) -> (Option<AttemptResult<A>>, Operation)
-    where
-        C: Fn() -> F,
-        F: Future<Output = AttemptResult<A>>,
-    {
-        let sent = self.clock.now();
-        let operation = Operation {
-            traced,
-            ..self.operation(intent, attempt, sent)
-        };
-        let context = TraceContext {
-            sampled: traced,
-            ..self.trace_ids.operation(intent.id, attempt.into())
-        };
-        if attempt == 1 && !Self::is_setup(intent) {
-            self.meter().lagged(sent.since(intent.intended));
-        }
-        lock(&self.open).insert((intent.id, attempt), operation.clone());
-        let answer = tokio::time::timeout(timeout, ATTEMPT.scope(context, async { call().await })).await;
-        (answer.ok(), operation)
     }
 
     /// Returns whether the operation prepares or connects a client, and so follows no schedule.

@@ -28,12 +28,6 @@ struct Nodes {
 
 #[async_trait]
 impl OpClient for Nodes {
-    fn shards(&self) -> Vec<String> {
-        Vec::new()
-    }
-    fn shard_of(&self, _log: &str) -> String {
-        String::new()
-    }
     fn balancer(&self) -> Option<&Balancer> {
         Some(&self.balancer)
     }
@@ -57,19 +51,27 @@ impl OpClient for Nodes {
     async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
         AttemptResult::ok((), None)
     }
+
     async fn read(&self, _log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
         AttemptResult::ok(Vec::new(), None)
     }
 }
 
+impl Nodes {
+    fn new(count: usize) -> Self {
+        Self {
+            balancer: Balancer::new((1..=count).map(|node| format!("n{node}"))),
+            clock: RunClock::start_virtual(),
+            silent_ms: 0.0..0.0,
+            idempotent: true,
+            refuses: |_, _| false,
+        }
+    }
+}
+
 async fn attempts(load: LoadSpec, silent_ms: std::ops::Range<f64>, idempotent: bool) -> Vec<Operation> {
-    let nodes = Nodes {
-        balancer: Balancer::new(["n1", "n2", "n3"].map(str::to_owned)),
-        clock: RunClock::start_virtual(),
-        silent_ms,
-        idempotent,
-        refuses: |_, _| false,
-    };
+    let mut nodes = Nodes::new(3);
+    (nodes.silent_ms, nodes.idempotent) = (silent_ms, idempotent);
     run(vec![load], Arc::new(nodes), Duration::from_secs(4)).await
 }
 
@@ -122,19 +124,10 @@ async fn non_idempotent_request_is_not_retried_after_a_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn standby_gets_load_only_once_promoted_and_without_delay() {
-    let nodes = Nodes {
-        balancer: Balancer::new(["n1", "n2"].map(str::to_owned)),
-        clock: RunClock::start_virtual(),
-        silent_ms: 0.0..0.0,
-        idempotent: true,
-        refuses: |index, ms| if index == 0 { ms > 1000.0 } else { ms < 2105.0 },
-    };
-    let ops = run(
-        vec![load(Class::Request, 6, false)],
-        Arc::new(nodes),
-        Duration::from_secs(3),
-    )
-    .await;
+    let mut nodes = Nodes::new(2);
+    nodes.refuses = |index, ms| if index == 0 { ms > 1000.0 } else { ms < 2105.0 };
+    let load = load(Class::Request, 6, false);
+    let ops = run(vec![load], Arc::new(nodes), Duration::from_secs(3)).await;
     let first = ops.iter().find(|op| op.node.as_deref() == Some("n2")).unwrap();
     assert!((2105.0..=2125.0).contains(&first.sent.as_millis_f64()), "{first:?}");
 }
@@ -142,13 +135,7 @@ async fn standby_gets_load_only_once_promoted_and_without_delay() {
 #[tokio::test(start_paused = true)]
 async fn every_key_goes_through_every_node_at_even_intervals() {
     for (keys, nodes) in (1..=9).flat_map(|keys| (1..=6).map(move |nodes| (keys, nodes))) {
-        let client = Nodes {
-            balancer: Balancer::new((0..nodes).map(|node| format!("n{node}"))),
-            clock: RunClock::start_virtual(),
-            silent_ms: 0.0..0.0,
-            idempotent: true,
-            refuses: |_, _| false,
-        };
+        let client = Nodes::new(nodes);
         let load = load(Class::Put, u32::try_from(keys).unwrap(), false);
         let ops = run(vec![load], Arc::new(client), Duration::from_secs(2)).await;
         let pair = |op: &Operation| match &op.subject {

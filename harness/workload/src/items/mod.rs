@@ -26,7 +26,7 @@ use self::consumer::Deliveries;
 use crate::{
     Balancer, LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError,
     WorkloadStats,
-    client::OpClient,
+    client::{AttemptResult, OpClient},
     dispatcher::{Dispatcher, Executor},
     engine::Engine,
 };
@@ -203,9 +203,7 @@ impl Workload for ItemWorkload {
     }
 
     async fn stop_sending(&mut self) {
-        if let Some(mut dispatcher) = self.dispatcher.take() {
-            dispatcher.stop();
-        }
+        self.dispatcher = None;
         self.shared.engine.stop();
         self.shared.engine.idle().await;
         while self.health_checks.join_next().await.is_some() {}
@@ -238,9 +236,7 @@ impl Workload for ItemWorkload {
     }
 
     async fn shut_down(&mut self) {
-        if let Some(mut dispatcher) = self.dispatcher.take() {
-            dispatcher.stop();
-        }
+        self.dispatcher = None;
         self.shared.engine.stop();
         self.shared.engine.abandon_open_attempts();
         self.health_checks.abort_all();
@@ -254,41 +250,42 @@ impl Shared {
     }
 
     async fn fence(&self) -> Result<(), WorkloadError> {
+        let fence = || self.client.fence(CALL_TIMEOUT);
+        let fenced = self.retry(CALL_TIMEOUT, ErrorCode::Deadline.to_string(), fence).await;
+        fenced.map_err(|reason| {
+            let seconds = FINISH_TIMEOUT.as_secs();
+            WorkloadError::Incomplete(format!("the fence was not confirmed within {seconds} s: {reason}"))
+        })
+    }
+
+    /// Reads a whole log, without the canaries.
+    async fn read_items(&self, log: &str) -> Result<Vec<ReadItem>, String> {
+        let timeout = self.client.read_timeout();
+        let timed_out = format!("no result within {timeout:?}");
+        let mut items = self
+            .retry(timeout, timed_out, || self.client.read(log, timeout))
+            .await?;
+        if let Some(deliveries) = &self.deliveries {
+            let canaries = lock(&deliveries.canaries);
+            items.retain(|it| !it.item.is_some_and(|item| canaries.contains(item)));
+        }
+        Ok(items)
+    }
+
+    /// Repeats `call` for up to [`FINISH_TIMEOUT`]. The error is the reason of the last attempt.
+    async fn retry<T, F: Future<Output = AttemptResult<T>>>(
+        &self,
+        timeout: Duration,
+        timed_out: String,
+        call: impl Fn() -> F,
+    ) -> Result<T, String> {
         let clock = self.engine.clock;
         let deadline = clock.now().plus(FINISH_TIMEOUT);
         loop {
-            let attempt_result = tokio::time::timeout(CALL_TIMEOUT, self.client.fence(CALL_TIMEOUT)).await;
-            let reason = match attempt_result.map(|attempt_result| attempt_result.result) {
-                Ok(Ok(())) => return Ok(()),
+            let reason = match tokio::time::timeout(timeout, call()).await.map(|it| it.result) {
+                Ok(Ok(value)) => return Ok(value),
                 Ok(Err(failure)) => failure.reason,
-                Err(_) => ErrorCode::Deadline.to_string(),
-            };
-            if clock.now().plus(RETRY_INTERVAL) >= deadline {
-                return Err(WorkloadError::Incomplete(format!(
-                    "the fence was not confirmed within {} s: {reason}",
-                    FINISH_TIMEOUT.as_secs()
-                )));
-            }
-            clock.sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    /// Reads a whole log, with retries. The error is the reason of the last attempt.
-    async fn read_items(&self, log: &str) -> Result<Vec<ReadItem>, String> {
-        let (clock, timeout) = (self.engine.clock, self.client.read_timeout());
-        let deadline = clock.now().plus(FINISH_TIMEOUT);
-        loop {
-            let attempt_result = tokio::time::timeout(timeout, self.client.read(log, timeout)).await;
-            let reason = match attempt_result.map(|attempt_result| attempt_result.result) {
-                Ok(Ok(mut items)) => {
-                    if let Some(deliveries) = &self.deliveries {
-                        let canaries = lock(&deliveries.canaries);
-                        items.retain(|it| !it.item.is_some_and(|item| canaries.contains(item)));
-                    }
-                    return Ok(items);
-                }
-                Ok(Err(failure)) => failure.reason,
-                Err(_) => format!("no result within {timeout:?}"),
+                Err(_) => timed_out.clone(),
             };
             if clock.now().plus(RETRY_INTERVAL) >= deadline {
                 return Err(reason);

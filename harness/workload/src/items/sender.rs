@@ -88,12 +88,13 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
     let engine = &shared.engine;
     let begin = engine.clock.now().plus(START_DELAY);
     let mut schedules = MergedSchedules::default();
+    let schedule = |spec: &ScheduleSpec, begin, name: String| {
+        Schedule::new(spec, begin, &engine.streams, &name).map_err(|error| WorkloadError::context(name, error))
+    };
     let mut senders = Vec::new();
     let policies: Vec<AttemptPolicy> = shared.loads.iter().map(|load| policy(load, begin)).collect();
     for (number, load) in shared.loads.iter().enumerate() {
-        let name = format!("load {number}");
-        let schedule = Schedule::new(&load.schedule, begin, &engine.streams, &name);
-        schedules.add_paced(schedule.map_err(|e| WorkloadError::context(name.to_string(), e))?);
+        schedules.add_paced(schedule(&load.schedule, begin, format!("load {number}"))?);
         senders.push(Sender {
             load: number,
             turn: 0,
@@ -108,13 +109,11 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
         let shards = u32::try_from(shared.probes.len()).unwrap_or(u32::MAX).max(1);
         for (turn, (shard, log)) in (0u32..).zip(&shared.probes) {
             let spec = ScheduleSpec::Constant { per_s };
-            add(
-                &mut schedules,
-                engine.streams,
+            schedules.add(schedule(
                 &spec,
                 begin.plus(gap * turn / shards),
-                &format!("probe {shard}"),
-            )?;
+                format!("probe {shard}"),
+            )?);
             senders.push(Sender {
                 load,
                 turn: 0,
@@ -150,18 +149,6 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
         });
     };
     Dispatcher::start(executor, engine.clock, schedules, Arc::clone(&engine.control), submit)
-}
-
-fn add(
-    schedules: &mut MergedSchedules,
-    streams: firedrill_core::base::RngStreams,
-    spec: &ScheduleSpec,
-    begin: Nanos,
-    name: &str,
-) -> Result<(), WorkloadError> {
-    let schedule = Schedule::new(spec, begin, &streams, name);
-    schedules.add(schedule.map_err(|e| WorkloadError::context(name.to_string(), e))?);
-    Ok(())
 }
 
 fn policy(load: &LoadSpec, now: Nanos) -> AttemptPolicy {
