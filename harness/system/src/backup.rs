@@ -22,11 +22,6 @@ pub struct ByteRate {
     pub bytes_per_second: u64,
 }
 
-impl ByteRate {
-    /// Lowest allowed rate, in bytes per second.
-    pub const BYTES_MIN: u64 = 1024;
-}
-
 /// The phase in which all writers have finished and the files are read back.
 pub const VERIFYING: &str = "verifying";
 /// The phases of a backup in order, with the abort phase last.

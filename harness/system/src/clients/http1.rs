@@ -14,7 +14,7 @@ use firedrill_core::base::lock;
 use firedrill_workload::client::CallFailure;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{
-    Request, Response, StatusCode,
+    Request, Response,
     body::Incoming,
     client::conn::http1::{self, SendRequest},
     header,
@@ -33,13 +33,6 @@ const BODY_MAX: usize = 4 << 20;
 const IDLE_MAX: usize = 256;
 
 type Sender = SendRequest<Full<Bytes>>;
-
-/// An HTTP response.
-#[derive(Clone, Debug)]
-pub(crate) struct HttpResponse {
-    pub(super) status: StatusCode,
-    pub(super) body: Bytes,
-}
 
 /// A response whose body is still to be read. Dropping it before the body's end closes the connection.
 pub(super) struct OpenResponse<'a> {
@@ -72,33 +65,19 @@ pub(crate) struct Http1 {
 }
 
 impl Http1 {
-    /// Gets `path` without TLS.
-    pub(super) async fn get(&self, address: SocketAddr, path: &str) -> Result<HttpResponse, CallFailure> {
+    /// Sends one request without TLS, and returns the body if it succeeds.
+    pub(super) async fn fetch(&self, address: SocketAddr, method: &str, path: &str, json: &str) -> Option<Vec<u8>> {
         let options = ClientOptions {
-            path: path.to_owned(),
-            ..ClientOptions::default()
-        };
-        self.call(address, &options).await
-    }
-
-    /// Posts `json` without TLS.
-    pub(super) async fn post(&self, address: SocketAddr, path: &str, json: &str) -> Result<HttpResponse, CallFailure> {
-        let options = ClientOptions {
-            method: "POST".to_owned(),
+            method: method.to_owned(),
             path: path.to_owned(),
             body: json.to_owned(),
             ..ClientOptions::default()
         };
-        self.call(address, &options).await
-    }
-
-    async fn call(&self, address: SocketAddr, options: &ClientOptions) -> Result<HttpResponse, CallFailure> {
-        let (mut open, mut body) = (self.send(address, None, options).await?, Vec::new());
-        while let Some(data) = open.chunk().await? {
+        let (mut open, mut body) = (self.send(address, None, &options).await.ok()?, Vec::new());
+        while let Some(data) = open.chunk().await.ok()? {
             body.extend_from_slice(&data[..data.len().min(BODY_MAX - body.len())]);
         }
-        let (status, body) = (open.response.status(), body.into());
-        Ok(HttpResponse { status, body })
+        open.response.status().is_success().then_some(body)
     }
 
     /// Sends one request and waits for the head of its response. If a pooled connection turns out to be closed before

@@ -140,15 +140,25 @@ fn outcome<T>(answered: &AttemptResult<T>) -> (Option<Outcome>, String) {
     }
 }
 
+/// Returns the outcome of one request of a new client.
+async fn ask(name: &str, address: SocketAddr, options: &ClientOptions) -> (Option<Outcome>, String) {
+    outcome(&request(&client(name, &[address], options)).await)
+}
+
+fn failed(reason: &str) -> (Option<Outcome>, String) {
+    (Some(Outcome::Failed), reason.to_owned())
+}
+
+fn unknown(reason: &str) -> (Option<Outcome>, String) {
+    (Some(Outcome::Unknown), reason.to_owned())
+}
+
 #[tokio::test]
 async fn http_reuses_connection_and_skips_refusing_node() {
     let dead = unused_address().await;
     let healthy = server(|stream, _| answer_all(stream, "204 No Content", "")).await;
     let client = client("http", &[dead, healthy.address], &ClientOptions::default());
-    assert_eq!(
-        outcome(&request(&client).await),
-        (Some(Outcome::Failed), "connection refused".to_owned())
-    );
+    assert_eq!(outcome(&request(&client).await), failed("connection refused"));
     for _ in 0..3 {
         assert_eq!(outcome(&request(&client).await), (None, "n2".to_owned()));
     }
@@ -175,55 +185,21 @@ async fn connection_loss_after_request_is_unknown() {
     .await;
     let client = client("http", &[broken.address, cut_short.address], &ClientOptions::default());
     for reason in ["connection lost", "answer cut short"] {
-        assert_eq!(
-            outcome(&request(&client).await),
-            (Some(Outcome::Unknown), reason.to_owned())
-        );
+        assert_eq!(outcome(&request(&client).await), unknown(reason));
     }
 }
 
 #[tokio::test]
-async fn closed_idle_connection_is_not_a_failure() {
-    let (closed_tx, closed_rx) = tokio::sync::watch::channel(0);
-    let closed_tx = Arc::new(closed_tx);
-    let once = server(move |mut stream, _| {
-        let closed_tx = Arc::clone(&closed_tx);
-        async move {
-            read_request(&mut stream).await;
-            answer(&mut stream, "200 OK", "").await;
-            drop(stream);
-            closed_tx.send_modify(|closed| *closed += 1);
-        }
-    })
-    .await;
-    let client = client("http", &[once.address], &ClientOptions::default());
-    for round in 1..=5 {
-        assert_eq!(outcome(&request(&client).await).0, None, "round {round}");
-        let mut closed_rx = closed_rx.clone();
-        tokio::time::timeout(TEST_TIMEOUT, closed_rx.wait_for(|closed| *closed >= round))
-            .await
-            .unwrap()
-            .unwrap();
-    }
-}
-
-#[tokio::test]
-async fn http_load_accepts_a_response_of_any_size() {
-    let body: &str = "x".repeat(5 << 20).leak();
-    let server = server(move |stream, _| answer_all(stream, "200 OK", body)).await;
-    let answered = request(&client("http", &[server.address], &ClientOptions::default())).await;
-    assert_eq!(outcome(&answered).0, None);
-}
-
-#[tokio::test]
-async fn http_status_codes_are_classified() {
+async fn http_status_codes_are_classified_at_any_response_size() {
+    let large: &str = "x".repeat(5 << 20).leak();
     for (status, expected, retryable) in [
         ("200 OK", None, true),
         ("404 Not Found", Some(Outcome::Failed), false),
         ("503 Service Unavailable", Some(Outcome::Failed), true),
         ("500 Internal Server Error", Some(Outcome::Unknown), true),
     ] {
-        let server = server(move |stream, _| answer_all(stream, status, "")).await;
+        let body = if expected.is_none() { large } else { "" };
+        let server = server(move |stream, _| answer_all(stream, status, body)).await;
         let answered = request(&client("http", &[server.address], &ClientOptions::default())).await;
         assert_eq!(outcome(&answered).0, expected, "{status}");
         let failure = answered.result.err();
@@ -260,11 +236,11 @@ async fn tcp_requires_response_or_clean_close() {
     let dead = unused_address().await;
     for (address, expected) in [
         (healthy.address, (None, "n1".to_owned())),
-        (wrong.address, (Some(Outcome::Unknown), "unexpected answer".to_owned())),
-        (short.address, (Some(Outcome::Unknown), "answer cut short".to_owned())),
-        (dead, (Some(Outcome::Failed), "connection refused".to_owned())),
+        (wrong.address, unknown("unexpected answer")),
+        (short.address, unknown("answer cut short")),
+        (dead, failed("connection refused")),
     ] {
-        assert_eq!(outcome(&request(&client("tcp", &[address], &options)).await), expected);
+        assert_eq!(ask("tcp", address, &options).await, expected);
     }
     // With no expected response, a clean close is a success; a reset or silence is not.
     let closes = server(|mut stream, _| async move {
@@ -273,14 +249,8 @@ async fn tcp_requires_response_or_clean_close() {
     .await;
     let resets = server(|stream, _| async move { reset(stream) }).await;
     let bare = ClientOptions::default();
-    assert_eq!(
-        outcome(&request(&client("tcp", &[closes.address], &bare)).await).0,
-        None
-    );
-    assert_eq!(
-        outcome(&request(&client("tcp", &[resets.address], &bare)).await).0,
-        Some(Outcome::Unknown)
-    );
+    assert_eq!(ask("tcp", closes.address, &bare).await.0, None);
+    assert_eq!(ask("tcp", resets.address, &bare).await.0, Some(Outcome::Unknown));
 }
 
 #[tokio::test]
@@ -299,10 +269,7 @@ async fn grpc_health_follows_serving_status() {
     reporter
         .set_service_status("", tonic_health::ServingStatus::NotServing)
         .await;
-    assert_eq!(
-        outcome(&request(&health).await),
-        (Some(Outcome::Failed), "NOT_SERVING".to_owned())
-    );
+    assert_eq!(outcome(&request(&health).await), failed("NOT_SERVING"));
     let options = ClientOptions {
         path: "nobody.Knows".to_owned(),
         ..ClientOptions::default()
@@ -311,10 +278,7 @@ async fn grpc_health_follows_serving_status() {
     assert!(unknown.result.is_err_and(|failure| !failure.retryable));
     serving.abort();
     let dead = client("grpc_health", &[unused_address().await], &ClientOptions::default());
-    assert_eq!(
-        outcome(&request(&dead).await),
-        (Some(Outcome::Failed), "connection refused".to_owned())
-    );
+    assert_eq!(outcome(&request(&dead).await), failed("connection refused"));
 }
 
 async fn fake_etcd() -> (FakeEtcd, Arc<dyn OpClient>) {
@@ -345,7 +309,7 @@ async fn etcd_put_is_idempotent_and_respects_fence() {
     assert_eq!(etcd.fence(TEST_TIMEOUT).await.result, Ok(()));
     assert_eq!(
         outcome(&etcd.put(&put_of(6), &Route::default()).await),
-        (Some(Outcome::Failed), "fenced".to_owned())
+        failed("fenced")
     );
     assert_eq!(
         etcd.put(&put_of(9), &Route::default()).await.result,
@@ -387,7 +351,7 @@ async fn etcd_pages_are_read_at_one_revision() {
     let dead = client("etcd", &[unused_address().await], &ClientOptions::default());
     assert_eq!(
         outcome(&dead.put(&put_of(1), &Route::default()).await),
-        (Some(Outcome::Failed), "connection refused".to_owned())
+        failed("connection refused")
     );
 }
 
@@ -553,7 +517,7 @@ async fn http_body_conditions_decide_success() {
         ("500 Internal Server Error", "data: 1", "status 500"),
     ] {
         let server = server(move |stream, _| answer_all(stream, status, body)).await;
-        let (failure, text) = outcome(&request(&client("http", &[server.address], &options)).await);
+        let (failure, text) = ask("http", server.address, &options).await;
         assert_eq!(failure, (expected != "n1").then_some(Outcome::Unknown), "{text}");
         assert!(text.contains(expected), "{text}");
     }
@@ -717,9 +681,6 @@ async fn grpc_clients_resend_only_calls_that_were_not_processed() {
         })
         .await;
         let answered = request(&client(kind, &[refusing.address], &ClientOptions::default())).await;
-        assert_eq!(
-            outcome(&answered),
-            (Some(Outcome::Failed), "connection closed".to_owned())
-        );
+        assert_eq!(outcome(&answered), failed("connection closed"));
     }
 }

@@ -11,9 +11,7 @@ use std::{
 };
 
 use firedrill_backend as backend;
-use firedrill_backend::{
-    Backend, BoxError, Image, LinkId, NodeSpec, Plane, Ready, ReadyCheck, START_TIMEOUT, StopPolicy, disk::DiskSpec,
-};
+use firedrill_backend::{Backend, BoxError, Image, LinkId, NodeSpec, Plane, Ready, ReadyCheck, disk::DiskSpec};
 use firedrill_core::target::{NodeName, Topology, TopologyNode};
 use firedrill_workload::{RequestSpec, Route};
 
@@ -249,18 +247,10 @@ async fn attach(
             };
         }
         let spec = NodeSpec {
-            name: node.name.clone(),
             zone: node.zone.clone(),
-            image: None,
-            program: PathBuf::new(),
-            args: Vec::new(),
-            env: BTreeMap::new(),
-            dir: dir.to_owned(),
-            disk: None,
             listens: Vec::from_iter(spec.attach.contains_key(&node.name).then_some(address)),
             ready: readiness,
-            start_timeout: START_TIMEOUT,
-            stop: StopPolicy::default(),
+            ..NodeSpec::new(&node.name, "", dir)
         };
         let node_layout = NodeLayout {
             attached: Some(spec),
@@ -308,13 +298,10 @@ fn node_spec(
         .map(|(name, value)| Ok((name.clone(), scope.fill(value)?)))
         .collect::<Result<_, SystemError>>()?;
     Ok(NodeSpec {
-        name: placeholders.node.name.clone(),
         zone: placeholders.node.zone.clone(),
         image,
-        program: found,
         args: argv.get(1..).unwrap_or_default().to_vec(),
         env,
-        dir: placeholders.dir.clone(),
         // Mounted apart from the working directory, so that the harness never blocks on a disk that it serves itself.
         disk: spec.disk.map(|kind| DiskSpec {
             mount: disk,
@@ -323,8 +310,7 @@ fn node_spec(
         }),
         listens: placeholders.listens.values().copied().collect(),
         ready: ready(spec, placeholders, direct)?,
-        start_timeout: START_TIMEOUT,
-        stop: StopPolicy::default(),
+        ..NodeSpec::new(&placeholders.node.name, found, &placeholders.dir)
     })
 }
 

@@ -57,12 +57,17 @@ fn load() -> LoadSpec {
     }
 }
 
-#[tokio::test]
-async fn load_fails_over_when_a_node_dies() {
+async fn laid_out(spec: &CommandSpec) -> (tempfile::TempDir, impl Backend + use<>, Command) {
     let dir = tempfile::tempdir().unwrap();
     let backend = backend(dir.path(), "r1").await;
-    let mut system = Command::new("main", &spec("tcp")).unwrap();
+    let mut system = Command::new("main", spec).unwrap();
     system.layout(&backend, &dir.path().join("main")).await.unwrap();
+    (dir, backend, system)
+}
+
+#[tokio::test]
+async fn load_fails_over_when_a_node_dies() {
+    let (_dir, backend, system) = laid_out(&spec("tcp")).await;
     for node in ["n1", "n2"] {
         backend.start(&system.node_spec(node).unwrap()).await.unwrap();
     }
@@ -126,10 +131,7 @@ async fn load_fails_over_when_a_node_dies() {
 
 #[tokio::test]
 async fn peer_traffic_obeys_link_rules() {
-    let dir = tempfile::tempdir().unwrap();
-    let backend = backend(dir.path(), "r1").await;
-    let mut system = Command::new("main", &spec("tcp")).unwrap();
-    system.layout(&backend, &dir.path().join("main")).await.unwrap();
+    let (_dir, backend, system) = laid_out(&spec("tcp")).await;
     let specs: Vec<NodeSpec> = ["n1", "n2"].map(|node| system.node_spec(node).unwrap()).into();
     let peer_lists: Vec<&str> = specs.iter().map(|spec| spec.env["PEERS"].as_str()).collect();
     assert_eq!(
@@ -157,36 +159,23 @@ async fn peer_traffic_obeys_link_rules() {
         stream.read_exact(&mut answer).await.map(|_| answer)
     };
     assert_eq!(with_timeout(ping_via(direct[0])).await.unwrap(), *b"pong");
-    let link = LinkId::between("n1", "n2");
-    let cut = LinkRule {
-        cut: true,
-        ..LinkRule::default()
+    let set_cut = async |cut| {
+        let rule = LinkRule {
+            cut,
+            ..LinkRule::default()
+        };
+        let rules = [(LinkId::between("n1", "n2"), Direction::Backward, rule)];
+        backend.links().unwrap().set_rules(&rules).await.unwrap();
     };
-    backend
-        .links()
-        .unwrap()
-        .set_rules(&[(link.clone(), Direction::Backward, cut)])
-        .await
-        .unwrap();
-    let clock = RunClock::start();
-    let cut_off = tokio::select! {
-        biased;
-        _ = ping_via(direct[0]) => false,
-        () = clock.sleep(Duration::from_millis(100)) => true,
-    };
-    assert!(cut_off, "n1 receives nothing from n2");
+    set_cut(true).await;
+    let answer = tokio::time::timeout(Duration::from_millis(100), ping_via(direct[0])).await;
+    assert!(answer.is_err(), "n1 receives nothing from n2");
     assert_eq!(
         with_timeout(ping_via(direct[1])).await.unwrap(),
         *b"pong",
         "n2 still reaches itself"
     );
-    let healed = LinkRule::default();
-    backend
-        .links()
-        .unwrap()
-        .set_rules(&[(link, Direction::Backward, healed)])
-        .await
-        .unwrap();
+    set_cut(false).await;
     assert_eq!(with_timeout(ping_via(direct[0])).await.unwrap(), *b"pong");
     backend.tear_down().await.unwrap();
 }
@@ -229,10 +218,7 @@ fn etcd_topology_is_one_group_in_numeric_order() {
 async fn readiness_check_uses_configured_protocol() {
     let mut spec = spec("http");
     spec.ready = "http:/health".to_owned();
-    let dir = tempfile::tempdir().unwrap();
-    let backend = backend(dir.path(), "r1").await;
-    let mut system = Command::new("main", &spec).unwrap();
-    system.layout(&backend, &dir.path().join("main")).await.unwrap();
+    let (_dir, backend, system) = laid_out(&spec).await;
     let ready = system.node_spec("n1").unwrap().ready;
     let Ready::Check(check) = ready else {
         panic!("{ready:?}")

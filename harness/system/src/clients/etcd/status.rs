@@ -70,15 +70,10 @@ struct RaftStatus {
 /// applies its first entry. A node that claims leadership is therefore also asked for its Raft status, in which role
 /// and term are consistent.
 pub(crate) async fn status(http: &Http1, address: SocketAddr) -> Option<NodeStatus> {
-    let response = http.post(address, "/v3/maintenance/status", "{}").await;
-    let response = response.ok().filter(|answer| answer.status.is_success())?;
-    let mut status = translate(&serde_json::from_slice(&response.body).ok()?);
+    let body = http.fetch(address, "POST", "/v3/maintenance/status", "{}").await?;
+    let mut status = translate(&serde_json::from_slice(&body).ok()?);
     if status.groups.iter().any(|group| group.leader) {
-        let response = http.get(address, "/debug/vars").await;
-        apply_raft_status(
-            &mut status,
-            &response.ok().filter(|answer| answer.status.is_success())?.body,
-        )?;
+        apply_raft_status(&mut status, &http.fetch(address, "GET", "/debug/vars", "").await?)?;
     }
     Some(status)
 }
