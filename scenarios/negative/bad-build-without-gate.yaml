@@ -15,7 +15,7 @@ load:
 steady_state: { for: 3s, timeout: 20s, require: ["send.success >= 99%", "send.p99 < 1s"] }
 steps:
   - at: 1s
-    upgrade: { to: "2-bad", batch: 33%, gate: none }
+    upgrade: { to: "2-bad", gate: none }
 settle: { stable_for: 2s, timeout: 10s }
 drain_timeout: 4s
 expect:

@@ -52,11 +52,11 @@ steady_state:
     - deliver.success >= 99%
     - deliver.p99 < 1s
 steps:
-  - { at: 0s, upgrade: { to: "2-bad", batch: 33%, gate: none, expect_outcome: completed } }
+  - { at: 0s, upgrade: { to: "2-bad", gate: none, expect_outcome: completed } }
   - { at: 20s, restart_clients: { share: 1 } }
   - { at: 30s, restart_clients: { share: 0.67 } }
   - { at: 40s, restart_clients: { share: 0.33 } }
-  - { at: 50s, rollback: { to: "2", batch: 33%, gate: none, expect_outcome: completed } }
+  - { at: 50s, rollback: { to: "2", gate: none, expect_outcome: completed } }
 settle: { stable_for: 2s, timeout: 20s }
 drain_timeout: 15s
 validity: { lag_p99: 5ms }

@@ -113,7 +113,7 @@ fn operations(system: &str, operations: &[&str]) -> String {
 fn nodes_are_added_removed_and_upgraded_under_load() {
     let steps = [
         "add_nodes: { nodes: [n4] }",
-        "upgrade: { to: \"2\", batch: 50%, gate: none }",
+        "upgrade: { to: \"2\", gate: none }",
         "remove_nodes: { nodes: [n4] }",
     ];
     simulate(

@@ -137,8 +137,8 @@ pub(crate) struct Shared {
     pub(crate) control: OnceLock<Arc<WorkloadControl>>,
     /// Live workload statistics, if there is a workload.
     pub(crate) stats: OnceLock<WorkloadStats>,
-    /// Number of faults currently being written to the journal.
-    pub(crate) registering: watch::Sender<u32>,
+    /// Read-locked while a fault is written to the journal.
+    pub(crate) registering: Arc<tokio::sync::RwLock<()>>,
 }
 
 impl Shared {

@@ -28,6 +28,8 @@ mod resolve;
 mod spec;
 mod spec_error;
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;
 mod toggle;
 
@@ -47,7 +49,7 @@ pub use network::*;
 pub use nodes::{HealError, Nodes};
 pub use operation::{
     BatchSize, ExpectedOutcome, Health, HealthGate, Interrupt, InterruptAction, KillTarget, OnFailure, PartitionSides,
-    RolloutThrottle, Trigger, interrupt_id,
+    PodStep, ProcedureStep, RolloutThrottle, Trigger, interrupt_id,
 };
 pub use pod::*;
 pub use process::*;

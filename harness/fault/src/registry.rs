@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use crate::{
     injector::ResolvedFault,
+    operation::ProcedureStep,
     resolve::ResolveContext,
     spec::{FaultKind, FaultKindInfo},
     spec_error::SpecError,
@@ -98,7 +99,7 @@ trait AnyFault: Any + fmt::Debug + Send + Sync {
 
 impl<K: FaultKind> AnyFault for K {
     fn parameters(&self) -> serde_json::Result<Value> {
-        serde_json::to_value(self)
+        serde_json::to_value(self).map(without_nulls)
     }
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         self.targets()
@@ -109,6 +110,13 @@ impl<K: FaultKind> AnyFault for K {
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         FaultKind::resolve(self, context)
     }
+}
+
+/// Omits the optional parameters that are not set.
+fn without_nulls(value: Value) -> Value {
+    let Value::Object(map) = value else { return value };
+    let set = map.into_iter().filter(|(_, value)| !value.is_null());
+    set.map(|(key, value)| (key, without_nulls(value))).collect()
 }
 
 /// Returns all capabilities that `fault` requires, including those implied by its targets and plane.
@@ -142,7 +150,7 @@ pub struct FaultSpec {
     pub(crate) label: Option<&'static str>,
     needs: BTreeSet<Capability>,
     plane: Option<Plane>,
-    has_interrupt: bool,
+    procedure: Vec<ProcedureStep>,
     duration: Option<Duration>,
     bursts: u32,
     fault: Arc<dyn AnyFault>,
@@ -155,7 +163,7 @@ impl<K: FaultKind> From<K> for FaultSpec {
             label: K::LABEL,
             needs: needs(&fault),
             plane: fault.plane(),
-            has_interrupt: fault.has_interrupt(),
+            procedure: fault.procedure(),
             duration: fault.duration(),
             bursts: fault.bursts(),
             fault: Arc::new(fault),
@@ -208,8 +216,22 @@ impl FaultSpec {
 
     /// Returns whether this is an admin operation with an interrupt.
     #[must_use]
-    pub const fn has_interrupt(&self) -> bool {
-        self.has_interrupt
+    pub fn has_interrupt(&self) -> bool {
+        self.fault.parameters().is_ok_and(|it| it["interrupt"].is_object())
+    }
+
+    /// See [`FaultKind::procedure`].
+    #[must_use]
+    pub fn procedure(&self) -> &[ProcedureStep] {
+        &self.procedure
+    }
+
+    /// Returns the commands that it runs on nodes.
+    pub fn commands(&self) -> impl Iterator<Item = &[String]> {
+        self.procedure.iter().filter_map(|step| match step {
+            ProcedureStep::Exec(command) => Some(command.as_slice()),
+            _ => None,
+        })
     }
 
     /// See [`FaultKind::duration`].

@@ -7,7 +7,7 @@ use firedrill_core::target::{Target, Topology};
 use schemars::JsonSchema;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{injector::ResolvedFault, resolve::ResolveContext, spec_error::SpecError};
+use crate::{injector::ResolvedFault, operation::ProcedureStep, resolve::ResolveContext, spec_error::SpecError};
 
 /// The category under which a fault kind is listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,9 +114,10 @@ pub trait FaultKind: Debug + Serialize + DeserializeOwned + JsonSchema + Send + 
     /// Same as [`FaultKind::check`]. Also fails if nothing currently matches.
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError>;
 
-    /// Returns whether this is an admin operation with an interrupt.
-    fn has_interrupt(&self) -> bool {
-        false
+    /// Returns the steps that the harness may take as the system's operator. They decide which commands, images and
+    /// permissions a run needs.
+    fn procedure(&self) -> Vec<ProcedureStep> {
+        Vec::new()
     }
 
     /// Returns the longest time for which the fault lasts, if it ends by itself after a planned time.

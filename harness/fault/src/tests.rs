@@ -3,32 +3,17 @@
 use std::collections::BTreeSet;
 
 use firedrill_backend::Capability;
-use firedrill_core::target::{Topology, TopologyNode};
+use firedrill_core::target::Topology;
 use firedrill_system::capability;
 
 use crate::*;
 
 fn topology() -> Topology {
-    let names = ["n1", "n2", "n3"];
     Topology {
-        nodes: names
-            .iter()
-            .chain(&["n4"])
-            .map(|name| TopologyNode {
-                name: (*name).to_owned(),
-                zone: "a".to_owned(),
-            })
-            .collect(),
-        groups: ["shard:0", "shard:1"]
-            .map(|group| (group.to_owned(), names.iter().map(|n| (*n).to_owned()).collect()))
-            .into(),
-        gateways: vec![TopologyNode {
-            name: "gw-a-1".to_owned(),
-            zone: "a".to_owned(),
-        }],
+        gateways: testing::in_zones(&[("gw-a-1", "a")]),
         placement_members: ["n1".to_owned()].into(),
         releases: ["1", "2", "2-bad"].map(str::to_owned).into(),
-        external: None,
+        ..testing::topology(&["shard:0", "shard:1"])
     }
 }
 
@@ -182,17 +167,18 @@ fn invalid_faults_are_rejected_with_a_remedy() {
         ),
         ("drain: { on: all, timeout: 0s }", "more than 0s"),
         (
-            "rolling_restart: { batch: 34%, gate: none, interrupt: { at: 100%, with: { kill: source } } }",
+            "rolling_restart: { gate: none, interrupt: { at: 100%, with: { kill: source } } }",
             "nothing is left to interrupt",
         ),
         (
-            "rolling_restart: { batch: 34%, gate: none, throttle: { pause: 0s } }",
+            "rolling_restart: { gate: none, throttle: { pause: 0s } }",
             "more than 0s",
         ),
         (
-            "rolling_restart: { batch: 34%, gate: none, throttle: { pause: 2m } }",
+            "rolling_restart: { gate: none, throttle: { pause: 2m } }",
             "less than `timeout`",
         ),
+        ("rolling_restart: { batch: 34%, gate: none }", "has no effect"),
         ("split_shard: { shard: 0, to: 9 }", "no shard 9"),
         ("split_shard: { shard: 0, to: 0 }", "to itself"),
         ("split_shard: { shard: 0, to: 1, slots: [2, 2] }", "listed twice"),
@@ -246,6 +232,26 @@ fn invalid_faults_are_rejected_with_a_remedy() {
     ] {
         let text = validation_error(yaml);
         assert!(text.contains(expected), "{yaml}: {text}");
+    }
+}
+
+#[test]
+fn invalid_interrupts_are_rejected_with_a_remedy() {
+    let step = |interrupt| format!("move_replica: {{ shard: 0, to: all, interrupt: {{ {interrupt} }} }}");
+    for at in ["0%", "101%", "x%", "\"\"", "Catch Up"] {
+        let yaml = step(format!("at: {at}, with: abort"));
+        assert!(serde_saphyr::from_str::<FaultSpec>(&yaml).is_err(), "{at}");
+    }
+    for (interrupt, expected) in [
+        ("at: catchup, with: abort", "catch_up"),
+        ("at: 50%, with: { kill: source }, heal_after: 0s", "at most"),
+        ("at: 50%, with: { kill: source }, heal_after: 601s", "at most"),
+        ("at: catch_up, with: abort, heal_after: 2s", "remove it"),
+        ("at: aborting, with: abort", "an earlier phase"),
+        ("at: enter_joint, with: abort", "is a voter"),
+    ] {
+        let text = validation_error(&step(interrupt.to_owned()));
+        assert!(text.contains(expected), "{interrupt}: {text}");
     }
 }
 

@@ -22,7 +22,7 @@ steps:
       interrupt: { at: 50%, with: { kill: controller } }
       expect_outcome: completed
   - at: 25s
-    rollback: { to: "1", batch: 50%, gate: none }
+    rollback: { to: "1", gate: none }
 settle: { stable_for: 2s, timeout: 12s }
 drain_timeout: 8s
 expect:

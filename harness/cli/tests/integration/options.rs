@@ -15,7 +15,7 @@ load:
 steps:
   - { at: 1s, kill: { node: n1 }, heal_after: 1s, system: web }
   - { at: 3s, flap: { partition: { all_nodes: true }, on: 1s, off: 1s, times: 2 }, system: chat }
-  - { at: 9s, rolling_restart: { batch: 34%, gate: none }, system: chat }
+  - { at: 9s, rolling_restart: { gate: none }, system: chat }
 ";
 
 /// Appends `last_line` to `start`. It must be valid if `expected` is empty, and otherwise have that error.

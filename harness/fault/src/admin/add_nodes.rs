@@ -37,33 +37,30 @@ impl FaultKind for AddNodes {
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         check_node_list(&self.nodes, topology)?;
         let Some(external) = &topology.external else {
-            return self.options().check(FILL_PHASES);
+            return self.common().check_goal(FILL_PHASES);
         };
         if let Some(node) = self.nodes.iter().find(|node| !external.spares.contains(*node)) {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "{node} is not a spare; add one with `spares: 1`, or use `replace_node`"
-            )));
+            ));
         }
-        self.options().check_procedure(JOIN_PHASES)
+        self.common().check_procedure(JOIN_PHASES)
+    }
+
+    fn procedure(&self) -> Vec<ProcedureStep> {
+        vec![ProcedureStep::Join]
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         if context.topology.external.is_some() {
-            let steps = self
-                .nodes
+            self.nodes
                 .iter()
-                .map(|node| Ok((unused_spare(node, context)?, ProcedureStep::Join)));
-            return Ok(self
-                .common()
-                .resolve_procedure(steps.collect::<Result<_, SpecError>>()?));
+                .try_for_each(|node| unused_spare(node, context).map(drop))?;
+            return Ok(self.common().resolve_on_each(&self.nodes, &ProcedureStep::Join));
         }
         let nodes = context.nodes(&Target::Nodes(self.nodes.clone()))?;
         let goal = Goal::AddNodes { nodes: nodes.clone() };
-        Ok(self.options().resolve_goal(goal, nodes, Vec::new()))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
+        Ok(self.common().resolve_goal(goal, nodes, Vec::new()))
     }
 }
 

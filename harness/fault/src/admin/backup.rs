@@ -6,8 +6,7 @@ use firedrill_system::{BACKUP_PHASES, ByteRate, VERIFYING};
 
 use crate::{
     operation::{
-        BackupCheckpoint, Checkpoint, InterruptAction, KillTarget, Trigger, check_node_target, check_timeout,
-        operation_step,
+        BackupCheckpoint, Checkpoint, InterruptAction, KillTarget, check_node_target, check_rate, operation_step,
     },
     prelude::*,
 };
@@ -21,13 +20,10 @@ operation_step! {
     #[derive(Default)]
     pub struct Backup {
         /// Nodes that write the backup. Defaults to a small set that covers every shard.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub on: Option<Target>,
         /// Write rate limit per node. Defaults to the nodes' configured limit.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub throttle: Option<ByteRate>,
         /// How long to keep appending log entries after the snapshots, at most 240s. Defaults to the minimum needed.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub follow: Option<HumanDuration>,
     }
     /// Fault to inject mid-operation. The trigger is a phase (`copying`, `following`) or a percentage of snapshots
@@ -52,30 +48,20 @@ impl FaultKind for Backup {
         if let Some(on) = &self.on {
             check_node_target(on, topology)?;
         }
-        check_pace(self.throttle)?;
-        check_timeout(self.timeout)?;
+        check_rate(self.throttle.map(|it| it.bytes_per_second))?;
         if let Some(invalid) = self.follow.filter(|it| *it > FOLLOW_MAX) {
-            return Err(SpecError::Invalid(format!(
-                "`follow: {invalid}` is out of range; use at most {FOLLOW_MAX}"
-            )));
+            return SpecError::invalid(format!("`follow: {invalid}` is out of range; use at most {FOLLOW_MAX}"));
         }
-        let Some(interrupt) = &self.interrupt else {
-            return Ok(());
-        };
-        interrupt.check(BACKUP_PHASES)?;
-        match (interrupt.with, &interrupt.at) {
-            (InterruptAction::Abort, Trigger::Phase(phase)) if phase == VERIFYING => Err(SpecError::Invalid(format!(
-                "cannot abort a backup in `{VERIFYING}`: the nodes have already finished it; use an earlier phase"
-            ))),
-            (InterruptAction::Kill(KillTarget::Source | KillTarget::Controller) | InterruptAction::Abort, _) => Ok(()),
-            (
-                InterruptAction::Kill(KillTarget::Target | KillTarget::PlacementLeader) | InterruptAction::Partition(_),
-                _,
-            ) => SpecError::invalid(
-                "a backup has no target node and does not use the placement group; kill `source` (a writing \
-                 node) or `controller`",
+        self.common().check(BACKUP_PHASES, |action, at| match (action, at) {
+            (InterruptAction::Abort, VERIFYING) => {
+                Some("cannot abort a backup that the nodes have already finished; use an earlier phase")
+            }
+            (InterruptAction::Kill(KillTarget::Source | KillTarget::Controller) | InterruptAction::Abort, _) => None,
+            _ => Some(
+                "a backup has no target node and does not use the placement group; kill `source` (a writing node) or \
+         `controller`",
             ),
-        }
+        })
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
@@ -101,23 +87,8 @@ impl FaultKind for Backup {
         Ok(fault)
     }
 
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
-    }
-
     fn targets(&self) -> Vec<&Target> {
         self.on.iter().collect()
-    }
-}
-
-/// Validates a copy rate limit.
-pub(crate) fn check_pace(pace: Option<ByteRate>) -> Result<(), SpecError> {
-    match pace.map(|pace| pace.bytes_per_second) {
-        Some(bytes) if bytes < ByteRate::BYTES_MIN => Err(SpecError::Invalid(format!(
-            "`bytes_per_second: {bytes}` is too low; use at least {}, or remove `throttle`",
-            ByteRate::BYTES_MIN
-        ))),
-        _ => Ok(()),
     }
 }
 

@@ -34,7 +34,7 @@ impl FaultKind for Drain {
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         check_node_target(&self.on, topology)?;
-        self.options().check(DRAIN_PHASES)
+        self.common().check_goal(DRAIN_PHASES)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
@@ -51,11 +51,7 @@ impl FaultKind for Drain {
                 any_zone,
             },
         };
-        Ok(self.options().resolve_goal(goal, nodes, needs))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
+        Ok(self.common().resolve_goal(goal, nodes, needs))
     }
 
     fn targets(&self) -> Vec<&Target> {

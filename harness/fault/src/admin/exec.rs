@@ -1,7 +1,7 @@
 //! `exec`: runs a command on nodes of an external system.
 
 use crate::{
-    operation::{CommonOptions, ProcedureStep, check_timeout},
+    operation::{CommonOptions, ProcedureStep},
     prelude::*,
 };
 
@@ -15,8 +15,18 @@ pub struct Exec {
     /// The program and its arguments, with the placeholders of the system's `command`.
     pub command: Vec<String>,
     /// Timeout for all nodes together. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<HumanDuration>,
+}
+
+impl Exec {
+    const fn common(&self) -> CommonOptions<'_> {
+        CommonOptions {
+            throttle: None,
+            interrupt: None,
+            expected_outcome: None,
+            timeout: self.timeout,
+        }
+    }
 }
 
 register_fault!(Exec);
@@ -36,21 +46,16 @@ impl FaultKind for Exec {
         if self.command.is_empty() {
             return SpecError::invalid("the command is empty; write the program and its arguments");
         }
-        check_timeout(self.timeout)
+        self.common().check_procedure(&[])
+    }
+
+    fn procedure(&self) -> Vec<ProcedureStep> {
+        vec![ProcedureStep::Exec(self.command.clone())]
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let options = CommonOptions {
-            interrupt: None,
-            expected_outcome: None,
-            timeout: self.timeout,
-        };
-        let nodes = context.nodes(&self.on)?.into_iter();
-        Ok(options.resolve_procedure(
-            nodes
-                .map(|node| (node, ProcedureStep::Exec(self.command.clone())))
-                .collect(),
-        ))
+        let nodes = context.nodes(&self.on)?;
+        Ok(self.common().resolve_on_each(&nodes, &self.procedure()[0]))
     }
 
     fn targets(&self) -> Vec<&Target> {

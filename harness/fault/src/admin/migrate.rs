@@ -1,14 +1,10 @@
 //! `migrate`: moves all replicas of some shards to other nodes.
 
-use std::{borrow::Cow, fmt};
-
 use firedrill_system::{Goal, REPLICAS_PHASES};
-use schemars::{Schema, SchemaGenerator, json_schema};
-use serde::{Deserializer, Serializer, de};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    operation::{check_node_target, check_shard, goal_step, groups_held_by},
+    operation::{check_node_target, check_shard, goal_step, groups_held_by, repeated},
     prelude::*,
 };
 
@@ -18,7 +14,6 @@ goal_step! {
         /// Shards to move: a list of numbers, or `all`.
         pub shards: Shards,
         /// Source nodes. Only replicas on these nodes move. Defaults to every node that is not in `to`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub from: Option<Target>,
         /// Destination nodes. There must be at least as many as a shard has replicas.
         pub to: Target,
@@ -44,7 +39,7 @@ impl FaultKind for Migrate {
         for target in self.from.iter().chain([&self.to]) {
             check_node_target(target, topology)?;
         }
-        self.options().check(REPLICAS_PHASES)
+        self.common().check_goal(REPLICAS_PHASES)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
@@ -56,12 +51,8 @@ impl FaultKind for Migrate {
             (Shards::All, None) => Vec::new(),
         };
         let mut targets = from.clone().unwrap_or_default();
-        targets.extend(
-            to.iter()
-                .filter(|node| !targets.contains(node))
-                .cloned()
-                .collect::<Vec<_>>(),
-        );
+        let sources = from.as_deref().unwrap_or_default();
+        targets.extend(to.iter().filter(|node| !sources.contains(node)).cloned());
         let goal = Goal::MoveShards {
             groups: match &self.shards {
                 Shards::All => Vec::new(),
@@ -70,11 +61,7 @@ impl FaultKind for Migrate {
             from,
             to,
         };
-        Ok(self.options().resolve_goal(goal, targets, needs))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
+        Ok(self.common().resolve_goal(goal, targets, needs))
     }
 
     fn targets(&self) -> Vec<&Target> {
@@ -83,12 +70,17 @@ impl FaultKind for Migrate {
 }
 
 /// A selection of shards.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(
+    rename_all = "snake_case",
+    expecting = "expected a list of shards such as [0, 1], or `all`"
+)]
 pub enum Shards {
     /// All shards.
     All,
     /// The shards with these numbers, starting at 0.
-    Listed(Vec<u32>),
+    #[serde(untagged)]
+    Listed(#[schemars(length(min = 1))] Vec<u32>),
 }
 
 impl Shards {
@@ -97,61 +89,9 @@ impl Shards {
         if shards.is_empty() {
             return SpecError::invalid("`shards: []` is empty; list some shards, or use `all`");
         }
-        for (i, &shard) in shards.iter().enumerate() {
-            check_shard(shard, topology)?;
-            if shards[..i].contains(&shard) {
-                return Err(SpecError::Invalid(format!(
-                    "shard {shard} is listed twice; remove the duplicate"
-                )));
-            }
+        if let Some(shard) = repeated(shards) {
+            return SpecError::invalid(format!("shard {shard} is listed twice; remove the duplicate"));
         }
-        Ok(())
-    }
-}
-
-impl Serialize for Shards {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::All => serializer.serialize_str("all"),
-            Self::Listed(shards) => shards.serialize(serializer),
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for Shards {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct ShardsVisitor;
-        impl<'de> de::Visitor<'de> for ShardsVisitor {
-            type Value = Shards;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a list of shards such as [0, 1], or `all`")
-            }
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<Shards, E> {
-                match text {
-                    "all" => Ok(Shards::All),
-                    _ => Err(E::custom(format!(
-                        "`{text}` is not a list of shards; use a list such as [0, 1], or `all`"
-                    ))),
-                }
-            }
-            fn visit_seq<A: de::SeqAccess<'de>>(self, shards: A) -> Result<Shards, A::Error> {
-                Vec::deserialize(de::value::SeqAccessDeserializer::new(shards)).map(Shards::Listed)
-            }
-        }
-        deserializer.deserialize_any(ShardsVisitor)
-    }
-}
-
-impl JsonSchema for Shards {
-    fn schema_name() -> Cow<'static, str> {
-        "Shards".into()
-    }
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({
-            "anyOf": [
-                { "const": "all" },
-                { "type": "array", "items": { "type": "integer", "minimum": 0 }, "minItems": 1 },
-            ],
-        })
+        shards.iter().try_for_each(|shard| check_shard(*shard, topology))
     }
 }

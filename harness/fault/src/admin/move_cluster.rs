@@ -3,8 +3,7 @@
 use firedrill_system::{AdminOperation, ByteRate, MOVE_CLUSTER_PHASES};
 
 use crate::{
-    admin::backup::check_pace,
-    operation::{Checkpoint, InterruptAction, KillTarget, check_node_target, check_timeout, operation_step},
+    operation::{Checkpoint, InterruptAction, KillTarget, check_node_target, check_rate, operation_step},
     prelude::*,
 };
 
@@ -15,7 +14,6 @@ operation_step! {
         /// Initial members of the new cluster. They must be spare nodes without replicas.
         pub to: Target,
         /// Rate limit per node for writing and reading the copy. Defaults to the nodes' configured limit.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub throttle: Option<ByteRate>,
     }
     /// Fault to inject mid-operation. The trigger is a phase of the old cluster (`copy`, `freeze`, `drain`, `certify`),
@@ -45,32 +43,19 @@ impl FaultKind for MoveCluster {
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         check_node_target(&self.to, topology)?;
-        check_pace(self.throttle)?;
-        check_timeout(self.timeout)?;
-        let Some(interrupt) = &self.interrupt else {
-            return Ok(());
-        };
-        interrupt.check(MOVE_CLUSTER_PHASES)?;
-        match interrupt.with {
-            InterruptAction::Abort
-            | InterruptAction::Kill(KillTarget::Source | KillTarget::PlacementLeader | KillTarget::Controller) => {
-                Ok(())
-            }
-            InterruptAction::Kill(KillTarget::Target) | InterruptAction::Partition(_) => SpecError::invalid(
-                "the new cluster's nodes are down until it opens; kill `source` (a copying node), \
-                 `placement_leader` or `controller`",
+        check_rate(self.throttle.map(|it| it.bytes_per_second))?;
+        self.common().check(MOVE_CLUSTER_PHASES, |action, _| match action {
+            InterruptAction::Kill(KillTarget::Target) | InterruptAction::Partition(_) => Some(
+                "the new cluster's nodes are down until it opens; kill `source` (a copying node), `placement_leader` \
+         or `controller`",
             ),
-        }
+            _ => None,
+        })
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let to = context.nodes(&self.to)?;
-        let holds = |node: &&String| {
-            context
-                .statuses
-                .get(*node)
-                .is_some_and(|status| !status.groups.is_empty())
-        };
+        let holds = |node: &&String| context.statuses.get(*node).is_some_and(|it| !it.groups.is_empty());
         if let Some(node) = to.iter().find(holds) {
             return Err(SpecError::NoMatch(format!(
                 "{node} holds replicas of this cluster and cannot bootstrap a new one"
@@ -83,10 +68,6 @@ impl FaultKind for MoveCluster {
         // No client is served between the freeze and the opening of the new cluster.
         let needs = context.topology.groups.keys().cloned().collect();
         Ok(self.common().resolve(work, to, needs))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -5,7 +5,7 @@ use firedrill_system::{Goal, LEADERS_PHASES};
 use super::PLACEMENT_OPERATION;
 use crate::{
     admin::transfer_leader::successor,
-    operation::{GoalOptions, check_shard, operation_step},
+    operation::{check_shard, operation_step},
     prelude::*,
 };
 
@@ -22,15 +22,6 @@ operation_step! {
     interrupt
 }
 
-impl MoveLeader {
-    const fn options(&self) -> GoalOptions<'_> {
-        GoalOptions {
-            throttle: None,
-            common: self.common(),
-        }
-    }
-}
-
 register_fault!(MoveLeader);
 
 impl FaultKind for MoveLeader {
@@ -43,7 +34,7 @@ impl FaultKind for MoveLeader {
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         check_shard(self.shard, topology)?;
-        self.options().check(LEADERS_PHASES)
+        self.common().check_goal(LEADERS_PHASES)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
@@ -54,11 +45,7 @@ impl FaultKind for MoveLeader {
             to: to.clone(),
         };
         let targets = leader.into_iter().chain([to]).collect();
-        Ok(self.options().resolve_goal(goal, targets, vec![group]))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
+        Ok(self.common().resolve_goal(goal, targets, vec![group]))
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -5,8 +5,7 @@ use firedrill_system::{AdminOperation, ByteRate, MOVE_PHASES};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    admin::backup::check_pace,
-    operation::{Checkpoint, InterruptAction, Trigger, check_timeout, operation_step},
+    operation::{Checkpoint, InterruptAction, check_rate, operation_step},
     prelude::*,
 };
 
@@ -16,12 +15,10 @@ operation_step! {
         /// Shard number, starting at 0.
         pub shard: u32,
         /// Source: the first target node that holds a replica of the shard. Defaults to the shard's leader.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub from: Option<Target>,
         /// Destination: the first target node that holds no replica of the shard.
         pub to: Target,
         /// Rate limit for sending the snapshot. Defaults to the nodes' configured limit.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub throttle: Option<ByteRate>,
     }
     /// Fault to inject mid-operation.
@@ -47,21 +44,13 @@ impl FaultKind for MoveReplica {
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         target::check(&self.from(), topology)?;
-        check_pace(self.throttle)?;
-        check_timeout(self.timeout)?;
-        if let Some(interrupt) = &self.interrupt {
-            interrupt.check(MOVE_PHASES)?;
-            let voting = |phase: &str| matches!(phase, "enter_joint" | "leave_joint");
-            if let (InterruptAction::Abort, Trigger::Phase(phase)) = (interrupt.with, &interrupt.at)
-                && voting(phase)
-            {
-                return Err(SpecError::Invalid(format!(
-                    "cannot abort a move in `{phase}`: the new replica is already a voter; use `at: \
-                     add_learner` or `at: catch_up`"
-                )));
-            }
-        }
-        Ok(())
+        check_rate(self.throttle.map(|it| it.bytes_per_second))?;
+        self.common().check(MOVE_PHASES, |action, at| {
+            let is_late = action == InterruptAction::Abort && matches!(at, "enter_joint" | "leave_joint");
+            is_late.then_some(
+                "cannot abort a move once the new replica is a voter; use `at: add_learner` or `at: catch_up`",
+            )
+        })
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
@@ -88,10 +77,6 @@ impl FaultKind for MoveReplica {
         });
         let targets = vec![source.clone(), destination.clone()];
         Ok(self.common().resolve(work, targets, vec![group]))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -25,16 +25,12 @@ impl FaultKind for Rebalance {
     };
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
-        self.options().check(REPLICAS_PHASES)
+        self.common().check_goal(REPLICAS_PHASES)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         Ok(self
-            .options()
+            .common()
             .resolve_goal(Goal::Rebalance, context.all_nodes(), Vec::new()))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
     }
 }

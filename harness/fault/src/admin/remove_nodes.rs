@@ -45,7 +45,7 @@ impl FaultKind for RemoveNodes {
                     "`any_zone: true` has no effect, because a system of kind command places its replicas; remove it",
                 );
             }
-            return self.options().check_procedure(LEAVE_PHASES);
+            return self.common().check_procedure(LEAVE_PHASES);
         }
         if let Some(member) = self
             .nodes
@@ -60,28 +60,28 @@ impl FaultKind for RemoveNodes {
                 true => "all nodes are members: add others with `spares: 2`, or `drain` it".to_owned(),
                 false => format!("remove one of {}, or `drain` it", others.join(", ")),
             };
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "{member} is a member of the placement group and cannot be removed; {remedy}"
-            )));
+            ));
         }
-        self.options().check(DRAIN_PHASES)
+        self.common().check_goal(DRAIN_PHASES)
+    }
+
+    fn procedure(&self) -> Vec<ProcedureStep> {
+        vec![ProcedureStep::Leave]
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let nodes = context.nodes(&Target::Nodes(self.nodes.clone()))?;
         if context.topology.external.is_some() {
-            let steps = nodes.iter().map(|node| (node.clone(), ProcedureStep::Leave)).collect();
-            return Ok(self.common().resolve_procedure(steps).affecting(nodes));
+            let fault = self.common().resolve_on_each(&nodes, &ProcedureStep::Leave);
+            return Ok(fault.affecting(nodes));
         }
         let needs = groups_held_by(&nodes, context);
         let goal = Goal::RemoveNodes {
             nodes: nodes.clone(),
             any_zone: self.any_zone,
         };
-        Ok(self.options().resolve_goal(goal, nodes, needs))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
+        Ok(self.common().resolve_goal(goal, nodes, needs))
     }
 }

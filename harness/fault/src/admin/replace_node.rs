@@ -13,7 +13,6 @@ operation_step! {
         /// The node to replace. If the target selects several, the first is used.
         pub on: Target,
         /// The spare that takes its place. By default the node itself joins again, under the same name and addresses.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub with: Option<NodeName>,
     }
     /// Fault to inject mid-operation. The trigger is a phase: `stop`, `erase`, `remove_member`, `add_member`, `init`,
@@ -39,12 +38,16 @@ impl FaultKind for ReplaceNode {
         if let (Some(node), Some(external)) = (&self.with, &topology.external)
             && !external.spares.contains(node)
         {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "{node} is not a spare; add one with `spares: 1`, or remove `with`"
-            )));
+            ));
         }
         self.common()
             .check_procedure(&[&["stop", "erase", "remove_member"], JOIN_PHASES].concat())
+    }
+
+    fn procedure(&self) -> Vec<ProcedureStep> {
+        vec![ProcedureStep::Discard, ProcedureStep::Join]
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
@@ -55,10 +58,6 @@ impl FaultKind for ReplaceNode {
         };
         let steps = vec![(old.clone(), ProcedureStep::Discard), (new, ProcedureStep::Join)];
         Ok(self.common().resolve_procedure(steps).affecting(vec![old]))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -3,35 +3,26 @@
 use firedrill_system::{ByteRate, RESTORE_PHASES};
 
 use crate::{
-    admin::backup::check_pace,
     operation::{
-        Checkpoint, CommonOptions, ExpectedOutcome, Interrupt, InterruptAction, KillTarget, RestoreCheckpoint,
-        check_timeout,
+        Checkpoint, ExpectedOutcome, InterruptAction, KillTarget, RestoreCheckpoint, check_rate, operation_step,
     },
     prelude::*,
 };
 
-/// Kills all nodes at once, empties their data directories, restores each initial member from a backup of this run
-/// (snapshots plus log), and starts all nodes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Restore {
-    /// The step that took the backup, such as `1-backup`. Defaults to the most recently finished backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub from: Option<String>,
-    /// Read rate limit per node. Defaults to the nodes' configured limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<ByteRate>,
+operation_step! {
+    /// Kills all nodes at once, empties their data directories, restores each initial member from a backup of this run
+    /// (snapshots plus log), and starts all nodes. It cannot be rolled back, so `expect_outcome` always defaults to
+    /// `completed`.
+    #[derive(Default)]
+    pub struct Restore {
+        /// The step that took the backup, such as `1-backup`. Defaults to the most recently finished backup.
+        pub from: Option<String>,
+        /// Read rate limit per node. Defaults to the nodes' configured limit.
+        pub throttle: Option<ByteRate>,
+    }
     /// Fault to inject mid-operation. The trigger is a phase (`stop`, `restore`, `start`, `lead`) or a percentage of
     /// nodes restored. Supports only `kill: controller`, because the nodes are down.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub interrupt: Option<Interrupt>,
-    /// Accepted outcome. Defaults to `completed`. A restore cannot be rolled back.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect_outcome: Option<ExpectedOutcome>,
-    /// Timeout for the operation. Defaults to 60s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<HumanDuration>,
+    interrupt
 }
 
 register_fault!(Restore);
@@ -50,31 +41,19 @@ impl FaultKind for Restore {
     };
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
-        check_pace(self.throttle)?;
-        check_timeout(self.timeout)?;
-        let Some(interrupt) = &self.interrupt else {
-            return Ok(());
-        };
-        interrupt.check(RESTORE_PHASES)?;
-        match interrupt.with {
-            InterruptAction::Kill(KillTarget::Controller) => Ok(()),
-            _ => SpecError::invalid("nodes are down during a restore and cannot be interrupted; kill `controller`"),
-        }
+        check_rate(self.throttle.map(|it| it.bytes_per_second))?;
+        self.common().check(RESTORE_PHASES, |action, _| {
+            let refusal = "nodes are down during a restore and cannot be interrupted; kill `controller`";
+            (action != InterruptAction::Kill(KillTarget::Controller)).then_some(refusal)
+        })
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let nodes = context.all_nodes();
         let rate = self.throttle.map(|pace| pace.bytes_per_second);
         let work = Checkpoint::Restore(Box::new(RestoreCheckpoint::new(nodes.clone(), self.from.clone(), rate)));
-        let options = CommonOptions {
-            interrupt: self.interrupt.as_ref(),
-            expected_outcome: self.expect_outcome.or(Some(ExpectedOutcome::Completed)),
-            timeout: self.timeout,
-        };
+        let mut options = self.common();
+        options.expected_outcome.get_or_insert(ExpectedOutcome::Completed);
         Ok(options.resolve(work, nodes.clone(), Vec::new()).affecting(nodes))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
     }
 }

@@ -15,7 +15,7 @@ impl FaultKind for Rollback {
         name: "rollback",
         summary: "restarts nodes on an earlier release, in batches with a health gate after each; takes the same fields \
          as `upgrade`",
-        example: "rollback: { to: \"1\", batch: 50%, gate: none }",
+        example: "rollback: { to: \"1\", gate: none }",
         ..Upgrade::INFO
     };
 
@@ -27,10 +27,6 @@ impl FaultKind for Rollback {
         let mut fault = self.0.resolve(context)?;
         fault.footprint.description = Some(format!("rollback to release {}", self.0.to));
         Ok(fault)
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.0.has_interrupt()
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -9,9 +9,10 @@ operation_step! {
     /// A rolling restart. Each node stops, restarts and catches up. A node of the messaging service then takes its leaders back.
     pub struct RollingRestart {
         /// Nodes to restart. Defaults to all.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub on: Option<Target>,
-        /// Batch size: a percentage such as `25%`, or `zone` for one zone per batch.
+        /// Batch size: a percentage such as `25%`, or `zone` for one zone per batch. Defaults to 100%. A smaller
+        /// percentage needs a `gate`.
+        #[serde(default)]
         pub batch: BatchSize,
         /// Health gate that must pass after each batch.
         pub gate: HealthGate,
@@ -19,7 +20,6 @@ operation_step! {
         #[serde(default)]
         pub on_failure: OnFailure,
         /// Pause between nodes. Defaults to none.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub throttle: Option<RolloutThrottle>,
     }
     /// Fault to inject mid-operation. The trigger is a phase of any node's restart, or a percentage of nodes completed.
@@ -27,7 +27,7 @@ operation_step! {
 }
 
 impl RollingRestart {
-    const fn options(&self) -> RolloutOptions<'_> {
+    fn options(&self) -> RolloutOptions<'_> {
         RolloutOptions {
             to: None,
             on: self.on.as_ref(),
@@ -59,10 +59,6 @@ impl FaultKind for RollingRestart {
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         self.options().resolve(context)
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

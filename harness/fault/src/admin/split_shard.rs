@@ -5,8 +5,7 @@ use firedrill_system::{AdminOperation, ByteRate, SPLIT_PHASES};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    admin::backup::check_pace,
-    operation::{Checkpoint, Interrupt, Trigger, check_timeout, operation_step},
+    operation::{Checkpoint, check_rate, operation_step, repeated},
     prelude::*,
 };
 
@@ -26,10 +25,8 @@ operation_step! {
         pub slots: Vec<u32>,
         /// Maximum time that writes are blocked at cut-over, from 100ms to 60s. If it is exceeded, the slots stay on the
         /// source. Defaults to 5s.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub freeze_max: Option<HumanDuration>,
         /// Rate limit for copying while the source keeps serving. Defaults to unlimited.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub throttle: Option<ByteRate>,
     }
     /// Fault to inject mid-operation. The trigger is a phase (`prepare`, `copy`, `freeze`, `cut_over`, `clean`,
@@ -61,8 +58,7 @@ impl FaultKind for SplitShard {
                 self.to
             ));
         }
-        let mut slots = self.slots.iter().enumerate();
-        if let Some((_, slot)) = slots.find(|(i, slot)| self.slots[..*i].contains(slot)) {
+        if let Some(slot) = repeated(&self.slots) {
             return SpecError::invalid(format!("slot {slot} is listed twice; remove the duplicate"));
         }
         if let Some(invalid) = self.freeze_max.filter(|it| !(FREEZE_MIN..=FREEZE_MAX).contains(it)) {
@@ -70,32 +66,18 @@ impl FaultKind for SplitShard {
                 "`freeze_max: {invalid}` is out of range; use {FREEZE_MIN} to {FREEZE_MAX}"
             ));
         }
-        check_pace(self.throttle)?;
-        check_timeout(self.timeout)?;
-        match &self.interrupt {
-            Some(Interrupt {
-                at: Trigger::Percent(percent),
-                ..
-            }) => SpecError::invalid(format!(
-                "`at: {percent}%` is not supported: the total size is unknown until the copy ends; use a phase \
-                 such as `copy`"
-            )),
-            Some(interrupt) => interrupt.check(SPLIT_PHASES),
-            None => Ok(()),
-        }
+        check_rate(self.throttle.map(|it| it.bytes_per_second))?;
+        self.common().check(SPLIT_PHASES, |_, at| {
+            let refusal = "the total size is unknown until the copy ends; use a phase such as `copy`";
+            (!SPLIT_PHASES.contains(&at)).then_some(refusal)
+        })
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         // The current leaders, if known. The placement group waits for a missing leader itself.
-        let mut targets: Vec<String> = Vec::new();
-        for node in [self.shard, self.to]
-            .into_iter()
-            .flat_map(|shard| context.nodes(&leader(shard)).unwrap_or_default())
-        {
-            if !targets.contains(&node) {
-                targets.push(node);
-            }
-        }
+        let leaders = [self.shard, self.to].map(|shard| context.nodes(&leader(shard)).unwrap_or_default());
+        let mut targets = leaders.concat();
+        targets.dedup();
         let [from, to] = [self.shard, self.to].map(target::group_of);
         let needs = vec![from.clone(), to.clone()];
         let work = Checkpoint::request(AdminOperation::SplitShard {
@@ -108,9 +90,5 @@ impl FaultKind for SplitShard {
         let mut fault = self.common().resolve(work, targets, needs);
         fault.footprint.moves_keys = true;
         Ok(fault)
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
     }
 }

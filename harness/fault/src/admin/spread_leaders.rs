@@ -26,20 +26,16 @@ impl FaultKind for SpreadLeaders {
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         if let Some(bytes) = self.throttle.and_then(|throttle| throttle.bytes_per_second) {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`bytes_per_second: {bytes}` has no effect, because moving a leader copies no data; use `moves_max`"
-            )));
+            ));
         }
-        self.options().check(LEADERS_PHASES)
+        self.common().check_goal(LEADERS_PHASES)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         Ok(self
-            .options()
+            .common()
             .resolve_goal(Goal::SpreadLeaders, context.all_nodes(), Vec::new()))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
     }
 }

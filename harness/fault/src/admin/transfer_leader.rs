@@ -12,7 +12,6 @@ operation_step! {
     /// it accepts `interrupt`, `expect_outcome` and `timeout`.
     pub struct TransferLeader {
         /// Shard number, starting at 0. Required, except for a system of kind command.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub shard: Option<u32>,
         /// New leader: the first target node that is a follower.
         pub to: Target,
@@ -68,6 +67,10 @@ impl FaultKind for TransferLeader {
         }
     }
 
+    fn procedure(&self) -> Vec<ProcedureStep> {
+        vec![ProcedureStep::Switchover(String::new())]
+    }
+
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let Some(shard) = self.shard else {
             return self.resolve_switchover(context);
@@ -77,10 +80,6 @@ impl FaultKind for TransferLeader {
         let mut footprint = Footprint::of(leader.into_iter().chain([to.clone()]).collect());
         footprint.groups.push(group.clone());
         Ok(ResolvedFault::new(Transfer { group, to }, footprint))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -14,10 +14,8 @@ goal_step! {
         /// Name of the zone.
         pub zone: String,
         /// Number of stages, at most 100. Defaults to 1.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub stages: Option<u32>,
         /// Pause between stages. Defaults to none.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub pause: Option<HumanDuration>,
     }
     /// Fault to inject mid-operation. The trigger is a phase (`move_replicas`, `move_leaders`, `aborting`), a phase of
@@ -39,11 +37,11 @@ impl FaultKind for UndrainZone {
         target::check(&Target::Zone(self.zone.clone()), topology)?;
         SpecError::check_count("stages", self.stages, STAGES_MAX)?;
         if let (Some(pause), None | Some(1)) = (self.pause, self.stages) {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`pause: {pause}` has no effect with one stage; set `stages` to 2 or more, or remove it"
-            )));
+            ));
         }
-        self.options().check(FILL_PHASES)
+        self.common().check_goal(FILL_PHASES)
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
@@ -53,10 +51,6 @@ impl FaultKind for UndrainZone {
             stages: self.stages.unwrap_or(1),
             pause_ms: self.pause.map_or(0, HumanDuration::as_millis),
         };
-        Ok(self.options().resolve_goal(goal, nodes, Vec::new()))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
+        Ok(self.common().resolve_goal(goal, nodes, Vec::new()))
     }
 }

@@ -11,9 +11,10 @@ operation_step! {
         /// Release to run: one of the system's `releases`, or `1`, `2` or `2-bad` for the messaging service.
         pub to: String,
         /// Nodes to upgrade. Defaults to all.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub on: Option<Target>,
-        /// Batch size: a percentage such as `25%`, or `zone` for one zone per batch.
+        /// Batch size: a percentage such as `25%`, or `zone` for one zone per batch. Defaults to 100%. A smaller
+        /// percentage needs a `gate`.
+        #[serde(default)]
         pub batch: BatchSize,
         /// Health gate that must pass after each batch.
         pub gate: HealthGate,
@@ -21,7 +22,6 @@ operation_step! {
         #[serde(default)]
         pub on_failure: OnFailure,
         /// Pause between nodes. Defaults to none.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub throttle: Option<RolloutThrottle>,
     }
     /// Fault to inject mid-operation. The trigger is a phase of any node's restart, or a percentage of nodes completed.
@@ -29,7 +29,7 @@ operation_step! {
 }
 
 impl Upgrade {
-    const fn options(&self) -> RolloutOptions<'_> {
+    fn options(&self) -> RolloutOptions<'_> {
         RolloutOptions {
             to: Some(self.to.as_str()),
             on: self.on.as_ref(),
@@ -64,10 +64,6 @@ impl FaultKind for Upgrade {
         let mut fault = self.options().resolve(context)?;
         fault.footprint.description = Some(format!("upgrade to release {}", self.to));
         Ok(fault)
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
     }
 
     fn targets(&self) -> Vec<&Target> {

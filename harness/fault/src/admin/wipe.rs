@@ -2,7 +2,10 @@
 
 use firedrill_system::WipeOutcome;
 
-use crate::{operation::check_node_target, prelude::*};
+use crate::{
+    operation::{ProcedureStep, check_node_target},
+    prelude::*,
+};
 
 /// Maximum wait for the wipe to be allowed. Groups that the node led must first elect a new leader.
 const WIPE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
@@ -38,6 +41,10 @@ impl FaultKind for Wipe {
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         check_node_target(&self.on, topology)
+    }
+
+    fn procedure(&self) -> Vec<ProcedureStep> {
+        vec![ProcedureStep::Discard]
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {

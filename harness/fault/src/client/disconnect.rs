@@ -14,7 +14,6 @@ pub struct Disconnect {
     #[serde(default = "Amount::all")]
     pub share: Amount,
     /// Devices that reconnect before the heal. Defaults to none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub back: Option<Reconnect>,
 }
 
@@ -48,11 +47,11 @@ impl FaultKind for Disconnect {
         let Some(back) = &self.back else { return Ok(()) };
         back.share.check_share()?;
         if back.over.get().is_zero() || back.over > OVER_MAX {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`over: {}` is out of range; use more than 0s and at most {OVER_MAX}, or use `restart_clients` to \
                  reconnect immediately",
                 back.over
-            )));
+            ));
         }
         Ok(())
     }

@@ -15,7 +15,6 @@ pub struct Load {
     /// Rate multiplier. Greater than 0 and at most 100.
     pub factor: Amount,
     /// Duration of a linear ramp to the new rate, at most 1h. Defaults to an immediate step.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ramp: Option<HumanDuration>,
 }
 
@@ -35,23 +34,23 @@ impl FaultKind for Load {
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         if !(self.factor.get() > 0.0 && self.factor.get() <= FACTOR_MAX) {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`factor: {}` is out of range; use more than 0 and at most {FACTOR_MAX}",
                 self.factor
-            )));
+            ));
         }
         let Some(over) = self.ramp else { return Ok(()) };
         if over.get().is_zero() || over > RAMP_MAX {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`ramp: {over}` is out of range; use more than 0s and at most {RAMP_MAX}, or omit it for a \
                  step change"
-            )));
+            ));
         }
         if (self.factor.get() - 1.0).abs() < 1e-3 {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`factor: {}` does not change the rate, so there is no ramp; remove `ramp`",
                 self.factor
-            )));
+            ));
         }
         Ok(())
     }

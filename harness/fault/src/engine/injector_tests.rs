@@ -10,7 +10,7 @@ use firedrill_core::base::RunClock;
 use crate::{
     BoxError, FaultContext, FaultError, FaultGroup, FaultKind, FaultKindInfo, Footprint, Injection, ResolveContext,
     ResolvedFault, SpecError, Toggle,
-    operation::tests::{Rig, rig},
+    testing::{Rig, rig},
 };
 
 /// A fault that logs each `set`. Its `verify` never returns for the state `hangs_when`.

@@ -1,7 +1,6 @@
 //! The fault engine: injects faults into one system, verifies them and heals them.
 
 mod armed;
-mod count_guard;
 #[cfg(test)]
 mod injector_tests;
 mod lifecycle;
@@ -12,7 +11,6 @@ use std::{
     time::Duration,
 };
 
-use count_guard::CountGuard;
 use firedrill_backend::{
     Backend, BackendError,
     journal::{Journal, JournalError},
@@ -24,7 +22,6 @@ use firedrill_core::{
 use firedrill_system::System;
 use firedrill_workload::{WorkloadControl, WorkloadStats};
 use status_snapshot::{REFRESH_LEAD, StatusSnapshot};
-use tokio::sync::watch;
 
 use crate::{
     footprint::Footprint,
@@ -121,7 +118,7 @@ impl Engine {
                 holds: Mutex::default(),
                 control: OnceLock::new(),
                 stats: OnceLock::new(),
-                registering: watch::Sender::new(0),
+                registering: Arc::default(),
             }),
             lease: LEASE,
         }
@@ -200,7 +197,7 @@ impl Engine {
             Ok(ResolvedFault { injector, footprint }) => {
                 let event = self.event(id, spec, &footprint, &snapshot);
                 let (engine, spec) = (self.clone(), spec.clone());
-                let guard = CountGuard::increment(&self.shared.registering);
+                let guard = Arc::clone(&self.shared.registering).read_owned().await;
                 // Spawned so that `heal_all` finds the fault even if the caller is cancelled during the write.
                 let registered = tokio::spawn(async move {
                     let _guard = guard;
@@ -310,10 +307,8 @@ impl Engine {
     /// # Errors
     /// Fails if any fault could not be undone. All faults are attempted.
     pub async fn heal_all(&self) -> Result<(), FaultError> {
-        // Wait for journal writes whose callers were cancelled. We own the sender, so the wait cannot fail.
-        let mut registering = self.shared.registering.subscribe();
-        let _none = registering.wait_for(|count| *count == 0).await;
-        drop(_none);
+        // Wait for journal writes whose callers were cancelled.
+        drop(self.shared.registering.write().await);
         let mut active: Vec<_> = self.shared.active().values().cloned().collect();
         active.sort_by_key(|active| std::cmp::Reverse(active.seq));
         let mut failed = Vec::new();

@@ -43,9 +43,9 @@ impl FaultKind for Delay {
         let longest = HumanDuration::from_secs(60);
         for (name, value) in [("delay", self.delay), ("jitter", self.jitter)] {
             if value > longest {
-                return Err(SpecError::Invalid(format!(
+                return SpecError::invalid(format!(
                     "`{name}: {value}` exceeds {longest}: use `partition` to block all traffic"
-                )));
+                ));
             }
         }
         Ok(())

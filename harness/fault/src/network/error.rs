@@ -3,44 +3,36 @@
 use std::time::Duration;
 
 use firedrill_backend::{BackendError, Direction, LinkId};
-use firedrill_core::base::millis;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
     #[error(transparent)]
     Backend(#[from] BackendError),
-    #[error("{link} {direction:?}: the link is cut, but a probe byte arrived after {:.1} ms", millis(*.took))]
-    NotCut {
-        link: LinkId,
-        direction: Direction,
-        took: Duration,
-    },
-    #[error(
-        "{link} {direction:?}: a probe of {bytes} bytes took {:.1} ms, less than the required {:.1} ms",
-        millis(*.took),
-        millis(*.required)
-    )]
-    TooFast {
-        link: LinkId,
-        direction: Direction,
-        bytes: usize,
-        took: Duration,
-        required: Duration,
-    },
-    #[error(
-        "{link} {direction:?}: a probe of {bytes} bytes did not arrive within {timeout:?}, although the expected \
-         delay is only {:.1} ms",
-        millis(*.expected)
-    )]
-    ProbeLost {
-        link: LinkId,
-        direction: Direction,
-        bytes: usize,
-        timeout: Duration,
-        expected: Duration,
-    },
+    #[error("{0} {1:?}: {2}")]
+    Probe(LinkId, Direction, #[source] ProbeError),
     #[error("none of {sent} probe bytes was lost")]
     NoLoss { sent: usize },
     #[error("no probe passed on {} after the heal", .directions.join(", "))]
     StillBlocked { directions: Vec<String> },
+}
+
+/// How a probe contradicts a rule, which delays it by at least `least`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProbeError {
+    #[error("the link is cut, but a probe byte arrived after {0:.1?}")]
+    NotCut(Duration),
+    #[error("a probe of {bytes} bytes took {took:.1?}, less than the required {least:.1?}")]
+    TooFast {
+        bytes: usize,
+        took: Duration,
+        least: Duration,
+    },
+    #[error(
+        "a probe of {bytes} bytes did not arrive within {timeout:?}, although the expected delay is only {least:.1?}"
+    )]
+    Lost {
+        bytes: usize,
+        timeout: Duration,
+        least: Duration,
+    },
 }

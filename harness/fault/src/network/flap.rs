@@ -45,10 +45,10 @@ impl FaultKind for Flap {
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         self.partition.check(topology)?;
         if self.on.get().is_zero() || self.off.get().is_zero() {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`on: {}` and `off: {}` must both be longer than 0s: use `partition` for a continuous partition",
                 self.on, self.off
-            )));
+            ));
         }
         SpecError::check_count("times", self.times, TIMES_MAX)
     }

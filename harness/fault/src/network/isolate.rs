@@ -57,26 +57,16 @@ mod tests {
     use std::collections::BTreeSet;
 
     use firedrill_backend::LinkId;
-    use firedrill_core::{
-        base::RngStreams,
-        target::{Observations, TopologyNode},
-    };
+    use firedrill_core::{base::RngStreams, target::Observations};
 
     use super::*;
+    use crate::testing::in_zones;
 
     /// Returns the link directions that `yaml` cuts, with one node and one gateway in each of two zones.
     fn cut(yaml: &str) -> Vec<String> {
-        let named = |names: [&str; 2]| {
-            let zones = names.into_iter().zip(["a", "b"]);
-            let named = zones.map(|(name, zone)| TopologyNode {
-                name: name.to_owned(),
-                zone: zone.to_owned(),
-            });
-            named.collect::<Vec<_>>()
-        };
         let topology = Topology {
-            nodes: named(["n1", "n2"]),
-            gateways: named(["gw-a-1", "gw-b-1"]),
+            nodes: in_zones(&[("n1", "a"), ("n2", "b")]),
+            gateways: in_zones(&[("gw-a-1", "a"), ("gw-b-1", "b")]),
             ..Topology::default()
         };
         let links = [

@@ -15,7 +15,11 @@ use firedrill_backend::{
 };
 use firedrill_core::base::{Nanos, RunClock, lock, millis};
 
-use super::{LinkRules, error::LinkError, tally::Tally};
+use super::{
+    LinkRules,
+    error::{LinkError, ProbeError},
+    tally::Tally,
+};
 use crate::evidence::Evidence;
 
 /// How long a probe byte must be missing, while one on an open path arrives, to count as blocked.
@@ -88,17 +92,7 @@ impl Network {
                 .or_default()
                 .begin(self.clock.now(), counters);
         }
-        let merged: Vec<_> = {
-            let mut active = lock(&self.active);
-            for (half, rule) in rules {
-                let rule = LinkRule {
-                    expires: Some(expires),
-                    ..*rule
-                };
-                active.entry(half.clone()).or_default().insert(id.to_owned(), rule);
-            }
-            merged(&active, rules.keys())
-        };
+        let merged = self.add(id, rules, Some(expires));
         // Kernel rules are installed node by node, so the first is in force before the call returns.
         let at = self.clock.now();
         self.backend.links()?.set_rules(&merged).await?;
@@ -112,17 +106,18 @@ impl Network {
 
     /// Applies `rules` as baseline latency for the rest of the run, in addition to any faults.
     pub(crate) async fn set_base_latency(&self, rules: &LinkRules) -> Result<(), BackendError> {
-        let merged: Vec<_> = {
-            let mut active = lock(&self.active);
-            for (half, rule) in rules {
-                active
-                    .entry(half.clone())
-                    .or_default()
-                    .insert(BASE_LATENCY_ID.to_owned(), *rule);
-            }
-            merged(&active, rules.keys())
-        };
+        let merged = self.add(BASE_LATENCY_ID, rules, None);
         self.backend.links()?.set_rules(&merged).await.map(drop)
+    }
+
+    /// Adds `rules` to the active ones. Returns the merged rules of their link directions.
+    fn add(&self, id: &str, rules: &LinkRules, expires: Option<Nanos>) -> Vec<(LinkId, Direction, LinkRule)> {
+        let mut active = lock(&self.active);
+        for (half, rule) in rules {
+            let rule = LinkRule { expires, ..*rule };
+            active.entry(half.clone()).or_default().insert(id.to_owned(), rule);
+        }
+        merged(&active, rules.keys())
     }
 
     async fn traffic(&self, rules: &LinkRules) -> Result<Traffic, BackendError> {
@@ -186,36 +181,16 @@ impl Network {
         let results = self.probe(&links, bytes, timeout).await?;
         let mut slowest: Option<Duration> = None;
         for ((link, direction), rule) in rules {
-            let half = results[link].half(*direction);
-            match half.arrived {
-                Some(arrived) if rule.cut => {
-                    return Err(LinkError::NotCut {
-                        link: link.clone(),
-                        direction: *direction,
-                        took: arrived.since(half.sent),
-                    });
-                }
-                Some(arrived) if arrived.since(half.sent) < rule.min_transit_time(bytes) => {
-                    return Err(LinkError::TooFast {
-                        link: link.clone(),
-                        direction: *direction,
-                        bytes,
-                        took: arrived.since(half.sent),
-                        required: rule.min_transit_time(bytes),
-                    });
-                }
-                Some(arrived) => slowest = slowest.max(Some(arrived.since(half.sent))),
-                None if rule.cut => {}
-                None => {
-                    return Err(LinkError::ProbeLost {
-                        link: link.clone(),
-                        direction: *direction,
-                        bytes,
-                        timeout,
-                        expected: rule.min_transit_time(bytes),
-                    });
-                }
-            }
+            let (half, least) = (results[link].half(*direction), rule.min_transit_time(bytes));
+            let took = half.arrived.map(|arrived| arrived.since(half.sent));
+            slowest = slowest.max(took);
+            let problem = match took {
+                Some(took) if rule.cut => ProbeError::NotCut(took),
+                Some(took) if took < least => ProbeError::TooFast { bytes, took, least },
+                None if !rule.cut => ProbeError::Lost { bytes, timeout, least },
+                _ => continue,
+            };
+            return Err(LinkError::Probe(link.clone(), *direction, problem));
         }
         let count = rules.len();
         let text = match slowest {
@@ -439,14 +414,8 @@ fn merged<'a>(active: &ActiveRules, halves: impl Iterator<Item = &'a Half>) -> V
                 jitter: sum.jitter + rule.jitter,
                 // Losses are independent: one rule can drop what the other lets through.
                 loss_percent: sum.loss_percent + rule.loss_percent - sum.loss_percent * rule.loss_percent / 100,
-                bytes_per_s: match (sum.bytes_per_s, rule.bytes_per_s) {
-                    (Some(a), Some(b)) => Some(a.min(b)),
-                    (a, b) => a.or(b),
-                },
-                connections_max: match (sum.connections_max, rule.connections_max) {
-                    (Some(a), Some(b)) => Some(a.min(b)),
-                    (a, b) => a.or(b),
-                },
+                bytes_per_s: sum.bytes_per_s.into_iter().chain(rule.bytes_per_s).min(),
+                connections_max: sum.connections_max.into_iter().chain(rule.connections_max).min(),
                 expires: sum.expires.max(rule.expires),
             });
             (half.0.clone(), half.1, rule)

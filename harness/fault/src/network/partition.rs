@@ -13,13 +13,10 @@ use crate::prelude::*;
 pub struct Partition {
     /// Nodes in different groups cannot reach each other. Nodes in no group are unaffected. A node that matches two
     /// targets belongs to the first. On the client plane, clients are in the first group.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups: Option<Vec<Target>>,
     /// Senders of a one-way partition. Their traffic to `to` is blocked, and the reverse direction stays open.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Target>,
     /// Receivers of a one-way partition. Traffic from `from` to them is blocked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<Target>,
     /// Cuts every node off from every other. On the client plane, cuts clients off from every node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -47,29 +44,31 @@ enum PartitionShape<'a> {
 impl Partition {
     /// Returns the rules that cut the links.
     pub(super) fn cut(&self, context: &mut ResolveContext<'_>) -> Result<(SetRules, Footprint), SpecError> {
-        let shape = self.shape()?;
-        let (partition, affected) = match shape {
-            PartitionShape::Groups(targets) => {
-                let mut groups = Vec::with_capacity(targets.len());
-                for target in targets {
-                    groups.push(context.nodes_and_gateways(target)?);
-                }
-                let sides = Sides::of(&groups);
-                let affected = sides.affected(self.plane);
-                (ResolvedPartition::Sides(sides), affected)
-            }
-            PartitionShape::OneWay(from, to) => {
-                let (from, to) = (context.nodes_and_gateways(from)?, context.nodes_and_gateways(to)?);
-                let affected = from.clone();
-                (ResolvedPartition::OneWay { from, to }, affected)
-            }
-            PartitionShape::AllNodes => (ResolvedPartition::Complete, context.all_nodes()),
-        };
         let rule = LinkRule {
             reject: self.reject,
             ..LinkRule::CUT
         };
-        let (rules, footprint) = context.rules(self.plane, rule, |from, to| partition.is_cut(from, to))?;
+        let ((rules, footprint), affected) = match self.shape()? {
+            PartitionShape::Groups(targets) => {
+                let groups: Result<Vec<_>, _> = targets.iter().map(|it| context.nodes_and_gateways(it)).collect();
+                let sides = Sides::of(&groups?);
+                let is_cut = |from: &Endpoint, to: &Endpoint| {
+                    sides
+                        .of_endpoint(from)
+                        .zip(sides.of_endpoint(to))
+                        .is_some_and(|(from, to)| from != to)
+                };
+                (context.rules(self.plane, rule, is_cut)?, sides.affected(self.plane))
+            }
+            PartitionShape::OneWay(from, to) => {
+                let (from, to) = (context.nodes_and_gateways(from)?, context.nodes_and_gateways(to)?);
+                let is_in =
+                    |end: &Endpoint, names: &[NodeName]| matches!(end, Endpoint::Node(it) if names.contains(it));
+                let is_cut = |sender: &Endpoint, receiver: &Endpoint| is_in(sender, &from) && is_in(receiver, &to);
+                (context.rules(self.plane, rule, is_cut)?, from)
+            }
+            PartitionShape::AllNodes => (context.rules(self.plane, rule, |_, _| true)?, context.all_nodes()),
+        };
         Ok((rules, Footprint { affected, ..footprint }))
     }
 
@@ -88,17 +87,17 @@ impl Partition {
                 )
             }
             (Some(groups), None, None, false) if groups.len() >= 2 => Ok(PartitionShape::Groups(groups)),
-            (Some(groups), None, None, false) => Err(SpecError::Invalid(format!(
+            (Some(groups), None, None, false) => SpecError::invalid(format!(
                 "a partition needs at least two groups, but `groups` has {}: add the other side, or use `isolate`",
                 groups.len()
-            ))),
+            )),
             (None, Some(from), Some(to), false) => match self.plane {
                 Plane::Peer => Ok(PartitionShape::OneWay(from, to)),
-                plane => Err(SpecError::Invalid(format!(
+                plane => SpecError::invalid(format!(
                     "`from` and `to` are nodes, so `plane: {}` does not apply: remove `plane`, or use \
                      `isolate` to cut off clients",
                     plane.name()
-                ))),
+                )),
             },
             (None, None, None, true) => Ok(PartitionShape::AllNodes),
             _ => SpecError::invalid(
@@ -126,10 +125,10 @@ impl FaultKind for Partition {
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         self.shape()?;
         if self.reject && self.plane != Plane::Peer {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`reject` works only between nodes: remove `plane: {}`, or use `reset` for clients",
                 self.plane.name()
-            )));
+            ));
         }
         Ok(())
     }
@@ -150,36 +149,6 @@ impl FaultKind for Partition {
 
     fn needs_packets(&self) -> bool {
         self.reject
-    }
-}
-
-/// A partition with its targets resolved to node names.
-enum ResolvedPartition {
-    Sides(Sides),
-    OneWay { from: Vec<NodeName>, to: Vec<NodeName> },
-    Complete,
-}
-
-impl ResolvedPartition {
-    /// Returns whether traffic from `from` to `to` is blocked.
-    fn is_cut(&self, from: &Endpoint, to: &Endpoint) -> bool {
-        match self {
-            Self::Sides(sides) => match (sides.of_endpoint(from), sides.of_endpoint(to)) {
-                (Some(from), Some(to)) => from != to,
-                _ => false,
-            },
-            Self::OneWay {
-                from: senders,
-                to: receivers,
-            } => {
-                let is_selected = |endpoint: &Endpoint, names: &[NodeName]| match endpoint {
-                    Endpoint::Node(name) => names.contains(name),
-                    Endpoint::Clients(_) => false,
-                };
-                is_selected(from, senders) && is_selected(to, receivers)
-            }
-            Self::Complete => true,
-        }
     }
 }
 
@@ -210,30 +179,12 @@ impl Sides {
     /// Returns the nodes that become unavailable: on the peer plane all but the largest side, and on the client plane
     /// all but the first.
     fn affected(&self, plane: Plane) -> Vec<NodeName> {
-        let mut affected = match plane {
-            Plane::Client => Vec::new(),
-            Plane::Peer | Plane::All => self.outside_the_largest(),
-        };
-        if plane != Plane::Peer {
-            let unreachable = self.of.iter().filter(|(_, side)| **side != 0);
-            affected.extend(unreachable.map(|(node, _)| node.clone()));
-        }
-        affected.sort_unstable();
-        affected.dedup();
-        affected
-    }
-
-    /// Returns the nodes outside the largest side. The last side wins a tie.
-    fn outside_the_largest(&self) -> Vec<NodeName> {
-        let mut sizes: BTreeMap<usize, usize> = BTreeMap::new();
-        for side in self.of.values() {
-            *sizes.entry(*side).or_default() += 1;
-        }
-        let largest = sizes
-            .into_iter()
-            .max_by_key(|(side, size)| (*size, *side))
-            .map(|(side, _)| side);
-        let outside = self.of.iter().filter(|(_, side)| Some(**side) != largest);
-        outside.map(|(node, _)| node.clone()).collect()
+        let size = |side: usize| self.of.values().filter(|it| **it == side).count();
+        // The last side wins a tie.
+        let largest = self.of.values().copied().max_by_key(|side| (size(*side), *side));
+        let is_affected =
+            |side| (plane.covers(Plane::Peer) && Some(side) != largest) || (plane.covers(Plane::Client) && side != 0);
+        let affected = self.of.iter().filter(|(_, side)| is_affected(**side));
+        affected.map(|(node, _)| node.clone()).collect()
     }
 }

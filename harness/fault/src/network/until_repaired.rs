@@ -103,16 +103,16 @@ impl FaultKind for UntilRepaired {
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         self.partition.check(topology)?;
         if self.noticed_after >= self.on_site_after {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`noticed_after: {}` must be less than `on_site_after: {}`",
                 self.noticed_after, self.on_site_after
-            )));
+            ));
         }
         if self.try_every < TRY_INTERVAL_MIN {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`try_every: {}` is too short; use at least {TRY_INTERVAL_MIN}",
                 self.try_every
-            )));
+            ));
         }
         Ok(())
     }

@@ -79,13 +79,12 @@ impl BackupController {
                 recorded_at = at;
             }
             done = now;
+            let when = (at, previous_poll);
             match next {
-                PollDecision::Finished => return Ok(self.verify((at, previous_poll), done, &samples).await),
-                PollDecision::Failed(reason) => return Ok(self.abort_backup((at, previous_poll), done, reason).await),
+                PollDecision::Finished => return Ok(self.verify(when, done, &samples).await),
+                PollDecision::Failed(reason) => return Ok(self.abort(when, done, &reason).await),
                 PollDecision::Wait if self.op.abort.is_cancelled() => {
-                    return Ok(self
-                        .abort_backup((at, previous_poll), done, ABORT_REASON.to_owned())
-                        .await);
+                    return Ok(self.abort(when, done, ABORT_REASON).await);
                 }
                 PollDecision::Wait => {}
             }
@@ -95,7 +94,8 @@ impl BackupController {
                     "the backup did not finish in time: {}",
                     describe_writers(&self.state.backup, &status)
                 );
-                return Ok(self.op.outcome(MigrationEnd::Unknown, Some(previous_poll), done, text));
+                self.op.previous_poll = Some(previous_poll);
+                return Ok(self.op.outcome(MigrationEnd::Unknown, done, text));
             }
             previous_poll = requested_at;
             self.op.clock.sleep(POLL_INTERVAL).await;
@@ -170,36 +170,35 @@ impl BackupController {
         self.op.enter("verifying", when, done);
         match self.backups.verify(&self.state.backup).await {
             Ok(proof) => {
-                let at = self.op.clock.now();
                 let (until, text) = coverage(&proof, samples);
                 if let Some(until) = until {
-                    self.op.record((at, at), None, MigrationChange::Covers { until });
+                    self.op.record_now(MigrationChange::Covers { until });
                 }
                 let done = ProgressCounts {
                     bytes: proof.bytes,
                     ..done
                 };
-                self.op.outcome(MigrationEnd::Completed, None, done, text)
+                self.op.outcome(MigrationEnd::Completed, done, text)
             }
             Err(reason) => {
                 let text = format!("the nodes finished the backup, but it failed verification: {reason}");
-                self.op.outcome(MigrationEnd::Unknown, None, done, text)
+                self.op.outcome(MigrationEnd::Unknown, done, text)
             }
         }
     }
 
-    async fn abort_backup(&self, when: (Nanos, Nanos), done: ProgressCounts, reason: String) -> OperationOutcome {
+    async fn abort(&self, when: (Nanos, Nanos), done: ProgressCounts, reason: &str) -> OperationOutcome {
         self.op.enter(ABORTING, when, done);
         self.backups.abort(&self.state.backup).await;
         // The leftover files must fail verification, or they could be mistaken for a valid backup.
         match self.backups.verify(&self.state.backup).await {
             Err(error) => {
                 let text = format!("{reason}; the leftover files are not a valid backup: {error}");
-                self.op.outcome(MigrationEnd::Aborted, None, done, text)
+                self.op.outcome(MigrationEnd::Aborted, done, text)
             }
             Ok(_) => {
                 let text = format!("{reason}; but the aborted backup still passes verification");
-                self.op.outcome(MigrationEnd::Unknown, None, done, text)
+                self.op.outcome(MigrationEnd::Unknown, done, text)
             }
         }
     }
@@ -235,11 +234,7 @@ fn sample_positions(samples: &mut Vec<(Nanos, AppliedIndexes)>, requested_at: Na
         return;
     }
     if samples.len() >= SAMPLES_MAX {
-        let mut number = 0_usize;
-        samples.retain(|_| {
-            number += 1;
-            number % 2 == 1
-        });
+        *samples = std::mem::take(samples).into_iter().step_by(2).collect();
     }
     samples.push((requested_at, points.clone()));
 }
@@ -261,19 +256,11 @@ fn coverage(proof: &VerifiedBackup, samples: &[(Nanos, AppliedIndexes)]) -> (Opt
         "{} files with {} bytes match the lengths and checksums in their manifests",
         proof.files, proof.bytes
     );
-    match until {
-        Some(until) => {
-            let seconds = until.as_millis_f64() / 1e3;
-            (
-                Some(until),
-                format!("{files}; the backup contains all writes acknowledged up to {seconds:.3} s"),
-            )
-        }
-        None => (
-            None,
-            format!("{files}; it is unknown which writes of this run the backup contains"),
-        ),
-    }
+    let contents = match until.map(|until| until.as_millis_f64() / 1e3) {
+        Some(seconds) => format!("the backup contains all writes acknowledged up to {seconds:.3} s"),
+        None => "it is unknown which writes of this run the backup contains".to_owned(),
+    };
+    (until, format!("{files}; {contents}"))
 }
 
 fn describe_writers(backup: &Backup, status: &BackupProgress) -> String {

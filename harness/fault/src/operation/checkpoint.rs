@@ -165,23 +165,14 @@ mod tests {
         // A new store that knows only the journal and the operation ID.
         let fresh = CheckpointStore::new(journal.clone(), "1-move_replica".to_owned());
         assert_eq!(fresh.read().await.unwrap(), checkpoint(Some(7)));
-        store.close().await;
-        others.close().await;
+        // A store does not know the entries of another, so both checkpoints remain.
+        fresh.write(&checkpoint(Some(8))).await.unwrap();
+        assert_eq!(store.read().await.unwrap(), checkpoint(Some(8)));
+        for store in [&store, &others, &fresh] {
+            store.close().await;
+        }
         assert!(fresh.read().await.is_err());
         assert!(journal.close().unwrap(), "no checkpoint keeps the journal open");
-    }
-
-    #[tokio::test]
-    async fn later_of_two_open_checkpoints_wins() {
-        let dir = tempfile::tempdir().unwrap();
-        let journal = Journal::create(dir.path(), "r1", &StateDir::at(&dir.path().join("state"))).unwrap();
-        // Separate stores do not know each other's entries, so both checkpoints remain.
-        for operation in [7, 8] {
-            let one = CheckpointStore::new(journal.clone(), "1-move_replica".to_owned());
-            one.write(&checkpoint(Some(operation))).await.unwrap();
-        }
-        let fresh = CheckpointStore::new(journal, "1-move_replica".to_owned());
-        assert_eq!(fresh.read().await.unwrap(), checkpoint(Some(8)));
     }
 
     #[tokio::test]

@@ -5,11 +5,13 @@ use std::{sync::Arc, time::Duration};
 use firedrill_core::{
     base::{Nanos, RunClock},
     history::{Event, HarnessKind, MigrationChange, MigrationEnd, MigrationEvent, ProgressCounts},
+    target::{NodeName, Observations},
 };
+use firedrill_system::ReplicaMove;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{checkpoint::CheckpointStore, progress::ObservedProgress};
+use super::checkpoint::CheckpointStore;
 use crate::{evidence::Evidence, injector::FaultContext, nodes::Nodes};
 
 /// Interval between polls. Together with the response time, it bounds the error of a phase's start time.
@@ -31,6 +33,26 @@ pub(super) struct Operation {
     pub(super) deadline: Nanos,
     /// Locked while a command to a node runs.
     pub(super) busy: Arc<tokio::sync::Mutex<()>>,
+    /// If polling detects the end of this controller's current phase, the last poll at which it had not ended.
+    pub(super) previous_poll: Option<Nanos>,
+}
+
+/// The progress of an operation at the last poll, which triggers its interrupt.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ObservedProgress {
+    /// Evidence that the operation was accepted or its first step was done.
+    pub(super) began: Option<Evidence>,
+    /// The phases entered so far, in order.
+    pub(super) entered: Vec<String>,
+    pub(super) done: ProgressCounts,
+    /// Nodes that data moves from.
+    pub(super) source: Vec<NodeName>,
+    /// Nodes that data moves to.
+    pub(super) target: Vec<NodeName>,
+    /// The individual moves. Empty if the operation is itself a single move.
+    pub(super) moves: Vec<ReplicaMove>,
+    /// The leader of the group that coordinates the operation.
+    pub(super) coordinator: Option<NodeName>,
 }
 
 /// How an operation ended.
@@ -58,22 +80,35 @@ impl Operation {
             timeout,
             deadline: fault.clock().now().plus(timeout),
             busy: Arc::default(),
+            previous_poll: None,
         }
     }
 
-    /// Returns an end that is observed now. If polling found it, `since` is the last poll that did not.
-    pub(super) fn outcome(
-        &self,
-        end: MigrationEnd,
-        since: Option<Nanos>,
-        done: ProgressCounts,
-        text: String,
-    ) -> OperationOutcome {
+    /// Polls the nodes until `find` succeeds, and notes the last poll at which it did not. Returns its error at the
+    /// deadline.
+    pub(super) async fn poll<T, E>(&mut self, find: impl Fn(&Observations) -> Result<T, E>) -> Result<T, E> {
+        self.previous_poll = Some(self.clock.now());
+        loop {
+            let requested_at = self.clock.now();
+            let error = match find(&self.nodes.observe().await) {
+                Ok(found) => return Ok(found),
+                Err(error) => error,
+            };
+            self.previous_poll = Some(requested_at);
+            if self.clock.now() >= self.deadline {
+                return Err(error);
+            }
+            self.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns an end that is observed now.
+    pub(super) fn outcome(&self, end: MigrationEnd, done: ProgressCounts, text: String) -> OperationOutcome {
         let at = self.clock.now();
         OperationOutcome {
             end,
             at,
-            since: since.unwrap_or(at),
+            since: self.previous_poll.unwrap_or(at),
             operation: None,
             done,
             text,
@@ -98,6 +133,19 @@ impl Operation {
             operation,
             change,
         }));
+    }
+
+    /// Records a change that the harness makes now.
+    pub(super) fn record_now(&self, change: MigrationChange) {
+        let at = self.clock.now();
+        self.record((at, at), None, change);
+    }
+
+    /// Enters `phase` now. The time is exact, unless the previous phase ended on a polled condition.
+    pub(super) fn enter_now(&mut self, phase: &str, done: ProgressCounts) {
+        let at = self.clock.now();
+        let since = self.previous_poll.take().unwrap_or(at);
+        self.enter(phase, (at, since), done);
     }
 
     /// Records and publishes the start of a phase that the harness drives.

@@ -27,8 +27,6 @@ pub(crate) enum OperationError {
     BackupNotStarted(#[source] SystemError),
     #[error("there is no backup")]
     NoBackup,
-    #[error("no node reported leading {group} in time")]
-    NoLeader { group: String },
     #[error("the operation's controller failed: {0}")]
     ControllerFailed(#[source] JoinError),
     #[error("the controller had already failed: {0}")]

@@ -5,20 +5,10 @@ use std::collections::BTreeSet;
 use firedrill_core::target::ShardRef;
 use firedrill_system::{AdminOperation, Goal, MOVE_PHASES, MOVE_REPLICAS, Throttle};
 
-use super::{
-    checkpoint::Checkpoint,
-    plan::{CommonOptions, check_timeout},
-};
+use super::{checkpoint::Checkpoint, plan::CommonOptions};
 use crate::prelude::*;
 
-/// The parameters of such an operation, other than its goal.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct GoalOptions<'a> {
-    pub(crate) throttle: Option<Throttle>,
-    pub(crate) common: CommonOptions<'a>,
-}
-
-/// Like [`operation_step!`], and also adds a `throttle` field and an `options` method that returns [`GoalOptions`].
+/// Like [`operation_step!`], and also adds a `throttle` field.
 macro_rules! goal_step {
     (
         $(#[$meta:meta])*
@@ -31,67 +21,52 @@ macro_rules! goal_step {
             pub struct $name {
                 $($fields)*
                 /// Rate limits for the operation's moves.
-                #[serde(default, skip_serializing_if = "Option::is_none")]
                 pub throttle: Option<firedrill_system::Throttle>,
             }
             $(#[$interrupt])*
-            interrupt
-        }
-
-        impl $name {
-            const fn options(&self) -> $crate::operation::GoalOptions<'_> {
-                $crate::operation::GoalOptions {
-                    throttle: self.throttle,
-                    common: self.common(),
-                }
-            }
+            interrupt, throttle
         }
     };
 }
 pub(crate) use goal_step;
 
-impl GoalOptions<'_> {
+impl CommonOptions<'_> {
     /// Validates the options for a goal with `phases`. If replicas move, the phases of a single move are also valid
     /// triggers.
-    pub(crate) fn check(&self, phases: &[&str]) -> Result<(), SpecError> {
-        check_timeout(self.common.timeout)?;
-        if let Some(throttle) = self.throttle {
-            check_throttle(throttle)?;
-        }
-        let Some(interrupt) = self.common.interrupt else {
-            return Ok(());
-        };
+    pub(crate) fn check_goal(&self, phases: &[&str]) -> Result<(), SpecError> {
+        let throttle = self.throttle.unwrap_or_default();
+        check_rate(throttle.bytes_per_second)?;
+        SpecError::check_count("moves_max", throttle.moves_max, Throttle::MOVES_MAX)?;
         let mut all = phases.to_vec();
         if phases.contains(&MOVE_REPLICAS) {
             all.extend(MOVE_PHASES.iter().filter(|phase| !phases.contains(phase)));
         }
-        interrupt.check(&all)
-    }
-
-    /// Validates the options for a procedure with `phases`.
-    pub(crate) fn check_procedure(&self, phases: &[&str]) -> Result<(), SpecError> {
-        if self.throttle.is_some() {
-            return SpecError::invalid("a system of kind command copies data at its own rate; remove `throttle`");
-        }
-        self.common.check_procedure(phases)
+        self.check(&all, |_, _| None)
     }
 
     /// Builds the operation for `goal`. See [`CommonOptions::resolve`] for the other arguments.
     pub(crate) fn resolve_goal(&self, goal: Goal, targets: Vec<NodeName>, needs: Vec<String>) -> ResolvedFault {
         let throttle = self.throttle.unwrap_or_default();
         let work = Checkpoint::request(AdminOperation::Migration { goal, throttle });
-        self.common.resolve(work, targets, needs)
+        self.resolve(work, targets, needs)
     }
 }
 
-fn check_throttle(throttle: Throttle) -> Result<(), SpecError> {
-    if let Some(bytes) = throttle.bytes_per_second.filter(|bytes| *bytes < Throttle::BYTES_MIN) {
-        let minimum = Throttle::BYTES_MIN;
-        return SpecError::invalid(format!(
+/// Validates a rate limit for copying data.
+pub(crate) fn check_rate(bytes_per_second: Option<u64>) -> Result<(), SpecError> {
+    let minimum = Throttle::BYTES_MIN;
+    match bytes_per_second.filter(|bytes| *bytes < minimum) {
+        Some(bytes) => SpecError::invalid(format!(
             "`bytes_per_second: {bytes}` is too low; use at least {minimum}, or remove it"
-        ));
+        )),
+        None => Ok(()),
     }
-    SpecError::check_count("moves_max", throttle.moves_max, Throttle::MOVES_MAX)
+}
+
+/// Returns the first of `items` that equals an earlier one.
+pub(crate) fn repeated<T: PartialEq>(items: &[T]) -> Option<&T> {
+    let mut items_seen = items.iter().zip(0..);
+    items_seen.find(|(item, i)| items[..*i].contains(item)).map(|it| it.0)
 }
 
 /// Validates that `shard` exists.
@@ -103,9 +78,9 @@ pub(crate) fn check_shard(shard: u32, topology: &Topology) -> Result<(), SpecErr
 pub(crate) fn check_node_target(target: &Target, topology: &Topology) -> Result<(), SpecError> {
     target::check(target, topology)?;
     match target {
-        Target::Gateway(name) => Err(SpecError::Invalid(format!(
+        Target::Gateway(name) => SpecError::invalid(format!(
             "{name} is a gateway and holds no replicas; select nodes instead"
-        ))),
+        )),
         _ => Ok(()),
     }
 }
@@ -113,10 +88,8 @@ pub(crate) fn check_node_target(target: &Target, topology: &Topology) -> Result<
 /// Validates that `nodes` exist and contain no duplicates.
 pub(crate) fn check_node_list(nodes: &[NodeName], topology: &Topology) -> Result<(), SpecError> {
     target::check(&Target::Nodes(nodes.to_vec()), topology)?;
-    match nodes.iter().enumerate().find(|(i, node)| nodes[..*i].contains(node)) {
-        Some((_, duplicate)) => Err(SpecError::Invalid(format!(
-            "`{duplicate}` is listed twice; remove the duplicate"
-        ))),
+    match repeated(nodes) {
+        Some(duplicate) => SpecError::invalid(format!("`{duplicate}` is listed twice; remove the duplicate")),
         None => Ok(()),
     }
 }

@@ -10,7 +10,7 @@ use firedrill_system::{ABORTING, MOVE_PHASES, ReplicaMove};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::progress::ObservedProgress;
+use super::context::ObservedProgress;
 use crate::{network::Partition, process::Kill, registry::FaultSpec, spec_error::SpecError};
 
 /// Default duration of an interrupt.
@@ -30,7 +30,6 @@ pub struct Interrupt {
     pub with: InterruptAction,
     /// Time until the killed node is restarted or the partition is healed. Defaults to 2s, at most 600s. A controller
     /// is replaced immediately.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heal_after: Option<HumanDuration>,
 }
 
@@ -115,15 +114,6 @@ pub enum PartitionSides {
     SourceFromTarget,
 }
 
-/// Why an interrupt has no target yet.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum RoleError {
-    #[error("no node is the {0}")]
-    Vacant(&'static str),
-    #[error("{0} is both source and target, and cannot be partitioned from itself")]
-    SameNode(String),
-}
-
 impl Interrupt {
     /// Validates the trigger against the operation's `phases`, and the duration.
     ///
@@ -132,18 +122,18 @@ impl Interrupt {
     pub fn check(&self, phases: &[&str]) -> Result<(), SpecError> {
         SpecError::check_duration("heal_after", self.heal_after, HEAL_AFTER_MAX)?;
         if let (InterruptAction::Abort, Some(back_after)) = (self.with, self.heal_after) {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`heal_after: {back_after}` does not apply to `with: abort`, which has nothing to heal; remove it"
-            )));
+            ));
         }
         match &self.at {
             Trigger::Phase(phase) if phase == ABORTING && self.with == InterruptAction::Abort => Err(
                 SpecError::Invalid("`at: aborting` is too late to abort; use an earlier phase".to_owned()),
             ),
-            Trigger::Phase(phase) if !phases.contains(&phase.as_str()) => Err(SpecError::Invalid(format!(
+            Trigger::Phase(phase) if !phases.contains(&phase.as_str()) => SpecError::invalid(format!(
                 "`at: {phase}` is not a phase of this operation; {}",
                 did_you_mean(phase, phases.iter().copied())
-            ))),
+            )),
             _ => Ok(()),
         }
     }
@@ -186,35 +176,25 @@ impl Interrupt {
         moves.find(|one| position_of(&one.phase).is_some_and(|current| current >= wanted))
     }
 
-    /// Returns the fault to inject, based on the nodes' current roles. Returns `None` for a controller kill or an
-    /// abort, which affect no node.
-    ///
-    /// # Errors
-    /// Fails if no node has the required role, or a partition's source and target are the same node.
-    pub(super) fn fault(&self, progress: &ObservedProgress) -> Result<Option<FaultSpec>, RoleError> {
-        let first = |nodes: &[String], role| nodes.first().cloned().ok_or(RoleError::Vacant(role));
+    /// Returns `None` while no node has the required role, or a partition's source and target are the same node.
+    /// Otherwise returns the fault to inject, of which a controller kill and an abort have none.
+    pub(super) fn fault(&self, progress: &ObservedProgress) -> Option<Option<FaultSpec>> {
         let one = self.matching_move(progress);
-        let source = || one.map_or_else(|| first(&progress.source, "source"), |one| Ok(one.from.clone()));
-        let target = || one.map_or_else(|| first(&progress.target, "target"), |one| Ok(one.to.clone()));
-        let node = match self.with {
-            InterruptAction::Kill(KillTarget::Controller) | InterruptAction::Abort => return Ok(None),
-            InterruptAction::Kill(KillTarget::Source) => source()?,
-            InterruptAction::Kill(KillTarget::Target) => target()?,
-            InterruptAction::Kill(KillTarget::PlacementLeader) => {
-                first(progress.coordinator.as_slice(), "leader of the placement group")?
-            }
-            InterruptAction::Partition(PartitionSides::SourceFromTarget) => {
-                let sides = [source()?, target()?];
-                if sides[0] == sides[1] {
-                    return Err(RoleError::SameNode(sides[0].clone()));
-                }
-                return Ok(Some(FaultSpec::from(Partition {
-                    groups: Some(sides.map(Target::Node).into()),
-                    ..Partition::default()
-                })));
-            }
+        let source = one.map(|one| &one.from).or(progress.source.first());
+        let target = one.map(|one| &one.to).or(progress.target.first());
+        let node = |name: Option<&String>| name.cloned().map(Target::Node);
+        let fault = match self.with {
+            InterruptAction::Kill(KillTarget::Controller) | InterruptAction::Abort => return Some(None),
+            InterruptAction::Kill(KillTarget::Source) => Kill(node(source)?).into(),
+            InterruptAction::Kill(KillTarget::Target) => Kill(node(target)?).into(),
+            InterruptAction::Kill(KillTarget::PlacementLeader) => Kill(node(progress.coordinator.as_ref())?).into(),
+            InterruptAction::Partition(PartitionSides::SourceFromTarget) if source == target => return None,
+            InterruptAction::Partition(PartitionSides::SourceFromTarget) => FaultSpec::from(Partition {
+                groups: Some(vec![node(source)?, node(target)?]),
+                ..Partition::default()
+            }),
         };
-        Ok(Some(FaultSpec::from(Kill(Target::Node(node)))))
+        Some(Some(fault))
     }
 }
 
@@ -262,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupt_targets_the_move_in_the_phase() {
+    fn phase_trigger_fires_once_a_move_reaches_the_phase() {
         let one = |number, phase: &str| ReplicaMove {
             number,
             group: "shard:0".to_owned(),
@@ -286,12 +266,6 @@ mod tests {
         }
         let due = with(&[(4, "done"), (5, "catch_up"), (6, "leave_joint")]);
         assert!(at.is_due(&due, order));
-        let killed = |node: &str| FaultSpec::from(Kill(Target::Node(node.to_owned())));
-        assert_eq!(
-            at.fault(&due),
-            Ok(Some(killed("n6"))),
-            "the source of the matching move is killed"
-        );
         // The operation's own phases, including `aborting`, still match as usual.
         assert!(interrupt("hand_over").is_due(&with(&[]), order));
         assert!(!interrupt(ABORTING).is_due(&with(&[(5, ABORTING)]), order));
@@ -314,70 +288,15 @@ mod tests {
     }
 
     #[test]
-    fn invalid_trigger_is_rejected() {
-        for invalid in ["0%", "101%", "x%", "\"\"", "Catch Up"] {
-            let yaml = format!("{{ at: {invalid}, with: {{ kill: source }} }}");
-            assert!(serde_saphyr::from_str::<Interrupt>(&yaml).is_err(), "{invalid}");
-        }
-        let message = interrupt("catchup").check(PHASES).unwrap_err().to_string();
-        assert!(message.contains("catch_up"), "{message}");
-        assert_eq!(interrupt("catch_up").check(PHASES), Ok(()));
-    }
-
-    #[test]
-    fn out_of_range_duration_is_rejected() {
-        let heal_after = |back_after: &str| {
-            let yaml = format!("{{ at: 50%, with: {{ kill: source }}, heal_after: {back_after} }}");
-            let it: Interrupt = serde_saphyr::from_str(&yaml).unwrap();
-            it.check(PHASES)
-        };
-        assert_eq!(heal_after("600s"), Ok(()));
-        for invalid in ["0s", "601s"] {
-            let message = heal_after(invalid).unwrap_err().to_string();
-            assert!(message.contains("at most"), "{invalid}: {message}");
-        }
-    }
-
-    #[test]
-    fn abort_rejects_duration_and_aborting_phase() {
-        let abort = |yaml: &str| -> Interrupt { serde_saphyr::from_str(yaml).unwrap() };
-        let valid = abort("{ at: catch_up, with: abort }");
-        assert_eq!((valid.check(PHASES), valid.fault(&entered(&[]))), (Ok(()), Ok(None)));
-        for (invalid, expected) in [
-            ("{ at: catch_up, with: abort, heal_after: 2s }", "remove it"),
-            ("{ at: aborting, with: abort }", "an earlier phase"),
-        ] {
-            let message = abort(invalid).check(PHASES).unwrap_err().to_string();
-            assert!(message.contains(expected), "{message}");
-        }
-    }
-
-    #[test]
-    fn fault_targets_the_node_with_the_role() {
-        let fault = interrupt("50%").fault(&entered(&[])).unwrap();
-        assert_eq!(fault, Some(FaultSpec::from(Kill(Target::Node("n2".to_owned())))));
-        let target = Interrupt {
-            with: InterruptAction::Kill(KillTarget::Target),
-            ..interrupt("50%")
-        };
-        assert!(target.fault(&entered(&[])).unwrap_err().to_string().contains("target"));
-        let controller = Interrupt {
-            with: InterruptAction::Kill(KillTarget::Controller),
-            ..interrupt("50%")
-        };
-        assert_eq!(controller.fault(&entered(&[])), Ok(None));
+    fn partition_waits_until_source_and_target_are_known() {
         let partition = Interrupt {
             with: InterruptAction::Partition(PartitionSides::SourceFromTarget),
             ..interrupt("50%")
         };
-        let both = ObservedProgress {
-            target: vec!["n4".to_owned()],
-            ..entered(&[])
-        };
-        let fault = partition.fault(&both).unwrap().expect("a fault");
-        let cut = fault.get::<Partition>().expect("a partition");
-        let sides = ["n2", "n4"].map(|node| Target::Node(node.to_owned()));
-        assert_eq!(cut.groups, Some(sides.into()));
-        assert!(partition.fault(&entered(&[])).is_err());
+        let mut progress = entered(&[]);
+        assert_eq!(partition.fault(&progress), None);
+        progress.target.push("n4".to_owned());
+        let expected = serde_saphyr::from_str("partition: { groups: [{ node: n2 }, { node: n4 }] }").unwrap();
+        assert_eq!(partition.fault(&progress), Some(Some(expected)));
     }
 }

@@ -19,12 +19,9 @@
 //! - `backup_controller`, `restore_controller`: the controllers for backups and restores.
 //! - `command_queue`: serialises commands to nodes.
 //! - `checkpoint`: controller state saved for resumption.
-//! - `progress`: the latest observed progress, which triggers interrupts.
 //! - `context`: what the controllers share, and the recording of their events.
 
 mod backup_controller;
-#[cfg(test)]
-mod backup_test_system;
 #[cfg(test)]
 mod backup_tests;
 mod checkpoint;
@@ -39,10 +36,7 @@ mod plan;
 mod pod_steps;
 mod procedure;
 mod procedure_controller;
-mod progress;
 mod restore_controller;
-#[cfg(test)]
-mod restore_tests;
 mod rollout;
 mod rollout_controller;
 mod rollout_options;
@@ -52,18 +46,19 @@ mod rollout_tracking;
 mod runner;
 mod state;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod watcher;
 
 pub(crate) use checkpoint::Checkpoint;
 pub(crate) use goal_options::{
-    GoalOptions, check_node_list, check_node_target, check_shard, goal_step, groups_held_by,
+    check_node_list, check_node_target, check_rate, check_shard, goal_step, groups_held_by, repeated,
 };
 pub use health_gate::{Health, HealthGate};
 pub use interrupt::{Interrupt, InterruptAction, KillTarget, PartitionSides, Trigger, interrupt_id};
 pub use plan::ExpectedOutcome;
-pub(crate) use plan::{CommonOptions, check_timeout, operation_step};
-pub(crate) use procedure::{JOIN_PHASES, LEAVE_PHASES, PodStep, ProcedureStep, SWITCHOVER_PHASES};
+pub(crate) use plan::{CommonOptions, operation_step};
+pub(crate) use procedure::{JOIN_PHASES, LEAVE_PHASES, SWITCHOVER_PHASES};
+pub use procedure::{PodStep, ProcedureStep};
 pub use rollout::{BatchSize, OnFailure, RolloutThrottle};
 pub(crate) use rollout_options::RolloutOptions;
 pub(crate) use state::{BackupCheckpoint, RestoreCheckpoint};

@@ -102,7 +102,7 @@ impl RolloutController {
             .await
         {
             Ok((previous_poll, reported)) => {
-                self.previous_poll = Some(previous_poll);
+                self.op.previous_poll = Some(previous_poll);
                 if let Some(release) = release.filter(|_| version_before.as_ref() == Some(&reported)) {
                     self.warn_same_version(&release, &reported);
                 }
@@ -236,31 +236,24 @@ impl Nodes {
         loop {
             let requested_at = self.clock.now();
             let statuses = self.observe().await;
-            let missing = match statuses.get(node) {
-                None => StatusError::NoAnswer(node.to_owned()),
-                Some(own) => {
-                    self.check_release(node, release, &own.release)?;
-                    let known = match goals.take() {
-                        Some(goals) => Ok(goals),
-                        None => held.iter().map(|group| commit_index(group, &statuses)).collect(),
+            let own = statuses.get(node);
+            if let Some(own) = own {
+                self.check_release(node, release, &own.release)?;
+            }
+            let caught_up = own
+                .ok_or_else(|| StatusError::NoAnswer(node.to_owned()))
+                .and_then(|own| {
+                    let commits = || held.iter().map(|group| commit_index(group, &statuses)).collect();
+                    let known = goals.take().map_or_else(commits, Ok)?;
+                    let Some(group) = first_lagging_group(own, held, goals.insert(known), &statuses) else {
+                        return Ok(own.release.clone());
                     };
-                    match known.map(|known| {
-                        (
-                            first_lagging_group(own, held, &known, &statuses).map(str::to_owned),
-                            known,
-                        )
-                    }) {
-                        Ok((None, _)) => return Ok((previous_poll, own.release.clone())),
-                        Ok((Some(group), known)) => {
-                            goals = Some(known);
-                            StatusError::Behind {
-                                node: node.to_owned(),
-                                group,
-                            }
-                        }
-                        Err(missing) => missing,
-                    }
-                }
+                    let (node, group) = (node.to_owned(), group.to_owned());
+                    Err(StatusError::Behind { node, group })
+                });
+            let missing = match caught_up {
+                Ok(reported) => return Ok((previous_poll, reported)),
+                Err(missing) => missing,
             };
             if self.clock.now() >= deadline {
                 let waited = self.clock.now().since(began);

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use firedrill_core::history::MigrationEnd;
+use firedrill_system::Throttle;
 
 use super::{
     checkpoint::Checkpoint,
     interrupt::{Interrupt, InterruptAction, KillTarget},
-    procedure::{PodStep, ProcedureStep},
+    procedure::ProcedureStep,
 };
 use crate::prelude::*;
 
@@ -29,6 +30,7 @@ pub(super) struct OperationPlan {
 /// The parameters that every admin operation has.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommonOptions<'a> {
+    pub(crate) throttle: Option<Throttle>,
     pub(crate) interrupt: Option<&'a Interrupt>,
     pub(crate) expected_outcome: Option<ExpectedOutcome>,
     pub(crate) timeout: Option<HumanDuration>,
@@ -53,19 +55,36 @@ impl CommonOptions<'_> {
         )
     }
 
+    /// Validates the timeout, and the interrupt against the operation's `phases`. `refusal` returns why the operation
+    /// does not support an action at a trigger, which is a phase or a percentage.
+    pub(crate) fn check(
+        &self,
+        phases: &[&str],
+        refusal: impl FnOnce(InterruptAction, &str) -> Option<&'static str>,
+    ) -> Result<(), SpecError> {
+        SpecError::check_duration("timeout", self.timeout, TIMEOUT_MAX)?;
+        let Some(interrupt) = self.interrupt else { return Ok(()) };
+        interrupt.check(phases)?;
+        refusal(interrupt.with, &interrupt.at.to_string()).map_or(Ok(()), SpecError::invalid)
+    }
+
     /// Validates the options of a procedure with `phases`.
     pub(crate) fn check_procedure(&self, phases: &[&str]) -> Result<(), SpecError> {
-        check_timeout(self.timeout)?;
-        let Some(interrupt) = self.interrupt else { return Ok(()) };
-        match interrupt.with {
-            InterruptAction::Kill(KillTarget::Source | KillTarget::Target) | InterruptAction::Partition(_) => {
-                interrupt.check(phases)
-            }
-            InterruptAction::Kill(_) | InterruptAction::Abort => SpecError::invalid(
+        if self.throttle.is_some() {
+            return SpecError::invalid("a system of kind command copies data at its own rate; remove `throttle`");
+        }
+        self.check(phases, |action, _| match action {
+            InterruptAction::Kill(KillTarget::Source | KillTarget::Target) | InterruptAction::Partition(_) => None,
+            InterruptAction::Kill(_) | InterruptAction::Abort => Some(
                 "an operator's commands cannot be aborted or resumed; interrupt with `kill: source`, `kill: target` or \
                  `partition: source_from_target`",
             ),
-        }
+        })
+    }
+
+    /// Builds the fault that runs `step` on each of `nodes`.
+    pub(crate) fn resolve_on_each(self, nodes: &[NodeName], step: &ProcedureStep) -> ResolvedFault {
+        self.resolve_procedure(nodes.iter().map(|node| (node.clone(), step.clone())).collect())
     }
 
     /// Builds the fault that runs `steps` in order.
@@ -82,8 +101,8 @@ impl CommonOptions<'_> {
     }
 
     /// Builds the fault that runs `step`, which concerns all nodes.
-    pub(crate) fn resolve_on_all(self, step: PodStep, context: &ResolveContext<'_>) -> ResolvedFault {
-        let mut fault = self.resolve_procedure(vec![(NodeName::new(), ProcedureStep::Pod(step))]);
+    pub(crate) fn resolve_on_all(self, step: &ProcedureStep, context: &ResolveContext<'_>) -> ResolvedFault {
+        let mut fault = self.resolve_on_each(&[NodeName::new()], step);
         fault.footprint.targets = context.all_nodes();
         fault.affecting(context.all_nodes())
     }
@@ -98,7 +117,7 @@ macro_rules! operation_step {
         $(#[$meta:meta])*
         pub struct $name:ident { $($fields:tt)* }
         $(#[$interrupt:meta])*
-        interrupt
+        interrupt $(, $throttle:ident)?
     ) => {
         $(#[$meta])*
         #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
@@ -106,20 +125,18 @@ macro_rules! operation_step {
         pub struct $name {
             $($fields)*
             $(#[$interrupt])*
-            #[serde(default, skip_serializing_if = "Option::is_none")]
             pub interrupt: Option<$crate::operation::Interrupt>,
             /// Accepted outcome. Defaults to `completed`. With an interrupt, defaults to `aborted` for `with: abort` and to
             /// `any` otherwise, except for the membership changes and switchovers of a system of kind command.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
             pub expect_outcome: Option<$crate::operation::ExpectedOutcome>,
             /// Timeout for the operation. Defaults to 60s.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
             pub timeout: Option<firedrill_core::base::HumanDuration>,
         }
 
         impl $name {
-            const fn common(&self) -> $crate::operation::CommonOptions<'_> {
+            fn common(&self) -> $crate::operation::CommonOptions<'_> {
                 $crate::operation::CommonOptions {
+                    throttle: None$(.or(self.$throttle))?,
                     interrupt: self.interrupt.as_ref(),
                     expected_outcome: self.expect_outcome,
                     timeout: self.timeout,
@@ -187,9 +204,4 @@ impl ExpectedOutcome {
 /// Returns the configured timeout, or the default.
 pub(crate) fn timeout(configured: Option<HumanDuration>) -> Duration {
     configured.unwrap_or(DEFAULT_TIMEOUT).get()
-}
-
-/// Validates an operation timeout.
-pub(crate) fn check_timeout(configured: Option<HumanDuration>) -> Result<(), SpecError> {
-    SpecError::check_duration("timeout", configured, TIMEOUT_MAX)
 }

@@ -72,7 +72,7 @@ impl ProcedureController {
             if polled >= self.op.deadline {
                 return Err(ProcedureError::NotUpdated(left));
             }
-            self.previous_poll = Some(polled);
+            self.op.previous_poll = Some(polled);
             self.op.clock.sleep(POLL_INTERVAL).await;
         }
     }

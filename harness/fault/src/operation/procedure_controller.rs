@@ -4,14 +4,13 @@
 //! from that.
 
 use firedrill_core::{
-    base::Nanos,
     history::{MEMBERS_GAUGE, MigrationChange, MigrationEnd, ProgressCounts},
     target::{NodeName, Observations, busiest_leader, leader_of},
 };
 use firedrill_system::{Hook, HookCall, Operator};
 
 use super::{
-    context::{Operation, OperationOutcome, POLL_INTERVAL},
+    context::{Operation, OperationOutcome},
     error::ProcedureError,
     procedure::ProcedureStep,
 };
@@ -19,8 +18,6 @@ use super::{
 /// Drives one procedure.
 pub(super) struct ProcedureController {
     pub(super) op: Operation,
-    /// For a phase whose end is detected by polling, the last poll at which it had not ended.
-    pub(super) previous_poll: Option<Nanos>,
     pub(super) done: ProgressCounts,
 }
 
@@ -55,7 +52,7 @@ impl ProcedureController {
             }
             self.done.items = self.done.items_total.min(self.done.items + 1);
         }
-        self.op.outcome(end, self.previous_poll, self.done, evidence.join("; "))
+        self.op.outcome(end, self.done, evidence.join("; "))
     }
 
     async fn exec(&mut self, node: &str, command: &[String]) -> Result<String, ProcedureError> {
@@ -84,7 +81,7 @@ impl ProcedureController {
             .nodes
             .wait_for_catch_up(node, None, &held, self.op.deadline)
             .await?;
-        self.previous_poll = Some(previous_poll);
+        self.op.previous_poll = Some(previous_poll);
         Ok(format!("{} and reports that it has caught up", started.text))
     }
 
@@ -142,14 +139,13 @@ impl ProcedureController {
         let others = f64::from(u32::try_from(others).unwrap_or(u32::MAX));
         let mut members = None;
         if !topology.groups.is_empty() {
-            let reported = self.poll(|statuses| {
+            let reported = |statuses: &Observations| {
                 let leader = statuses.get(&busiest_leader(&topology, statuses)?)?;
                 let members = leader.gauges.get(MEMBERS_GAUGE).copied();
                 members.is_none_or(|members| members <= others).then_some(members)
-            });
-            members = reported
-                .await
-                .map_err(|_| ProcedureError::StillMember(node.to_owned()))?;
+            };
+            let still_member = || ProcedureError::StillMember(node.to_owned());
+            members = self.op.poll(|it| reported(it).ok_or_else(still_member)).await?;
         }
         let Some(members) = members else {
             let text = format!("the removal of {node} is unconfirmed, because the system does not report its members");
@@ -165,11 +161,14 @@ impl ProcedureController {
         self.op.progress.send_modify(|it| it.source = vec![from.clone()]);
         self.hook(Hook::Switchover, &from, to, Some(&from)).await?;
         self.enter("lead", to);
-        let switched = self.poll(|statuses| is_sole_leader(to, group, statuses).then_some(()));
-        switched.await.map_err(|statuses| ProcedureError::NotLeader {
-            node: to.to_owned(),
-            claims: leaders(group, &statuses).map(|(node, _)| node.clone()).collect(),
-        })?;
+        let switched = self.op.poll(|statuses| match is_sole_leader(to, group, statuses) {
+            true => Ok(()),
+            false => Err(leaders(group, statuses).map(|(node, _)| node.clone()).collect()),
+        });
+        let node = to.to_owned();
+        switched
+            .await
+            .map_err(|claims| ProcedureError::NotLeader { node, claims })?;
         Ok(format!("{to} reports that it leads {group} in place of {from}"))
     }
 
@@ -183,30 +182,13 @@ impl ProcedureController {
         let leader = if topology.groups.is_empty() {
             other.clone()
         } else {
-            let leader = self.poll(|statuses| busiest_leader(&topology, statuses)).await;
-            self.previous_poll = None;
-            leader.map_err(|_| ProcedureError::NoLeader)?
+            let leader = self.op.poll(|it| busiest_leader(&topology, it).ok_or(())).await;
+            self.op.previous_poll = None;
+            leader.map_err(|()| ProcedureError::NoLeader)?
         };
         let other = if leader == subject { other } else { leader.clone() };
         self.op.progress.send_modify(|it| it.source = vec![other.clone()]);
         Ok((leader, other))
-    }
-
-    /// Polls the nodes until `find` returns a value. At the deadline, returns their last statuses as the error.
-    async fn poll<T>(&mut self, find: impl Fn(&Observations) -> Option<T>) -> Result<T, Observations> {
-        self.previous_poll = Some(self.op.clock.now());
-        loop {
-            let requested_at = self.op.clock.now();
-            let statuses = self.op.nodes.observe().await;
-            if let Some(found) = find(&statuses) {
-                return Ok(found);
-            }
-            self.previous_poll = Some(requested_at);
-            if self.op.clock.now() >= self.op.deadline {
-                return Err(statuses);
-            }
-            self.op.clock.sleep(POLL_INTERVAL).await;
-        }
     }
 
     /// Runs `hook` as a phase, if it has a command, and returns its output.
@@ -236,16 +218,14 @@ impl ProcedureController {
     }
 
     pub(super) fn record_membership(&self, node: &str, member: bool) {
-        let (at, node) = (self.op.clock.now(), node.to_owned());
-        self.op
-            .record((at, at), None, MigrationChange::Membership { node, member });
+        let node = node.to_owned();
+        self.op.record_now(MigrationChange::Membership { node, member });
     }
 
     pub(super) fn enter(&mut self, phase: &str, node: &str) {
         let (at, phase) = (self.op.clock.now(), format!("{phase} {node}"));
-        let since = self.previous_poll.take().unwrap_or(at);
         self.op.mark_began((at, format!("began with `{phase}`")).into());
-        self.op.enter(&phase, (at, since), self.done);
+        self.op.enter_now(&phase, self.done);
     }
 }
 

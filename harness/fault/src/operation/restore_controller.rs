@@ -10,7 +10,6 @@ use std::sync::{
 };
 
 use firedrill_core::{
-    base::Nanos,
     history::{MigrationChange, MigrationEnd, ProgressCounts},
     target::leader_of,
 };
@@ -18,7 +17,7 @@ use firedrill_system::{Backup, BackupApi, RestoreSummary};
 
 use super::{
     checkpoint::Checkpoint,
-    context::{Operation, OperationOutcome, POLL_INTERVAL, PROGRESS_INTERVAL},
+    context::{Operation, OperationOutcome, PROGRESS_INTERVAL},
     error::{CheckpointError, CommandError, OperationError},
     state::RestoreCheckpoint,
 };
@@ -41,9 +40,8 @@ impl RestoreController {
             let change = MigrationChange::BeginsFrom {
                 backup: found.id.clone(),
             };
-            let at = self.op.clock.now();
             if !self.state.successors {
-                self.op.record((at, at), None, change);
+                self.op.record_now(change);
             }
             self.state.backup = Some(Backup {
                 bytes_per_second: self.state.bytes_per_second,
@@ -58,7 +56,7 @@ impl RestoreController {
         if self.state.restored.is_empty() {
             self.enter("stop");
             if let Err(error) = self.op.kill_all(&self.state.nodes).await {
-                return Ok(self.outcome(MigrationEnd::Unknown, None, error.to_string()));
+                return Ok(self.outcome(MigrationEnd::Unknown, error.to_string()));
             }
         }
         for node in self.state.nodes.clone() {
@@ -67,18 +65,18 @@ impl RestoreController {
             }
             if self.op.clock.now() >= self.op.deadline {
                 let reason = format!("timed out before {node} was restored");
-                return Ok(self.outcome(MigrationEnd::Unknown, None, reason));
+                return Ok(self.outcome(MigrationEnd::Unknown, reason));
             }
             self.enter(&format!("restore {node}"));
             match self.restore_node(&node, &backup).await {
                 Ok(restored) => self.state.restored.push((node, restored)),
-                Err(reason) => return Ok(self.outcome(MigrationEnd::Unknown, None, format!("{node}: {reason}"))),
+                Err(reason) => return Ok(self.outcome(MigrationEnd::Unknown, format!("{node}: {reason}"))),
             }
             self.save().await?;
         }
         if let Some((a, b)) = self.state.find_mismatch() {
             let reason = format!("{a} and {b} restored different entries from the same files");
-            return Ok(self.outcome(MigrationEnd::Unknown, None, reason));
+            return Ok(self.outcome(MigrationEnd::Unknown, reason));
         }
         let initial_members: Vec<_> = self
             .state
@@ -94,12 +92,19 @@ impl RestoreController {
         );
         self.enter("start");
         if let Err(error) = self.op.start_all(&self.state.nodes).await {
-            return Ok(self.outcome(MigrationEnd::Unknown, None, error.to_string()));
+            return Ok(self.outcome(MigrationEnd::Unknown, error.to_string()));
         }
         self.enter("lead");
-        Ok(match self.wait_for_leaders().await {
-            Ok(previous_poll) => self.outcome(MigrationEnd::Completed, Some(previous_poll), text),
-            Err(error) => self.outcome(MigrationEnd::Unknown, None, error.to_string()),
+        let groups = self.op.nodes.system.topology().groups.clone();
+        let led = self.op.poll(
+            |statuses| match groups.keys().find(|it| leader_of(it, statuses).is_none()) {
+                Some(group) => Err(format!("no node reported leading {group} in time")),
+                None => Ok(()),
+            },
+        );
+        Ok(match led.await {
+            Ok(()) => self.outcome(MigrationEnd::Completed, text),
+            Err(reason) => self.outcome(MigrationEnd::Unknown, reason),
         })
     }
 
@@ -128,24 +133,6 @@ impl RestoreController {
         }
     }
 
-    /// Waits until every group reports a leader. Returns the last time at which one had none.
-    async fn wait_for_leaders(&self) -> Result<Nanos, OperationError> {
-        let mut previous_poll = self.op.clock.now();
-        loop {
-            let requested_at = self.op.clock.now();
-            let statuses = self.op.nodes.observe().await;
-            let mut groups = self.op.nodes.system.topology().groups.keys();
-            let Some(missing) = groups.find(|group| leader_of(group, &statuses).is_none()) else {
-                return Ok(previous_poll);
-            };
-            if self.op.clock.now() >= self.op.deadline {
-                return Err(OperationError::NoLeader { group: missing.clone() });
-            }
-            previous_poll = requested_at;
-            self.op.clock.sleep(POLL_INTERVAL).await;
-        }
-    }
-
     async fn save(&self) -> Result<(), CheckpointError> {
         self.op
             .checkpoints
@@ -153,9 +140,8 @@ impl RestoreController {
             .await
     }
 
-    fn enter(&self, phase: &str) {
-        let at = self.op.clock.now();
-        self.op.enter(phase, (at, at), self.amounts());
+    fn enter(&mut self, phase: &str) {
+        self.op.enter_now(phase, self.amounts());
     }
 
     fn amounts(&self) -> ProgressCounts {
@@ -166,7 +152,7 @@ impl RestoreController {
         }
     }
 
-    fn outcome(&self, end: MigrationEnd, previous_poll: Option<Nanos>, text: String) -> OperationOutcome {
-        self.op.outcome(end, previous_poll, self.amounts(), text)
+    fn outcome(&self, end: MigrationEnd, text: String) -> OperationOutcome {
+        self.op.outcome(end, self.amounts(), text)
     }
 }

@@ -22,6 +22,12 @@ pub enum BatchSize {
     Zone,
 }
 
+impl Default for BatchSize {
+    fn default() -> Self {
+        Self::Percent(100)
+    }
+}
+
 impl TryFrom<String> for BatchSize {
     type Error = String;
 
@@ -140,25 +146,12 @@ pub(crate) fn steps(nodes: &[NodeName], batch_size: BatchSize, topology: &Topolo
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::target::TopologyNode;
 
     use super::*;
-
-    fn topology(count: usize, zones: &[&str]) -> Topology {
-        Topology {
-            nodes: (0..count)
-                .map(|i| TopologyNode {
-                    name: format!("n{}", i + 1),
-                    zone: zones[i % zones.len()].to_owned(),
-                })
-                .collect(),
-            ..Topology::default()
-        }
-    }
+    use crate::testing::{NODES, topology};
 
     fn sizes(count: usize, batch_size: &str) -> Vec<usize> {
-        let topology = topology(count, &["a", "b"]);
-        let nodes: Vec<String> = topology.nodes.iter().map(|node| node.name.clone()).collect();
+        let (topology, nodes) = (topology(&[]), Vec::from_iter((1..=count).map(|i| format!("n{i}"))));
         let steps = steps(&nodes, BatchSize::try_from(batch_size.to_owned()).unwrap(), &topology);
         assert_eq!(steps.concat().len(), count, "every node is in exactly one batch");
         steps.iter().map(Vec::len).collect()
@@ -172,7 +165,7 @@ mod tests {
         assert_eq!(sizes(7, "34%"), [3, 2, 2]);
         assert_eq!(sizes(3, "1%"), [1, 1, 1]);
         assert_eq!(sizes(4, "100%"), [4]);
-        assert_eq!(sizes(5, "zone"), [3, 2]);
+        assert_eq!(sizes(NODES.len() - 1, "zone"), [2, 1]);
     }
 
     #[test]

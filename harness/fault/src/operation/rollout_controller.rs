@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::Nanos,
     history::{MigrationEnd, ProgressCounts},
     target::NodeName,
 };
@@ -24,8 +23,6 @@ use super::{
 /// Drives one rollout.
 pub(super) struct RolloutController {
     pub(super) op: Operation,
-    /// For a phase whose end is detected by polling, the last poll at which it had not ended.
-    pub(super) previous_poll: Option<Nanos>,
     pub(super) state: RolloutCheckpoint,
 }
 
@@ -56,36 +53,25 @@ impl RolloutController {
                 Err(why) => self.mark_failed(why.to_string()).await?,
             }
         }
-        let failure = self
-            .state
-            .failure
-            .clone()
-            .map(|failure| failure.why)
-            .unwrap_or_default();
-        match self.state.rollout.on_failure {
-            OnFailure::Stop => {
-                let outcome = self.outcome(MigrationEnd::Stopped, failure);
-                self.finish_tracking(false).await;
-                Ok(outcome)
-            }
+        let failure = self.state.failure.clone().map(|it| it.why).unwrap_or_default();
+        let (end, text) = match self.state.rollout.on_failure {
+            OnFailure::Stop => (MigrationEnd::Stopped, failure),
             OnFailure::Rollback => {
                 self.roll_back().await?;
-                let summary = self.summary();
-                let lost: Vec<&str> = self.state.lost.values().map(String::as_str).collect();
-                // Take the end time now, without waiting for the system's tracking to finish.
-                let outcome = if lost.is_empty() {
-                    self.outcome(MigrationEnd::Aborted, format!("{failure}; rolled back, {summary}"))
-                } else {
-                    let why = lost.join("; ");
-                    self.outcome(
+                let (summary, lost) = (self.summary(), Vec::from_iter(self.state.lost.values().cloned()));
+                match lost.join("; ").as_str() {
+                    "" => (MigrationEnd::Aborted, format!("{failure}; rolled back, {summary}")),
+                    why => (
                         MigrationEnd::Stopped,
                         format!("{failure}; rollback failed: {why}; {summary}"),
-                    )
-                };
-                self.finish_tracking(lost.is_empty()).await;
-                Ok(outcome)
+                    ),
+                }
             }
-        }
+        };
+        // Take the end time now, without waiting for the system's tracking to finish.
+        let outcome = self.outcome(end, text);
+        self.finish_tracking(end == MigrationEnd::Aborted).await;
+        Ok(outcome)
     }
 
     /// Runs all batches and health gates. The inner error is the reason why the rollout failed.
@@ -206,12 +192,8 @@ impl RolloutController {
             .await
     }
 
-    /// Records the start of `phase`. The time is exact, unless the previous phase ended on a polled condition, in which
-    /// case it lies between the last two polls.
     pub(super) fn enter(&mut self, phase: &str) {
-        let at = self.op.clock.now();
-        let since = self.previous_poll.take().unwrap_or(at);
-        self.op.enter(phase, (at, since), self.amounts());
+        self.op.enter_now(phase, self.amounts());
     }
 
     fn amounts(&self) -> ProgressCounts {
@@ -263,6 +245,6 @@ impl RolloutController {
     }
 
     fn outcome(&self, end: MigrationEnd, text: String) -> OperationOutcome {
-        self.op.outcome(end, self.previous_poll, self.amounts(), text)
+        self.op.outcome(end, self.amounts(), text)
     }
 }

@@ -7,8 +7,8 @@ use firedrill_core::base::did_you_mean;
 use super::{
     checkpoint::Checkpoint,
     health_gate::HealthGate,
-    interrupt::{InterruptAction, KillTarget, Trigger},
-    plan::{CommonOptions, check_timeout, timeout},
+    interrupt::{InterruptAction, KillTarget},
+    plan::{CommonOptions, timeout},
     rollout::{BatchSize, OnFailure, ROLLBACK_PHASE, ROLLOUT_PHASES, ReleaseChange, Rollout, RolloutThrottle, steps},
     state::RolloutCheckpoint,
 };
@@ -33,52 +33,44 @@ impl RolloutOptions<'_> {
             return SpecError::invalid("`batch: zone` needs zones; add `zones` to the system, or use a percentage");
         }
         self.gate.check()?;
-        check_timeout(self.common.timeout)?;
+        if matches!(
+            (self.batch_size, self.gate),
+            (BatchSize::Percent(..100), HealthGate::None)
+        ) {
+            return SpecError::invalid(
+                "`batch` has no effect with `gate: none`, because nodes restart one at a time; remove it",
+            );
+        }
         if let Some(RolloutThrottle { pause }) = self.throttle
             && (pause.get().is_zero() || pause.get() >= timeout(self.common.timeout))
         {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`pause: {pause}` is out of range; use more than 0s and less than `timeout`, or remove `throttle`"
-            )));
+            ));
         }
         // The planner rejects a system without releases.
         if let Some(to) = self.to.filter(|_| !topology.releases.is_empty())
             && !topology.releases.iter().any(|release| release == to)
         {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "there is no release `{to}`; {}",
                 did_you_mean(to, topology.releases.iter().map(String::as_str))
-            )));
+            ));
         }
-        if let Some(interrupt) = self.common.interrupt {
-            let occurs = |phase: &&str| topology.external.is_none() || *phase != "lead";
-            interrupt.check(&Vec::from_iter(ROLLOUT_PHASES.iter().copied().filter(occurs)))?;
-            if interrupt.with == InterruptAction::Kill(KillTarget::PlacementLeader) {
-                return SpecError::invalid(
-                    "the placement group does not drive a rollout; kill `source` (the node being restarted) or \
-                     `controller`",
-                );
-            }
-            if let (InterruptAction::Abort, Trigger::Phase(phase)) = (interrupt.with, &interrupt.at)
-                && phase == ROLLBACK_PHASE
-            {
-                return Err(SpecError::Invalid(format!(
-                    "`at: {ROLLBACK_PHASE}` is too late to abort; use an earlier phase"
-                )));
-            }
-            if interrupt.at == Trigger::Percent(100) && *self.gate == HealthGate::None {
-                return SpecError::invalid(
-                    "at `at: 100%` without a gate, nothing is left to interrupt; use a smaller percentage, or \
-                     a phase such as `lead`",
-                );
-            }
-            if let InterruptAction::Partition(_) = interrupt.with {
-                return SpecError::invalid(
-                    "the source and target of a rollout are the same node; kill `source` or `controller`",
-                );
-            }
-        }
-        Ok(())
+        let occurs = |phase: &&str| topology.external.is_none() || *phase != "lead";
+        let phases = Vec::from_iter(ROLLOUT_PHASES.iter().copied().filter(occurs));
+        self.common.check(&phases, |action, at| match (action, at) {
+    (InterruptAction::Kill(KillTarget::PlacementLeader), _) => Some(
+        "the placement group does not drive a rollout; kill `source` (the node being restarted) or `controller`",
+    ),
+    (InterruptAction::Abort, ROLLBACK_PHASE) => Some("a rollback is too late to abort; use an earlier phase"),
+    (_, "100%") if *self.gate == HealthGate::None => Some(
+        "at `at: 100%` without a gate, nothing is left to interrupt; use a smaller percentage, or a phase such \
+         as `lead`",
+    ),
+    (InterruptAction::Partition(_), _) => Some("the source and target of a rollout are the same node; kill `source` or `controller`"),
+    _ => None,
+})
     }
 
     pub(crate) fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {

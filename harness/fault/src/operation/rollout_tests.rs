@@ -2,29 +2,25 @@
 
 use std::{
     collections::BTreeMap,
-    path::Path,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use async_trait::async_trait;
-use firedrill_backend::{Backend, NodeSignal, NodeSpec};
+use firedrill_backend::{Backend as _, NodeSignal};
 use firedrill_core::{
     base::{Nanos, RunClock},
     history::{Class, GroupStatus, MigrationEnd, NodeStatus, Outcome},
-    target::Topology,
 };
 use firedrill_system::{
-    AcceptedOperation, AdminOperation, Goal, Leadership, Membership, OperationProgress, Releases, System, SystemError,
-    Unsupported, WorkloadContext,
+    AcceptedOperation, AdminOperation, Goal, Leadership, Membership, OperationProgress, Releases, SystemError,
 };
-use firedrill_workload::{LoadSpec, Workload, WorkloadStats};
+use firedrill_workload::WorkloadStats;
 
-use super::tests::{FakeBackend, Rig, cancel_after, fake_node_spec, topology};
+use crate::testing::{FakeBackend, FakeSystem, Rig, cancel_after};
 
 /// Three fake nodes, each of which initially leads one group.
 struct Fleet {
-    topology: Topology,
     /// For each node, the release for its next start and the release it is running.
     releases: Mutex<BTreeMap<String, (String, String)>>,
     leaders: Mutex<BTreeMap<String, (String, u64)>>,
@@ -101,26 +97,10 @@ impl Fleet {
             .as_ref()
             .is_some_and(|backend| backend.running().contains(node))
     }
-}
-
-#[async_trait]
-impl System for Fleet {
-    fn name(&self) -> &'static str {
-        "main"
-    }
-    fn kind(&self) -> &'static str {
-        "fleet"
-    }
-    fn topology(&self) -> &Topology {
-        &self.topology
-    }
-    async fn layout(&mut self, _: &dyn Backend, _: &Path) -> Result<(), SystemError> {
-        Ok(())
-    }
-    fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
+    fn start(&self, node: &str) {
         // A running node is not started again.
         if self.runs(node) {
-            return Ok(fake_node_spec(node));
+            return;
         }
         self.elect_another(node);
         // Starting a node switches it to its next release.
@@ -131,9 +111,9 @@ impl System for Fleet {
             now.clone_from(next);
         }
         self.started.lock().unwrap().insert(node.to_owned(), self.clock.now());
-        Ok(fake_node_spec(node))
     }
-    async fn observe(&self, node: &str) -> Option<NodeStatus> {
+
+    fn status(&self, node: &str) -> Option<NodeStatus> {
         if !self.runs(node) {
             self.elect_another(node);
             return None;
@@ -162,21 +142,6 @@ impl System for Fleet {
             },
             ..NodeStatus::default()
         })
-    }
-    fn workload(&self, _: &[LoadSpec], _: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
-        Err(SystemError::other("no clients"))
-    }
-
-    fn leadership(&self) -> Result<&dyn Leadership, Unsupported> {
-        Ok(self)
-    }
-
-    fn membership(&self) -> Result<&dyn Membership, Unsupported> {
-        Ok(self)
-    }
-
-    fn releases(&self) -> Result<&dyn Releases, Unsupported> {
-        Ok(self)
     }
 }
 
@@ -262,8 +227,6 @@ fn fleet(change: impl FnOnce(&mut Quirks)) -> (Arc<Fleet>, Rig) {
     let mut quirks = Quirks::default();
     change(&mut quirks);
     let clock = RunClock::start_virtual();
-    let mut topology = topology(&["shard:0", "shard:1", "shard:2"]);
-    topology.nodes.truncate(3);
     let nodes = ["n1", "n2", "n3"].map(str::to_owned);
     let leaders = nodes
         .iter()
@@ -272,14 +235,20 @@ fn fleet(change: impl FnOnce(&mut Quirks)) -> (Arc<Fleet>, Rig) {
     let fleet = Arc::new(Fleet {
         leaders: Mutex::new(leaders.collect()),
         releases: Mutex::new(nodes.map(|node| (node, ("2".to_owned(), "2".to_owned()))).into()),
-        topology,
         backend: Mutex::default(),
         clock,
         started: Mutex::default(),
         tracking_log: Mutex::default(),
         quirks,
     });
-    let mut rig = Rig::new(Arc::clone(&fleet) as _, clock);
+    let (observed, started) = (Arc::clone(&fleet), Arc::clone(&fleet));
+    let mut system = FakeSystem::new(&["shard:0", "shard:1", "shard:2"], move |node| observed.status(node));
+    system.topology.nodes.truncate(3);
+    system.on_start = Box::new(move |node| started.start(node));
+    system.leadership = Some(Arc::clone(&fleet) as _);
+    system.membership = Some(Arc::clone(&fleet) as _);
+    system.releases = Some(Arc::clone(&fleet) as _);
+    let mut rig = Rig::new(system);
     *fleet.backend.lock().unwrap() = Some(Arc::clone(&rig.backend));
     let stats = WorkloadStats::for_test(clock);
     rig.engine = rig.engine.clone().with_workload_stats(stats.clone());
@@ -313,8 +282,7 @@ fn failing_upgrade(options: &str) -> String {
 #[tokio::test(start_paused = true)]
 async fn restarts_every_node_and_restores_leaders() {
     let (fleet, rig) = fleet(|_| {});
-    let done = rig.inject(&format!("rolling_restart: {{ batch: 34%, {GATE} }}")).await;
-    assert_eq!(done.outcome, "installed", "{done:?}");
+    rig.install(&format!("rolling_restart: {{ batch: 34%, {GATE} }}")).await;
     assert_eq!(rig.end().0, MigrationEnd::Completed);
     assert_eq!(leaders(&fleet), ["n1", "n2", "n3"]);
     let restart = |node| {
@@ -337,7 +305,7 @@ async fn restarts_every_node_and_restores_leaders() {
 #[tokio::test(start_paused = true)]
 async fn throttle_pauses_rollout_but_not_rollback() {
     let (_, rig) = fleet(|_| {});
-    rig.inject("rolling_restart: { batch: 100%, gate: none, throttle: { pause: 3s } }")
+    rig.inject("rolling_restart: { gate: none, throttle: { pause: 3s } }")
         .await;
     assert_eq!(rig.end().0, MigrationEnd::Completed);
     let it = rig.migration();
@@ -363,22 +331,15 @@ async fn abort_rolls_back_from_any_phase() {
     // Abort during a restart, between restarts and at a gate. Each time, all nodes return to the old release.
     for (at, touched) in [("start", 1), ("66%", 2), ("gate", 1)] {
         let (fleet, rig) = fleet(|_| {});
-        let done = rig
-            .inject(&format!(
-                "upgrade: {{ to: \"1\", batch: 33%, {GATE}, interrupt: {{ at: {at}, with: abort }} }}"
-            ))
-            .await;
-        assert_eq!(done.outcome, "installed", "{at}: {done:?}");
-        let (outcome, reason) = rig.end();
-        assert_eq!(outcome, MigrationEnd::Aborted, "{at}: {reason}");
-        assert!(
-            reason.contains("an operator requested the abort") && reason.contains(&format!("{touched} of 3 nodes")),
-            "{at}: {reason}"
-        );
+        rig.install(&format!(
+            "upgrade: {{ to: \"1\", batch: 33%, {GATE}, interrupt: {{ at: {at}, with: abort }} }}"
+        ))
+        .await;
+        let restarted = format!("{touched} of 3 nodes");
+        rig.assert_ended(MigrationEnd::Aborted, &["an operator requested the abort", &restarted]);
         assert_eq!(running_releases(&fleet), ["2", "2", "2"], "{at}");
         assert_eq!(rig.backend.running().len(), 4, "{at}");
-        assert_eq!(rig.validity_problems(), Vec::<String>::new(), "{at}");
-        assert!(rig.is_clean());
+        rig.assert_valid_and_clean();
     }
 }
 
@@ -387,7 +348,7 @@ async fn replacement_controller_keeps_throttle() {
     let (_, rig) = fleet(|_| {});
     let interrupt = "interrupt: { at: lead, with: { kill: controller } }";
     rig.inject(&format!(
-        "rolling_restart: {{ batch: 100%, gate: none, throttle: {{ pause: 2s }}, {interrupt} }}"
+        "rolling_restart: {{ gate: none, throttle: {{ pause: 2s }}, {interrupt} }}"
     ))
     .await;
     let it = rig.migration();
@@ -397,12 +358,14 @@ async fn replacement_controller_keeps_throttle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bad_release_fails_first_gate_and_rolls_back() {
-    let (fleet, rig) = fleet(|_| {});
-    rig.inject(&bad_upgrade()).await;
-    rig.assert_ended(MigrationEnd::Aborted, &["after batch 1", "send.success"]);
-    assert_eq!(running_releases(&fleet), ["2", "2", "2"]);
-    rig.assert_valid_and_clean();
+async fn failing_or_hanging_release_fails_first_gate_and_rolls_back() {
+    for hangs in [false, true] {
+        let (fleet, rig) = fleet(|it| it.hangs = hangs);
+        rig.inject(&bad_upgrade()).await;
+        rig.assert_ended(MigrationEnd::Aborted, &["after batch 1", "send.success"]);
+        assert_eq!(running_releases(&fleet), ["2", "2", "2"]);
+        rig.assert_valid_and_clean();
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -438,15 +401,14 @@ async fn failed_gate_stops_rollout_by_default() {
             .await;
         assert_eq!(rig.end().0, MigrationEnd::Stopped);
         assert_eq!(running_releases(&fleet), ["2-bad", "2", "2"]);
-        let problems = rig.validity_problems();
-        assert_eq!(problems.len(), 1, "the outcome is not the expected one: {problems:?}");
+        rig.assert_problem("but ended as stopped");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn bad_release_reaches_all_nodes_without_gate() {
     let (fleet, rig) = fleet(|_| {});
-    rig.inject("upgrade: { to: 2-bad, batch: 33%, gate: none }").await;
+    rig.inject("upgrade: { to: 2-bad, gate: none }").await;
     assert_eq!(rig.end().0, MigrationEnd::Completed);
     assert_eq!(running_releases(&fleet), ["2-bad", "2-bad", "2-bad"]);
 }
@@ -469,8 +431,7 @@ async fn replacement_controller_resumes_rollout() {
         let yaml = format!(
             "upgrade: {{ to: \"1\", batch: 33%, {GATE}, interrupt: {{ at: {at}, with: {{ kill: controller }} }} }}"
         );
-        let done = rig.inject(&yaml).await;
-        assert_eq!(done.outcome, "installed", "{at}: {done:?}");
+        rig.install(&yaml).await;
         assert_eq!(running_releases(&fleet), ["1", "1", "1"], "{at}");
         let it = rig.migration();
         assert_eq!(it.taken_over, 1, "{at}");
@@ -483,7 +444,7 @@ async fn replacement_controller_resumes_rollout() {
     }
 }
 
-const TO_1: &str = "to: \"1\", batch: 33%, gate: none";
+const TO_1: &str = "to: \"1\", gate: none";
 
 #[tokio::test(start_paused = true)]
 async fn node_that_fails_its_restart_is_rolled_back() {
@@ -534,11 +495,10 @@ async fn upgrade_is_skipped_if_release_is_unknown() {
 async fn stopped_node_is_skipped_and_reported() {
     let (_, rig) = fleet(|_| {});
     rig.backend.signal(&["n3".to_owned()], NodeSignal::Kill).await.unwrap();
-    rig.inject("rolling_restart: { batch: 100%, gate: none }").await;
+    rig.inject("rolling_restart: { gate: none }").await;
     assert_eq!(rig.end().0, MigrationEnd::Completed);
     assert!(!rig.backend.running().contains("n3"));
-    let problems = rig.validity_problems();
-    assert!(problems.len() == 1 && problems[0].contains("not n3"), "{problems:?}");
+    rig.assert_problem("not n3");
 }
 
 #[tokio::test(start_paused = true)]
@@ -547,7 +507,7 @@ async fn cancelled_rollout_leaves_no_node_down() {
     for wait in [1, 4] {
         let (_, rig) = fleet(|_| {});
         *rig.backend.stop_time.lock().unwrap() = Some(Duration::from_secs(3));
-        let yaml = "rolling_restart: { batch: 33%, gate: none }";
+        let yaml = "rolling_restart: { gate: none }";
         let (done, _) = cancel_after(&rig, yaml, Duration::from_secs(wait)).await;
         assert_eq!(done.outcome, "indeterminate", "{done:?}");
         assert_eq!(rig.backend.running().len(), 4, "after {wait} s");
@@ -564,7 +524,7 @@ async fn stopped_rollout_leaves_no_node_down() {
     for (fails, running, problems) in [(1, 4, 0), (2, 3, 1)] {
         let (_, rig) = fleet(|_| {});
         rig.backend.start_fails.lock().unwrap().insert("n2".to_owned(), fails);
-        rig.inject("rolling_restart: { batch: 33%, gate: none, expect_outcome: stopped }")
+        rig.inject("rolling_restart: { gate: none, expect_outcome: stopped }")
             .await;
         assert_eq!(rig.end().0, MigrationEnd::Stopped);
         assert_eq!(rig.backend.running().len(), running);
@@ -580,9 +540,8 @@ async fn stopped_rollout_leaves_no_node_down() {
 #[tokio::test(start_paused = true)]
 async fn controller_panic_leaves_no_node_down() {
     let (_, rig) = fleet(|it| it.panics = true);
-    let done = rig.inject(&format!("upgrade: {{ {TO_1} }}")).await;
-    assert_eq!(done.outcome, "indeterminate", "{done:?}");
-    assert!(done.evidence.contains("controller failed"), "{done:?}");
+    rig.assert_indeterminate(&format!("upgrade: {{ {TO_1} }}"), "controller failed")
+        .await;
     assert_eq!(rig.backend.running().len(), 4);
     assert!(rig.is_clean());
 }
@@ -592,24 +551,16 @@ async fn rollout_is_not_installed_if_first_stop_fails() {
     let (_, rig) = fleet(|_| {});
     *rig.backend.stop_time.lock().unwrap() = None;
     let done = rig
-        .inject("rolling_restart: { batch: 33%, gate: none, expect_outcome: stopped }")
+        .inject("rolling_restart: { gate: none, expect_outcome: stopped }")
         .await;
     assert_eq!(done.outcome, "indeterminate", "{done:?}");
     assert_eq!(rig.changes("1-it"), ["requested", "indeterminate"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn hanging_release_fails_gate() {
-    let (fleet, rig) = fleet(|it| it.hangs = true);
-    rig.inject(&bad_upgrade()).await;
-    rig.assert_ended(MigrationEnd::Aborted, &["after batch 1"]);
-    assert_eq!(running_releases(&fleet), ["2", "2", "2"]);
-}
-
-#[tokio::test(start_paused = true)]
 async fn roles_are_polled_until_node_answers() {
     let (fleet, rig) = fleet(|it| it.silent = Some(("n1", Nanos::from_millis(2000))));
-    rig.inject("rolling_restart: { batch: 33%, gate: none }").await;
+    rig.inject("rolling_restart: { gate: none }").await;
     assert_eq!(rig.end().0, MigrationEnd::Completed);
     assert_eq!(leaders(&fleet), ["n1", "n2", "n3"]);
 }
@@ -617,11 +568,11 @@ async fn roles_are_polled_until_node_answers() {
 #[tokio::test(start_paused = true)]
 async fn node_with_unknown_roles_is_not_stopped() {
     let (_, rig) = fleet(|it| it.silent = Some(("n2", Nanos::from_millis(60_000))));
-    let done = rig
-        .inject("rolling_restart: { batch: 33%, on: { nodes: [n2] }, gate: none }")
-        .await;
-    assert_eq!(done.outcome, "indeterminate");
-    assert!(done.evidence.contains("n2 did not answer"), "{done:?}");
+    rig.assert_indeterminate(
+        "rolling_restart: { on: { nodes: [n2] }, gate: none }",
+        "n2 did not answer",
+    )
+    .await;
     assert!(rig.migration().phases.is_empty(), "no phase was entered");
 }
 
@@ -631,7 +582,7 @@ async fn silent_leaders_do_not_imply_catch_up() {
         it.lags = Some(("n1", "2"));
         it.silences_others = Some("n1");
     });
-    rig.inject("rolling_restart: { batch: 33%, gate: none }").await;
+    rig.inject("rolling_restart: { gate: none }").await;
     rig.assert_ended(MigrationEnd::Stopped, &["n1 did not catch up", "no node reports"]);
 }
 
@@ -663,17 +614,14 @@ async fn timeout_stops_rollout_before_next_node() {
 async fn late_completion_is_indeterminate() {
     let (_, rig) = fleet(|_| {});
     *rig.backend.stop_time.lock().unwrap() = Some(Duration::from_secs(2));
-    let done = rig
-        .inject("rolling_restart: { batch: 33%, gate: none, timeout: 5s }")
+    rig.assert_indeterminate("rolling_restart: { gate: none, timeout: 5s }", "not within 5s")
         .await;
-    assert_eq!(done.outcome, "indeterminate", "{done:?}");
-    assert!(done.evidence.contains("not within 5s"), "{done:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn polled_phase_end_is_bounded_by_poll_interval() {
     let (_, rig) = fleet(|it| it.catch_up_time = Duration::from_millis(205));
-    rig.inject("rolling_restart: { batch: 33%, gate: none }").await;
+    rig.inject("rolling_restart: { gate: none }").await;
     for phase in rig.migration().phases {
         let expected = if phase.name.starts_with("catch_up") { 10 } else { 0 };
         assert_eq!(
@@ -690,7 +638,7 @@ async fn start_evidence_survives_controller_kill() {
     *rig.backend.stop_time.lock().unwrap() = Some(Duration::from_secs(3));
     let interrupt = "interrupt: { at: stop, with: { kill: controller } }";
     let done = rig
-        .inject(&format!("rolling_restart: {{ batch: 33%, gate: none, {interrupt} }}"))
+        .inject(&format!("rolling_restart: {{ gate: none, {interrupt} }}"))
         .await;
     assert_eq!(rig.end().0, MigrationEnd::Completed);
     assert_eq!(rig.migration().taken_over, 1);

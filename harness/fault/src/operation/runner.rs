@@ -20,7 +20,6 @@ use super::{
     restore_controller::RestoreController,
     rollout_controller::RolloutController,
     state::RestoreCheckpoint,
-    watcher::OperationWatcher,
 };
 use crate::{
     engine::{Engine, LEASE},
@@ -112,7 +111,7 @@ impl OperationPlan {
                     let progress = updates.borrow();
                     let phase = progress.entered.last().map_or("no phase", String::as_str);
                     let text = format!("the operation was cancelled in {phase}");
-                    return Ok(op.outcome(MigrationEnd::Unknown, None, progress.done, text));
+                    return Ok(op.outcome(MigrationEnd::Unknown, progress.done, text));
                 }
                 ended = &mut controller => Some(ended),
                 _ = updates.changed() => None,
@@ -128,7 +127,7 @@ impl OperationPlan {
             let pending = self.interrupt.as_ref().filter(|_| seen.missed);
             let due = pending.filter(|it| it.is_due(&now, self.work.phase_order()));
             // A phase can be reported before the nodes' roles are known, so wait for those.
-            let Some((due, fault)) = due.and_then(|it| Some((it, it.fault(&now).ok()?))) else {
+            let Some((due, fault)) = due.and_then(|it| Some((it, it.fault(&now)?))) else {
                 continue;
             };
             seen.missed = false;
@@ -214,21 +213,20 @@ impl Operation {
     /// # Errors
     /// Fails if the system does not support the operation.
     fn controller(&self, checkpoint: Checkpoint) -> Result<Controller, OperationError> {
-        let (op, previous_poll) = (self.clone(), None);
+        let op = self.clone();
         Ok(match checkpoint {
             Checkpoint::Delegated {
                 request,
                 operation,
                 version,
             } => {
-                let watcher = OperationWatcher { op: op.clone() };
                 let AdminOperation::MoveCluster { to, bytes_per_second } = request.clone() else {
-                    return Ok(tokio::spawn(boxed(watcher.run(request, operation, version))));
+                    return Ok(tokio::spawn(boxed(op.watch(request, operation, version))));
                 };
                 // The system only prepares the copy. The harness, as the operator, opens the new cluster from it.
                 let backups = self.backups()?;
                 tokio::spawn(boxed(async move {
-                    let left = watcher.run(request, operation, version).await?;
+                    let left = op.clone().watch(request, operation, version).await?;
                     let (MigrationEnd::Completed, operation @ Some(id)) = (left.end, left.operation) else {
                         return Ok(left);
                     };
@@ -237,25 +235,12 @@ impl Operation {
                     Ok(OperationOutcome { operation, ..opened })
                 }))
             }
-            Checkpoint::Rollout(state) => {
-                let state = *state;
-                tokio::spawn(boxed(
-                    RolloutController {
-                        op,
-                        previous_poll,
-                        state,
-                    }
-                    .run(),
-                ))
-            }
+            Checkpoint::Rollout(state) => tokio::spawn(boxed(RolloutController { op, state: *state }.run())),
             Checkpoint::Procedure { steps } => {
                 let done = ProgressCounts::default();
-                let controller = ProcedureController {
-                    op,
-                    previous_poll,
-                    done,
-                };
-                tokio::spawn(boxed(async move { Ok(controller.run(steps).await) }))
+                tokio::spawn(boxed(
+                    async move { Ok(ProcedureController { op, done }.run(steps).await) },
+                ))
             }
             Checkpoint::Restore(state) => {
                 let (backups, state) = (self.backups()?, *state);

@@ -1,110 +1,27 @@
 //! Tests of admin operations against a scripted system and a fake backend, in virtual time.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use async_trait::async_trait;
-use firedrill_backend::{
-    Backend, BackendError, NodeSignal, NodeSpec, Ready, SignalEvidence, Started, TearDownReport,
-    journal::{Journal, StateDir},
-};
+use firedrill_backend::Backend as _;
 use firedrill_core::{
-    base::{Nanos, RngStreams, RunClock},
-    history::{
-        Event, FaultChange, FaultEvent, GroupStatus, HarnessKind, Header, Migration, MigrationEnd, NodeStatus,
-        ProcessEvent, ProgressCounts, Recorder, migrations,
-    },
-    target::{Topology, TopologyNode},
+    base::{Nanos, RunClock},
+    history::{FaultChange, MigrationEnd, ProgressCounts},
 };
 use firedrill_system::{
-    AcceptedOperation, AdminOperation, Goal, Membership, OperationProgress, ReplicaMove, System, SystemError, Throttle,
-    Unsupported, WorkloadContext,
+    AcceptedOperation, AdminOperation, Goal, Membership, OperationProgress, ReplicaMove, SystemError, Throttle,
 };
-use firedrill_workload::{LoadSpec, Workload};
-use tokio::sync::broadcast;
 
-use crate::{Engine, EngineParts, FaultSpec, Injection};
-
-const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
-
-/// A backend without processes. Nodes stop on request and start immediately.
-pub(crate) struct FakeBackend {
-    clock: RunClock,
-    running: Mutex<BTreeSet<String>>,
-    /// Duration of a graceful stop, or `None` to make it fail.
-    pub(super) stop_time: Mutex<Option<Duration>>,
-    /// Number of upcoming starts that fail, by node.
-    pub(crate) start_fails: Mutex<BTreeMap<String, u32>>,
-}
-
-#[async_trait]
-impl Backend for FakeBackend {
-    fn name(&self) -> &'static str {
-        "names"
-    }
-    async fn start(&self, node: &NodeSpec) -> Result<Started, BackendError> {
-        if let Some(left) = self.start_fails.lock().unwrap().get_mut(&node.name)
-            && *left > 0
-        {
-            *left -= 1;
-            return Err(BackendError::NotReady {
-                node: node.name.clone(),
-                why: "on purpose".to_owned(),
-                log: String::new(),
-            });
-        }
-        if !self.running.lock().unwrap().insert(node.name.clone()) {
-            return Err(BackendError::AlreadyRunning(node.name.clone()));
-        }
-        let at = self.clock.now();
-        Ok(Started {
-            pid: 1,
-            at,
-            ready: at,
-            line: None,
-        })
-    }
-    fn running(&self) -> BTreeSet<String> {
-        self.running.lock().unwrap().clone()
-    }
-    async fn signal(&self, nodes: &[String], signal: NodeSignal) -> Result<Vec<SignalEvidence>, BackendError> {
-        if signal == NodeSignal::Term {
-            let stop_time = *self.stop_time.lock().unwrap();
-            let stop_time = stop_time.ok_or_else(|| BackendError::UnknownNode("on purpose".to_owned()))?;
-            self.clock.sleep(stop_time).await;
-        }
-        let now = self.clock.now();
-        let mut running = self.running.lock().unwrap();
-        let ended = nodes.iter().map(|node| {
-            running.remove(node);
-            SignalEvidence {
-                node: node.clone(),
-                sent: now,
-                effective: now,
-                text: format!("{node} has exited"),
-                resumed_early: false,
-            }
-        });
-        Ok(ended.collect())
-    }
-    fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
-        broadcast::channel(1).1
-    }
-    async fn tear_down(&self) -> Result<TearDownReport, BackendError> {
-        Ok(TearDownReport::default())
-    }
-}
+use crate::testing::{FakeSystem, NODES, Rig, cancel_after, names, replica};
 
 /// Duration of each phase of the scripted move.
 const PHASE: Duration = Duration::from_millis(500);
 
 /// A system that moves a replica from n1 to n4, spending [`PHASE`] in each phase after the request.
 struct ScriptedSystem {
-    topology: Topology,
     clock: RunClock,
     /// The phases to go through. They are followed by `end`, or the operation never ends if that is `None`.
     script: &'static [&'static str],
@@ -126,44 +43,6 @@ struct ScriptedSystem {
     abort_error: Option<&'static str>,
     /// Whether source and target are the same node.
     one_node: bool,
-}
-
-#[async_trait]
-impl System for ScriptedSystem {
-    fn name(&self) -> &'static str {
-        "main"
-    }
-    fn kind(&self) -> &'static str {
-        "moving"
-    }
-    fn topology(&self) -> &Topology {
-        &self.topology
-    }
-    async fn layout(&mut self, _: &dyn Backend, _: &Path) -> Result<(), SystemError> {
-        Ok(())
-    }
-    fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
-        Ok(fake_node_spec(node))
-    }
-    async fn observe(&self, node: &str) -> Option<NodeStatus> {
-        self.clock.sleep(self.response_time).await;
-        let groups = (node != "n4").then(|| GroupStatus {
-            group: "shard:0".to_owned(),
-            leader: node == "n1",
-            ..GroupStatus::default()
-        });
-        Some(NodeStatus {
-            groups: groups.into_iter().collect(),
-            ..NodeStatus::default()
-        })
-    }
-    fn workload(&self, _: &[LoadSpec], _: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
-        Err(SystemError::other("no clients"))
-    }
-
-    fn membership(&self) -> Result<&dyn Membership, Unsupported> {
-        Ok(self)
-    }
 }
 
 #[async_trait]
@@ -228,124 +107,7 @@ impl Membership for ScriptedSystem {
     }
 }
 
-pub(super) fn fake_node_spec(node: &str) -> NodeSpec {
-    NodeSpec {
-        name: node.to_owned(),
-        zone: String::new(),
-        image: None,
-        program: "true".into(),
-        args: Vec::new(),
-        env: std::collections::BTreeMap::new(),
-        dir: "/".into(),
-        disk: None,
-        listens: Vec::new(),
-        ready: Ready::Started,
-        start_timeout: Duration::from_secs(1),
-        stop: Default::default(),
-    }
-}
-
-pub(super) fn topology(groups: &[&str]) -> Topology {
-    let node = |name: &str| TopologyNode {
-        name: name.to_owned(),
-        zone: String::new(),
-    };
-    let replicas = || names(&NODES[..3]).into_iter().collect();
-    Topology {
-        nodes: NODES.map(node).into(),
-        groups: names(groups).into_iter().map(|group| (group, replicas())).collect(),
-        ..Topology::default()
-    }
-}
-
-/// An engine with a fake backend, a recorder and a journal.
-pub(crate) struct Rig {
-    pub(crate) engine: Engine,
-    pub(super) recorder: Recorder,
-    pub(crate) backend: Arc<FakeBackend>,
-    journal: Journal,
-    _dir: tempfile::TempDir,
-}
-
 impl Rig {
-    pub(super) fn new(system: Arc<dyn System>, clock: RunClock) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let journal = Journal::create(dir.path(), "r1", &StateDir::at(&dir.path().join("state"))).unwrap();
-        let recorder = Recorder::in_memory(Header::default());
-        let backend = Arc::new(FakeBackend {
-            clock,
-            running: Mutex::new(NODES.iter().map(|name| (*name).to_owned()).collect()),
-            stop_time: Mutex::new(Some(Duration::ZERO)),
-            start_fails: Mutex::default(),
-        });
-        let engine = Engine::new(EngineParts {
-            backend: Arc::clone(&backend) as _,
-            system,
-            recorder: recorder.clone(),
-            journal: journal.clone(),
-            clock,
-            streams: RngStreams::new(1),
-        });
-        Self {
-            engine,
-            recorder,
-            backend,
-            journal,
-            _dir: dir,
-        }
-    }
-
-    pub(crate) async fn inject(&self, yaml: &str) -> Injection {
-        let spec: FaultSpec = serde_saphyr::from_str(yaml).unwrap();
-        self.engine.inject("1-it", &spec).await.unwrap()
-    }
-
-    pub(super) fn migration(&self) -> Migration {
-        let events = self.recorder.recorded().events.into_iter();
-        let own: Vec<_> = events
-            .filter_map(|event| match event {
-                Event::Migration(event) => Some(event),
-                _ => None,
-            })
-            .collect();
-        let mut found = migrations(&own);
-        assert_eq!(found.len(), 1);
-        found.remove(0)
-    }
-
-    /// Returns the names of the operation's phases.
-    pub(super) fn phases(&self) -> Vec<String> {
-        self.migration().phases.into_iter().map(|phase| phase.name).collect()
-    }
-
-    /// Returns how the operation ended, and why.
-    pub(super) fn end(&self) -> (MigrationEnd, String) {
-        let (outcome, _, reason) = self.migration().ended.expect("the operation has ended");
-        (outcome, reason)
-    }
-
-    /// Asserts that the operation ended as `expected`, for a reason that contains all `fragments`.
-    #[track_caller]
-    pub(super) fn assert_ended(&self, expected: MigrationEnd, fragments: &[&str]) {
-        let (outcome, reason) = self.end();
-        assert_eq!(outcome, expected, "{reason}");
-        assert!(fragments.iter().all(|it| reason.contains(it)), "{reason}");
-    }
-
-    fn fault_events(&self, id: &str) -> Vec<FaultEvent> {
-        let events = self.recorder.recorded().events.into_iter();
-        let own = events.filter_map(|event| match event {
-            Event::Fault(event) if event.id == id => Some(event),
-            _ => None,
-        });
-        own.collect()
-    }
-
-    /// Returns the names of the changes recorded for fault `id`.
-    pub(crate) fn changes(&self, id: &str) -> Vec<&'static str> {
-        self.fault_events(id).iter().map(|event| event.change.label()).collect()
-    }
-
     /// Asserts that n1 is killed as the third phase of the step `yaml` begins.
     async fn assert_kills_n1_in_third_phase(&self, yaml: &str) {
         let clock = RunClock::start_virtual();
@@ -359,36 +121,9 @@ impl Rig {
         assert!(at >= 2 * PHASE && at < 2 * PHASE + Duration::from_millis(60), "{at:?}");
         assert_eq!(self.changes("1-it-interrupt"), HEALED_CHANGES);
     }
-
-    /// Returns the recorded problems that make the run inconclusive.
-    pub(crate) fn validity_problems(&self) -> Vec<String> {
-        let events = self.recorder.recorded().events.into_iter();
-        let validity_problems = events.filter_map(|event| match event {
-            Event::Harness(event) if event.kind == HarnessKind::NotTriggered => Some(event.text),
-            _ => None,
-        });
-        validity_problems.collect()
-    }
-
-    /// Returns whether no fault is active and the journal has no open entry.
-    pub(crate) fn is_clean(&self) -> bool {
-        self.engine.active().is_empty() && self.journal.outstanding().is_empty()
-    }
-
-    /// Asserts that the run is clean and has no validity problem.
-    #[track_caller]
-    pub(super) fn assert_valid_and_clean(&self) {
-        assert_eq!(self.validity_problems(), Vec::<String>::new());
-        assert!(self.is_clean());
-    }
 }
 
 const SCRIPT: &[&str] = &["add_learner", "catch_up", "enter_joint", "leave_joint"];
-
-/// Returns an engine for four nodes, in virtual time.
-pub(crate) fn rig() -> Rig {
-    setup(SCRIPT, None).1
-}
 
 fn setup(script: &'static [&'static str], end: Option<MigrationEnd>) -> (Arc<ScriptedSystem>, Rig) {
     setup_with(script, end, |_| {})
@@ -401,7 +136,6 @@ fn setup_with(
 ) -> (Arc<ScriptedSystem>, Rig) {
     let clock = RunClock::start_virtual();
     let mut system = ScriptedSystem {
-        topology: topology(&["shard:0"]),
         clock,
         script,
         end,
@@ -418,8 +152,10 @@ fn setup_with(
     };
     change(&mut system);
     let system = Arc::new(system);
-    let rig = Rig::new(Arc::clone(&system) as _, clock);
-    (system, rig)
+    let status = |node: &str| (node != "n4").then(|| replica("shard:0", node == "n1"));
+    let mut fake = FakeSystem::new(&["shard:0", "shard:1"], status);
+    (fake.response_time, fake.membership) = (Some(system.response_time), Some(Arc::clone(&system) as _));
+    (system, Rig::new(fake))
 }
 
 const SELF_ENDING_CHANGES: [&str; 3] = ["requested", "installed", "healed"];
@@ -477,8 +213,7 @@ async fn source_is_killed_in_phase_and_restarted() {
 async fn abort_interrupt_expects_aborted_outcome() {
     let (_, rig) = setup(SCRIPT, Some(MigrationEnd::Completed));
     let step = &interrupted("catch_up", "abort");
-    let done = rig.inject(step).await;
-    assert_eq!(done.outcome, "installed", "{done:?}");
+    rig.install(step).await;
     rig.assert_ended(MigrationEnd::Aborted, &[]);
     assert_eq!(rig.phases(), ["add_learner", "catch_up", "aborting"]);
     assert_eq!(rig.changes("1-it-interrupt"), HEALED_CHANGES);
@@ -489,40 +224,44 @@ async fn abort_interrupt_expects_aborted_outcome() {
     let (_, rig) = setup_with(SCRIPT, Some(MigrationEnd::Completed), too_late);
     rig.inject(step).await;
     assert_eq!(rig.changes("1-it-interrupt"), ["requested", "skipped"]);
-    let validity_problems = rig.validity_problems().join("; ");
-    assert!(
-        validity_problems.contains("the new replica is already a voter"),
-        "{validity_problems}"
-    );
-    assert!(
-        validity_problems.contains("was expected to end as aborted but ended as completed"),
-        "{validity_problems}"
-    );
+    let problems = rig.validity_problems().join("; ");
+    for expected in [
+        "already a voter",
+        "was expected to end as aborted but ended as completed",
+    ] {
+        assert!(problems.contains(expected), "{problems}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn replacement_controller_does_not_repeat_request() {
-    let (system, rig) = setup(SCRIPT, Some(MigrationEnd::Completed));
-    let done = rig.inject(&interrupted("catch_up", "{ kill: controller }")).await;
-    assert_eq!(done.outcome, "installed", "{done:?}");
-    assert_eq!(rig.migration().taken_over, 1);
-    rig.assert_ended(MigrationEnd::Completed, &[]);
-    assert_eq!(*system.asked.lock().unwrap(), 1);
-    assert_eq!(rig.phases(), SCRIPT, "a phase seen by both controllers is listed once");
-    assert_eq!(rig.changes("1-it-interrupt"), HEALED_CHANGES);
-    assert!(rig.is_clean());
+    let drain = "drain: { on: { node: n1 }, interrupt: { at: move_replicas, with: { kill: controller } } }";
+    for (script, yaml) in [
+        (SCRIPT, interrupted("catch_up", "{ kill: controller }").as_str()),
+        (&["hand_over", "move_replicas"], drain),
+    ] {
+        let (system, rig) = setup(script, Some(MigrationEnd::Completed));
+        rig.install(yaml).await;
+        assert_eq!(rig.migration().taken_over, 1);
+        rig.assert_ended(MigrationEnd::Completed, &[]);
+        assert_eq!(*system.asked.lock().unwrap(), 1);
+        assert_eq!(rig.phases(), script, "a phase seen by both controllers is listed once");
+        assert_eq!(rig.changes("1-it-interrupt"), HEALED_CHANGES);
+        assert!(rig.is_clean());
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn unfired_interrupt_is_inconclusive() {
-    let (_, rig) = setup(SCRIPT, Some(MigrationEnd::Completed));
-    rig.inject(&interrupted("aborting", "{ kill: target }")).await;
-    let validity_problems = rig.validity_problems();
-    assert!(
-        validity_problems.len() == 1 && validity_problems[0].contains("aborting"),
-        "{validity_problems:?}"
-    );
-    assert!(rig.changes("1-it-interrupt").is_empty());
+async fn interrupt_without_its_phase_or_two_sides_is_inconclusive() {
+    for (at, with) in [
+        ("aborting", "{ kill: target }"),
+        ("catch_up", "{ partition: source_from_target }"),
+    ] {
+        let (_, rig) = setup_with(SCRIPT, Some(MigrationEnd::Completed), |it| it.one_node = true);
+        rig.inject(&interrupted(at, with)).await;
+        rig.assert_problem(&format!("never fired: the operation ended before it reached {at}"));
+        assert!(rig.changes("1-it-interrupt").is_empty());
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -545,9 +284,8 @@ async fn unexpected_outcome_is_inconclusive() {
 #[tokio::test(start_paused = true)]
 async fn timed_out_operation_is_indeterminate() {
     let (_, rig) = setup(SCRIPT, None);
-    let done = rig.inject(&move_replica(", timeout: 5s")).await;
-    assert_eq!(done.outcome, "indeterminate");
-    assert!(done.evidence.contains("leave_joint"), "{done:?}");
+    rig.assert_indeterminate(&move_replica(", timeout: 5s"), "leave_joint")
+        .await;
     assert_eq!(rig.changes("1-it"), ["requested", "installed", "indeterminate"]);
     assert!(rig.is_clean());
 }
@@ -564,30 +302,19 @@ async fn heal_all_cancels_running_operation() {
 
 /// Runs a step and returns the goal and throttle that it requested, its target nodes and its affected groups.
 async fn request_for(yaml: &str) -> (Goal, Throttle, Vec<String>, Vec<String>) {
-    let mut topology = topology(&["shard:0", "shard:1"]);
-    for (node, zone) in topology.nodes.iter_mut().zip(["a", "a", "b", "b"]) {
-        zone.clone_into(&mut node.zone);
-    }
-    let (system, rig) = setup_with(&["move_replicas"], Some(MigrationEnd::Completed), |it| {
-        it.topology = topology
-    });
-    let done = rig.inject(yaml).await;
-    assert_eq!(done.outcome, "installed", "{yaml}: {done:?}");
+    let (system, rig) = setup(&["move_replicas"], Some(MigrationEnd::Completed));
+    rig.install(yaml).await;
     assert_eq!(rig.validity_problems(), Vec::<String>::new(), "{yaml}");
-    let FaultEvent {
-        targets, shards: needs, ..
-    } = rig.fault_events("1-it").remove(0);
+    let event = rig.fault_events("1-it").remove(0);
     match system.request.lock().unwrap().take() {
-        Some(AdminOperation::Migration { goal, throttle }) => (goal, throttle, targets, needs),
+        Some(AdminOperation::Migration { goal, throttle }) => (goal, throttle, event.targets, event.shards),
         other => panic!("{yaml}: {other:?}"),
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn split_shard_affects_both_shards() {
-    let (system, rig) = setup_with(&["copy", "freeze"], Some(MigrationEnd::Completed), |it| {
-        it.topology = topology(&["shard:0", "shard:1"]);
-    });
+    let (system, rig) = setup(&["copy", "freeze"], Some(MigrationEnd::Completed));
     let yaml = "split_shard: { shard: 0, to: 1, slots: [4], freeze_max: 2s, throttle: { bytes_per_second: 4096 } }";
     let done = rig.inject(yaml).await;
     assert_eq!((done.outcome, done.lasts), ("installed", false), "{done:?}");
@@ -617,23 +344,6 @@ async fn move_replica_passes_throttle() {
         };
         assert_eq!(bytes_per_second, expected);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn node_is_not_partitioned_from_itself() {
-    let (_, rig) = setup_with(SCRIPT, Some(MigrationEnd::Completed), |it| it.one_node = true);
-    rig.inject(&interrupted("catch_up", "{ partition: source_from_target }"))
-        .await;
-    let validity_problems = rig.validity_problems();
-    assert!(
-        validity_problems.len() == 1 && validity_problems[0].contains("never fired"),
-        "{validity_problems:?}"
-    );
-    assert!(rig.changes("1-it-interrupt").is_empty());
-}
-
-fn names(of: &[&str]) -> Vec<String> {
-    of.iter().map(|name| (*name).to_owned()).collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -770,8 +480,7 @@ async fn move_phase_interrupts_multi_move_operation() {
         ];
     });
     let yaml = "migrate: { shards: [0], to: { node: n4 }, interrupt: { at: enter_joint, with: { kill: source } } }";
-    let done = rig.inject(yaml).await;
-    assert_eq!(done.outcome, "installed", "{done:?}");
+    rig.install(yaml).await;
     let mut events = rig.fault_events("1-it-interrupt").into_iter();
     let effective_at = events.find_map(|event| match event.change {
         FaultChange::Installed { effective, .. } => Some((event.targets, effective)),
@@ -790,22 +499,6 @@ async fn move_phase_interrupts_multi_move_operation() {
         Some(MigrationEnd::Completed)
     );
     assert_eq!(rig.validity_problems(), Vec::<String>::new());
-}
-
-#[tokio::test(start_paused = true)]
-async fn replacement_controller_reads_goal_from_journal() {
-    let (system, rig) = setup(&["hand_over", "move_replicas"], Some(MigrationEnd::Completed));
-    let done = rig
-        .inject("drain: { on: { node: n1 }, interrupt: { at: move_replicas, with: { kill: controller } } }")
-        .await;
-    assert_eq!(done.outcome, "installed", "{done:?}");
-    assert_eq!(rig.migration().taken_over, 1);
-    assert_eq!(
-        *system.asked.lock().unwrap(),
-        1,
-        "the operation ID comes from the checkpoint"
-    );
-    assert!(rig.is_clean());
 }
 
 #[tokio::test(start_paused = true)]
@@ -846,17 +539,6 @@ async fn late_interrupt_is_inconclusive() {
         let late = problems.iter().any(|problem| problem.contains("may have ended"));
         assert_eq!(late, inconclusive, "{problems:?}");
     }
-}
-
-/// Starts an operation and heals all faults after `wait`. Returns the injection and the total time.
-pub(super) async fn cancel_after(rig: &Rig, yaml: &str, wait: Duration) -> (Injection, Duration) {
-    let clock = RunClock::start_virtual();
-    let began = clock.now();
-    let (done, ()) = tokio::join!(rig.inject(yaml), async {
-        clock.sleep(wait).await;
-        rig.engine.heal_all().await.unwrap();
-    });
-    (done, clock.now().since(began))
 }
 
 #[tokio::test(start_paused = true)]

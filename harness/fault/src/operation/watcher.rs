@@ -12,57 +12,45 @@ use super::{
     error::{CheckpointError, OperationError},
 };
 
-/// Polls one operation.
-pub(super) struct OperationWatcher {
-    pub(super) op: Operation,
-}
-
-impl OperationWatcher {
+impl Operation {
     /// Starts the operation unless `operation` is set, then polls it until it ends. Ignores status from shard maps
     /// older than `version`.
     ///
     /// # Errors
     /// Fails if the system does not accept the operation or a checkpoint cannot be written.
-    pub(super) async fn run(
+    pub(super) async fn watch(
         self,
         request: AdminOperation,
         operation: Option<u64>,
         version: u64,
     ) -> Result<OperationOutcome, OperationError> {
-        let started_at = self.op.clock.now();
+        let started_at = self.clock.now();
         let operation = match operation {
             Some(operation) => operation,
             None => {
                 tokio::select! {
                     biased;
-                    requested = self.start(&request) => requested?,
-                    () = self.op.clock.sleep_until(self.op.deadline) => return Err(OperationError::NotAccepted),
+                    requested = self.request(&request) => requested?,
+                    () = self.clock.sleep_until(self.deadline) => return Err(OperationError::NotAccepted),
                 }
             }
         };
         let mut last: Option<OperationProgress> = None;
         let (mut previous_poll, mut recorded_at) = (started_at, Nanos(0));
-        loop {
-            let requested = self.op.clock.now();
-            let status = match self.op.nodes.system.membership() {
+        let (end, at, done, text) = loop {
+            let requested = self.clock.now();
+            let status = match self.nodes.system.membership() {
                 Ok(membership) => membership.operation_status(operation).await,
                 Err(_) => None,
             };
-            let at = self.op.clock.now();
+            let at = self.clock.now();
             // A status based on an older shard map is stale.
             let known = last.as_ref().map_or(version, |last| last.version);
             if let Some(status) = status.filter(|status| status.version >= known) {
                 self.update(&status);
-                let record = |change| self.op.record((at, previous_poll), Some(operation), change);
+                let record = |change| self.record((at, previous_poll), Some(operation), change);
                 if let Some((end, reason)) = status.ended.clone() {
-                    return Ok(OperationOutcome {
-                        end,
-                        at,
-                        since: previous_poll,
-                        operation: Some(operation),
-                        done: status.done,
-                        text: reason,
-                    });
+                    break (end, at, status.done, reason);
                 }
                 if last.as_ref().is_none_or(|last| last.phase != status.phase) {
                     // Checkpoint the version, so that a replacement controller ignores status from earlier phases.
@@ -78,11 +66,8 @@ impl OperationWatcher {
                     record(MigrationChange::Advanced { done: status.done });
                     recorded_at = at;
                 }
-                for one in &status.moves {
-                    let known = last.iter().flat_map(|last| &last.moves);
-                    if known.clone().any(|known| known == one) {
-                        continue;
-                    }
+                let known = last.as_ref().map_or(&[][..], |last| &last.moves);
+                for one in status.moves.iter().filter(|one| !known.contains(one)) {
                     record(MigrationChange::Moved {
                         number: one.number,
                         group: one.group.clone(),
@@ -97,7 +82,7 @@ impl OperationWatcher {
                 }
                 last = Some(status);
             }
-            if at >= self.op.deadline {
+            if at >= self.deadline {
                 let state = last.as_ref().map_or_else(
                     || "no node reports it".to_owned(),
                     |it| match &it.waits_for {
@@ -105,24 +90,31 @@ impl OperationWatcher {
                         None => format!("it is in phase {}", it.phase),
                     },
                 );
-                return Ok(OperationOutcome {
-                    end: MigrationEnd::Unknown,
+                let text = format!("operation {operation} did not end in time: {state}");
+                break (
+                    MigrationEnd::Unknown,
                     at,
-                    since: previous_poll,
-                    operation: Some(operation),
-                    done: last.map(|it| it.done).unwrap_or_default(),
-                    text: format!("operation {operation} did not end in time: {state}"),
-                });
+                    last.map(|it| it.done).unwrap_or_default(),
+                    text,
+                );
             }
-            self.op.clock.sleep(POLL_INTERVAL).await;
-        }
+            self.clock.sleep(POLL_INTERVAL).await;
+        };
+        Ok(OperationOutcome {
+            end,
+            at,
+            since: previous_poll,
+            operation: Some(operation),
+            done,
+            text,
+        })
     }
 
-    async fn start(&self, request: &AdminOperation) -> Result<u64, OperationError> {
-        let at = self.op.clock.now();
-        let accepted = self.op.nodes.system.membership()?.start_operation(request).await?;
+    async fn request(&self, request: &AdminOperation) -> Result<u64, OperationError> {
+        let at = self.clock.now();
+        let accepted = self.nodes.system.membership()?.start_operation(request).await?;
         self.save(request, accepted.operation, 0).await?;
-        self.op.mark_began((at, accepted.text).into());
+        self.mark_began((at, accepted.text).into());
         Ok(accepted.operation)
     }
 
@@ -132,12 +124,12 @@ impl OperationWatcher {
             operation: Some(operation),
             version,
         };
-        self.op.checkpoints.write(&update).await
+        self.checkpoints.write(&update).await
     }
 
     /// Publishes the progress if it changed, so that the interrupt's trigger is evaluated.
     fn update(&self, status: &OperationProgress) {
-        self.op.progress.send_if_modified(|progress| {
+        self.progress.send_if_modified(|progress| {
             let new = progress.entered.last() != Some(&status.phase);
             let changed = new
                 || progress.done != status.done

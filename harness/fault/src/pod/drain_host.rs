@@ -33,19 +33,14 @@ impl FaultKind for DrainHost {
         self.common().check_procedure(&["cordon", "evict", "start"])
     }
 
-    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let nodes = context.nodes(&self.of)?;
-        let steps = nodes
-            .iter()
-            .map(|node| (node.clone(), ProcedureStep::Pod(PodStep::DrainHost)));
-        Ok(self
-            .common()
-            .resolve_procedure(steps.collect())
-            .affecting(context.all_nodes()))
+    fn procedure(&self) -> Vec<ProcedureStep> {
+        vec![ProcedureStep::Pod(PodStep::DrainHost)]
     }
 
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
+    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        let nodes = context.nodes(&self.of)?;
+        let fault = self.common().resolve_on_each(&nodes, &self.procedure()[0]);
+        Ok(fault.affecting(context.all_nodes()))
     }
 
     fn targets(&self) -> Vec<&Target> {

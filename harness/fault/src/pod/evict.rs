@@ -33,16 +33,14 @@ impl FaultKind for Evict {
         self.common().check_procedure(&["evict", "start"])
     }
 
-    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let nodes = context.nodes(&self.on)?;
-        let steps = nodes
-            .iter()
-            .map(|node| (node.clone(), ProcedureStep::Pod(PodStep::Evict)));
-        Ok(self.common().resolve_procedure(steps.collect()).affecting(nodes))
+    fn procedure(&self) -> Vec<ProcedureStep> {
+        vec![ProcedureStep::Pod(PodStep::Evict)]
     }
 
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
+    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        let nodes = context.nodes(&self.on)?;
+        let fault = self.common().resolve_on_each(&nodes, &self.procedure()[0]);
+        Ok(fault.affecting(nodes))
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -4,7 +4,7 @@ use firedrill_backend::Revision;
 
 use super::POD_OPERATION;
 use crate::{
-    operation::{PodStep, operation_step},
+    operation::{PodStep, ProcedureStep, operation_step},
     prelude::*,
 };
 
@@ -13,7 +13,6 @@ operation_step! {
     /// completed update stays after the run; an unfinished one is undone.
     pub struct RollingUpdate {
         /// The new image. Defaults to the current one, as with `kubectl rollout restart`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub image: Option<String>,
         /// Rolls back the run's last update instead. Defaults to false.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -43,15 +42,15 @@ impl FaultKind for RollingUpdate {
         self.common().check_procedure(&["replace"])
     }
 
-    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+    fn procedure(&self) -> Vec<ProcedureStep> {
         let revision = match self.undo {
             true => Revision::Previous,
             false => Revision::New(self.image.clone()),
         };
-        Ok(self.common().resolve_on_all(PodStep::Update(revision), context))
+        vec![ProcedureStep::Pod(PodStep::Update(revision))]
     }
 
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
+    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        Ok(self.common().resolve_on_all(&self.procedure()[0], context))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::POD_OPERATION;
 use crate::{
-    operation::{PodStep, operation_step},
+    operation::{PodStep, ProcedureStep, operation_step},
     prelude::*,
 };
 
@@ -31,21 +31,19 @@ impl FaultKind for Scale {
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         let (to, max) = (self.to, topology.nodes.len());
         if !(1..=max).contains(&to) {
-            return Err(SpecError::Invalid(format!(
-                "`to: {to}` is out of range; use 1 to {max}, or add `spares`"
-            )));
+            return SpecError::invalid(format!("`to: {to}` is out of range; use 1 to {max}, or add `spares`"));
         }
         self.common().check_procedure(&["stop", "start"])
+    }
+
+    fn procedure(&self) -> Vec<ProcedureStep> {
+        vec![ProcedureStep::Pod(PodStep::Scale(self.to))]
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         if self.to == context.topology.nodes.len() {
             return Err(SpecError::NoMatch(format!("the system already has {} nodes", self.to)));
         }
-        Ok(self.common().resolve_on_all(PodStep::Scale(self.to), context))
-    }
-
-    fn has_interrupt(&self) -> bool {
-        self.interrupt.is_some()
+        Ok(self.common().resolve_on_all(&self.procedure()[0], context))
     }
 }

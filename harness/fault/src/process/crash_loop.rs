@@ -37,10 +37,10 @@ impl FaultKind for CrashLoop {
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         if self.up.get() + self.down.get() < CYCLE_MIN.get() {
-            return Err(SpecError::Invalid(format!(
+            return SpecError::invalid(format!(
                 "`up: {}` and `down: {}` are too short; together they must be at least {CYCLE_MIN}",
                 self.up, self.down
-            )));
+            ));
         }
         Ok(())
     }
@@ -115,7 +115,7 @@ mod tests {
     use firedrill_backend::Backend as _;
     use firedrill_core::base::RunClock;
 
-    use crate::operation::tests::{Rig, rig};
+    use crate::testing::{Rig, rig};
 
     const FAULT: &str = "crash_loop: { target: { node: n2 }, up: 1s, down: 2s }";
 

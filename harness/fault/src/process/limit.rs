@@ -16,11 +16,9 @@ pub struct Limit {
     /// Nodes to limit.
     pub target: Target,
     /// CPU time, in percent of one core. Defaults to unlimited.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_percent: Option<u32>,
     /// Memory in MiB, without swap. The kernel kills a node that exceeds it, which violates `node-exit`; the heal
     /// restarts the node. Defaults to unlimited.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<u32>,
 }
 
@@ -43,12 +41,12 @@ impl FaultKind for Limit {
             (None, None) => {
                 SpecError::invalid("no limit is set; add one, such as `cpu_percent: 20` or `memory_mib: 64`")
             }
-            (Some(percent), _) if !(1..=CPU_PERCENT_MAX).contains(&percent) => Err(SpecError::Invalid(format!(
+            (Some(percent), _) if !(1..=CPU_PERCENT_MAX).contains(&percent) => SpecError::invalid(format!(
                 "`cpu_percent: {percent}` is out of range; use 1 to {CPU_PERCENT_MAX}, where 100 is one core"
-            ))),
-            (_, Some(mib)) if mib < MEMORY_MIB_MIN => Err(SpecError::Invalid(format!(
+            )),
+            (_, Some(mib)) if mib < MEMORY_MIB_MIN => SpecError::invalid(format!(
                 "`memory_mib: {mib}` is too low for any program; use at least {MEMORY_MIB_MIN}"
-            ))),
+            )),
             _ => Ok(()),
         }
     }

@@ -31,7 +31,6 @@ pub struct StopAll {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub start: Vec<StartStage>,
     /// Pause between stages and between gateways. Defaults to none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<HumanDuration>,
 }
 
@@ -157,23 +156,14 @@ impl Injector for ColdStart {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::target::TopologyNode;
 
     use super::*;
+    use crate::testing::in_zones;
 
     fn topology(gateways: &[&str]) -> Topology {
-        let named = |names: &[&str]| {
-            let names = names.iter();
-            names
-                .map(|name| TopologyNode {
-                    name: (*name).to_owned(),
-                    zone: String::new(),
-                })
-                .collect()
-        };
         Topology {
-            nodes: named(&["n1", "n2"]),
-            gateways: named(gateways),
+            nodes: in_zones(&[("n1", ""), ("n2", "")]),
+            gateways: in_zones(&Vec::from_iter(gateways.iter().map(|name| (*name, "")))),
             ..Topology::default()
         }
     }

@@ -2,11 +2,10 @@
 
 use firedrill::plan::Plan;
 use firedrill_backend::PodSelector;
-use firedrill_fault::{RollingUpdate, Scale};
 use firedrill_system::SystemSpec;
 use serde_json::Value;
 
-use super::support::{command, steps};
+use super::support::{PodChanges, command, steps};
 use crate::{
     api::{self, Api, Error, NAMESPACES},
     installation::{ALLOWED, ATTACH_LABEL, COMPONENT_LABEL},
@@ -82,8 +81,8 @@ impl Attached {
                 names.join(", ")
             )));
         }
-        let scales = steps(plan, spec).any(|step| step.fault.is::<Scale>());
-        if scales || steps(plan, spec).any(|step| step.fault.is::<RollingUpdate>()) {
+        let PodChanges { patches, scales, .. } = PodChanges::of(steps(plan, spec));
+        if patches {
             let name = found.pods[0]
                 .stateful_set()
                 .filter(|name| found.pods.iter().all(|it| it.stateful_set() == Some(name)));

@@ -6,12 +6,11 @@ mod support;
 
 use firedrill::plan::{self, Plan};
 use firedrill_backend::{Capability, LinkId};
-use firedrill_fault::{DrainHost, Evict, RollingUpdate, Scale};
 use firedrill_system::{System, SystemSpec};
 use serde_json::Value;
 
 pub(crate) use self::attached::Attached;
-use self::support::{command, steps};
+use self::support::{PodChanges, command, steps};
 use crate::{
     agent,
     api::{Api, Error, NODES, name_of},
@@ -69,7 +68,7 @@ pub(crate) async fn describe_targets(api: &Api, plan: &Plan) -> Result<Vec<Strin
                 }
             }
         }
-        if steps(plan, spec).any(|step| step.fault.is::<DrainHost>()) {
+        if PodChanges::of(steps(plan, spec)).cordons {
             let hosts = api
                 .list::<Value>(NODES, &format!("{DRAIN_LABEL}={ALLOWED}"))
                 .await?
@@ -111,7 +110,7 @@ async fn check_system(api: &Api, own: &Installation, plan: &Plan, spec: &SystemS
     }
     for agent in &agents {
         check_agent(agent, plan, spec, system.as_ref()).await?;
-        if steps(plan, spec).any(|step| step.fault.is::<DrainHost>()) {
+        if PodChanges::of(steps(plan, spec)).cordons {
             check_drainable(&api.get(NODES, agent.host()).await?)?;
         }
     }
@@ -120,7 +119,7 @@ async fn check_system(api: &Api, own: &Installation, plan: &Plan, spec: &SystemS
 }
 
 async fn check_permissions(api: &Api, plan: &Plan, spec: &SystemSpec) -> Result<(), Error> {
-    let has = |is: fn(&firedrill_fault::FaultSpec) -> bool| steps(plan, spec).any(|step| is(&step.fault));
+    let changes = PodChanges::of(steps(plan, spec));
     let mut needed = vec![("list", "namespaces"), ("list", "nodes")];
     let (namespace, remedy) = match command(spec).and_then(|it| it.pods.as_ref()) {
         Some(pods) => {
@@ -131,10 +130,10 @@ async fn check_permissions(api: &Api, plan: &Plan, spec: &SystemSpec) -> Result<
                 ("get", "pods/log"),
                 ("list", "services"),
             ]);
-            if has(|it| it.is::<Evict>() || it.is::<DrainHost>()) {
+            if changes.evicts {
                 needed.push(("create", "pods/eviction"));
             }
-            if has(|it| it.is::<RollingUpdate>() || it.is::<Scale>()) {
+            if changes.patches {
                 needed.extend([("get", "statefulsets.apps"), ("patch", "statefulsets.apps")]);
             }
             (
@@ -151,7 +150,9 @@ async fn check_permissions(api: &Api, plan: &Plan, spec: &SystemSpec) -> Result<
             ("", "set the chart's `allowDeploy`")
         }
     };
-    let drain = has(|it| it.is::<DrainHost>()).then_some(("patch", "nodes", "set the chart's `allowDrain`"));
+    let drain = changes
+        .cordons
+        .then_some(("patch", "nodes", "set the chart's `allowDrain`"));
     for (verb, resource, remedy) in needed.into_iter().map(|(verb, it)| (verb, it, remedy)).chain(drain) {
         let namespace = if matches!(resource, "nodes" | "namespaces") {
             ""

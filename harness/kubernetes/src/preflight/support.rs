@@ -2,7 +2,7 @@
 
 use firedrill::plan::{Plan, StepPlan};
 use firedrill_backend::{Capability, Plane};
-use firedrill_fault::{AddNodes, FaultGroup, RemoveNodes, RollingUpdate, Scale, TransferLeader, Wipe};
+use firedrill_fault::{FaultGroup, PodStep, ProcedureStep};
 use firedrill_system::capability;
 use firedrill_system::{CommandSpec, System, SystemKind, SystemSpec};
 
@@ -15,6 +15,32 @@ pub(super) const fn command(spec: &SystemSpec) -> Option<&CommandSpec> {
 
 pub(super) fn steps<'a>(plan: &'a Plan, spec: &'a SystemSpec) -> impl Iterator<Item = &'a StepPlan> + Clone {
     plan.steps.iter().filter(|step| step.system == spec.name)
+}
+
+/// What some steps do to pods.
+#[derive(Default)]
+pub(super) struct PodChanges {
+    pub(super) evicts: bool,
+    pub(super) cordons: bool,
+    /// Whether the StatefulSet changes, and whether its size does.
+    pub(super) patches: bool,
+    pub(super) scales: bool,
+}
+
+impl PodChanges {
+    pub(super) fn of<'a>(steps: impl IntoIterator<Item = &'a StepPlan>) -> Self {
+        let mut all = Self::default();
+        for step in steps.into_iter().flat_map(|step| step.fault.procedure()) {
+            match step {
+                ProcedureStep::Pod(PodStep::Evict) => all.evicts = true,
+                ProcedureStep::Pod(PodStep::DrainHost) => (all.evicts, all.cordons) = (true, true),
+                ProcedureStep::Pod(PodStep::Update(_)) => all.patches = true,
+                ProcedureStep::Pod(PodStep::Scale(_)) => (all.patches, all.scales) = (true, true),
+                _ => {}
+            }
+        }
+        all
+    }
 }
 
 /// Returns why the backend cannot run `spec` and its steps, with the remedy.
@@ -71,11 +97,12 @@ fn unsupported_system(spec: &SystemSpec, system: &dyn System) -> Option<String> 
 fn unsupported_step(step: &StepPlan, command: Option<&CommandSpec>) -> Option<&'static str> {
     let (fault, needs) = (&step.fault, step.fault.needs());
     let on_plane = |plane| fault.plane().is_some_and(|it| it.covers(plane));
-    let runs_hooks = fault.is::<TransferLeader>() || fault.is::<AddNodes>() || fault.is::<RemoveNodes>();
-    let changes_clients = fault.info().group == FaultGroup::Client || on_plane(Plane::Client) || fault.is::<Scale>();
+    let (changes, procedure) = (PodChanges::of([step]), fault.procedure());
+    let runs_hooks = procedure.iter().any(|it| !matches!(it, ProcedureStep::Pod(_)));
+    let changes_clients = fault.info().group == FaultGroup::Client || on_plane(Plane::Client) || changes.scales;
     let refusals = [
         (
-            needs.contains(&capability::BACKUPS) || fault.is::<Wipe>(),
+            needs.contains(&capability::BACKUPS) || procedure.contains(&ProcedureStep::Discard),
             "needs the nodes' files, which the controller cannot reach in pods; use another backend",
         ),
         (
@@ -87,7 +114,7 @@ fn unsupported_step(step: &StepPlan, command: Option<&CommandSpec>) -> Option<&'
             "needs a proxy between the nodes, which pods lack; use `plane: client`, or `partition`",
         ),
         (
-            (fault.is::<RollingUpdate>() || fault.is::<Scale>()) && command.is_none_or(|it| it.pods.is_none()),
+            changes.patches && command.is_none_or(|it| it.pods.is_none()),
             "needs a StatefulSet in `pods`; for nodes that firedrill deploys, use `rolling_restart`, `upgrade` or \
              `rollback`",
         ),

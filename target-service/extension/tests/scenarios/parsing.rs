@@ -251,7 +251,7 @@ const INVALID_CASES: &[InvalidCase] = &[
         TRANSFER,
         "    migrate: { shards: some, to: all }",
         (15, 24),
-        &["`some` is not a list of shards", "`all`"],
+        &["expected a list of shards", "`all`"],
     ),
     (
         TRANSFER,
