@@ -8,23 +8,14 @@ use std::{
 
 use firedrill_core::base::panic_message;
 
-/// A caught panic.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
-pub(super) struct Panic {
-    message: String,
-}
-
 /// Runs `work` and returns its panic message as the error. After a panic, anything it borrowed may be inconsistent.
-pub(super) async fn catch_panic<T>(work: impl Future<Output = T>) -> Result<T, Panic> {
+pub(super) async fn catch_panic<T>(work: impl Future<Output = T>) -> Result<T, String> {
     let mut work = pin!(work);
     std::future::poll_fn(
         |context| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))) {
             Ok(Poll::Pending) => Poll::Pending,
             Ok(Poll::Ready(done)) => Poll::Ready(Ok(done)),
-            Err(panic) => Poll::Ready(Err(Panic {
-                message: panic_message(panic.as_ref()),
-            })),
+            Err(panic) => Poll::Ready(Err(panic_message(panic.as_ref()))),
         },
     )
     .await
@@ -40,7 +31,7 @@ mod tests {
             tokio::task::yield_now().await;
             assert_eq!(1 + 1, 3, "sums are {}", "off");
         });
-        assert!(result.await.unwrap_err().to_string().contains("sums are off"));
+        assert!(result.await.unwrap_err().contains("sums are off"));
         assert_eq!(catch_panic(async { 7 }).await, Ok(7));
     }
 }

@@ -47,16 +47,11 @@ pub(super) struct RunContext {
     pub(super) trackers: UserTrackers,
 }
 
-/// A deployment was not removed completely.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum TearDownError {
-    #[error("left behind on `{system}`: {}", .left.join("; "))]
-    LeftBehind { system: String, left: Vec<String> },
-    #[error("failed to tear down `{system}`: {source}")]
-    Failed {
-        system: String,
-        source: backend::BackendError,
-    },
+impl RunContext {
+    fn note(&self, kind: HarnessKind, text: String) {
+        let at = self.clock.now();
+        self.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
+    }
 }
 
 /// A system with its backend, fault engine, workload and status pollers.
@@ -80,18 +75,6 @@ pub(super) struct Deployment {
 }
 
 impl Deployment {
-    /// Lays out a system and creates its workload, without starting either.
-    pub(super) async fn build(
-        earlier: Vec<Arc<dyn System>>,
-        spec: &SystemSpec,
-        plan: &Plan,
-        context: RunContext,
-    ) -> Result<Self, Halt> {
-        let mut deployment = Self::lay_out(earlier, spec, plan, context, None).await?;
-        deployment.create_workload(plan, None)?;
-        Ok(deployment)
-    }
-
     /// Lays out a system's ports, links and configuration, without starting it or creating its workload. `program`
     /// overrides the executable of embedded nodes. `earlier` holds the systems that precede it in the plan.
     pub(super) async fn lay_out(
@@ -123,8 +106,7 @@ impl Deployment {
             system.link_to(other.as_ref());
         }
         if let Some(text) = crate::plan::proxy_fallback(plan, spec) {
-            let (at, kind) = (context.clock.now(), HarnessKind::ProxyFallback);
-            context.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
+            context.note(HarnessKind::ProxyFallback, text);
         }
         system
             .layout(backend.as_ref(), &dir)
@@ -221,13 +203,13 @@ impl Deployment {
         if rules.is_empty() {
             return Ok(());
         }
-        let result = self.engine.set_base_latency(&rules).await;
-        result.map_err(|error| {
+        let failed = |error| {
             Halt::Failed(format!(
                 "failed to set the base link latency of `{}`: {error}",
                 self.name
             ))
-        })
+        };
+        self.engine.set_base_latency(&rules).await.map_err(failed)
     }
 
     /// Starts all nodes concurrently, then the auxiliary processes. Once all are ready, starts status polling and
@@ -351,7 +333,7 @@ impl Deployment {
     }
 
     /// Stops the workload, the pollers and the nodes, in that order. Returns an error that lists anything left behind.
-    pub(super) async fn close(&mut self) -> Result<(), TearDownError> {
+    pub(super) async fn close(&mut self) -> Result<(), String> {
         self.workload.shut_down().await;
         self.stop_observing.send_replace(true);
         while self.observers.join_next().await.is_some() {}
@@ -373,14 +355,8 @@ impl Deployment {
         self.processes.abort();
         match teardown {
             Ok(report) if report.left.is_empty() => Ok(()),
-            Ok(report) => Err(TearDownError::LeftBehind {
-                system: self.name.clone(),
-                left: report.left,
-            }),
-            Err(source) => Err(TearDownError::Failed {
-                system: self.name.clone(),
-                source,
-            }),
+            Ok(report) => Err(format!("left behind on `{}`: {}", self.name, report.left.join("; "))),
+            Err(error) => Err(format!("failed to tear down `{}`: {error}", self.name)),
         }
     }
 }
@@ -441,11 +417,10 @@ async fn record_processes(backend: Arc<dyn Backend>, context: RunContext) {
         match events.recv().await {
             Ok(event) => context.recorder.record(Event::Process(event)),
             Err(RecvError::Closed) => return,
-            Err(RecvError::Lagged(missed)) => context.recorder.record(Event::Harness(HarnessEvent {
-                at: context.clock.now(),
-                kind: HarnessKind::Failure,
-                text: format!("{missed} process start and exit events were dropped"),
-            })),
+            Err(RecvError::Lagged(missed)) => context.note(
+                HarnessKind::Failure,
+                format!("{missed} process start and exit events were dropped"),
+            ),
         }
     }
 }

@@ -144,15 +144,13 @@ impl RunHandle {
     /// # Errors
     /// Fails if the fault is invalid for this system or the fault engine fails.
     pub async fn inject(&self, spec: FaultSpec) -> Result<InjectedFault, RunHandleError> {
-        let (reply, answer) = oneshot::channel();
-        let command = Command::Inject {
+        let inject = |reply| Command::Inject {
             spec: Box::new(spec),
             system: None,
             lease: LEASE,
             reply,
         };
-        send(&self.controls.commands, command).await?;
-        Ok(answer.await.map_err(|_| RunHandleError::Ended)??)
+        ask(&self.controls.commands, inject).await
     }
 
     /// Heals a fault and waits for confirmation. Does nothing if the fault has already ended.
@@ -160,13 +158,10 @@ impl RunHandle {
     /// # Errors
     /// Fails if the fault could not be healed.
     pub async fn heal(&self, fault: &str) -> Result<(), RunHandleError> {
-        let (reply, answer) = oneshot::channel();
         let fault = Some(fault.to_owned());
-        let command = Command::Heal { fault, reply };
-        send(&self.controls.commands, command).await?;
-        match answer.await.map_err(|_| RunHandleError::Ended)? {
-            Ok(_) | Err(RunError::NoSuchFault(_)) => Ok(()),
-            Err(error) => Err(error.into()),
+        match ask(&self.controls.commands, |reply| Command::Heal { fault, reply }).await {
+            Ok(_) | Err(RunHandleError::Run(RunError::NoSuchFault(_))) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 
@@ -194,7 +189,8 @@ impl RunHandle {
     /// # Errors
     /// Fails if the run has already ended.
     pub async fn finish(&self) -> Result<(), RunHandleError> {
-        send(&self.actions, Action::Finish).await
+        let sent = self.actions.send(Action::Finish).await;
+        sent.map_err(|_| RunHandleError::Ended)
     }
 
     /// Asks the run to heal, tear down and end.
@@ -211,12 +207,12 @@ impl RunHandle {
     }
 
     pub(super) async fn request<T>(&self, action: impl FnOnce(Reply<T>) -> Action) -> Result<T, RunHandleError> {
-        let (reply, answer) = oneshot::channel();
-        send(&self.actions, action(reply)).await?;
-        Ok(answer.await.map_err(|_| RunHandleError::Ended)??)
+        ask(&self.actions, action).await
     }
 }
 
-async fn send<T>(queue: &mpsc::Sender<T>, message: T) -> Result<(), RunHandleError> {
-    queue.send(message).await.map_err(|_| RunHandleError::Ended)
+async fn ask<M, T>(queue: &mpsc::Sender<M>, message: impl FnOnce(Reply<T>) -> M) -> Result<T, RunHandleError> {
+    let (reply, answer) = oneshot::channel();
+    queue.send(message(reply)).await.map_err(|_| RunHandleError::Ended)?;
+    Ok(answer.await.map_err(|_| RunHandleError::Ended)??)
 }

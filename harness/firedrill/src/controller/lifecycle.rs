@@ -322,8 +322,9 @@ impl Run {
         }
         for spec in &self.plan.systems.clone() {
             // Starting a Compose project can take minutes, so it must be interruptible.
-            let build = Box::pin(Deployment::build(self.systems(), spec, &self.plan, context.clone()));
-            let deployment = self.channels.unless_stopped(build).await?;
+            let lay_out = Deployment::lay_out(self.systems(), spec, &self.plan, context.clone(), None);
+            let mut deployment = self.channels.unless_stopped(Box::pin(lay_out)).await?;
+            deployment.create_workload(&self.plan, None)?;
             self.deployments.push(deployment);
         }
         let result = sequence(self).await;
@@ -349,11 +350,11 @@ impl Run {
             Err(Halt::Failed(reason)) => self.note(HarnessKind::Failure, reason),
         }
         // Failed heals are already in the history, with their evidence.
-        let _ = self.heal_all().await;
+        self.heal_all().await;
         self.enter(Phase::TearDown);
         for index in 0..self.deployments.len() {
             if let Err(left) = self.deployments[index].close().await {
-                self.note(HarnessKind::Dirty, left.to_string());
+                self.note(HarnessKind::Dirty, left);
             }
         }
         self.deployments.clear();

@@ -205,7 +205,7 @@ impl Run {
         if !disturbed {
             self.enter(Phase::Disturb);
         }
-        self.heal_all().await?;
+        self.heal_all().await;
         Ok(settled)
     }
 }

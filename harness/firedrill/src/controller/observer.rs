@@ -45,13 +45,9 @@ impl StatusCache {
         }
         let mut last = lock(&self.last);
         match status {
-            Some(status) => {
-                last.insert(node.to_owned(), status);
-            }
-            None => {
-                last.remove(node);
-            }
-        }
+            Some(status) => last.insert(node.to_owned(), status),
+            None => last.remove(node),
+        };
     }
 }
 

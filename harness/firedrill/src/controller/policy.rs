@@ -2,7 +2,8 @@
 
 use std::path::{Component, Path};
 
-use firedrill_fault::{Exec, FaultSpec, RollingUpdate};
+use firedrill_backend::Revision;
+use firedrill_fault::{FaultSpec, PodStep, ProcedureStep};
 use firedrill_system::{CommandSpec, SystemKind, SystemSpec};
 
 use super::{error::RunError, run_dir::RUNS_DIR};
@@ -66,21 +67,24 @@ impl Policy {
 
     /// Checks a planned or injected fault. The program of an `exec` must be allowed even if it runs in an image.
     pub(super) fn check_fault(&self, fault: &FaultSpec) -> Result<(), RunError> {
-        let image = fault.get::<RollingUpdate>().and_then(|update| update.image.as_ref());
-        if let Some(image) = image.filter(|image| !self.any && !self.images.contains(image)) {
+        for step in fault.procedure().iter().filter(|_| !self.any) {
+            let (what, name, note) = match step {
+                ProcedureStep::Pod(PodStep::Update(Revision::New(Some(image)))) if !self.images.contains(image) => {
+                    ("image", image, "")
+                }
+                ProcedureStep::Exec(command) => match command.first().filter(|it| !self.programs.contains(it)) {
+                    Some(program) => ("program", program, ", which also lets callers run it on the host"),
+                    None => continue,
+                },
+                _ => continue,
+            };
             return Err(RunError::NotAllowed(format!(
-                "`rolling_update` uses the image `{image}`, which this controller does not allow; its operator can \
-                 start it with `firedrill serve --allow-image {image}`"
+                "`{}` uses the {what} `{name}`, which this controller does not allow; its operator can start it with \
+                 `firedrill serve --allow-{what} {name}`{note}",
+                fault.kind()
             )));
         }
-        let program = fault.get::<Exec>().and_then(|exec| exec.command.first());
-        match program.filter(|program| !self.any && !self.programs.contains(program)) {
-            None => Ok(()),
-            Some(program) => Err(RunError::NotAllowed(format!(
-                "`exec` uses the program `{program}`, which this controller does not allow; its operator can start it \
-                 with `firedrill serve --allow-program {program}`, which also lets callers run it on the host"
-            ))),
-        }
+        Ok(())
     }
 
     /// Like [`Self::refusal`], for the existing containers of `system`. `existing` is whether the backend uses any.

@@ -1,6 +1,6 @@
 //! A run in progress: its state, the progress that it publishes and the commands that it serves.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use firedrill_backend::journal::StateDir;
 use firedrill_core::{
@@ -222,12 +222,8 @@ impl Run {
     pub(super) fn publish_progress(&mut self) {
         let at = self.clock.now();
         self.channels.last_published = at;
-        let faults_active = self
-            .deployments
-            .iter()
-            .map(|deployment| deployment.engine.active().len())
-            .sum::<usize>();
-        let faults_active = u32::try_from(faults_active).unwrap_or(u32::MAX);
+        let active = self.deployments.iter().flat_map(|it| it.engine.active());
+        let faults_active = u32::try_from(active.count()).unwrap_or(u32::MAX);
         self.channels.progress.send_replace(Tick {
             at,
             progress: self.progress(),
@@ -268,9 +264,8 @@ fn host_idle_ms() -> Option<f64> {
 
 /// Adds `one` to `all`. For a class present in both, success rate and latency come from the busier system.
 fn merge(all: &mut Progress, one: Progress) {
-    let mut classes: BTreeMap<_, _> = std::mem::take(&mut all.classes);
     for (class, more) in one.classes {
-        let sum = classes.entry(class).or_default();
+        let sum = all.classes.entry(class).or_default();
         if more.recent > sum.recent {
             (sum.success, sum.p99_ms, sum.p50_ms) = (more.success, more.p99_ms, more.p50_ms);
         }
@@ -280,7 +275,6 @@ fn merge(all: &mut Progress, one: Progress) {
         sum.shed += more.shed;
         sum.recent += more.recent;
     }
-    all.classes = classes;
     all.pending += one.pending;
     all.sessions_connected += one.sessions_connected;
     all.sessions_total += one.sessions_total;
@@ -289,7 +283,7 @@ fn merge(all: &mut Progress, one: Progress) {
 
 impl Run {
     /// Heals all active faults, including manual ones that are still being injected.
-    pub(super) async fn heal_all(&mut self) -> Result<(), Halt> {
+    pub(super) async fn heal_all(&mut self) {
         // Two passes: the first cuts short any flap and so lets running commands end, but they may have armed another
         // fault.
         for first_pass in [true, false] {
@@ -303,7 +297,6 @@ impl Run {
             }
             while first_pass && self.channels.running_commands.join_next().await.is_some() {}
         }
-        Ok(())
     }
 
     /// Starts a command in its own task, so that scheduled steps do not wait for its confirmation.

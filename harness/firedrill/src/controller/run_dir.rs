@@ -48,21 +48,24 @@ pub fn create(requested: Option<PathBuf>, scenario: &str, seed: u64) -> Result<P
         return dir.canonicalize().map_err(|error| failed(&dir, error));
     }
     let parent = Path::new(RUNS_DIR).join(scenario);
-    fs::create_dir_all(&parent).map_err(|error| failed(&parent, error))?;
-    for number in 1..=NUMBERS_MAX {
-        let name = if number == 1 {
-            seed.to_string()
-        } else {
-            format!("{seed}-{number}")
-        };
-        let dir = parent.join(name);
+    let names = (2..=NUMBERS_MAX).map(|number| format!("{seed}-{number}"));
+    let dir = create_first(&parent, [seed.to_string()].into_iter().chain(names));
+    let dir = dir
+        .map_err(|error| failed(&parent, error))?
+        .ok_or(RunDirError::Full(parent))?;
+    dir.canonicalize().map_err(|error| failed(&dir, error))
+}
+
+/// Creates the first of the directories `names` that `parent` does not have yet.
+fn create_first(parent: &Path, names: impl Iterator<Item = String>) -> io::Result<Option<PathBuf>> {
+    fs::create_dir_all(parent)?;
+    for dir in names.map(|name| parent.join(name)) {
         match fs::create_dir(&dir) {
-            Ok(()) => return dir.canonicalize().map_err(|error| failed(&dir, error)),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(failed(&dir, error)),
+            created => return created.map(|()| Some(dir)),
         }
     }
-    Err(RunDirError::Full(parent))
+    Ok(None)
 }
 
 /// Returns whether `path`, which need not exist, is the canonical directory `dir` or lies below it.
@@ -107,18 +110,8 @@ pub fn create_test_run_dir(name: &str) -> io::Result<PathBuf> {
     let mut target_dirs = program.ancestors().filter(|dir| dir.join("CACHEDIR.TAG").is_file());
     let exe_dir = program.parent().unwrap_or(Path::new("."));
     let top = target_dirs.next().unwrap_or(exe_dir).join("firedrill").join(name);
-    fs::create_dir_all(&top)?;
-    for number in 1..=KEPT_MAX {
-        match fs::create_dir(top.join(number.to_string())) {
-            Ok(()) => return Ok(top.join(number.to_string())),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Err(io::Error::other(format!(
-        "{} already holds {KEPT_MAX} runs; remove some",
-        top.display()
-    )))
+    let full = || io::Error::other(format!("{} already holds {KEPT_MAX} runs; remove some", top.display()));
+    create_first(&top, (1..=KEPT_MAX).map(|number| number.to_string()))?.ok_or_else(full)
 }
 
 #[cfg(test)]

@@ -202,7 +202,7 @@ impl Run {
 
     async fn drain(&mut self) -> Result<(), Halt> {
         // A manually injected fault may still be active and block pending deliveries.
-        self.heal_all().await?;
+        self.heal_all().await;
         self.channels
             .unless_stopped(async {
                 for deployment in &mut self.deployments {

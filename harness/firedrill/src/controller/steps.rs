@@ -97,7 +97,8 @@ impl<'a> StepRunner<'a> {
             self.run.check_drivers()?;
         }
         // Faults without a scheduled heal last until this point.
-        self.run.heal_all().await
+        self.run.heal_all().await;
+        Ok(())
     }
 
     fn finished(&self) -> bool {
@@ -249,29 +250,17 @@ impl<'a> StepRunner<'a> {
 
     /// Returns the next time at which something is due, at most one tick from now.
     fn next_instant(&self) -> Nanos {
+        let poll = self.run.clock.now().plus(super::observer::POLL_INTERVAL);
         if self.waiting_since.is_some() {
-            return self.run.clock.now().plus(super::observer::POLL_INTERVAL);
+            return poll;
         }
         let mut next = self.run.clock.now().plus(TICK);
-        if let Some(StepPlan {
-            at: Start::At { ms }, ..
-        }) = self.pending.front()
-        {
-            next = next.min(self.began.plus(Duration::from_millis(*ms)).minus(ARM_LEAD_TIME));
+        match self.pending.front().map(|step| &step.at) {
+            Some(Start::At { ms }) => next = next.min(self.began.plus(Duration::from_millis(*ms)).minus(ARM_LEAD_TIME)),
+            Some(Start::When { .. }) => next = next.min(poll),
+            None => {}
         }
-        if let Some(((heal_at, _), _)) = self.heals.first_key_value() {
-            next = next.min(*heal_at);
-        }
-        if matches!(
-            self.pending.front(),
-            Some(StepPlan {
-                at: Start::When { .. },
-                ..
-            })
-        ) {
-            next = next.min(self.run.clock.now().plus(super::observer::POLL_INTERVAL));
-        }
-        next
+        self.heals.keys().next().map_or(next, |(heal_at, _)| next.min(*heal_at))
     }
 
     fn happened(&self, event: WhenEvent) -> bool {

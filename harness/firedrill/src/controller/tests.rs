@@ -7,14 +7,13 @@ use firedrill_backend::{
     journal::{JournalAction, StateDir},
     procfs::{self, MARKER},
 };
-use firedrill_core::{base::RunClock, history};
-use tokio::sync::{mpsc, watch};
+use firedrill_core::history;
 
 use super::{
     deployment::{RunContext, lease_of},
     error::Halt,
     lifecycle::{RunFuture, dirty, spawn_with},
-    live::{RunOutcome, Tick},
+    live::RunOutcome,
     run::{Launch, Run},
 };
 use crate::{
@@ -43,32 +42,11 @@ fn plan(yaml: &str) -> Plan {
 
 /// Runs `body` in place of the normal sequence and returns the outcome.
 async fn ended(dir: &Path, body: for<'a> fn(&'a mut Run, &'a RunContext) -> RunFuture<'a>) -> RunOutcome {
-    let run = dir.join("run");
-    fs::create_dir(&run).unwrap();
-    let (ended, mut outcome) = watch::channel(None);
-    let (_stop, stopped) = watch::channel(false);
-    let (_commands, inbox) = mpsc::channel(1);
-    let launch = Launch {
-        keep_data: false,
-        plan: plan(SCENARIO),
-        dir: run,
-        state: StateDir::at(&dir.join("state")),
-        recorder: watch::Sender::new(None),
-        progress: watch::Sender::new(Tick::default()),
-        phase: watch::Sender::new(None),
-        ended,
-        stopped,
-        commands: inbox,
-        driver: None,
-        parent: None,
-    };
+    let (mut launch, controls) = Launch::prepare(plan(SCENARIO), Some(dir.join("run"))).unwrap();
+    launch.state = StateDir::at(&dir.join("state"));
     spawn_with(launch, body);
-    let clock = RunClock::start();
-    tokio::select! {
-        biased;
-        ended = outcome.wait_for(Option::is_some) => ended.unwrap().clone().unwrap(),
-        () = clock.sleep(Duration::from_secs(60)) => panic!("the run did not end"),
-    }
+    let ended = tokio::time::timeout(Duration::from_secs(60), controls.feed.outcome()).await;
+    ended.expect("the run ends")
 }
 
 fn document(dir: &Path) -> serde_json::Value {

@@ -46,41 +46,29 @@ const RESERVED_KEYS: [(&str, &str); 9] = [
     ("portable", "use a scenario file"),
 ];
 
+/// Rounds a duration down to the precision of scenarios.
+pub(super) fn human(duration: Duration) -> HumanDuration {
+    HumanDuration::from_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+}
+
 /// Formats a duration in scenario syntax.
 pub(super) fn text(duration: Duration) -> Value {
-    let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    Value::String(HumanDuration::from_millis(ms).to_string())
+    json!(human(duration))
+}
+
+/// Sets `key` in the map `section`. Validation reports a section that is not a map.
+pub(super) fn set(fields: &mut Map<String, Value>, section: &str, key: &str, value: Value) {
+    if let Value::Object(section) = fields.entry(section).or_insert_with(|| json!({})) {
+        section.insert(key.to_owned(), value);
+    }
 }
 
 impl Builder {
     /// Returns a builder for three nodes of a registered `kind` of system. `placeholder_load` is any valid entry of a
     /// scenario's `load` list for that kind; it is used for validation and never runs.
     pub fn of_kind(kind: &str, placeholder_load: Value) -> Self {
-        Self::of(json!({ "kind": kind, "nodes": 3 }), placeholder_load)
-    }
-
-    pub(super) fn command(command: Vec<String>) -> Self {
-        let placeholder_load = json!({ "request": {}, "rate": "1/s" });
-        Self::of(
-            json!({ "kind": "command", "nodes": 3, "command": command }),
-            placeholder_load,
-        )
-    }
-
-    pub(super) fn image(image: &str) -> Self {
-        let placeholder_load = json!({ "request": {}, "rate": "1/s" });
-        let system = json!({ "kind": "command", "nodes": 3, "image": image });
-        // Only the Docker backend can run images.
-        Self::of(system, placeholder_load).backend("docker")
-    }
-
-    fn of(system: Value, placeholder_load: Value) -> Self {
-        let system = match system {
-            Value::Object(fields) => fields,
-            _ => Map::new(),
-        };
         Self {
-            system,
+            system: Map::from_iter([("kind".to_owned(), kind.into()), ("nodes".to_owned(), 3.into())]),
             #[cfg(feature = "docker")]
             containers: Default::default(),
             top_level: Map::new(),
@@ -90,6 +78,19 @@ impl Builder {
             program: None,
             placeholder_load,
         }
+    }
+
+    fn external() -> Self {
+        Self::of_kind("command", json!({ "request": {}, "rate": "1/s" }))
+    }
+
+    pub(super) fn command(command: Vec<String>) -> Self {
+        Self::external().field("command", command)
+    }
+
+    pub(super) fn image(image: &str) -> Self {
+        // Only the Docker backend can run images.
+        Self::external().field("image", image).backend("docker")
     }
 
     /// Sets the number of nodes, which are named n1, n2 and so on. Defaults to 3.
@@ -117,19 +118,13 @@ impl Builder {
 
     /// command: sets an environment variable on each node. Placeholders are expanded as in the arguments.
     pub fn env(mut self, name: &str, value: &str) -> Self {
-        let env = self.system.entry("env").or_insert_with(|| json!({}));
-        if let Some(env) = env.as_object_mut() {
-            env.insert(name.to_owned(), value.into());
-        }
+        set(&mut self.system, "env", name, value.into());
         self
     }
 
     /// Sets the fixed port behind a named port, such as 6379 for `client`. Needs containers or namespaces.
     pub fn listens(mut self, name: &str, port: u16) -> Self {
-        let listens = self.system.entry("listens").or_insert_with(|| json!({}));
-        if let Some(listens) = listens.as_object_mut() {
-            listens.insert(name.to_owned(), port.into());
-        }
+        set(&mut self.system, "listens", name, port.into());
         self
     }
 
@@ -193,20 +188,14 @@ impl Builder {
 
     /// Sets how long the workload must stay steady to count as recovered. Defaults to 2 s.
     pub fn hold(mut self, hold: Duration) -> Self {
-        let settle = self.top_level.entry("settle").or_insert_with(|| json!({}));
-        if let Some(settle) = settle.as_object_mut() {
-            settle.insert("stable_for".to_owned(), text(hold));
-        }
+        set(&mut self.top_level, "settle", "stable_for", text(hold));
         self
     }
 
     /// Sets the load generator's p99 lag above which the run has a warning. Defaults to 25 ms. Any lag also
     /// widens the error bounds of the metrics.
     pub fn lag_p99(mut self, lag: Duration) -> Self {
-        let limits = self.top_level.entry("validity").or_insert_with(|| json!({}));
-        if let Some(limits) = limits.as_object_mut() {
-            limits.insert("lag_p99".to_owned(), text(lag));
-        }
+        set(&mut self.top_level, "validity", "lag_p99", text(lag));
         self
     }
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{
     Builder, Error, Fault, LoadBuilder, Result, Traffic,
-    builder::{ScenarioDraft, text},
+    builder::{ScenarioDraft, human},
     run_thread::RunThread,
 };
 use crate::controller::Addresses;
@@ -143,12 +143,7 @@ impl Cluster {
     /// # Errors
     /// See [`Cluster::inject`].
     pub async fn delay(&self, from: Target, to: Target, delay: Duration) -> Result<Fault<'_>> {
-        let delay: HumanDuration = match text(delay) {
-            Value::String(text) => text
-                .parse::<HumanDuration>()
-                .map_err(|error| Error::Invalid(error.to_string()))?,
-            _ => HumanDuration::default(),
-        };
+        let delay = human(delay);
         self.inject(Delay {
             from,
             to,

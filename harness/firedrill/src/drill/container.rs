@@ -19,7 +19,7 @@
 use std::{
     collections::BTreeSet,
     net::{Ipv4Addr, SocketAddr},
-    sync::{Mutex, MutexGuard},
+    sync::Mutex,
     time::Duration,
 };
 
@@ -60,9 +60,7 @@ impl Container {
         let external = ExternalContainer::find(id, clock).await;
         let external = external.map_err(|error| Error::Missing(error.to_string()))?;
         // The seed only affects jitter, which is not used here.
-        let net = LinkNet::start(clock, RngStreams::new(1))
-            .await
-            .map_err(from_backend_error)?;
+        let net = LinkNet::start(clock, RngStreams::new(1)).await?;
         Ok(Self {
             external,
             net,
@@ -132,11 +130,11 @@ impl Container {
             Err(error @ BackendError::NoEvidence { .. }) => {
                 let unreachable_reason = self.external.unreachable_reason().await;
                 return Err(unreachable_reason.map_or_else(
-                    || from_backend_error(error),
+                    || error.into(),
                     |requirement| Error::Missing(format!("a limit needs {requirement}")),
                 ));
             }
-            Err(error) => return Err(from_backend_error(error)),
+            Err(error) => return Err(error.into()),
         };
         Ok(ContainerFault {
             container: self,
@@ -160,7 +158,7 @@ impl Container {
         let address = self.net.open(link.clone(), listen_ip, self.external.at(port)).await;
         let proxy = Proxy {
             container: self,
-            address: address.map_err(from_backend_error)?,
+            address: address?,
             for_containers: OnceCell::new(),
             link,
         };
@@ -169,18 +167,10 @@ impl Container {
         Ok(proxy)
     }
 
-    fn faulted_links(&self) -> MutexGuard<'_, BTreeSet<LinkId>> {
-        lock(&self.faulted_links)
-    }
-
-    async fn restore(&self, applied: AppliedSignal) -> std::result::Result<(), BackendError> {
-        self.external.restore(applied).await.map(drop)
-    }
-
     /// Returns a probe byte's latency in each direction, or `None` where it does not arrive within `timeout`.
     async fn probe(&self, link: &LinkId, timeout: Duration) -> Result<[Option<Duration>; 2]> {
         let probed = self.net.probe(std::slice::from_ref(link), 1, timeout).await;
-        let probed = probed.map_err(from_backend_error)?;
+        let probed = probed?;
         Ok(Direction::BOTH.map(|direction| {
             let half = probed.first()?.half(direction);
             Some(half.arrived?.since(half.sent))
@@ -188,7 +178,7 @@ impl Container {
     }
 
     async fn inject_signal(&self, signal: NodeSignal) -> Result<ContainerFault<'_>> {
-        let applied = self.external.inject(signal).await.map_err(from_backend_error)?;
+        let applied = self.external.inject(signal).await?;
         Ok(ContainerFault {
             container: self,
             evidence: applied.evidence.text.clone(),
@@ -227,7 +217,7 @@ impl<'a> Proxy<'a> {
                 .net
                 .listen_on(&self.link, host)
                 .await
-                .map_err(from_backend_error)
+                .map_err(Error::from)
         };
         self.for_containers.get_or_try_init(|| listen).await.copied()
     }
@@ -238,11 +228,7 @@ impl<'a> Proxy<'a> {
     /// - [`Error::Inconclusive`] if a probe still got through.
     /// - [`Error::Invalid`] if the proxy already has an active fault.
     pub async fn cut(&self) -> Result<ContainerFault<'a>> {
-        let cut = LinkRule {
-            cut: true,
-            ..LinkRule::default()
-        };
-        let fault = self.apply_rule(cut, format!("{} is cut", self.link)).await?;
+        let fault = self.apply_rule(LinkRule::CUT, format!("{} is cut", self.link)).await?;
         if self.is_cut(CUT_PROBE_TIMEOUT).await? {
             return Ok(fault);
         }
@@ -278,11 +264,11 @@ impl<'a> Proxy<'a> {
     /// # Errors
     /// Fails if the container's proxies have shut down.
     pub async fn reset(&self) -> Result<usize> {
-        self.container.net.reset(&self.link).await.map_err(from_backend_error)
+        Ok(self.container.net.reset(&self.link).await?)
     }
 
     async fn apply_rule(&self, rule: LinkRule, evidence: String) -> Result<ContainerFault<'a>> {
-        if !self.container.faulted_links().insert(self.link.clone()) {
+        if !lock(&self.container.faulted_links).insert(self.link.clone()) {
             let message = format!(
                 "{} already has an active fault, which a new one would replace; heal it first",
                 self.link
@@ -296,7 +282,7 @@ impl<'a> Proxy<'a> {
             undo: Some(Undo::Rules(self.link.clone())),
         };
         let rules = Direction::BOTH.map(|direction| (self.link.clone(), direction, rule));
-        self.container.net.set_rules(&rules).await.map_err(from_backend_error)?;
+        self.container.net.set_rules(&rules).await?;
         Ok(fault)
     }
 
@@ -343,22 +329,18 @@ impl ContainerFault<'_> {
     /// Fails if the fault could not be healed.
     pub async fn heal(mut self) -> Result {
         // A link's undo stays in `self`, so that `Drop` still heals it if this future is cancelled.
-        let link = match &self.undo {
-            Some(Undo::Rules(link)) => link.clone(),
-            _ => match self.undo.take() {
-                Some(Undo::Process(applied)) => {
-                    return self.container.restore(applied).await.map_err(from_backend_error);
-                }
-                Some(Undo::Limits(applied)) => {
-                    let restored = self.container.external.restore_limits(applied).await;
-                    return restored.map(drop).map_err(from_backend_error);
-                }
-                _ => return Ok(()),
-            },
+        let external = &self.container.external;
+        match self.undo.take_if(|undo| !matches!(undo, Undo::Rules(_))) {
+            Some(Undo::Process(applied)) => drop(external.restore(applied).await?),
+            Some(Undo::Limits(applied)) => drop(external.restore_limits(applied).await?),
+            _ => {}
+        }
+        let Some(Undo::Rules(link)) = &self.undo else {
+            return Ok(());
         };
         let clear = Direction::BOTH.map(|direction| (link.clone(), direction, LinkRule::default()));
-        self.container.net.set_rules(&clear).await.map_err(from_backend_error)?;
-        let latencies = self.container.probe(&link, PROBE_TIMEOUT).await?;
+        self.container.net.set_rules(&clear).await?;
+        let latencies = self.container.probe(link, PROBE_TIMEOUT).await?;
         if latencies.iter().any(Option::is_none) {
             return Err(Error::Inconclusive(format!("{link} is still blocked after the heal")));
         }
@@ -370,16 +352,18 @@ impl Drop for ContainerFault<'_> {
     fn drop(&mut self) {
         if let Some(Undo::Rules(link)) = self.undo.take() {
             self.container.net.clear_soon(&link);
-            self.container.faulted_links().remove(&link);
+            lock(&self.container.faulted_links).remove(&link);
         }
     }
 }
 
-fn from_backend_error(error: BackendError) -> Error {
-    let text = error.to_string();
-    match error {
-        BackendError::NoEvidence { .. } | BackendError::TimedOut(_) => Error::Inconclusive(text),
-        BackendError::NotRunning { .. } | BackendError::Limit(_) => Error::Invalid(text),
-        _ => Error::Harness(text),
+impl From<BackendError> for Error {
+    fn from(error: BackendError) -> Self {
+        let text = error.to_string();
+        match error {
+            BackendError::NoEvidence { .. } | BackendError::TimedOut(_) => Self::Inconclusive(text),
+            BackendError::NotRunning { .. } | BackendError::Limit(_) => Self::Invalid(text),
+            _ => Self::Harness(text),
+        }
     }
 }

@@ -6,7 +6,7 @@ use firedrill_backend::ContainerTemplate;
 use firedrill_system::SystemKind;
 use serde_json::{Value, json};
 
-use super::{Builder, Cluster, Error, Result};
+use super::{Builder, Cluster, Error, Result, builder::set};
 use crate::{
     plan::Plan,
     testcontainers::{ContainerAsync, ContainerRequest, Image},
@@ -63,9 +63,9 @@ impl Builder {
     /// when it restarts; [`Cluster::addresses`] do not.
     pub fn attach<I: Image>(mut self, node: &str, container: &ContainerAsync<I>, port: impl Into<Option<u16>>) -> Self {
         self.containers.ids.insert(node.to_owned(), container.id().to_owned());
-        let ports = self.system.entry("attach").or_insert_with(|| json!({}));
-        if let (Some(ports), Some(port)) = (ports.as_object_mut(), port.into()) {
-            ports.insert(node.to_owned(), port.into());
+        self.system.entry("attach").or_insert_with(|| json!({}));
+        if let Some(port) = port.into() {
+            set(&mut self.system, "attach", node, port.into());
         }
         // A repeated name stays in the list, so that validation reports it.
         let nodes = self.system.get("nodes").and_then(Value::as_array);

@@ -20,4 +20,4 @@ pub use planner::plan;
 pub use requirements::{Preflight, missing, proxy_fallback};
 pub use systems::build_system;
 pub(crate) use systems::systems;
-pub use table::table;
+pub use table::{aligned, table};

@@ -274,11 +274,7 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
             method: request.method.clone().unwrap_or_default(),
             headers: request.headers.clone().unwrap_or_default(),
             body: request.body.clone().unwrap_or_default(),
-            status: request
-                .status
-                .as_ref()
-                .map(|it| it.codes().to_vec())
-                .unwrap_or_default(),
+            status: request.status.iter().flat_map(|it| it.codes()).copied().collect(),
             send: request.send.clone().unwrap_or_default(),
             expect: request.expect.clone().unwrap_or_default(),
             contains: request.contains.clone().unwrap_or_default(),

@@ -3,7 +3,7 @@
 
 use firedrill_backend as backend;
 use firedrill_backend::Capability;
-use firedrill_fault::{AddNodes, Exec, RemoveNodes, ReplaceNode, TransferLeader};
+use firedrill_fault::ProcedureStep;
 use firedrill_system as system;
 use firedrill_system::{CommandSpec, SystemKind, SystemSpec};
 
@@ -34,12 +34,13 @@ pub fn missing(plan: &Plan) -> Option<String> {
         let on_packets = plan.systems.iter().find_map(|spec| missing_namespaces(plan, spec));
         return on_packets.or_else(|| (preflight.missing)(plan));
     }
-    let uses_pods = |spec: &&SystemSpec| command(spec).is_some_and(|it| it.pods.is_some() || it.generators.is_some());
-    if let Some(system) = plan.systems.iter().find(uses_pods) {
-        return Some(format!(
-            "system `{}` sets `pods` or `generators`; use `--backend kubernetes`",
-            system.name
-        ));
+    let refuse = |systems: &[SystemSpec], applies: &dyn Fn(&CommandSpec) -> bool, why: &str| {
+        let system = systems.iter().find(|spec| command(spec).is_some_and(applies))?;
+        Some(format!("system `{}` {why}", system.name))
+    };
+    let why = "sets `pods` or `generators`; use `--backend kubernetes`";
+    if let Some(reason) = refuse(&plan.systems, &|it| it.pods.is_some() || it.generators.is_some(), why) {
+        return Some(reason);
     }
     let attaches =
         |spec: &&SystemSpec| spec.project.is_some() || command(spec).is_some_and(|command| !command.attach.is_empty());
@@ -56,36 +57,24 @@ pub fn missing(plan: &Plan) -> Option<String> {
             )
         });
     }
-    if let Some(reason) = plan
-        .systems
-        .iter()
-        .find_map(|spec| unsupported_operation(plan, spec, backend.images))
-    {
-        return Some(reason);
-    }
     let processes: Vec<SystemSpec> = plan.systems.iter().flat_map(|spec| variants(plan, spec)).collect();
-    let image_only =
-        |spec: &&SystemSpec| command(spec).is_some_and(|command| command.command.is_empty() && command.image.is_some());
-    if let Some(system) = processes.iter().filter(|_| !backend.images).find(image_only) {
-        return Some(format!(
-            "system `{}` runs an image, but the backend `{}` does not use containers; use `--backend docker`",
-            system.name, backend.name
-        ));
-    }
-    let has_disk = |spec: &&SystemSpec| command(spec).is_some_and(|command| command.disk.is_some());
-    if let Some(system) = plan.systems.iter().filter(|_| !backend.disks).find(has_disk) {
-        return Some(format!(
-            "system `{}` sets `disk`, which the backend `{}` does not support; use `--backend process`",
-            system.name, backend.name
-        ));
-    }
-    let has_volumes = |spec: &&SystemSpec| command(spec).is_some_and(|command| !command.volumes.is_empty());
-    if let Some(system) = plan.systems.iter().filter(|_| !backend.images).find(has_volumes) {
-        return Some(format!(
-            "system `{}` sets `volumes`, but the backend `{}` does not use containers; remove it, or use `--backend docker`",
-            system.name, backend.name
-        ));
-    }
+    let (name, mut systems) = (backend.name, plan.systems.iter());
+    let no_containers = format!("but the backend `{name}` does not use containers");
+    let unsupported = systems
+        .find_map(|spec| unsupported_operation(plan, spec, backend.images))
+        .or_else(|| {
+            let why = format!("runs an image, {no_containers}; use `--backend docker`");
+            let image_only = |it: &CommandSpec| it.command.is_empty() && it.image.is_some();
+            refuse(&processes, &|it| !backend.images && image_only(it), &why)
+        })
+        .or_else(|| {
+            let why = format!("sets `disk`, which the backend `{name}` does not support; use `--backend process`");
+            refuse(&plan.systems, &|it| !backend.disks && it.disk.is_some(), &why)
+        })
+        .or_else(|| {
+            let why = format!("sets `volumes`, {no_containers}; remove it, or use `--backend docker`");
+            refuse(&plan.systems, &|it| !backend.images && !it.volumes.is_empty(), &why)
+        });
     let image = |spec| command(spec)?.image.as_deref();
     let images: Vec<&str> = processes.iter().filter_map(image).collect();
     // A program inside an image does not need to be installed on the host.
@@ -94,7 +83,8 @@ pub fn missing(plan: &Plan) -> Option<String> {
         .steps
         .iter()
         .any(|step| step.fault.needs().contains(&Capability::LINKS));
-    (backend.missing)(&images)
+    unsupported
+        .or_else(|| (backend.missing)(&images))
         .or_else(|| processes.iter().find_map(|spec| missing_namespaces(plan, spec)))
         .or_else(|| on_host.find_map(system::missing))
         .or_else(|| plan.systems.iter().find_map(system::missing_driver))
@@ -123,7 +113,7 @@ fn unsupported_setting(plan: &Plan, spec: &SystemSpec) -> Option<String> {
 fn unused_peers(plan: &Plan, spec: &SystemSpec) -> Option<String> {
     let command = command(spec).filter(|command| !command.peers.is_empty())?;
     let steps = plan.steps.iter().filter(|step| step.system == spec.name);
-    let commands = Vec::from_iter(steps.filter_map(|step| step.fault.get::<Exec>()));
+    let commands = Vec::from_iter(steps.flat_map(|step| step.fault.commands()));
     let templates = serde_json::to_string(&(command, commands)).ok()?;
     (!templates.contains("{peers}")).then(|| {
         format!(
@@ -138,21 +128,11 @@ fn variants(plan: &Plan, spec: &SystemSpec) -> Vec<SystemSpec> {
     let Some(command) = command(spec) else {
         return vec![spec.clone()];
     };
-    let faults = || {
-        plan.steps
-            .iter()
-            .filter(|it| it.system == spec.name)
-            .map(|it| &it.fault)
-    };
-    let is_used = |key: &str| {
-        faults().any(|fault| match key {
-            "switchover" => fault.is::<TransferLeader>(),
-            "remove_member" => fault.is::<RemoveNodes>() || fault.is::<ReplaceNode>(),
-            _ => fault.is::<AddNodes>() || fault.is::<ReplaceNode>(),
-        })
-    };
+    let steps = plan.steps.iter().filter(|it| it.system == spec.name);
+    let faults = steps.map(|it| &it.fault);
+    let is_used = |key: &str| faults.clone().flat_map(|it| it.procedure()).any(|it| it.runs_hook(key));
     let operations = command.admin.operations.commands().filter(|(key, _)| is_used(key));
-    let steps = faults().filter_map(|fault| Some(fault.get::<Exec>()?.command.as_slice()));
+    let steps = faults.clone().flat_map(|it| it.commands());
     let commands: Vec<&[String]> = operations.map(|(_, command)| command).chain(steps).collect();
     let variant = |command| SystemSpec {
         kind: SystemKind::Command(command),
@@ -173,7 +153,7 @@ fn unsupported_operation(plan: &Plan, spec: &SystemSpec, images: bool) -> Option
         ));
     }
     let mut steps = plan.steps.iter().filter(|step| step.system == spec.name);
-    let step = steps.find(|step| step.fault.is::<ReplaceNode>())?;
+    let step = steps.find(|step| step.fault.procedure().contains(&ProcedureStep::Discard))?;
     let kept = command.use_existing.first()?;
     Some(format!(
         "step `{}` must erase a node's data, but the run never erases `{kept}` of `use_existing`; keep the data in `{{dir}}`",

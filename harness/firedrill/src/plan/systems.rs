@@ -93,14 +93,9 @@ fn command(system: &SystemEntry, own: &CommandEntry, path: &str) -> CommandSpec 
         Some(Ready::Grpc(service)) => format!("grpc:{service}"),
         None => String::new(),
     };
-    let client = own.client.map_or("", ClientKind::name);
+    let nodes = || system.topology().nodes.into_iter();
     CommandSpec {
-        nodes: system
-            .topology()
-            .nodes
-            .into_iter()
-            .map(|node| (node.name, node.zone))
-            .collect(),
+        nodes: nodes().map(|node| (node.name, node.zone)).collect(),
         command: own.command.clone().unwrap_or_default(),
         image: own.image.clone(),
         install: own.install.clone(),
@@ -108,12 +103,7 @@ fn command(system: &SystemEntry, own: &CommandEntry, path: &str) -> CommandSpec 
         volumes: own.volumes.clone().unwrap_or_default(),
         listens: own.listens.clone().unwrap_or_default(),
         attach: match &own.pods {
-            Some(pods) => system
-                .topology()
-                .nodes
-                .into_iter()
-                .map(|node| (node.name, pods.port))
-                .collect(),
+            Some(pods) => nodes().map(|node| (node.name, pods.port)).collect(),
             None => own.attach.clone().unwrap_or_default(),
         },
         pods: own.pods.clone(),
@@ -130,7 +120,7 @@ fn command(system: &SystemEntry, own: &CommandEntry, path: &str) -> CommandSpec 
             ca: tls.ca.as_ref().map(|file| Path::new(path).with_file_name(file)),
             server_name: tls.server_name.as_deref().unwrap_or("localhost").to_owned(),
         }),
-        client: client.to_owned(),
+        client: own.client.map_or("", ClientKind::name).to_owned(),
         driver: own.driver.clone().map(|command| DriverSpec {
             command,
             guarantee: GuaranteeEntry::resolve(own.guarantee.as_deref()),

@@ -1,8 +1,6 @@
 //! Renders a plan as text: systems, workloads, timeline and expectations.
 
-use std::fmt::Write as _;
-
-use firedrill_core::base::format_outage_offset;
+use firedrill_core::base::{HumanDuration, format_outage_offset};
 use firedrill_system::{DiskKind, SystemKind, SystemSpec};
 use firedrill_workload::ScheduleSpec;
 
@@ -12,92 +10,68 @@ use crate::scenario::{CheckSelection, Incident, LoadKind, WhenEvent};
 /// Renders the plan as a series of aligned tables.
 #[must_use]
 pub fn table(plan: &Plan) -> String {
-    let mut out = String::new();
-    // Writing to a String never fails.
-    let _ = write(plan, &mut out);
-    out
-}
-
-fn write(plan: &Plan, out: &mut String) -> std::fmt::Result {
     let profile = plan.profile.as_ref().map(|name| format!("profile {name}, "));
-    writeln!(
-        out,
-        "{}  ({}seed {}, backend {}, {} run(s))",
+    let mut out = format!(
+        "{}  ({}seed {}, backend {}, {} run(s))\n{}\n\n",
         plan.scenario,
         profile.unwrap_or_default(),
         plan.seed,
         plan.backend,
-        plan.repeat
-    )?;
-    writeln!(out, "{}\n", plan.description)?;
-    let systems: Vec<[String; 2]> = plan
-        .systems
-        .iter()
-        .map(|system| [system.name.clone(), system_text(system)])
-        .collect();
-    rows(out, "system", &systems)?;
-    let fallbacks = plan
-        .systems
-        .iter()
-        .filter_map(|system| super::requirements::proxy_fallback(plan, system));
-    rows(out, "on this machine", &Vec::from_iter(fallbacks.map(|text| [text])))?;
-    let loads: Vec<[String; 2]> = plan
-        .loads
-        .iter()
-        .map(|load| [load.system.clone(), load_text(load)])
-        .collect();
-    rows(out, "load", &loads)?;
-    rows(out, "timeline", &timeline(plan))?;
-    if let Some(event) = &plan.incident {
-        let of = [
-            ["what".to_owned(), event.event.clone()],
-            ["when".to_owned(), event.date.clone()],
-            ["duration".to_owned(), event.lasted.clone()],
-            [
-                "why".to_owned(),
-                format!("{} [{}]", event.mechanism, event.confidence.name()),
-            ],
+        plan.repeat,
+        plan.description
+    );
+    let systems = || plan.systems.iter();
+    out += &section("system", systems().map(|it| [it.name.clone(), system_text(it)]));
+    let fallbacks = systems().filter_map(|it| super::requirements::proxy_fallback(plan, it));
+    out += &section("on this machine", fallbacks.map(|text| [text]));
+    out += &section("load", plan.loads.iter().map(|it| [it.system.clone(), load_text(it)]));
+    out += &section("timeline", timeline(plan));
+    if let Some(it) = &plan.incident {
+        let why = format!("{} [{}]", it.mechanism, it.confidence.name());
+        let facts = [
+            ["what", &it.event],
+            ["when", &it.date],
+            ["duration", &it.lasted],
+            ["why", &why],
         ];
-        let links = event.links.iter().map(|link| ["source".to_owned(), link.clone()]);
-        let of: Vec<[String; 2]> = of.into_iter().chain(links).collect();
-        rows(out, "incident", &of)?;
-        let title = format!("incident timeline and scenario steps (time scale {})", event.time_scale);
-        rows(out, &title, &incident_timeline(plan, event))?;
+        let facts = facts.into_iter().map(|row| row.map(str::to_owned));
+        out += &section("incident", facts.chain(labelled("source", &it.links)));
+        let title = format!("incident timeline and scenario steps (time scale {})", it.time_scale);
+        out += &section(&title, incident_timeline(plan, it));
     }
-    rows(out, "expected", &expected(plan))?;
+    out += &section("expected", expected(plan));
     if let Some(scope) = &plan.scope {
-        let now = scope.covered.iter().map(|text| ["covered".to_owned(), text.clone()]);
-        let later = scope
-            .not_covered
-            .iter()
-            .map(|text| ["not covered".to_owned(), text.clone()]);
-        rows(out, "scope", &now.chain(later).collect::<Vec<_>>())?;
+        let covered = labelled("covered", &scope.covered);
+        out += &section("scope", covered.chain(labelled("not covered", &scope.not_covered)));
         let lacking = scope.not_carried_over.iter().map(|text| [text.clone()]);
-        rows(out, "not carried over to this system", &Vec::from_iter(lacking))?;
+        out += &section("not carried over to this system", lacking);
     }
-    Ok(())
+    out
 }
 
-/// Writes a titled, aligned table, or nothing if there are no rows. The last column is not padded.
-fn rows<const N: usize>(out: &mut String, title: &str, rows: &[[String; N]]) -> std::fmt::Result {
-    if rows.is_empty() {
-        return Ok(());
+/// Formats rows as aligned columns, omitting those that are empty in every row.
+#[must_use]
+pub fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..N).map(width).collect();
+    let line = |row: &[String; N]| {
+        let cells = row.iter().zip(&widths).filter(|(_, width)| **width > 0);
+        let cells: Vec<String> = cells.map(|(cell, width)| format!("{cell:<width$}")).collect();
+        format!("{}\n", cells.join("  ").trim_end())
+    };
+    rows.iter().map(line).collect()
+}
+
+/// Formats a titled table, or nothing if there are no rows.
+fn section<const N: usize>(title: &str, rows: impl IntoIterator<Item = [String; N]>) -> String {
+    match aligned(&Vec::from_iter(rows)).trim_end() {
+        "" => String::new(),
+        table => format!("{title}\n  {}\n\n", table.replace('\n', "\n  ")),
     }
-    let mut widths = [0; N];
-    for row in rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
-        }
-    }
-    writeln!(out, "{title}")?;
-    for row in rows {
-        let mut line = String::from(" ");
-        for (width, cell) in widths.iter().zip(row) {
-            write!(line, " {cell:<width$} ")?;
-        }
-        writeln!(out, "{}", line.trim_end())?;
-    }
-    writeln!(out)
+}
+
+fn labelled<'a>(label: &str, texts: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = [String; 2]> {
+    texts.into_iter().map(move |text| [label.to_owned(), text.clone()])
 }
 
 fn system_text(system: &SystemSpec) -> String {
@@ -182,22 +156,13 @@ fn load_text(load: &firedrill_workload::LoadSpec) -> String {
 
 /// Returns the timeline rows. The columns are the time, the name and the description.
 fn timeline(plan: &Plan) -> Vec<[String; 3]> {
-    let conditions: Vec<&str> = plan
-        .steady_state
-        .require
-        .iter()
-        .map(|expr| expr.text.as_str())
-        .collect();
-    let mut rows = vec![[
-        "before 0s".to_owned(),
-        "steady".to_owned(),
-        format!(
-            "{} for {}, timeout {}",
-            conditions.join(" and "),
-            seconds(plan.steady_state.lasts.as_millis()),
-            seconds(plan.steady_state.timeout.as_millis())
-        ),
-    ]];
+    let row = |cells: [&str; 3]| cells.map(str::to_owned);
+    let time = |duration: HumanDuration| seconds(duration.as_millis());
+    let steady = &plan.steady_state;
+    let conditions = Vec::from_iter(steady.require.iter().map(|expr| expr.text.as_str())).join(" and ");
+    let (lasts, timeout) = (time(steady.lasts), time(steady.timeout));
+    let steady = format!("{conditions} for {lasts}, timeout {timeout}");
+    let mut rows = vec![row(["before 0s", "steady", &steady])];
     for step in &plan.steps {
         let when = match step.at {
             Start::At { ms } => seconds(ms),
@@ -232,48 +197,27 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
             format!("{}{system}{ending}", value.replace('"', "")),
         ]);
     }
-    let end = seconds(plan.steps_end_ms());
-    rows.push([
-        end,
-        "settle".to_owned(),
-        format!(
-            "steady again for {}, timeout {}",
-            seconds(plan.settle.stable_for.as_millis()),
-            seconds(plan.settle.timeout.as_millis())
-        ),
-    ]);
-    rows.push([
-        "then".to_owned(),
-        "drain".to_owned(),
-        format!(
-            "the load stops; wait up to {} for pending deliveries",
-            seconds(plan.drain_timeout.as_millis())
-        ),
-    ]);
-    rows.push([
-        "then".to_owned(),
-        "check".to_owned(),
-        "fence sessions, read the data back and run the checks".to_owned(),
+    let (stable_for, timeout) = (time(plan.settle.stable_for), time(plan.settle.timeout));
+    let settle = format!("steady again for {stable_for}, timeout {timeout}");
+    let timeout = time(plan.drain_timeout);
+    let drain = format!("the load stops; wait up to {timeout} for pending deliveries");
+    rows.extend([
+        row([&seconds(plan.steps_end_ms()), "settle", &settle]),
+        row(["then", "drain", &drain]),
+        row(["then", "check", "fence sessions, read the data back and run the checks"]),
     ]);
     rows
 }
 
 fn expected(plan: &Plan) -> Vec<[String; 2]> {
-    let recovery = plan
-        .expect
-        .recovery
-        .iter()
-        .map(|expr| ["recovery".to_owned(), expr.text.clone()]);
-    let slo = plan
-        .expect
-        .slo
-        .iter()
-        .map(|expr| ["service level".to_owned(), expr.text.clone()]);
-    let operations = plan
-        .expect
-        .operations
-        .iter()
-        .map(|expr| ["operations".to_owned(), expr.text.clone()]);
+    let budgets = [
+        ("recovery", &plan.expect.recovery),
+        ("service level", &plan.expect.slo),
+        ("operations", &plan.expect.operations),
+    ];
+    let budgets = budgets
+        .into_iter()
+        .flat_map(|(label, all)| labelled(label, all.iter().map(|expr| &expr.text)));
     let checks = match &plan.expect.checks {
         CheckSelection::All => "all".to_owned(),
         CheckSelection::Listed(names) => names.join(", "),
@@ -287,9 +231,7 @@ fn expected(plan: &Plan) -> Vec<[String; 2]> {
         };
         ["must fail".to_owned(), format!("exit code {code}{violated}")]
     });
-    recovery
-        .chain(slo)
-        .chain(operations)
+    budgets
         .chain([["checks".to_owned(), checks]])
         .chain(expected_failure)
         .collect()

@@ -4,9 +4,10 @@ use std::{fmt, sync::Arc};
 
 use firedrill_core::base::did_you_mean;
 use miette::{Diagnostic, GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, SourceCode};
-use serde_saphyr::{Error as YamlError, Location};
-
-use super::paths::Segment;
+use serde_saphyr::{
+    Error as YamlError, Location,
+    path_map::{PathKey, PathKind},
+};
 
 /// An invalid or unreadable scenario file.
 #[derive(Debug)]
@@ -49,6 +50,13 @@ impl Problem {
             source: Arc::clone(source),
         }
     }
+
+    /// Formats the problem as one line.
+    fn line_in(&self, path: &str) -> String {
+        let position = (self.line > 0).then(|| format!(":{}:{}", self.line, self.column));
+        let help = self.help.as_ref().map_or(String::new(), |help| format!("; {help}"));
+        format!("{path}{}: {}{help}", position.unwrap_or_default(), self.message)
+    }
 }
 
 impl fmt::Display for Problem {
@@ -80,20 +88,8 @@ impl Diagnostic for Problem {
 
 impl fmt::Display for ScenarioError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, problem) in self.problems.iter().enumerate() {
-            if i > 0 {
-                f.write_str("\n")?;
-            }
-            write!(f, "{}", self.path)?;
-            if problem.line > 0 {
-                write!(f, ":{}:{}", problem.line, problem.column)?;
-            }
-            write!(f, ": {}", problem.message)?;
-            if let Some(help) = &problem.help {
-                write!(f, "; {help}")?;
-            }
-        }
-        Ok(())
+        let lines = Vec::from_iter(self.problems.iter().map(|it| it.line_in(&self.path)));
+        f.write_str(&lines.join("\n"))
     }
 }
 
@@ -124,7 +120,7 @@ impl ScenarioError {
     pub(super) fn from_yaml(path: &str, text: &str, error: &YamlError) -> Self {
         let source = Arc::new(NamedSource::new(path, text.to_owned()));
         let mut problems = Vec::new();
-        collect(error, None, &mut |location, message, help| {
+        collect(error, None, &mut |location, (message, help)| {
             problems.push(Problem::new(&source, location, message, help));
         });
         problems.sort_by_key(|problem| (problem.line, problem.column));
@@ -147,14 +143,7 @@ impl ScenarioError {
         for problem in &self.problems {
             // Fall back to the one-line form if no excerpt can be drawn.
             if problem.span.is_none() || handler.render_report(&mut out, problem).is_err() {
-                out.push_str(
-                    &Self {
-                        path: self.path.clone(),
-                        problems: vec![problem.clone()],
-                    }
-                    .to_string(),
-                );
-                out.push('\n');
+                out += &(problem.line_in(&self.path) + "\n");
             }
         }
         out
@@ -162,99 +151,65 @@ impl ScenarioError {
 }
 
 /// Calls `add` with the location, message and help of each problem in `error`.
-fn collect(error: &YamlError, outer: Option<Location>, add: &mut dyn FnMut(Option<Location>, String, Option<String>)) {
+fn collect(
+    error: &YamlError,
+    outer: Option<Location>,
+    add: &mut dyn FnMut(Option<Location>, (String, Option<String>)),
+) {
     let error = error.without_snippet();
-    let here = error
-        .location()
-        .filter(|location| *location != Location::UNKNOWN)
-        .or(outer);
-    match error {
+    let here = error.location().filter(|it| *it != Location::UNKNOWN).or(outer);
+    let unknown = |what, name: &str, expected: &[&str]| {
+        (
+            format!("unknown {what} `{name}`"),
+            Some(did_you_mean(name, expected.iter().copied())),
+        )
+    };
+    let problem = match error {
         YamlError::ValidationError { issues, locations, .. } => {
             for issue in issues {
-                let segments: Vec<Segment> = issue
-                    .path
-                    .segments()
-                    .map(|(kind, name)| match kind {
-                        serde_saphyr::path_map::PathKind::Index => Segment::Index(name.parse().unwrap_or(0)),
-                        serde_saphyr::path_map::PathKind::Key => Segment::Key(name.to_owned()),
-                    })
-                    .collect();
                 // Report a missing value at its nearest existing ancestor.
-                let location = (0..=segments.len()).rev().find_map(|length| {
-                    let path =
-                        segments[..length]
-                            .iter()
-                            .fold(serde_saphyr::path_map::PathKey::new(), |path, segment| match segment {
-                                Segment::Key(key) => path.join_key(key),
-                                Segment::Index(index) => path.join_index(*index),
-                            });
-                    locations.locations_for(&path).map(|found| found.reference_location)
-                });
-                let text = issue.message.clone().unwrap_or_else(|| issue.code.clone());
-                let (message, help) = split_remedy(&text);
-                add(location.or(here), message, help);
+                let mut paths = vec![PathKey::new()];
+                for (kind, name) in issue.path.segments() {
+                    let parent = paths[paths.len() - 1].clone();
+                    paths.push(match kind {
+                        PathKind::Index => parent.join_index(name.parse().unwrap_or(0)),
+                        PathKind::Key => parent.join_key(name),
+                    });
+                }
+                let found = paths.iter().rev().find_map(|path| locations.locations_for(path));
+                let text = issue.message.as_ref().unwrap_or(&issue.code);
+                add(found.map(|it| it.reference_location).or(here), split_remedy(text));
             }
+            return;
         }
-        YamlError::ValidationErrors { errors, .. } => {
-            for error in errors {
-                collect(error, here, add);
-            }
-        }
-        YamlError::AliasError { error, .. } => collect(error, here, add),
-        YamlError::SerdeUnknownField { field, expected, .. } => add(
-            here,
-            format!("unknown key `{field}`"),
-            Some(did_you_mean(field, expected.iter().copied())),
-        ),
-        YamlError::SerdeUnknownVariant { variant, expected, .. } => add(
-            here,
-            format!("unknown value `{variant}`"),
-            Some(did_you_mean(variant, expected.iter().copied())),
-        ),
+        YamlError::ValidationErrors { errors, .. } => return errors.iter().for_each(|it| collect(it, here, add)),
+        YamlError::AliasError { error, .. } => return collect(error, here, add),
+        YamlError::SerdeUnknownField { field, expected, .. } => unknown("key", field, expected),
+        YamlError::SerdeUnknownVariant { variant, expected, .. } => unknown("value", variant, expected),
         YamlError::SerdeMissingField { field, .. } => {
-            add(
-                here,
-                format!("`{field}` is missing"),
-                Some(format!("add `{field}: ...`")),
-            );
+            split_remedy(&format!("`{field}` is missing; add `{field}: ...`"))
         }
-        YamlError::DuplicateMappingKey { key, .. } => add(
-            here,
-            key.as_ref()
-                .map_or_else(|| "duplicate key".to_owned(), |key| format!("`{key}` is given twice")),
-            Some("keep one of them".to_owned()),
-        ),
+        YamlError::DuplicateMappingKey { key: Some(key), .. } => {
+            split_remedy(&format!("`{key}` is given twice; keep one of them"))
+        }
         YamlError::SerdeInvalidType {
             unexpected, expected, ..
-        } => {
-            add(here, format!("expected {expected}, found {unexpected}"), None);
-        }
+        } => (format!("expected {expected}, found {unexpected}"), None),
         YamlError::SerdeInvalidValue {
             unexpected, expected, ..
-        } => {
-            add(
-                here,
-                format!("invalid value: {unexpected}"),
-                Some(format!("use {expected}")),
-            );
-        }
-        YamlError::Message { msg, .. } | YamlError::SerdeVariantId { msg, .. } => {
-            let (message, help) = split_remedy(msg);
-            add(here, message, help);
-        }
+        } => (format!("invalid value: {unexpected}"), Some(format!("use {expected}"))),
+        YamlError::Message { msg, .. } | YamlError::SerdeVariantId { msg, .. } => split_remedy(msg),
         YamlError::Budget { .. }
         | YamlError::AliasReplayLimitExceeded { .. }
         | YamlError::AliasExpansionLimitExceeded { .. }
-        | YamlError::AliasReplayStackDepthExceeded { .. } => add(
-            here,
-            format!(
-                "the file exceeds the size, depth or alias limits of a scenario ({})",
-                parser_message(error)
-            ),
-            Some("remove aliases, or split it into several files".to_owned()),
-        ),
-        other => add(here, parser_message(other), None),
-    }
+        | YamlError::AliasReplayStackDepthExceeded { .. } => split_remedy(&format!(
+            "the file exceeds the size, depth or alias limits of a scenario ({}); remove aliases, or split it into \
+             several files",
+            parser_message(error)
+        )),
+        other => (parser_message(other), None),
+    };
+    add(here, problem);
 }
 
 /// Splits `problem; remedy` at the last semicolon.

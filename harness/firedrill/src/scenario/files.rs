@@ -71,14 +71,8 @@ mod tests {
         for name in ["b.yaml", "a.yml", "notes.md"] {
             write(name.to_owned());
         }
-        let names = |found: Vec<PathBuf>| {
-            found
-                .iter()
-                .map(|it| it.file_name().map(Into::into))
-                .collect::<Vec<_>>()
-        };
-        let found: Vec<Option<std::ffi::OsString>> = names(files(dir.path()).expect("list the files"));
-        assert_eq!(found, [Some("a.yml".into()), Some("b.yaml".into())]);
+        let expected = ["a.yml", "b.yaml"].map(|name| dir.path().join(name));
+        assert_eq!(files(dir.path()).expect("list the files"), expected);
         for number in 2..FILES_MAX {
             write(format!("{number}.yaml"));
         }

@@ -7,7 +7,7 @@ use firedrill_core::{
     history::Class,
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Map, Value};
 
 use super::{
@@ -292,17 +292,19 @@ pub(super) const fn budget_per_s() -> u32 {
     10
 }
 
-/// The schedule on which operations are sent.
-#[derive(Clone, Debug, PartialEq)]
+/// Constant spacing (`300/s`), or one of poisson, ramp, steps.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub enum Schedule {
-    /// Constant spacing.
-    Constant(Rate),
     /// Poisson arrivals with this mean rate.
     Poisson(Rate),
     /// A linear ramp that starts with the first operation and then holds its final rate.
     Ramp(RampEntry),
     /// A sequence of rates. The last one continues to the end.
     Steps(Vec<RateStep>),
+    /// Constant spacing.
+    #[serde(untagged)]
+    Constant(Rate),
 }
 
 /// A linear change of rate.
@@ -329,22 +331,6 @@ pub struct RateStep {
 }
 
 const SHAPES: &[&str] = &["poisson", "ramp", "steps"];
-
-impl Serialize for Schedule {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        use serde::ser::SerializeMap as _;
-        if let Self::Constant(rate) = self {
-            return rate.serialize(serializer);
-        }
-        let mut map = serializer.serialize_map(Some(1))?;
-        match self {
-            Self::Constant(rate) | Self::Poisson(rate) => map.serialize_entry("poisson", rate)?,
-            Self::Ramp(ramp) => map.serialize_entry("ramp", ramp)?,
-            Self::Steps(steps) => map.serialize_entry("steps", steps)?,
-        }
-        map.end()
-    }
-}
 
 impl<'de> Deserialize<'de> for Schedule {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -379,23 +365,6 @@ impl<'de> Deserialize<'de> for Schedule {
             }
         }
         deserializer.deserialize_any(ScheduleVisitor)
-    }
-}
-
-impl JsonSchema for Schedule {
-    fn schema_name() -> Cow<'static, str> {
-        "Schedule".into()
-    }
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        let rate = generator.subschema_for::<Rate>();
-        let ramp = generator.subschema_for::<RampEntry>();
-        let steps = generator.subschema_for::<Vec<RateStep>>();
-        let shape = |name: &str, schema: &Schema| serde_json::json!({ "type": "object", "properties": { name: schema }, "required": [name], "additionalProperties": false });
-        let (poisson, ramp, steps) = (shape("poisson", &rate), shape("ramp", &ramp), shape("steps", &steps));
-        json_schema!({
-            "description": "Constant spacing (`300/s`), or one of poisson, ramp, steps.",
-            "oneOf": [rate, poisson, ramp, steps],
-        })
     }
 }
 

@@ -175,12 +175,7 @@ impl LoadContext<'_> {
 
     /// Checks that the setting at `field`, a path below the settings, is from `min` to `max`.
     pub fn check_range(&self, field: &str, value: u32, min: u32, max: u32, findings: &mut Findings<'_>) {
-        let name = field.rsplit('.').next().unwrap_or(field);
-        findings.check(
-            (min..=max).contains(&value),
-            &format!("{}.{field}", self.settings_path()),
-            || format!("`{name}: {value}` is out of range; use {min} to {max}"),
-        );
+        findings.check_range(&format!("{}.{field}", self.settings_path()), value, min..=max);
     }
 
     /// Checks the setting `size`, the size of a payload.

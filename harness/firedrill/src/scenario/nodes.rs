@@ -1,9 +1,9 @@
 //! The `nodes` key of a system.
 
-use std::{borrow::Cow, fmt};
+use std::fmt;
 
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::units::Name;
 
@@ -11,12 +11,13 @@ use super::units::Name;
 pub const NODES_MAX: usize = 15;
 
 /// The nodes of a system, as a count or a list of names.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(untagged)]
 pub enum Nodes {
     /// This many, named n1, n2, ...
-    Count(u32),
+    Count(#[schemars(range(min = 1))] u32),
     /// Nodes with these names.
-    Named(Vec<Name>),
+    Named(#[schemars(length(min = 1))] Vec<Name>),
 }
 
 impl Default for Nodes {
@@ -51,15 +52,6 @@ impl Nodes {
     }
 }
 
-impl Serialize for Nodes {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Count(count) => serializer.serialize_u32(*count),
-            Self::Named(names) => names.serialize(serializer),
-        }
-    }
-}
-
 impl<'de> Deserialize<'de> for Nodes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct NodesVisitor;
@@ -78,30 +70,10 @@ impl<'de> Deserialize<'de> for Nodes {
                     .map_err(|_| E::custom(format!("`{count}` is not a valid node count: use 1 or more")))?;
                 self.visit_u64(count)
             }
-            fn visit_seq<A: de::SeqAccess<'de>>(self, mut names: A) -> Result<Nodes, A::Error> {
-                let mut found = Vec::new();
-                while let Some(name) = names.next_element()? {
-                    found.push(name);
-                }
-                Ok(Nodes::Named(found))
+            fn visit_seq<A: de::SeqAccess<'de>>(self, names: A) -> Result<Nodes, A::Error> {
+                Vec::deserialize(de::value::SeqAccessDeserializer::new(names)).map(Nodes::Named)
             }
         }
         deserializer.deserialize_any(NodesVisitor)
-    }
-}
-
-impl JsonSchema for Nodes {
-    fn schema_name() -> Cow<'static, str> {
-        "Nodes".into()
-    }
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        let name = generator.subschema_for::<Name>();
-        json_schema!({
-            "description": "Number of nodes (named n1, n2, ...), or their names.",
-            "oneOf": [
-                { "type": "integer", "minimum": 1 },
-                { "type": "array", "items": name, "minItems": 1 },
-            ],
-        })
     }
 }

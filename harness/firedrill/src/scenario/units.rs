@@ -67,16 +67,14 @@ impl Size {
     }
 }
 
-const SIZES: &[(&str, u64)] = &[("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("B", 1)];
+const SIZES: &[(&str, u64)] = &[("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (unit, factor) = SIZES
+        let mut largest_first = SIZES
             .iter()
-            .rev()
-            .filter(|(_, factor)| *factor > 1 && self.0 > 0 && self.0.is_multiple_of(*factor))
-            .max_by_key(|(_, factor)| *factor)
-            .unwrap_or(&("B", 1));
+            .filter(|(_, factor)| self.0 > 0 && self.0.is_multiple_of(*factor));
+        let (unit, factor) = largest_first.next().unwrap_or(&("B", 1));
         f.pad(&format!("{}{unit}", self.0 / factor))
     }
 }

@@ -130,12 +130,7 @@ fn roles(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut Fi
     for (name, role) in own.roles.iter().flatten() {
         let path = format!("{path}.roles.{name}.nodes");
         for node in &role.nodes {
-            findings.check(nodes.contains(node), &path, || {
-                format!(
-                    "there is no node `{node}`; {}",
-                    did_you_mean(node, nodes.iter().map(String::as_str))
-                )
-            });
+            findings.check_known(&path, "node", node, &nodes);
             findings.check(assigned.insert(node), &path, || {
                 format!("`{node}` already has a role; list each node once")
             });

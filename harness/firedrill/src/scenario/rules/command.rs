@@ -1,7 +1,5 @@
 //! Validates external (`command`) systems.
 
-use firedrill_core::base::did_you_mean;
-
 use super::admin::{self, template};
 use crate::scenario::{ClientKind, CommandEntry, Findings, Ready, SystemEntry};
 
@@ -63,35 +61,19 @@ pub(super) fn command(
     }
     let listens = format!("{path}.listens");
     for name in own.listens.iter().flatten().map(|(name, _)| name) {
-        findings.check(ports.contains(name), &listens, || {
-            format!(
-                "no port is named `{name}`; {}",
-                did_you_mean(name, ports.iter().map(String::as_str))
-            )
-        });
+        findings.check_known(&listens, "port", name, &ports);
     }
     if let Some(peers) = &own.peers {
         template(peers, PEERS_FIELDS, &ports, &format!("{path}.peers"), findings);
     }
     if let Some(Ready::Tcp(port)) = &own.ready {
-        findings.check(
-            ports.iter().any(|known| known == port.as_str()),
-            &format!("{path}.ready.tcp"),
-            || {
-                format!(
-                    "no port is named `{port}`; {}",
-                    did_you_mean(port.as_str(), ports.iter().map(String::as_str))
-                )
-            },
-        );
+        findings.check_known(&format!("{path}.ready.tcp"), "port", port.as_str(), &ports);
     }
 }
 
 fn generators(own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
     let Some(count) = own.generators else { return };
-    findings.check((1..=GENERATORS_MAX).contains(&count), path, || {
-        format!("`generators: {count}` is out of range; use 1 to {GENERATORS_MAX}, or remove it")
-    });
+    findings.check_range(path, count, 1..=GENERATORS_MAX);
     findings.check(own.driver.is_none() && own.tls.is_none(), path, || {
         "generator pods run only built-in clients without TLS; remove `generators`, or `driver` and `tls`".to_owned()
     });
@@ -171,8 +153,7 @@ fn attach(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut F
         "no node receives load; list a node and its port, such as `attach: { web: 8080 }`".to_owned()
     });
     let nodes = system.all_nodes().names();
-    for node in ports.filter(|node| !nodes.contains(node)) {
-        let hint = did_you_mean(node, nodes.iter().map(String::as_str));
-        findings.add(&path, format!("there is no node `{node}`; {hint}"));
+    for node in ports {
+        findings.check_known(&path, "node", node, &nodes);
     }
 }

@@ -2,7 +2,7 @@
 
 use firedrill_check as check;
 use firedrill_core::base::{
-    Exit, Expr, HumanDuration, did_you_mean,
+    Exit, Expr, HumanDuration,
     expr::{Op, Scope},
 };
 
@@ -46,13 +46,8 @@ fn check_hold(section: &str, key: &str, hold: HumanDuration, timeout: HumanDurat
 /// `is_cluster` says that the faults are not known in advance.
 pub(super) fn expectations(scenario: &Scenario, is_cluster: bool, findings: &mut Findings<'_>) {
     for (i, expr) in scenario.expect.recovery.iter().enumerate() {
-        expression(
-            scenario,
-            expr,
-            Scope::Recovery,
-            &format!("expect.recovery[{i}]"),
-            findings,
-        );
+        let path = format!("expect.recovery[{i}]");
+        expression(scenario, expr, Scope::Recovery, &path, findings);
     }
     for (i, expr) in scenario.expect.slo.iter().enumerate() {
         expression(scenario, expr, Scope::Service, &format!("expect.slo[{i}]"), findings);
@@ -73,26 +68,16 @@ pub(super) fn expectations(scenario: &Scenario, is_cluster: bool, findings: &mut
     }
     let listed = scenario.expect.checks.listed();
     for (key, names) in [("checks", listed), ("violates", &scenario.expect.violates)] {
-        for (i, name) in names
-            .iter()
-            .enumerate()
-            .filter(|(_, name)| check::checker_named(name).is_none())
-        {
-            let known = check::all().iter().map(|checker| checker.name());
-            findings.add(
-                &format!("expect.{key}[{i}]"),
-                format!("there is no check `{name}`; {}", did_you_mean(name, known)),
-            );
+        let known = Vec::from_iter(check::all().iter().map(|checker| checker.name()));
+        for (i, name) in names.iter().enumerate() {
+            findings.check_known(&format!("expect.{key}[{i}]"), "check", name, &known);
         }
     }
     let systems = scenario.systems().into_iter();
     let nodes = systems.flat_map(|(_, system)| system.topology().nodes);
     let nodes: Vec<String> = nodes.map(|node| node.name).collect();
     for (i, node) in scenario.expect.standby_nodes.iter().enumerate() {
-        findings.check(nodes.contains(node), &format!("expect.standby_nodes[{i}]"), || {
-            let hint = did_you_mean(node, nodes.iter().map(String::as_str));
-            format!("there is no node `{node}`; {hint}")
-        });
+        findings.check_known(&format!("expect.standby_nodes[{i}]"), "node", node, &nodes);
     }
     if let Some(code) = scenario.expect.exit {
         findings.check(Exit::from_code(code).is_some(), "expect.exit", || {

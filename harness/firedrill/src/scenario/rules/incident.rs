@@ -9,16 +9,7 @@ const TIME_SCALE_MAX: u32 = 100_000;
 
 pub(super) fn validate(incident: Option<&Incident>, findings: &mut Findings<'_>) {
     let Some(incident) = incident else { return };
-    findings.check(
-        (1..=TIME_SCALE_MAX).contains(&incident.time_scale),
-        "incident.time_scale",
-        || {
-            format!(
-                "`time_scale: {}` is out of range; use 1 to {TIME_SCALE_MAX}",
-                incident.time_scale
-            )
-        },
-    );
+    findings.check_range("incident.time_scale", incident.time_scale, 1..=TIME_SCALE_MAX);
     findings.check(is_date(&incident.date), "incident.date", || {
         format!(
             "`{}` is not a valid date; use YYYY-MM-DD, such as 2021-10-04",
@@ -57,19 +48,10 @@ pub(super) fn validate(incident: Option<&Incident>, findings: &mut Findings<'_>)
     }
 }
 
-/// Returns whether `text` has the form YYYY-MM-DD, with a month from 1 to 12 and a day from 1 to 31.
+/// Returns whether `text` is a date of the form YYYY-MM-DD.
 fn is_date(text: &str) -> bool {
-    let parts: Vec<&str> = text.split('-').collect();
-    let [year, month, day] = parts.as_slice() else {
-        return false;
-    };
-    let digits = |part: &str, width: usize| part.len() == width && part.bytes().all(|byte| byte.is_ascii_digit());
-    let number = |part: &str| part.parse::<u32>().unwrap_or(0);
-    digits(year, 4)
-        && digits(month, 2)
-        && digits(day, 2)
-        && (1..=12).contains(&number(month))
-        && (1..=31).contains(&number(day))
+    text.parse::<jiff::civil::Date>()
+        .is_ok_and(|date| date.to_string() == text)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use firedrill_core::{
-    base::did_you_mean,
+    base::HumanDuration,
     history::{Class, Trigger},
 };
 use hyper::{
@@ -205,45 +205,31 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
         if client == Some(ClientKind::Http) {
             http_request(request, &format!("{path}.request"), findings);
         }
-        for (field, given, of) in [
-            (
-                "path",
-                request.path.is_some(),
-                [ClientKind::Http, ClientKind::GrpcHealth].as_slice(),
-            ),
-            ("method", request.method.is_some(), &[ClientKind::Http]),
-            ("headers", request.headers.is_some(), &[ClientKind::Http]),
-            ("body", request.body.is_some(), &[ClientKind::Http]),
-            ("status", request.status.is_some(), &[ClientKind::Http]),
-            ("send", request.send.is_some(), &[ClientKind::Tcp]),
-            ("expect", request.expect.is_some(), &[ClientKind::Tcp, ClientKind::Http]),
-            ("contains", request.contains.is_some(), &[ClientKind::Http]),
-            ("excludes", request.excludes.is_some(), &[ClientKind::Http]),
-            ("stream", request.stream.is_some(), &[ClientKind::Http]),
-        ] {
-            findings.check(
-                !given || client.is_some_and(|client| of.contains(&client)),
-                &format!("{path}.request.{field}"),
-                || format!("this system's client does not support `{field}`; remove it"),
-            );
+        // The keys that are not set are not serialized.
+        let given = serde_json::json!(request);
+        for field in given.as_object().into_iter().flat_map(|it| it.keys()) {
+            let clients = match field.as_str() {
+                "sessions" => continue,
+                "path" => &[ClientKind::Http, ClientKind::GrpcHealth][..],
+                "send" => &[ClientKind::Tcp],
+                "expect" => &[ClientKind::Tcp, ClientKind::Http],
+                _ => &[ClientKind::Http],
+            };
+            let is_supported = client.is_some_and(|client| clients.contains(&client));
+            findings.check(is_supported, &format!("{path}.request.{field}"), || {
+                format!("this system's client does not support `{field}`; remove it")
+            });
         }
     }
     if let Some(entry) = &load.retry {
         retry(entry, path, findings);
     }
     if let Some(timeout) = load.timeout {
-        findings.check(
-            (10..=600_000).contains(&timeout.as_millis()),
-            &format!("{path}.timeout"),
-            || format!("`{timeout}` is out of range; use 10ms to 10m"),
-        );
+        let range = HumanDuration::from_millis(10)..=HumanDuration::from_secs(600);
+        findings.check_range(&format!("{path}.timeout"), timeout, range);
     }
     if let Some(count) = load.in_flight_max {
-        findings.check(
-            (1..=1_000_000).contains(&count),
-            &format!("{path}.in_flight_max"),
-            || format!("`{count}` is out of range; use 1 to 1000000"),
-        );
+        findings.check_range(&format!("{path}.in_flight_max"), count, 1..=1_000_000);
     }
     if let Schedule::Steps(steps) = &load.rate {
         findings.check((1..=100).contains(&steps.len()), &format!("{path}.rate.steps"), || {
@@ -261,16 +247,7 @@ fn retry(retry: &RetryEntry, path: &str, findings: &mut Findings<'_>) {
             format!("`{key}: {value}` has no effect with `budget: false`; remove one of them")
         });
     }
-    findings.check(
-        (1..=ATTEMPTS_MAX).contains(&retry.attempts),
-        &format!("{path}.retry.attempts"),
-        || {
-            format!(
-                "`attempts: {}` is out of range; use 1 to {ATTEMPTS_MAX}, including the first",
-                retry.attempts
-            )
-        },
-    );
+    findings.check_range(&format!("{path}.retry.attempts"), retry.attempts, 1..=ATTEMPTS_MAX);
     for (key, value) in [("base", retry.base), ("cap", retry.cap)] {
         findings.check(
             value.is_some() == retry.back_off,
@@ -325,10 +302,7 @@ pub(super) fn named_system<'a>(
     if system.is_none() && !scenario.systems().is_empty() {
         let names: Vec<&str> = scenario.systems().into_iter().map(|(name, _)| name).collect();
         match name {
-            Some(name) => findings.add(
-                path,
-                format!("there is no system `{name}`; {}", did_you_mean(name, names)),
-            ),
+            Some(name) => findings.check_known(path, "system", name, &names),
             None => findings.add(
                 path,
                 format!("there are several systems; name one: {}", names.join(", ")),

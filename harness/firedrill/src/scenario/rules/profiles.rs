@@ -1,6 +1,5 @@
 //! Validates the `profiles` section.
 
-use firedrill_core::base::did_you_mean;
 use serde_json::Value;
 
 use crate::scenario::{Findings, Name, SCALED, Scenario, paths::place_at};
@@ -31,12 +30,7 @@ pub(super) fn profiles(scenario: &Scenario, file: &Value, findings: &mut Finding
             });
         }
     }
-    if let Some(name) = scenario
-        .profile
-        .as_ref()
-        .filter(|name| !scenario.profiles.contains_key(*name))
-    {
-        let hint = did_you_mean(name, scenario.profiles.keys().map(String::as_str));
-        findings.add("profile", format!("there is no profile `{name}`; {hint}"));
+    if let Some(name) = &scenario.profile {
+        findings.check_known("profile", "profile", name, &Vec::from_iter(scenario.profiles.keys()));
     }
 }

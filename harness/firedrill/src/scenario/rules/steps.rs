@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use firedrill_core::base::{DURATION_MAX, HumanDuration};
-use firedrill_fault::Exec;
 
 use super::{admin::Templates, loads::named_system, selectors::reports};
 use crate::scenario::{Findings, Scenario, Step, WhenEvent, model::FAULTS_MAX};
@@ -110,7 +109,7 @@ fn one_step(scenario: &Scenario, step: &Step, path: &str, findings: &mut Finding
     {
         findings.add(&format!("{path}.{}", info.name), error.to_string());
     }
-    if let (Some(system), Some(exec)) = (system, step.fault.get::<Exec>()) {
-        Templates::new(system).command(&exec.command, &format!("{path}.exec.command"), findings);
+    for (system, command) in system.into_iter().cycle().zip(step.fault.commands()) {
+        Templates::new(system).command(command, &format!("{path}.{}.command", info.name), findings);
     }
 }

@@ -1,5 +1,6 @@
 //! Validates a whole scenario, and looks up its systems and fault IDs.
 
+use firedrill_core::base::HumanDuration;
 use garde::{Path, Report, Validate};
 use serde_json::Value;
 
@@ -37,7 +38,7 @@ impl Validate for Scenario {
     type Context = Context;
 
     fn validate_into(&self, context: &Context, _: &mut dyn FnMut() -> Path, report: &mut Report) {
-        let mut findings = Findings { report };
+        let (mut findings, ms) = (Findings { report }, HumanDuration::from_millis);
         findings.check(self.version == VERSION, "version", || {
             format!(
                 "format version {} is not supported; write version {VERSION}",
@@ -47,9 +48,7 @@ impl Validate for Scenario {
         findings.check(!self.description.trim().is_empty(), "description", || {
             "`description` is empty; describe the scenario in one sentence".to_owned()
         });
-        findings.check((1..=REPEAT_MAX).contains(&self.repeat), "repeat", || {
-            format!("`repeat: {}` is out of range; use 1 to {REPEAT_MAX}", self.repeat)
-        });
+        findings.check_range("repeat", self.repeat, 1..=REPEAT_MAX);
         incident::validate(self.incident.as_ref(), &mut findings);
         let is_cluster = context.driver == Driver::Caller;
         let is_unloaded = is_cluster && self.load.is_empty();
@@ -75,20 +74,14 @@ impl Validate for Scenario {
             );
         }
         if let Some(interval) = self.status_interval {
-            findings.check((25..=1000).contains(&interval.as_millis()), "status_interval", || {
-                format!("`status_interval: {interval}` is out of range; use 25ms to 1s")
-            });
+            findings.check_range("status_interval", interval, ms(25)..=ms(1000));
         }
         if let Some(stall) = self.validity.driver_stall {
             let mut systems = self.systems().into_iter();
             findings.check(systems.any(|(_, it)| it.has_driver()), "validity.driver_stall", || {
                 "no system has a `driver`; remove `driver_stall`".to_owned()
             });
-            findings.check(
-                (1..=10_000).contains(&stall.as_millis()),
-                "validity.driver_stall",
-                || format!("`driver_stall: {stall}` is out of range; use 1ms to 10s"),
-            );
+            findings.check_range("validity.driver_stall", stall, ms(1)..=ms(10_000));
         }
         let shed = self.validity.shed_percent;
         findings.check((0.0..=100.0).contains(&shed), "validity.shed_percent", || {
