@@ -1,7 +1,8 @@
-//! Measures the overhead of a user-space link over direct loopback TCP: small-request latency and throughput.
+//! Measures the throughput of a user-space link against direct loopback TCP. `packets` measures its latency.
 //!
 //! Measurements of the two paths are interleaved, so background load affects both equally.
 
+#[expect(dead_code, reason = "this benchmark needs only part of it")]
 mod common;
 
 use std::{
@@ -12,24 +13,20 @@ use std::{
     time::Duration,
 };
 
-use common::{About, Bench, Distribution, Result, Table, show};
+use common::{About, Bench, Result, Table};
 use firedrill::{
     backend::{LinkId, link_net::LinkNet},
     base::RunClock,
 };
 
-/// Size of a small request and of its response, in bytes.
-const SMALL: usize = 64;
 /// Bytes per write in the throughput test.
 const CHUNK: usize = 64 << 10;
-/// Initial requests that are not counted, while connections and caches warm up.
-const WARM_UP: u32 = 200;
 /// Socket timeout, so that the benchmark fails instead of hanging.
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 const ABOUT: About = About {
     name: "links",
-    measures: "overhead of a link over direct loopback TCP",
+    measures: "throughput of a link against direct loopback TCP",
 };
 
 fn main() -> ExitCode {
@@ -38,43 +35,26 @@ fn main() -> ExitCode {
 
 async fn measure(bench: &Bench) -> Result<()> {
     let net = LinkNet::start(bench.clock, bench.streams).await?;
-    if bench.args.wants("requests") {
-        let direct = serve(echo)?;
-        let linked = net.open(LinkId::clients("bench", "echo"), direct.ip(), direct).await?;
-        let requests = bench.args.rounds(300, 20_000);
-        bench.print(&latency(bench.clock, [direct, linked], requests)?);
-    }
-    if bench.args.wants("transfers") {
-        let direct = serve(sink)?;
-        let linked = net.open(LinkId::clients("bench", "sink"), direct.ip(), direct).await?;
-        let transfers = bench.args.rounds(3, 20).min(1000);
-        let bytes = if bench.args.quick { 8 << 20 } else { 256 << 20 };
-        bench.print(&throughput(bench.clock, [direct, linked], transfers, bytes)?);
-    }
+    let direct = serve()?;
+    let linked = net.open(LinkId::clients("bench", "sink"), direct.ip(), direct).await?;
+    let transfers = bench.args.rounds(3, 20).min(1000);
+    let bytes = if bench.args.quick { 8 << 20 } else { 256 << 20 };
+    bench.print(&throughput(bench.clock, [direct, linked], transfers, bytes)?);
     net.close().await;
     Ok(())
 }
 
 /// Serves two connections (direct and through the link), each on its own thread.
-fn serve(connection: fn(TcpStream) -> std::io::Result<()>) -> Result<SocketAddr> {
+fn serve() -> Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
     thread::spawn(move || {
         for stream in listener.incoming().take(2).flatten() {
             // The result is ignored because the client reports any failure.
-            thread::spawn(move || connection(stream));
+            thread::spawn(move || sink(stream));
         }
     });
     Ok(address)
-}
-
-fn echo(mut stream: TcpStream) -> std::io::Result<()> {
-    stream.set_nodelay(true)?;
-    let mut bytes = [0; SMALL];
-    loop {
-        stream.read_exact(&mut bytes)?;
-        stream.write_all(&bytes)?;
-    }
 }
 
 /// Reads an 8-byte length and that many bytes, then replies with one byte.
@@ -102,52 +82,6 @@ fn dial(address: SocketAddr) -> Result<TcpStream> {
     stream.set_read_timeout(Some(IO_TIMEOUT))?;
     stream.set_write_timeout(Some(IO_TIMEOUT))?;
     Ok(stream)
-}
-
-/// Measures small-request latency, alternating between the two paths and swapping their order each round.
-fn latency(clock: RunClock, addresses: [SocketAddr; 2], requests: u32) -> Result<Table> {
-    let mut streams = [dial(addresses[0])?, dial(addresses[1])?];
-    let mut samples = [Vec::new(), Vec::new()];
-    for round in 0..WARM_UP + requests {
-        for turn in 0..2 {
-            let path = (round as usize + turn) % 2;
-            let mut bytes = [round.to_le_bytes()[0]; SMALL];
-            let sent = clock.now();
-            streams[path].write_all(&bytes)?;
-            streams[path].read_exact(&mut bytes)?;
-            let took = clock.now().since(sent);
-            if bytes != [round.to_le_bytes()[0]; SMALL] {
-                return Err("the response differs from the request".into());
-            }
-            if round >= WARM_UP {
-                samples[path].push(took);
-            }
-        }
-    }
-    let [direct, linked] = samples.map(Distribution::of);
-    let mut table = Table::new(
-        format!("Round trip of a {SMALL}-byte request on one connection, alternating direct and linked"),
-        &[&["way"][..], &Distribution::HEAD].concat(),
-    );
-    table.row("direct", direct.cells());
-    table.row("through a link", linked.cells());
-    let quantiles = [0, 500, 950, 990, 1000].map(|per_mille| (direct.at(per_mille), linked.at(per_mille)));
-    let cells = |compare: fn(Duration, Duration) -> String| {
-        let cells = quantiles.map(|pair| match pair {
-            (Some(direct), Some(linked)) => compare(direct, linked),
-            _ => "–".to_owned(),
-        });
-        std::iter::once(String::new()).chain(cells)
-    };
-    table.row(
-        "link overhead",
-        cells(|direct, linked| show(linked.saturating_sub(direct))),
-    );
-    table.row(
-        "ratio",
-        cells(|direct, linked| format!("{:.2}", linked.as_secs_f64() / direct.as_secs_f64())),
-    );
-    Ok(table)
 }
 
 /// Measures throughput, alternating between the two paths.

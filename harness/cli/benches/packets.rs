@@ -68,18 +68,10 @@ async fn measure(bench: &Bench) -> Result<()> {
     // A node is ready once it has written its samples.
     let run = async |name: &str, role: String| -> Result<[Vec<Duration>; 3]> {
         let spec = NodeSpec {
-            name: name.to_owned(),
-            zone: String::new(),
-            image: None,
-            program: program.clone(),
-            args: Vec::new(),
             env: BTreeMap::from([(ROLE.to_owned(), role)]),
-            dir: dir.path().to_owned(),
-            disk: None,
-            listens: Vec::new(),
             ready: Ready::Line("done".to_owned()),
             start_timeout: Duration::from_secs(600),
-            stop: Default::default(),
+            ..NodeSpec::new(name, &program, dir.path())
         };
         backend.start(&spec).await?;
         let file = dir.path().join(format!("{name}.json"));

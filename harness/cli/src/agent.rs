@@ -6,6 +6,7 @@ use firedrill_backend::{SweepReport, journal::StateDir, sweep};
 use firedrill_core::base::{Exit, RunClock};
 
 use crate::{
+    error::{Ended, OrExit as _},
     heal,
     output::{Format, note, out, out_json},
     runtime::{self, Signals},
@@ -39,21 +40,13 @@ pub(crate) struct Args {
     format: Format,
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
-    let state = match heal::state_dir(args.state_dir.as_deref()) {
-        Ok(state) => state,
-        Err(error) => {
-            note(&format!("firedrill agent: {error}"));
-            return Exit::Internal;
-        }
-    };
-    runtime::block_on(watch(&state, args.format))
+pub(crate) fn main(args: &Args) -> Ended {
+    let state = heal::state_dir(args.state_dir.as_deref()).or_exit(Exit::Internal)?;
+    runtime::try_block_on(watch(&state, args.format))
 }
 
-async fn watch(state: &StateDir, format: Format) -> Exit {
-    let Some(mut signals) = Signals::listen_or_report() else {
-        return Exit::Internal;
-    };
+async fn watch(state: &StateDir, format: Format) -> Ended {
+    let mut signals = Signals::listen_or_report()?;
     let clock = RunClock::start();
     let mut leftovers = Leftovers::default();
     note("watching for abandoned runs on this machine; press Ctrl-C to stop");
@@ -76,11 +69,8 @@ async fn watch(state: &StateDir, format: Format) -> Exit {
                     () = clock.sleep(SWEEP_INTERVAL) => {}
                 }
     }
-    if leftovers.left.is_empty() {
-        Exit::Pass
-    } else {
-        Exit::HealFailed
-    }
+    let is_clean = leftovers.left.is_empty();
+    Ok(if is_clean { Exit::Pass } else { Exit::HealFailed })
 }
 
 /// What could not be cleaned up so far, by run. Used to report each failure once instead of on every sweep.
@@ -124,27 +114,13 @@ mod tests {
     #[test]
     fn reports_a_run_only_when_its_result_changes() {
         let mut leftovers = Leftovers::default();
-        let reported = |leftovers: &mut Leftovers, runs: Vec<SweepReport>| -> Vec<String> {
-            leftovers.changes(runs).into_iter().map(|run| run.run).collect()
-        };
-        let first = vec![
-            swept("live", true, &[]),
-            swept("clean", false, &[]),
-            swept("stuck", false, &["process 7"]),
-        ];
-        assert_eq!(reported(&mut leftovers, first), ["clean", "stuck"]);
-        let stuck = || vec![swept("stuck", false, &["process 7"])];
-        assert!(reported(&mut leftovers, stuck()).is_empty(), "already reported");
-        assert_eq!(
-            reported(&mut leftovers, vec![swept("stuck", false, &["process 8"])]),
-            ["stuck"],
-            "the leftovers changed"
-        );
-        assert_eq!(
-            reported(&mut leftovers, vec![swept("stuck", false, &[])]),
-            ["stuck"],
-            "the cleanup finally succeeded"
-        );
+        let mut reported = |runs| Vec::from_iter(leftovers.changes(runs).into_iter().map(|run| run.run));
+        let stuck = |left| swept("stuck", false, left);
+        let first = vec![swept("live", true, &[]), swept("clean", false, &[]), stuck(&["pid 7"])];
+        assert_eq!(reported(first), ["clean", "stuck"]);
+        assert!(reported(vec![stuck(&["pid 7"])]).is_empty(), "already reported");
+        assert_eq!(reported(vec![stuck(&["pid 8"])]), ["stuck"], "the leftovers changed");
+        assert_eq!(reported(vec![stuck(&[])]), ["stuck"], "the cleanup succeeded");
         assert!(leftovers.left.is_empty());
     }
 }

@@ -150,18 +150,16 @@ fn readings(done: &[Outcome]) -> Readings {
 /// Returns the batch summary as JSON. `stopped` is the reason why the batch ended early.
 pub(crate) fn summary(done: &[Outcome], exit: Exit, stopped: Option<&str>) -> Value {
     let readings = readings(done);
-    let runs: Vec<_> = done
-        .iter()
-        .map(|outcome| {
-            json!({
-                "scenario": outcome.job.scenario,
-                "seed": outcome.job.seed,
-                "dir": outcome.dir,
-                "verdict": outcome.verdict(),
-                "exit_code": outcome.exit.code(),
-            })
+    let run = |it: &Outcome| {
+        json!({
+            "scenario": it.job.scenario,
+            "seed": it.job.seed,
+            "dir": it.dir,
+            "verdict": it.verdict(),
+            "exit_code": it.exit.code(),
         })
-        .collect();
+    };
+    let runs = Vec::from_iter(done.iter().map(run));
     json!({
         "schema": SUMMARY_SCHEMA,
         "exit_code": exit.code(),

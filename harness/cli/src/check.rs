@@ -245,6 +245,44 @@ mod tests {
     }
 
     #[test]
+    fn fault_event_without_effects_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let script = Script {
+            outages: vec![OutageSpec::ms(5000, 6000, Effect::Refuse)],
+            ..Script::default()
+        };
+        run_in(dir.path(), &script);
+        report::analyze(dir.path()).expect("the complete history is valid");
+
+        let path = dir.path().join(FILE_NAME);
+        let text = String::from_utf8(zstd::decode_all(fs::File::open(&path).unwrap()).unwrap()).unwrap();
+        let without_effects = |line: &str| {
+            let mut record: serde_json::Value = serde_json::from_str(line).unwrap();
+            remove_effects(&mut record);
+            format!("{record}\n")
+        };
+        let edit = |line: &str| {
+            if line.contains("\"effects\"") {
+                without_effects(line)
+            } else {
+                format!("{line}\n")
+            }
+        };
+        let text: String = text.lines().map(edit).collect();
+        fs::write(&path, zstd::encode_all(text.as_bytes(), 1).unwrap()).unwrap();
+        let error = report::analyze(dir.path()).map(drop).unwrap_err().to_string();
+        assert!(error.contains("`effects`"), "{error}");
+        assert_eq!(check(&[dir.path()], Format::Human), Exit::Usage);
+    }
+
+    fn remove_effects(value: &mut serde_json::Value) {
+        if let Some(fields) = value.as_object_mut() {
+            fields.remove("effects");
+            fields.values_mut().for_each(remove_effects);
+        }
+    }
+
+    #[test]
     fn missing_or_corrupt_history_is_usage_error() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(check(&[dir.path()], Format::Human), Exit::Usage);

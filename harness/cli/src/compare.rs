@@ -3,15 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use firedrill_core::{
-    base::{Exit, did_you_mean},
-    history::HistoryError,
-};
+use firedrill_core::base::{Exit, did_you_mean};
 use firedrill_report as report;
 use firedrill_report::{METRICS, Readings};
 
 use crate::{
-    check::{FindRunsError, find_runs},
+    check::find_runs,
+    error::{Ended, OrExit as _, fail},
     output::{note, out, out_json},
 };
 
@@ -62,26 +60,20 @@ enum Format {
     Json,
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
+pub(crate) fn main(args: &Args) -> Ended {
     let known = || METRICS.iter().map(|(name, _)| name.trim_end_matches("_ms"));
     if let Some(unknown) = args
         .metrics
         .iter()
         .find(|name| !known().any(|known| known == name.as_str()))
     {
-        note(&format!(
-            "unknown metric `{unknown}`; {}",
-            did_you_mean(unknown, known())
-        ));
-        return Exit::Usage;
+        let hint = did_you_mean(unknown, known());
+        return fail(Exit::Usage, format!("unknown metric `{unknown}`; {hint}"));
     }
-    let (a, b) = match both(args) {
-        Ok(both) => both,
-        Err(problem) => {
-            note(&problem);
-            return Exit::Usage;
-        }
-    };
+    let (a, mut b) = (readings(&args.a)?, readings(&args.b)?);
+    if args.mitigation {
+        b = b.relabel_as(&a).or_exit(Exit::Usage)?;
+    }
     let comparison = report::compare(&a, &b, &args.metrics);
     if comparison.metrics.is_empty() {
         note(&format!(
@@ -93,7 +85,7 @@ pub(crate) fn main(args: &Args) -> Exit {
         for remark in &comparison.notes {
             note(&format!("  {remark}"));
         }
-        return Exit::Usage;
+        return Err(Exit::Usage);
     }
     match args.format {
         Format::Human => {
@@ -109,37 +101,16 @@ pub(crate) fn main(args: &Args) -> Exit {
         }
         Format::Json => out_json(&comparison.document()),
     }
-    if comparison.is_worse() {
-        Exit::Budget
-    } else {
-        Exit::Pass
-    }
-}
-
-/// Why the runs to compare could not be loaded.
-#[derive(Debug, thiserror::Error)]
-enum LoadError {
-    #[error(transparent)]
-    Find(#[from] FindRunsError),
-    #[error("failed to analyze {}: {source}", .run.display())]
-    Analyze { run: PathBuf, source: HistoryError },
-    #[error(transparent)]
-    Relabel(#[from] report::RelabelError),
-}
-
-/// Loads both sets of runs. With `--mitigation`, each set must be of a single scenario.
-fn both(args: &Args) -> Result<(Readings, Readings), LoadError> {
-    let (a, b) = (readings(&args.a)?, readings(&args.b)?);
-    let b = if args.mitigation { b.relabel_as(&a)? } else { b };
-    Ok((a, b))
+    let is_worse = comparison.is_worse();
+    Ok(if is_worse { Exit::Budget } else { Exit::Pass })
 }
 
 /// Analyzes every run at or below `dir` again, so that a change in the analysis does not show up as a change in the
 /// system.
-fn readings(dir: &Path) -> Result<Readings, LoadError> {
+fn readings(dir: &Path) -> Ended<Readings> {
     let mut readings = Readings::default();
-    for run in find_runs(dir)? {
-        let analysis = report::analyze(&run).map_err(|source| LoadError::Analyze { run, source })?;
+    for run in find_runs(dir).or_exit(Exit::Usage)? {
+        let analysis = report::analyze(&run).or_fail_to(format!("analyze {}", run.display()), Exit::Usage)?;
         readings.add_run(Some(&report::RunResult::of(&analysis)));
     }
     Ok(readings)
@@ -184,6 +155,7 @@ mod tests {
             metrics: metrics.iter().map(|name| (*name).to_owned()).collect(),
             format: Format::Json,
         })
+        .unwrap_or_else(|exit| exit)
     }
 
     #[test]

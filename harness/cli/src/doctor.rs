@@ -12,6 +12,7 @@ use firedrill_backend::disk;
 use firedrill_core::base::{Exit, millis, sync_times};
 use serde::Serialize;
 
+use self::Status::{Missing, Optional, Warning};
 use crate::output::{Format, out, out_json};
 
 const EXAMPLES: &str = "\
@@ -54,23 +55,24 @@ struct Check {
     status: Status,
     found: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    remedy: Option<String>,
+    remedy: Option<&'static str>,
 }
 
-fn check(name: &'static str, status: Status, found: impl Into<String>) -> Check {
+/// What a probe found. It is an error if the prerequisite is not met.
+type Found = Result<String, String>;
+
+/// Returns the check `name`, which has `status` and `remedy` if its prerequisite is not met.
+fn check(name: &'static str, found: Found, status: Status, remedy: &'static str) -> Check {
     Check {
         name,
-        status,
-        found: found.into(),
-        remedy: None,
+        status: if found.is_ok() { Status::Ok } else { status },
+        remedy: Some(remedy).filter(|it| found.is_err() && !it.is_empty()),
+        found: found.unwrap_or_else(|text| text),
     }
 }
 
-impl Check {
-    fn remedy(mut self, remedy: &str) -> Self {
-        self.remedy = Some(remedy.to_owned());
-        self
-    }
+fn met_if(is_met: bool, found: String) -> Found {
+    if is_met { Ok(found) } else { Err(found) }
 }
 
 pub(crate) fn main(args: &Args) -> Exit {
@@ -91,102 +93,103 @@ fn line(check: &Check) -> String {
         Status::Warning => "warning",
         Status::Missing => "MISSING",
     };
-    let remedy = check
-        .remedy
-        .as_ref()
-        .map(|remedy| format!("\n{:30}{remedy}", ""))
-        .unwrap_or_default();
+    let remedy = check.remedy.map_or(String::new(), |it| format!("\n{:30}{it}", ""));
     format!("{status:<8} {:<20} {}{remedy}\n", check.name, check.found)
 }
 
 fn checks(dir: &Path) -> Vec<Check> {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let system = format!("{} {} {}", std::env::consts::OS, release.trim(), std::env::consts::ARCH);
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let namespaces = backend::process::namespaces_unavailable();
+    let namespaces = namespaces.map_or(Ok("each node gets its own network and processes".to_owned()), Err);
+    let compose =
+        first_line("docker-compose", &["--version"]).or_else(|_| first_line("docker", &["compose", "version"]));
+    let fuse = disk::available().map(|()| "per-node disks can be mounted".to_owned());
+    let faketime = backend::clock::library().map(|path| path.display().to_string());
     vec![
-        system(),
-        cores(),
+        check("system", Ok(system), Missing, ""),
+        check(
+            "cores",
+            met_if(cores >= 2, cores.to_string()),
+            Warning,
+            "the workload and the nodes compete for one core, so measurements will be coarse",
+        ),
         children(),
-        namespaces(),
+        check(
+            "namespaces",
+            namespaces.map_err(str::to_owned),
+            Warning,
+            "external systems fall back to proxies, which cover only TCP to `{address:...}`; see docs/isolation.md",
+        ),
         ports(),
         descriptors(),
         fsync(dir),
-        etcd(),
-        redis(),
+        server("etcd", "required for etcd scenarios; the Debian package is etcd-server"),
+        server(
+            "redis-server",
+            "required for Redis scenarios that do not use containers; the Debian package is redis-server",
+        ),
         docker(),
-        compose(),
-        fuse(),
-        libfaketime(),
+        check(
+            "docker-compose",
+            compose,
+            Optional,
+            "systems with `compose` require it or the Docker plugin; the Debian package is docker-compose",
+        ),
+        check(
+            "FUSE",
+            fuse.map_err(|why| why.to_string()),
+            Optional,
+            "required for `disk:` in a command system, which simulates power loss and disk faults",
+        ),
+        check(
+            "libfaketime",
+            faketime.map_err(|why| why.to_string()),
+            Optional,
+            "required for `clock_skew` and `clock_jump`",
+        ),
     ]
-}
-
-fn system() -> Check {
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let found = format!("{} {} {}", std::env::consts::OS, release.trim(), std::env::consts::ARCH);
-    if cfg!(target_os = "linux") {
-        check("system", Status::Ok, found)
-    } else {
-        check("system", Status::Missing, found).remedy("the process backend needs Linux; on Windows use WSL2")
-    }
-}
-
-fn cores() -> Check {
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let found = format!("{cores}");
-    if cores >= 2 {
-        check("cores", Status::Ok, found)
-    } else {
-        check("cores", Status::Warning, found)
-            .remedy("the workload and the nodes compete for one core, so measurements will be coarse")
-    }
 }
 
 /// Checks that the parent-death signal and /proc are available.
 fn children() -> Check {
-    let name = "process backend";
     if let Err(error) = nix::sys::prctl::get_pdeathsig() {
-        return check(
-            name,
-            Status::Missing,
-            format!("the parent-death signal is unavailable: {error}"),
-        )
-        .remedy("children would outlive a killed run; use a kernel that has PR_SET_PDEATHSIG");
+        let found = Err(format!("the parent-death signal is unavailable: {error}"));
+        let remedy = "children would outlive a killed run; use a kernel that has PR_SET_PDEATHSIG";
+        return check("process backend", found, Missing, remedy);
     }
-    if std::fs::read_to_string("/proc/self/stat").is_err() {
-        return check(name, Status::Missing, "/proc is not mounted")
-            .remedy("firedrill reads /proc to confirm that faults took effect; mount it");
-    }
-    check(name, Status::Ok, "children die with their parent; /proc is readable")
+    let found = match std::fs::read_to_string("/proc/self/stat") {
+        Ok(_) => Ok("children die with their parent; /proc is readable".to_owned()),
+        Err(_) => Err("/proc is not mounted".to_owned()),
+    };
+    let remedy = "firedrill reads /proc to confirm that faults took effect; mount it";
+    check("process backend", found, Missing, remedy)
 }
 
 /// Checks that enough ports are free below the ephemeral range.
 fn ports() -> Check {
-    let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
-    let lowest: u16 = range
-        .split_whitespace()
-        .next()
-        .and_then(|port| port.parse().ok())
-        .unwrap_or(32768);
+    let lowest = backend::procfs::ephemeral_ports_begin();
     let free = (10_000..lowest)
         .step_by(97)
         .take(200)
         .filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
         .count();
     let found = format!("{free} sampled loopback ports are free below the ephemeral range, which starts at {lowest}");
-    if free >= 20 {
-        check("ports", Status::Ok, found)
-    } else {
-        check("ports", Status::Missing, found)
-            .remedy("nodes listen on ports from 10000 up to net.ipv4.ip_local_port_range; raise its lower end to 32768")
-    }
+    let remedy = "nodes listen on ports from 10000 up to net.ipv4.ip_local_port_range; raise its lower end to 32768";
+    check("ports", met_if(free >= 20, found), Missing, remedy)
 }
 
 /// Checks the open-file limit. Sessions are multiplexed, but nodes, links and logs each need descriptors.
 fn descriptors() -> Check {
     use nix::sys::resource::{Resource, getrlimit};
-    match getrlimit(Resource::RLIMIT_NOFILE) {
-        Ok((soft, _)) if soft >= 1024 => check("open files", Status::Ok, format!("{soft}")),
-        Ok((soft, hard)) => check("open files", Status::Warning, format!("{soft} (at most {hard})"))
-            .remedy("large scenarios need 1024: `ulimit -n 1024`"),
-        Err(error) => check("open files", Status::Warning, format!("unknown: {error}")),
-    }
+    let found = match getrlimit(Resource::RLIMIT_NOFILE) {
+        Ok((soft, _)) if soft >= 1024 => Ok(soft.to_string()),
+        Ok((soft, hard)) => Err(format!("{soft} (at most {hard})")),
+        Err(error) => Err(format!("unknown: {error}")),
+    };
+    let remedy = "large scenarios need 1024: `ulimit -n 1024`";
+    check("open files", found, Warning, remedy)
 }
 
 /// Maximum number of fsync samples.
@@ -206,111 +209,43 @@ fn fsync(dir: &Path) -> Check {
                 at(99),
                 at(100),
             );
-            if at(99) <= 50.0 {
-                check("fsync", Status::Ok, found)
-            } else {
-                check("fsync", Status::Warning, found)
-                    .remedy("every acknowledged message waits for an fsync; use --out to write runs to a faster disk")
-            }
+            let remedy = "every acknowledged message waits for an fsync; use --out to write runs to a faster disk";
+            check("fsync", met_if(at(99) <= 50.0, found), Warning, remedy)
         }
-        Err(error) => check(
-            "fsync",
-            Status::Missing,
-            format!("failed to write in {}: {error}", dir.display()),
-        )
-        .remedy("choose a writable directory with --dir"),
+        Err(error) => {
+            let found = Err(format!("failed to write in {}: {error}", dir.display()));
+            check("fsync", found, Missing, "choose a writable directory with --dir")
+        }
     }
 }
 
-/// Returns the first line that `program` prints, or `None` if it is missing or fails.
-fn first_line(program: &str, args: &[&str]) -> Option<String> {
-    let output = Command::new(program)
-        .args(args)
-        .stdin(Stdio::null())
-        .stderr(Stdio::null())
-        .output()
-        .ok()?;
-    let line = String::from_utf8_lossy(&output.stdout)
-        .lines()
-        .next()
-        .unwrap_or_default()
-        .to_owned();
-    output.status.success().then_some(line)
+/// Returns the first line that `program` prints.
+fn first_line(program: &str, args: &[&str]) -> Found {
+    let output = Command::new(program).args(args).stdin(Stdio::null()).output();
+    let output = output.ok().filter(|it| it.status.success()).ok_or("not installed")?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-fn etcd() -> Check {
-    match first_line("etcd", &["--version"]) {
-        Some(version) => check("etcd", Status::Ok, version),
-        None => check("etcd", Status::Optional, "not installed")
-            .remedy("required for etcd scenarios; the Debian package is etcd-server"),
-    }
-}
-
-fn redis() -> Check {
-    match first_line("redis-server", &["--version"]) {
-        Some(version) => check("redis-server", Status::Ok, version),
-        None => check("redis-server", Status::Optional, "not installed")
-            .remedy("required for Redis scenarios that do not use containers; the Debian package is redis-server"),
-    }
+fn server(program: &'static str, remedy: &'static str) -> Check {
+    check(program, first_line(program, &["--version"]), Optional, remedy)
 }
 
 fn docker() -> Check {
-    let Some(backend) = backend::find("docker") else {
-        return check("docker", Status::Optional, "this build has no docker backend")
-            .remedy("for `--backend docker`, run `cargo install --locked --path harness/cli --features docker`");
+    let (found, remedy) = match backend::find("docker").map(|backend| (backend.missing)(&[])) {
+        None => (
+            Err("this build has no docker backend".to_owned()),
+            "for `--backend docker`, run `cargo install --locked --path harness/cli --features docker`",
+        ),
+        Some(Some(why)) => (Err(why), ""),
+        Some(None) => (
+            first_line("docker", &["--version"])
+                .map(|version| format!("the engine is reachable and has the node image; {version}"))
+                .map_err(|_| "the engine is reachable, but the docker command is missing".to_owned()),
+            "without it, a killed run's containers remain until the next run or `firedrill heal`",
+        ),
     };
-    if let Some(why) = (backend.missing)(&[]) {
-        return check("docker", Status::Optional, why);
-    }
-    match first_line("docker", &["--version"]) {
-        Some(version) => check(
-            "docker",
-            Status::Ok,
-            format!("the engine is reachable and has the node image; {version}"),
-        ),
-        None => check(
-            "docker",
-            Status::Optional,
-            "the engine is reachable, but the docker command is missing",
-        )
-        .remedy("without it, a killed run's containers remain until the next run or `firedrill heal`"),
-    }
-}
-
-/// Checks for Compose, either standalone or as a Docker plugin.
-fn compose() -> Check {
-    let plugin = || first_line("docker", &["compose", "version"]);
-    match first_line("docker-compose", &["--version"]).or_else(plugin) {
-        Some(version) => check("docker-compose", Status::Ok, version),
-        None => check("docker-compose", Status::Optional, "not installed")
-            .remedy("systems with `compose` require it or the Docker plugin; the Debian package is docker-compose"),
-    }
-}
-
-fn namespaces() -> Check {
-    match backend::process::namespaces_unavailable() {
-        None => check("namespaces", Status::Ok, "each node gets its own network and processes"),
-        Some(why) => check("namespaces", Status::Warning, why).remedy(
-            "external systems fall back to proxies, which cover only TCP to `{address:...}`; see docs/isolation.md",
-        ),
-    }
-}
-
-fn fuse() -> Check {
-    match disk::available() {
-        Ok(()) => check("FUSE", Status::Ok, "per-node disks can be mounted"),
-        Err(why) => check("FUSE", Status::Optional, why.to_string())
-            .remedy("required for `disk:` in a command system, which simulates power loss and disk faults"),
-    }
-}
-
-fn libfaketime() -> Check {
-    match backend::clock::library() {
-        Ok(path) => check("libfaketime", Status::Ok, path.display().to_string()),
-        Err(why) => {
-            check("libfaketime", Status::Optional, why.to_string()).remedy("required for `clock_skew` and `clock_jump`")
-        }
-    }
+    check("docker", found, Optional, remedy)
 }
 
 #[cfg(test)]

@@ -7,8 +7,9 @@ use firedrill::system::driver::{
 use firedrill_core::base::Exit;
 
 use crate::{
-    output::{note, out},
-    runtime::block_on,
+    error::{Ended, OrExit as _, fail},
+    output::out,
+    runtime::try_block_on,
 };
 
 pub(crate) const EXAMPLES: &str = "\
@@ -32,15 +33,15 @@ pub(crate) enum Command {
     },
 }
 
-pub(crate) fn main(Command::Test { ports, command }: Command) -> Exit {
+pub(crate) fn main(Command::Test { ports, command }: Command) -> Ended {
     if find_program(&command[0]).is_none() {
-        note(&format!(
+        let why = format!(
             "the program `{}` was not found; install it, or give its path",
             command[0]
-        ));
-        return Exit::Capability;
+        );
+        return fail(Exit::Capability, why);
     }
-    block_on(async move {
+    try_block_on(async move {
         let mut failed = false;
         let mut report = |check: &str, result| {
             failed |= matches!(result, CheckResult::Failed(_));
@@ -54,16 +55,11 @@ pub(crate) fn main(Command::Test { ports, command }: Command) -> Exit {
             let log = tempfile::NamedTempFile::new()?;
             conformance::run(&command, &ports, log.path(), &mut report).await
         };
-        match run.await {
-            Err(error) => {
-                note(&format!("failed to run the checks: {error}"));
-                Exit::Internal
-            }
-            Ok(()) if failed => Exit::Violation,
-            Ok(()) => {
-                out("next: run a scenario without steps against the real system; it must pass and lose nothing\n");
-                Exit::Pass
-            }
+        run.await.or_fail_to("run the checks", Exit::Internal)?;
+        if failed {
+            return Ok(Exit::Violation);
         }
+        out("next: run a scenario without steps against the real system; it must pass and lose nothing\n");
+        Ok(Exit::Pass)
     })
 }

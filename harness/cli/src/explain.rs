@@ -18,9 +18,10 @@ use firedrill_core::{
 use firedrill_fault as fault;
 
 use crate::{
+    error::{Ended, OrExit as _, fail},
     injected_bugs,
     list::{self, Category},
-    output::{note, out},
+    output::out,
     scenarios,
 };
 
@@ -39,31 +40,18 @@ pub(crate) struct Args {
     name: String,
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
+pub(crate) fn main(args: &Args) -> Ended {
+    // Scenarios are tried last, so that a file cannot shadow a built-in name.
     if let Some(text) = explain(&args.name) {
         out(&text);
-        return Exit::Pass;
+    } else if let Some(path) = scenarios::find(&args.name) {
+        let loaded = scenarios::load(&path).map_err(|error| error.render(crate::output::colour()));
+        out(&scenario_text(&loaded.or_exit(Exit::Invalid)?));
+    } else {
+        let hint = did_you_mean(&args.name, names().iter().map(String::as_str));
+        return fail(Exit::Usage, format!("unknown name `{}`; {hint}", args.name));
     }
-    // Scenarios are tried last, so that a file cannot shadow a built-in name.
-    if let Some(path) = scenarios::find(&args.name) {
-        return match scenarios::load(&path) {
-            Ok(loaded) => {
-                out(&scenario_text(&loaded));
-                Exit::Pass
-            }
-            Err(error) => {
-                note(&error.render(crate::output::colour()));
-                Exit::Invalid
-            }
-        };
-    }
-    let names = names();
-    note(&format!(
-        "unknown name `{}`; {}",
-        args.name,
-        did_you_mean(&args.name, names.iter().map(String::as_str))
-    ));
-    Exit::Usage
+    Ok(Exit::Pass)
 }
 
 /// Returns all names that can be explained, except scenarios.
@@ -75,7 +63,7 @@ pub(crate) fn names() -> Vec<String> {
         Category::Backends,
         Category::Checks,
     ];
-    let listed = lists.into_iter().flat_map(list::rows).map(|(name, ..)| name);
+    let listed = lists.into_iter().flat_map(list::rows).map(|[name, ..]| name);
     let metrics = METRICS.iter().map(|metric| metric.name.to_owned());
     let classes = Class::all().iter().map(|class| class.name().to_owned());
     let injected_bugs = injected_bugs().into_iter().map(|(name, _)| name.to_owned());
@@ -156,11 +144,7 @@ fn system_text(name: &str) -> Option<String> {
 
 fn backend_text(name: &str) -> Option<String> {
     let backend = backend::find(name)?;
-    let capabilities: Vec<&str> = backend
-        .capabilities
-        .iter()
-        .map(|capability| capability.name())
-        .collect();
+    let capabilities = Vec::from_iter(backend.capabilities.iter().map(|it| it.name()));
     Some(format!(
         "{} is a backend\n  {}\n  capabilities  {}\n",
         backend.name,
@@ -246,14 +230,9 @@ pub(crate) fn scenario_text(loaded: &LoadedScenario) -> String {
         let _ = write!(text, "\nWith --profile {name}\n  {}\n", profile.description.trim());
     }
     match plan::plan(loaded, None, backend::ALL[0].name) {
-        Ok(plan) => {
-            let _ = write!(text, "\n{}", plan::table(&plan));
-        }
-        Err(error) => {
-            let _ = write!(text, "\nCannot run here: {error}\n");
-        }
+        Ok(plan) => format!("{text}\n{}", plan::table(&plan)),
+        Err(error) => format!("{text}\nCannot run here: {error}\n"),
     }
-    text
 }
 
 fn bullets(lines: &[String]) -> String {

@@ -7,7 +7,8 @@ use firedrill_core::{base::Exit, history};
 
 use crate::{
     check,
-    output::{note, out},
+    error::{Ended, OrExit as _},
+    output::out,
     runtime,
 };
 
@@ -30,32 +31,23 @@ pub(crate) struct Args {
     dir: PathBuf,
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
-    let runs = match check::find_runs(&args.dir) {
-        Ok(runs) => runs,
-        Err(problem) => {
-            note(&problem);
-            return Exit::Usage;
-        }
-    };
-    runtime::block_on(async {
+pub(crate) fn main(args: &Args) -> Ended {
+    let runs = check::find_runs(&args.dir).or_exit(Exit::Usage)?;
+    runtime::try_block_on(async {
         for run in &runs {
-            if let Err((exit, error)) = export(run).await {
-                note(&format!("failed to export {}: {error}", run.display()));
-                return exit;
-            }
+            export(run).await?;
         }
-        Exit::Pass
+        Ok(Exit::Pass)
     })
 }
 
-async fn export(run: &Path) -> Result<(), (Exit, String)> {
-    let recorded = history::read(&run.join(history::FILE_NAME)).map_err(|error| (Exit::Usage, error.to_string()))?;
+async fn export(run: &Path) -> Ended<()> {
+    let action = format!("export {}", run.display());
+    let recorded = history::read(&run.join(history::FILE_NAME)).or_fail_to(&action, Exit::Usage)?;
     let trace = history::TraceIds::of(&recorded.header).trace;
-    let spans = telemetry::export(recorded).await.map_err(|error| {
-        let exit = if error.is_setup() { Exit::Usage } else { Exit::Internal };
-        (exit, error.to_string())
-    })?;
+    let spans = telemetry::export(recorded).await;
+    let is_setup = spans.as_ref().is_err_and(|error| error.is_setup());
+    let spans = spans.or_fail_to(action, if is_setup { Exit::Usage } else { Exit::Internal })?;
     out(&format!("{}  trace {trace:032x}  {spans} spans\n", run.display()));
     Ok(())
 }

@@ -8,9 +8,13 @@ use firedrill_backend::{
     sweep,
 };
 use firedrill_core::base::{Exit, RunClock};
-use serde::Serialize;
+use serde_json::{Value, json};
 
-use crate::output::{Format, note, out, out_json};
+use crate::{
+    error::{Ended, OrExit as _},
+    output::{Format, out, out_json},
+    runtime,
+};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -36,26 +40,16 @@ pub(crate) struct Args {
     format: Format,
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
-    match heal(args) {
-        Ok(swept) => {
-            match args.format {
-                Format::Json => out_json(&reports(&swept)),
-                Format::Human | Format::Github => out(&text(&swept)),
-            }
-            exit_of(&swept)
+pub(crate) fn main(args: &Args) -> Ended {
+    let state = state_dir(args.state_dir.as_deref()).or_exit(Exit::HealFailed)?;
+    runtime::try_block_on(async {
+        let swept = sweep(&state, RunClock::start()).await.or_exit(Exit::HealFailed)?;
+        match args.format {
+            Format::Json => out_json(&reports(&swept)),
+            Format::Human | Format::Github => out(&text(&swept)),
         }
-        Err(error) => {
-            note(&format!("firedrill heal: {error}"));
-            Exit::HealFailed
-        }
-    }
-}
-
-fn heal(args: &Args) -> Result<Vec<SweepReport>, Box<dyn std::error::Error>> {
-    let state = state_dir(args.state_dir.as_deref())?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(runtime.block_on(sweep(&state, RunClock::start()))?)
+        Ok(exit_of(&swept))
+    })
 }
 
 /// Returns the given state directory, or the user's default.
@@ -71,24 +65,9 @@ fn exit_of(swept: &[SweepReport]) -> Exit {
     }
 }
 
-/// The JSON output for one run.
-#[derive(Serialize)]
-pub(crate) struct Report<'a> {
-    run: &'a str,
-    under_way: bool,
-    killed: &'a [u32],
-    undone: &'a [String],
-    left: &'a [String],
-}
-
-pub(crate) fn reports<'a>(swept: &'a [SweepReport]) -> Vec<Report<'a>> {
-    let report = |run: &'a SweepReport| Report {
-        run: &run.run,
-        under_way: run.owned,
-        killed: &run.killed,
-        undone: &run.undone,
-        left: &run.left,
-    };
+/// Returns the JSON output.
+pub(crate) fn reports(swept: &[SweepReport]) -> Value {
+    let report = |it: &SweepReport| json!({ "run": it.run, "under_way": it.owned, "killed": it.killed, "undone": it.undone, "left": it.left });
     swept.iter().map(report).collect()
 }
 
@@ -163,6 +142,6 @@ mod tests {
             state_dir: Some(dir.path().to_owned()),
             format: Format::Human,
         };
-        assert_eq!(heal(&args).unwrap(), []);
+        assert_eq!(main(&args), Ok(Exit::Pass));
     }
 }

@@ -146,7 +146,7 @@ pub fn main(built_in: &'static Dir<'static>) -> std::process::ExitCode {
         return exit_code;
     }
     match Cli::try_parse() {
-        Ok(cli) => dispatch(cli.command).into(),
+        Ok(cli) => dispatch(cli.command).unwrap_or_else(|exit| exit).into(),
         Err(error) => {
             let exit = if error.use_stderr() { Exit::Usage } else { Exit::Pass };
             // If printing fails, there is nowhere to report it.
@@ -156,24 +156,23 @@ pub fn main(built_in: &'static Dir<'static>) -> std::process::ExitCode {
     }
 }
 
-fn dispatch(command: Command) -> Exit {
+fn dispatch(command: Command) -> error::Ended {
     if let Ok(value) = std::env::var(IN_MEMORY_VARIABLE)
         && value.parse::<u64>().is_err()
     {
-        output::note(&format!(
-            "{IN_MEMORY_VARIABLE} is `{value}`: set it to a number of events, such as 500000, or unset it"
-        ));
-        return Exit::Usage;
+        let why =
+            format!("{IN_MEMORY_VARIABLE} is `{value}`: set it to a number of events, such as 500000, or unset it");
+        return error::fail(Exit::Usage, why);
     }
     match command {
-        Command::Run(args) => run::main(&args),
+        Command::Run(args) => Ok(run::main(&args)),
         Command::Matrix(args) => matrix::main(&args),
         Command::Explore(args) => explore::main(&args),
         Command::Replay(args) => replay::main(&args),
         Command::Serve(args) => serve::main(&args),
         Command::Validate(args) => validate::main(&args),
-        Command::Plan(args) => plan::main(&args),
-        Command::Check(args) => check::main(&args),
+        Command::Plan(args) => Ok(plan::main(&args)),
+        Command::Check(args) => Ok(check::main(&args)),
         Command::Report(args) => report::main(&args),
         Command::Export(args) => export::main(&args),
         Command::Compare(args) => compare::main(&args),
@@ -181,13 +180,13 @@ fn dispatch(command: Command) -> Exit {
         Command::Explain(args) => explain::main(&args),
         Command::Heal(args) => heal::main(&args),
         Command::Agent(args) => agent::main(&args),
-        Command::Doctor(args) => doctor::main(&args),
+        Command::Doctor(args) => Ok(doctor::main(&args)),
         Command::Driver(command) => driver::main(command),
         #[cfg(feature = "kubernetes")]
-        Command::Kubernetes(command) => kubernetes::main(command),
+        Command::Kubernetes(command) => Ok(kubernetes::main(command)),
         Command::New(args) => new::main(&args),
-        Command::Schema(args) => schema::main(&args),
-        Command::Completions(args) => completions::main(&args),
+        Command::Schema(args) => Ok(schema::main(&args)),
+        Command::Completions(args) => Ok(completions::main(&args)),
         Command::Man(args) => man::main(&args),
     }
 }

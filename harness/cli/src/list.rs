@@ -3,7 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use firedrill::scenario::{Preset, Scenario, SystemKind};
+use firedrill::{
+    plan::aligned,
+    scenario::{Preset, Scenario, SystemKind},
+};
 use firedrill_backend as backend;
 use firedrill_check as check;
 use firedrill_core::{base::Exit, target};
@@ -11,7 +14,8 @@ use firedrill_fault as fault;
 use serde_json::json;
 
 use crate::{
-    output::{Format, note, out, out_json},
+    error::{Ended, OrExit as _},
+    output::{Format, out, out_json},
     scenarios,
 };
 
@@ -58,104 +62,42 @@ pub(crate) enum Category {
 }
 
 /// One entry of a list: name, detail and description.
-pub(crate) type Row = (String, String, String);
+pub(crate) type Row = [String; 3];
 
-pub(crate) fn main(args: &Args) -> Exit {
-    if args.what == Category::Scenarios {
-        return list_scenarios(args);
-    }
-    let rows = rows(args.what);
-    if args.format == Format::Json {
-        let values: Vec<_> = rows
-            .iter()
-            .map(|(name, kind, description)| json!({ "name": name, "kind": kind, "description": description }))
-            .collect();
-        out_json(&values);
-        return Exit::Pass;
-    }
-    let rows: Vec<[String; 3]> = rows
-        .into_iter()
-        .map(|(name, kind, description)| [name, kind, description])
-        .collect();
-    out(&aligned(&rows));
-    Exit::Pass
-}
-
-fn list_scenarios(args: &Args) -> Exit {
-    let found = match scenarios_in(&args.dir) {
-        Ok(found) => found,
-        Err(error) => {
-            note(&format!(
-                "failed to read directory {}: {error}; set the scenario directory with --dir",
-                args.dir.display()
-            ));
-            return Exit::Usage;
-        }
+pub(crate) fn main(args: &Args) -> Ended {
+    let (text, values): (String, Vec<_>) = if args.what == Category::Scenarios {
+        let dir = args.dir.display();
+        let why = |error| format!("failed to read directory {dir}: {error}; set the scenario directory with --dir");
+        let found = scenarios_in(&args.dir).map_err(why).or_exit(Exit::Usage)?;
+        (tables(&found), found.iter().map(json_of).collect())
+    } else {
+        let rows = rows(args.what);
+        let value = |[name, kind, description]: &Row| json!({ "name": name, "kind": kind, "description": description });
+        (aligned(&rows), rows.iter().map(value).collect())
     };
-    if args.format == Format::Json {
-        out_json(&found.iter().map(json_of).collect::<Vec<_>>());
-        return Exit::Pass;
+    match args.format {
+        Format::Json => out_json(&values),
+        Format::Human | Format::Github => out(&text),
     }
-    out(&tables(&found));
-    Exit::Pass
+    Ok(Exit::Pass)
 }
 
 /// Returns the entries of a category. Empty for scenarios.
 pub(crate) fn rows(what: Category) -> Vec<Row> {
+    fn each<'a, T>(entries: &'a [T], row: impl Fn(&'a T) -> [&'a str; 3]) -> Vec<Row> {
+        entries.iter().map(|it| row(it).map(str::to_owned)).collect()
+    }
+    let backend_row = |it: &backend::BackendInfo| {
+        let capabilities = Vec::from_iter(it.capabilities.iter().map(|it| it.name()));
+        [it.name, &capabilities.join(" "), it.description].map(str::to_owned)
+    };
     match what {
-        Category::Faults => fault::all()
-            .iter()
-            .map(|fault_kind| {
-                (
-                    fault_kind.name.to_owned(),
-                    fault_kind.group.name().to_owned(),
-                    fault_kind.summary.to_owned(),
-                )
-            })
-            .collect(),
-        Category::Targets => target::ALL
-            .iter()
-            .map(|target| {
-                (
-                    target.name.to_owned(),
-                    target.example.to_owned(),
-                    target.summary.to_owned(),
-                )
-            })
-            .collect(),
-        Category::Systems => SystemKind::all()
-            .iter()
-            .map(|kind| (kind.name().to_owned(), String::new(), kind.description().to_owned()))
-            .collect(),
-        Category::Presets => Preset::all()
-            .iter()
-            .map(|preset| (preset.name.to_owned(), String::new(), preset.description.clone()))
-            .collect(),
-        Category::Backends => backend::ALL
-            .iter()
-            .map(|backend| {
-                let capabilities: Vec<&str> = backend
-                    .capabilities
-                    .iter()
-                    .map(|capability| capability.name())
-                    .collect();
-                (
-                    backend.name.to_owned(),
-                    capabilities.join(" "),
-                    backend.description.to_owned(),
-                )
-            })
-            .collect(),
-        Category::Checks => check::all()
-            .iter()
-            .map(|checker| {
-                (
-                    checker.name().to_owned(),
-                    String::new(),
-                    checker.description().to_owned(),
-                )
-            })
-            .collect(),
+        Category::Faults => each(fault::all(), |it| [it.name, it.group.name(), it.summary]),
+        Category::Targets => each(target::ALL, |it| [it.name, it.example, it.summary]),
+        Category::Systems => each(SystemKind::all(), |it| [it.name(), "", it.description()]),
+        Category::Presets => each(Preset::all(), |it| [it.name, "", &it.description]),
+        Category::Backends => backend::ALL.iter().map(backend_row).collect(),
+        Category::Checks => each(check::all(), |it| [it.name(), "", it.description()]),
         Category::Scenarios => Vec::new(),
     }
 }
@@ -233,23 +175,18 @@ fn wrapped_rows(rows: &[[String; 6]]) -> String {
     widths[0] = names.fold(COLUMNS[0].len(), usize::max);
     let fixed_width: usize = widths.iter().sum::<usize>() - widths[4] + GAP * (widths.len() - 1);
     widths[4] = WIDTH.saturating_sub(fixed_width).max(widths[4]);
-    let head = std::iter::once(COLUMNS.map(|name| vec![name.to_owned()]));
-    let rows = rows
-        .iter()
-        .map(|row| -> [Vec<String>; 6] { std::array::from_fn(|column| wrap(&row[column], widths[column])) });
-    let mut text = String::new();
-    for row in head.chain(rows) {
-        let height = row.iter().map(Vec::len).max().unwrap_or(0);
-        for line in 0..height {
-            let cells = row.iter().zip(widths).map(|(cell, width)| {
-                let words = cell.get(line).map_or("", String::as_str);
-                format!("{words:<width$}")
-            });
-            text += cells.collect::<Vec<_>>().join("  ").trim_end();
-            text.push('\n');
-        }
+    let head = COLUMNS.map(str::to_owned);
+    let mut lines = Vec::new();
+    for row in [&head].into_iter().chain(rows) {
+        let cells: [Vec<String>; 6] = std::array::from_fn(|column| wrap(&row[column], widths[column]));
+        let line = |number: usize| {
+            cells
+                .each_ref()
+                .map(|cell| cell.get(number).cloned().unwrap_or_default())
+        };
+        lines.extend((0..cells.iter().map(Vec::len).max().unwrap_or(0)).map(line));
     }
-    text
+    aligned(&lines)
 }
 
 /// Wraps `text` to `width` characters. A longer word gets its own line.
@@ -283,31 +220,19 @@ fn json_of((path, scenario): &ScenarioFile) -> serde_json::Value {
         return json!({ "name": INVALID.0, "kind": path, "description": INVALID.1 });
     };
     let (name, kind, description) = (scenario.name.as_str(), path, scenario.description.trim());
-    match &scenario.incident {
-        None => json!({ "name": name, "kind": kind, "description": description }),
-        Some(event) => json!({
-            "name": name,
-            "kind": kind,
-            "description": description,
-            "event": event.event,
-            "date": event.date,
-            "lasted": event.lasted,
-            "mechanism": event.mechanism,
-            "confidence": event.confidence.name(),
-        }),
+    let mut value = json!({ "name": name, "kind": kind, "description": description });
+    if let Some(it) = &scenario.incident {
+        for (key, text) in [
+            ("event", &it.event),
+            ("date", &it.date),
+            ("lasted", &it.lasted),
+            ("mechanism", &it.mechanism),
+        ] {
+            value[key] = text.as_str().into();
+        }
+        value["confidence"] = it.confidence.name().into();
     }
-}
-
-/// Formats aligned columns, omitting those that are empty in every row.
-fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..N).map(width).collect();
-    let line = |row: &[String; N]| {
-        let cells = row.iter().zip(&widths).filter(|(_, width)| **width > 0);
-        let cells: Vec<String> = cells.map(|(cell, width)| format!("{cell:<width$}")).collect();
-        format!("{}\n", cells.join("  ").trim_end())
-    };
-    rows.iter().map(line).collect()
+    value
 }
 
 #[cfg(test)]

@@ -4,7 +4,10 @@ use std::path::PathBuf;
 
 use firedrill_core::base::Exit;
 
-use crate::output::{note, out};
+use crate::{
+    error::{Ended, OrExit as _},
+    output::out,
+};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -20,24 +23,15 @@ pub(crate) struct Args {
     dir: Option<PathBuf>,
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
-    let done = match &args.dir {
-        Some(dir) => std::fs::create_dir_all(dir)
-            .and_then(|()| clap_mangen::generate_to(crate::command(), dir))
-            .map_err(|error| format!("failed to write manual pages into {}: {error}", dir.display())),
-        None => {
-            let mut page = Vec::new();
-            let rendered = clap_mangen::Man::new(crate::command()).render(&mut page);
-            rendered
-                .map(|()| out(&String::from_utf8_lossy(&page)))
-                .map_err(|error| format!("failed to render the manual page: {error}"))
-        }
-    };
-    match done {
-        Ok(()) => Exit::Pass,
-        Err(error) => {
-            note(&error);
-            Exit::Internal
-        }
+pub(crate) fn main(args: &Args) -> Ended {
+    if let Some(dir) = &args.dir {
+        let written = std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(crate::command(), dir));
+        written.or_fail_to(format!("write manual pages into {}", dir.display()), Exit::Internal)?;
+    } else {
+        let mut page = Vec::new();
+        let rendered = clap_mangen::Man::new(crate::command()).render(&mut page);
+        rendered.or_fail_to("render the manual page", Exit::Internal)?;
+        out(&String::from_utf8_lossy(&page));
     }
+    Ok(Exit::Pass)
 }

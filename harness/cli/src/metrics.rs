@@ -5,17 +5,13 @@ use std::net::SocketAddr;
 use firedrill::telemetry::MetricsEndpoint;
 use firedrill_core::base::Exit;
 
-use crate::{output::note, runtime::Signals};
+use crate::{error::OrExit as _, output::note, runtime::Signals};
 
 /// Starts the Prometheus endpoint, if `address` is given.
 pub(crate) fn listen(address: Option<SocketAddr>) -> Result<Option<MetricsEndpoint>, Exit> {
     let Some(address) = address else { return Ok(None) };
-    let endpoint = MetricsEndpoint::listen(address).map_err(|error| {
-        note(&format!(
-            "failed to listen on {address}: {error}; give --metrics-listen another address"
-        ));
-        Exit::Usage
-    })?;
+    let why = |error| format!("failed to listen on {address}: {error}; give --metrics-listen another address");
+    let endpoint = MetricsEndpoint::listen(address).map_err(why).or_exit(Exit::Usage)?;
     note(&format!("metrics: http://{}/metrics", endpoint.address()));
     Ok(Some(endpoint))
 }

@@ -6,7 +6,10 @@ use clap::ValueEnum;
 use firedrill::scenario::{Name, Preset};
 use firedrill_core::base::Exit;
 
-use crate::output::{note, out};
+use crate::{
+    error::{Ended, OrExit as _},
+    output::out,
+};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -58,13 +61,10 @@ pub(crate) fn template(kind: Kind, name: &str) -> String {
     text.replace("NAME", name)
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
+pub(crate) fn main(args: &Args) -> Ended {
     let default_name = args.system.map(|preset| format!("{}-drill", preset.name));
     let name = args.name.clone().or(default_name).unwrap_or_default();
-    if let Err(error) = name.parse::<Name>() {
-        note(&error);
-        return Exit::Usage;
-    }
+    name.parse::<Name>().or_exit(Exit::Usage)?;
     let path = args.out.clone().unwrap_or_else(|| format!("{name}.yaml").into());
     let text = match args.system {
         Some(preset) => {
@@ -75,15 +75,8 @@ pub(crate) fn main(args: &Args) -> Exit {
         None => template(args.kind, &name),
     };
     let written = std::fs::File::create_new(&path).and_then(|mut file| file.write_all(text.as_bytes()));
-    match written {
-        Ok(()) => {
-            let path = path.display();
-            out(&format!("wrote {path}\nnext: firedrill plan {path}\n"));
-            Exit::Pass
-        }
-        Err(error) => {
-            note(&format!("failed to write {}: {error}", path.display()));
-            Exit::Usage
-        }
-    }
+    let path = path.display();
+    written.or_fail_to(format!("write {path}"), Exit::Usage)?;
+    out(&format!("wrote {path}\nnext: firedrill plan {path}\n"));
+    Ok(Exit::Pass)
 }

@@ -43,10 +43,8 @@ pub(crate) fn markdown() -> String {
         ("Backends", Category::Backends),
         ("Checks", Category::Checks),
     ] {
-        let rows: Vec<[String; 3]> = list::rows(what)
-            .into_iter()
-            .map(|(name, kind, about)| [code(&name), kind, about])
-            .collect();
+        let rows = list::rows(what).into_iter();
+        let rows = Vec::from_iter(rows.map(|[name, kind, about]| [code(&name), kind, about]));
         table(&mut out, title, ["name", "", "description"], &rows);
     }
     let metrics: Vec<[String; 3]> = METRICS
@@ -89,26 +87,14 @@ pub(crate) fn markdown() -> String {
 
 /// Appends a table of an object's keys.
 fn object(out: &mut String, title: &str, definition: &Value) {
-    let required: Vec<&str> = definition["required"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect();
-    let rows: Vec<[String; 3]> = definition["properties"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| {
-            let required_label = if required.contains(&key.as_str()) {
-                "required; "
-            } else {
-                ""
-            };
-            let about = value["description"].as_str().unwrap_or_default().replace('\n', " ");
-            [code(key), format!("{required_label}{}", describe_type(value)), about]
-        })
-        .collect();
+    let required = definition["required"].as_array();
+    let row = |(key, value): (&String, &Value)| {
+        let is_required = required.is_some_and(|keys| keys.iter().any(|it| it == key));
+        let label = if is_required { "required; " } else { "" };
+        let about = value["description"].as_str().unwrap_or_default().replace('\n', " ");
+        [code(key), format!("{label}{}", describe_type(value)), about]
+    };
+    let rows = Vec::from_iter(definition["properties"].as_object().into_iter().flatten().map(row));
     table(out, title, ["key", "", "description"], &rows);
 }
 
@@ -117,30 +103,17 @@ fn describe_type(value: &Value) -> String {
     if let Some(name) = value["$ref"].as_str() {
         return name.rsplit('/').next().unwrap_or(name).to_owned();
     }
-    if let Some(list) = value["anyOf"].as_array() {
-        let shapes: Vec<String> = list
-            .iter()
-            .filter(|value| value["type"] != "null")
-            .map(describe_type)
-            .collect();
-        return shapes.join(" or ");
-    }
-    match &value["type"] {
-        Value::String(kind) if kind == "array" => format!("list of {}", describe_type(&value["items"])),
-        Value::String(kind) => kind.clone(),
-        Value::Array(kinds) => {
-            let kinds: Vec<&str> = kinds
-                .iter()
-                .filter_map(Value::as_str)
-                .filter(|kind| *kind != "null")
-                .collect();
-            if kinds == ["array"] {
-                format!("list of {}", describe_type(&value["items"]))
-            } else {
-                kinds.join(" or ")
-            }
-        }
-        _ => String::new(),
+    let alternatives: Vec<String> = match (&value["anyOf"], &value["type"]) {
+        (Value::Array(shapes), _) => shapes.iter().map(describe_type).collect(),
+        (_, Value::Array(kinds)) => kinds.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+        (_, kind) => kind.as_str().into_iter().map(str::to_owned).collect(),
+    };
+    let alternatives = alternatives
+        .into_iter()
+        .filter(|kind| kind != "null" && !kind.is_empty());
+    match Vec::from_iter(alternatives).join(" or ") {
+        kind if kind == "array" => format!("list of {}", describe_type(&value["items"])),
+        kinds => kinds,
     }
 }
 

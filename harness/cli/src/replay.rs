@@ -9,6 +9,7 @@ use firedrill::{
 use firedrill_core::{base::Exit, history};
 
 use crate::{
+    error::{Ended, OrExit as _, fail},
     output::{Format, note, out, out_json, plan_changes},
     run,
 };
@@ -40,20 +41,13 @@ pub(crate) struct Args {
     format: Format,
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
-    let again = match again(&args.dir) {
-        Ok(again) => again,
-        Err((exit, text)) => {
-            note(&text);
-            return exit;
-        }
-    };
-    let VerifiedPlan { plan, file } = again;
+pub(crate) fn main(args: &Args) -> Ended {
+    let (plan, file) = plan_again(&args.dir)?;
     if args.run {
         note("same plan; running it again");
         let file = file.display().to_string();
         let run_args = run::Args::single(file, plan.seed, plan.backend, args.out.clone(), args.format);
-        return run::main(&run_args.in_variant(plan.profile, plan.on_system));
+        return Ok(run::main(&run_args.in_variant(plan.profile, plan.on_system)));
     }
     match args.format {
         Format::Json => out_json(&plan),
@@ -65,45 +59,26 @@ pub(crate) fn main(args: &Args) -> Exit {
             ));
         }
     }
-    Exit::Pass
+    Ok(Exit::Pass)
 }
 
-/// A plan that its scenario still resolves to, and the path of the scenario file.
-struct VerifiedPlan {
-    plan: Plan,
-    file: PathBuf,
-}
-
-fn again(dir: &Path) -> Result<VerifiedPlan, (Exit, String)> {
-    let path = dir.join(history::FILE_NAME);
-    let header =
-        history::read_header(&path).map_err(|error| (Exit::Usage, format!("failed to read the old run: {error}")))?;
+/// Returns the plan of the run in `dir` and the path of its scenario, if that still resolves to the same plan.
+fn plan_again(dir: &Path) -> Ended<(Plan, PathBuf)> {
+    let header = history::read_header(&dir.join(history::FILE_NAME)).or_fail_to("read the old run", Exit::Usage)?;
     let directory = header.versions.get("directory").cloned().unwrap_or_default();
     let old = header.plan;
     let file = locate_scenario(&old.path, Path::new(&directory), dir);
     let profile = old.profile.as_deref().unwrap_or(scenario::SCALED);
-    let loaded = crate::scenarios::load(&file)
-        .and_then(|loaded| loaded.in_profile(profile))
-        .map_err(|error| (Exit::Invalid, error.render(false)))?;
-    let loaded = match &old.on_system {
-        Some(system) => loaded
-            .on_system(system)
-            .map_err(|error| (error.exit(), error.to_string()))?,
-        None => loaded,
-    };
+    let mut loaded = crate::scenarios::load_variant(&file, profile, old.on_system.as_deref())?;
     // Use the original path, so that the plan does not depend on the current directory.
-    let with_original_path = scenario::LoadedScenario {
-        path: old.path.clone(),
-        ..loaded.clone()
-    };
-    let new = plan::plan(&with_original_path, Some(old.seed), &old.backend)
-        .map_err(|error| (error.exit(), error.to_string()))?;
+    let path = std::mem::replace(&mut loaded.path, old.path.clone());
+    let new = plan::plan(&loaded, Some(old.seed), &old.backend).or_else(|error| fail(error.exit(), error))?;
     match plan_changes(&old, &new) {
-        None => Ok(VerifiedPlan { plan: new, file }),
-        Some(changes) => Err((
+        None => Ok((new, file)),
+        Some(changes) => fail(
             Exit::Invalid,
-            format!("different: {} now resolves to another plan:\n{changes}", loaded.path),
-        )),
+            format!("different: {path} now resolves to another plan:\n{changes}"),
+        ),
     }
 }
 

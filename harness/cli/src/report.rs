@@ -7,7 +7,8 @@ use firedrill_report as report;
 
 use crate::{
     check,
-    output::{note, out},
+    error::{Ended, OrExit as _, fail},
+    output::out,
 };
 
 const EXAMPLES: &str = "\
@@ -28,73 +29,44 @@ pub(crate) struct Args {
     out: Option<PathBuf>,
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
-    let runs = match check::find_runs(&args.dir) {
-        Ok(runs) => runs,
-        Err(problem) => {
-            note(&problem);
-            return Exit::Usage;
-        }
-    };
+pub(crate) fn main(args: &Args) -> Ended {
+    let runs = check::find_runs(&args.dir).or_exit(Exit::Usage)?;
     if args.out.is_some() && runs.len() > 1 {
-        note(&format!(
-            "{} contains {} runs, but --out works with only one; name a single run",
-            args.dir.display(),
-            runs.len()
-        ));
-        return Exit::Usage;
+        let (dir, count) = (args.dir.display(), runs.len());
+        let why = format!("{dir} contains {count} runs, but --out works with only one; name a single run");
+        return fail(Exit::Usage, why);
     }
     let mut analyzer = check::Analyzer::new();
     for run in runs {
-        let analysis = match analyzer.analyze(&run) {
-            Ok(analysis) => analysis,
-            Err(error) => {
-                note(&format!("failed to analyze {}: {error}", run.display()));
-                return Exit::Usage;
-            }
-        };
+        let analysis = analyzer.analyze(&run);
+        let analysis = analysis.or_fail_to(format!("analyze {}", run.display()), Exit::Usage)?;
         let out_dir = args.out.clone().unwrap_or_else(|| run.clone());
         let in_place = out_dir.canonicalize().ok() == run.canonicalize().ok();
         let mut files = report::OUTPUTS.iter().map(|output| out_dir.join(output.file_name));
         if !in_place && let Some(existing) = files.find(|file| file.symlink_metadata().is_ok()) {
-            note(&format!(
-                "{} already exists: remove it, or name another directory with --out",
-                existing.display()
-            ));
-            return Exit::Usage;
+            let remedy = "remove it, or name another directory with --out";
+            return fail(Exit::Usage, format!("{} already exists: {remedy}", existing.display()));
         }
         let written = std::fs::create_dir_all(&out_dir).and_then(|()| report::write_all(analysis, &out_dir));
-        if let Err(error) = written {
-            note(&format!("failed to write the report: {error}"));
-            return Exit::Internal;
-        }
+        written.or_fail_to("write the report", Exit::Internal)?;
         for output in report::OUTPUTS {
-            out(&format!(
-                "{}  {}\n",
-                out_dir.join(output.file_name).display(),
-                output.description
-            ));
+            let path = out_dir.join(output.file_name);
+            out(&format!("{}  {}\n", path.display(), output.description));
         }
     }
-    Exit::Pass
+    Ok(Exit::Pass)
 }
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::{FILE_NAME, Recorder, RecorderLimits, synthetic::Script};
+    use firedrill_core::history::synthetic::Script;
 
     use super::*;
 
     #[test]
     fn writes_reports_in_place_or_to_out_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let script = Script::default();
-        let recorder =
-            Recorder::create(&dir.path().join(FILE_NAME), script.header(), RecorderLimits::default()).unwrap();
-        for event in script.events() {
-            recorder.record(event);
-        }
-        recorder.finish().unwrap();
+        crate::tests::run_in(dir.path(), &Script::default());
         let elsewhere = dir.path().join("look/here");
         let generate = |out: Option<PathBuf>| {
             main(&Args {
@@ -102,12 +74,12 @@ mod tests {
                 out,
             })
         };
-        assert_eq!(generate(Some(elsewhere.clone())), Exit::Pass);
+        assert_eq!(generate(Some(elsewhere.clone())), Ok(Exit::Pass));
         assert!(elsewhere.join("report.html").is_file() && !dir.path().join("report.html").exists());
         std::fs::write(elsewhere.join("report.html"), "mine").unwrap();
-        assert_eq!(generate(Some(elsewhere.clone())), Exit::Usage);
+        assert_eq!(generate(Some(elsewhere.clone())), Err(Exit::Usage));
         assert_eq!(std::fs::read(elsewhere.join("report.html")).unwrap(), b"mine");
-        assert_eq!(generate(None), Exit::Pass);
+        assert_eq!(generate(None), Ok(Exit::Pass));
         assert!(dir.path().join("run.json").is_file());
     }
 }

@@ -5,26 +5,24 @@ use std::pin::Pin;
 use firedrill_core::base::Exit;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::output::note;
+use crate::error::{Ended, OrExit as _};
 
 /// Number of worker threads. More threads than cores would not reduce the load generator's lag.
 const WORKERS: usize = 2;
 
 /// Runs `work` to completion.
 pub(crate) fn block_on(work: impl Future<Output = Exit>) -> Exit {
+    let work = Box::pin(work);
+    try_block_on(async { Ok(work.await) }).unwrap_or_else(|exit| exit)
+}
+
+/// Like [`block_on`], for work that can end early.
+pub(crate) fn try_block_on(work: impl Future<Output = Ended>) -> Ended {
     // Boxed because a run's future is too large for the main thread's stack.
-    let work: Pin<Box<dyn Future<Output = Exit>>> = Box::pin(work);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(WORKERS)
-        .enable_all()
-        .build();
-    match runtime {
-        Ok(runtime) => runtime.block_on(work),
-        Err(error) => {
-            note(&format!("failed to start the runtime: {error}"));
-            Exit::Internal
-        }
-    }
+    let work: Pin<Box<dyn Future<Output = Ended>>> = Box::pin(work);
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(WORKERS).enable_all().build();
+    runtime.or_fail_to("start the runtime", Exit::Internal)?.block_on(work)
 }
 
 /// Counts SIGINT and SIGTERM over the lifetime of the command.
@@ -44,9 +42,8 @@ impl Signals {
     }
 
     /// Like [`Signals::listen`], but prints the error.
-    pub(crate) fn listen_or_report() -> Option<Self> {
-        let report = |error: &std::io::Error| note(&format!("failed to listen for signals: {error}"));
-        Self::listen().inspect_err(report).ok()
+    pub(crate) fn listen_or_report() -> Ended<Self> {
+        Self::listen().or_fail_to("listen for Ctrl-C and SIGTERM", Exit::Internal)
     }
 
     /// Waits for the next signal and returns the total so far.

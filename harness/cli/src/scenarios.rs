@@ -10,7 +10,10 @@ use firedrill::scenario::{self, LoadedScenario, OnSystemError, ScenarioError};
 use firedrill_core::base::Exit;
 use include_dir::Dir;
 
-use crate::output::{colour, note};
+use crate::{
+    error::{Ended, fail},
+    output::{colour, note},
+};
 
 /// Default directory of scenario files.
 pub(crate) const DEFAULT_DIR: &str = "scenarios";
@@ -70,4 +73,11 @@ pub(crate) fn load_variant(path: &Path, profile: &str, system: Option<&str>) -> 
         }
         error.exit()
     })
+}
+
+/// Checks that this machine and build can run a scenario on `backend`.
+pub(crate) fn check_runnable(loaded: &LoadedScenario, backend: &str) -> Ended<()> {
+    let plan = firedrill::plan::plan(loaded, None, backend);
+    let plan = plan.or_else(|error| fail(error.exit(), format!("{}: {error}", loaded.path)))?;
+    firedrill::plan::missing(&plan).map_or(Ok(()), |missing| fail(Exit::Capability, missing))
 }

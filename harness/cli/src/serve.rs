@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tonic::transport::{Certificate, Identity, ServerTlsConfig, server::TcpIncoming};
 
 use crate::{
-    error::FileError,
+    error::{Ended, FileError},
     grpc::{self, Access, ServeError, Token, TokenError, audit},
     metrics,
     output::{note, out},
@@ -101,18 +101,13 @@ enum Error {
     Orphans(#[from] firedrill_kubernetes::Error),
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
-    if let Err(exit) = metrics::listen(args.metrics_listen) {
-        return exit;
-    }
-    runtime::block_on(async {
-        let Some(signals) = Signals::listen_or_report() else {
-            return Exit::Internal;
-        };
-        match serve(args, signals).await.inspect_err(note) {
-            Ok(()) => Exit::Pass,
-            Err(Error::Serve(ServeError::Transport(_) | ServeError::Reflection(_))) => Exit::Internal,
-            Err(_) => Exit::Usage,
+pub(crate) fn main(args: &Args) -> Ended {
+    metrics::listen(args.metrics_listen)?;
+    runtime::try_block_on(async {
+        match serve(args, Signals::listen_or_report()?).await.inspect_err(note) {
+            Ok(()) => Ok(Exit::Pass),
+            Err(Error::Serve(ServeError::Transport(_) | ServeError::Reflection(_))) => Err(Exit::Internal),
+            Err(_) => Err(Exit::Usage),
         }
     })
 }

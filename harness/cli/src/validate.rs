@@ -4,12 +4,13 @@ use std::path::PathBuf;
 
 use firedrill::{
     plan,
-    scenario::{OnSystemError, ScenarioError, load_preset},
+    scenario::{OnSystemError, Problem, ScenarioError, load_preset},
 };
 use firedrill_core::base::Exit;
 use serde_json::json;
 
 use crate::{
+    error::{Ended, OrExit as _, fail},
     output::{Format, colour, github, note, out, out_json},
     scenarios,
 };
@@ -46,24 +47,24 @@ struct Finding {
     unsupported: Option<String>,
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
+impl Finding {
+    fn problems(&self) -> &[Problem] {
+        self.result.as_ref().err().map_or(&[], |error| &error.problems)
+    }
+}
+
+pub(crate) fn main(args: &Args) -> Ended {
     let mut files = Vec::new();
     for path in &args.files {
         if !path.is_dir() {
             files.push(scenarios::find(&path.to_string_lossy()).unwrap_or_else(|| path.clone()));
             continue;
         }
-        match scenarios::files(path) {
-            Ok(found) if !found.is_empty() => files.extend(found),
-            Ok(_) => {
-                note(&format!("there is no .yaml file in {}", path.display()));
-                return Exit::Usage;
-            }
-            Err(error) => {
-                note(&format!("failed to read directory {}: {error}", path.display()));
-                return Exit::Usage;
-            }
+        let found = scenarios::files(path).or_fail_to(format!("read directory {}", path.display()), Exit::Usage)?;
+        if found.is_empty() {
+            return fail(Exit::Usage, format!("there is no .yaml file in {}", path.display()));
         }
+        files.extend(found);
     }
     let findings: Vec<Finding> = files
         .iter()
@@ -74,11 +75,8 @@ pub(crate) fn main(args: &Args) -> Exit {
         Format::Github => findings.iter().for_each(annotations),
         Format::Json => out_json(&findings.iter().map(as_json).collect::<Vec<_>>()),
     }
-    if findings.iter().all(|finding| finding.result.is_ok()) {
-        Exit::Pass
-    } else {
-        Exit::Invalid
-    }
+    let are_valid = findings.iter().all(|finding| finding.result.is_ok());
+    Ok(if are_valid { Exit::Pass } else { Exit::Invalid })
 }
 
 fn validate_file(path: &std::path::Path, system: Option<&str>) -> Finding {
@@ -107,11 +105,8 @@ fn validate_file(path: &std::path::Path, system: Option<&str>) -> Finding {
 fn print_human(finding: &Finding) {
     match &finding.result {
         Ok(name) => {
-            let remark = finding
-                .unsupported
-                .as_ref()
-                .map(|why| format!(" (cannot run here: {why})"))
-                .unwrap_or_default();
+            let why = finding.unsupported.as_ref();
+            let remark = why.map_or(String::new(), |why| format!(" (cannot run here: {why})"));
             out(&format!("ok      {} {name}{remark}\n", finding.path));
         }
         Err(error) => {
@@ -122,19 +117,9 @@ fn print_human(finding: &Finding) {
 }
 
 fn annotations(finding: &Finding) {
-    for problem in finding.result.as_ref().err().iter().flat_map(|error| &error.problems) {
-        let help = problem
-            .help
-            .as_ref()
-            .map(|help| format!("; {help}"))
-            .unwrap_or_default();
-        out(&github(
-            "error",
-            &finding.path,
-            problem.line,
-            problem.column,
-            &format!("{}{help}", problem.message),
-        ));
+    for it in finding.problems() {
+        let text = Vec::from_iter([&it.message].into_iter().chain(&it.help).cloned()).join("; ");
+        out(&github("error", &finding.path, it.line, it.column, &text));
     }
     if let Some(why) = &finding.unsupported {
         out(&github("notice", &finding.path, 0, 0, why));
@@ -142,16 +127,9 @@ fn annotations(finding: &Finding) {
 }
 
 fn as_json(finding: &Finding) -> serde_json::Value {
-    let problems: Vec<serde_json::Value> = finding
-        .result
-        .as_ref()
-        .err()
-        .iter()
-        .flat_map(|error| &error.problems)
-        .map(|problem| {
-            json!({ "line": problem.line, "column": problem.column, "message": problem.message, "help": problem.help })
-        })
-        .collect();
+    let problem =
+        |it: &Problem| json!({ "line": it.line, "column": it.column, "message": it.message, "help": it.help });
+    let problems = Vec::from_iter(finding.problems().iter().map(problem));
     json!({
         "path": finding.path,
         "scenario": finding.result.as_ref().ok(),

@@ -10,18 +10,10 @@ const PLAIN_INTERVAL_MS: u64 = 5_000;
 /// The interval grows so that the steps of a long run take at most this many lines.
 const PLAIN_LINES_MAX: u64 = 100;
 const BAR: &str = "  {bar:40} {percent:>3} % of the steps, about {eta} left";
-/// The phases in order, each with its display name.
-const PHASES: &[(Phase, &str)] = &[
-    (Phase::Prepare, "prepare"),
-    (Phase::WarmUp, "warm-up"),
-    (Phase::Steady, "steady"),
-    (Phase::Disturb, "disturb"),
-    (Phase::Settle, "settle"),
-    (Phase::Drain, "drain"),
-    (Phase::Fence, "fence"),
-    (Phase::ReadBack, "read-back"),
-    (Phase::TearDown, "tear-down"),
-];
+/// Returns the display name of a phase.
+fn phase_name(phase: Phase) -> String {
+    phase.as_str_name().trim_start_matches("PHASE_").to_lowercase()
+}
 
 /// Displays a run's events.
 pub(crate) struct ProgressDisplay {
@@ -91,8 +83,7 @@ impl ProgressDisplay {
             Some(Event::Phase(phase)) => {
                 self.phase = phase.phase();
                 if !matches!(self.screen, Screen::Live { .. }) {
-                    let name = self.phase.as_str_name().trim_start_matches("PHASE_").to_lowercase();
-                    self.log_line(event.at_ms, &format!("phase {name}"));
+                    self.log_line(event.at_ms, &format!("phase {}", phase_name(self.phase)));
                 }
                 self.redraw(event.at_ms);
             }
@@ -184,8 +175,10 @@ impl ProgressDisplay {
             return;
         };
         let mut line = format!("{:>6.1} s  ", seconds(at_ms));
-        for (name, label) in PHASES {
-            let _ = if *name == self.phase {
+        // The protocol numbers the phases in their order.
+        for phase in (1..).map_while(|number| Phase::try_from(number).ok()) {
+            let label = phase_name(phase).replace('_', "-");
+            let _ = if phase == self.phase {
                 write!(line, "[{label}] ")
             } else {
                 write!(line, "{label} ")

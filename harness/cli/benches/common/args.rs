@@ -37,23 +37,4 @@ impl Args {
     pub(crate) fn wants(&self, name: &str) -> bool {
         self.only.as_deref().is_none_or(|filter| name.contains(filter))
     }
-
-    /// Returns the command that reproduces this run.
-    pub(crate) fn command(&self, bench: &str) -> String {
-        let profile = if cfg!(debug_assertions) { " --profile dev" } else { "" };
-        let mut command = format!("cargo bench{profile} --bench {bench} -- --seed {}", self.seed);
-        if self.quick {
-            command.push_str(" --quick");
-        }
-        if let Some(rounds) = self.rounds {
-            command.push_str(&format!(" --rounds {rounds}"));
-        }
-        if let Some(filter) = &self.only {
-            command.push_str(&format!(" --only '{filter}'"));
-        }
-        if let Some(dir) = &self.dir {
-            command.push_str(&format!(" --dir {}", dir.display()));
-        }
-        command
-    }
 }

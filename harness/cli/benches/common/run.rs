@@ -64,7 +64,9 @@ where
         args,
     };
     println!("# {}: {}\n", about.name, about.measures);
-    println!("- command: `{}`", bench.args.command(about.name));
+    let profile = if cfg!(debug_assertions) { " --profile dev" } else { "" };
+    let given = Vec::from_iter(std::env::args().skip(1).filter(|it| it != "--bench")).join(" ");
+    println!("- command: `cargo bench{profile} --bench {} -- {given}`", about.name);
     println!("- machine: {}", machine::describe());
     println!("- load before: {}", machine::load());
     println!("- 4 KiB write + fdatasync: {}\n", machine::fsync(bench.dir.path())?);

@@ -17,7 +17,7 @@ use serde::Serialize;
 use self::candidate::Candidate;
 use crate::{
     batch::{self, Job},
-    error::FileError,
+    error::{Ended, OrExit as _, fail},
     output::{Format, github, note, out, out_json},
     run,
     runtime::{self, Signals},
@@ -97,40 +97,18 @@ enum Verdict {
     None(String),
 }
 
-/// Why the command ends early.
-type Stop = (Exit, String);
-
-pub(crate) fn main(args: &Args) -> Exit {
+pub(crate) fn main(args: &Args) -> Ended {
     let path = scenarios::find(&args.scenario).unwrap_or_else(|| args.scenario.as_str().into());
-    let loaded = match scenarios::load_variant(&path, scenario::SCALED, None) {
-        Ok(loaded) => loaded,
-        Err(exit) => return exit,
-    };
-    runtime::block_on(async {
-        match explore(args, &loaded).await {
-            Ok(summary) => conclude(&summary, args.format),
-            Err((exit, why)) => {
-                note(&why);
-                exit
-            }
-        }
-    })
+    let loaded = scenarios::load_variant(&path, scenario::SCALED, None)?;
+    scenarios::check_runnable(&loaded, BACKEND)?;
+    runtime::try_block_on(async { Ok(conclude(&explore(args, &loaded).await?, args.format)) })
 }
 
-fn internal(error: impl std::fmt::Display) -> Stop {
-    (Exit::Internal, error.to_string())
-}
-
-async fn explore(args: &Args, loaded: &scenario::LoadedScenario) -> Result<Summary, Stop> {
-    let plan =
-        plan::plan(loaded, None, BACKEND).map_err(|error| (error.exit(), format!("{}: {error}", loaded.path)))?;
-    if let Some(missing) = plan::missing(&plan) {
-        return Err((Exit::Capability, missing));
-    }
-    let base = Candidate::new(loaded).map_err(internal)?;
+async fn explore(args: &Args, loaded: &scenario::LoadedScenario) -> Ended<Summary> {
+    let base = Candidate::new(loaded).or_exit(Exit::Internal)?;
     let mut runner = Runner {
-        signals: Signals::listen().map_err(internal)?,
-        dir: batch::create_numbered_dir(&args.out, "explore").map_err(internal)?,
+        signals: Signals::listen_or_report()?,
+        dir: batch::create_numbered_dir(&args.out, "explore").or_exit(Exit::Internal)?,
     };
     let mut summary = Summary::default();
     for index in 0..args.runs {
@@ -199,7 +177,7 @@ struct Runner {
 
 impl Runner {
     /// Applies simplifications that keep `check` violated, until none does.
-    async fn shrink(&mut self, found: Candidate, check: String) -> Result<Violation, Stop> {
+    async fn shrink(&mut self, found: Candidate, check: String) -> Ended<Violation> {
         self.write("found.yaml", &found)?;
         let file = self.write("minimal.yaml", &found)?;
         note(&format!("  the smallest schedule so far is kept in {}", file.display()));
@@ -232,7 +210,10 @@ impl Runner {
         };
         let run = self.dir.join("minimal");
         if !matches!(self.run(&smallest, &file, &run).await?, Verdict::Violated(checks) if checks.contains(&check)) {
-            return Err(internal(format!("{} did not violate {check} again", file.display())));
+            return fail(
+                Exit::Internal,
+                format!("{} did not violate {check} again", file.display()),
+            );
         }
         Ok(Violation {
             seed: smallest.seed(),
@@ -245,20 +226,20 @@ impl Runner {
         })
     }
 
-    fn write(&self, name: &str, candidate: &Candidate) -> Result<PathBuf, Stop> {
+    fn write(&self, name: &str, candidate: &Candidate) -> Ended<PathBuf> {
         let file = self.dir.join(name);
-        fs::write(&file, candidate.yaml()).map_err(|error| internal(FileError::of("write", &file)(error)))?;
+        fs::write(&file, candidate.yaml()).or_fail_to(format!("write {}", file.display()), Exit::Internal)?;
         Ok(file)
     }
 
     /// Runs a candidate without keeping its files.
-    async fn try_candidate(&mut self, candidate: &Candidate) -> Result<Verdict, Stop> {
-        let scratch = tempfile::tempdir_in(&self.dir).map_err(internal)?;
+    async fn try_candidate(&mut self, candidate: &Candidate) -> Ended<Verdict> {
+        let scratch = tempfile::tempdir_in(&self.dir).or_exit(Exit::Internal)?;
         self.run(candidate, Path::new("schedule.yaml"), &scratch.path().join("run"))
             .await
     }
 
-    async fn run(&mut self, candidate: &Candidate, file: &Path, dir: &Path) -> Result<Verdict, Stop> {
+    async fn run(&mut self, candidate: &Candidate, file: &Path, dir: &Path) -> Ended<Verdict> {
         let (path, yaml) = (file.display().to_string(), candidate.yaml());
         let loaded = match scenario::read(&path, &yaml) {
             Ok(loaded) => loaded,
@@ -276,9 +257,9 @@ impl Runner {
         };
         let (exit, ended) = run::run_silently(&job, BACKEND, &mut self.signals)
             .await
-            .map_err(internal)?;
+            .or_exit(Exit::Internal)?;
         if exit == Exit::Interrupted || self.signals.any_received() {
-            return Err((Exit::Interrupted, format!("interrupted at seed {}", job.seed)));
+            return fail(Exit::Interrupted, format!("interrupted at seed {}", job.seed));
         }
         let failed = ended
             .checks

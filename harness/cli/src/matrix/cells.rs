@@ -137,7 +137,7 @@ mod tests {
         assert!(
             !names
                 .iter()
-                .any(|name| name.starts_with("roll-") && name.contains("target"))
+                .any(|name| name.starts_with("roll") && name.contains("target"))
         );
         assert!(!names.contains("drain-zone-hand-over-kill-target"));
         assert!(names.contains("move-cluster-freeze-kill-placement-leader"));
@@ -170,7 +170,7 @@ mod tests {
             .map(|it| it.name)
             .filter(|it| accepts_interrupt(it) && !excluded.contains(it))
             .collect();
-        let in_matrix: BTreeSet<&str> = ALL.iter().map(|it| it.fault_kind).collect();
+        let in_matrix: BTreeSet<&str> = ALL.iter().map(|it| it.step.0).collect();
         assert_eq!(in_matrix, interruptible);
     }
 

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use firedrill::{plan, scenario};
+use firedrill::scenario;
 use firedrill_core::base::{Exit, RunClock};
 
 use super::{
@@ -19,10 +19,11 @@ use super::{
 };
 use crate::{
     batch::{self, Job, OutputDirError},
-    error::FileError,
+    error::{Ended, FileError, OrExit as _, fail},
     output::{Format, github, note, out, out_json},
     run,
     runtime::{self, Signals},
+    scenarios,
 };
 
 const EXAMPLES: &str = "\
@@ -77,46 +78,35 @@ pub(crate) struct Args {
     format: Format,
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
-    let chosen = match choose(args) {
-        Ok(chosen) => chosen,
-        Err(why) => return fail(&why, Exit::Usage),
-    };
+pub(crate) fn main(args: &Args) -> Ended {
+    let chosen = choose(args).or_exit(Exit::Usage)?;
     if args.list {
         let names: Vec<String> = chosen.iter().map(Cell::name).collect();
         match args.format {
             Format::Json => out_json(&names),
             Format::Human | Format::Github => out(&(names.join("\n") + "\n")),
         }
-        return Exit::Pass;
+        return Ok(Exit::Pass);
     }
     // Report missing capabilities before any cell runs.
     for cell in &chosen {
-        if let Err((exit, why)) = check_runnable(cell, args) {
-            return fail(&why, exit);
-        }
+        let loaded = scenario::read(&format!("{}.yaml", cell.name()), &yaml(cell, args.seed));
+        scenarios::check_runnable(&loaded.or_exit(Exit::Internal)?, &args.backend)?;
     }
-    let opened = args
-        .state
-        .as_deref()
-        .map(|path| State::open(path, args.seed))
-        .transpose();
-    let (state, previous) = match opened {
-        Ok(Some((state, previous))) => (Some(state), previous),
-        Ok(None) => (None, BTreeMap::new()),
-        Err(why) => return fail(&why, Exit::Usage),
-    };
-    let output_dir = match create_output_dir(args.out.as_deref()) {
-        Ok(output_dir) => output_dir,
-        Err(why) => return fail(&why, Exit::Internal),
-    };
+    let opened = args.state.as_deref().map(|path| State::open(path, args.seed));
+    let (state, previous) = opened.transpose().or_exit(Exit::Usage)?.unzip();
     let mut matrix = Matrix {
         args,
-        output_dir,
+        output_dir: create_output_dir(args.out.as_deref()).or_exit(Exit::Internal)?,
         state,
         done: Vec::new(),
     };
-    runtime::block_on(async { matrix.run(&chosen, previous).await })
+    runtime::try_block_on(async {
+        let stopped = matrix.run(&chosen, previous.unwrap_or_default()).await.err();
+        // Removes the directory only if it is empty.
+        let _ = fs::remove_dir(&matrix.output_dir);
+        Ok(matrix.conclude(&chosen, stopped))
+    })
 }
 
 /// Creates the directory for cells. It is always new, because files in it are overwritten and removed.
@@ -127,11 +117,6 @@ fn create_output_dir(out: Option<&Path>) -> Result<PathBuf, OutputDirError> {
             .map_err(|error| FileError::of("create", out)(error).into()),
         _ => batch::create_numbered_dir(out.unwrap_or(Path::new("runs")), "matrix"),
     }
-}
-
-fn fail(why: &dyn std::fmt::Display, exit: Exit) -> Exit {
-    note(why);
-    exit
 }
 
 /// No cell matches `--only`.
@@ -160,18 +145,6 @@ fn choose(args: &Args) -> Result<Vec<Cell>, NoSuchCell> {
     })
 }
 
-/// Checks that `cell` can run on this machine and build.
-fn check_runnable(cell: &Cell, args: &Args) -> Result<(), (Exit, String)> {
-    let path = format!("{}.yaml", cell.name());
-    let loaded =
-        scenario::read(&path, &yaml(cell, args.seed)).map_err(|error| (Exit::Internal, error.render(false)))?;
-    let plan = plan::plan(&loaded, None, &args.backend).map_err(|error| (error.exit(), format!("{path}: {error}")))?;
-    match plan::missing(&plan) {
-        Some(missing) => Err((Exit::Capability, missing)),
-        None => Ok(()),
-    }
-}
-
 /// State of a matrix run.
 struct Matrix<'a> {
     args: &'a Args,
@@ -182,62 +155,32 @@ struct Matrix<'a> {
 }
 
 impl Matrix<'_> {
-    async fn run(&mut self, chosen: &[Cell], previous: BTreeMap<String, Outcome>) -> Exit {
-        let mut signals = match Signals::listen() {
-            Ok(signals) => signals,
-            Err(error) => {
-                return fail(
-                    &format!("failed to listen for Ctrl-C and SIGTERM: {error}"),
-                    Exit::Internal,
-                );
-            }
-        };
+    async fn run(&mut self, chosen: &[Cell], previous: BTreeMap<String, Outcome>) -> Ended<()> {
+        let mut signals = Signals::listen_or_report()?;
         let width = chosen.iter().map(|cell| cell.name().len()).max().unwrap_or(0);
-        let mut stopped = None;
-        for (index, cell) in chosen.iter().enumerate() {
+        for (number, cell) in (1..).zip(chosen) {
             if let Some(outcome) = previous.get(&cell.name()).filter(|it| it.is_conclusive()) {
                 self.done.push(outcome.clone());
                 continue;
             }
-            match self.cell(cell, &mut signals).await {
-                Ok(outcome) => {
-                    note(&format!(
-                        "[{:>3}/{}] {}",
-                        index + 1,
-                        chosen.len(),
-                        line(&outcome, width)
-                    ));
-                    let written = self.state.as_mut().map_or(Ok(()), |state| state.add(&outcome));
-                    self.done.push(outcome);
-                    if let Err(why) = written {
-                        stopped = Some((Exit::Internal, why.to_string()));
-                    }
-                }
-                Err(why) => stopped = Some(why),
-            }
-            if let Some((_, why)) = &stopped {
-                note(why);
-                break;
-            }
+            let outcome = self.cell(cell, &mut signals).await?;
+            note(&format!("[{number:>3}/{}] {}", chosen.len(), line(&outcome, width)));
+            let written = self.state.as_mut().map_or(Ok(()), |state| state.add(&outcome));
+            self.done.push(outcome);
+            written.or_exit(Exit::Internal)?;
         }
-        // Removes the directory only if it is empty.
-        let _ = fs::remove_dir(&self.output_dir);
-        self.conclude(chosen, stopped.map(|(exit, _)| exit))
+        Ok(())
     }
 
     /// Runs a cell, retrying while the result is inconclusive.
-    ///
-    /// # Errors
-    /// Returns an exit code and a reason if the whole matrix must stop.
-    async fn cell(&self, cell: &Cell, signals: &mut Signals) -> Result<Outcome, (Exit, String)> {
+    async fn cell(&self, cell: &Cell, signals: &mut Signals) -> Ended<Outcome> {
         let clock = RunClock::start();
         let name = cell.name();
         let file = self.output_dir.join(format!("{name}.yaml"));
-        let failed = |what, path: &Path, error| (Exit::Internal, FileError::of(what, path)(error).to_string());
-        fs::write(&file, yaml(cell, self.args.seed)).map_err(|error| failed("write", &file, error))?;
+        let written = fs::write(&file, yaml(cell, self.args.seed));
+        written.or_fail_to(format!("write {}", file.display()), Exit::Internal)?;
         // A busy machine cannot disturb a run in virtual time.
-        let mut backends = firedrill_backend::ALL.iter();
-        let is_virtual = backends.any(|it| it.name == self.args.backend && !it.simulates.is_empty());
+        let is_virtual = firedrill_backend::find(&self.args.backend).is_some_and(|it| it.is_virtual());
         let attempts_max = if is_virtual { 1 } else { ATTEMPTS_MAX };
         let mut tries = 0;
         let mut outcome = loop {
@@ -250,17 +193,16 @@ impl Matrix<'_> {
                 seed,
                 dir: Some(self.output_dir.join(&name).join(seed.to_string())),
             };
-            let (exit, ended) = run::run_silently(&job, &self.args.backend, signals)
-                .await
-                .map_err(|error| (Exit::Internal, error.to_string()))?;
+            let ran = run::run_silently(&job, &self.args.backend, signals).await;
+            let (exit, ended) = ran.or_exit(Exit::Internal)?;
             if exit == Exit::Interrupted || signals.any_received() {
-                return Err((Exit::Interrupted, format!("interrupted in {name}")));
+                return fail(Exit::Interrupted, format!("interrupted in {name}"));
             }
-            let outcome = Outcome::new(&name, seed, exit, &ended.run_json, &ended.reasons)
-                .map_err(|error| (Exit::Internal, format!("{name}: failed to read run.json: {error}")))?;
+            let outcome = Outcome::new(&name, seed, exit, &ended.run_json, &ended.reasons);
+            let outcome = outcome.or_fail_to(format!("read the run.json of {name}"), Exit::Internal)?;
             // Do not retry on a host that could not be cleaned up.
             if exit == Exit::HealFailed {
-                return Err((exit, format!("{name}: {}", outcome.reasons.join("; "))));
+                return fail(exit, format!("{name}: {}", outcome.reasons.join("; ")));
             }
             if outcome.is_conclusive() || tries >= attempts_max {
                 break outcome;
@@ -269,9 +211,8 @@ impl Matrix<'_> {
         outcome.tries = tries;
         outcome.seconds = clock.now().as_millis_f64() / 1e3;
         if outcome.exit() == Exit::Pass && !self.args.keep {
-            let dir = self.output_dir.join(&name);
-            fs::remove_dir_all(&dir).map_err(|error| failed("remove", &dir, error))?;
-            fs::remove_file(&file).map_err(|error| failed("remove", &file, error))?;
+            let removed = fs::remove_dir_all(self.output_dir.join(&name)).and_then(|()| fs::remove_file(&file));
+            removed.or_fail_to(format!("remove the files of {name}"), Exit::Internal)?;
         }
         Ok(outcome)
     }

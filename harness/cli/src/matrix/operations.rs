@@ -36,10 +36,8 @@ pub(super) enum Driver {
 pub(super) struct Operation {
     /// Name used in cell names.
     pub(super) name: &'static str,
-    /// Fault kind of the scenario step.
-    pub(super) fault_kind: &'static str,
-    /// The step's YAML parameters, without the interrupt.
-    pub(super) params: &'static str,
+    /// The step's fault kind and its YAML parameters, without the interrupt.
+    pub(super) step: (&'static str, &'static str),
     /// The YAML fields of `system`, without `kind`.
     pub(super) system: &'static str,
     /// Setup steps that give the operation work to do. Each finishes before the next step starts.
@@ -72,30 +70,38 @@ macro_rules! gated {
     };
 }
 
+/// The defaults of an operation that the service runs.
+const REPLICA_MOVES: Operation = Operation {
+    name: "",
+    step: ("", ""),
+    system: FOUR_ZONES,
+    setup_steps: &[],
+    driver: Driver::Service,
+    phases: MOVE,
+};
+const ROLLOUT: Operation = Operation {
+    system: ROLLING,
+    driver: Driver::Harness,
+    phases: ROLL,
+    ..REPLICA_MOVES
+};
+
 /// All operations. Add new ones here.
 pub(super) const ALL: &[Operation] = &[
     Operation {
         name: "move-replica",
-        fault_kind: "move_replica",
-        params: "shard: 0, to: all",
-        system: FOUR_ZONES,
-        setup_steps: &[],
-        driver: Driver::Service,
-        phases: MOVE,
+        step: ("move_replica", "shard: 0, to: all"),
+        ..REPLICA_MOVES
     },
     Operation {
         name: "migrate",
-        fault_kind: "migrate",
-        params: "shards: [0, 1], from: { node: n1 }, to: { node: n4 }",
+        step: ("migrate", "shards: [0, 1], from: { node: n1 }, to: { node: n4 }"),
         system: ONE_SPARE,
-        setup_steps: &[],
-        driver: Driver::Service,
-        phases: MOVE,
+        ..REPLICA_MOVES
     },
     Operation {
         name: "split-shard",
-        fault_kind: "split_shard",
-        params: "shard: 0, to: 1, throttle: { bytes_per_second: 65536 }",
+        step: ("split_shard", "shard: 0, to: 1, throttle: { bytes_per_second: 65536 }"),
         system: ROLLING,
         // Spread the leaders first: a node that leads both shards cannot be partitioned from itself.
         setup_steps: &["spread_leaders: {}"],
@@ -104,26 +110,19 @@ pub(super) const ALL: &[Operation] = &[
     },
     Operation {
         name: "drain-node",
-        fault_kind: "drain",
-        params: "on: { node: n2 }",
-        system: FOUR_ZONES,
-        setup_steps: &[],
-        driver: Driver::Service,
+        step: ("drain", "on: { node: n2 }"),
         phases: DRAIN,
+        ..REPLICA_MOVES
     },
     Operation {
         name: "drain-zone",
-        fault_kind: "drain",
-        params: "on: { zone: b }",
-        system: FOUR_ZONES,
-        setup_steps: &[],
-        driver: Driver::Service,
+        step: ("drain", "on: { zone: b }"),
         phases: DRAIN,
+        ..REPLICA_MOVES
     },
     Operation {
         name: "return-zone",
-        fault_kind: "undrain_zone",
-        params: "zone: d, stages: 2",
+        step: ("undrain_zone", "zone: d, stages: 2"),
         system: FOUR_ZONES,
         setup_steps: &["drain: { on: { zone: d }, throttle: { moves_max: 4 } }"],
         driver: Driver::Service,
@@ -131,17 +130,14 @@ pub(super) const ALL: &[Operation] = &[
     },
     Operation {
         name: "add-nodes",
-        fault_kind: "add_nodes",
-        params: "nodes: [n4]",
+        step: ("add_nodes", "nodes: [n4]"),
         system: ONE_SPARE,
-        setup_steps: &[],
-        driver: Driver::Service,
         phases: FILL,
+        ..REPLICA_MOVES
     },
     Operation {
         name: "remove-nodes",
-        fault_kind: "remove_nodes",
-        params: "nodes: [n4]",
+        step: ("remove_nodes", "nodes: [n4]"),
         system: ONE_SPARE,
         setup_steps: &["migrate: { shards: [0, 1], from: { node: n1 }, to: { node: n4 }, throttle: { moves_max: 2 } }"],
         driver: Driver::Service,
@@ -149,8 +145,7 @@ pub(super) const ALL: &[Operation] = &[
     },
     Operation {
         name: "rebalance",
-        fault_kind: "rebalance",
-        params: "",
+        step: ("rebalance", ""),
         system: FOUR_ZONES,
         setup_steps: &["migrate: { shards: [0], from: { node: n1 }, to: { node: n4 } }"],
         driver: Driver::Service,
@@ -158,8 +153,7 @@ pub(super) const ALL: &[Operation] = &[
     },
     Operation {
         name: "spread-leaders",
-        fault_kind: "spread_leaders",
-        params: "",
+        step: ("spread_leaders", ""),
         system: SIX_SHARDS,
         setup_steps: &["restart: { node: n2 }"],
         driver: Driver::Service,
@@ -167,44 +161,31 @@ pub(super) const ALL: &[Operation] = &[
     },
     Operation {
         name: "move-leader",
-        fault_kind: "move_leader",
-        params: "shard: 0, to: any_follower",
+        step: ("move_leader", "shard: 0, to: any_follower"),
         system: SIX_SHARDS,
-        setup_steps: &[],
-        driver: Driver::Service,
         phases: LEADERS,
+        ..REPLICA_MOVES
     },
     Operation {
         name: "rolling_restart",
-        fault_kind: "rolling_restart",
-        params: gated!(""),
-        system: ROLLING,
-        setup_steps: &[],
-        driver: Driver::Harness,
-        phases: ROLL,
+        step: ("rolling_restart", gated!("")),
+        ..ROLLOUT
     },
     Operation {
         name: "upgrade",
-        fault_kind: "upgrade",
-        params: gated!("to: \"2\", "),
+        step: ("upgrade", gated!("to: \"2\", ")),
         system: RELEASE_1,
-        setup_steps: &[],
-        driver: Driver::Harness,
-        phases: ROLL,
+        ..ROLLOUT
     },
     Operation {
         name: "rollback",
-        fault_kind: "rollback",
-        params: gated!("to: \"1\", "),
+        step: ("rollback", gated!("to: \"1\", ")),
         system: RELEASE_2,
-        setup_steps: &[],
-        driver: Driver::Harness,
-        phases: ROLL,
+        ..ROLLOUT
     },
     Operation {
         name: "backup",
-        fault_kind: "backup",
-        params: "throttle: { bytes_per_second: 131072 }, follow: 1s",
+        step: ("backup", "throttle: { bytes_per_second: 131072 }, follow: 1s"),
         system: ROLLING,
         setup_steps: &[],
         driver: Driver::Harness,
@@ -212,8 +193,10 @@ pub(super) const ALL: &[Operation] = &[
     },
     Operation {
         name: "move-cluster",
-        fault_kind: "move_cluster",
-        params: "to: { nodes: [n4, n5, n6] }, throttle: { bytes_per_second: 262144 }",
+        step: (
+            "move_cluster",
+            "to: { nodes: [n4, n5, n6] }, throttle: { bytes_per_second: 262144 }",
+        ),
         system: TWO_CLUSTERS,
         setup_steps: &[],
         driver: Driver::Both,

@@ -2,6 +2,7 @@
 
 use firedrill_check::Verdict;
 use firedrill_core::base::Exit;
+use firedrill_fault::interrupt_id;
 use serde::{Deserialize, Serialize};
 
 /// The result of a cell.
@@ -85,11 +86,10 @@ impl Outcome {
             text => serde_json::from_str(text)?,
         };
         let count_checks = |verdict| run.checks.iter().filter(|it| it.verdict == verdict).count() as u64;
-        let interrupt = run.faults.iter().find(|it| it.id.ends_with(INTERRUPT));
-        let id = interrupt.and_then(|it| it.id.strip_suffix(INTERRUPT));
+        let interrupt_of = |operation: &Operation| run.faults.iter().find(|it| it.id == interrupt_id(&operation.id));
         // Without an interrupt, use the operation that started last.
-        let interrupted = run.operations.iter().rfind(|it| id.is_none_or(|id| it.id == id));
-        let hit_in = || phase_at(interrupted?, interrupt?.effective_ms?);
+        let interrupted = run.operations.iter().max_by_key(|it| interrupt_of(it).is_some());
+        let hit_in = || phase_at(interrupted?, interrupt_of(interrupted?)?.effective_ms?);
         Ok(Self {
             cell: cell.to_owned(),
             seed,
@@ -115,7 +115,6 @@ impl Outcome {
     }
 }
 
-const INTERRUPT: &str = "-interrupt";
 const NONE: &str = "-";
 
 /// Returns the phase at time `at` of a move that was active then, or else of the operation itself.

@@ -18,11 +18,12 @@ pub(super) fn yaml(cell: &Cell, seed: u64) -> String {
         steps.push_str(&format!("  - {at}\n    {setup_step}\n"));
         at = "when: { event: steady, timeout: 30s }";
     }
-    let separator = if operation.params.is_empty() { "" } else { ", " };
+    let (kind, params) = operation.step;
+    let separator = if params.is_empty() { "" } else { ", " };
     steps.push_str(&format!(
         "  - {at}\n    {}: {{ {}{separator}interrupt: {{ at: {phase}, with: {{ {} }}, heal_after: {HEAL_AFTER} }}, expect_outcome: completed_or_aborted, timeout: 30s }}\n",
-        operation.fault_kind,
-        operation.params,
+        kind,
+        params,
         interrupt.yaml(),
     ));
     format!(
@@ -46,7 +47,7 @@ expect: {{ checks: all }}
 validity: {{ lag_p99: 100ms }}
 ",
         cell.name(),
-        operation.fault_kind,
+        kind,
         interrupt.name(),
         operation.system,
     )
@@ -70,10 +71,10 @@ mod tests {
             let plan = plan::plan(&loaded, None, "process").unwrap_or_else(|error| panic!("{name}: {error}"));
             assert_eq!(plan.seed, 7);
             let last = plan.steps.last().expect("it has a step");
-            assert_eq!(last.fault.kind(), cell.operation.fault_kind);
+            assert_eq!(last.fault.kind(), cell.operation.step.0);
             assert!(last.fault.has_interrupt(), "{name}");
             // An operation that is left half done must not pass.
-            let step = &serde_json::to_value(&last.fault).unwrap()[cell.operation.fault_kind];
+            let step = &serde_json::to_value(&last.fault).unwrap()[cell.operation.step.0];
             assert_eq!(step["expect_outcome"], "completed_or_aborted", "{name}");
             assert!(
                 step["on_failure"].is_null() || step["on_failure"] == "rollback",
