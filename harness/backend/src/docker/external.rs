@@ -73,6 +73,8 @@ struct Incarnation {
     /// The first network, by name, on which it has an address, and that address.
     network: String,
     address: IpAddr,
+    /// That network's gateway, if the container reports it. Some engines omit it from the network's own settings.
+    gateway: Option<IpAddr>,
     state: NetworkState,
 }
 
@@ -219,8 +221,14 @@ impl ExternalContainer {
     /// # Errors
     /// Fails if this machine has no address on that network.
     pub async fn host(&self) -> Result<IpAddr, BackendError> {
-        let network = self.now().network.clone();
-        let host = addresses::gateway(&self.docker, &network).await?;
+        let (network, gateway) = {
+            let now = self.now();
+            (now.network.clone(), now.gateway)
+        };
+        let host = match gateway {
+            None => addresses::gateway(&self.docker, &network).await?,
+            known => known,
+        };
         host.filter(|host| addresses::is_local(*host)).ok_or_else(|| {
             BackendError::Limit(format!(
                 "this machine has no address on the network `{network}`, so containers cannot reach it; use a \
@@ -391,6 +399,8 @@ async fn watch_container(
     let networks = networks_of(observed);
     let ipv4 = |(name, all): (&String, &Vec<IpAddr>)| Some((name.clone(), all.iter().copied().find(IpAddr::is_ipv4)?));
     let (network, address) = networks.iter().find_map(ipv4).ok_or_else(none)?;
+    let settings = observed.network_settings.as_ref();
+    let gateway = settings.and_then(|it| it.networks.as_ref()?.get(&network)?.gateway.as_ref()?.parse().ok());
     let at = (clock, clock.now());
     let event_names = (names.system.as_str(), name.as_str());
     let watched = Container::watch(docker, id.clone(), event_names, at, names.events.clone()).await;
@@ -402,6 +412,7 @@ async fn watch_container(
         started_at,
         network,
         address,
+        gateway,
         state: NetworkState {
             pid,
             networks,
