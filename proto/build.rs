@@ -27,7 +27,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()
         .bytes(".chat.v1")
-        .btree_map(".firedrill.v1")
+        .btree_map(".")
+        .type_attribute(".chat.v1.RegistryStamp", "#[derive(PartialOrd, Ord)]")
         .compile_fds(descriptors)?;
     Ok(())
 }

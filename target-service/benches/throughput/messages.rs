@@ -72,6 +72,6 @@ impl Operation for Messages {
             timeout_ms: 0,
             group: 0,
         };
-        sender.client.send(request).await.outcome.is_ok()
+        sender.client.call(request).await.outcome.is_ok()
     }
 }

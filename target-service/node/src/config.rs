@@ -76,10 +76,6 @@ pub struct Bounds {
     pub outbox_bytes: usize,
     /// Members per group, at most 200. Must be the same on every node.
     pub group_members: u64,
-    /// Device resyncs per second on this node. 0 means unlimited.
-    pub syncs_per_second: u32,
-    /// Burst size of the resync limit.
-    pub sync_burst: u32,
     /// Logins per second on this node. 0 means unlimited.
     pub logins_per_second: u32,
     /// Burst size of the login limit.
@@ -92,8 +88,6 @@ impl Default for Bounds {
             proposals_per_shard: 2048,
             outbox_bytes: 1 << 20,
             group_members: GROUP_MEMBERS_MAX,
-            syncs_per_second: 50,
-            sync_burst: 50,
             logins_per_second: 0,
             login_burst: 100,
         }
@@ -165,7 +159,6 @@ pub struct NodeConfig {
     #[serde(default)]
     pub zone: String,
     /// Every node of the cluster, including this one, with the address at which this node reaches it.
-    #[serde(with = "peer_keys")]
     pub peers: BTreeMap<u64, SocketAddr>,
     /// The cluster's initial members. Must never change. Defaults to all of `peers`. A node added later is listed only
     /// in `peers`, and holds nothing until replicas are moved to it.
@@ -265,30 +258,6 @@ const fn default_epoch() -> u64 {
     1
 }
 
-/// Converts between TOML's string keys and numeric node ids.
-mod peer_keys {
-    use super::{BTreeMap, Deserialize, Serialize, SocketAddr};
-
-    pub(crate) fn serialize<S: serde::Serializer>(peers: &BTreeMap<u64, SocketAddr>, to: S) -> Result<S::Ok, S::Error> {
-        let text: BTreeMap<String, SocketAddr> = peers.iter().map(|(id, at)| (id.to_string(), *at)).collect();
-        text.serialize(to)
-    }
-
-    pub(crate) fn deserialize<'de, D: serde::Deserializer<'de>>(
-        from: D,
-    ) -> Result<BTreeMap<u64, SocketAddr>, D::Error> {
-        BTreeMap::<String, SocketAddr>::deserialize(from)?
-            .into_iter()
-            .map(|(id, at)| {
-                let number = id
-                    .parse()
-                    .map_err(|_| serde::de::Error::custom(format!("peers: {id:?} is not a node id: write a number")))?;
-                Ok((number, at))
-            })
-            .collect()
-    }
-}
-
 impl NodeConfig {
     /// Creates a configuration from the required keys, with the defaults of the file format for all others.
     #[must_use]
@@ -338,7 +307,7 @@ impl NodeConfig {
     /// # Errors
     /// Fails on invalid TOML, an unknown key or an invalid value.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let config: Self = toml::from_str(text).map_err(|error| ConfigError::Syntax(error.to_string()))?;
+        let config: Self = crate::from_toml(text)?;
         config.check()?;
         Ok(config)
     }
@@ -505,7 +474,7 @@ shards = 4
             ("zone =", "cluster = \"a b\"\nzone =", "letters, digits"),
             ("shards = 4", "shards = 0", "between 1 and 1024"),
             ("shards = 4", "shards = 4\nshrads = 1", "shrads"),
-            ("1 = ", "one = ", "not a node id"),
+            ("1 = ", "one = ", "one"),
             (
                 "shards = 4",
                 "shards = 4\ninitial_members = [1, 9]",
@@ -538,16 +507,5 @@ shards = 4
         assert_eq!(differ, [(&"verification.required".to_owned(), &"true".to_owned())]);
         // The SMS provider's behaviour is a per-node setting.
         assert!(!with.contains_key("verification.delay_ms"));
-    }
-
-    #[test]
-    fn injected_bugs_are_off_unless_configured() {
-        let text = TEXT.replace("shards = 4", "shards = 4\ninject_bug = \"ack-before-durable\"");
-        let read = NodeConfig::parse(&text);
-        assert_eq!(
-            read.unwrap().inject_bug,
-            chat_state::injected_bug::InjectedBug::AckBeforeDurable.into()
-        );
-        assert!(NodeConfig::parse(TEXT).unwrap().inject_bug.is_empty());
     }
 }

@@ -10,7 +10,7 @@ pub enum ConfigError {
     #[error("{key} is {value}: {remedy}")]
     Value {
         /// The key as written in the file.
-        key: &'static str,
+        key: String,
         /// The invalid value.
         value: String,
         /// How to fix it.
@@ -19,10 +19,21 @@ pub enum ConfigError {
 }
 
 /// Fails with the given key, value and remedy unless the value is `valid`.
-pub(crate) fn require(valid: bool, key: &'static str, value: impl ToString, remedy: &str) -> Result<(), ConfigError> {
+///
+/// # Errors
+/// Returns [`ConfigError::Value`].
+pub fn require(valid: bool, key: &str, value: impl ToString, remedy: &str) -> Result<(), ConfigError> {
     if valid {
         return Ok(());
     }
-    let (value, remedy) = (value.to_string(), remedy.to_owned());
+    let (key, value, remedy) = (key.to_owned(), value.to_string(), remedy.to_owned());
     Err(ConfigError::Value { key, value, remedy })
+}
+
+/// Parses a configuration file.
+///
+/// # Errors
+/// Returns [`ConfigError::Syntax`].
+pub fn from_toml<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
+    toml::from_str(text).map_err(|error| ConfigError::Syntax(error.to_string()))
 }

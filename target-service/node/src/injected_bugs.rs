@@ -2,17 +2,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use chat_state::{chat::validate::QUERY_ITEMS_MAX, injected_bug::InjectedBug};
-use firedrill_proto::chat::v1::{HistoryRequest, HistoryResponse, SendResponse};
+use chat_state::{
+    chat::{ids, validate::QUERY_ITEMS_MAX},
+    injected_bug::InjectedBug,
+};
+use firedrill_proto::chat::v1::{HistoryRequest, HistoryResponse, SendCommand, SendResponse};
 
 use crate::{
     config::NodeConfig,
     error::NodeError,
     replication::replicas::Replicas,
     serving::{
-        answer::{Reason, Refusal, Reply as To},
+        answer::{Answer, Reason, Refusal},
+        api::ReplyTo,
         shard_map::ShardMap,
-        waiters::Waiter,
     },
 };
 
@@ -76,49 +79,42 @@ impl NodeBugs {
 
 impl Replicas {
     /// `ack-before-durable`: acknowledges a send before it is proposed, with its predicted position.
-    pub(crate) fn answer_early(&mut self, shard: u32, conversation: u64, waiter: Waiter) -> Waiter {
-        if !self.config.inject_bug.has(InjectedBug::AckBeforeDurable) {
-            return waiter;
-        }
-        let (Some(shard), Waiter::Send(to)) = (self.shards.get_mut(&shard), waiter) else {
-            return Waiter::AlreadyAnswered;
+    pub(crate) fn answer_early(&mut self, shard: u32, send: &SendCommand, to: ReplyTo) {
+        let Some(shard) = self.shards.get_mut(&shard) else {
+            return;
         };
-        let stored = shard
-            .machine
-            .history(conversation, u64::MAX, 0)
-            .map_or(0, |history| history.last_position);
+        let conversation = match send.group {
+            0 => ids::conversation_id(send.sender, send.recipient),
+            group => group,
+        };
+        let stored = shard.machine.history(conversation, u64::MAX, 0);
         let predicted = shard.predicted.entry(conversation).or_default();
-        *predicted = stored.max(*predicted) + 1;
-        drop(to.send(Ok(SendResponse {
+        *predicted = stored.map_or(0, |history| history.last_position).max(*predicted) + 1;
+        to.send(Ok(SendResponse {
             conversation,
             position: *predicted,
             repeated: false,
-        })));
-        Waiter::AlreadyAnswered
+        }));
     }
 
     /// `stale`: serves a history read from local state without confirming leadership. `serve-after-removal` does the
-    /// same once the map has removed the replica. Returns the request if neither applies.
-    pub(crate) fn answer_stale(
-        &mut self,
-        request: HistoryRequest,
-        to: To<HistoryResponse>,
+    /// same once the map has removed the replica. Returns `None` if neither applies.
+    pub(crate) fn stale_history(
+        &self,
+        request: &HistoryRequest,
         shard_map: &ShardMap,
-    ) -> Option<(HistoryRequest, To<HistoryResponse>)> {
+    ) -> Option<Answer<HistoryResponse>> {
         let owner = shard_map.routes.home(request.conversation).0;
         let bugs = self.config.inject_bug;
         let answers = bugs.has(InjectedBug::Stale)
             || bugs.has(InjectedBug::ServeAfterRemoval)
                 && !chat_state::placement::holds(&shard_map.map, owner, self.config.node);
-        let Some(shard) = self.shards.get(&owner).filter(|_| answers) else {
-            return Some((request, to));
-        };
+        let shard = self.shards.get(&owner).filter(|_| answers)?;
         let limit = match request.limit {
             0 => QUERY_ITEMS_MAX,
             limit => limit as usize,
         };
         let history = shard.machine.history(request.conversation, request.after, limit);
-        drop(to.send(history.map_err(|error| Refusal::new(Reason::Maybe, error.to_string()))));
-        None
+        Some(history.map_err(|error| Refusal::new(Reason::Maybe, error.to_string())))
     }
 }

@@ -39,24 +39,25 @@ mod telemetry;
 mod tests;
 
 pub use admin::backup_state::BackupDirError;
-pub use admin::restore::{Progress, RestoreError, RestoreSummary, restore};
+pub use admin::restore::{RestoreError, RestoreSummary, restore};
 pub use admin::wipe::{WipeError, wipe};
 pub use admission::{Capacity, LoginRamp, Protections};
 pub use chat_state::injected_bug::{InjectedBug, InjectedBugs};
 pub use config::{
     Bounds, CATCH_UP_BYTES_MAX, NodeConfig, Retention, STOP_TIMEOUT, Timing, Verification, WHOLE_STATE_BYTES_MAX,
 };
-pub use config_error::ConfigError;
+pub use config_error::{ConfigError, from_toml, require};
 pub use error::NodeError;
 pub use observer::Observer;
 pub use protocol::{Build, PROTOCOL_HEADER, Protocols, Versions};
 pub use run::{NodeDeps, run};
 pub use serving::handle::{NodeHandle, channel};
 pub use serving::inbox::Inbox;
-pub use serving::routes::{PLACEMENT, Routes};
+pub use serving::routes::PLACEMENT;
 pub use serving::{
     answer::{Answer, Reason, Refusal},
-    api::{Call, ClientApi, Subscription},
+    api::{Call, ClientApi, Response, Subscription},
+    requests::{Request, RoutingKey, Rpc},
 };
 pub use startup::identity::{Identity, IdentityError};
 pub use telemetry::{

@@ -8,7 +8,7 @@ use std::{
 use chat_state::chat::ids;
 use firedrill_proto::chat::v1::RoutesResponse;
 
-use crate::{Reason, Refusal};
+use crate::{Reason, Refusal, RoutingKey};
 
 /// The destination of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,16 +176,16 @@ impl Router {
         u32::try_from(self.map().shards.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the shard of a user's account.
+    /// Returns the shard that a request goes to. An invalid phone number goes to shard 0, which rejects it.
     #[must_use]
-    pub fn shard_of_user(&self, user: u64) -> u32 {
-        ids::owner(user, self.shards())
-    }
-
-    /// Returns the home shard of the conversation between two users.
-    #[must_use]
-    pub fn shard_of_pair(&self, a: u64, b: u64) -> u32 {
-        self.shard_of_conversation(ids::conversation_id(a, b))
+    pub fn shard_of(&self, key: RoutingKey<'_>) -> u32 {
+        match key {
+            RoutingKey::User(user) => ids::owner(user, self.shards()),
+            RoutingKey::Conversation(conversation) => self.shard_of_conversation(conversation),
+            RoutingKey::Phone(phone) => ids::phone_shard(phone, self.shards()).unwrap_or(0),
+            RoutingKey::Shard(shard) => shard,
+            RoutingKey::Node => 0,
+        }
     }
 
     /// Returns the home shard of a conversation.
@@ -195,12 +195,6 @@ impl Router {
         let shards = u32::try_from(map.shards.len()).unwrap_or(u32::MAX);
         let moved = map.slots.get(&ids::slot(conversation, shards)).copied();
         moved.unwrap_or_else(|| ids::owner(conversation, shards))
-    }
-
-    /// Returns the shard that signs up a phone number. An invalid number goes to shard 0, which rejects it.
-    #[must_use]
-    pub fn shard_of_phone(&self, phone: &str) -> u32 {
-        ids::phone_shard(phone, self.shards()).unwrap_or(0)
     }
 
     /// Returns the current target for `shard`, or `None` if there is no map or no such shard.

@@ -1,5 +1,5 @@
 //! Entry point of the `target-service` binary. See `target_service::process`.
 
 fn main() -> std::process::ExitCode {
-    target_service::process::main_from_args(std::env::args_os())
+    target_service::process::run_from_args(std::env::args_os())
 }

@@ -8,7 +8,7 @@ use firedrill_fault::{FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveCo
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::system::app_fault::{AppFault, DISCOVERY, DiscoveryOverride};
+use crate::system::DISCOVERY;
 
 /// Maximum TTL of a discovery answer.
 const TTL_MAX: HumanDuration = HumanDuration::from_secs(3600);
@@ -76,17 +76,10 @@ impl FaultKind for Discovery {
     }
 
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let mode = match (&self.answer, &self.withdraw, &self.ttl) {
-            (Some(WrongAnswer::Stale), ..) => DiscoveryOverride::Stale,
-            (Some(WrongAnswer::Poison), ..) => DiscoveryOverride::Poison,
-            (_, Some(names), _) => DiscoveryOverride::Without(names.clone()),
-            (_, _, Some(ttl)) => DiscoveryOverride::Ttl(ttl.get()),
-            _ => DiscoveryOverride::Empty,
-        };
         // The service holds one override, so any two of these faults overlap.
         let mut targets = vec!["directory".to_owned()];
         targets.extend(self.withdraw.iter().flatten().cloned());
-        Ok(ResolvedFault::new(AppFault::Discovery(mode), Footprint::of(targets)))
+        Ok(ResolvedFault::new(self.clone(), Footprint::of(targets)))
     }
 }
 

@@ -8,7 +8,7 @@ use firedrill_fault::{FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveCo
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::system::app_fault::{AppFault, LOGIN_LIMIT, LoginRamp};
+use crate::system::LOGIN_LIMIT;
 
 /// Maximum ramp time.
 const RAMP_MAX: HumanDuration = HumanDuration::from_secs(3600);
@@ -52,12 +52,10 @@ impl FaultKind for RampLogins {
     }
 
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let ramp = AppFault::RampLogins(LoginRamp {
-            from_per_s: self.from.per_s(),
-            to_per_s: self.to.per_s(),
-            duration: self.over.get(),
-        });
-        Ok(ResolvedFault::new(ramp, Footprint::of(vec!["log-in limit".to_owned()])))
+        Ok(ResolvedFault::new(
+            self.clone(),
+            Footprint::of(vec!["log-in limit".to_owned()]),
+        ))
     }
 }
 

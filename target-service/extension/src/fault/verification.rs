@@ -1,13 +1,11 @@
 //! `verification`: makes the SMS provider that delivers verification codes slow or unavailable.
 
-use std::time::Duration;
-
 use firedrill_core::{base::HumanDuration, target::Topology};
 use firedrill_fault::{FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveContext, ResolvedFault, SpecError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::system::app_fault::{AppFault, VERIFICATION};
+use crate::system::VERIFICATION;
 
 /// Degrades the external provider that delivers verification codes. Set exactly one field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -46,12 +44,8 @@ impl FaultKind for Verification {
     }
 
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let provider = AppFault::Verification {
-            delay: self.delay.map_or(Duration::ZERO, |delay| delay.get()),
-            failing: self.failing,
-        };
         Ok(ResolvedFault::new(
-            provider,
+            self.clone(),
             Footprint::of(vec!["verification".to_owned()]),
         ))
     }

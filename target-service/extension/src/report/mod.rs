@@ -10,7 +10,7 @@ use firedrill_workload::LoadSpec;
 use serde::{Deserialize as _, Serialize};
 use serde_json::json;
 
-use crate::{system::MessagingSpec, workload::spillover_source};
+use crate::{system::MessagingSpec, workload::spillover_of};
 
 struct ChatReport;
 
@@ -43,7 +43,7 @@ impl ReportExtension for ChatReport {
         let loads = plan.loads.iter().filter(|load| load.system == to);
         let mut loads = loads.filter_map(|load| LoadSpec::deserialize(&load.spec).ok());
         discovery_host(plan, from) == discovery_host(plan, to)
-            || loads.any(|load| spillover_source(&load).is_some_and(|source| source == from))
+            || loads.any(|load| spillover_of(&load).is_some_and(|it| it.of == from))
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use firedrill_backend::{Backend, BoxError, NodeSpec, Plane, Ready, ReadyCheck, START_TIMEOUT, StopPolicy};
+use firedrill_backend::{BoxError, NodeSpec, Plane, Ready, ReadyCheck, START_TIMEOUT, StopPolicy};
 use firedrill_core::{
     base::RunClock,
     history::Placement,
@@ -62,13 +62,13 @@ impl Attachment {
 
 /// Finds the nodes' containers and links the clients to them.
 pub(super) async fn lay_out(
+    site: &layout::LayoutContext<'_>,
     spec: &MessagingSpec,
     topology: &Topology,
-    backend: &dyn Backend,
 ) -> Result<Layout, SystemError> {
     let mut nodes = BTreeMap::new();
     for (id, node) in (1u64..).zip(&topology.nodes) {
-        let reserved = backend.network()?.reserve(&node.name, &[Plane::Client]).await?;
+        let reserved = site.backend.network()?.reserve(&node.name, &[Plane::Client]).await?;
         let no_address = || SystemError::Unavailable(format!("{} has no address", node.name));
         let client_listen = SocketAddr::new(reserved.first().ok_or_else(no_address)?.ip(), CLIENT_PORT);
         let layout = NodeLayout {
@@ -79,7 +79,7 @@ pub(super) async fn lay_out(
         };
         nodes.insert(node.name.clone(), layout);
     }
-    Ok(layout::with_client_links(nodes, spec, backend).await?)
+    layout::with_client_links(site, nodes, spec).await
 }
 
 fn node_spec(node: &TopologyNode, id: u64, address: SocketAddr) -> NodeSpec {

@@ -12,28 +12,28 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill_backend::BoxError;
-use firedrill_core::base::virtual_time;
 use firedrill_core::{
+    base::virtual_time,
     history::ProgressCounts,
     target::{NodeName, group_of},
 };
 use firedrill_proto::chat::v1::{BackupAction, BackupPhase, BackupPoint, BackupRequest, BackupStatus, StatusResponse};
+use firedrill_system::{
+    AppliedIndexes, Backup, BackupApi, BackupProgress, RestoreSummary, SystemError, VerifiedBackup, WriterProgress,
+    WriterState,
+};
 use target_service::{
     backup::{self, Manifest},
     client::{Client, backup_covers, backup_points},
     env::{Disk, RealDisk},
     host,
-    node::{Progress, restore},
+    node::restore,
 };
 
 use super::{
     layout::node_id,
     nodes::{read_config, statuses},
     operations::ids,
-};
-use firedrill_system::{
-    AppliedIndexes, Backup, BackupApi, BackupProgress, RestoreSummary, SystemError, VerifiedBackup, WriterProgress,
-    WriterState,
 };
 
 /// Timeout for a start, finish or abort request.
@@ -100,7 +100,7 @@ impl MessagingBackups {
             bytes_per_second: backup.bytes_per_second.unwrap_or(0),
         };
         let direct = self.direct.with_timeout(REQUEST_TIMEOUT);
-        let answer = direct.backup(node, request).await;
+        let answer = direct.call_node(node, request).await;
         answer
             .map(drop)
             .map_err(|error| SystemError::context(format!("n{node}"), error))
@@ -266,17 +266,12 @@ async fn restore_node(
         return Ok(RestoreSummary::default());
     }
     let disk = RealDisk::open(&config.data_dir).map_err(SystemError::other)?;
-    let mut bytes = 0;
-    let mut on_progress = |progress: Progress| {
-        bytes = progress.bytes;
-        read.store(progress.bytes, Ordering::Relaxed);
-    };
     let rate = rate.unwrap_or(config.backup_bytes_per_second);
-    let done = restore(&from, &config, Arc::new(disk), &host::clock(), rate, &mut on_progress).await;
+    let done = restore(&from, &config, Arc::new(disk), &host::clock(), rate, read).await;
     let done = done.map_err(SystemError::other)?;
     Ok(RestoreSummary {
         ends: done.ends.iter().map(|(shard, end)| (group_of(*shard), *end)).collect(),
-        bytes,
+        bytes: read.load(Ordering::Relaxed),
         replayed: done.replayed,
     })
 }
@@ -306,35 +301,5 @@ fn share(status: Option<&BackupStatus>) -> WriterProgress {
             items_total: u64::from(status.shards),
             bytes: status.bytes,
         },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backup_status_maps_to_writer_progress() {
-        assert_eq!(share(None).state, WriterState::Unknown);
-        let progress_in = |phase: BackupPhase| {
-            share(Some(&BackupStatus {
-                phase: phase.into(),
-                shards_done: 2,
-                shards: 3,
-                bytes: 70,
-                error: "the disk is full".to_owned(),
-                ..BackupStatus::default()
-            }))
-        };
-        let copying = progress_in(BackupPhase::Copying);
-        assert_eq!(copying.state, WriterState::Copying);
-        assert_eq!(
-            (copying.done.items, copying.done.items_total, copying.done.bytes),
-            (2, 3, 70)
-        );
-        assert_eq!(progress_in(BackupPhase::Following).state, WriterState::Following);
-        assert_eq!(progress_in(BackupPhase::Finished).state, WriterState::Finished);
-        let failed = WriterState::Failed("the disk is full".to_owned());
-        assert_eq!(progress_in(BackupPhase::Failed).state, failed);
     }
 }

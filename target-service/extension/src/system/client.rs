@@ -1,5 +1,4 @@
-//! The workload's client for the messaging service. It wraps the service's client library and makes one attempt per
-//! call.
+//! The workload's client for the messaging service. It makes one attempt per call.
 
 use std::{
     collections::BTreeMap,
@@ -8,233 +7,106 @@ use std::{
 };
 
 use async_trait::async_trait;
-use firedrill_core::{
-    base::{lock, virtual_time},
-    target::group_of,
-};
+use bytes::Bytes;
+use firedrill_core::{base::lock, target::group_of};
 use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, HistoryRequest, SendRequest, SubscribeRequest, subscribe_event::Event,
+    AcknowledgeRequest, AuditRequest, Caller, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest, DevicePresence,
+    FenceRequest, HistoryRequest, ImportContactsRequest, Member, OpenRequest, OpenSessionRequest, PresenceRequest,
+    RequestCodeRequest, SendRequest, SendResponse, SignUpRequest, SignUpResponse, SubscribeRequest,
+    UpdateReceiptRequest,
 };
-use firedrill_workload::{
-    client::{AttemptResult, CallFailure},
-    trace_context,
-};
+use firedrill_workload::client::{AttemptResult, CallFailure};
 use target_service::{
     chat::ids,
-    client::{Attempt, CallError, ChannelOptions, Channels, Client, GatewayPool, StreamEnd, Subscription},
-    discovery::GatewayEndpoint,
+    node::{Request, Response, Rpc},
 };
 
 use super::{
-    Messaging,
-    layout::node_name,
     shard_map::ConversationShards,
-    wire::{lane, notice, page, wire_caller},
+    wire::{contact, conversation_list, lane, lane_of, page, wire_kind},
 };
-use crate::workload::client::{
-    Account, Caller, ChatClient, CommittedMessage, DeviceStream, OpenedSession, OutgoingMessage, Page, StreamCursor,
-    StreamEvent,
+use crate::{
+    history::{ChangeKind, Contact, Marks, OnlineStatus},
+    workload::client::{
+        Account, ChatClient, CommittedMessage, ConversationList, DeviceStream, ImportResult, MembershipRequest,
+        MembershipResult, OpenedSession, OutgoingMessage, Page, StreamCursor,
+    },
 };
 
 /// Messages per page of a read.
-pub(super) const PAGE: u32 = 500;
-/// The client library's stream idle timeout. It is only a backstop, because devices time out sooner themselves.
-const SILENCE_MAX: Duration = Duration::from_secs(8);
-
+const PAGE: u32 = 500;
+/// Maximum pages fetched for one contact list; far more than any address book needs.
+const PAGES_MAX: usize = 64;
 /// The service's error code for a verification code that is not the latest one sent.
 const WRONG_CODE: &str = "WRONG_CODE";
 
-/// How clients connect to the service.
-pub(super) enum EntryPoint {
-    /// Directly to the nodes.
-    Nodes(Client),
-    /// Through discovered gateways.
-    Gateways(GatewayPool),
+/// Carries requests to the service. Calls on one `lane` share a connection.
+#[async_trait]
+pub(crate) trait Transport: Send + Sync + 'static {
+    /// Returns the encoded response.
+    async fn call(&self, lane: u64, request: Request, timeout: Duration) -> AttemptResult<Bytes>;
+
+    async fn subscribe(
+        &self,
+        lane: u64,
+        request: SubscribeRequest,
+        timeout: Duration,
+    ) -> AttemptResult<Box<dyn DeviceStream>>;
 }
 
-/// The client for one call, and the gateway endpoint that it uses, if any.
-pub(super) struct CallClient {
-    pub(super) client: Client,
-    endpoint: Option<GatewayEndpoint>,
-}
-
-/// A gRPC client of the messaging service.
-pub(super) struct ChatOverGrpc {
-    /// The path through the links.
-    entry_point: EntryPoint,
-    /// Bypasses the links, for calls that gateways do not support.
-    direct: Client,
-    /// A client without addresses, used when no gateway is available.
-    unconnected: Client,
-    /// The current shard of each conversation.
-    pub(super) shard_map: Arc<ConversationShards>,
+/// Translates the workload's calls to the service's requests.
+pub(crate) struct ServiceClient {
+    transport: Box<dyn Transport>,
+    shard_map: Arc<ConversationShards>,
     /// Whether sign-ups need a verification code.
     verified: bool,
     /// Login credentials of the accounts that this client signed up, if sign-ups are verified.
     credentials: Mutex<BTreeMap<u64, u64>>,
-    /// Whether the client never refreshes its first shard map.
-    keeps_map: bool,
 }
 
-impl ChatOverGrpc {
-    pub(super) fn new(entry_point: EntryPoint, direct: Client, system: &Messaging) -> Self {
-        let entry_point = match entry_point {
-            EntryPoint::Nodes(client) => EntryPoint::Nodes(client.with_silence_max(SILENCE_MAX)),
-            gateways @ EntryPoint::Gateways(..) => gateways,
-        };
-        Self {
-            entry_point,
-            direct,
-            unconnected: Client::new(Channels::new(BTreeMap::new(), ChannelOptions::default())),
-            shard_map: Arc::clone(&system.shard_map),
-            verified: system.spec.settings.verification.is_some(),
+impl ServiceClient {
+    pub(crate) fn new(transport: impl Transport, shard_map: Arc<ConversationShards>, verified: bool) -> Arc<Self> {
+        Arc::new(Self {
+            transport: Box::new(transport),
+            shard_map,
+            verified,
             credentials: Mutex::default(),
-            keeps_map: false,
-        }
-    }
-
-    /// Makes the client keep its first shard map, even when told that it is out of date.
-    pub(super) fn with_frozen_shard_map(self) -> Self {
-        Self {
-            keeps_map: true,
-            ..self
-        }
-    }
-
-    /// Returns the client for one call, fetching the shard map first if needed.
-    pub(super) async fn call_client(&self, lane: u64, timeout: Duration) -> CallClient {
-        let traceparent = attempt_traceparent();
-        let traceparent = traceparent.as_deref();
-        let entry = match &self.entry_point {
-            EntryPoint::Nodes(client) => CallClient {
-                client: traced(client.on_lane(lane).with_timeout(timeout), traceparent),
-                endpoint: None,
-            },
-            EntryPoint::Gateways(gateways) => match gateways.traced_endpoint(lane, traceparent).await {
-                Ok(gateway) => {
-                    // Just before the workload's own deadline, so that the pool learns of a silent gateway.
-                    let timeout = timeout - timeout / 100;
-                    let client = gateway.client.with_timeout(timeout).with_silence_max(SILENCE_MAX);
-                    CallClient {
-                        client: traced(client, traceparent),
-                        endpoint: Some(gateway.endpoint),
-                    }
-                }
-                Err(error) => {
-                    tracing::debug!(%error, "no gateway");
-                    CallClient {
-                        client: self.unconnected.clone(),
-                        endpoint: None,
-                    }
-                }
-            },
-        };
-        let router = entry.client.router();
-        if router.needs_map() && !(self.keeps_map && router.shards() > 0) {
-            // Without a map the call itself fails as not sent, so the error needs no handling here.
-            let mapped = entry.client.refresh_routes().await;
-            if let Err(error) = &mapped {
-                tracing::debug!(%error, "no shard map");
-            }
-            self.report_gateway_outcome(&entry, &mapped);
-        }
-        entry
-    }
-
-    /// Returns the client for one admin call.
-    pub(super) async fn admin_client(&self, timeout: Duration) -> CallClient {
-        let entry = match &self.entry_point {
-            EntryPoint::Nodes(_) => self.call_client(0, timeout).await,
-            // Gateways do not forward admin calls.
-            EntryPoint::Gateways(..) => CallClient {
-                client: traced(self.direct.with_timeout(timeout), attempt_traceparent().as_deref()),
-                endpoint: None,
-            },
-        };
-        if entry.client.router().needs_map()
-            && let Err(error) = entry.client.refresh_routes().await
-        {
-            tracing::debug!(%error, "no shard map");
-        }
-        entry
-    }
-
-    /// Requests the verification code for `phone`. Returns an empty code if sign-ups are not verified.
-    async fn code_for(&self, entry: &CallClient, phone: &str) -> Result<String, AttemptResult<Account>> {
-        if !self.verified {
-            return Ok(String::new());
-        }
-        let code_attempt = entry.client.request_code(phone).await;
-        let AttemptResult { result, answered_by } = self.attempt_result(entry, code_attempt, |response| response.code);
-        result.map_err(|failure| AttemptResult {
-            // Without a code the sign-up was never sent, whatever happened to the code request.
-            result: Err(CallFailure {
-                definitely_failed: true,
-                ..failure
-            }),
-            answered_by,
         })
     }
 
-    fn report_gateway_outcome<T>(&self, entry: &CallClient, outcome: &Result<T, CallError>) {
-        if let (EntryPoint::Gateways(gateways), Some(endpoint)) = (&self.entry_point, &entry.endpoint) {
-            gateways.record_outcome(endpoint, outcome);
-        }
+    async fn call<Q: Rpc + Send>(&self, lane: u64, request: Q, timeout: Duration) -> AttemptResult<Q::Response> {
+        let AttemptResult { result, answered_by } = self.transport.call(lane, request.into(), timeout).await;
+        let decode = |bytes| {
+            Response::Message(bytes)
+                .decode()
+                .ok_or_else(|| CallFailure::unknown("lost"))
+        };
+        let result = result.and_then(decode);
+        AttemptResult { result, answered_by }
     }
 
-    /// Converts an attempt's outcome. If it went through a gateway, the gateway is recorded as the responder.
-    pub(super) fn attempt_result<T, U>(
+    async fn read(
         &self,
-        entry: &CallClient,
-        attempt: Attempt<T>,
-        translate: impl FnOnce(T) -> U,
-    ) -> AttemptResult<U> {
-        self.report_gateway_outcome(entry, &attempt.outcome);
-        let endpoint = entry.endpoint.as_ref().map(|endpoint| endpoint.name.clone());
-        let answered_by = attempt
-            .target
-            .map(|target| endpoint.unwrap_or_else(|| node_name(target.node)));
-        match attempt.outcome {
-            Ok(response) => AttemptResult {
-                result: Ok(translate(response)),
-                answered_by,
-            },
-            // Among errors, only a refusal has a responder.
-            Err(error) => AttemptResult {
-                result: Err(failure(&error)),
-                answered_by: answered_by.filter(|_| matches!(error, CallError::Refused(_))),
-            },
-        }
-    }
-}
-
-/// Returns the `traceparent` of the current attempt, if there is one.
-fn attempt_traceparent() -> Option<String> {
-    // Trace ids differ between runs, and so would the size of the requests that carry them.
-    trace_context::current()
-        .filter(|_| !virtual_time::is_active())
-        .map(|attempt| attempt.to_string())
-}
-
-/// Makes the calls of `client` part of an attempt's trace. Outside of an attempt they are not traced.
-fn traced(client: Client, traceparent: Option<&str>) -> Client {
-    match traceparent {
-        Some(traceparent) => client.with_traceparent(traceparent),
-        None => client.traced_under(None),
-    }
-}
-
-fn failure(error: &CallError) -> CallFailure {
-    CallFailure {
-        definitely_failed: error.surely_not_done(),
-        reason: error.code().to_owned(),
-        retryable: error.may_retry(),
-        retry_after: error.retry_after(),
+        lane: u64,
+        reader: Caller,
+        conversation: u64,
+        after: u64,
+        timeout: Duration,
+    ) -> AttemptResult<Page> {
+        let request = HistoryRequest {
+            conversation,
+            after,
+            limit: PAGE,
+            epoch: 0,
+            caller: Some(reader),
+        };
+        let read = self.call(lane, request, timeout).await;
+        read.map(|it| page(&it.messages, it.last_position))
     }
 }
 
 #[async_trait]
-impl ChatClient for ChatOverGrpc {
+impl ChatClient for ServiceClient {
     fn shards(&self) -> Vec<String> {
         (0..self.shard_map.shards()).map(group_of).collect()
     }
@@ -248,39 +120,43 @@ impl ChatClient for ChatOverGrpc {
         group_of(ids::owner(user, self.shard_map.shards()))
     }
 
+    fn shard_of_conversation(&self, conversation: u64) -> String {
+        self.shard_map.shard_of(conversation)
+    }
+
     fn conversation(&self, a: u64, b: u64) -> (u64, String) {
         let conversation = ids::conversation_id(a, b);
         (conversation, self.shard_map.shard_of(conversation))
     }
 
-    fn syncs_own_devices(&self) -> bool {
-        true
+    fn new_group_id(&self, user: u64, device: u32, client_id: u64) -> u64 {
+        ids::group_id(user, device, client_id)
     }
 
     async fn sign_up(&self, phone: &str, timeout: Duration) -> AttemptResult<Account> {
-        let entry = self.call_client(0, timeout).await;
-        let code = match self.code_for(&entry, phone).await {
-            Ok(code) => code,
-            Err(refused) => return refused,
-        };
-        let signed_up = entry.client.sign_up_verified(phone, &code).await;
-        let mut attempt_result = self.attempt_result(&entry, signed_up, |response| {
-            if self.verified {
-                lock(&self.credentials).insert(response.user, response.credential);
+        let (phone, epoch, mut code) = (phone.to_owned(), 0, String::new());
+        if self.verified {
+            let phone = phone.clone();
+            let AttemptResult { result, answered_by } =
+                self.call(0, RequestCodeRequest { phone, epoch }, timeout).await;
+            match result {
+                Ok(response) => code = response.code,
+                Err(mut failure) => {
+                    // Without a code the sign-up was never sent, whatever happened to the code request.
+                    failure.definitely_failed = true;
+                    let result = Err(failure);
+                    return AttemptResult { result, answered_by };
+                }
             }
-            Account {
-                user: response.user,
-                created: response.created,
-            }
-        });
-        if let Err(failure) = &mut attempt_result.result
-            && self.verified
-            && failure.reason == WRONG_CODE
-        {
-            // Another sign-up requested a code for the same number meanwhile. A retry requests a new one.
-            failure.retryable = true;
         }
-        attempt_result
+        let mut signed_up = self.call(0, SignUpRequest { phone, epoch, code }, timeout).await;
+        match &mut signed_up.result {
+            _ if !self.verified => {}
+            Ok(response) => drop(lock(&self.credentials).insert(response.user, response.credential)),
+            // Another sign-up requested a code for the same number meanwhile. A retry requests a new one.
+            Err(failure) => failure.retryable |= failure.reason == WRONG_CODE,
+        }
+        signed_up.map(|SignUpResponse { user, created, .. }| Account { user, created })
     }
 
     async fn open_session(
@@ -290,22 +166,27 @@ impl ChatClient for ChatOverGrpc {
         nonce: u64,
         timeout: Duration,
     ) -> AttemptResult<OpenedSession> {
-        let entry = self.call_client(lane(user, device), timeout).await;
         let credential = lock(&self.credentials).get(&user).copied().unwrap_or_default();
-        let opened = entry.client.open_session_verified(user, device, nonce, credential);
-        self.attempt_result(&entry, opened.await, |response| OpenedSession {
-            session: response.session,
-            acknowledged: response.acknowledged,
-            incarnation: response.incarnation,
+        let request = OpenSessionRequest {
+            user,
+            device,
+            epoch: 0,
+            client_nonce: nonce,
+            credential,
+        };
+        let opened = self.call(lane(user, device), request, timeout).await;
+        opened.map(|it| OpenedSession {
+            session: it.session,
+            acknowledged: it.acknowledged,
+            incarnation: it.incarnation,
         })
     }
 
     async fn send(&self, message: &OutgoingMessage, timeout: Duration) -> AttemptResult<CommittedMessage> {
-        let entry = self.call_client(lane(message.sender, message.device), timeout).await;
         let request = SendRequest {
-            sender: message.sender,
-            device: message.device,
-            session: message.session,
+            sender: message.sender.user,
+            device: message.sender.device,
+            session: message.sender.session,
             recipient: message.recipient,
             client_id: message.client_id,
             body: message.body.clone(),
@@ -313,57 +194,59 @@ impl ChatClient for ChatOverGrpc {
             timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
             group: message.group,
         };
-        self.attempt_result(&entry, entry.client.send(request).await, |response| CommittedMessage {
-            position: response.position,
-            repeated: response.repeated,
-        })
+        let sent = self.call(lane_of(message.sender), request, timeout).await;
+        sent.map(|SendResponse { position, repeated, .. }| CommittedMessage { position, repeated })
     }
 
     async fn subscribe(&self, resume: StreamCursor, timeout: Duration) -> AttemptResult<Box<dyn DeviceStream>> {
-        let entry = self.call_client(lane(resume.user, resume.device), timeout).await;
+        let Caller { user, device, session } = resume.caller;
         let request = SubscribeRequest {
-            user: resume.user,
-            device: resume.device,
-            session: resume.session,
+            user,
+            device,
+            session,
             after: resume.after,
             incarnation: resume.incarnation,
             epoch: 0,
         };
-        self.attempt_result(&entry, entry.client.subscribe(request).await, |stream| {
-            Box::new(SubscriptionStream(stream)) as Box<dyn DeviceStream>
-        })
+        self.transport.subscribe(lane(user, device), request, timeout).await
     }
 
-    async fn acknowledge(&self, resume: StreamCursor, timeout: Duration) -> AttemptResult<u64> {
-        let entry = self.call_client(lane(resume.user, resume.device), timeout).await;
+    async fn acknowledge(&self, caller: Caller, sequence: u64, timeout: Duration) -> AttemptResult<u64> {
+        let Caller { user, device, session } = caller;
         let request = AcknowledgeRequest {
-            user: resume.user,
-            device: resume.device,
-            session: resume.session,
-            sequence: resume.after,
+            user,
+            device,
+            session,
+            sequence,
             epoch: 0,
         };
-        self.attempt_result(&entry, entry.client.acknowledge(request).await, |response| {
-            response.acknowledged
-        })
+        let acknowledged = self.call(lane_of(caller), request, timeout).await;
+        acknowledged.map(|it| it.acknowledged)
     }
 
     async fn history(&self, reader: Caller, conversation: u64, after: u64, timeout: Duration) -> AttemptResult<Page> {
-        let entry = self.call_client(0, timeout).await;
-        let request = HistoryRequest {
+        self.read(0, reader, conversation, after, timeout).await
+    }
+
+    async fn first_page(&self, caller: Caller, conversation: u64, timeout: Duration) -> AttemptResult<Page> {
+        self.read(lane_of(caller), caller, conversation, 0, timeout).await
+    }
+
+    async fn audit(&self, conversation: u64, after: u64, timeout: Duration) -> AttemptResult<Page> {
+        let request = AuditRequest {
             conversation,
             after,
             limit: PAGE,
             epoch: 0,
-            caller: Some(wire_caller(reader)),
         };
-        let attempt = entry.client.history(request).await;
-        // A stale reader that followed the leader would never ask a former owner, and so miss one that still answers.
-        if let Some(target) = attempt.target.filter(|_| self.keeps_map) {
-            entry.client.router().rotate(target);
-        }
-        self.attempt_result(&entry, attempt, |response| {
-            page(&response.messages, response.last_position)
+        let marks = |it: &Member| Marks {
+            delivered: it.delivered,
+            read: it.read,
+            unread: 0,
+        };
+        self.call(0, request, timeout).await.map(|response| Page {
+            marks: Some(response.members.iter().map(|it| (it.user, marks(it))).collect()),
+            ..page(&response.messages, response.last_position)
         })
     }
 
@@ -371,37 +254,108 @@ impl ChatClient for ChatOverGrpc {
         let Some(shard) = part.strip_prefix("shard:").and_then(|shard| shard.parse().ok()) else {
             return AttemptResult::failed(CallFailure::refused(format!("unknown shard {part}")));
         };
-        let entry = self.admin_client(timeout).await;
-        self.attempt_result(&entry, entry.client.fence(shard, sessions).await, |_| ())
+        let (sessions, epoch) = (sessions.to_vec(), 0);
+        let request = FenceRequest { shard, sessions, epoch };
+        self.call(0, request, timeout).await.map(drop)
     }
-}
 
-struct SubscriptionStream(Subscription);
+    async fn change_membership(
+        &self,
+        change: &MembershipRequest,
+        timeout: Duration,
+    ) -> AttemptResult<MembershipResult> {
+        let is_new = change.change == ChangeKind::Create;
+        let request = ChangeGroupRequest {
+            caller: Some(change.caller),
+            client_id: change.client_id,
+            kind: wire_kind(change.change).into(),
+            group: if is_new { 0 } else { change.group },
+            users: change.users.clone(),
+            open: true,
+            epoch: 0,
+        };
+        let changed = self.call(lane_of(change.caller), request, timeout).await;
+        changed.map(|ChangeGroupResponse { position, members, .. }| MembershipResult { position, members })
+    }
 
-#[async_trait]
-impl DeviceStream for SubscriptionStream {
-    async fn next(&mut self) -> Result<StreamEvent, CallFailure> {
-        match self.0.next().await {
-            Ok(Event::Delivery(delivery)) => Ok(StreamEvent::Delivery {
-                sequence: delivery.sequence,
-                conversation: delivery.conversation,
-                position: delivery.position,
-                author: delivery.sender,
-                body: delivery.body,
-            }),
-            Ok(Event::Notice(entry)) => Ok(StreamEvent::Notice {
-                sequence: entry.sequence,
-                notice: notice(entry),
-            }),
-            Ok(Event::Position(position)) => Ok(StreamEvent::Position {
-                last_sequence: position.last_sequence,
-                incarnation: position.incarnation,
-                current: position.current,
-            }),
-            Err(StreamEnd::Refused(error)) => Err(failure(&error)),
-            Err(StreamEnd::Lost(_)) => Err(CallFailure::unknown("lost")),
-            Err(StreamEnd::Silent(_)) => Err(CallFailure::unknown("silent")),
-            Err(StreamEnd::Closed) => Err(CallFailure::unknown("closed")),
+    async fn import_contacts(
+        &self,
+        caller: Caller,
+        phones: &[String],
+        timeout: Duration,
+    ) -> AttemptResult<ImportResult> {
+        let request = ImportContactsRequest {
+            caller: Some(caller),
+            phones: phones.to_vec(),
+            epoch: 0,
+        };
+        let imported = self.call(lane_of(caller), request, timeout).await;
+        imported.map(|it| ImportResult { added: it.added })
+    }
+
+    async fn contacts(&self, caller: Caller, timeout: Duration) -> AttemptResult<Vec<Contact>> {
+        let mut contacts: Vec<Contact> = Vec::new();
+        for _ in 0..PAGES_MAX {
+            let request = ContactsRequest {
+                caller: Some(caller),
+                after: contacts.last().map_or_else(String::new, |last| last.phone.clone()),
+                epoch: 0,
+            };
+            let mut page = self.call(lane_of(caller), request, timeout).await;
+            match &mut page.result {
+                Ok(page) if !page.contacts.is_empty() => contacts.extend(page.contacts.drain(..).map(contact)),
+                _ => return page.map(|_| contacts),
+            }
         }
+        AttemptResult::failed(CallFailure {
+            retryable: false,
+            ..CallFailure::refused(format!("the contact list has more than {PAGES_MAX} pages"))
+        })
+    }
+
+    async fn open(&self, caller: Caller, timeout: Duration) -> AttemptResult<ConversationList> {
+        let request = OpenRequest {
+            caller: Some(caller),
+            ..OpenRequest::default()
+        };
+        let opened = self.call(lane_of(caller), request, timeout).await;
+        opened.map(conversation_list)
+    }
+
+    async fn send_receipt(
+        &self,
+        caller: Caller,
+        conversation: u64,
+        (delivered, read): (u64, u64),
+        timeout: Duration,
+    ) -> AttemptResult<Marks> {
+        let request = UpdateReceiptRequest {
+            caller: Some(caller),
+            conversation,
+            delivered,
+            read,
+            epoch: 0,
+        };
+        let updated = self.call(lane_of(caller), request, timeout).await;
+        updated.map(|it| Marks {
+            delivered: it.delivered,
+            read: it.read,
+            unread: it.unread,
+        })
+    }
+
+    async fn presence(&self, caller: Caller, user: u64, timeout: Duration) -> AttemptResult<Vec<OnlineStatus>> {
+        let request = PresenceRequest {
+            user,
+            epoch: 0,
+            caller: Some(caller),
+        };
+        let status = |it: &DevicePresence| OnlineStatus {
+            device: it.device,
+            online: it.online,
+            pending: it.unacknowledged,
+        };
+        let found = self.call(lane_of(caller), request, timeout).await;
+        found.map(|it| it.devices.iter().map(status).collect())
     }
 }

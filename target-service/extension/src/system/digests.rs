@@ -7,6 +7,7 @@ use firedrill_core::{
     history::{Event, NodeStatus, Observed, Recorder},
     target::NodeName,
 };
+use firedrill_proto::chat::v1::DigestRequest;
 use target_service::client::Client;
 
 use super::{attach::Attachment, layout::node_name, status};
@@ -81,7 +82,7 @@ async fn with_digests(direct: &Client, attachment: &Attachment, node: u64) -> Op
     let mut status = status::translate(&direct.status(node).await.ok()?, attachment);
     for group in &mut status.groups {
         let shard = group.group.strip_prefix("shard:")?.parse().ok()?;
-        let digest = direct.digest(node, shard).await.ok()?;
+        let digest = direct.call_node(node, DigestRequest { shard }).await.ok()?;
         group.applied = digest.applied;
         group.digest = digest.digest;
     }

@@ -7,27 +7,30 @@ use std::{
     collections::BTreeMap,
     fmt::Write as _,
     net::{Ipv4Addr, SocketAddr},
-    path::Path,
     time::Duration,
 };
 
-use firedrill_backend::{Backend, BoxError, Endpoint, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy};
+use firedrill_backend::{Endpoint, LinkId, NodeSpec, Plane};
 use firedrill_core::{base::HumanDuration, target::NodeName};
 use target_service::{
     client::{ChannelOptions, DiscoveryServiceClient, GatewayPool},
-    edge::{ConfigError, DiscoveryConfig, GatewayConfig},
+    edge::{DiscoveryConfig, GatewayConfig, PAGE_INJECTED_BUG, PageConfig},
     host,
+    node::ConfigError,
 };
 
-use super::settings::{MessagingSpec, gateway_names, whole_rate};
 use super::{
-    NODE_COMMAND, SystemError,
-    layout_context::{LayoutContext, reserve_addresses},
-    status_page::{self, PAGE, PageInputs},
+    SystemError,
+    layout::{LayoutContext, client_groups, node_name},
+    settings::{MessagingSpec, gateway_names, whole_rate},
 };
 
 /// The process name of the discovery service.
 const DISCOVERY: &str = "directory";
+/// The process name of the status page.
+const PAGE: &str = "status-page";
+/// Default backlog that the status page still treats as healthy.
+const BACKLOG_THRESHOLD: u64 = 500;
 /// The clients' timeout for discovery lookups.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -47,14 +50,6 @@ pub(super) struct EdgeLayout {
     client_links: BTreeMap<String, (String, BTreeMap<String, String>)>,
 }
 
-/// A gateway with its reserved addresses.
-struct GatewayAddresses {
-    name: String,
-    zone: String,
-    clients: SocketAddr,
-    peers: SocketAddr,
-}
-
 impl EdgeLayout {
     /// Returns the gateway pool for a client group.
     pub(super) fn gateway_pool(&self, group: &str) -> Option<GatewayPool> {
@@ -72,14 +67,8 @@ pub(super) fn check(spec: &MessagingSpec) -> Result<(), SystemError> {
         return Ok(());
     }
     let at = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-    let reserved = GatewayAddresses {
-        name: "gw".to_owned(),
-        zone: String::new(),
-        clients: at,
-        peers: at,
-    };
-    let one = |name: &str| BTreeMap::from([(name.to_owned(), at.to_string())]);
-    gateway_config(spec, 0, &reserved, (at, ""), &one("1"), &one("gw"))?;
+    let tables = tables(&[(1, at)].into(), &[("gw", at)].into());
+    gateway_config(spec, 0, ("gw", "", [at; 2]), (at, ""), &tables)?;
     discovery_config(spec, at).map(drop)
 }
 
@@ -88,158 +77,96 @@ pub(super) fn check(spec: &MessagingSpec) -> Result<(), SystemError> {
 pub(super) async fn lay_out(
     site: &LayoutContext<'_>,
     spec: &MessagingSpec,
-    groups: impl IntoIterator<Item = String>,
-    nodes: &BTreeMap<u64, (NodeName, SocketAddr)>,
-    backend: &dyn Backend,
+    nodes: &BTreeMap<u64, SocketAddr>,
 ) -> Result<EdgeLayout, SystemError> {
-    let failed_to = |what: &str, e: BoxError| SystemError::failed(what, e).in_system(site.system);
-    let names = gateway_names(&spec.zones, spec.settings.gateways.unwrap_or(0));
-    let mut processes = BTreeMap::new();
+    let mut processes = Vec::new();
     let (directory, service) = if let Some(host) = spec.settings.discovery_host() {
-        let missing = || {
-            failed_to(
-                "find its discovery service",
-                format!("{host} was laid out without one").into(),
-            )
-        };
+        let missing = || site.failed_to("find its discovery service", format!("{host} was laid out without one"));
         (site.host_discovery.ok_or_else(missing)?, site.system)
     } else {
-        let (listens, _) = reserve_addresses(site.system, DISCOVERY, backend).await?;
-        let text = discovery_config(spec, listens)?;
-        let process_spec = process(site, DISCOVERY, "", "directory", &text, vec![listens])?;
-        processes.insert(DISCOVERY.to_owned(), process_spec);
-        (listens, "")
+        let [listen, _] = site.reserve(DISCOVERY).await?;
+        let text = discovery_config(spec, listen)?;
+        processes.push(site.process(DISCOVERY, "", Some("directory"), &text, &[listen])?);
+        (listen, "")
     };
-    let (page_listens, _) = reserve_addresses(site.system, PAGE, backend).await?;
-    let mut reserved = Vec::with_capacity(names.len());
-    for (name, zone) in names {
-        let (clients, peers) = reserve_addresses(site.system, &name, backend).await?;
-        reserved.push(GatewayAddresses {
-            name,
-            zone,
-            clients,
-            peers,
-        });
+    let [page, _] = site.reserve(PAGE).await?;
+    let mut reserved = Vec::new();
+    for (name, zone) in gateway_names(&spec.zones, spec.settings.gateways.unwrap_or(0)) {
+        let listen = site.reserve(&name).await?;
+        reserved.push((name, zone, listen));
     }
-    let open = async |link, to| {
-        backend
-            .network()?
-            .open_link(link, to)
-            .await
-            .map_err(|e| failed_to("open a link", e.into()))
-    };
-
-    let mut page = None;
-    if let Some(page_spec) = &spec.settings.status_page {
-        let data_dir = std::path::absolute(site.dir).map_err(|e| failed_to("resolve the run directory", e.into()))?;
-        let page_inputs = PageInputs {
-            data_dir: data_dir.join(PAGE).join("data"),
-            listen: page_listens,
-            directory,
-            service: service.to_owned(),
-            nodes: nodes
-                .iter()
-                .map(|(id, (_, at))| (id.to_string(), at.to_string()))
-                .collect(),
-            gateways: reserved
-                .iter()
-                .map(|it| (it.name.clone(), it.peers.to_string()))
-                .collect(),
-        };
-        let text = status_page::text(spec, page_spec, &page_inputs)?;
-        let process_spec = process(site, PAGE, "", "status-page", &text, vec![page_listens])?;
-        processes.insert(PAGE.to_owned(), process_spec);
-        page = Some(page_listens);
-    }
-    for gateway in &reserved {
-        let mut to_nodes = BTreeMap::new();
-        for (id, (node, listens)) in nodes {
-            let dial = open(LinkId::between(&gateway.name, node), *listens).await?;
-            to_nodes.insert(id.to_string(), dial.to_string());
+    let peers: BTreeMap<_, _> = reserved.iter().map(|(name, _, at)| (name.as_str(), at[1])).collect();
+    if let Some(entry) = &spec.settings.status_page {
+        // None of the page's connections go through links, so that it can report an outage without sharing it.
+        let (shards, data_dir) = (spec.shards(), site.dir.join(PAGE).join("data"));
+        let mut text = format!(
+            "listen = \"{page}\"\ndirectory = \"{directory}\"\nshards = {shards}\nbacklog_threshold = {}\n\
+             service = \"{service}\"\ndata_dir = \"{}\"\n",
+            entry.backlog_threshold.unwrap_or(BACKLOG_THRESHOLD),
+            data_dir.display()
+        );
+        if spec.settings.bugs().any(|bug| bug == PAGE_INJECTED_BUG) {
+            let _ = writeln!(text, "inject_bug = \"{PAGE_INJECTED_BUG}\"");
         }
-        let mut to_gateways = BTreeMap::new();
-        for other in &reserved {
-            let dial = if other.name == gateway.name {
-                other.peers
-            } else {
-                open(LinkId::between(&gateway.name, &other.name), other.peers).await?
-            };
-            to_gateways.insert(other.name.clone(), dial.to_string());
+        let text = checked(text + &tables(nodes, &peers), PageConfig::parse)?;
+        processes.push(site.process(PAGE, "", Some("status-page"), &text, &[page])?);
+    }
+    for (name, zone, listen) in &reserved {
+        let (mut to_nodes, mut to_gateways) = (BTreeMap::new(), peers.clone());
+        for (id, at) in nodes {
+            to_nodes.insert(*id, site.link(LinkId::between(name, &node_name(*id)), *at).await?);
+        }
+        for (other, _, at) in &reserved {
+            if other != name {
+                to_gateways.insert(other, site.link(LinkId::between(name, other), at[1]).await?);
+            }
         }
         let link = LinkId {
-            from: Endpoint::Node(gateway.name.clone()),
+            from: Endpoint::Node(name.clone()),
             to: DISCOVERY.to_owned(),
             plane: Plane::Client,
         };
-        let dial = open(link, directory).await?;
-        let text = gateway_config(spec, site.seed, gateway, (dial, service), &to_nodes, &to_gateways)?;
-        let listens = vec![gateway.clients, gateway.peers];
-        let process_spec = process(site, &gateway.name, &gateway.zone, "gateway", &text, listens)?;
-        processes.insert(gateway.name.clone(), process_spec);
+        let (discovery, tables) = (
+            (site.link(link, directory).await?, service),
+            tables(&to_nodes, &to_gateways),
+        );
+        let text = gateway_config(spec, site.seed, (name, zone, *listen), discovery, &tables)?;
+        processes.push(site.process(name, zone, Some("gateway"), &text, listen)?);
     }
-
     let mut client_links = BTreeMap::new();
-    for group in groups {
-        let to_discovery = open(LinkId::clients(&group, DISCOVERY), directory).await?;
+    for group in client_groups(spec) {
+        let to_discovery = site.link(LinkId::clients(&group, DISCOVERY), directory).await?;
         let mut addresses = BTreeMap::new();
-        for gateway in &reserved {
-            let dial = open(LinkId::clients(&group, &gateway.name), gateway.clients).await?;
-            addresses.insert(gateway.clients.to_string(), dial.to_string());
+        for (name, _, [at, _]) in &reserved {
+            let dial = site.link(LinkId::clients(&group, name), *at).await?;
+            addresses.insert(at.to_string(), dial.to_string());
         }
         client_links.insert(group, (to_discovery.to_string(), addresses));
     }
     Ok(EdgeLayout {
-        processes,
+        processes: processes.into_iter().map(|it| (it.name.clone(), it)).collect(),
         directory,
         service: service.to_owned(),
-        gateways: reserved
-            .into_iter()
-            .map(|gateway| (gateway.name, gateway.peers))
-            .collect(),
-        page,
+        gateways: peers.iter().map(|(name, at)| ((*name).to_owned(), *at)).collect(),
+        page: spec.settings.status_page.as_ref().map(|_| page),
         client_links,
     })
 }
 
-/// Writes a process's configuration file and returns its spec.
-fn process(
-    site: &LayoutContext<'_>,
-    name: &str,
-    zone: &str,
-    role: &str,
-    text: &str,
-    listens: Vec<SocketAddr>,
-) -> Result<NodeSpec, SystemError> {
-    let failed_to = |what: &str, e: BoxError| SystemError::failed(what, e).in_system(site.system);
-    let dir = std::path::absolute(site.dir).map_err(|e| failed_to("resolve the run directory", e.into()))?;
-    let dir = dir.join(name);
-    std::fs::create_dir_all(&dir).map_err(|e| failed_to(&format!("create {}", dir.display()), e.into()))?;
-    let file = dir.join(format!("{role}.toml"));
-    std::fs::write(&file, text).map_err(|e| failed_to(&format!("write {}", file.display()), e.into()))?;
-    Ok(NodeSpec {
-        name: name.to_owned(),
-        zone: zone.to_owned(),
-        image: None,
-        program: site.program.to_owned(),
-        args: arguments(role, &file),
-        env: BTreeMap::new(),
-        dir,
-        disk: None,
-        listens,
-        ready: Ready::Line("ready".to_owned()),
-        start_timeout: START_TIMEOUT,
-        stop: StopPolicy::default(),
-    })
+/// Returns the `[nodes]` and `[gateways]` tables of a configuration.
+fn tables(nodes: &BTreeMap<u64, SocketAddr>, gateways: &BTreeMap<&str, SocketAddr>) -> String {
+    let nodes: String = nodes.iter().map(|(id, at)| format!("{id} = \"{at}\"\n")).collect();
+    let gateways: String = gateways
+        .iter()
+        .map(|(it, at)| format!("\"{it}\" = \"{at}\"\n"))
+        .collect();
+    format!("[nodes]\n{nodes}[gateways]\n{gateways}")
 }
 
-fn arguments(role: &str, file: &Path) -> Vec<String> {
-    let args = [NODE_COMMAND, role, "--config"];
-    let args = args.into_iter().map(str::to_owned);
-    args.chain([file.display().to_string()]).collect()
-}
-
-fn invalid_config(error: ConfigError) -> SystemError {
-    SystemError::context("invalid gateway configuration", error)
+/// Returns `text` if it is a valid configuration.
+fn checked<T>(text: String, parse: fn(&str) -> Result<T, ConfigError>) -> Result<String, SystemError> {
+    parse(&text).map_err(|error| SystemError::context("invalid gateway configuration", error))?;
+    Ok(text)
 }
 
 fn discovery_config(spec: &MessagingSpec, listen: SocketAddr) -> Result<String, SystemError> {
@@ -252,24 +179,16 @@ fn discovery_config(spec: &MessagingSpec, listen: SocketAddr) -> Result<String, 
         let (ttl, negative) = guest.ttls_ms();
         let _ = writeln!(text, "[guests.{name}]\nttl_ms = {ttl}\nnegative_ttl_ms = {negative}");
     }
-    DiscoveryConfig::parse(&text).map_err(invalid_config)?;
-    Ok(text)
+    checked(text, DiscoveryConfig::parse)
 }
 
 fn gateway_config(
     spec: &MessagingSpec,
     seed: u64,
-    reserved: &GatewayAddresses,
+    (name, zone, [clients, peers]): (&str, &str, [SocketAddr; 2]),
     (directory, service): (SocketAddr, &str),
-    nodes: &BTreeMap<String, String>,
-    all: &BTreeMap<String, String>,
+    tables: &str,
 ) -> Result<String, SystemError> {
-    let GatewayAddresses {
-        name,
-        zone,
-        clients,
-        peers,
-    } = reserved;
     let (discovery, registry) = (spec.discovery(), spec.settings.registry.unwrap_or_default());
     let (rule, mode) = (
         discovery.health_rule.unwrap_or_default().as_str(),
@@ -287,13 +206,5 @@ fn gateway_config(
             let _ = write!(text, ", {key} = {value}");
         }
     }
-    text.push_str(" }\n");
-    for (table, entries) in [("nodes", nodes), ("gateways", all)] {
-        let _ = writeln!(text, "[{table}]");
-        for (key, address) in entries {
-            let _ = writeln!(text, "\"{key}\" = \"{address}\"");
-        }
-    }
-    GatewayConfig::parse(&text).map_err(invalid_config)?;
-    Ok(text)
+    checked(format!("{text} }}\n{tables}"), GatewayConfig::parse)
 }

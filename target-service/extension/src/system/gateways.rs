@@ -3,33 +3,30 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use firedrill_core::target::NodeName;
-use firedrill_proto::chat::v1::{GatewayStatusRequest, gateway_client::GatewayClient};
-use target_service::grpc::Connector;
-use tonic::transport::{Channel, Endpoint};
+use target_service::client::EdgeClient;
 
 use super::OBSERVE_TIMEOUT;
 use crate::history::GatewayStats;
 
 /// Queries the status of gateways.
 #[derive(Default)]
-pub(super) struct GatewayStatusClient(BTreeMap<NodeName, GatewayClient<Channel>>);
+pub(super) struct GatewayStatusClient(BTreeMap<NodeName, EdgeClient>);
 
 impl GatewayStatusClient {
     /// Creates lazy connections that reconnect after a failure. Must be called within a runtime.
     pub(super) fn new(addresses: &BTreeMap<NodeName, SocketAddr>) -> Self {
         let client = |(name, address): (&NodeName, &SocketAddr)| {
-            let connector = Connector::new(&address.to_string(), OBSERVE_TIMEOUT);
-            let channel = Endpoint::from_static("http://gateway").connect_with_connector_lazy(connector);
-            (name.clone(), GatewayClient::new(channel))
+            (
+                name.clone(),
+                EdgeClient::new(&address.to_string(), OBSERVE_TIMEOUT, OBSERVE_TIMEOUT),
+            )
         };
         Self(addresses.iter().map(client).collect())
     }
 
     /// Returns a gateway's status, or `None` if it is unknown or does not respond in time.
     pub(super) async fn status(&self, gateway: &str) -> Option<GatewayStats> {
-        let mut client = self.0.get(gateway)?.clone();
-        let response = tokio::time::timeout(OBSERVE_TIMEOUT, client.gateway_status(GatewayStatusRequest {})).await;
-        let reply = response.ok()?.ok()?.into_inner();
+        let reply = self.0.get(gateway)?.gateway_status().await.ok()?;
         let registry = reply.registry.unwrap_or_default();
         Some(GatewayStats {
             uptime_ms: reply.uptime_ms,

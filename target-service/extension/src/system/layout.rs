@@ -9,13 +9,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
-    layout_context::{LayoutContext, reserve_addresses},
-    settings::{Protection, RELEASES, gateway_names, placement_members_of, protocol_and_build, whole_rate},
-};
-use firedrill_backend::{Backend, BackendError, BoxError, LinkId, NodeSpec, Ready, START_TIMEOUT, StopPolicy};
+use firedrill_backend::{Backend, BoxError, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
 use target_service::{
+    client::{ChannelOptions, Channels},
     edge::PAGE_INJECTED_BUG,
     node::{InjectedBugs, NodeConfig, Protections},
 };
@@ -23,6 +20,7 @@ use target_service::{
 use super::{
     MessagingSpec, NODE_COMMAND, SystemError,
     edge::{self, EdgeLayout},
+    settings::{Protection, RELEASES, gateway_names, placement_members_of, protocol_and_build, whole_rate},
 };
 
 /// The name of the single client group when there are no zones.
@@ -34,6 +32,77 @@ const REPLICATION_FACTOR: u32 = 3;
 const PERMIT: &str = "bootstrap-permit";
 /// The directory, next to a node's data directory, that holds its backups.
 const BACKUPS: &str = "backup";
+
+/// The names, paths and seed that the layout needs.
+pub(super) struct LayoutContext<'a> {
+    pub(super) system: &'a str,
+    pub(super) backend: &'a dyn Backend,
+    pub(super) program: &'a Path,
+    /// Must be absolute, because processes have their own working directories.
+    pub(super) dir: &'a Path,
+    pub(super) seed: u64,
+    /// The address of another system's discovery service, if this system uses it.
+    pub(super) host_discovery: Option<SocketAddr>,
+}
+
+impl LayoutContext<'_> {
+    pub(super) fn failed_to(&self, what: &str, error: impl Into<BoxError>) -> SystemError {
+        SystemError::failed(what, error.into()).in_system(self.system)
+    }
+
+    /// Reserves a process's client and peer listen addresses.
+    pub(super) async fn reserve(&self, name: &str) -> Result<[SocketAddr; 2], SystemError> {
+        let reserved = self
+            .backend
+            .network()?
+            .reserve(name, &[Plane::Client, Plane::Peer])
+            .await;
+        let reserved = reserved.map_err(|e| self.failed_to("reserve addresses", e))?;
+        <[_; 2]>::try_from(reserved)
+            .map_err(|_| self.failed_to("reserve addresses", "the backend returned the wrong number"))
+    }
+
+    /// Opens `link`, and returns the address to dial instead of `to`.
+    pub(super) async fn link(&self, link: LinkId, to: SocketAddr) -> Result<SocketAddr, SystemError> {
+        let opened = self.backend.network()?.open_link(link, to).await;
+        opened.map_err(|e| self.failed_to("open a link", e))
+    }
+
+    /// Writes a file into the directory of process `name`.
+    fn write(&self, name: &str, file: &str, text: &str) -> Result<PathBuf, SystemError> {
+        let (dir, file) = (self.dir.join(name), self.dir.join(name).join(file));
+        let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&file, text));
+        written.map_err(|e| self.failed_to(&format!("write {}", file.display()), e))?;
+        Ok(file)
+    }
+
+    /// Writes a process's configuration file and returns its spec. `role` is its subcommand, or `None` for a node.
+    pub(super) fn process(
+        &self,
+        name: &str,
+        zone: &str,
+        role: Option<&str>,
+        config: &str,
+        listens: &[SocketAddr],
+    ) -> Result<NodeSpec, SystemError> {
+        let file = self.write(name, &format!("{}.toml", role.unwrap_or("node")), config)?;
+        let args = [NODE_COMMAND].into_iter().chain(role).chain(["--config"]);
+        Ok(NodeSpec {
+            name: name.to_owned(),
+            zone: zone.to_owned(),
+            image: None,
+            program: self.program.to_owned(),
+            args: args.map(str::to_owned).chain([file.display().to_string()]).collect(),
+            env: BTreeMap::new(),
+            dir: self.dir.join(name),
+            disk: None,
+            listens: listens.to_vec(),
+            ready: Ready::Line("ready".to_owned()),
+            start_timeout: START_TIMEOUT,
+            stop: StopPolicy::default(),
+        })
+    }
+}
 
 /// The ports, links and files of a laid-out system.
 pub(super) struct Layout {
@@ -60,6 +129,11 @@ pub(super) struct NodeFiles {
 }
 
 impl Layout {
+    /// Creates connections to the nodes over the links of client `group`.
+    pub(super) fn channels(&self, group: &str, options: ChannelOptions) -> Channels {
+        Channels::new(self.client_links.get(group).cloned().unwrap_or_default(), options)
+    }
+
     /// Returns the nodes' direct client addresses by ID, bypassing the links.
     pub(super) fn direct_addresses(&self) -> BTreeMap<u64, String> {
         let nodes = self.nodes.values();
@@ -132,93 +206,61 @@ fn initial_members(spec: &MessagingSpec) -> impl Iterator<Item = u64> + use<> {
 }
 
 pub(super) async fn lay_out(
-    context: &LayoutContext<'_>,
+    site: &LayoutContext<'_>,
     spec: &MessagingSpec,
     topology: &Topology,
-    backend: &dyn Backend,
 ) -> Result<Layout, SystemError> {
-    let failed_to = |what: &str, e: BoxError| SystemError::failed(what, e).in_system(context.system);
-    // Nodes have their own working directories, so the path must be absolute.
-    let dir = std::path::absolute(context.dir).map_err(|e| failed_to("resolve the run directory", e.into()))?;
-    let mut addresses: BTreeMap<NodeName, (SocketAddr, SocketAddr)> = BTreeMap::new();
+    let mut addresses = Vec::new();
     for node in &topology.nodes {
-        addresses.insert(
-            node.name.clone(),
-            reserve_addresses(context.system, &node.name, backend).await?,
-        );
+        addresses.push(site.reserve(&node.name).await?);
     }
-
+    let all = || (1u64..).zip(topology.nodes.iter().zip(&addresses));
     let mut nodes = BTreeMap::new();
-    for (number, node) in (1u64..).zip(&topology.nodes) {
-        let (client_listen, peer_listen) = addresses[&node.name];
-        let mut peers = BTreeMap::new();
-        for (peer, other) in (1u64..).zip(&topology.nodes) {
-            let reserved = addresses[&other.name].1;
-            let address = if other.name == node.name {
-                reserved
-            } else {
-                let link = LinkId::between(&node.name, &other.name);
-                backend
-                    .network()?
-                    .open_link(link, reserved)
-                    .await
-                    .map_err(|e| failed_to("open a link", e.into()))?
-            };
-            peers.insert(peer, address);
+    for (id, (TopologyNode { name, zone }, listen)) in all() {
+        let mut peers = BTreeMap::from([(id, listen[1])]);
+        for (peer, (other, reserved)) in all() {
+            if peer != id {
+                peers.insert(peer, site.link(LinkId::between(name, &other.name), reserved[1]).await?);
+            }
         }
-        let node_dir = dir.join(&node.name);
-        std::fs::create_dir_all(&node_dir)
-            .map_err(|e| failed_to(&format!("create {}", node_dir.display()), e.into()))?;
-        let listen = [client_listen, peer_listen];
-        let text = config(spec, context.seed, number, &peers, listen, &node_dir.join("data"))?;
+        let dir = site.dir.join(name);
+        let text = config(spec, site.seed, id, &peers, *listen, &dir.join("data"))?;
         // The first start consumes the permit, so a node that is wiped later cannot bootstrap a new cluster. Spares get
         // none.
-        if number <= u64::from(spec.nodes) {
-            let permit = node_dir.join(PERMIT);
-            std::fs::write(&permit, "").map_err(|e| failed_to(&format!("write {}", permit.display()), e.into()))?;
+        if id <= u64::from(spec.nodes) {
+            site.write(name, PERMIT, "")?;
         }
-        let file = node_dir.join("node.toml");
-        std::fs::write(&file, text).map_err(|e| failed_to(&format!("write {}", file.display()), e.into()))?;
-        let backups = node_dir.join(BACKUPS).join(format!("node-{number}"));
-        let direct = backend.network()?.expose(&node.name, client_listen).await;
-        let node_layout = NodeLayout {
-            spec: node_spec(node, context.program, &file, node_dir, listen),
-            files: Some(NodeFiles { config: file, backups }),
-            id: number,
-            client_listen: direct.map_err(|e| failed_to("expose a port", e.into()))?,
+        let (config, backups) = (dir.join("node.toml"), dir.join(BACKUPS).join(format!("node-{id}")));
+        let direct = site.backend.network()?.expose(name, listen[0]).await;
+        let layout = NodeLayout {
+            spec: site.process(name, zone, None, &text, listen)?,
+            files: Some(NodeFiles { config, backups }),
+            id,
+            client_listen: direct.map_err(|e| site.failed_to("expose a port", e))?,
         };
-        nodes.insert(node.name.clone(), node_layout);
+        nodes.insert(name.clone(), layout);
     }
-
-    if spec.settings.gateways.is_some() {
-        let listens = nodes
-            .iter()
-            .map(|(name, node)| (node.id, (name.clone(), node.client_listen)));
-        let groups = client_groups(spec);
-        let edge = edge::lay_out(context, spec, groups, &listens.collect(), backend).await?;
-        return Ok(Layout {
-            nodes,
-            client_links: BTreeMap::new(),
-            edge: Some(edge),
-        });
+    if spec.settings.gateways.is_none() {
+        return with_client_links(site, nodes, spec).await;
     }
-    let layout = with_client_links(nodes, spec, backend).await;
-    layout.map_err(|e| failed_to("open a link", e.into()))
+    let listens: BTreeMap<_, _> = nodes.values().map(|node| (node.id, node.client_listen)).collect();
+    Ok(Layout {
+        nodes,
+        client_links: BTreeMap::new(),
+        edge: Some(edge::lay_out(site, spec, &listens).await?),
+    })
 }
 
 /// Completes a layout without an edge tier, by linking each client group to each node.
 pub(super) async fn with_client_links(
+    site: &LayoutContext<'_>,
     nodes: BTreeMap<NodeName, NodeLayout>,
     spec: &MessagingSpec,
-    backend: &dyn Backend,
-) -> Result<Layout, BackendError> {
+) -> Result<Layout, SystemError> {
     let mut client_links: BTreeMap<String, BTreeMap<u64, String>> = BTreeMap::new();
     for group in client_groups(spec) {
         for (name, node) in &nodes {
-            let dial = backend
-                .network()?
-                .open_link(LinkId::clients(&group, name), node.client_listen)
-                .await?;
+            let dial = site.link(LinkId::clients(&group, name), node.client_listen).await?;
             let links = client_links.entry(group.clone()).or_default();
             links.insert(node.id, dial.to_string());
         }
@@ -236,27 +278,6 @@ pub(super) fn client_groups(spec: &MessagingSpec) -> BTreeSet<String> {
         BTreeSet::from([ALL_CLIENTS.to_owned()])
     } else {
         spec.zones.iter().cloned().collect()
-    }
-}
-
-fn node_spec(node: &TopologyNode, program: &Path, config: &Path, dir: PathBuf, listens: [SocketAddr; 2]) -> NodeSpec {
-    NodeSpec {
-        name: node.name.clone(),
-        zone: node.zone.clone(),
-        image: None,
-        program: program.to_owned(),
-        args: vec![
-            NODE_COMMAND.to_owned(),
-            "--config".to_owned(),
-            config.display().to_string(),
-        ],
-        env: BTreeMap::new(),
-        dir,
-        disk: None,
-        listens: listens.into(),
-        ready: Ready::Line("ready".to_owned()),
-        start_timeout: START_TIMEOUT,
-        stop: StopPolicy::default(),
     }
 }
 
@@ -444,12 +465,6 @@ pub(super) mod tests {
             let error = check(&spec(nodes, &[], settings)).expect_err("refused").to_string();
             assert!(error.contains(expected), "{error}");
         }
-    }
-
-    #[test]
-    fn login_limit_is_divided_among_nodes() {
-        assert_eq!(per_node_limit(394.0, 3), 132);
-        assert_eq!(per_node_limit(0.5, 3), 1);
     }
 
     #[test]

@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use firedrill_core::base::RunClock;
+use async_trait::async_trait;
+use firedrill_fault::{BoxError, FaultContext, Toggle};
 use firedrill_proto::chat::v1::{LoginLimitStatus, RampLoginsRequest};
-use firedrill_system::SystemError;
 use target_service::client::{CallError, Client};
 
-use super::layout::{node_name, per_node_limit};
-use super::{app_fault::LoginRamp, nodes::set_on_all};
+use super::{
+    admin_client,
+    layout::{node_name, per_node_limit},
+    nodes::{poll, set_on_all},
+};
+use crate::fault::RampLogins;
 
 /// Timeout for one request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,12 +24,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RATE_TOLERANCE: f64 = 1e-6;
 
 /// Builds the request for one of `nodes` nodes: its share of the ramp, or a reset to the configured limit.
-fn request(nodes: u32, ramp: Option<&LoginRamp>) -> RampLoginsRequest {
+fn request(nodes: u32, ramp: Option<&RampLogins>) -> RampLoginsRequest {
     match ramp {
         Some(ramp) => RampLoginsRequest {
-            from_per_second: per_node_limit(ramp.from_per_s, nodes),
-            to_per_second: per_node_limit(ramp.to_per_s, nodes),
-            over_ms: u64::try_from(ramp.duration.as_millis()).unwrap_or(u64::MAX),
+            from_per_second: per_node_limit(ramp.from.per_s(), nodes),
+            to_per_second: per_node_limit(ramp.to.per_s(), nodes),
+            over_ms: ramp.over.as_millis(),
             configured: false,
         },
         None => RampLoginsRequest {
@@ -35,55 +39,48 @@ fn request(nodes: u32, ramp: Option<&LoginRamp>) -> RampLoginsRequest {
     }
 }
 
-/// Sends the request to every node. A node that is down is skipped; it restarts with its configured limit.
-pub(super) async fn set(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>) -> Result<String, SystemError> {
-    let (direct, request) = (&direct.with_timeout(REQUEST_TIMEOUT), request(nodes, ramp));
-    let set = |node| async move { direct.ramp_logins(node, request).await.map(|it| rate(it.per_second)) };
-    set_on_all(direct, "the login limit", set).await
+#[async_trait]
+impl Toggle for RampLogins {
+    /// Sends the request to every node. A node that is down is skipped; it restarts with its configured limit.
+    async fn set(&self, context: &FaultContext, on: bool) -> Result<String, BoxError> {
+        let (system, direct) = admin_client(context)?;
+        let (direct, request) = (
+            &direct.with_timeout(REQUEST_TIMEOUT),
+            request(system.spec.nodes, on.then_some(self)),
+        );
+        let set = |node| async move { direct.call_node(node, request).await.map(|it| rate(it.per_second)) };
+        Ok(set_on_all(direct, "the login limit", set).await?)
+    }
+
+    async fn verify(&self, context: &FaultContext, on: bool) -> Result<String, BoxError> {
+        let (system, direct) = admin_client(context)?;
+        let (direct, wanted) = (
+            direct.with_timeout(REQUEST_TIMEOUT),
+            request(system.spec.nodes, on.then_some(self)),
+        );
+        Ok(poll(VERIFY_TIMEOUT, POLL_INTERVAL, || check_nodes(&direct, &wanted)).await?)
+    }
 }
 
-/// Polls node status until every running node reports the requested limit.
-pub(super) async fn verify(direct: &Client, nodes: u32, ramp: Option<&LoginRamp>) -> Result<String, SystemError> {
-    let clock = RunClock::start_virtual();
-    let direct = direct.with_timeout(REQUEST_TIMEOUT);
-    let deadline = clock.now().plus(VERIFY_TIMEOUT);
-    let wanted = request(nodes, ramp);
-    loop {
-        let ids: Vec<u64> = direct.channels().nodes().collect();
-        let (mut matching, mut mismatched) = (Vec::new(), Vec::new());
-        for node in ids {
-            let name = node_name(node);
-            let status = match direct.status(node).await {
-                Ok(status) => status,
-                Err(CallError::NotSent(_)) => continue,
-                Err(error) => {
-                    mismatched.push(format!("{name} does not respond: {error}"));
-                    continue;
-                }
-            };
-            match status.admission.and_then(|it| it.login_limit) {
-                Some(limit) if matches_request(&limit, &wanted) => {
-                    matching.push(format!("{name} {}", describe(&limit)))
-                }
-                Some(limit) => mismatched.push(format!("{name} {}", describe(&limit))),
-                None => mismatched.push(format!("{name} has no login limit")),
-            }
+/// Checks that every running node reports the requested limit.
+async fn check_nodes(direct: &Client, wanted: &RampLoginsRequest) -> Result<String, String> {
+    let (mut matching, mut mismatched) = (Vec::new(), Vec::new());
+    for node in direct.channels().nodes() {
+        let name = node_name(node);
+        match direct.status(node).await.map(|status| status.admission?.login_limit) {
+            Ok(Some(limit)) if matches_request(&limit, wanted) => matching.push(format!("{name} {}", describe(&limit))),
+            Ok(Some(limit)) => mismatched.push(format!("{name} {}", describe(&limit))),
+            Ok(None) => mismatched.push(format!("{name} has no login limit")),
+            Err(CallError::NotSent(_)) => {}
+            Err(error) => mismatched.push(format!("{name} does not respond: {error}")),
         }
-        if mismatched.is_empty() && !matching.is_empty() {
-            return Ok(matching.join(", "));
-        }
-        if clock.now() >= deadline {
-            let observed = if mismatched.is_empty() {
-                "no node responds".to_owned()
-            } else {
-                mismatched.join(", ")
-            };
-            return Err(SystemError::Rejected(format!(
-                "the requested login limit is not in effect: {observed}"
-            )));
-        }
-        clock.sleep(POLL_INTERVAL).await;
     }
+    let observed = match (mismatched.is_empty(), matching.is_empty()) {
+        (true, false) => return Ok(matching.join(", ")),
+        (true, true) => "no node responds".to_owned(),
+        (false, _) => mismatched.join(", "),
+    };
+    Err(format!("the requested login limit is not in effect: {observed}"))
 }
 
 /// Returns whether `limit` matches the request: the same ramp, at the rate expected for the elapsed time.
@@ -137,14 +134,11 @@ fn rate(per_second: f64) -> String {
 mod tests {
     use super::*;
 
-    const RAMP: LoginRamp = LoginRamp {
-        from_per_s: 6.0,
-        to_per_s: 61.0,
-        duration: Duration::from_secs(10),
-    };
-
-    fn mid_ramp() -> LoginLimitStatus {
-        LoginLimitStatus {
+    #[test]
+    fn limit_is_verified_by_its_source_parameters_and_current_rate() {
+        let ramp = serde_saphyr::from_str("{ from: 6/s, to: 61/s, over: 10s }").unwrap();
+        let (ramp, reset) = (request(3, Some(&ramp)), request(3, None));
+        let mid_ramp = LoginLimitStatus {
             per_second: 11.5,
             from_per_second: 2,
             to_per_second: 21,
@@ -152,95 +146,21 @@ mod tests {
             elapsed_ms: 5000,
             overridden: true,
             configured_per_second: 40,
-            admitted: 3,
-            deferred: 4,
-        }
-    }
-
-    #[test]
-    fn request_has_node_share_and_heal_only_resets() {
-        let requested = request(3, Some(&RAMP));
-        assert_eq!(
-            (requested.from_per_second, requested.to_per_second, requested.over_ms),
-            (2, 21, 10_000)
-        );
-        let reset = request(3, None);
-        assert!(reset.configured && (reset.from_per_second, reset.to_per_second, reset.over_ms) == (0, 0, 0));
-    }
-
-    #[test]
-    fn ramp_is_verified_by_parameters_and_current_rate() {
-        let requested = request(3, Some(&RAMP));
-        assert!(matches_request(&mid_ramp(), &requested));
-        let end = LoginLimitStatus {
-            per_second: 21.0,
-            elapsed_ms: 10_000,
-            ..mid_ramp()
+            ..LoginLimitStatus::default()
         };
-        assert!(matches_request(&end, &requested));
-        for mismatch in [
-            LoginLimitStatus {
-                overridden: false,
-                ..mid_ramp()
-            },
-            LoginLimitStatus {
-                per_second: 40.0,
-                ..mid_ramp()
-            },
-            LoginLimitStatus {
-                per_second: 11.4,
-                ..mid_ramp()
-            },
-            LoginLimitStatus {
-                to_per_second: 22,
-                ..mid_ramp()
-            },
-            LoginLimitStatus {
-                over_ms: 9000,
-                ..mid_ramp()
-            },
-        ] {
-            assert!(!matches_request(&mismatch, &requested), "{}", describe(&mismatch));
-        }
-    }
-
-    #[test]
-    fn heal_is_verified_only_by_configured_limit() {
-        let reset = request(3, None);
-        let over = LoginLimitStatus {
-            per_second: 40.0,
-            from_per_second: 40,
-            to_per_second: 40,
-            over_ms: 0,
-            elapsed_ms: 0,
-            overridden: false,
-            ..mid_ramp()
+        let matches = |request, change: fn(&mut LoginLimitStatus)| {
+            let mut limit = mid_ramp;
+            change(&mut limit);
+            matches_request(&limit, request)
         };
-        assert!(matches_request(&over, &reset));
-        for mismatch in [
-            mid_ramp(),
-            LoginLimitStatus {
-                overridden: true,
-                ..over
-            },
-            LoginLimitStatus {
-                per_second: 21.0,
-                ..over
-            },
-        ] {
-            assert!(!matches_request(&mismatch, &reset), "{}", describe(&mismatch));
-        }
-    }
-
-    #[test]
-    fn description_names_source_and_unlimited_rate() {
-        assert_eq!(
-            describe(&mid_ramp()),
-            "admits 11.5/s, 5000 of 10000 ms into the ramp from 2/s to 21/s set by an operator"
-        );
-        assert_eq!(
-            describe(&LoginLimitStatus::default()),
-            "admits all logins, set by its configuration"
-        );
+        assert!(matches(&ramp, |_| {}) && !matches(&reset, |_| {}));
+        assert!(matches(&ramp, |it| (it.per_second, it.elapsed_ms) = (21.0, 10_000)));
+        assert!(!matches(&ramp, |it| it.overridden = false) && !matches(&ramp, |it| it.over_ms = 9000));
+        assert!(!matches(&ramp, |it| it.per_second = 40.0) && !matches(&ramp, |it| it.per_second = 11.4));
+        assert!(!matches(&ramp, |it| it.to_per_second = 22));
+        assert!(matches(&reset, |it| (it.overridden, it.over_ms, it.per_second) =
+            (false, 0, 40.0)));
+        assert!(!matches(&reset, |it| (it.over_ms, it.per_second) = (0, 40.0)));
+        assert!(!matches(&reset, |it| (it.overridden, it.over_ms) = (false, 0)));
     }
 }

@@ -8,9 +8,7 @@
 //! - `edge`: layout of the gateways and the discovery service.
 //! - `status_page`: layout and polling of the status page.
 //! - `samplers`: records the status of the edge throughout a run.
-//! - `client`: the workload's client; `cohorts`: its protocol versions; `wire`: its conversions.
-//! - `group_chat`, `contacts`, `inbox`: client calls for groups, address books, and conversation lists, receipts and
-//!   presence.
+//! - `client`: the workload's client; `cohorts`: its protocol versions; `wire`: its conversions; `grpc`: its transport.
 //! - `operations`: starts and aborts admin operations; `progress`: polls them.
 //! - `nodes`: requests to all nodes, and their configuration files.
 //! - `logins`: the login rate limit fault.
@@ -22,20 +20,16 @@
 //! - `status`: converts node status to history types; `digests`: the replicas' final state.
 //! - `tools`: in-band operator access.
 
-pub(crate) mod app_fault;
 mod attach;
 mod backups;
-mod client;
+pub(crate) mod client;
 mod cohorts;
-mod contacts;
 mod digests;
 mod discovery;
 mod edge;
 mod gateways;
-mod group_chat;
-mod inbox;
+pub(crate) mod grpc;
 mod layout;
-mod layout_context;
 mod logins;
 mod nodes;
 mod operations;
@@ -43,13 +37,13 @@ mod progress;
 mod releases;
 mod samplers;
 mod settings;
-mod shard_map;
+pub(crate) mod shard_map;
 mod status;
 mod status_page;
 mod tools;
 mod verification;
 mod wipe;
-mod wire;
+pub(crate) mod wire;
 mod zones;
 
 use std::{
@@ -63,40 +57,32 @@ use std::{
 };
 
 use async_trait::async_trait;
+use firedrill::scenario::SystemInfo;
 use firedrill_backend::{Backend, Capability, Endpoint, LinkId, NodeSpec};
 use firedrill_core::{
     base::RunClock,
     history::NodeStatus,
     target::{NodeName, Topology},
 };
-use firedrill_system::capability;
-use firedrill_workload::{LoadSpec, Workload};
-use target_service::{
-    client::{ChannelOptions, Channels, Client, DiscoveryServiceClient},
-    node::Protocols,
-};
-
-use self::app_fault::AppFault;
-use self::{
-    attach::Attachment,
-    backups::MessagingBackups,
-    client::{ChatOverGrpc, EntryPoint},
-    edge::EdgeLayout,
-    gateways::GatewayStatusClient,
-    layout::Layout,
-    shard_map::ConversationShards,
-    status_page::StatusPagePoller,
-    tools::InBandTools,
-    verification::ProviderSettings,
-};
-use crate::workload::{ChatConfig, ChatWorkload, ClientGroup, client::ChatClient};
-use firedrill::scenario::SystemInfo;
-use firedrill_fault::{BoxError, FaultContext, Toggle};
+use firedrill_fault::{BoxError, FaultContext};
 use firedrill_system::{
     AcceptedOperation, AdminOperation, BackupApi, Backups, ClientLinks, Endpoints, Leadership, Lifecycle, Membership,
     OperationProgress, OperatorTools, Releases, Sampler, Startup, System, SystemError, SystemSpec, Unsupported,
-    WipeOutcome, WorkloadContext,
+    WipeOutcome, WorkloadContext, capability,
 };
+use firedrill_workload::{LoadSpec, Workload};
+use target_service::client::{ChannelOptions, Channels, Client, DiscoveryServiceClient, EdgeClient};
+
+use self::{
+    attach::Attachment,
+    backups::MessagingBackups,
+    client::ServiceClient,
+    gateways::GatewayStatusClient,
+    grpc::{EntryPoint, Grpc},
+    layout::Layout,
+    shard_map::ConversationShards,
+};
+use crate::workload::{ChatConfig, ChatWorkload, ClientGroup, client::ChatClient};
 
 pub use self::settings::*;
 
@@ -145,6 +131,13 @@ fn run_node(arguments: &[OsString]) -> Option<ExitCode> {
     asked.then(|| target_service::process::run_from_args(arguments[1..].iter().cloned()))
 }
 
+/// The system verifies sign-ups through a code provider that can be made to fail.
+pub(crate) const VERIFICATION: Capability = Capability::new("verification");
+/// The system has a login rate limit that an operator can ramp.
+pub(crate) const LOGIN_LIMIT: Capability = Capability::new("login_limit");
+/// The system has a gateway discovery service whose answers can be overridden.
+pub(crate) const DISCOVERY: Capability = Capability::new("discovery");
+
 /// Timeout for a status query.
 const OBSERVE_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -165,14 +158,14 @@ pub struct Messaging {
     /// Client for the nodes' direct addresses, bypassing the links.
     direct: Option<Client>,
     /// Client for the status page, if there is one.
-    status_page: Option<StatusPagePoller>,
+    status_page: Option<EdgeClient>,
     gateway_status: GatewayStatusClient,
     /// Client for the discovery service's direct address, if there is one.
     discovery: Option<DiscoveryServiceClient>,
     /// The address of another system's discovery service, if this system uses it.
     host_discovery: Option<SocketAddr>,
-    /// Operator tools that use the same network path as users.
-    tools: Option<InBandTools>,
+    /// The path of the operators' tools, which is that of the first client group.
+    tools: Option<EntryPoint>,
     /// The shard of each conversation, from the newest placement map that a node has reported.
     shard_map: Arc<ConversationShards>,
 }
@@ -242,27 +235,9 @@ impl Messaging {
     }
 
     /// Creates a client with an empty leader cache.
-    fn client(&self, channels: Channels, direct: &Client, protocols: Protocols) -> Arc<ChatOverGrpc> {
-        let client = Client::new(channels).with_protocols(protocols);
-        self.client_for(EntryPoint::Nodes(client), direct)
-    }
-
-    fn client_for(&self, entry_point: EntryPoint, direct: &Client) -> Arc<ChatOverGrpc> {
-        Arc::new(ChatOverGrpc::new(entry_point, direct.clone(), self))
-    }
-
-    /// Creates the reader that never refreshes its shard map, if the spec asks for one. It uses the first client
-    /// group's links.
-    fn stale_reader(&self, layout_state: &Layout, direct: &Client) -> Option<Arc<dyn ChatClient>> {
-        let (_, addresses) = layout_state
-            .client_links
-            .iter()
-            .next()
-            .filter(|_| self.spec.settings.stale_reader == Some(true))?;
-        let channels = Channels::new(addresses.clone(), ChannelOptions::default());
-        let entry_point = EntryPoint::Nodes(Client::new(channels));
-        let client = ChatOverGrpc::new(entry_point, direct.clone(), self);
-        Some(Arc::new(client.with_frozen_shard_map()))
+    fn client(&self, entry_point: EntryPoint, direct: &Client, keeps_map: bool) -> Arc<dyn ChatClient> {
+        let (shard_map, verified) = (Arc::clone(&self.shard_map), self.spec.settings.verification.is_some());
+        ServiceClient::new(Grpc::new(entry_point, direct.clone(), keeps_map), shard_map, verified)
     }
 
     fn discovery(&self) -> Result<&DiscoveryServiceClient, SystemError> {
@@ -271,73 +246,36 @@ impl Messaging {
             .ok_or_else(|| SystemError::Invalid("the system has no discovery service".to_owned()))
     }
 
-    /// Returns the code provider's settings: those of an active fault, or else those of the spec.
-    fn provider_settings(&self, app_fault: &AppFault, on: bool) -> ProviderSettings {
-        match (app_fault, on) {
-            (AppFault::Verification { delay, failing }, true) => ProviderSettings {
-                delay: *delay,
-                failing: *failing,
-            },
-            _ => ProviderSettings {
-                delay: Duration::from_millis(
-                    self.spec
-                        .settings
-                        .verification
-                        .as_ref()
-                        .map_or(0, VerificationEntry::delay_ms),
-                ),
-                failing: false,
-            },
-        }
-    }
-
     fn labels(&self, group: &str, cohort: Option<cohorts::Cohort<'_>>) -> BTreeMap<String, String> {
         let zone = (!self.spec.zones.is_empty()).then(|| ("zone".to_owned(), group.to_owned()));
         let cohort = cohort.map(|(name, _)| ("cohort".to_owned(), name.clone()));
         zone.into_iter().chain(cohort).collect()
     }
 
-    /// Like [`Self::clients`], but each group connects through its own gateway pool.
-    fn through_gateways(&self, edge: &EdgeLayout, direct: &Client) -> (Vec<ClientGroup>, Option<Arc<ChatOverGrpc>>) {
-        let client = |group: &str| {
-            let entry_point = EntryPoint::Gateways(edge.gateway_pool(group)?);
-            Some(self.client_for(entry_point, direct))
-        };
-        let all = layout::client_groups(&self.spec);
-        let groups = all.iter().filter_map(|group| {
-            Some(ClientGroup {
-                labels: self.labels(group, None),
-                home: zones::home_shards(&self.spec, group),
-                client: client(group)?,
-                devices: client(group)?,
-            })
-        });
-        (groups.collect(), all.first().and_then(|group| client(group)))
-    }
-
     /// Creates the clients of each user group, and a reader that shares the first group's links.
-    fn clients(&self, layout_state: &Layout, direct: &Client) -> (Vec<ClientGroup>, Option<Arc<ChatOverGrpc>>) {
-        if let Some(edge) = &layout_state.edge {
-            return self.through_gateways(edge, direct);
-        }
-        let mut reader = None;
+    fn clients(&self, layout: &Layout, direct: &Client) -> (Vec<ClientGroup>, Option<Arc<dyn ChatClient>>) {
+        let (mut groups, mut reader) = (Vec::new(), None);
         // A cohort appears several times in the assignment cycle, but gets only one pair of clients per zone.
         let mut shared_clients = BTreeMap::new();
-        let mut groups = Vec::new();
         for cohort in cohorts::assignment_cycle(&self.spec.settings) {
-            let name = cohort.map_or("", |(name, _)| name.as_str());
-            for (group, addresses) in &layout_state.client_links {
-                let (client, devices) = shared_clients.entry((group.as_str(), name)).or_insert_with(|| {
-                    let channels = || Channels::new(addresses.clone(), ChannelOptions::default());
-                    let (channels, devices) = (channels(), channels());
-                    let protocols = cohorts::protocols(cohort);
-                    let client = |channels| self.client(channels, direct, protocols);
-                    reader.get_or_insert_with(|| client(channels.clone()));
-                    (client(channels), client(devices))
+            for group in layout::client_groups(&self.spec) {
+                let channels = || layout.channels(&group, ChannelOptions::default());
+                let client = |channels: Channels| {
+                    let entry_point = match layout.edge.as_ref().and_then(|edge| edge.gateway_pool(&group)) {
+                        Some(gateways) => EntryPoint::Gateways(gateways),
+                        None => EntryPoint::Nodes(Client::new(channels).with_protocols(cohorts::protocols(cohort))),
+                    };
+                    self.client(entry_point, direct, false)
+                };
+                let key = (group.clone(), cohort.map(|(name, _)| name));
+                let (client, devices) = shared_clients.entry(key).or_insert_with(|| {
+                    let shared = channels();
+                    reader.get_or_insert_with(|| client(shared.clone()));
+                    (client(shared), client(channels()))
                 });
                 groups.push(ClientGroup {
-                    labels: self.labels(group, cohort),
-                    home: zones::home_shards(&self.spec, group),
+                    labels: self.labels(&group, cohort),
+                    home: zones::home_shards(&self.spec, &group),
                     client: client.clone(),
                     devices: devices.clone(),
                 });
@@ -374,17 +312,19 @@ impl System for Messaging {
     async fn layout(&mut self, backend: &dyn Backend, dir: &Path) -> Result<(), SystemError> {
         let program = self.program.clone().map_or_else(std::env::current_exe, Ok);
         let program = program.map_err(|e| SystemError::failed("find this binary", e))?;
-        let site = layout_context::LayoutContext {
+        let dir = &std::path::absolute(dir).map_err(|e| SystemError::failed("resolve the run directory", e))?;
+        let site = layout::LayoutContext {
             system: &self.name,
+            backend,
             program: &program,
             dir,
             seed: self.seed,
             host_discovery: self.host_discovery,
         };
         let layout_state = if self.attaches {
-            attach::lay_out(&self.spec, &self.topology, backend).await?
+            attach::lay_out(&site, &self.spec, &self.topology).await?
         } else {
-            layout::lay_out(&site, &self.spec, &self.topology, backend).await?
+            layout::lay_out(&site, &self.spec, &self.topology).await?
         };
         let options = ChannelOptions {
             connections_per_node: 1,
@@ -403,9 +343,9 @@ impl System for Messaging {
             self.gateway_status = GatewayStatusClient::new(&edge.gateways);
         }
         let status_page = layout_state.edge.as_ref().and_then(|edge| edge.page);
-        self.status_page = status_page.map(StatusPagePoller::new);
+        self.status_page = status_page.map(status_page::client);
         let first = layout::client_groups(&self.spec).into_iter().next();
-        self.tools = first.and_then(|group| InBandTools::for_group(&layout_state, &group));
+        self.tools = first.map(|group| tools::path_of(&layout_state, &group));
         self.layout_state = Some(layout_state);
         Ok(())
     }
@@ -436,12 +376,14 @@ impl System for Messaging {
     }
 
     fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
-        let layout_state = self.layout_state()?;
-        let direct = self
-            .direct
-            .as_ref()
-            .ok_or_else(|| SystemError::Invalid("no direct client for the nodes".to_owned()))?;
-        let stale_reader = self.stale_reader(layout_state, direct);
+        let (layout_state, direct) = (self.layout_state()?, self.direct()?);
+        let first_group = layout_state.client_links.keys().next();
+        let stale_reader = first_group
+            .filter(|_| self.spec.settings.stale_reader == Some(true))
+            .map(|group| {
+                let client = Client::new(layout_state.channels(group, ChannelOptions::default()));
+                self.client(EntryPoint::Nodes(client), direct, true)
+            });
         let (groups, reader) = self.clients(layout_state, direct);
         let workload = ChatWorkload::new(ChatConfig {
             system: self.name.clone(),
@@ -497,13 +439,9 @@ impl System for Messaging {
         }
         let login_limit = self.spec.settings.has(Protection::LoginLimit);
         let optional = [
-            self.spec
-                .settings
-                .verification
-                .is_some()
-                .then_some(app_fault::VERIFICATION),
-            self.spec.settings.gateways.is_some().then_some(app_fault::DISCOVERY),
-            login_limit.then_some(app_fault::LOGIN_LIMIT),
+            self.spec.settings.verification.is_some().then_some(VERIFICATION),
+            self.spec.settings.gateways.is_some().then_some(DISCOVERY),
+            login_limit.then_some(LOGIN_LIMIT),
         ];
         let always = [capability::OBSERVE, Capability::VOLATILE_DISK, capability::SESSIONS];
         always.into_iter().chain(optional.into_iter().flatten()).collect()
@@ -530,7 +468,7 @@ impl Startup for Messaging {
 
     async fn apply_initial_placement(&self, clock: RunClock) -> Result<(), SystemError> {
         if let Some(discovery) = &self.discovery {
-            discovery::wait_until_listed(discovery, self.topology.gateways.len(), clock).await?;
+            discovery::wait_until_listed(discovery, self.topology.gateways.len()).await?;
         }
         if !self.spec.has_zone_affinity() {
             return Ok(());
@@ -658,27 +596,6 @@ impl Backups for Messaging {
     }
 }
 
-#[async_trait]
-impl Toggle for AppFault {
-    async fn set(&self, context: &FaultContext, on: bool) -> Result<String, BoxError> {
-        let (system, direct) = admin_client(context)?;
-        Ok(match self {
-            Self::Discovery(answer) => discovery::set(system.discovery()?, on.then_some(answer)).await?,
-            Self::RampLogins(ramp) => logins::set(direct, system.spec.nodes, on.then_some(ramp)).await?,
-            Self::Verification { .. } => verification::set(direct, system.provider_settings(self, on)).await?,
-        })
-    }
-
-    async fn verify(&self, context: &FaultContext, on: bool) -> Result<String, BoxError> {
-        let (system, direct) = admin_client(context)?;
-        Ok(match self {
-            Self::Discovery(answer) => discovery::verify(system.discovery()?, on.then_some(answer)).await?,
-            Self::RampLogins(ramp) => logins::verify(direct, system.spec.nodes, on.then_some(ramp)).await?,
-            Self::Verification { .. } => verification::verify(direct, system.provider_settings(self, on)).await?,
-        })
-    }
-}
-
 fn admin_client(context: &FaultContext) -> Result<(&Messaging, &Client), BoxError> {
     let system: &Messaging = context
         .system()
@@ -691,6 +608,6 @@ fn admin_client(context: &FaultContext) -> Result<(&Messaging, &Client), BoxErro
 impl OperatorTools for Messaging {
     async fn probe_in_band_access(&self) -> Result<String, SystemError> {
         let tools = self.tools.as_ref().ok_or_else(|| self.not_laid_out())?;
-        tools.reach().await
+        tools::reach(tools).await
     }
 }

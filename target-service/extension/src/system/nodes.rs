@@ -1,8 +1,9 @@
 //! Operator access to the nodes: requests to all of them, and their configuration files.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use firedrill_backend::BoxError;
+use firedrill_core::base::RunClock;
 use firedrill_proto::chat::v1::StatusResponse;
 use firedrill_system::SystemError;
 use target_service::{
@@ -51,4 +52,21 @@ pub(super) fn read_config(file: &Path) -> Result<NodeConfig, SystemError> {
     let failed_to = |what: &str, error: BoxError| SystemError::failed(format!("{what} {}", file.display()), error);
     let text = std::fs::read_to_string(file).map_err(|error| failed_to("read", error.into()))?;
     NodeConfig::parse(&text).map_err(|error| failed_to("parse", error.into()))
+}
+
+/// Calls `attempt` every `interval` until it succeeds. After `timeout`, rejects with its last failure.
+pub(super) async fn poll<T, F: Future<Output = Result<T, String>>>(
+    timeout: Duration,
+    interval: Duration,
+    attempt: impl Fn() -> F,
+) -> Result<T, SystemError> {
+    let clock = RunClock::start_virtual();
+    let deadline = clock.now().plus(timeout);
+    loop {
+        match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(observed) if clock.now() >= deadline => return Err(SystemError::Rejected(observed)),
+            Err(_) => clock.sleep(interval).await,
+        }
+    }
 }

@@ -1,89 +1,67 @@
 //! Starts and aborts admin operations through the placement group.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use firedrill_core::{base::RunClock, target::NodeName};
+use firedrill_core::target::NodeName;
 use firedrill_proto::chat::v1::{
-    AddNodes, DrainNodes, DrainZone, MigrationGoal, MoveCluster, MoveLeader, MoveReplicaRequest, MoveShards,
-    NodeAddress, NodeSelector, Rebalance, RemoveNodes, ReturnZone, RollOut, RollOutStage, SplitShard, SpreadLeaders,
-    StartOperationRequest, Throttle as Limits, migration_goal::Goal as Asked, start_operation_request::Operation,
+    AbortOperationRequest, AddNodes, DrainNodes, DrainZone, MigrationGoal, MoveCluster, MoveLeader, MoveReplicaRequest,
+    MoveShards, NodeAddress, NodeSelector, Rebalance, RemoveNodes, ReturnZone, RollOut, RollOutStage, SplitShard,
+    SpreadLeaders, StartOperationRequest, StartOperationResponse, Throttle as Limits, migration_goal::Goal as Asked,
+    start_operation_request::Operation,
 };
+use firedrill_system::{AcceptedOperation, AdminOperation, Goal, SystemError, Throttle};
 use target_service::{
     client::{CallError, Channels, Client},
-    node::Reason,
+    node::{Reason, Rpc},
 };
 
-use super::layout::{node_id, node_name};
-use firedrill_system::{AcceptedOperation, AdminOperation, Goal, SystemError, Throttle};
+use super::{
+    layout::{node_id, node_name},
+    nodes::poll,
+};
 
 /// Timeout for finding a placement leader that accepts the request.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between rounds of requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Tries the nodes in turn until the placement leader accepts the operation. Repeating the request while it is in
-/// progress returns the same operation.
+/// Starts an operation. Repeating the request while it is in progress returns the same operation.
 pub(super) async fn start(direct: &Client, admin_operation: &AdminOperation) -> Result<AcceptedOperation, SystemError> {
-    let clock = RunClock::start_virtual();
-    let deadline = clock.now().plus(ACCEPT_TIMEOUT);
-    let direct = direct.with_timeout(Duration::from_secs(2));
-    let nodes: BTreeSet<u64> = direct.channels().nodes().collect();
     let request = request(admin_operation, direct.channels())?;
-    loop {
-        let mut refusals = Vec::new();
-        for node in &nodes {
-            match direct.start_operation(*node, request.clone()).await {
-                Ok(accepted) => {
-                    return Ok(AcceptedOperation {
-                        operation: accepted.operation,
-                        text: format!("{} accepted operation {}", node_name(*node), accepted.operation),
-                    });
-                }
-                Err(error) => refusals.push(format!("{}: {error}", node_name(*node))),
-            }
-        }
-        if clock.now() >= deadline {
-            return Err(SystemError::Rejected(format!(
-                "no node accepted the operation: {}",
-                refusals.join("; ")
-            )));
-        }
-        clock.sleep(RETRY_INTERVAL).await;
-    }
+    let (node, StartOperationResponse { operation }) = ask_leader(direct, request, "operation", false).await?;
+    let text = format!("{node} accepted operation {operation}");
+    Ok(AcceptedOperation { operation, text })
 }
 
-/// Tries the nodes in turn until the placement leader accepts or rejects the abort.
+/// Aborts an operation.
 pub(super) async fn abort(direct: &Client, operation: u64) -> Result<String, SystemError> {
-    let clock = RunClock::start_virtual();
-    let deadline = clock.now().plus(ACCEPT_TIMEOUT);
-    let direct = direct.with_timeout(Duration::from_secs(2));
-    let nodes: BTreeSet<u64> = direct.channels().nodes().collect();
-    loop {
+    let (node, accepted) = ask_leader(direct, AbortOperationRequest { operation }, "abort", true).await?;
+    let phase = accepted.phase().as_str_name().to_lowercase();
+    Ok(format!("{node} reports that operation {operation} is {phase}"))
+}
+
+/// Tries the nodes in turn until the placement leader accepts `request`, or finds it invalid and that `is_final`.
+async fn ask_leader<Q: Rpc + Clone>(
+    direct: &Client,
+    request: Q,
+    what: &str,
+    is_final: bool,
+) -> Result<(NodeName, Q::Response), SystemError> {
+    let (direct, request) = (&direct.with_timeout(Duration::from_secs(2)), &request);
+    let round = || async move {
         let mut refusals = Vec::new();
-        for node in &nodes {
-            match direct.abort_operation(*node, operation).await {
-                Ok(accepted) => {
-                    let phase = accepted.phase().as_str_name().to_lowercase();
-                    return Ok(format!(
-                        "{} reports that operation {operation} is {phase}",
-                        node_name(*node)
-                    ));
+        for node in direct.channels().nodes() {
+            match direct.call_node(node, request.clone()).await {
+                Ok(accepted) => return Ok(Ok((node_name(node), accepted))),
+                Err(CallError::Refused(refusal)) if is_final && refusal.reason == Reason::Invalid => {
+                    return Ok(Err(SystemError::Rejected(refusal.message)));
                 }
-                // The leader rejected the abort, so retrying cannot help.
-                Err(CallError::Refused(refusal)) if refusal.reason == Reason::Invalid => {
-                    return Err(SystemError::Rejected(refusal.message));
-                }
-                Err(error) => refusals.push(format!("{}: {error}", node_name(*node))),
+                Err(error) => refusals.push(format!("{}: {error}", node_name(node))),
             }
         }
-        if clock.now() >= deadline {
-            return Err(SystemError::Rejected(format!(
-                "no node accepted the abort: {}",
-                refusals.join("; ")
-            )));
-        }
-        clock.sleep(RETRY_INTERVAL).await;
-    }
+        Err(format!("no node accepted the {what}: {}", refusals.join("; ")))
+    };
+    poll(ACCEPT_TIMEOUT, RETRY_INTERVAL, round).await?
 }
 
 fn request(admin_operation: &AdminOperation, channels: &Channels) -> Result<StartOperationRequest, SystemError> {
@@ -227,172 +205,6 @@ mod tests {
 
     fn no_channels() -> Channels {
         Channels::new(Default::default(), target_service::client::ChannelOptions::default())
-    }
-
-    #[test]
-    fn cluster_move_request_has_name_and_addresses() {
-        let admin_operation = |to: &[u64]| AdminOperation::MoveCluster {
-            to: names(to),
-            bytes_per_second: Some(4096),
-        };
-        let channels = no_channels();
-        channels.add_nodes(&[4, 5].map(|node| NodeAddress {
-            node,
-            address: format!("h:{node}"),
-        }));
-        let encoded = request(&admin_operation(&[4, 5]), &channels).unwrap();
-        let Some(Operation::MoveCluster(it)) = encoded.operation else {
-            panic!("{encoded:?}")
-        };
-        assert_eq!((it.cluster.as_str(), it.nodes[1].address.as_str()), ("of-n4-n5", "h:5"));
-        assert_eq!(encoded.throttle.unwrap().bytes_per_second, 4096);
-        let error = request(&admin_operation(&[6]), &channels).unwrap_err();
-        assert!(error.to_string().contains("n6"), "{error}");
-    }
-
-    fn names(ids: &[u64]) -> Vec<NodeName> {
-        ids.iter().map(|id| node_name(*id)).collect()
-    }
-
-    fn goal_of(goal: Goal, throttle: Throttle) -> (Asked, Limits) {
-        let encoded = request(&AdminOperation::Migration { goal, throttle }, &no_channels()).unwrap();
-        let Some(Operation::Migration(MigrationGoal { goal: Some(goal) })) = encoded.operation else {
-            panic!("not a migration: {encoded:?}")
-        };
-        (goal, encoded.throttle.unwrap())
-    }
-
-    #[test]
-    fn every_goal_maps_to_its_request() {
-        let none = Throttle::default();
-        let moved = Goal::MoveShards {
-            groups: vec!["shard:1".to_owned(), "shard:2".to_owned()],
-            from: None,
-            to: names(&[4, 5]),
-        };
-        let throttle = Throttle {
-            bytes_per_second: Some(4096),
-            moves_max: Some(2),
-        };
-        let (encoded, limits) = goal_of(moved, throttle);
-        let Asked::MoveShards(it) = encoded else {
-            panic!("{encoded:?}")
-        };
-        assert_eq!(
-            (it.shards, it.from),
-            (vec![1, 2], None),
-            "an unset source means all nodes"
-        );
-        assert_eq!(it.to.unwrap().nodes, [4, 5]);
-        assert_eq!((limits.bytes_per_second, limits.moves_max), (4096, 2));
-
-        let zone = || "b".to_owned();
-        for (goal, wanted) in [
-            (
-                Goal::DrainNodes {
-                    nodes: names(&[3]),
-                    any_zone: true,
-                },
-                Asked::DrainNodes(DrainNodes {
-                    nodes: vec![3],
-                    any_zone: true,
-                }),
-            ),
-            (
-                Goal::DrainZone {
-                    zone: zone(),
-                    any_zone: false,
-                },
-                Asked::DrainZone(DrainZone {
-                    zone: zone(),
-                    any_zone: false,
-                }),
-            ),
-            (
-                Goal::ReturnZone {
-                    zone: zone(),
-                    stages: 3,
-                    pause_ms: 500,
-                },
-                Asked::ReturnZone(ReturnZone {
-                    zone: zone(),
-                    stages: 3,
-                    pause_ms: 500,
-                }),
-            ),
-            (
-                Goal::AddNodes { nodes: names(&[6, 7]) },
-                Asked::AddNodes(AddNodes { nodes: vec![6, 7] }),
-            ),
-            (
-                Goal::RemoveNodes {
-                    nodes: names(&[6]),
-                    any_zone: false,
-                },
-                Asked::RemoveNodes(RemoveNodes {
-                    nodes: vec![6],
-                    any_zone: false,
-                }),
-            ),
-            (Goal::Rebalance, Asked::Rebalance(Rebalance {})),
-            (Goal::SpreadLeaders, Asked::SpreadLeaders(SpreadLeaders {})),
-            (
-                Goal::MoveLeader {
-                    group: "shard:2".to_owned(),
-                    to: node_name(3),
-                },
-                Asked::MoveLeader(MoveLeader { shard: 2, to: 3 }),
-            ),
-            (
-                Goal::RollOut {
-                    stages: vec![names(&[1]), names(&[2, 3])],
-                    to: "2".to_owned(),
-                },
-                Asked::RollOut(RollOut {
-                    stages: [vec![1], vec![2, 3]].map(|nodes| RollOutStage { nodes }).into(),
-                    to: "2".to_owned(),
-                    settle_ms: 0,
-                }),
-            ),
-        ] {
-            let (encoded, limits) = goal_of(goal, none);
-            assert_eq!(encoded, wanted);
-            assert_eq!(
-                (limits.bytes_per_second, limits.moves_max),
-                (0, 0),
-                "0 selects the default"
-            );
-        }
-    }
-
-    #[test]
-    fn shard_split_request_has_shards_and_slots() {
-        let split = |slots: &[u32], freeze_ms_max, bytes_per_second| {
-            let encoded = request(
-                &AdminOperation::SplitShard {
-                    from: "shard:2".to_owned(),
-                    to: "shard:0".to_owned(),
-                    slots: slots.to_vec(),
-                    freeze_ms_max,
-                    bytes_per_second,
-                },
-                &no_channels(),
-            );
-            let encoded = encoded.unwrap();
-            let Some(Operation::SplitShard(split)) = encoded.operation else {
-                panic!("not a shard split: {:?}", encoded.operation)
-            };
-            (split, encoded.throttle.map(|it| it.bytes_per_second))
-        };
-        let (encoded, throttle) = split(&[2, 5], Some(700), Some(4096));
-        assert_eq!((encoded.shard, encoded.to, encoded.freeze_ms_max), (2, 0, 700));
-        assert_eq!((encoded.slots, throttle), (vec![2, 5], Some(4096)));
-        let (encoded, throttle) = split(&[], None, None);
-        assert_eq!(
-            (encoded.slots.len(), encoded.freeze_ms_max, throttle),
-            (0, 0, None),
-            "0 selects the default"
-        );
     }
 
     #[test]

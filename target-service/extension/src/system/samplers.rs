@@ -79,7 +79,7 @@ async fn poll_status_page(
         polls.spawn(async move {
             let Some(page) = &system.status_page else { return };
             let requested = clock.now();
-            let report = page.poll().await;
+            let report = super::status_page::poll(page).await;
             recorder.record(Event::custom(StatusPageSample {
                 requested,
                 at: clock.now(),

@@ -10,7 +10,7 @@ use firedrill_proto::chat::v1::PlacementStatus;
 use target_service::chat::ids;
 
 /// Maps conversations to shards.
-pub(super) struct ConversationShards {
+pub(crate) struct ConversationShards {
     shards: u32,
     moved: Mutex<MovedSlots>,
 }
@@ -24,7 +24,7 @@ struct MovedSlots {
 
 impl ConversationShards {
     /// Creates a map with no moved slots.
-    pub(super) fn new(shards: u32) -> Self {
+    pub(crate) fn new(shards: u32) -> Self {
         Self {
             shards,
             moved: Mutex::default(),

@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use firedrill_core::base::{RunClock, millis};
-use firedrill_proto::chat::v1::SetVerificationRequest;
-use firedrill_system::SystemError;
-use target_service::client::Client;
+use firedrill_fault::{BoxError, FaultContext, Toggle};
+use firedrill_proto::chat::v1::{RequestCodeRequest, SetVerificationRequest};
 
-use super::nodes::set_on_all;
+use super::{
+    Messaging, admin_client,
+    nodes::{poll, set_on_all},
+};
+use crate::fault::Verification;
 
 /// Timeout for one request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,54 +24,56 @@ const PROBE_PHONE: &str = "+997000000001";
 /// The service's error code for an unavailable provider.
 const DOWN: &str = "VERIFICATION_DOWN";
 
-/// The provider's behaviour.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ProviderSettings {
-    pub(super) delay: Duration,
-    pub(super) failing: bool,
+/// Returns the provider's settings: those of `fault` if it is `on`, or else those of the scenario.
+fn settings(fault: &Verification, on: bool, system: &Messaging) -> SetVerificationRequest {
+    let configured = system.spec.settings.verification.as_ref().and_then(|it| it.delay);
+    let delay = if on { fault.delay } else { configured };
+    SetVerificationRequest {
+        delay_ms: delay.map_or(0, |delay| delay.as_millis()),
+        failing: on && fault.failing,
+    }
 }
 
-/// Sends the settings to every node. A node that is down is skipped; it restarts with its configured settings.
-pub(super) async fn set(direct: &Client, settings: ProviderSettings) -> Result<String, SystemError> {
-    let direct = &direct.with_timeout(REQUEST_TIMEOUT);
-    let request = SetVerificationRequest {
-        delay_ms: u64::try_from(settings.delay.as_millis()).unwrap_or(u64::MAX),
-        failing: settings.failing,
-    };
-    let set = |node| async move {
-        let before = direct.set_verification(node, request).await;
-        before.map(|before| format!("{} ms, failing {}", before.delay_ms, before.failing))
-    };
-    set_on_all(direct, "the verification settings", set).await
-}
+#[async_trait]
+impl Toggle for Verification {
+    /// Sends the settings to every node. A node that is down is skipped; it restarts with its configured settings.
+    async fn set(&self, context: &FaultContext, on: bool) -> Result<String, BoxError> {
+        let (system, direct) = admin_client(context)?;
+        let (direct, request) = (&direct.with_timeout(REQUEST_TIMEOUT), settings(self, on, system));
+        let set = |node| async move {
+            let before = direct.call_node(node, request).await;
+            before.map(|before| format!("{} ms, failing {}", before.delay_ms, before.failing))
+        };
+        Ok(set_on_all(direct, "the verification settings", set).await?)
+    }
 
-/// Requests codes as a new user would, until the response matches `settings`.
-pub(super) async fn verify(direct: &Client, settings: ProviderSettings) -> Result<String, SystemError> {
-    let clock = RunClock::start_virtual();
-    let direct = direct.with_timeout(settings.delay.saturating_add(VERIFY_TIMEOUT));
-    let deadline = clock.now().plus(settings.delay.saturating_add(VERIFY_TIMEOUT));
-    loop {
-        if let Err(error) = direct.refresh_routes().await {
-            tracing::debug!(%error, "no shard map");
-        }
-        let started = clock.now();
-        let outcome = direct.request_code(PROBE_PHONE).await.outcome;
-        let took = clock.now().since(started);
-        let observed = match &outcome {
-            Ok(_) => format!("a code arrived in {:.1} ms", millis(took)),
-            Err(error) => format!("a code was refused after {:.1} ms: {}", millis(took), error.code()),
+    /// Requests codes as a new user would, until the response matches the settings.
+    async fn verify(&self, context: &FaultContext, on: bool) -> Result<String, BoxError> {
+        let (system, direct) = admin_client(context)?;
+        let SetVerificationRequest { delay_ms, failing } = settings(self, on, system);
+        let (clock, delay) = (RunClock::start_virtual(), Duration::from_millis(delay_ms));
+        let timeout = delay.saturating_add(VERIFY_TIMEOUT);
+        let direct = &direct.with_timeout(timeout);
+        let request_code = || async move {
+            if let Err(error) = direct.refresh_routes().await {
+                tracing::debug!(%error, "no shard map");
+            }
+            let (started, phone) = (clock.now(), PROBE_PHONE.to_owned());
+            let outcome = direct.call(RequestCodeRequest { phone, epoch: 0 }).await.outcome;
+            let took = clock.now().since(started);
+            let (observed, as_expected) = match outcome {
+                Ok(_) => (
+                    format!("a code arrived in {:.1} ms", millis(took)),
+                    !failing && took >= delay,
+                ),
+                // The service also refuses a request if the code takes longer than its own timeout.
+                Err(error) => (
+                    format!("a code was refused after {:.1} ms: {}", millis(took), error.code()),
+                    error.code() == DOWN && (failing || !delay.is_zero()),
+                ),
+            };
+            if as_expected { Ok(observed) } else { Err(observed) }
         };
-        let as_expected = match &outcome {
-            Ok(_) => !settings.failing && took >= settings.delay,
-            // The service also refuses a request if the code takes longer than its own timeout.
-            Err(error) => error.code() == DOWN && (settings.failing || !settings.delay.is_zero()),
-        };
-        if as_expected {
-            return Ok(observed);
-        }
-        if clock.now() >= deadline {
-            return Err(SystemError::Rejected(observed));
-        }
-        clock.sleep(POLL_INTERVAL).await;
+        Ok(poll(timeout, POLL_INTERVAL, request_code).await?)
     }
 }

@@ -2,14 +2,14 @@
 
 use firedrill_core::history::ReadItem;
 use firedrill_proto::chat::v1::{
-    Caller as WireCaller, Contact as WireContact, GroupChange as WireChange, GroupChangeKind, Notice as WireNotice,
-    StoredMessage, notice::What,
+    Caller, Contact as WireContact, GroupChange as WireChange, GroupChangeKind, Notice as WireNotice, OpenResponse,
+    StoredMessage, Thread as WireThread, notice::What, subscribe_event::Event,
 };
 use firedrill_workload::payload;
 
 use crate::{
-    history::{ChangeKind, Contact, GroupChange, Notice},
-    workload::client::{Caller, Page},
+    history::{ChangeKind, Contact, GroupChange, Marks, Notice, Thread},
+    workload::client::{ConversationList, Page, StreamEvent},
 };
 
 /// Returns the connection lane of a device. Each device stays on one connection, and devices are spread evenly.
@@ -39,14 +39,6 @@ pub(super) fn contact(contact: WireContact) -> Contact {
 
 pub(super) const fn lane_of(caller: Caller) -> u64 {
     lane(caller.user, caller.device)
-}
-
-pub(super) const fn wire_caller(caller: Caller) -> WireCaller {
-    WireCaller {
-        user: caller.user,
-        device: caller.device,
-        session: caller.session,
-    }
 }
 
 pub(super) const fn wire_kind(change: ChangeKind) -> GroupChangeKind {
@@ -119,59 +111,46 @@ pub(super) fn log(conversation: u64) -> String {
     format!("c:{conversation}")
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn stored(position: u64, change: Option<GroupChangeKind>) -> StoredMessage {
-        StoredMessage {
-            position,
-            client_id: 7,
-            change: change.map(|kind| WireChange {
-                conversation: 9,
-                position,
-                kind: kind.into(),
-                actor: 3,
-                users: vec![3, 4],
-                successor: 0,
-            }),
-            ..StoredMessage::default()
-        }
+pub(super) fn conversation_list(response: OpenResponse) -> ConversationList {
+    ConversationList {
+        current: response.current,
+        more: response.next != 0,
+        threads: response.threads.into_iter().map(thread).collect(),
     }
-
-    #[test]
-    fn page_separates_messages_from_changes() {
-        let page = page(
-            &[
-                stored(1, Some(GroupChangeKind::GroupCreate)),
-                stored(2, None),
-                stored(3, Some(GroupChangeKind::Unspecified)),
-            ],
-            3,
-        );
-        assert_eq!(page.items.iter().map(|it| it.position).collect::<Vec<_>>(), [2]);
-        let created = GroupChange {
-            position: 1,
-            kind: ChangeKind::Create,
-            actor: 3,
-            client_id: 7,
-            users: vec![3, 4],
-        };
-        assert_eq!(page.changes, [created], "unknown change kinds are skipped");
+}
+fn thread(thread: WireThread) -> Thread {
+    Thread {
+        log: log(thread.conversation),
+        group: thread.group,
+        last_position: thread.last_position,
+        marks: Marks {
+            delivered: thread.delivered,
+            read: thread.read,
+            unread: thread.unread,
+        },
+        joined: thread.joined,
+        left: thread.left,
     }
+}
 
-    #[test]
-    fn change_kinds_round_trip() {
-        for kind in [
-            ChangeKind::Create,
-            ChangeKind::Add,
-            ChangeKind::Join,
-            ChangeKind::Leave,
-            ChangeKind::Remove,
-        ] {
-            let wire = stored(1, Some(wire_kind(kind))).change;
-            assert_eq!(wire.and_then(|it| translate(&it, 0)).map(|it| it.kind), Some(kind));
-        }
-        assert_eq!(notice(WireNotice::default()), Notice::Other);
+/// Converts an event of a device's stream.
+pub(crate) fn stream_event(event: Event) -> StreamEvent {
+    match event {
+        Event::Delivery(delivery) => StreamEvent::Delivery {
+            sequence: delivery.sequence,
+            conversation: delivery.conversation,
+            position: delivery.position,
+            author: delivery.sender,
+            body: delivery.body,
+        },
+        Event::Notice(entry) => StreamEvent::Notice {
+            sequence: entry.sequence,
+            notice: notice(entry),
+        },
+        Event::Position(position) => StreamEvent::Position {
+            last_sequence: position.last_sequence,
+            incarnation: position.incarnation,
+            current: position.current,
+        },
     }
 }

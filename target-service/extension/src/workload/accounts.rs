@@ -15,7 +15,7 @@ use firedrill_workload::{
 use super::{
     ChatPlan, ChatState, class,
     client::{Account, OpenedSession},
-    population::Population,
+    user_pool::Actor,
 };
 use crate::history::ChatSubject;
 
@@ -72,29 +72,18 @@ pub(super) fn sign_up_intent(plan: &ChatPlan, group: usize, phone: &str, session
 /// Logs in one device, with persistent retries.
 pub(super) async fn log_in(chat: &ChatState, slot: usize, intended: Nanos) -> Result<OpenedSession, CallFailure> {
     let engine = &chat.plan.engine;
-    let device = &chat.population.slots[slot];
-    let person = &chat.population.users[device.person];
-    let group = &chat.plan.groups[person.group];
-    let intent = Intent {
-        id: engine.next_id(),
-        session: Population::session_number(slot),
-        class: Class::LogIn,
-        shard: group.client.shard_of_user(person.user),
-        groups: group.labels.clone(),
-        probe: false,
-        intended,
-        subject: Subject::Device {
-            user: person.user,
-            device: device.device,
-            session: None,
-        },
+    let (actor, device) = (Actor::at_slot(chat, slot), &chat.population.slots[slot]);
+    let user = actor.user(chat);
+    let subject = Subject::Device {
+        user,
+        device: device.device,
+        session: None,
     };
+    let intent = actor.account_intent(chat, Class::LogIn, intended, subject);
     let nonce = device.next_nonce(chat.salt);
     let policy = setup_policy(Duration::from_secs(3));
-    let call = || {
-        let client = &group.client;
-        client.open_session(person.user, device.device, nonce, policy.timeout)
-    };
+    let client = actor.client(chat);
+    let call = || client.open_session(user, device.device, nonce, policy.timeout);
     let opened = engine.perform(&intent, &policy, call).await?;
     device.set_session(opened.session);
     Ok(opened)

@@ -5,23 +5,18 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use firedrill_core::{
-    base::Nanos,
-    history::{Event, Subject},
-};
-use firedrill_workload::engine::{AttemptPolicy, Intent};
+use firedrill_core::{base::Nanos, history::Subject};
+use firedrill_workload::engine::AttemptPolicy;
 use rand_chacha::ChaCha8Rng;
-use tokio::task::JoinSet;
 
 use super::{
     ChatState, class,
-    client::Caller,
-    generator::{Generator, Op, below, policy},
-    population::Population,
+    generator::{Generator, Op, below, policy, run_bounded},
+    loads::{ContactsEntry, settings_of},
     sign_up,
-    spec::{ActivitySpec, ContactsSpec},
+    user_pool::Actor,
 };
-use crate::history::{Answer, ChatSubject, QueryResult};
+use crate::history::{Answer, ChatSubject};
 
 /// One in this many address book entries is unregistered when the load starts.
 const UNKNOWN_ONE_IN: usize = 4;
@@ -38,26 +33,19 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Generates the operations of a `contacts` load.
 pub(super) struct ContactsGenerator {
     people: Range<usize>,
-    spec: ContactsSpec,
+    spec: ContactsEntry,
     policy: AttemptPolicy,
     rng: ChaCha8Rng,
 }
 
 impl ContactsGenerator {
-    pub(super) fn new(chat: &ChatState, load: usize) -> Self {
-        Self {
+    pub(super) fn new(chat: &ChatState, load: usize) -> Option<Self> {
+        Some(Self {
             people: chat.ranges[load].clone(),
-            spec: spec_of(chat, load).unwrap_or_default(),
+            spec: settings_of(&chat.plan.loads[load])?,
             policy: policy(chat, load),
             rng: chat.plan.engine.streams.stream(&format!("contacts {load}")),
-        }
-    }
-}
-
-fn spec_of(chat: &ChatState, load: usize) -> Option<ContactsSpec> {
-    match &chat.plan.settings[load].activity {
-        Some(ActivitySpec::Contacts(spec)) => Some(*spec),
-        _ => None,
+        })
     }
 }
 
@@ -80,14 +68,17 @@ fn entry(chat: &ChatState, people: &Range<usize>, person: usize, at: usize) -> S
 impl Generator for ContactsGenerator {
     fn next(&mut self, chat: &Arc<ChatState>, intended: Nanos) -> Op {
         let person = self.people.start + below(&mut self.rng, self.people.len());
-        let slot = chat.population.users[person].first_slot
-            + below(&mut self.rng, chat.population.users[person].devices as usize);
+        let actor = Actor::at_any_device(chat, person, &mut self.rng);
         let adds = below(&mut self.rng, 100) < self.spec.import_percent as usize;
         let policy = self.policy.clone();
         if !adds {
-            let intent = new_intent(chat, slot, Subject::Nothing, intended);
+            let intent = actor.account_intent(chat, class::CONTACTS, intended, Subject::Nothing);
             return Op::new(chat, intent, move |chat, intent| async move {
-                list_contacts(&chat, slot, &intent, &policy).await;
+                let began = chat.plan.engine.clock.now();
+                let call = || actor.client(&chat).contacts(actor.caller(&chat), policy.timeout);
+                if let Ok(contacts) = chat.plan.engine.perform(&intent, &policy, call).await {
+                    actor.record_result(&chat, began, Answer::Contacts { contacts });
+                }
             });
         }
         let book = self.spec.book as usize;
@@ -100,90 +91,30 @@ impl Generator for ContactsGenerator {
             phones: phones.clone(),
             added: None,
         });
-        let intent = new_intent(chat, slot, subject, intended);
+        let intent = actor.account_intent(chat, class::CONTACTS, intended, subject);
         Op::new(chat, intent, move |chat, intent| async move {
-            let client = &chat.plan.groups[chat.population.users[person].group].client;
-            let call = || client.import_contacts(caller(&chat, slot), &phones, policy.timeout);
+            let client = actor.client(&chat);
+            let call = || client.import_contacts(actor.caller(&chat), &phones, policy.timeout);
             drop(chat.plan.engine.perform(&intent, &policy, call).await);
         })
     }
-}
-
-fn new_intent(chat: &ChatState, slot: usize, subject: Subject, intended: Nanos) -> Intent {
-    let person = &chat.population.users[chat.population.slots[slot].person];
-    let group = &chat.plan.groups[person.group];
-    Intent {
-        id: chat.plan.engine.next_id(),
-        session: Population::session_number(slot),
-        class: class::CONTACTS,
-        shard: group.client.shard_of_user(person.user),
-        groups: group.labels.clone(),
-        probe: false,
-        intended,
-        subject,
-    }
-}
-
-/// Returns the device's identity with its current session, which changes on each login.
-fn caller(chat: &ChatState, slot: usize) -> Caller {
-    let device = &chat.population.slots[slot];
-    Caller {
-        user: chat.population.users[device.person].user,
-        device: device.device,
-        session: device.session(),
-    }
-}
-
-async fn list_contacts(chat: &ChatState, slot: usize, intent: &Intent, policy: &AttemptPolicy) {
-    let engine = &chat.plan.engine;
-    let person = &chat.population.users[chat.population.slots[slot].person];
-    let client = &chat.plan.groups[person.group].client;
-    let began = engine.clock.now();
-    let call = || client.contacts(caller(chat, slot), policy.timeout);
-    if let Ok(contacts) = engine.perform(intent, policy, call).await {
-        record_result(chat, slot, began, Answer::Contacts { contacts });
-    }
-}
-
-fn record_result(chat: &ChatState, slot: usize, began: Nanos, answer: Answer) {
-    let engine = &chat.plan.engine;
-    let Caller { user, device, .. } = caller(chat, slot);
-    engine.recorder.record(Event::custom(QueryResult {
-        began,
-        ended: engine.clock.now(),
-        system: engine.system.clone(),
-        session: Population::session_number(slot),
-        user,
-        device,
-        answer,
-    }));
 }
 
 /// Lists every user's contacts once more, after the load and before the fence. A listing that times out is not
 /// recorded.
 pub(super) async fn list_all_contacts(chat: &Arc<ChatState>) {
     let deadline = chat.plan.engine.clock.now().plus(FINAL_LISTS_TIMEOUT);
-    let loads = (0..chat.ranges.len()).filter(|load| spec_of(chat, *load).is_some());
-    let people: Vec<usize> = loads.flat_map(|load| chat.ranges[load].clone()).collect();
-    let mut waiting = people.into_iter();
-    let mut tasks = JoinSet::new();
-    loop {
-        while tasks.len() < LIST_CONCURRENCY
-            && let Some(person) = waiting.next()
-        {
-            let (chat, slot) = (Arc::clone(chat), chat.population.users[person].first_slot);
-            tasks.spawn(async move {
-                let client = &chat.plan.groups[chat.population.users[person].group].client;
-                let began = chat.plan.engine.clock.now();
-                let call = || client.contacts(caller(&chat, slot), LIST_TIMEOUT);
-                let name = format!("contacts of {person}");
-                if let Ok(contacts) = chat.retry_until(&name, deadline, call).await {
-                    record_result(&chat, slot, began, Answer::Contacts { contacts });
-                }
-            });
+    let loads = (0..chat.ranges.len()).filter(|load| chat.plan.loads[*load].class == class::CONTACTS);
+    let list = |person| {
+        let chat = Arc::clone(chat);
+        async move {
+            let (actor, began) = (Actor::at_first_device(&chat, person), chat.plan.engine.clock.now());
+            let call = || actor.client(&chat).contacts(actor.caller(&chat), LIST_TIMEOUT);
+            if let Ok(contacts) = chat.retry_until(&format!("contacts of {person}"), deadline, call).await {
+                actor.record_result(&chat, began, Answer::Contacts { contacts });
+            }
         }
-        if tasks.join_next().await.is_none() {
-            return;
-        }
-    }
+    };
+    let tasks = loads.flat_map(|load| chat.ranges[load].clone()).map(list).collect();
+    run_bounded(tasks, LIST_CONCURRENCY).await;
 }

@@ -8,7 +8,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, lock},
-    history::{Event, ReadBack, SessionChange, SessionEvent},
+    history::{Event, ReadBack, SessionChange},
 };
 use firedrill_workload::{
     ReadBackSummary, RetrySpec, WorkloadError, back_off,
@@ -20,8 +20,10 @@ use tokio::task::JoinSet;
 use super::{
     ChatState, Mode,
     accounts::{SIGN_UP_CONCURRENCY, sign_up_one},
-    contacts, open_app,
-    population::Population,
+    contacts,
+    generator::run_bounded,
+    open_app,
+    user_pool::Actor,
 };
 use crate::history::{Answer, Membership, QueryResult, group_changes};
 
@@ -158,49 +160,34 @@ pub(super) async fn fence(chat: Arc<ChatState>) -> Result<(), WorkloadError> {
         outcome = outcome.and(ended);
     }
     outcome?;
-    let engine = &chat.plan.engine;
-    for (slot, device) in chat.population.slots.iter().enumerate() {
-        engine.recorder.record(Event::Session(SessionEvent {
-            at: engine.clock.now(),
-            system: engine.system.clone(),
-            session: Population::session_number(slot),
-            user: chat.population.users[device.person].user,
-            device: device.device,
-            change: SessionChange::Fenced,
-        }));
+    for slot in 0..chat.population.slots.len() {
+        Actor::at_slot(&chat, slot).record_session(&chat, SessionChange::Fenced);
     }
     Ok(())
 }
 
 /// Reads every conversation completely, and signs every user up again.
 pub(super) async fn read_back(chat: Arc<ChatState>) -> ReadBackSummary {
-    let mut summary = ReadBackSummary::default();
     let direct = chat.population.conversations.keys().copied();
-    let mut waiting = direct.chain(chat.groups.all()).collect::<Vec<_>>().into_iter();
-    let mut tasks = JoinSet::new();
-    loop {
-        while tasks.len() < READ_CONCURRENCY
-            && let Some(log) = waiting.next()
-        {
-            let chat = Arc::clone(&chat);
-            tasks.spawn(async move {
-                let deadline = chat.plan.engine.clock.now().plus(READ_TIMEOUT);
-                read_log(&chat, log, deadline).await
-            });
+    let read = |log| {
+        let chat = Arc::clone(&chat);
+        async move {
+            let read = read_log(&chat, log, chat.plan.engine.clock.now().plus(READ_TIMEOUT)).await;
+            let outcome = (read.items.len() as u64, read.complete);
+            chat.plan.engine.recorder.record(Event::Read(read));
+            outcome
         }
-        let Some(ended) = tasks.join_next().await else { break };
-        let Ok(read) = ended else {
-            // The task panicked, which has been printed. Count its conversation as incomplete.
-            summary.incomplete += 1;
-            continue;
-        };
-        summary.items += read.items.len() as u64;
-        if read.complete {
-            summary.complete += 1;
-        } else {
-            summary.incomplete += 1;
-        }
-        chat.plan.engine.recorder.record(Event::Read(read));
+    };
+    let tasks: Vec<_> = direct.chain(chat.groups.all()).map(read).collect();
+    // A conversation whose task panics counts as incomplete.
+    let mut summary = ReadBackSummary {
+        incomplete: tasks.len() as u64,
+        ..ReadBackSummary::default()
+    };
+    for (items, complete) in run_bounded(tasks, READ_CONCURRENCY).await {
+        summary.items += items;
+        summary.complete += u64::from(complete);
+        summary.incomplete -= u64::from(complete);
     }
     verify_accounts(&chat).await;
     summary

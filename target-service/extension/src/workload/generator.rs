@@ -15,6 +15,7 @@ use firedrill_workload::{
 };
 use rand::Rng as _;
 use rand_chacha::ChaCha8Rng;
+use tokio::task::JoinSet;
 
 use super::ChatState;
 
@@ -25,6 +26,18 @@ pub(super) struct Op {
 }
 
 impl Op {
+    /// Starts the operation, or sheds it if `limit` operations are in flight.
+    pub(super) fn spawn(self, chat: &ChatState, limit: u64, handle: &tokio::runtime::Handle) {
+        let Some(guard) = chat.plan.engine.try_admit(limit) else {
+            return chat.plan.engine.shed(&self.intent);
+        };
+        let work = self.work;
+        handle.spawn(async move {
+            work.await;
+            drop(guard);
+        });
+    }
+
     /// Creates an operation that runs `work` with the intent.
     pub(super) fn new<F>(chat: &Arc<ChatState>, intent: Intent, work: impl FnOnce(Arc<ChatState>, Intent) -> F) -> Self
     where
@@ -57,5 +70,24 @@ pub(super) fn policy(chat: &ChatState, load: usize) -> AttemptPolicy {
         retry: spec.retry,
         timeout: Duration::from_millis(spec.op_timeout_ms),
         budget: Some(Arc::new(Mutex::new(budget))),
+    }
+}
+
+/// Runs `tasks`, at most `limit` at a time. Returns the results of those that did not panic, in order of completion.
+pub(super) async fn run_bounded<F: Future<Output: Send + 'static> + Send + 'static>(
+    tasks: Vec<F>,
+    limit: usize,
+) -> Vec<F::Output> {
+    let (mut waiting, mut running, mut results) = (tasks.into_iter(), JoinSet::new(), Vec::new());
+    loop {
+        while running.len() < limit
+            && let Some(task) = waiting.next()
+        {
+            running.spawn(task);
+        }
+        let Some(result) = running.join_next().await else {
+            return results;
+        };
+        results.extend(result);
     }
 }

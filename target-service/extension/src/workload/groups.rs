@@ -13,7 +13,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, lock},
-    history::{Class, Event, Subject},
+    history::{Class, Subject},
 };
 use firedrill_workload::{
     WorkloadError,
@@ -27,12 +27,12 @@ use super::{
     ChatState,
     accounts::setup_policy,
     class,
-    client::{Caller, MembershipRequest, MembershipResult, OutgoingMessage},
+    client::{MembershipRequest, MembershipResult, OutgoingMessage},
     generator::{Generator, Op, below, policy},
-    population::Population,
-    spec::GroupSpec,
+    loads::{GroupEntry, settings_of},
+    user_pool::Actor,
 };
-use crate::history::{Answer, ChangeKind, ChatSubject, QueryResult};
+use crate::history::{ChangeKind, ChatSubject};
 
 /// Limit on the total number of groups, as a multiple of the initial number.
 const GROUPS_MAX_FACTOR: usize = 3;
@@ -120,7 +120,7 @@ enum GroupAction {
 pub(super) struct GroupGenerator {
     load: usize,
     people: Range<usize>,
-    spec: GroupSpec,
+    spec: GroupEntry,
     size: usize,
     policy: AttemptPolicy,
     turn: usize,
@@ -128,17 +128,17 @@ pub(super) struct GroupGenerator {
 }
 
 impl GroupGenerator {
-    pub(super) fn new(chat: &ChatState, load: usize) -> Self {
+    pub(super) fn new(chat: &ChatState, load: usize) -> Option<Self> {
         let spec = &chat.plan.loads[load];
-        Self {
+        Some(Self {
             load,
             people: chat.ranges[load].clone(),
-            spec: chat.plan.settings[load].group.unwrap_or_default(),
+            spec: settings_of(spec)?,
             size: usize::try_from(spec.size_bytes).unwrap_or(usize::MAX),
             policy: policy(chat, load),
             turn: 0,
             rng: chat.plan.engine.streams.stream(&format!("groups {load}")),
-        }
+        })
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -228,15 +228,12 @@ impl Generator for GroupGenerator {
         // A prepared load has at least one group.
         let (id, group) = groups[self.turn % groups.len()].clone();
         let action = self.draw(&group, groups.len());
-        let (person, policy) = (action.person(), self.policy.clone());
-        let slot =
-            chat.population.users[person].first_slot + self.below(chat.population.users[person].devices as usize);
         let context = ActionContext {
             load: self.load,
             id,
-            slot,
+            actor: Actor::at_any_device(chat, action.person(), &mut self.rng),
             size: self.size,
-            policy,
+            policy: self.policy.clone(),
         };
         context.into_op(chat, action, intended)
     }
@@ -254,7 +251,7 @@ impl GroupAction {
 struct ActionContext {
     load: usize,
     id: u64,
-    slot: usize,
+    actor: Actor,
     size: usize,
     policy: AttemptPolicy,
 }
@@ -266,23 +263,24 @@ impl ActionContext {
             match action {
                 GroupAction::Post { .. } => self.post(&chat, &intent).await,
                 GroupAction::Change { change, users, .. } => drop(self.change(&chat, &intent, change, &users).await),
-                GroupAction::ReadHistory { .. } => self.read_history(&chat, &intent).await,
+                GroupAction::ReadHistory { .. } => self.actor.read_history(&chat, self.id, &intent, &self.policy).await,
             }
         })
     }
 
     /// Builds the intent. For a creation, it also assigns the new group's ID.
     fn new_intent(&mut self, chat: &ChatState, action: &GroupAction, intended: Nanos) -> Intent {
-        let device = &chat.population.slots[self.slot];
-        let person = &chat.population.users[device.person];
-        let client = &chat.plan.groups[person.group].client;
-        let id = chat.plan.engine.next_id();
-        let (class, subject) = match action {
+        let (device, user) = (&chat.population.slots[self.actor.slot], self.actor.user(chat));
+        let mut intent = self
+            .actor
+            .intent(chat, class::GROUP, String::new(), intended, Subject::Nothing);
+        let (id, client) = (intent.id, self.actor.client(chat));
+        (intent.class, intent.subject) = match action {
             GroupAction::Post { outsider, .. } => {
                 let subject = Subject::Item {
                     item: id,
                     log: format!("c:{}", self.id),
-                    author: person.user,
+                    author: user,
                     recipients: Vec::new(),
                     group: true,
                     client_id: device.next_client_id(),
@@ -295,12 +293,12 @@ impl ActionContext {
             GroupAction::Change { change, users, .. } => {
                 let client_id = device.next_client_id();
                 if *change == ChangeKind::Create {
-                    self.id = client.new_group_id(person.user, device.device, client_id);
+                    self.id = client.new_group_id(user, device.device, client_id);
                 }
                 let subject = Subject::custom(ChatSubject::Change {
                     log: format!("c:{}", self.id),
                     change: *change,
-                    actor: person.user,
+                    actor: user,
                     users: users.iter().map(|other| chat.population.users[*other].user).collect(),
                     client_id,
                     position: None,
@@ -310,25 +308,8 @@ impl ActionContext {
             }
             GroupAction::ReadHistory { .. } => (class::GROUP, Subject::Nothing),
         };
-        Intent {
-            id,
-            session: Population::session_number(self.slot),
-            class,
-            shard: client.shard_of_conversation(self.id),
-            groups: chat.plan.groups[person.group].labels.clone(),
-            probe: false,
-            intended,
-            subject,
-        }
-    }
-
-    fn caller(&self, chat: &ChatState) -> Caller {
-        let device = &chat.population.slots[self.slot];
-        Caller {
-            user: chat.population.users[device.person].user,
-            device: device.device,
-            session: device.session(),
-        }
+        intent.shard = client.shard_of_conversation(self.id);
+        intent
     }
 
     async fn post(&self, chat: &ChatState, intent: &Intent) {
@@ -336,15 +317,11 @@ impl ActionContext {
             return;
         };
         let body = payload::encode(*item, self.size);
-        let person = chat.population.slots[self.slot].person;
-        let client = &chat.plan.groups[chat.population.users[person].group].client;
+        let (person, client) = (self.actor.person, self.actor.client(chat));
         lock(&chat.deliveries).register_for_group(*item, intent.intended);
         let call = || {
-            let caller = self.caller(chat);
             let message = OutgoingMessage {
-                sender: caller.user,
-                device: caller.device,
-                session: caller.session,
+                sender: self.actor.caller(chat),
                 recipient: 0,
                 group: self.id,
                 client_id: *client_id,
@@ -374,8 +351,7 @@ impl ActionContext {
         else {
             return Err(CallFailure::refused("not a change"));
         };
-        let person = chat.population.slots[self.slot].person;
-        let client = &chat.plan.groups[chat.population.users[person].group].client;
+        let (person, client) = (self.actor.person, self.actor.client(chat));
         if change == ChangeKind::Create {
             // Register the group first: it may exist even if the call fails, and must be read back.
             let group = Group {
@@ -388,7 +364,7 @@ impl ActionContext {
         }
         let call = || {
             let request = MembershipRequest {
-                caller: self.caller(chat),
+                caller: self.actor.caller(chat),
                 client_id: *client_id,
                 change,
                 group: self.id,
@@ -404,40 +380,16 @@ impl ActionContext {
         }
         done
     }
-
-    async fn read_history(&self, chat: &ChatState, intent: &Intent) {
-        let engine = &chat.plan.engine;
-        let caller = self.caller(chat);
-        let person = chat.population.slots[self.slot].person;
-        let client = &chat.plan.groups[chat.population.users[person].group].client;
-        let began = engine.clock.now();
-        let call = || client.first_page(self.caller(chat), self.id, self.policy.timeout);
-        let Ok(page) = engine.perform(intent, &self.policy, call).await else {
-            return;
-        };
-        engine.recorder.record(Event::custom(QueryResult {
-            began,
-            ended: engine.clock.now(),
-            system: engine.system.clone(),
-            session: intent.session,
-            user: caller.user,
-            device: caller.device,
-            answer: Answer::Log {
-                log: format!("c:{}", self.id),
-                last_position: page.last_position,
-                items: page.items,
-                changes: page.changes,
-            },
-        }));
-    }
 }
 
 /// Creates the initial groups, assigning the load's users to them round-robin.
 pub(super) async fn prepare(chat: &Arc<ChatState>) -> Result<(), WorkloadError> {
-    for (load, settings) in chat.plan.settings.iter().enumerate() {
-        let Some(group) = settings.group else { continue };
+    for (load, spec) in chat.plan.loads.iter().enumerate() {
+        let Some(group) = settings_of::<GroupEntry>(spec).filter(|_| spec.class == class::GROUP) else {
+            continue;
+        };
         let people = chat.ranges[load].clone();
-        let members = (group.members as usize).clamp(1, people.len());
+        let members = (group.members() as usize).clamp(1, people.len());
         let mut rotation = people.clone().cycle();
         for number in 0..group.groups {
             let users: BTreeSet<usize> = rotation.by_ref().take(members).collect();
@@ -447,7 +399,7 @@ pub(super) async fn prepare(chat: &Arc<ChatState>) -> Result<(), WorkloadError> 
             let mut context = ActionContext {
                 load,
                 id: 0,
-                slot: chat.population.users[creator].first_slot,
+                actor: Actor::at_first_device(chat, creator),
                 size: 0,
                 policy: setup_policy(PREPARE_TIMEOUT),
             };

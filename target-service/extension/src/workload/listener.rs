@@ -9,7 +9,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, lock},
-    history::{Delivered, Event, Notification, Outcome, SessionChange, SessionEvent, Subject},
+    history::{Delivered, Event, Notification, Outcome, SessionChange, Subject},
 };
 use firedrill_workload::{
     ClientRestart, DisconnectDirectives, DisconnectedUntil, PauseShares, RetrySpec, back_off,
@@ -28,6 +28,7 @@ use super::{
     client::{DeviceStream, StreamCursor, StreamEvent},
     device::{Device, Reaction},
     population::Population,
+    user_pool::Actor,
 };
 use crate::history::Notice;
 
@@ -87,15 +88,15 @@ pub(super) async fn listen(chat: Arc<ChatState>, slot: usize) {
         pause,
         disconnect,
         rng,
+        actor: Actor::at_slot(&chat, slot),
         chat,
-        slot,
     };
     listener.run().await;
 }
 
 struct Listener {
     chat: Arc<ChatState>,
-    slot: usize,
+    actor: Actor,
     device: Device,
     /// The resume in progress, from losing the stream until being up to date again.
     sync: Option<ResumeOperation>,
@@ -161,11 +162,8 @@ impl Listener {
     }
 
     fn resume(&self) -> StreamCursor {
-        let device = &self.chat.population.slots[self.slot];
         StreamCursor {
-            user: self.chat.population.users[device.person].user,
-            device: device.device,
-            session: device.session(),
+            caller: self.actor.caller(&self.chat),
             after: self.device.cursor(),
             incarnation: self.device.incarnation(),
         }
@@ -180,8 +178,7 @@ impl Listener {
         sync.open = true;
         self.sync = Some(sync);
         let chat = Arc::clone(&self.chat);
-        let person = &chat.population.users[chat.population.slots[self.slot].person];
-        let client = &chat.plan.groups[person.group].devices;
+        let client = &self.actor.group(&chat).devices;
         let resume = self.resume();
         let opened = tokio::time::timeout(CALL_TIMEOUT, client.subscribe(resume, CALL_TIMEOUT)).await;
         let stream = match opened {
@@ -248,7 +245,7 @@ impl Listener {
         let engine = &self.chat.plan.engine;
         let drawn = engine
             .streams
-            .stream(&format!("relaunch {} {}", restart.number, self.slot))
+            .stream(&format!("relaunch {} {}", restart.number, self.actor.slot))
             .next_u64();
         let hit = restart.selects(drawn);
         engine.control.acknowledged(hit);
@@ -260,7 +257,7 @@ impl Listener {
         let shares = self.pause.borrow_and_update().clone();
         let streams = &self.chat.plan.engine.streams;
         shares.iter().any(|(id, share)| {
-            let drawn = streams.stream(&format!("doze {id} {}", self.slot)).next_u64();
+            let drawn = streams.stream(&format!("doze {id} {}", self.actor.slot)).next_u64();
             is_selected(*share, drawn)
         })
     }
@@ -304,7 +301,7 @@ impl Listener {
         let streams = &self.chat.plan.engine.streams;
         let directives = self.disconnect.borrow();
         let deadlines = directives.iter().filter_map(|(id, directive)| {
-            let rng = streams.stream(&format!("away {id} {}", self.slot));
+            let rng = streams.stream(&format!("away {id} {}", self.actor.slot));
             directive.disconnected_until(rng)
         });
         deadlines
@@ -384,9 +381,9 @@ impl Listener {
         engine.recorder.record(Event::Notification(Notification {
             at: now,
             system: engine.system.clone(),
-            session: Population::session_number(self.slot),
-            user: resume.user,
-            device: resume.device,
+            session: Population::session_number(self.actor.slot),
+            user: resume.caller.user,
+            device: resume.caller.device,
             connection: self.device.connection(),
             incarnation: resume.incarnation,
             sequence,
@@ -408,13 +405,13 @@ impl Listener {
         };
         let item = payload::decode(body);
         let (engine, resume) = (&self.chat.plan.engine, self.resume());
-        let session = Population::session_number(self.slot);
+        let session = Population::session_number(self.actor.slot);
         engine.recorder.record(Event::Delivered(Delivered {
             at: now,
             system: engine.system.clone(),
             session,
-            user: resume.user,
-            device: resume.device,
+            user: resume.caller.user,
+            device: resume.caller.device,
             connection: self.device.connection(),
             incarnation: resume.incarnation,
             sequence: *sequence,
@@ -428,7 +425,7 @@ impl Listener {
         if repeated_on_wire {
             return;
         }
-        let person = self.chat.population.slots[self.slot].person;
+        let person = self.actor.person;
         self.chat.delivered_positions.record(person, *conversation, *position);
         let intended = item.and_then(|item| lock(&self.chat.deliveries).delivered(item, session));
         if let Some(intended) = intended {
@@ -446,15 +443,12 @@ impl Listener {
         let Some(sequence) = self.device.acknowledge_due(self.now(), all) else {
             return;
         };
-        let (chat, slot) = (Arc::clone(&self.chat), self.slot);
-        let resume = StreamCursor {
-            after: sequence,
-            ..self.resume()
-        };
+        let (client, caller) = (
+            Arc::clone(&self.actor.group(&self.chat).devices),
+            self.actor.caller(&self.chat),
+        );
         self.acknowledging = Some(Box::pin(async move {
-            let person = &chat.population.users[chat.population.slots[slot].person];
-            let client = &chat.plan.groups[person.group].devices;
-            let call = client.acknowledge(resume, CALL_TIMEOUT);
+            let call = client.acknowledge(caller, sequence, CALL_TIMEOUT);
             let attempt_result = tokio::time::timeout(CALL_TIMEOUT, call).await;
             attempt_result.unwrap_or_else(|_| AttemptResult::failed(CallFailure::unknown("deadline")))
         }));
@@ -496,27 +490,12 @@ impl Listener {
 
     fn new_sync(&self, intended: Nanos) -> ResumeOperation {
         ResumeOperation {
-            intent: self.sync_intent(intended),
+            intent: self
+                .actor
+                .account_intent(&self.chat, class::SYNC, intended, Subject::Nothing),
             attempt: 0,
             sent: intended,
             open: false,
-        }
-    }
-
-    fn sync_intent(&self, intended: Nanos) -> Intent {
-        let engine = &self.chat.plan.engine;
-        let device = &self.chat.population.slots[self.slot];
-        let person = &self.chat.population.users[device.person];
-        let group = &self.chat.plan.groups[person.group];
-        Intent {
-            id: engine.next_id(),
-            session: Population::session_number(self.slot),
-            class: class::SYNC,
-            shard: group.client.shard_of_user(person.user),
-            groups: group.labels.clone(),
-            probe: false,
-            intended,
-            subject: Subject::Nothing,
         }
     }
 
@@ -527,7 +506,7 @@ impl Listener {
         }
         let chat = Arc::clone(&self.chat);
         let mut stop = self.chat.mode.subscribe();
-        let logging_in = log_in(&chat, self.slot, self.now());
+        let logging_in = log_in(&chat, self.actor.slot, self.now());
         tokio::pin!(logging_in);
         loop {
             tokio::select! {
@@ -586,15 +565,7 @@ impl Listener {
     }
 
     fn record(&self, change: SessionChange) {
-        let (engine, resume) = (&self.chat.plan.engine, self.resume());
-        engine.recorder.record(Event::Session(SessionEvent {
-            at: engine.clock.now(),
-            system: engine.system.clone(),
-            session: Population::session_number(self.slot),
-            user: resume.user,
-            device: resume.device,
-            change,
-        }));
+        self.actor.record_session(&self.chat, change);
     }
 }
 

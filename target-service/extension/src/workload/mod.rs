@@ -1,6 +1,6 @@
 //! The chat workload: users who message each other, and devices that receive the messages.
 //!
-//! - `class`, `loads`, `spec`: the operation classes, their keys in scenarios, and their settings in plans.
+//! - `class`, `loads`: the operation classes, and their settings in scenarios and plans.
 //! - `client`: the calls that the workload makes.
 //! - `population`: users, devices and conversation pairs.
 //! - `affinity`: picks accounts and pairs on the shards of a client's zone.
@@ -38,7 +38,6 @@ mod reader;
 mod receipts;
 mod sender;
 mod sign_up;
-mod spec;
 mod spillover;
 mod spillover_routes;
 #[cfg(test)]
@@ -66,13 +65,11 @@ use firedrill_workload::{
 use tokio::sync::{Notify, watch};
 
 use self::{
-    client::ChatClient, deliveries::DeliveryTracker, population::Population, spec::ChatSettings,
-    spillover_routes::SpilloverRoutes,
+    client::ChatClient, deliveries::DeliveryTracker, population::Population, spillover_routes::SpilloverRoutes,
 };
 
+pub(crate) use loads::spillover_of;
 pub use loads::{ContactsEntry, GroupEntry, SharedUsersEntry, SignUpEntry, SpilloverEntry};
-pub(crate) use spec::spillover_source;
-pub use spec::{ActivitySpec, ContactsSpec, GroupSpec, SignUpSpec, SpilloverSpec};
 
 /// The classes of the loads that the workload runs.
 pub const LOADS: &[Class] = &[
@@ -142,8 +139,6 @@ struct ChatPlan {
     engine: Arc<Engine>,
     number: u16,
     loads: Vec<LoadSpec>,
-    /// The settings of each load.
-    settings: Vec<ChatSettings>,
     groups: Vec<ClientGroup>,
     reader: Arc<dyn ChatClient>,
     stale_reader: Option<Arc<dyn ChatClient>>,
@@ -202,7 +197,7 @@ impl ChatWorkload {
                 "a messaging workload needs at least one load and one client group".to_owned(),
             ));
         }
-        let settings = config.loads.iter().map(check).collect::<Result<_, _>>()?;
+        config.loads.iter().try_for_each(check)?;
         let needs_users = config.loads.iter().any(|load| user_pool::reuses_users(load.class));
         if needs_users && !config.loads.iter().any(|load| user_pool::creates_users(load.class)) {
             return Err(WorkloadError::Invalid(
@@ -224,7 +219,6 @@ impl ChatWorkload {
             engine,
             number: config.number,
             loads: config.loads,
-            settings,
             groups: config.groups,
             reader: config.reader,
             stale_reader: config.stale_reader,
@@ -248,14 +242,7 @@ impl ChatWorkload {
     }
 }
 
-/// Validates `load` and returns its settings.
-fn check(load: &LoadSpec) -> Result<ChatSettings, WorkloadError> {
-    let settings = ChatSettings::of(load).map_err(|error| {
-        WorkloadError::Invalid(format!(
-            "a load of `{}` has invalid settings: {error}",
-            load.class.name()
-        ))
-    })?;
+fn check(load: &LoadSpec) -> Result<(), WorkloadError> {
     let reuses_users = user_pool::reuses_users(load.class);
     let problem = if !LOADS.contains(&load.class) {
         format!(
@@ -274,14 +261,14 @@ fn check(load: &LoadSpec) -> Result<ChatSettings, WorkloadError> {
             load.class.name(),
             load.users
         )
-    } else if load.class == class::GROUP && settings.group.is_none_or(|group| group.groups == 0) {
+    } else if load.class == class::GROUP && loads::settings_of::<GroupEntry>(load).is_none_or(|it| it.groups == 0) {
         "a load of `group` needs at least 1 group".to_owned()
     } else if !(1..=10).contains(&load.devices) {
         format!("a user has 1 to 10 devices, not {}", load.devices)
     } else if load.retry.attempts == 0 || load.op_timeout_ms == 0 || load.in_flight_max == 0 {
         "a load's attempts, timeout and in-flight limit must each be at least 1".to_owned()
     } else {
-        return Ok(settings);
+        return Ok(());
     };
     Err(WorkloadError::Invalid(problem))
 }

@@ -5,12 +5,11 @@ use std::{sync::Arc, time::Duration};
 
 use firedrill_core::{base::Nanos, history::Subject};
 use firedrill_workload::client::{AttemptResult, CallFailure};
-use tokio::task::JoinSet;
 
 use super::{
     ChatState, class,
     client::ConversationList,
-    generator::{Generator, Op},
+    generator::{Generator, Op, run_bounded},
     listener::retry_if_session_ended,
     user_pool::{Actor, UserPool, all_users},
 };
@@ -36,8 +35,7 @@ impl OpenGenerator {
 impl Generator for OpenGenerator {
     fn next(&mut self, chat: &Arc<ChatState>, intended: Nanos) -> Op {
         let (actor, policy) = (self.0.next(chat), self.0.policy.clone());
-        let shard = actor.client(chat).shard_of_user(actor.user(chat));
-        let intent = actor.intent(chat, class::OPEN, shard, intended, Subject::Nothing);
+        let intent = actor.account_intent(chat, class::OPEN, intended, Subject::Nothing);
         Op::new(chat, intent, |chat, intent| async move {
             let began = chat.plan.engine.clock.now();
             let client = actor.client(&chat);
@@ -62,23 +60,15 @@ fn to_answer(list: ConversationList) -> Answer {
 /// Opens the app once more for every user. Nothing is recorded for a user who gets no up-to-date list in time.
 pub(super) async fn open_for_all_users(chat: &Arc<ChatState>) {
     let deadline = chat.plan.engine.clock.now().plus(FINAL_OPENS_TIMEOUT);
-    let mut waiting = all_users(chat).into_iter().take(FINAL_OPENS_MAX);
-    let mut tasks = JoinSet::new();
-    loop {
-        while tasks.len() < FINAL_OPENS_CONCURRENCY
-            && let Some(person) = waiting.next()
-        {
-            let chat = Arc::clone(chat);
-            tasks
-                .spawn(async move { open_until_current(&chat, Actor::at_first_device(&chat, person), deadline).await });
-        }
-        if tasks.join_next().await.is_none() {
-            return;
-        }
-    }
+    let people = all_users(chat).into_iter().take(FINAL_OPENS_MAX);
+    let tasks = people
+        .map(|person| open_until_current(Arc::clone(chat), person, deadline))
+        .collect();
+    run_bounded(tasks, FINAL_OPENS_CONCURRENCY).await;
 }
 
-async fn open_until_current(chat: &ChatState, actor: Actor, deadline: Nanos) {
+async fn open_until_current(chat: Arc<ChatState>, person: usize, deadline: Nanos) {
+    let (chat, actor) = (&*chat, Actor::at_first_device(&chat, person));
     let client = actor.client(chat);
     let call = || async move {
         let attempt_result = client.open(actor.caller(chat), CALL_TIMEOUT).await;

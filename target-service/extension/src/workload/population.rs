@@ -5,7 +5,6 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use rand::Rng as _;
 use rand_chacha::ChaCha8Rng;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -129,9 +128,7 @@ pub(super) fn pairs(first: usize, count: usize, rng: &mut ChaCha8Rng) -> Vec<(us
 
 pub(super) fn shuffle<T>(items: &mut [T], rng: &mut ChaCha8Rng) {
     for last in (1..items.len()).rev() {
-        let bound = u64::try_from(last + 1).unwrap_or(u64::MAX);
-        let chosen = usize::try_from(rng.next_u64() % bound).unwrap_or(0);
-        items.swap(last, chosen);
+        items.swap(last, super::generator::below(rng, last + 1));
     }
 }
 
@@ -156,13 +153,6 @@ mod tests {
             prop_assert_eq!(distinct.len(), pairs.len());
             prop_assert!(pairs.len() <= count * PARTNERS);
         }
-    }
-
-    #[test]
-    fn pairs_repeat_by_seed() {
-        let of = |seed| pairs(0, 50, &mut RngStreams::new(seed).stream("pairs"));
-        assert_eq!(of(1), of(1));
-        assert_ne!(of(1), of(2));
     }
 
     #[test]

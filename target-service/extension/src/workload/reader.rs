@@ -24,7 +24,7 @@ use firedrill_workload::{
     engine::{AttemptPolicy, Intent},
 };
 
-use super::{ChatState, class, client::Caller, population::Population, probe::Probe};
+use super::{ChatState, class, population::Population, probe::Probe, user_pool::Actor};
 
 /// Reads per second of each watched conversation.
 const PER_S: f64 = 2.0;
@@ -122,14 +122,8 @@ pub(super) async fn read(chat: &ChatState, watch: &Watch, intended: Nanos) {
     };
     let after = watch.after.load(Ordering::Relaxed);
     let began = engine.clock.now();
-    let person = &chat.population.users[watch.reader];
     let call = || {
-        let slot = &chat.population.slots[person.first_slot];
-        let caller = Caller {
-            user: person.user,
-            device: slot.device,
-            session: slot.session(),
-        };
+        let caller = Actor::at_first_device(chat, watch.reader).caller(chat);
         let stale = chat.plan.stale_reader.as_ref().filter(|_| watch.stale);
         let reader = stale.unwrap_or(&chat.plan.reader);
         reader.history(caller, watch.conversation, after, watch.timeout)

@@ -10,14 +10,14 @@ use firedrill_core::{
     base::{Nanos, lock},
     history::Subject,
 };
-use firedrill_workload::{LoadSpec, engine::AttemptPolicy};
+use firedrill_workload::LoadSpec;
 
 use super::{
     ChatState, class,
     generator::{Generator, Op},
     user_pool::{Actor, UserPool},
 };
-use crate::history::{Answer, ChatSubject};
+use crate::history::ChatSubject;
 
 /// Percentage of operations that read the conversation.
 const HISTORY_READ_PERCENT: usize = 20;
@@ -87,12 +87,11 @@ impl Generator for ReceiptGenerator {
         let (actor, conversation, received) = self.draw(chat);
         let policy = self.0.policy.clone();
         let roll = self.0.below(100);
-        let client = actor.client(chat);
         if roll < HISTORY_READ_PERCENT {
-            let shard = client.shard_of_conversation(conversation);
+            let shard = actor.client(chat).shard_of_conversation(conversation);
             let intent = actor.intent(chat, class::READ, shard, intended, Subject::Nothing);
             return Op::new(chat, intent, move |chat, intent| async move {
-                read_history(&chat, actor, conversation, &intent, &policy).await;
+                actor.read_history(&chat, conversation, &intent, &policy).await;
             });
         }
         let (delivered, read) = match roll - HISTORY_READ_PERCENT {
@@ -108,33 +107,12 @@ impl Generator for ReceiptGenerator {
             read,
             marks: None,
         });
-        let intent = actor.intent(chat, class::RECEIPT, client.shard_of_user(user), intended, subject);
+        let intent = actor.account_intent(chat, class::RECEIPT, intended, subject);
         Op::new(chat, intent, move |chat, intent| async move {
             let client = actor.client(&chat);
-            let call = || client.send_receipt(actor.caller(&chat), conversation, delivered, read, policy.timeout);
+            let call = || client.send_receipt(actor.caller(&chat), conversation, (delivered, read), policy.timeout);
             // The engine records the response with the operation.
             drop(chat.plan.engine.perform(&intent, &policy, call).await);
         })
-    }
-}
-
-async fn read_history(
-    chat: &ChatState,
-    actor: Actor,
-    conversation: u64,
-    intent: &firedrill_workload::engine::Intent,
-    policy: &AttemptPolicy,
-) {
-    let client = actor.client(chat);
-    let began = chat.plan.engine.clock.now();
-    let call = || client.first_page(actor.caller(chat), conversation, policy.timeout);
-    if let Ok(page) = chat.plan.engine.perform(intent, policy, call).await {
-        let answer = Answer::Log {
-            log: format!("c:{conversation}"),
-            last_position: page.last_position,
-            items: page.items,
-            changes: page.changes,
-        };
-        actor.record_result(chat, began, answer);
     }
 }

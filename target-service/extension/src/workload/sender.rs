@@ -1,25 +1,32 @@
 //! Dispatches the chat workload's scheduled operations, and generates and sends direct messages.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, lock},
     history::{Class, Subject},
 };
 use firedrill_workload::{
-    MergedSchedules, RetryBudget, Schedule, ScheduleSpec, WorkloadError,
+    MergedSchedules, Schedule, ScheduleSpec, WorkloadError,
     dispatcher::{Dispatcher, Executor},
-    engine::{AttemptPolicy, Intent},
+    engine::AttemptPolicy,
     payload,
 };
 
 use super::{
-    ChatState, class, client::OutgoingMessage, contacts::ContactsGenerator, generator::Generator,
-    groups::GroupGenerator, listener::retry_if_session_ended, open_app::OpenGenerator, population::Population,
-    presence::PresenceGenerator, probe::probing, reader, receipts::ReceiptGenerator, sign_up::SignUpGenerator,
+    ChatState, class,
+    client::OutgoingMessage,
+    contacts::ContactsGenerator,
+    generator::{Generator, Op, policy},
+    groups::GroupGenerator,
+    listener::retry_if_session_ended,
+    open_app::OpenGenerator,
+    presence::PresenceGenerator,
+    probe::probing,
+    reader,
+    receipts::ReceiptGenerator,
+    sign_up::SignUpGenerator,
+    user_pool::Actor,
 };
 
 /// Delay before the schedules start, so that the first instant is not missed.
@@ -59,58 +66,23 @@ pub(super) fn start(chat: &Arc<ChatState>, executor: &Executor) -> Result<Dispat
         let begin = begin.plus(gap * turn / watched);
         add(&ScheduleSpec::Constant { per_s }, begin, &watch.name())?;
     }
-    let mut senders = senders(chat);
-    let sending = senders.len();
-    let mut generators: Vec<Option<Box<dyn Generator>>> = (0..chat.plan.loads.len())
-        .map(|load| generator_for(chat, load))
-        .collect();
+    let mut generators =
+        generators(chat).ok_or_else(|| WorkloadError::Invalid("a load has invalid settings".to_owned()))?;
     let (chat, handle) = (Arc::clone(chat), executor.handle().clone());
     let submit = move |at, number: usize| {
-        if let Some(Some(generator)) = generators.get_mut(number) {
+        if let Some((generator, in_flight_max)) = generators.get_mut(number) {
             let op = generator.next(&chat, at);
-            if chat.plan.engine.user_has_left(&op.intent) {
-                return;
+            if !chat.plan.engine.user_has_left(&op.intent) {
+                op.spawn(&chat, *in_flight_max, &handle);
             }
-            let limit = u64::from(chat.plan.loads[number].in_flight_max);
-            let Some(guard) = chat.plan.engine.try_admit(limit) else {
-                chat.plan.engine.shed(&op.intent);
-                return;
-            };
+        } else if let Some(guard) = chat.plan.engine.try_admit(u64::MAX) {
+            // Reads are never shed; their timeout bounds how many are in flight.
+            let (chat, watch) = (Arc::clone(&chat), Arc::clone(&watches[number - generators.len()]));
             handle.spawn(async move {
-                op.work.await;
+                reader::read(&chat, &watch, at).await;
                 drop(guard);
             });
-            return;
         }
-        let Some(sender) = senders.get_mut(number) else {
-            let (chat, watch) = (Arc::clone(&chat), &watches[number - sending]);
-            let watch = Arc::clone(watch);
-            // Reads are never shed; their timeout bounds how many are in flight.
-            if let Some(guard) = chat.plan.engine.try_admit(u64::MAX) {
-                handle.spawn(async move {
-                    reader::read(&chat, &watch, at).await;
-                    drop(guard);
-                });
-            }
-            return;
-        };
-        let send = sender.next(&chat, at);
-        if chat.plan.engine.user_has_left(&send.intent) {
-            return;
-        }
-        let Some(guard) = chat.plan.engine.try_admit(sender.in_flight_max) else {
-            chat.plan.engine.shed(&send.intent);
-            return;
-        };
-        let sessions = chat.population.sessions_of(send.recipient);
-        let own = chat.population.sessions_of(send.sender);
-        let own = own.filter(|_| send.syncs_own);
-        lock(&chat.deliveries).register(send.intent.id, at, sessions.chain(own));
-        let chat = Arc::clone(&chat);
-        handle.spawn(async move {
-            perform(&chat, send).await;
-            drop(guard);
-        });
     };
     Dispatcher::start(executor, engine.clock, schedules, Arc::clone(&engine.control), submit)
 }
@@ -121,154 +93,89 @@ struct Sender {
     turn: usize,
     probe: bool,
     size: usize,
-    in_flight_max: u64,
     policy: AttemptPolicy,
 }
 
-/// A generated message.
-struct SendOp {
-    intent: Intent,
-    slot: usize,
-    sender: usize,
-    recipient: usize,
-    /// Whether it must also be delivered to the sender's own devices.
-    syncs_own: bool,
-    size: usize,
-    policy: AttemptPolicy,
-}
-
-fn senders(chat: &ChatState) -> Vec<Sender> {
-    let now = chat.plan.engine.clock.now();
-    let policies: Vec<AttemptPolicy> = chat
-        .plan
-        .loads
-        .iter()
-        .map(|load| AttemptPolicy {
-            retry: load.retry,
-            timeout: Duration::from_millis(load.op_timeout_ms),
-            budget: Some(Arc::new(Mutex::new(RetryBudget::new(load.retry, now)))),
-        })
-        .collect();
-    let size = |number: usize| usize::try_from(chat.plan.loads[number].size_bytes).unwrap_or(usize::MAX);
-    let loads = chat.pairs.iter().enumerate().map(|(number, pairs)| Sender {
-        pairs: pairs.clone(),
-        turn: 0,
-        probe: false,
-        size: size(number),
-        in_flight_max: u64::from(chat.plan.loads[number].in_flight_max),
-        policy: policies[number].clone(),
-    });
-    let probes = chat.probes.iter().map(|probe| Sender {
-        pairs: vec![probe.pair],
-        turn: 0,
-        probe: true,
-        size: size(probe.load),
-        in_flight_max: u64::MAX,
-        policy: AttemptPolicy {
-            budget: None,
-            ..policies[probe.load].clone()
-        },
-    });
-    loads.chain(probes).collect()
-}
-
-impl Sender {
+impl Generator for Sender {
     /// Returns the next message. Cycles through the pairs, then the direction, then the sender's devices.
-    fn next(&mut self, chat: &ChatState, intended: Nanos) -> SendOp {
+    fn next(&mut self, chat: &Arc<ChatState>, intended: Nanos) -> Op {
         let (round, index) = (self.turn / self.pairs.len(), self.turn % self.pairs.len());
         self.turn += 1;
         let (a, b) = self.pairs[index];
         let (sender, recipient) = if round.is_multiple_of(2) { (a, b) } else { (b, a) };
-        let person = &chat.population.users[sender];
-        let device = round / 2 % person.devices as usize;
-        let slot = person.first_slot + device;
-        let group = &chat.plan.groups[person.group];
-        let other = chat.population.users[recipient].user;
-        let (conversation, shard) = group.client.conversation(person.user, other);
-        let id = chat.plan.engine.next_id();
-        let syncs_own = group.client.syncs_own_devices();
-        let mut recipients = vec![other];
-        recipients.extend(syncs_own.then_some(person.user));
-        let subject = Subject::Item {
-            item: id,
+        let (person, other) = (&chat.population.users[sender], chat.population.users[recipient].user);
+        let actor = Actor::at_slot(chat, person.first_slot + round / 2 % person.devices as usize);
+        let (conversation, shard) = actor.client(chat).conversation(person.user, other);
+        let mut intent = actor.intent(chat, Class::Send, shard, intended, Subject::Nothing);
+        let (client_id, body) = (
+            chat.population.slots[actor.slot].next_client_id(),
+            payload::encode(intent.id, self.size),
+        );
+        intent.probe = self.probe;
+        intent.subject = Subject::Item {
+            item: intent.id,
             log: format!("c:{conversation}"),
             author: person.user,
-            recipients,
+            recipients: vec![other, person.user],
             group: false,
-            client_id: chat.population.slots[slot].next_client_id(),
-            hash: 0,
+            client_id,
+            hash: payload::hash(&body),
             position: None,
             repeated: None,
         };
-        let intent = Intent {
-            id,
-            session: Population::session_number(slot),
-            class: Class::Send,
-            shard,
-            groups: group.labels.clone(),
-            probe: self.probe,
-            intended,
-            subject,
-        };
-        SendOp {
-            intent,
-            slot,
-            sender,
-            recipient,
-            syncs_own,
-            size: self.size,
-            policy: self.policy.clone(),
-        }
+        let policy = self.policy.clone();
+        Op::new(chat, intent, move |chat, intent| async move {
+            let (engine, population, client) = (&chat.plan.engine, &chat.population, actor.client(&chat));
+            let sessions = population.sessions_of(recipient).chain(population.sessions_of(sender));
+            lock(&chat.deliveries).register(intent.id, intended, sessions);
+            let timeout = policy.timeout;
+            let call = || {
+                // Read the session for each attempt, because a new login changes it.
+                let message = OutgoingMessage {
+                    sender: actor.caller(&chat),
+                    recipient: other,
+                    group: 0,
+                    client_id,
+                    body: body.clone(),
+                };
+                async move { retry_if_session_ended(client.send(&message, timeout).await) }
+            };
+            if engine.perform(&intent, &policy, call).await.is_ok() {
+                lock(&chat.deliveries).acknowledged(intent.id, engine.clock.now(), timeout);
+                chat.changed.notify_waiters();
+            }
+        })
     }
 }
 
-async fn perform(chat: &ChatState, mut send: SendOp) {
-    let device = &chat.population.slots[send.slot];
-    let person = &chat.population.users[device.person];
-    let client = &chat.plan.groups[person.group].client;
-    let body = payload::encode(send.intent.id, send.size);
-    let mut client_id = 0;
-    if let Subject::Item {
-        hash, client_id: own, ..
-    } = &mut send.intent.subject
-    {
-        *hash = payload::hash(&body);
-        client_id = *own;
-    }
-    let message = OutgoingMessage {
-        sender: person.user,
-        device: device.device,
-        session: 0,
-        recipient: chat.population.users[send.recipient].user,
-        group: 0,
-        client_id,
-        body,
+/// Returns the generator and the in-flight limit of each load, and then of each probe.
+fn generators(chat: &ChatState) -> Option<Vec<(Box<dyn Generator>, u64)>> {
+    let sender = |load: usize, pairs, probe| {
+        let mut policy = policy(chat, load);
+        policy.budget.take_if(|_| probe);
+        Box::new(Sender {
+            pairs,
+            turn: 0,
+            probe,
+            size: chat.plan.loads[load].size_bytes as usize,
+            policy,
+        })
     };
-    let timeout = send.policy.timeout;
-    let call = || {
-        // Read the session for each attempt, because a new login changes it.
-        let message = OutgoingMessage {
-            session: device.session(),
-            ..message.clone()
+    let mut generators: Vec<(Box<dyn Generator>, u64)> = Vec::new();
+    for (number, load) in chat.plan.loads.iter().enumerate() {
+        let generator: Box<dyn Generator> = match load.class {
+            class::GROUP => Box::new(GroupGenerator::new(chat, number)?),
+            class::SIGN_UP => Box::new(SignUpGenerator::new(chat, number)?),
+            class::CONTACTS => Box::new(ContactsGenerator::new(chat, number)?),
+            class::OPEN => Box::new(OpenGenerator::new(chat, number)),
+            class::RECEIPT => Box::new(ReceiptGenerator::new(chat, number)),
+            class::PRESENCE => Box::new(PresenceGenerator::new(chat, number)),
+            _ => sender(number, chat.pairs[number].clone(), false),
         };
-        async move { retry_if_session_ended(client.send(&message, timeout).await) }
-    };
-    let engine = &chat.plan.engine;
-    if engine.perform(&send.intent, &send.policy, call).await.is_ok() {
-        lock(&chat.deliveries).acknowledged(send.intent.id, engine.clock.now(), timeout);
-        chat.changed.notify_waiters();
+        generators.push((generator, u64::from(load.in_flight_max)));
     }
-}
-
-/// Returns the generator for load `number`, or `None` for a `send` load.
-fn generator_for(chat: &ChatState, number: usize) -> Option<Box<dyn Generator>> {
-    match chat.plan.loads[number].class {
-        class::GROUP => Some(Box::new(GroupGenerator::new(chat, number))),
-        class::SIGN_UP => Some(Box::new(SignUpGenerator::new(chat, number))),
-        class::CONTACTS => Some(Box::new(ContactsGenerator::new(chat, number))),
-        class::OPEN => Some(Box::new(OpenGenerator::new(chat, number))),
-        class::RECEIPT => Some(Box::new(ReceiptGenerator::new(chat, number))),
-        class::PRESENCE => Some(Box::new(PresenceGenerator::new(chat, number))),
-        _ => None,
+    for probe in &chat.probes {
+        generators.push((sender(probe.load, vec![probe.pair], true), u64::MAX));
     }
+    Some(generators)
 }

@@ -15,7 +15,7 @@ use super::{
     accounts::sign_up_intent,
     affinity,
     generator::{Generator, Op, below, policy},
-    spec::{ActivitySpec, SignUpSpec},
+    loads::{SignUpEntry, settings_of},
 };
 use crate::history::ChatSubject;
 
@@ -50,7 +50,7 @@ pub(super) fn phone(plan: &ChatPlan, load: usize, number: usize) -> String {
 /// Generates the operations of a `sign_up` load.
 pub(super) struct SignUpGenerator {
     load: usize,
-    spec: SignUpSpec,
+    spec: SignUpEntry,
     policy: AttemptPolicy,
     /// How many phone numbers have been used.
     used: usize,
@@ -59,19 +59,15 @@ pub(super) struct SignUpGenerator {
 }
 
 impl SignUpGenerator {
-    pub(super) fn new(chat: &ChatState, load: usize) -> Self {
-        let spec = match &chat.plan.settings[load].activity {
-            Some(ActivitySpec::SignUp(spec)) => spec.clone(),
-            _ => SignUpSpec::default(),
-        };
-        Self {
+    pub(super) fn new(chat: &ChatState, load: usize) -> Option<Self> {
+        Some(Self {
             load,
-            spec,
+            spec: settings_of(&chat.plan.loads[load])?,
             policy: policy(chat, load),
             used: 0,
             turn: 0,
             rng: chat.plan.engine.streams.stream(&format!("sign-ups {load}")),
-        }
+        })
     }
 
     /// Returns the index of the next phone number to sign up.

@@ -39,19 +39,12 @@ pub(super) fn start_accepting(chat: &Arc<ChatState>, routes: &SpilloverRoutes, e
             let group = arrival.index % chat.plan.groups.len();
             let session = ARRIVALS_FROM + ((load as u64) << 32) + arrival.index as u64;
             let intent = sign_up_intent(&chat.plan, group, &arrival.phone, session, arrival.left_at);
-            let Some(guard) = chat.plan.engine.try_admit(in_flight_max) else {
-                chat.plan.engine.shed(&intent);
-                return;
-            };
             let policy = policy.clone();
             let op = Op::new(&chat, intent, move |chat, intent| async move {
                 chat.newcomers.insert(&arrival.phone, group);
                 sign_up(&chat, group, &intent, &policy).await;
             });
-            handle.spawn(async move {
-                op.work.await;
-                drop(guard);
-            });
+            op.spawn(&chat, in_flight_max, &handle);
         }));
     }
 }

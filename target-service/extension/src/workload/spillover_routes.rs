@@ -9,14 +9,13 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use firedrill_core::base::{Nanos, RngStreams, RunClock, lock};
 use firedrill_workload::{LoadSpec, UserTracker, UserTrackers};
 use rand::Rng as _;
 
-use super::spec::{ActivitySpec, ChatSettings, SpilloverSpec};
+use super::loads::{SpilloverEntry, spillover_of};
 
 /// A user arriving at the destination system.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +35,7 @@ type ArrivalHandler = Box<dyn FnMut(Arrival) + Send>;
 pub(crate) struct UserSpillover {
     /// The destination system.
     to: String,
-    spec: SpilloverSpec,
+    spec: SpilloverEntry,
     streams: RngStreams,
     state: Mutex<State>,
 }
@@ -83,10 +82,6 @@ impl UserSpillover {
             served: None,
             status: UserStatus::Active,
         });
-    }
-
-    fn timeout(&self) -> Duration {
-        Duration::from_millis(self.spec.after_ms)
     }
 
     fn on_timeout(&self, user: usize, intended: Nanos, at: Nanos) {
@@ -147,7 +142,7 @@ impl UserTracker for UserSpillover {
         let Some(user) = lock(&self.state).sessions.get(&session).copied() else {
             return;
         };
-        let until = intended.plus(self.timeout());
+        let until = intended.plus(self.spec.after.get());
         // The task ends when the timer expires or the workload's runtime shuts down.
         tokio::spawn(async move {
             clock.sleep_until(until).await;
@@ -210,13 +205,13 @@ impl SpilloverRoutes {
 
     /// Returns the route that feeds `load`.
     pub(crate) fn to(&self, load: &LoadSpec) -> Option<Arc<UserSpillover>> {
-        self.from(&spillover_spec(load)?.of)
+        self.from(&spillover_of(load)?.of)
     }
 }
 
 /// Creates the route that feeds `load`, if it has one, and returns it with the name of the system that users leave.
 pub(crate) fn route_into(load: &LoadSpec, streams: RngStreams) -> Option<(String, Arc<dyn UserTracker>)> {
-    let spec = spillover_spec(load)?;
+    let spec = spillover_of(load)?;
     let from = spec.of.clone();
     let spillover: Arc<dyn UserTracker> = Arc::new(UserSpillover {
         to: load.system.clone(),
@@ -227,15 +222,10 @@ pub(crate) fn route_into(load: &LoadSpec, streams: RngStreams) -> Option<(String
     Some((from, spillover))
 }
 
-fn spillover_spec(load: &LoadSpec) -> Option<SpilloverSpec> {
-    match ChatSettings::of(load).ok()?.activity? {
-        ActivitySpec::SignUp(it) => it.spillover,
-        ActivitySpec::Contacts(_) => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     const fn at(ms: u64) -> Nanos {
@@ -246,9 +236,9 @@ mod tests {
     fn spillover(return_percent: u32) -> (Arc<UserSpillover>, Arc<Mutex<Vec<Arrival>>>) {
         let spillover = Arc::new(UserSpillover {
             to: "t".to_owned(),
-            spec: SpilloverSpec {
+            spec: SpilloverEntry {
                 of: "w".to_owned(),
-                after_ms: 2000,
+                after: "2s".parse().unwrap(),
                 return_percent,
             },
             streams: RngStreams::new(1),

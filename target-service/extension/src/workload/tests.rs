@@ -1,68 +1,73 @@
-//! Tests the chat workload against an in-memory service in virtual time.
+//! Tests the chat workload against a single node in this process, in virtual time.
 
 mod accounts;
 mod group_chat;
 mod inbox;
 mod spillover;
 
-use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use firedrill_check::{Finding, Verdict};
 use firedrill_core::{
     base::Nanos,
-    history::{Delivered, Event, Header, Operation, Outcome, ReadBack, ReadItem, SessionChange, Subject},
+    history::{Delivered, Event, Header, History, Operation, Outcome, ReadBack, SessionChange, Subject},
 };
+use firedrill_proto::chat::v1::{PeerMessage, SubscribeRequest};
 use firedrill_workload::{
     ProbeSpec, RetrySpec, ScheduleSpec,
     client::{AttemptResult, CallFailure},
-    payload,
 };
-use tokio::sync::{broadcast, mpsc};
+use serde_json::json;
+use target_service::{
+    client::CallError,
+    env::{self, Clock, SimDisk},
+    node::{self, ClientApi as _, InjectedBug, NodeConfig, NodeDeps, NodeHandle, Request, Response},
+};
+use tokio::sync::broadcast;
 
 use super::{
-    client::{
-        Account, Caller, CommittedMessage, DeviceStream, OpenedSession, OutgoingMessage, Page, StreamCursor,
-        StreamEvent,
-    },
+    client::{DeviceStream, StreamEvent},
     *,
 };
-use crate::history::ChatSubject;
+use crate::{
+    history::{Answer, ChatSubject, QueryResult},
+    system::{
+        client::{ServiceClient, Transport},
+        grpc::failure,
+        shard_map::ConversationShards,
+        wire::stream_event,
+    },
+};
 
-const SHARDS: u64 = 3;
+const SHARDS: u32 = 3;
 
-/// A single-mutex messaging service that is correct except for the behaviour that a test injects.
+/// A node, and the faults on the way to it.
 struct Service {
+    node: NodeHandle,
     clock: RunClock,
-    state: Mutex<State>,
     /// Streams end when this fires.
     cut: broadcast::Sender<()>,
     behaviour: Behaviour,
+    sends: AtomicU64,
+    skipped: AtomicBool,
 }
 
-/// Faults and options of the fake service.
 #[derive(Clone, Copy, Default)]
 struct Behaviour {
-    /// Refuses all requests during this interval in milliseconds. Streams are cut at its start.
+    /// Refuses all requests except logins during this interval in milliseconds. Streams are cut at its start.
     dead: Option<(u64, u64)>,
     /// Commits every n-th send but never responds to it.
     swallow_answer: Option<u64>,
-    /// Never delivers every n-th message.
-    lose_delivery: Option<u64>,
-    /// Resumes streams one message early, as at-least-once delivery allows.
+    bug: Option<InjectedBug>,
+    /// Resumes streams one entry early, as at-least-once delivery allows.
     repeats: bool,
     /// Latency of a send, in milliseconds.
     slow_ms: u64,
-    log_ins_per_s: Option<f64>,
-    /// Forgets all accounts at this time, in milliseconds.
-    forget_accounts: Option<u64>,
+    log_ins_per_s: Option<u32>,
     /// Skips this sequence of one device's stream, once.
     skip_sequence: Option<u64>,
-    /// Adds the first account to every contact list, marked as imported.
-    phantom_contacts: bool,
-    /// Accepts receipts for positions that do not exist.
-    early_receipts: bool,
-    /// Reports a device as online forever once it has opened a stream.
-    ghosts: bool,
     /// Gives zone a the home shards 0 and 1, and zone b shard 2.
     local: bool,
     /// Delay between replacing a session and responding to the login, in milliseconds.
@@ -79,306 +84,137 @@ impl Behaviour {
     }
 }
 
-#[derive(Default)]
-struct State {
-    users: BTreeMap<String, u64>,
-    devices: BTreeMap<(u64, u32), Inbox>,
-    conversations: BTreeMap<u64, Vec<ReadItem>>,
-    groups: BTreeMap<u64, group_chat::Group>,
-    books: BTreeMap<u64, std::collections::BTreeSet<String>>,
-    /// The delivered and read marks, by user and conversation.
-    marks: BTreeMap<(u64, u64), (u64, u64)>,
-    sent: BTreeMap<(u64, u32, u64), u64>,
-    fenced: Vec<u64>,
-    sends: u64,
-    log_ins: Vec<Nanos>,
-    forgot: bool,
-    skipped: bool,
+struct NoPeers;
+
+impl env::Transport for NoPeers {
+    fn send(&self, _: u64, _: Vec<PeerMessage>) {}
 }
 
-#[derive(Default)]
-struct Inbox {
-    session: u64,
-    items: Vec<StreamEvent>,
-    acknowledged: u64,
-    wake: Option<mpsc::UnboundedSender<()>>,
+/// Starts a node, and waits until it leads its shards.
+async fn start_node(behaviour: Behaviour) -> NodeHandle {
+    let at = ([127, 0, 0, 1], 1).into();
+    let mut config = NodeConfig::new(1, [(1, at)].into(), [at, at], "unused".into(), SHARDS);
+    (config.bootstrap, config.inject_bug) = (true, behaviour.bug.into());
+    config.bounds.group_members = 12;
+    if let Some(limit) = behaviour.log_ins_per_s {
+        (config.bounds.logins_per_second, config.bounds.login_burst) = (limit, 5);
+    }
+    let clock = Clock::system();
+    let (node, inbox) = node::channel(&config, clock.clone());
+    let deps = NodeDeps {
+        clock: clock.clone(),
+        disk: Arc::new(SimDisk::new()),
+        backups: Ok(None),
+        transport: Arc::new(NoPeers),
+        observer: None,
+    };
+    tokio::spawn(node::run(config, deps, inbox));
+    clock.sleep(Duration::from_secs(3)).await;
+    node
 }
 
-impl Service {
-    fn new(clock: RunClock, behaviour: Behaviour) -> Arc<Self> {
-        Arc::new(Self {
-            clock,
-            state: Mutex::default(),
-            cut: broadcast::Sender::new(4),
-            behaviour,
-        })
-    }
-
-    fn refused(&self) -> Option<CallFailure> {
-        let (from, to) = self.behaviour.dead?;
-        let now = self.clock.now();
-        (now >= Nanos::from_millis(from) && now < Nanos::from_millis(to)).then(|| CallFailure::refused("NO_QUORUM"))
-    }
-
-    fn pair(a: u64, b: u64) -> u64 {
-        (a.min(b) << 32) | a.max(b)
-    }
-}
-
-struct Client {
+struct Link {
     service: Arc<Service>,
-    /// Whether this is the devices' client, which must be used only for streams and acknowledgements.
+    /// Whether this is the devices' client, which must carry all streams and acknowledgements, and no sends.
     for_devices: bool,
 }
 
-impl Client {
-    fn new(service: &Arc<Service>, for_devices: bool) -> Arc<Self> {
-        Arc::new(Self {
-            service: Arc::clone(service),
-            for_devices,
-        })
+impl Link {
+    async fn respond(&self, request: Request) -> Result<Response, CallFailure> {
+        let Service {
+            node,
+            clock,
+            behaviour,
+            sends,
+            ..
+        } = &*self.service;
+        let (is_send, is_login) = (
+            matches!(request, Request::Send(_)),
+            matches!(request, Request::OpenSession(_)),
+        );
+        if matches!(
+            request,
+            Request::Send(_) | Request::Subscribe(_) | Request::Acknowledge(_)
+        ) {
+            assert_ne!(is_send, self.for_devices, "{request:?}");
+        }
+        if is_send {
+            clock.sleep(Duration::from_millis(behaviour.slow_ms)).await;
+        }
+        let is_now = |(from, to)| (Nanos::from_millis(from)..Nanos::from_millis(to)).contains(&clock.now());
+        if !is_login && behaviour.dead.is_some_and(is_now) {
+            return Err(CallFailure::refused("NO_QUORUM"));
+        }
+        let answer = node.call(request, node::Call::default()).await;
+        if is_send
+            && behaviour
+                .swallow_answer
+                .is_some_and(|n| sends.fetch_add(1, Ordering::Relaxed).is_multiple_of(n))
+        {
+            std::future::pending::<()>().await;
+        }
+        if is_login {
+            clock.sleep(Duration::from_millis(behaviour.log_in_ms)).await;
+        }
+        answer.map_err(|refusal| failure(&CallError::Refused(refusal)))
     }
 }
 
 #[async_trait]
-impl ChatClient for Client {
-    fn shards(&self) -> Vec<String> {
-        (0..SHARDS).map(|shard| format!("shard:{shard}")).collect()
-    }
-    fn shard_of_phone(&self, phone: &str) -> String {
-        let digits: u64 = phone.bytes().map(u64::from).sum();
-        format!(
-            "shard:{}",
-            if self.service.behaviour.local {
-                digits % SHARDS
-            } else {
-                0
-            }
-        )
-    }
-    fn shard_of_user(&self, user: u64) -> String {
-        format!("shard:{}", user % SHARDS)
-    }
-    fn conversation(&self, a: u64, b: u64) -> (u64, String) {
-        (Service::pair(a, b), format!("shard:{}", (a + b) % SHARDS))
-    }
-
-    async fn sign_up(&self, phone: &str, _timeout: Duration) -> AttemptResult<Account> {
-        let forgets = self.service.behaviour.forget_accounts.map(Nanos::from_millis);
-        let mut state = lock(&self.service.state);
-        if forgets.is_some_and(|from| self.service.clock.now() >= from) && !std::mem::replace(&mut state.forgot, true) {
-            // Keep counting IDs upwards, but forget their phone numbers.
-            state.users = (0..1000).map(|n| (format!("gone {n}"), n)).collect();
+impl Transport for Link {
+    async fn call(&self, _: u64, request: Request, _: Duration) -> AttemptResult<Bytes> {
+        match self.respond(request).await {
+            Ok(Response::Message(bytes)) => AttemptResult::ok(bytes, None),
+            other => AttemptResult::failed(other.unwrap_err()),
         }
-        let next = state.users.len() as u64 + 1;
-        let created = !state.users.contains_key(phone);
-        let user = *state.users.entry(phone.to_owned()).or_insert(next);
-        AttemptResult::ok(Account { user, created }, Some("n1".to_owned()))
     }
 
-    async fn open_session(
-        &self,
-        user: u64,
-        device: u32,
-        nonce: u64,
-        _timeout: Duration,
-    ) -> AttemptResult<OpenedSession> {
-        let opened = {
-            let now = self.service.clock.now();
-            let mut state = lock(&self.service.state);
-            if let Some(limit) = self.service.behaviour.log_ins_per_s {
-                let recent = state
-                    .log_ins
-                    .iter()
-                    .filter(|at| now.since(**at) < Duration::from_secs(1))
-                    .count();
-                if f64::from(u32::try_from(recent).expect("few")) >= limit {
-                    return AttemptResult::failed(CallFailure::refused("OVERLOADED"));
-                }
-                state.log_ins.push(now);
-            }
-            let inbox = state.devices.entry((user, device)).or_default();
-            inbox.session = nonce;
-            OpenedSession {
-                session: nonce,
-                acknowledged: inbox.acknowledged,
-                incarnation: 1,
-            }
+    async fn subscribe(&self, _: u64, request: SubscribeRequest, _: Duration) -> AttemptResult<Box<dyn DeviceStream>> {
+        let service = Arc::clone(&self.service);
+        let repeat = service.behaviour.repeats && request.after > 0;
+        // The node refuses to resume before what has been acknowledged.
+        let earlier = SubscribeRequest {
+            after: request.after - u64::from(repeat),
+            ..request
         };
-        let late = Duration::from_millis(self.service.behaviour.log_in_ms);
-        self.service.clock.sleep(late).await;
-        AttemptResult::ok(opened, None)
-    }
-
-    async fn send(&self, message: &OutgoingMessage, _timeout: Duration) -> AttemptResult<CommittedMessage> {
-        assert!(!self.for_devices, "sends must not use the devices' client");
-        let service = &self.service;
-        service
-            .clock
-            .sleep(Duration::from_millis(service.behaviour.slow_ms))
-            .await;
-        if let Some(failure) = service.refused() {
-            return AttemptResult::failed(failure);
-        }
-        let swallowed = {
-            let mut state = lock(&service.state);
-            if state.fenced.contains(&message.session) {
-                return AttemptResult::failed(CallFailure::refused("SESSION_ENDED"));
-            }
-            let key = (message.sender, message.device, message.client_id);
-            if let Some(position) = state.sent.get(&key) {
-                let repeated = CommittedMessage {
-                    position: *position,
-                    repeated: true,
-                };
-                return AttemptResult::ok(repeated, None);
-            }
-            let (conversation, recipients) = if message.group == 0 {
-                let pair = Service::pair(message.sender, message.recipient);
-                (pair, vec![message.recipient])
-            } else {
-                match state.recipients(message.group, message.sender) {
-                    Ok(recipients) => (message.group, recipients),
-                    Err(failure) => return AttemptResult::failed(failure),
-                }
-            };
-            let position = state.next_position(conversation);
-            state.conversations.entry(conversation).or_default().push(ReadItem {
-                position,
-                author: message.sender,
-                item: payload::decode(&message.body),
-                hash: payload::hash(&message.body),
-            });
-            state.sent.insert(key, position);
-            state.sends += 1;
-            let every = |n: Option<u64>| n.is_some_and(|n| state.sends.is_multiple_of(n));
-            let (swallowed, lost) = (
-                every(service.behaviour.swallow_answer),
-                every(service.behaviour.lose_delivery),
-            );
-            let recipients = if lost { Vec::new() } else { recipients };
-            state.push(&recipients, |sequence| StreamEvent::Delivery {
-                sequence,
-                conversation,
-                position,
-                author: message.sender,
-                body: message.body.clone(),
-            });
-            if !swallowed {
-                let placed = CommittedMessage {
-                    position,
-                    repeated: false,
-                };
-                return AttemptResult::ok(placed, Some("n1".to_owned()));
-            }
-            swallowed
+        let opened = match self.respond(earlier.into()).await {
+            Err(_) if repeat => self.respond(request.into()).await,
+            opened => opened,
         };
-        assert!(swallowed);
-        std::future::pending().await
-    }
-
-    async fn subscribe(&self, resume: StreamCursor, _timeout: Duration) -> AttemptResult<Box<dyn DeviceStream>> {
-        assert!(self.for_devices, "streams must use the devices' client");
-        if let Some(failure) = self.service.refused() {
-            return AttemptResult::failed(failure);
+        match opened {
+            Ok(Response::Stream(events)) => AttemptResult::ok(
+                Box::new(Stream {
+                    cut: service.cut.subscribe(),
+                    service,
+                    events,
+                }),
+                None,
+            ),
+            other => AttemptResult::failed(other.unwrap_err()),
         }
-        let mut state = lock(&self.service.state);
-        let inbox = state.devices.entry((resume.user, resume.device)).or_default();
-        if inbox.session != resume.session {
-            return AttemptResult::failed(CallFailure::refused("SESSION_ENDED"));
-        }
-        let (wake, woken) = mpsc::unbounded_channel();
-        inbox.wake = Some(wake);
-        drop(state);
-        let mut resume = resume;
-        if self.service.behaviour.repeats {
-            resume.after = resume.after.saturating_sub(1);
-        }
-        let stream = Stream {
-            service: Arc::clone(&self.service),
-            resume,
-            woken,
-            cut: self.service.cut.subscribe(),
-            beat: false,
-        };
-        AttemptResult::ok(Box::new(stream), None)
-    }
-
-    async fn acknowledge(&self, resume: StreamCursor, _timeout: Duration) -> AttemptResult<u64> {
-        assert!(self.for_devices, "acknowledgements must use the devices' client");
-        // Long enough for further acknowledgements to become due.
-        self.service.clock.sleep(Duration::from_millis(700)).await;
-        let mut state = lock(&self.service.state);
-        let inbox = state.devices.entry((resume.user, resume.device)).or_default();
-        inbox.acknowledged = inbox.acknowledged.max(resume.after);
-        AttemptResult::ok(inbox.acknowledged, None)
-    }
-
-    async fn history(&self, reader: Caller, conversation: u64, after: u64, _timeout: Duration) -> AttemptResult<Page> {
-        if let Some(failure) = self.service.refused() {
-            return AttemptResult::failed(failure);
-        }
-        if ![conversation >> 32, conversation & u64::from(u32::MAX)].contains(&reader.user) {
-            return AttemptResult::failed(CallFailure::refused("NOT_MEMBER"));
-        }
-        let state = lock(&self.service.state);
-        let all = state.conversations.get(&conversation).cloned().unwrap_or_default();
-        let page = Page {
-            last_position: all.len() as u64,
-            items: all.into_iter().filter(|item| item.position > after).take(7).collect(),
-            changes: Vec::new(),
-            marks: None,
-        };
-        AttemptResult::ok(page, None)
-    }
-
-    async fn fence(&self, _shard: &str, sessions: &[u64], _timeout: Duration) -> AttemptResult<()> {
-        if let Some(failure) = self.service.refused() {
-            return AttemptResult::failed(failure);
-        }
-        lock(&self.service.state).fenced.extend(sessions);
-        AttemptResult::ok((), None)
     }
 }
 
 struct Stream {
     service: Arc<Service>,
-    resume: StreamCursor,
-    woken: mpsc::UnboundedReceiver<()>,
+    events: node::Subscription,
     cut: broadcast::Receiver<()>,
-    beat: bool,
 }
 
 #[async_trait]
 impl DeviceStream for Stream {
     async fn next(&mut self) -> Result<StreamEvent, CallFailure> {
         loop {
-            {
-                let mut state = lock(&self.service.state);
-                let turn = Some(self.resume.after + 1) == self.service.behaviour.skip_sequence;
-                if turn && !std::mem::replace(&mut state.skipped, true) {
-                    self.resume.after += 1;
-                }
-                let inbox = state.devices.entry((self.resume.user, self.resume.device)).or_default();
-                let after = usize::try_from(self.resume.after).expect("few");
-                if let Some(item) = inbox.items.get(after) {
-                    self.resume.after += 1;
-                    self.beat = true;
-                    return Ok(item.clone());
-                }
-                if std::mem::take(&mut self.beat) {
-                    return Ok(StreamEvent::Position {
-                        last_sequence: self.resume.after,
-                        incarnation: 1,
-                        current: true,
-                    });
-                }
-            }
-            tokio::select! {
+            let event = tokio::select! {
                 biased;
                 _ = self.cut.recv() => return Err(CallFailure::unknown("connection lost")),
-                _ = self.woken.recv() => {}
-                () = self.service.clock.sleep(Duration::from_secs(1)) => self.beat = true,
+                event = self.events.recv() => event.ok_or_else(|| CallFailure::unknown("closed"))?,
+            };
+            let event = event.map_err(|refusal| failure(&CallError::Refused(refusal)))?;
+            let (event, skip) = (stream_event(event.event.unwrap()), self.service.behaviour.skip_sequence);
+            let is_due = matches!(event, StreamEvent::Delivery { sequence, .. } if Some(sequence) == skip);
+            if !is_due || self.service.skipped.swap(true, Ordering::Relaxed) {
+                return Ok(event);
             }
         }
     }
@@ -401,25 +237,52 @@ fn load() -> LoadSpec {
     }
 }
 
-fn setup(behaviour: Behaviour, load: LoadSpec) -> (ChatWorkload, Recorder, Arc<Service>) {
-    setup_all(behaviour, vec![load])
-}
-
-fn setup_all(behaviour: Behaviour, loads: Vec<LoadSpec>) -> (ChatWorkload, Recorder, Arc<Service>) {
-    let recorder = Recorder::in_memory(Header::default());
-    let (workload, service) = setup_system(3, RunClock::start_virtual(), &recorder, behaviour, loads);
+async fn setup(behaviour: Behaviour, loads: impl Into<Vec<LoadSpec>>) -> (ChatWorkload, Recorder, Arc<Service>) {
+    let (node, recorder) = (start_node(behaviour).await, Recorder::in_memory(Header::default()));
+    let (workload, service) = setup_system(3, node, RunClock::start_virtual(), &recorder, behaviour, loads.into());
     (workload, recorder, service)
 }
 
-/// Creates a service and its workload as system `number` of a run.
+fn settings(value: serde_json::Value) -> serde_json::Map<String, serde_json::Value> {
+    serde_json::from_value(value).unwrap()
+}
+
+/// Asserts that no check finds a violation in the recording, and that the `decided` ones pass.
+fn assert_passes(recorder: &Recorder, decided: &[&str]) -> History {
+    let history = History::new(recorder.recorded().header, recorder.recorded().events);
+    let findings: Vec<Finding> = firedrill_check::evaluate(&history, firedrill_check::all());
+    assert!(findings.iter().all(|it| it.violated == 0), "{findings:#?}");
+    for name in decided {
+        let found = findings.iter().find(|it| it.name == *name).unwrap();
+        assert_eq!(found.verdict, Verdict::Pass, "{found:?}");
+    }
+    history
+}
+
+/// Creates the workload of `node` as system `number` of a run.
 fn setup_system(
     number: u16,
+    node: NodeHandle,
     clock: RunClock,
     recorder: &Recorder,
     behaviour: Behaviour,
     loads: Vec<LoadSpec>,
 ) -> (ChatWorkload, Arc<Service>) {
-    let service = Service::new(clock, behaviour);
+    let service = Arc::new(Service {
+        node,
+        clock,
+        cut: broadcast::Sender::new(4),
+        behaviour,
+        sends: AtomicU64::new(0),
+        skipped: AtomicBool::new(false),
+    });
+    let client = |for_devices| -> Arc<dyn ChatClient> {
+        let link = Link {
+            service: Arc::clone(&service),
+            for_devices,
+        };
+        ServiceClient::new(link, Arc::new(ConversationShards::new(SHARDS)), false)
+    };
     let group = |zone: &str| ClientGroup {
         labels: BTreeMap::from([("zone".to_owned(), zone.to_owned())]),
         home: match zone {
@@ -427,19 +290,17 @@ fn setup_system(
             "a" => ["shard:0".to_owned(), "shard:1".to_owned()].into(),
             _ => ["shard:2".to_owned()].into(),
         },
-        client: Client::new(&service, false),
-        devices: Client::new(&service, true),
+        client: client(false),
+        devices: client(true),
     };
     let workload = ChatWorkload::new(ChatConfig {
         system: loads[0].system.clone(),
         number,
         loads,
         groups: vec![group("a"), group("b")],
-        reader: Client::new(&service, false),
-        stale_reader: behaviour
-            .stale_reader
-            .then(|| Client::new(&service, false) as Arc<dyn ChatClient>),
-        login_per_s: behaviour.log_ins_per_s,
+        reader: client(false),
+        stale_reader: behaviour.stale_reader.then(|| client(false)),
+        login_per_s: behaviour.log_ins_per_s.map(f64::from),
         phone_suffix: String::new(),
         recorder: recorder.clone(),
         clock,
@@ -463,6 +324,10 @@ async fn run(workload: &mut ChatWorkload, service: &Service) -> bool {
         assert!(service.cut.send(()).expect("streams") > 10);
     }
     service.clock.sleep_until(begin.plus(Duration::from_secs(5))).await;
+    finish(workload).await
+}
+
+async fn finish(workload: &mut ChatWorkload) -> bool {
     workload.stop_sending().await;
     let drained = workload.drain(Duration::from_secs(10)).await;
     workload.fence().await.expect("fenced");
@@ -473,7 +338,7 @@ async fn run(workload: &mut ChatWorkload, service: &Service) -> bool {
 
 /// Runs `load` to its end, asserts that it drained, and returns the recording.
 async fn drained_run(behaviour: Behaviour, load: LoadSpec) -> Recorder {
-    let (mut workload, recorder, service) = setup(behaviour, load);
+    let (mut workload, recorder, service) = setup(behaviour, [load]).await;
     assert!(run(&mut workload, &service).await, "it drains");
     recorder
 }
@@ -499,7 +364,7 @@ fn delivered(recorder: &Recorder) -> Vec<Delivered> {
 #[tokio::test(start_paused = true)]
 async fn zone_affinity_keeps_operations_on_home_shards() {
     let behaviour = Behaviour::with(|it| it.local = true);
-    let (mut workload, recorder, _service) = setup(behaviour, load());
+    let (mut workload, recorder, _service) = setup(behaviour, [load()]).await;
     start(&mut workload).await;
     workload.plan.engine.clock.sleep(Duration::from_secs(3)).await;
     workload.shut_down().await;
@@ -527,7 +392,7 @@ async fn zone_affinity_keeps_operations_on_home_shards() {
 
 #[tokio::test(start_paused = true)]
 async fn fault_free_run_is_fully_recorded() {
-    let (mut workload, recorder, service) = setup(Behaviour::default(), load());
+    let (mut workload, recorder, service) = setup(Behaviour::default(), [load()]).await;
     assert!(run(&mut workload, &service).await);
     let sends = ops(&recorder, Class::Send);
     let probes = sends.iter().filter(|op| op.probe).count();
@@ -572,7 +437,9 @@ async fn fault_free_run_is_fully_recorded() {
         assert_eq!((*item, *repeated), (op.id, Some(false)));
         assert_eq!(op.id >> 48, 3, "IDs contain the system's number");
         assert!(*client_id >= 1);
-        let of = delivered.iter().filter(|delivered| delivered.item == Some(*item));
+        let of = delivered
+            .iter()
+            .filter(|it| it.item == Some(*item) && it.user != *author);
         let mut devices = 0;
         for delivered in of {
             devices += 1;
@@ -601,12 +468,26 @@ async fn fault_free_run_is_fully_recorded() {
         })
         .sum();
     assert_eq!(read, sends.len() as u64);
+    assert!(losses(&recorder).is_empty());
+
+    // Every number is signed up again after the load.
+    let mut accounts: BTreeMap<String, Vec<Option<u64>>> = BTreeMap::new();
+    for op in ops(&recorder, class::SIGN_UP) {
+        if let Some(ChatSubject::Account { phone, user, .. }) = op.subject.get() {
+            accounts.entry(phone.clone()).or_default().push(*user);
+        }
+    }
+    assert!(accounts.len() > 20, "users and probers: {}", accounts.len());
+    assert!(
+        accounts.values().all(|it| it.len() == 2 && it[0] == it[1]),
+        "{accounts:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn client_ids_increase_and_operations_repeat_by_seed() {
     let once = async || {
-        let (mut workload, recorder, service) = setup(Behaviour::default(), load());
+        let (mut workload, recorder, service) = setup(Behaviour::default(), [load()]).await;
         run(&mut workload, &service).await;
         let mut sends = ops(&recorder, Class::Send);
         sends.sort_by_key(|op| op.id);
@@ -630,7 +511,7 @@ async fn client_ids_increase_and_operations_repeat_by_seed() {
 #[tokio::test(start_paused = true)]
 async fn outage_records_retries_and_devices_reconnect() {
     let behaviour = Behaviour::with(|it| it.dead = Some((3000, 4000)));
-    let (mut workload, recorder, service) = setup(behaviour, load());
+    let (mut workload, recorder, service) = setup(behaviour, [load()]).await;
     assert!(run(&mut workload, &service).await);
     let sends = ops(&recorder, Class::Send);
     let refused: Vec<_> = sends.iter().filter(|op| op.outcome == Outcome::Failed).collect();
@@ -671,6 +552,13 @@ async fn outage_records_retries_and_devices_reconnect() {
         2 * devices
     );
     assert_eq!(count(|c| matches!(c, SessionChange::Fenced)) as u64, devices);
+    // A refused read has no result and is not retried.
+    let read = ops(&recorder, class::READ);
+    let failed = read.iter().filter(|op| op.outcome == Outcome::Failed).count();
+    assert_eq!(failed, 2 * SHARDS as usize, "a second of reads");
+    assert!(read.iter().all(|op| op.attempt == 1 && op.last));
+    assert_eq!(reads(&recorder).0.len(), read.len() - failed);
+
     let syncs = ops(&recorder, class::SYNC);
     assert!(
         syncs
@@ -729,11 +617,11 @@ async fn lost_response_is_unknown_and_retry_is_deduplicated() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_delivery_stays_pending() {
-    let behaviour = Behaviour::with(|it| it.lose_delivery = Some(100));
-    let (mut workload, _, service) = setup(behaviour, load());
+    let behaviour = Behaviour::with(|it| it.bug = Some(InjectedBug::DropDelivery));
+    let (mut workload, _, service) = setup(behaviour, [load()]).await;
     assert!(!run(&mut workload, &service).await, "the drain must time out");
     let pending = workload.pending();
-    assert!((6..=13).contains(&pending), "{pending}");
+    assert!((3..=13).contains(&pending), "{pending}");
     assert_eq!(workload.progress().classes[&Class::Deliver].failed, pending);
 }
 
@@ -758,7 +646,7 @@ async fn every_shard_is_read_during_the_load() {
     for read in &mid_run {
         by_log.entry(&read.log).or_default().push(read);
     }
-    assert_eq!(by_log.len() as u64, SHARDS);
+    assert_eq!(by_log.len(), SHARDS as usize);
     for (log, reads) in by_log {
         assert!((9..=10).contains(&reads.len()), "twice a second: {}", reads.len());
         assert!(reads.iter().all(|read| read.complete));
@@ -785,18 +673,6 @@ async fn every_shard_is_read_during_the_load() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_read_has_no_result_and_is_not_retried() {
-    let behaviour = Behaviour::with(|it| it.dead = Some((3000, 4000)));
-    let recorder = drained_run(behaviour, load()).await;
-    let ops = ops(&recorder, class::READ);
-    let failed: Vec<_> = ops.iter().filter(|op| op.outcome == Outcome::Failed).collect();
-    assert_eq!(failed.len() as u64, 2 * SHARDS, "a second of reads");
-    assert!(ops.iter().all(|op| op.attempt == 1 && op.last));
-    let (mid_run, _) = reads(&recorder);
-    assert_eq!(mid_run.len(), ops.len() - failed.len());
-}
-
-#[tokio::test(start_paused = true)]
 async fn stale_reader_uses_separate_sessions() {
     let behaviour = Behaviour::with(|it| it.stale_reader = true);
     let recorder = drained_run(behaviour, load()).await;
@@ -805,7 +681,7 @@ async fn stale_reader_uses_separate_sessions() {
     for op in &ops {
         by_session.entry(op.session).or_default().push(&op.shard);
     }
-    assert_eq!(by_session.len() as u64, 2 * SHARDS, "two readers for each shard");
+    assert_eq!(by_session.len(), 2 * SHARDS as usize, "two readers for each shard");
     assert!(
         by_session
             .values()
@@ -830,42 +706,19 @@ fn losses(recorder: &Recorder) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn device_reconnects_on_gap_and_recovers_message() {
     let behaviour = Behaviour::with(|it| it.skip_sequence = Some(5));
-    let (mut workload, recorder, service) = setup(behaviour, load());
+    let (mut workload, recorder, service) = setup(behaviour, [load()]).await;
     assert!(
         run(&mut workload, &service).await,
         "the skipped message is delivered after a reconnect"
     );
     assert_eq!(losses(&recorder), [firedrill_core::history::LOST_REASON_GAP]);
-    let recorder = drained_run(Behaviour::default(), load()).await;
-    assert!(losses(&recorder).is_empty());
-}
-
-#[tokio::test(start_paused = true)]
-async fn every_number_is_signed_up_again_after_the_load() {
-    for forget_accounts in [None, Some(6000)] {
-        let behaviour = Behaviour::with(|it| it.forget_accounts = forget_accounts);
-        let recorder = drained_run(behaviour, load()).await;
-        let mut accounts: BTreeMap<String, Vec<Option<u64>>> = BTreeMap::new();
-        for op in ops(&recorder, class::SIGN_UP) {
-            assert_eq!((op.outcome, op.last), (Outcome::Ok, true));
-            let Some(ChatSubject::Account { phone, user, .. }) = op.subject.get::<ChatSubject>().cloned() else {
-                panic!("the subject of a sign-up is an account");
-            };
-            accounts.entry(phone).or_default().push(user);
-        }
-        assert!(accounts.len() > 20, "users and probers: {}", accounts.len());
-        for (phone, users) in accounts {
-            assert_eq!(users.len(), 2, "{phone}");
-            assert_eq!(users[0] == users[1], forget_accounts.is_none(), "{phone}: {users:?}");
-        }
-    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn load_is_open_loop_and_sheds_at_in_flight_limit() {
     let behaviour = Behaviour::with(|it| it.slow_ms = 400);
     let mut spec = load();
-    let (mut workload, recorder, service) = setup(behaviour, spec.clone());
+    let (mut workload, recorder, service) = setup(behaviour, [spec.clone()]).await;
     run(&mut workload, &service).await;
     let sends = ops(&recorder, Class::Send);
     assert!(
@@ -877,7 +730,7 @@ async fn load_is_open_loop_and_sheds_at_in_flight_limit() {
     assert!(sends.iter().filter(|op| !op.probe).count() >= 498);
 
     spec.in_flight_max = 20;
-    let (mut workload, recorder, service) = setup(behaviour, spec);
+    let (mut workload, recorder, service) = setup(behaviour, [spec]).await;
     run(&mut workload, &service).await;
     let sends = ops(&recorder, Class::Send);
     let shed: Vec<_> = sends.iter().filter(|op| op.outcome == Outcome::Shed).collect();
@@ -891,7 +744,7 @@ async fn load_is_open_loop_and_sheds_at_in_flight_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn log_ins_stay_below_the_services_limit() {
-    let behaviour = Behaviour::with(|it| it.log_ins_per_s = Some(20.0));
+    let behaviour = Behaviour::with(|it| it.log_ins_per_s = Some(20));
     let recorder = drained_run(behaviour, load()).await;
     let log_ins = ops(&recorder, Class::LogIn);
     assert!(log_ins.iter().all(|op| op.outcome == Outcome::Ok), "none was refused");
@@ -902,7 +755,7 @@ async fn log_ins_stay_below_the_services_limit() {
 #[tokio::test(start_paused = true)]
 async fn operations_in_flight_at_shutdown_are_unknown() {
     let behaviour = Behaviour::with(|it| it.swallow_answer = Some(1));
-    let (mut workload, recorder, service) = setup(behaviour, load());
+    let (mut workload, recorder, service) = setup(behaviour, [load()]).await;
     start(&mut workload).await;
     service.clock.sleep(Duration::from_millis(300)).await;
     // Shut down without waiting, as on an interrupt.
@@ -916,36 +769,19 @@ async fn operations_in_flight_at_shutdown_are_unknown() {
     );
 }
 
-#[tokio::test]
-async fn invalid_loads_are_rejected() {
+#[test]
+fn invalid_loads_are_rejected() {
     for (change, expected) in [
         ((|load: &mut LoadSpec| load.users = 1) as fn(&mut LoadSpec), "2 users"),
         (|load| load.devices = 11, "1 to 10 devices"),
         (|load| load.class = Class::Put, "not of `put`"),
         (|load| load.op_timeout_ms = 0, "at least 1"),
+        (|load| load.class = class::GROUP, "at least 1 group"),
+        (|load| load.class = class::OPEN, "cannot have 20 users"),
     ] {
         let mut spec = load();
         change(&mut spec);
-        let reader: Arc<dyn ChatClient> = Client::new(&Service::new(RunClock::start(), Behaviour::default()), false);
-        let config = ChatConfig {
-            system: "main".to_owned(),
-            number: 0,
-            loads: vec![spec],
-            groups: vec![ClientGroup {
-                labels: BTreeMap::new(),
-                home: BTreeSet::new(),
-                client: Arc::clone(&reader),
-                devices: Arc::clone(&reader),
-            }],
-            reader,
-            stale_reader: None,
-            login_per_s: None,
-            phone_suffix: String::new(),
-            recorder: Recorder::in_memory(Header::default()),
-            clock: RunClock::start(),
-            streams: RngStreams::new(1),
-        };
-        let refused = ChatWorkload::new(config).err().expect("refused").to_string();
+        let refused = check(&spec).unwrap_err().to_string();
         assert!(refused.contains(expected), "{refused}");
     }
 }

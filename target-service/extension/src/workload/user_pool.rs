@@ -1,24 +1,17 @@
 //! Picks users of the `send` and `group` loads for the loads that create no users of their own.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-
 use firedrill_core::{
     base::Nanos,
-    history::{Class, Event, Subject},
+    history::{Class, Event, SessionChange, SessionEvent, Subject},
 };
-use firedrill_workload::{
-    RetryBudget,
-    engine::{AttemptPolicy, Intent},
-};
-use rand::Rng as _;
+use firedrill_proto::chat::v1::Caller;
+use firedrill_workload::engine::{AttemptPolicy, Intent};
 use rand_chacha::ChaCha8Rng;
 
 use super::{
     ChatState, class,
-    client::{Caller, ChatClient},
+    client::ChatClient,
+    generator::{below, policy},
     population::Population,
 };
 use crate::history::{Answer, QueryResult};
@@ -46,7 +39,7 @@ pub(super) struct UserPool {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Actor {
     pub(super) person: usize,
-    slot: usize,
+    pub(super) slot: usize,
 }
 
 /// Returns the users of all `send` and `group` loads.
@@ -59,17 +52,11 @@ pub(super) fn all_users(chat: &ChatState) -> Vec<usize> {
 impl UserPool {
     /// Creates the pool for load `number`. The loads must already be prepared.
     pub(super) fn of(chat: &ChatState, number: usize) -> Self {
-        let (spec, engine) = (&chat.plan.loads[number], &chat.plan.engine);
-        let budget = RetryBudget::new(spec.retry, engine.clock.now());
         Self {
             users: all_users(chat),
             turn: 0,
-            rng: engine.streams.stream(&format!("crowd {number}")),
-            policy: AttemptPolicy {
-                retry: spec.retry,
-                timeout: Duration::from_millis(spec.op_timeout_ms),
-                budget: Some(Arc::new(Mutex::new(budget))),
-            },
+            rng: chat.plan.engine.streams.stream(&format!("crowd {number}")),
+            policy: policy(chat, number),
         }
     }
 
@@ -91,12 +78,69 @@ impl UserPool {
 
     /// Returns a random number below `bound`, or 0 if `bound` is 0.
     pub(super) fn below(&mut self, bound: usize) -> usize {
-        let bound = u64::try_from(bound.max(1)).unwrap_or(u64::MAX);
-        usize::try_from(self.rng.next_u64() % bound).unwrap_or(0)
+        below(&mut self.rng, bound)
     }
 }
 
 impl Actor {
+    pub(super) fn at_slot(chat: &ChatState, slot: usize) -> Self {
+        let person = chat.population.slots[slot].person;
+        Self { person, slot }
+    }
+
+    /// Returns the actor for a random device of a user.
+    pub(super) fn at_any_device(chat: &ChatState, person: usize, rng: &mut ChaCha8Rng) -> Self {
+        let user = &chat.population.users[person];
+        Self::at_slot(chat, user.first_slot + below(rng, user.devices as usize))
+    }
+
+    pub(super) fn group(self, chat: &ChatState) -> &super::ClientGroup {
+        &chat.plan.groups[chat.population.users[self.person].group]
+    }
+
+    /// Builds the intent for an operation on the shard of the actor's account.
+    pub(super) fn account_intent(self, chat: &ChatState, class: Class, intended: Nanos, subject: Subject) -> Intent {
+        let shard = self.client(chat).shard_of_user(self.user(chat));
+        self.intent(chat, class, shard, intended, subject)
+    }
+
+    /// Reads a conversation's first page, and records it.
+    pub(super) async fn read_history(
+        self,
+        chat: &ChatState,
+        conversation: u64,
+        intent: &Intent,
+        policy: &AttemptPolicy,
+    ) {
+        let began = chat.plan.engine.clock.now();
+        let call = || {
+            self.client(chat)
+                .first_page(self.caller(chat), conversation, policy.timeout)
+        };
+        if let Ok(page) = chat.plan.engine.perform(intent, policy, call).await {
+            let answer = Answer::Log {
+                log: format!("c:{conversation}"),
+                last_position: page.last_position,
+                items: page.items,
+                changes: page.changes,
+            };
+            self.record_result(chat, began, answer);
+        }
+    }
+
+    /// Records a change of the device's session.
+    pub(super) fn record_session(self, chat: &ChatState, change: SessionChange) {
+        let (engine, Caller { user, device, .. }) = (&chat.plan.engine, self.caller(chat));
+        engine.recorder.record(Event::Session(SessionEvent {
+            at: engine.clock.now(),
+            system: engine.system.clone(),
+            session: Population::session_number(self.slot),
+            user,
+            device,
+            change,
+        }));
+    }
+
     /// Returns the actor for a user's first device.
     pub(super) fn at_first_device(chat: &ChatState, person: usize) -> Self {
         let slot = chat.population.users[person].first_slot;
@@ -118,7 +162,7 @@ impl Actor {
     }
 
     pub(super) fn client(self, chat: &ChatState) -> &dyn ChatClient {
-        &*chat.plan.groups[chat.population.users[self.person].group].client
+        &*self.group(chat).client
     }
 
     /// Builds the intent for an operation by this actor.
@@ -135,9 +179,7 @@ impl Actor {
             session: Population::session_number(self.slot),
             class,
             shard,
-            groups: chat.plan.groups[chat.population.users[self.person].group]
-                .labels
-                .clone(),
+            groups: self.group(chat).labels.clone(),
             probe: false,
             intended,
             subject,

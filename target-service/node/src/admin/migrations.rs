@@ -12,7 +12,10 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     admin::placement_replica::{PlacementReplica, PlacementWaiter, Start},
-    serving::answer::{Answer, Reason, Reply as To},
+    serving::{
+        answer::{Answer, Reason},
+        api::ReplyTo,
+    },
 };
 
 /// Maximum time that nodes get to transfer their leaderships before their replicas are moved anyway.
@@ -42,7 +45,7 @@ fn named_nodes(goal: &Goal) -> Vec<u64> {
 
 impl PlacementReplica {
     /// Starts an operation.
-    pub(crate) fn start(&mut self, request: StartOperationRequest, now: Duration, to: To<StartOperationResponse>) {
+    pub(crate) fn start(&mut self, request: StartOperationRequest, now: Duration, to: ReplyTo) {
         let throttle = request.throttle.unwrap_or_default();
         let begun = match request.operation {
             _ if (1..THROTTLE_MIN).contains(&throttle.bytes_per_second) => {
@@ -70,8 +73,8 @@ impl PlacementReplica {
         };
         match begun {
             Ok(Start::Propose(command)) => self.propose(command, PlacementWaiter::Start(to)),
-            Ok(Start::Running(operation)) => drop(to.send(Ok(StartOperationResponse { operation }))),
-            Err(refusal) => drop(to.send(Err(refusal))),
+            Ok(Start::Running(operation)) => to.send(Ok(StartOperationResponse { operation })),
+            Err(refusal) => to.refuse(refusal),
         }
     }
 
@@ -312,14 +315,14 @@ impl PlacementReplica {
     }
 
     /// Replies to the caller that started an operation.
-    pub(crate) fn reply_started(&self, to: To<StartOperationResponse>, reply: Reply) {
+    pub(crate) fn reply_started(&self, to: ReplyTo, reply: Reply) {
         let operation = match reply {
             Reply::Operation(it) => it.id,
             Reply::Migration(it) => it.id,
             Reply::Slots(it) => it.id,
             Reply::Cluster(it) => it.id,
-            reply => return drop(to.send(Err(self.refused(reply)))),
+            reply => return to.refuse(self.refused(reply)),
         };
-        drop(to.send(Ok(StartOperationResponse { operation })));
+        to.send(Ok(StartOperationResponse { operation }));
     }
 }

@@ -1,11 +1,11 @@
-//! Handles operator requests: verification settings, fencing, leader transfer, routes and status.
+//! Handles operator requests: verification settings, leader transfer, routes and status.
 
 use std::time::Duration;
 
-use chat_state::{chat::validate, consensus::TransferError};
+use chat_state::consensus::TransferError;
 use firedrill_proto::chat::v1::{
-    FenceCommand, FenceRequest, QueueStatus, Route, RoutesResponse, SetVerificationRequest, SetVerificationResponse,
-    StatusResponse, StorageStatus, TransferLeaderRequest, TransferLeaderResponse, command,
+    QueueStatus, Route, RoutesResponse, SetVerificationRequest, SetVerificationResponse, StatusResponse, StorageStatus,
+    TransferLeaderRequest, TransferLeaderResponse,
 };
 
 use crate::{
@@ -17,7 +17,6 @@ use crate::{
         inbox::Inbox,
         ingress_state::Ingress,
         shard_map::ShardMap,
-        waiters::Waiter,
     },
     startup::quarantine_marker::Quarantined,
     state::Node,
@@ -37,19 +36,11 @@ impl Ingress {
 }
 
 impl Node {
-    pub(crate) fn fence(&mut self, request: FenceRequest, deadline: Option<Duration>, waiting: Waiter) {
-        if let Err(refused) = validate::fence(request.sessions.len()) {
-            return self.refuse(waiting, &refused);
-        }
-        let target = CallTarget::new(request.shard, request.epoch, deadline);
-        let command = FenceCommand {
-            sessions: request.sessions,
-        };
-        self.propose(target, command::Command::Fence(command), waiting);
-    }
-
-    pub(crate) fn transfer(&mut self, request: &TransferLeaderRequest) -> Answer<TransferLeaderResponse> {
-        let target = CallTarget::new(request.shard, 0, None);
+    pub(crate) fn transfer(
+        &mut self,
+        request: &TransferLeaderRequest,
+        target: CallTarget,
+    ) -> Answer<TransferLeaderResponse> {
         self.admit(target, false)?;
         let stopping = self.peers.stopping();
         let Some(shard) = self.replicas.shards.get_mut(&request.shard) else {

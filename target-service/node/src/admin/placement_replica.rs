@@ -12,7 +12,7 @@ use chat_state::{
 };
 use firedrill_proto::chat::v1::{
     AbortMove, AbortOperationRequest, AbortOperationResponse, AdvanceOperation, ClusterReport, LogEntry, MoveReport,
-    OperationPhase, PlacementCommand, PlacementReport, SlotReport, StartOperationResponse, placement_command::Command,
+    OperationPhase, PlacementCommand, PlacementReport, SlotReport, placement_command::Command,
 };
 use prost::Message as _;
 
@@ -21,7 +21,8 @@ use crate::{
     config::NodeConfig,
     replication::failover::Failover,
     serving::{
-        answer::{Answer, RETRY_BUSY, Reason, Refusal, Reply as To},
+        answer::{Answer, RETRY_BUSY, Reason, Refusal},
+        api::ReplyTo,
         routes::{PLACEMENT, placement_nodes},
     },
 };
@@ -32,19 +33,16 @@ const PENDING_MAX: usize = 64;
 /// The party waiting for the outcome of a command.
 #[derive(Debug)]
 pub(crate) enum PlacementWaiter {
-    Start(To<StartOperationResponse>),
-    Abort(To<AbortOperationResponse>),
+    Start(ReplyTo),
+    Abort(ReplyTo),
     /// The leader itself, advancing an operation or migration.
     Advance(u64),
 }
 
 impl PlacementWaiter {
     fn refuse(self, refusal: Refusal) {
-        // Send errors are ignored, here and below: the caller may have gone away.
-        match self {
-            Self::Start(to) => drop(to.send(Err(refusal))),
-            Self::Abort(to) => drop(to.send(Err(refusal))),
-            Self::Advance(_) => {}
+        if let Self::Start(to) | Self::Abort(to) = self {
+            to.refuse(refusal);
         }
     }
 }
@@ -175,7 +173,7 @@ impl PlacementReplica {
     }
 
     /// Aborts an operation.
-    pub(crate) fn abort(&mut self, request: AbortOperationRequest, to: To<AbortOperationResponse>) {
+    pub(crate) fn abort(&mut self, request: AbortOperationRequest, to: ReplyTo) {
         match self.admit() {
             Ok(()) => {
                 let abort = AbortMove {
@@ -184,7 +182,7 @@ impl PlacementReplica {
                 };
                 self.propose(Command::Abort(abort), PlacementWaiter::Abort(to));
             }
-            Err(refusal) => drop(to.send(Err(refusal))),
+            Err(refusal) => to.refuse(refusal),
         }
     }
 
@@ -343,7 +341,7 @@ impl PlacementReplica {
     }
 
     fn answer(&self, waiter: PlacementWaiter, reply: Reply) {
-        let aborted = |to: To<AbortOperationResponse>, phase| drop(to.send(Ok(AbortOperationResponse { phase })));
+        let aborted = |to: ReplyTo, phase| to.send(Ok(AbortOperationResponse { phase }));
         match (waiter, reply) {
             (PlacementWaiter::Start(to), reply) => self.reply_started(to, reply),
             (PlacementWaiter::Abort(to), Reply::Migration(it)) => aborted(to, it.phase),

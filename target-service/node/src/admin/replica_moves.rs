@@ -9,8 +9,8 @@ use chat_state::{
 };
 use firedrill_proto::chat::v1::{
     CompareCopyCommand, LedShard, Migration, MigrationStatus, MoveReport, OperationPhase, OperationStatus,
-    PlacementMap, PlacementOperation, PlacementReport, PlacementStatus, StartOperationRequest, StartOperationResponse,
-    command, peer_message::Message, start_operation_request::Operation,
+    PlacementMap, PlacementOperation, PlacementReport, PlacementStatus, StartOperationRequest, command,
+    peer_message::Message, start_operation_request::Operation,
 };
 
 use crate::{
@@ -18,7 +18,8 @@ use crate::{
     error::NodeError,
     replication::{catch_up::CatchUp, peer_state::Peers, replicas::Replicas},
     serving::{
-        answer::{Reason, Refusal, Reply as To},
+        answer::{Reason, Refusal},
+        api::ReplyTo,
         routes::{PLACEMENT, placement_nodes},
         shard_map::ShardMap,
         waiters::Waiter,
@@ -232,17 +233,17 @@ impl Node {
         }
     }
 
-    pub(crate) fn start_operation(&mut self, request: StartOperationRequest, to: To<StartOperationResponse>) {
+    pub(crate) fn start_operation(&mut self, request: StartOperationRequest, to: ReplyTo) {
         if let Some(Operation::MoveReplica(requested)) = &request.operation
             && !self.config.peers.contains_key(&requested.to)
         {
             let message = format!("node {} is not in this cluster", requested.to);
-            return self.ingress.answer(to, Err(Refusal::new(Reason::Invalid, message)));
+            return self.ingress.refuse(to, Refusal::new(Reason::Invalid, message));
         }
         let now = self.clock.now();
         match &mut self.replicas.placement {
             Some(placement) => placement.start(request, now, to),
-            None => self.ingress.answer(to, Err(self.shard_map.not_placement_member())),
+            None => self.ingress.refuse(to, self.shard_map.not_placement_member()),
         }
     }
 }

@@ -6,7 +6,11 @@
 mod error;
 mod share;
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use chat_state::{
     backup::{Manifest, ShardBackup, Successor, cut},
@@ -16,7 +20,6 @@ use chat_state::{
     storage::{StorageError, log::WriteBatch},
 };
 use firedrill_proto::chat::v1::{ConfState, HardState, PlacementMap};
-use share::{ReadThrottle, Share, load_snapshot, replay_to, scan_tail};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
@@ -25,14 +28,12 @@ use crate::{
     serving::routes::placement_nodes,
     startup::{data_dir, identity::Identity, recover},
 };
+use share::{ReadThrottle, Share, load_snapshot, replay_to, scan_tail};
 
 pub use error::RestoreError;
-pub use share::Progress;
 
 /// Marker file that exists while a restore is in progress.
 const IN_PROGRESS_MARKER: &str = "restoring";
-/// File in which a node records its peers' incarnations.
-const PEERS: &str = "peers";
 /// Added to the backup's epoch on restore. It exceeds any epoch that the old cluster can have reached since (a replica
 /// move takes two), so clients treat the restored map as newer.
 const RESTORE_EPOCH_STEP: u64 = 1 << 32;
@@ -66,7 +67,7 @@ pub struct RestoreSummary {
 }
 
 /// Restores this node's data directory from the per-node shares of one backup, each at the root of its disk. Reads at
-/// `bytes_per_second`, where 0 means unlimited.
+/// `bytes_per_second`, where 0 means unlimited, and counts the bytes in `bytes_read`.
 ///
 /// # Errors
 /// See [`RestoreError`]. After an error no node can start in the directory, and the restore can be retried.
@@ -76,45 +77,35 @@ pub async fn restore(
     disk: Arc<dyn Disk>,
     clock: &Clock,
     bytes_per_second: u64,
-    on_progress: &mut (dyn FnMut(Progress) + Send),
+    bytes_read: &AtomicU64,
 ) -> Result<RestoreSummary, RestoreError> {
     let shares = shares(from)?;
     let parts = parts(&shares, config)?;
     let (map, held) = held(config)?;
-    clear(&*disk)?;
+    check_empty(&*disk)?;
+    data_dir::clear(&*disk)?;
     replace(&*disk, IN_PROGRESS_MARKER, b"")?;
 
-    // Entries are read twice, because the consistent cut is known only after scanning all shards.
-    let tails = parts.values().map(|(_, part)| part.tail_bytes);
-    let own = parts.iter().filter(|(shard, _)| held.contains(shard));
-    let own = own.map(|(_, (_, part))| part.snapshot_bytes + part.tail_bytes);
-    let bytes_total = tails.sum::<u64>() + own.sum::<u64>();
     let mut meter = ReadThrottle {
         clock,
         began: clock.now(),
         bytes_per_second,
-        progress: Progress {
-            shard: 0,
-            bytes: 0,
-            bytes_total,
-            replayed: 0,
-        },
-        on_progress,
+        bytes: 0,
+        bytes_read,
     };
+    // Entries are read twice, because the consistent cut is known only after scanning all shards.
     let mut timelines = BTreeMap::new();
     for (&shard, (share, part)) in &parts {
-        meter.progress.shard = shard;
         timelines.insert(shard, scan_tail(share, part, &mut meter).await?);
     }
     let ends = cut::latest(&timelines)?;
-    let mut log = WriteBatch::default();
+    let (mut log, mut replayed) = (WriteBatch::default(), 0);
     for (&shard, (share, part)) in parts.iter().filter(|(shard, _)| held.contains(shard)) {
-        meter.progress.shard = shard;
         let mut machine = recover::open_machine(shard, config, Arc::clone(&disk), false)?;
         let chat = |source| RestoreError::Chat { shard, source };
         load_snapshot(share, part, Arc::clone(&disk), &mut machine, &mut meter).await?;
         let end = ends.get(&shard).copied().unwrap_or_default();
-        replay_to(share, part, end, &mut machine, &mut meter).await?;
+        replayed += replay_to(share, part, end, &mut machine, &mut meter).await?;
         match &share.manifest.successor {
             Some(successor) => reopen_moved_shard(successor, &mut machine)?,
             None => machine.mark_restored().map_err(chat)?,
@@ -138,9 +129,7 @@ pub async fn restore(
             commit: index,
         };
         log.hard_state(shard, state);
-        (meter.on_progress)(meter.progress);
     }
-    let replayed = meter.progress.replayed;
     let storage = |error: StorageError| RestoreError::Node(NodeError::Storage(error));
     let mut wal = recover::open_log(config, Arc::clone(&disk))?;
     wal.append(log).map_err(storage)?;
@@ -219,24 +208,6 @@ fn reopen_moved_shard(successor: &Successor, machine: &mut Machine) -> Result<()
         )));
     }
     machine.clear_move_state().map_err(chat)
-}
-
-/// Checks that the directory is empty, and removes leftovers of an unfinished restore.
-fn clear(disk: &dyn Disk) -> Result<(), RestoreError> {
-    check_empty(disk)?;
-    // Stale incarnations would make the node reject its restored peers.
-    if disk.exists(PEERS)? {
-        disk.remove(PEERS)?;
-        disk.sync_dir("")?;
-    }
-    for dir in data_dir::DIRS {
-        disk.create_dir(dir)?;
-        for name in disk.list(dir)? {
-            disk.remove(&format!("{dir}/{name}"))?;
-        }
-        disk.sync_dir(dir)?;
-    }
-    Ok(())
 }
 
 /// Checks that the directory holds nothing except leftovers of an unfinished restore.

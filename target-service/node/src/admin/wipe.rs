@@ -127,42 +127,21 @@ fn check_quorum(what: &str, me: u64, voters: &BTreeSet<u64>, left: &BTreeSet<u64
     })
 }
 
-/// Checks whether [`wipe`] would succeed, without changing anything.
-///
-/// # Errors
-/// Returns the error with which [`wipe`] would refuse.
-fn check_wipe(config: &NodeConfig, disk: &dyn Disk, others: &[StatusResponse]) -> Result<(), WipeError> {
-    let has_identity = Identity::exists(disk)?;
-    if has_identity {
-        Identity::read(config, disk)?;
-    } else if !disk.exists(IN_PROGRESS_MARKER)? {
-        return Err(WipeError::NoIdentity(config.node));
-    }
-    check_removable(config, others)
-}
-
 /// Wipes the data directory of `config.node`, whose process must be down. The identity is removed first, so no node can
 /// start on partial data. An interrupted wipe can be rerun.
 ///
 /// # Errors
 /// See [`WipeError`].
 pub fn wipe(config: &NodeConfig, disk: &Arc<dyn Disk>, others: &[StatusResponse]) -> Result<(), WipeError> {
-    check_wipe(config, &**disk, others)?;
+    if Identity::exists(&**disk)? {
+        Identity::read(config, &**disk)?;
+    } else if !disk.exists(IN_PROGRESS_MARKER)? {
+        return Err(WipeError::NoIdentity(config.node));
+    }
+    check_removable(config, others)?;
     replace(&**disk, IN_PROGRESS_MARKER, b"")?;
     Identity::remove(&**disk)?;
-    for dir in data_dir::DIRS {
-        disk.create_dir(dir)?;
-        for name in disk.list(dir)? {
-            disk.remove(&format!("{dir}/{name}"))?;
-        }
-        disk.sync_dir(dir)?;
-    }
-    for name in disk.list("")? {
-        // Keep the lock file, which this process holds, and files that the service does not own.
-        if name == "peers" {
-            disk.remove(&name)?;
-        }
-    }
+    data_dir::clear(&**disk)?;
     disk.remove(IN_PROGRESS_MARKER)?;
     Ok(disk.sync_dir("")?)
 }
@@ -257,8 +236,6 @@ mod tests {
             let wrong = wipe(&config, &attached, &others).unwrap_err().to_string();
             assert!(wrong.contains("belongs to node 3"), "{wrong}");
             config.node = 3;
-            check_wipe(&config, &*attached, &others).unwrap();
-            assert_eq!(attached.list("state").unwrap().len(), 2, "the check deletes nothing");
             disk.cut_power_after(calls, Streams::new(calls).stream("cut"));
             let wiped = wipe(&config, &attached, &others);
             disk.disarm();

@@ -61,17 +61,3 @@ impl Class {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn classes_are_listed_in_their_order() {
-        assert!(Class::ALL.is_sorted());
-        for (place, class) in Class::ALL.into_iter().enumerate() {
-            assert_eq!(class.index(), place);
-            assert!(class.weight() > 0);
-        }
-    }
-}

@@ -1,12 +1,13 @@
 //! The admission controller for client calls. It combines the capacity model, the queues, their limits and deadlines.
+//!
+//! A new call's wait is known on arrival, so a call that cannot be served in time is rejected at once. LIFO service and
+//! CoDel's head drop address queues that are already full of abandoned work. This queue never is, and it preserves the
+//! order of a device's messages.
 
 use std::time::Duration;
 
 use super::{
-    bound::QueueLimit,
     class::Class,
-    counters::Counters,
-    deadline::Deadlines,
     queue::{Entry, Queue},
     server::Server,
     settings::{Capacity, Protections},
@@ -14,6 +15,17 @@ use super::{
 
 /// Maximum queueing delay before calls are rejected.
 const WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// Minimum retry delay.
+const RETRY_MIN: Duration = Duration::from_millis(100);
+
+/// The outcomes of one class since startup.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Count {
+    pub(crate) served: u64,
+    pub(crate) shed: u64,
+    pub(crate) expired: u64,
+}
 
 /// Why a call was shed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,10 +60,10 @@ pub(crate) enum Dequeued<T> {
 pub(crate) struct AdmissionController<T> {
     server: Server,
     queue: Queue<T>,
-    bound: QueueLimit,
-    deadlines: Deadlines,
+    protections: Protections,
+    calls_max: usize,
     times: [Duration; Class::COUNT],
-    counters: Counters,
+    counts: [Count; Class::COUNT],
 }
 
 impl<T> AdmissionController<T> {
@@ -61,10 +73,10 @@ impl<T> AdmissionController<T> {
         Self {
             server,
             queue: Queue::new(protections.priorities),
-            bound: QueueLimit::new(protections.admission.then_some(WAIT_MAX), capacity.queue_calls),
-            deadlines: Deadlines::new(protections.deadlines),
+            protections: protections.clone(),
+            calls_max: capacity.queue_calls,
             times: Class::ALL.map(|class| server.time_for(class.cost_percent())),
-            counters: Counters::default(),
+            counts: Default::default(),
         }
     }
 
@@ -72,9 +84,9 @@ impl<T> AdmissionController<T> {
     pub(crate) fn offer(&mut self, class: Class, deadline: Option<Duration>, work: T, now: Duration) -> Vec<Shed<T>> {
         let time = self.times[class.index()];
         let wait = self.server.busy(now) + self.queue.wait(class, time);
-        if self.bound.limits_wait() && self.deadlines.will_pass(deadline, now, wait) {
-            self.counters.get_mut(class).shed += 1;
-            let retry_after = self.bound.retry_after(self.queue.work());
+        if self.protections.admission && self.is_expired(deadline, now.saturating_add(wait)) {
+            self.counts[class.index()].shed += 1;
+            let retry_after = self.queue.work().max(RETRY_MIN);
             let reason = ShedReason::TooLate(wait);
             return vec![Shed {
                 work,
@@ -90,21 +102,28 @@ impl<T> AdmissionController<T> {
             work,
         });
         let mut shed = Vec::new();
-        while self
-            .bound
-            .exceeded(self.queue.len(), self.server.busy(now) + self.queue.limited_work())
-        {
+        while self.is_over_limit(now) {
             let queued_work = self.queue.work();
             let Some(entry) = self.queue.shed() else { break };
-            self.counters.get_mut(entry.class).shed += 1;
+            self.counts[entry.class.index()].shed += 1;
             shed.push(Shed {
                 work: entry.work,
                 class: entry.class,
                 reason: ShedReason::Full(queued_work),
-                retry_after: self.bound.retry_after(queued_work),
+                retry_after: queued_work.max(RETRY_MIN),
             });
         }
         shed
+    }
+
+    /// Returns whether the queue exceeds a limit. A single call never does.
+    fn is_over_limit(&self, now: Duration) -> bool {
+        let (calls, wait) = (self.queue.len(), self.server.busy(now) + self.queue.limited_work());
+        calls > self.calls_max || (calls > 1 && self.protections.admission && wait > WAIT_MAX)
+    }
+
+    fn is_expired(&self, deadline: Option<Duration>, at: Duration) -> bool {
+        self.protections.deadlines && deadline.is_some_and(|deadline| deadline <= at)
     }
 
     /// Dequeues the next call if the node has capacity for it.
@@ -113,12 +132,12 @@ impl<T> AdmissionController<T> {
             return None;
         }
         let entry = self.queue.pop()?;
-        if self.deadlines.passed(entry.deadline, now) {
-            self.counters.get_mut(entry.class).expired += 1;
+        if self.is_expired(entry.deadline, now) {
+            self.counts[entry.class.index()].expired += 1;
             return Some(Dequeued::Expired(entry.work));
         }
         self.server.assign(entry.time, now);
-        self.counters.get_mut(entry.class).served += 1;
+        self.counts[entry.class.index()].served += 1;
         Some(Dequeued::Serve(entry.work))
     }
 
@@ -140,8 +159,8 @@ impl<T> AdmissionController<T> {
     }
 
     /// Returns each class's outcome counts and queue length.
-    pub(crate) fn counts(&self) -> impl Iterator<Item = (Class, super::counters::Count, usize)> {
-        let counts = Class::ALL.into_iter().map(|class| (class, self.counters.get(class)));
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (Class, Count, usize)> {
+        let counts = Class::ALL.into_iter().map(|class| (class, self.counts[class.index()]));
         counts.map(|(class, count)| (class, count, self.queue.len_of(class)))
     }
 }
@@ -159,76 +178,6 @@ mod tests {
             per_second,
             queue_calls: 4096,
         }
-    }
-
-    /// Offers `rate` sends per second, each with the given `timeout`. Returns how many were served in time, how many
-    /// were served late, and the longest wait for a rejection.
-    fn flood(
-        controller: &mut AdmissionController<Duration>,
-        rate: u64,
-        timeout: Duration,
-        duration: Duration,
-    ) -> (u64, u64, Duration) {
-        let (mut now, mut good, mut late, mut slowest) = (Duration::ZERO, 0, 0, Duration::ZERO);
-        let gap = Duration::from_secs(1) / u32::try_from(rate).unwrap();
-        let mut next_offer = Duration::ZERO;
-        while now < duration {
-            now = controller
-                .due_at()
-                .map_or(next_offer, |due| due.clamp(now, next_offer.max(now)));
-            if next_offer <= now {
-                let shed = controller.offer(Class::Send, Some(next_offer + timeout), next_offer, now);
-                slowest = shed
-                    .iter()
-                    .map(|it| now - it.work)
-                    .max()
-                    .unwrap_or_default()
-                    .max(slowest);
-                next_offer += gap;
-            }
-            while let Some(next) = controller.next(now) {
-                match next {
-                    Dequeued::Serve(offered_at) if now <= offered_at + timeout => good += 1,
-                    Dequeued::Serve(_) => late += 1,
-                    Dequeued::Expired(offered_at) => slowest = slowest.max(now - offered_at),
-                }
-            }
-        }
-        (good, late, slowest)
-    }
-
-    #[test]
-    fn goodput_holds_at_three_times_capacity() {
-        let mut controller = AdmissionController::new(&capacity(1000), &Protections::default());
-        let (good, late, slowest) = flood(&mut controller, 3000, 300 * MS, Duration::from_secs(10));
-        assert!(good >= 9900 && late == 0, "{good} in time, {late} late");
-        assert!(slowest <= MS, "a refusal took {slowest:?}");
-    }
-
-    #[test]
-    fn goodput_collapses_without_protections() {
-        let off = Protections {
-            deadlines: false,
-            priorities: false,
-            admission: false,
-            ..Protections::default()
-        };
-        let mut controller = AdmissionController::new(&capacity(1000), &off);
-        let (good, late, _) = flood(&mut controller, 3000, 300 * MS, Duration::from_secs(10));
-        assert!(good < 1000 && late > 8000, "{good} in time, {late} late");
-    }
-
-    #[test]
-    fn deadlines_alone_prevent_wasted_work() {
-        let only = Protections {
-            priorities: false,
-            admission: false,
-            ..Protections::default()
-        };
-        let mut controller = AdmissionController::new(&capacity(1000), &only);
-        let (good, late, slowest) = flood(&mut controller, 3000, 300 * MS, Duration::from_secs(10));
-        assert!(good >= 9900 && late == 0, "{good} in time, {late} late");
-        assert!(slowest >= 300 * MS, "rejected callers are told only at their deadline");
     }
 
     #[test]

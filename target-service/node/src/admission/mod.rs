@@ -5,19 +5,16 @@
 //! - `server`: models the node's capacity in work per second. Nothing queues if no capacity is configured.
 //! - `queue` (**priorities**): weighted fair queueing by class, shedding from the lowest class first. When disabled,
 //!   all calls share one queue.
-//! - `bound` (**admission**): limits the queueing delay, and rejects excess calls at once with a retry delay. When
+//! - `controller` (**admission**): limits the queueing delay, and rejects excess calls at once with a retry delay. When
 //!   disabled, only the number of calls is limited.
-//! - `deadline` (**deadlines**): drops calls whose callers have given up.
+//!   It also drops calls whose callers have given up (**deadlines**).
 //! - `login` (**login_limit**): limits logins per second, with a ramp after startup.
 //! - `fanout` (**fanout**): limits the bytes in flight per outbox.
 //!
-//! `controller` combines the first four. Peer messages bypass it, so replication never waits behind clients.
+//! Peer messages bypass admission control, so replication never waits behind clients.
 
-mod bound;
 mod class;
 mod controller;
-mod counters;
-mod deadline;
 mod fanout;
 mod login;
 mod queue;

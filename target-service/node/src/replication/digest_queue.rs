@@ -1,13 +1,15 @@
 //! The digests that a shard is computing for operators.
 
 use chat_state::chat::DigestBuilder;
-use firedrill_proto::chat::v1::DigestResponse;
 
-use crate::serving::answer::{RETRY_BUSY, Reason, Refusal, Reply as To};
+use crate::serving::{
+    answer::{RETRY_BUSY, Reason, Refusal},
+    api::ReplyTo,
+};
 
 /// Pending digest requests, processed in order.
 #[derive(Debug, Default)]
-pub(crate) struct Digests(pub(super) Vec<(Box<DigestBuilder>, To<DigestResponse>)>);
+pub(crate) struct Digests(pub(super) Vec<(Box<DigestBuilder>, ReplyTo)>);
 
 impl Digests {
     /// Fails all pending requests because the state is being replaced.
@@ -17,8 +19,7 @@ impl Digests {
                 Reason::Overloaded,
                 "the state was replaced while its digest was being computed",
             );
-            // The caller may have gone away.
-            drop(to.send(Err(replaced.with_retry_after(RETRY_BUSY))));
+            to.refuse(replaced.with_retry_after(RETRY_BUSY));
         }
     }
 }

@@ -6,7 +6,10 @@ use firedrill_proto::chat::v1::{DigestRequest, DigestResponse};
 
 use crate::{
     replication::shard::{SNAPSHOT_STEP_BYTES, Shard},
-    serving::answer::{Answer, RETRY_BUSY, Reason, Refusal, Reply as To},
+    serving::{
+        answer::{Answer, RETRY_BUSY, Reason, Refusal},
+        api::ReplyTo,
+    },
     state::Node,
 };
 
@@ -39,22 +42,22 @@ impl Shard {
             Err(error) => Err(self.refusal(Reason::Maybe, format!("failed to read the state: {error}"))),
         };
         let (_, to) = self.digests.0.remove(0);
-        drop(to.send(answer));
+        to.send(answer);
     }
 }
 
 impl Node {
-    pub(crate) fn digest(&mut self, request: &DigestRequest, to: To<DigestResponse>) {
+    pub(crate) fn digest(&mut self, request: &DigestRequest, to: ReplyTo) {
         let Some(shard) = self.replicas.shards.get_mut(&request.shard) else {
             let refusal = Refusal::new(Reason::Invalid, self.replicas.not_held_message(request.shard));
-            return self.ingress.answer(to, Err(refusal));
+            return self.ingress.refuse(to, refusal);
         };
         match shard.begin_digest() {
             Ok(hasher) => {
                 shard.digests.0.push((hasher, to));
                 shard.step_digests();
             }
-            Err(refusal) => self.ingress.answer(to, Err(refusal)),
+            Err(refusal) => self.ingress.refuse(to, refusal),
         }
     }
 }

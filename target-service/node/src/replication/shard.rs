@@ -10,10 +10,9 @@ use chat_state::{
     consensus::{Read, Replica},
 };
 use firedrill_proto::chat::v1::{
-    AcceptOutboxCommand, AcknowledgeCommand, AuditRequest, AuditResponse, Command, ContactsRequest, ContactsResponse,
-    HistoryRequest, HistoryResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse, OutboxAck,
-    OutboxBatch, PresenceRequest, PresenceResponse, ShardStatus, SubscribeRequest, TraceTag, TrimOutboxCommand,
-    TrimOutboxesCommand, command, peer_message::Message,
+    AcceptOutboxCommand, AcknowledgeCommand, AuditRequest, Command, ContactsRequest, ContactsResponse, HistoryRequest,
+    OpenRequest, OpenResponse, OutboxAck, OutboxBatch, PresenceRequest, PresenceResponse, ShardStatus,
+    SubscribeRequest, TraceTag, TrimOutboxCommand, TrimOutboxesCommand, command, peer_message::Message,
 };
 use prost::Message as _;
 use rand_chacha::ChaCha8Rng;
@@ -30,8 +29,8 @@ use crate::{
         transfer_state::LeaderTransfer,
     },
     serving::{
-        answer::{RETRY_BUSY, Reason, Refusal, Reply as To},
-        api::Subscription,
+        answer::{RETRY_BUSY, Reason, Refusal},
+        api::{ReplyTo, Response, Subscription},
         streams::{DeviceKey, Streams},
         waiters::{Waiter, reason_of},
     },
@@ -75,43 +74,37 @@ impl Pending {
 /// A request waiting for a linearizable read.
 #[derive(Debug)]
 pub(crate) enum PendingRead {
-    History(HistoryRequest, To<HistoryResponse>),
-    Subscribe(SubscribeRequest, To<Subscription>),
-    Presence(PresenceRequest, To<PresenceResponse>),
+    History(HistoryRequest, ReplyTo),
+    Subscribe(SubscribeRequest, ReplyTo),
+    Presence(PresenceRequest, ReplyTo),
     /// Includes the time at which it falls back to local state.
-    Open(OpenRequest, To<OpenResponse>, Duration),
-    Sync(OpenRequest, To<OpenResponse>),
-    Contacts(ContactsRequest, To<ContactsResponse>),
-    Members(MembersRequest, To<MembersResponse>),
-    Audit(AuditRequest, To<AuditResponse>),
+    Open(OpenRequest, ReplyTo, Duration),
+    Contacts(ContactsRequest, ReplyTo),
+    Audit(AuditRequest, ReplyTo),
     Heartbeat(DeviceKey, u64),
 }
 
 impl PendingRead {
     fn is_gone(&self) -> bool {
         match self {
-            Self::History(_, to) => to.is_closed(),
-            Self::Subscribe(_, to) => to.is_closed(),
-            Self::Open(_, to, _) => to.is_closed(),
-            Self::Sync(_, to) => to.is_closed(),
-            Self::Contacts(_, to) => to.is_closed(),
-            Self::Members(_, to) => to.is_closed(),
-            Self::Audit(_, to) => to.is_closed(),
-            Self::Presence(_, to) => to.is_closed(),
+            Self::History(_, to)
+            | Self::Subscribe(_, to)
+            | Self::Open(_, to, _)
+            | Self::Contacts(_, to)
+            | Self::Audit(_, to)
+            | Self::Presence(_, to) => to.is_closed(),
             Self::Heartbeat(..) => false,
         }
     }
 
-    fn refuse(self, refusal: Refusal) {
+    pub(crate) fn refuse(self, refusal: Refusal) {
         match self {
-            Self::History(_, to) => drop(to.send(Err(refusal))),
-            Self::Subscribe(_, to) => drop(to.send(Err(refusal))),
-            Self::Open(_, to, _) => drop(to.send(Err(refusal))),
-            Self::Sync(_, to) => drop(to.send(Err(refusal))),
-            Self::Contacts(_, to) => drop(to.send(Err(refusal))),
-            Self::Members(_, to) => drop(to.send(Err(refusal))),
-            Self::Audit(_, to) => drop(to.send(Err(refusal))),
-            Self::Presence(_, to) => drop(to.send(Err(refusal))),
+            Self::History(_, to)
+            | Self::Subscribe(_, to)
+            | Self::Open(_, to, _)
+            | Self::Contacts(_, to)
+            | Self::Audit(_, to)
+            | Self::Presence(_, to) => to.refuse(refusal),
             Self::Heartbeat(..) => {}
         }
     }
@@ -319,28 +312,22 @@ impl Shard {
                         let (after, limit) = (request.after, request.limit as usize);
                         let limit = if limit == 0 { validate::QUERY_ITEMS_MAX } else { limit };
                         let page = self.machine.history_of(&HistoryRequest { after, ..request }, limit)?;
-                        drop(to.send(self.to_answer(page)));
+                        to.send(self.to_answer(page));
                     }
-                    PendingRead::Subscribe(request, to) => drop(to.send(self.subscribe(&request, now)?)),
-                    PendingRead::Open(request, to, _) | PendingRead::Sync(request, to) => {
+                    PendingRead::Subscribe(request, to) => {
+                        to.respond(self.subscribe(&request, now)?.map(Response::Stream))
+                    }
+                    PendingRead::Open(request, to, _) => {
                         let page = self
                             .threads(&request)?
                             .map(|page| OpenResponse { current: true, ..page });
-                        drop(to.send(self.to_answer(page)));
+                        to.send(self.to_answer(page));
                     }
                     PendingRead::Contacts(request, to) => {
                         let it = request.caller.unwrap_or_default();
                         let found = self.machine.contacts(it.user, it.device, it.session, &request.after)?;
                         let found = found.map(|contacts| ContactsResponse { contacts });
-                        drop(to.send(self.to_answer(found)));
-                    }
-                    PendingRead::Members(request, to) => {
-                        let it = request.caller.unwrap_or_default();
-                        let found = self
-                            .machine
-                            .members_for(request.group, it.user, it.device, it.session)?;
-                        let found = found.map(|members| MembersResponse { members });
-                        drop(to.send(self.to_answer(found)));
+                        to.send(self.to_answer(found));
                     }
                     PendingRead::Audit(request, to) => {
                         let limit = request.limit as usize;
@@ -349,9 +336,9 @@ impl Shard {
                             Ok(()) => Ok(self.machine.audit(request.conversation, request.after, limit)?),
                             Err(refused) => Err(refused),
                         };
-                        drop(to.send(self.to_answer(page)));
+                        to.send(self.to_answer(page));
                     }
-                    PendingRead::Presence(request, to) => drop(to.send(self.presence(&request, now)?)),
+                    PendingRead::Presence(request, to) => to.send(self.presence(&request, now)?),
                     PendingRead::Heartbeat(device, session) => {
                         self.streams.send_heartbeat(device, session, &self.machine)?
                     }
@@ -385,7 +372,7 @@ impl Shard {
 
     /// Serves `Open` from local state, marked as not current. A newly opened session may not be applied here yet, in
     /// which case the caller must try another node.
-    pub(crate) fn open_stale(&self, request: &OpenRequest, to: To<OpenResponse>) {
+    pub(crate) fn open_stale(&self, request: &OpenRequest, to: ReplyTo) {
         let page = match self.threads(request) {
             _ if self.machine.retired() != 0 => Err(self.retired_refusal()),
             _ if self.machine.awaits_generation() => {
@@ -398,7 +385,7 @@ impl Shard {
             }
             Err(error) => Err(self.refusal(Reason::NotLeader, format!("failed to read the state: {error}"))),
         };
-        drop(to.send(page));
+        to.send(page);
     }
 
     /// Serves timed-out `Open` requests from local state.

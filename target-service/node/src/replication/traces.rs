@@ -1,6 +1,7 @@
 //! Passes the traces of applied entries on to the outbox and the streams.
 
 use chat_state::chat::{Committed, Outcome, Reply};
+use firedrill_proto::chat::v1::SendResponse;
 
 use crate::{
     replication::shard::Shard,
@@ -21,11 +22,11 @@ impl Shard {
                 let outcome = outcomes.iter().find(|outcome| outcome.index == entry.index);
                 if let Some(accepted) = parent.message {
                     self.streams.traces.insert(accepted, parent.context);
-                } else if let Some(&Reply::Sent {
+                } else if let Some(&Reply::Sent(SendResponse {
                     conversation,
                     position,
                     repeated,
-                }) = outcome.map(|it| &it.reply)
+                })) = outcome.map(|it| &it.reply)
                 {
                     let sent = MessageId { conversation, position };
                     self.outbox.traces.insert(sent, parent.context);

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use tokio::sync::oneshot;
-
 /// Why a call failed. The variants match the list at the top of `messaging.proto`.
 ///
 /// Every reason except [`Reason::Maybe`] guarantees that the call had no effect.
@@ -156,9 +154,6 @@ impl Refusal {
 
 /// The result of a call to a node.
 pub type Answer<T> = Result<T, Refusal>;
-
-/// The reply channel of a call.
-pub(crate) type Reply<T> = oneshot::Sender<Answer<T>>;
 
 /// Retry delay for a busy shard.
 pub(crate) const RETRY_BUSY: Duration = Duration::from_millis(100);

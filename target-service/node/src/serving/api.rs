@@ -1,22 +1,20 @@
-//! The transport-independent API of a node. The gRPC servers and the simulation are thin adapters over it.
+//! The transport-independent API of a node. The gRPC server is a thin adapter over it.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
-use firedrill_proto::chat::v1::{
-    AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
-    AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
-    ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest, HistoryResponse,
-    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse,
-    OpenSessionRequest, OpenSessionResponse, PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse,
-    RequestCodeRequest, RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest, SendResponse,
-    SetVerificationRequest, SetVerificationResponse, SignUpRequest, SignUpResponse, StartOperationRequest,
-    StartOperationResponse, StatusRequest, StatusResponse, SubscribeEvent, SubscribeRequest, TransferLeaderRequest,
-    TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
-};
-use tokio::sync::mpsc;
+use firedrill_proto::chat::v1::SubscribeEvent;
+use prost::{Message, bytes::Bytes};
+use tokio::sync::{mpsc, oneshot};
 
-use crate::{protocol::Protocols, serving::answer::Answer, telemetry::span::TraceContext};
+use crate::{
+    protocol::Protocols,
+    serving::{
+        answer::{Answer, Refusal},
+        requests::Request,
+    },
+    telemetry::span::TraceContext,
+};
 
 /// Per-call metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,20 +29,15 @@ pub struct Call {
 }
 
 impl Call {
-    /// Creates a call with the given timeout.
+    /// Lowers the timeout to the one that `request` names, if any.
     #[must_use]
-    pub const fn with_timeout(timeout: Duration) -> Self {
-        Self {
-            timeout: Some(timeout),
-            speaks: Protocols::FIRST,
-            trace: None,
+    pub fn limited_by(mut self, request: &Request) -> Self {
+        if let Request::Send(send) = request
+            && send.timeout_ms > 0
+        {
+            let requested = Duration::from_millis(u64::from(send.timeout_ms));
+            self.timeout = Some(self.timeout.map_or(requested, |timeout| timeout.min(requested)));
         }
-    }
-
-    /// Sets the protocol versions that the caller supports.
-    #[must_use]
-    pub const fn with_protocols(mut self, speaks: Protocols) -> Self {
-        self.speaks = speaks;
         self
     }
 }
@@ -53,64 +46,61 @@ impl Call {
 /// ends after an `Err` or when the node stops. Dropping it unsubscribes.
 pub type Subscription = mpsc::Receiver<Answer<SubscribeEvent>>;
 
-/// The client and operator API of one node.
+/// The response to a [`Request`].
+#[derive(Debug)]
+pub enum Response {
+    /// An encoded message.
+    Message(Bytes),
+    /// A device's stream, in response to `Subscribe`.
+    Stream(Subscription),
+}
+
+impl Response {
+    /// Encodes `message`.
+    pub fn of(message: &impl Message) -> Self {
+        Self::Message(message.encode_to_vec().into())
+    }
+
+    /// Decodes the message, or returns `None` if the response is not such a message.
+    #[must_use]
+    pub fn decode<T: Message + Default>(&self) -> Option<T> {
+        match self {
+            Self::Message(bytes) => T::decode(bytes.clone()).ok(),
+            Self::Stream(_) => None,
+        }
+    }
+}
+
+/// The reply channel of a call. A reply to a caller that has gone away is dropped.
+#[derive(Debug)]
+pub(crate) struct ReplyTo(pub(super) oneshot::Sender<Answer<Response>>);
+
+impl ReplyTo {
+    pub(crate) fn respond(self, answer: Answer<Response>) {
+        let _ = self.0.send(answer);
+    }
+
+    pub(crate) fn send(self, answer: Answer<impl Message>) {
+        self.respond(answer.map(|message| Response::of(&message)));
+    }
+
+    pub(crate) fn refuse(self, refusal: Refusal) {
+        self.respond(Err(refusal));
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+}
+
+/// The client and operator API of a node or a gateway.
 #[async_trait]
 pub trait ClientApi: Send + Sync + 'static {
-    /// Returns the protocol versions that the node supports.
+    /// Returns the supported protocol versions.
     fn speaks(&self) -> Protocols {
         Protocols::ALL
     }
-    /// Sends a verification code to a phone number.
-    async fn request_code(&self, request: RequestCodeRequest, call: Call) -> Answer<RequestCodeResponse>;
-    /// Creates the account for a phone number, or returns the existing one.
-    async fn sign_up(&self, request: SignUpRequest, call: Call) -> Answer<SignUpResponse>;
-    /// Opens a session for a device. Rate-limited per node.
-    async fn open_session(&self, request: OpenSessionRequest, call: Call) -> Answer<OpenSessionResponse>;
-    /// Sends a message. `Ok` means committed. The shorter of `call.timeout` and the request's `timeout_ms` applies.
-    async fn send(&self, request: SendRequest, call: Call) -> Answer<SendResponse>;
-    /// Streams the device's pending deliveries.
-    async fn subscribe(&self, request: SubscribeRequest, call: Call) -> Answer<Subscription>;
-    /// Advances the device's cursor.
-    async fn acknowledge(&self, request: AcknowledgeRequest, call: Call) -> Answer<AcknowledgeResponse>;
-    /// Returns which devices of an account are online.
-    async fn presence(&self, request: PresenceRequest, call: Call) -> Answer<PresenceResponse>;
-    /// Returns the user's conversations, linearizably if possible and otherwise from this node's local state.
-    async fn open(&self, request: OpenRequest, call: Call) -> Answer<OpenResponse>;
-    /// Returns the user's conversations to a device that cannot resume its stream. Always linearizable, and
-    /// rate-limited per node.
-    async fn sync(&self, request: OpenRequest, call: Call) -> Answer<OpenResponse>;
-    /// Advances a user's delivered and read marks in a conversation.
-    async fn update_receipt(&self, request: UpdateReceiptRequest, call: Call) -> Answer<UpdateReceiptResponse>;
-    /// Adds numbers to an address book.
-    async fn import_contacts(&self, request: ImportContactsRequest, call: Call) -> Answer<ImportContactsResponse>;
-    /// Returns the user's contacts.
-    async fn contacts(&self, request: ContactsRequest, call: Call) -> Answer<ContactsResponse>;
-    /// Creates a group or changes its members.
-    async fn change_group(&self, request: ChangeGroupRequest, call: Call) -> Answer<ChangeGroupResponse>;
-    /// Returns the members of a group.
-    async fn members(&self, request: MembersRequest, call: Call) -> Answer<MembersResponse>;
-    /// Returns a conversation without access checks, for operators.
-    async fn audit(&self, request: AuditRequest, call: Call) -> Answer<AuditResponse>;
-    /// Reads a conversation, linearizably.
-    async fn history(&self, request: HistoryRequest, call: Call) -> Answer<HistoryResponse>;
-    /// Returns the shard map.
-    async fn routes(&self, request: RoutesRequest, call: Call) -> Answer<RoutesResponse>;
-    /// Returns the node's view of its own state.
-    async fn status(&self, request: StatusRequest, call: Call) -> Answer<StatusResponse>;
-    /// Starts a leader transfer for a shard. Returns without waiting for it to complete.
-    async fn transfer_leader(&self, request: TransferLeaderRequest, call: Call) -> Answer<TransferLeaderResponse>;
-    /// Ends sessions on a shard, through its log.
-    async fn fence(&self, request: FenceRequest, call: Call) -> Answer<FenceResponse>;
-    /// Sets the delay and failure mode of this node's SMS provider stub.
-    async fn set_verification(&self, request: SetVerificationRequest, call: Call) -> Answer<SetVerificationResponse>;
-    /// Starts a placement operation.
-    async fn start_operation(&self, request: StartOperationRequest, call: Call) -> Answer<StartOperationResponse>;
-    /// Aborts an operation and leaves the source serving. This node must lead the placement group.
-    async fn abort_operation(&self, request: AbortOperationRequest, call: Call) -> Answer<AbortOperationResponse>;
-    /// Starts ramping this node's login limit from one rate to another.
-    async fn ramp_logins(&self, request: RampLoginsRequest, call: Call) -> Answer<RampLoginsResponse>;
-    /// Starts, finishes or aborts a backup of the shards that this node holds.
-    async fn backup(&self, request: BackupRequest, call: Call) -> Answer<BackupResponse>;
-    /// Returns the digest of this node's applied state for a shard.
-    async fn digest(&self, request: DigestRequest, call: Call) -> Answer<DigestResponse>;
+
+    /// Executes a request. The `.proto` files describe each.
+    async fn call(&self, request: Request, call: Call) -> Answer<Response>;
 }

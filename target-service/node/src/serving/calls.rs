@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use chat_state::chat::{
-    Refused, ids,
-    validate::{self, SendShape},
-};
+use chat_state::chat::{Refused, validate};
 use firedrill_proto::chat::v1::{
-    AcknowledgeCommand, Caller, ImportContactsCommand, OpenSessionCommand, ReceiptCommand, SendCommand, SendRequest,
-    SignUpCommand, command,
+    AcknowledgeCommand, AcknowledgeResponse, Caller, FenceCommand, FenceRequest, GroupCommand, ImportContactsCommand,
+    OpenSessionCommand, ReceiptCommand, SendCommand, SendRequest, SignUpCommand, command::Command,
 };
 
 use crate::{
+    InjectedBug,
     admin::restore::is_restored_epoch,
     config::STREAMS_MAX,
     protocol::Build,
@@ -21,11 +19,9 @@ use crate::{
     },
     serving::{
         answer::{Answer, RETRY_BUSY, Reason, Refusal},
+        api::ReplyTo,
         inbox::{Inbox, QueuedCall},
-        ingress_state::Ingress,
         requests::Request,
-        shard_map::ShardMap,
-        verification::CodeRequest,
         waiters::Waiter,
     },
     startup::recover::no_quorum_timeout,
@@ -37,7 +33,7 @@ use crate::{
 const READS_MAX: usize = 4096;
 
 /// The target shard, route epoch and deadline of a call.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CallTarget {
     pub(crate) shard: u32,
     pub(crate) epoch: u64,
@@ -46,248 +42,174 @@ pub(crate) struct CallTarget {
     pub(crate) deadline: Option<Duration>,
 }
 
-impl CallTarget {
-    /// Returns a target on `shard` for which routes of any age are accepted.
-    pub(crate) const fn new(shard: u32, epoch: u64, deadline: Option<Duration>) -> Self {
-        Self {
-            shard,
-            epoch,
-            since: 0,
-            deadline,
-        }
-    }
-}
-
 impl Node {
     /// Handles a call: replies at once, or registers it to wait for a proposal or a read.
     pub(crate) fn call(&mut self, queued: QueuedCall, inbox: &Inbox) {
         self.ingress.call_trace = queued.trace;
-        self.dispatch(queued, inbox);
+        let QueuedCall {
+            mut request,
+            to,
+            deadline,
+            protocol,
+            ..
+        } = queued;
+        match self.validate(&mut request, deadline, protocol) {
+            Ok((target, caller)) => self.dispatch(request, target, caller, to, inbox),
+            Err(refusal) => self.ingress.refuse(to, refusal),
+        }
         self.ingress.call_trace = None;
     }
 
-    fn dispatch(&mut self, queued: QueuedCall, inbox: &Inbox) {
-        let QueuedCall {
-            request,
-            deadline,
-            protocol,
-            trace,
-        } = queued;
-        let shards = self.shard_map.routes.shards();
-        match request {
-            Request::Code(request, to) => {
-                let target = match ids::phone_shard(&request.phone, shards) {
-                    Ok(shard) => CallTarget::new(shard, request.epoch, deadline),
-                    Err(refused) => return self.refuse(Waiter::RequestCode(to), &refused),
-                };
-                if let Err(refusal) = self.admit(target, true) {
-                    return self.ingress.answer(to, Err(refusal));
-                }
-                let code_request = CodeRequest {
-                    phone: request.phone,
-                    epoch: request.epoch,
-                    deadline,
-                    trace,
-                    to,
-                };
-                self.ingress.sms_provider.send_code(code_request, self.clock.now());
-            }
-            Request::SignUp(request, to) => {
-                let waiting = Waiter::SignUp(to);
-                let shard = match ids::phone_shard(&request.phone, shards) {
-                    Ok(shard) => shard,
-                    Err(refused) => return self.refuse(waiting, &refused),
-                };
-                let target = CallTarget::new(shard, request.epoch, deadline);
-                let command = SignUpCommand {
-                    phone: request.phone,
-                    verified: self.config.verification.required,
-                    code: request.code,
-                    monotonic_ms: self
-                        .proposer
-                        .stamper
-                        .monotonic_ms(self.clock.wall_ms(), self.clock.now()),
-                };
-                self.propose(target, command::Command::SignUp(command), waiting);
-            }
-            Request::OpenSession(request, to) => {
-                let target = self.shard_map.target_for_user(request.user, request.epoch, deadline);
-                let waiting = Waiter::OpenSession(to);
-                if let Err(refused) = validate::open_session(request.user, request.device, target.shard, shards) {
-                    return self.refuse(waiting, &refused);
-                }
-                let command = OpenSessionCommand {
-                    user: request.user,
-                    device: request.device,
-                    client_nonce: request.client_nonce,
-                };
-                self.propose(target, command::Command::OpenSession(command), waiting);
-            }
-            Request::Send(_, to) if protocol >= 2 && self.config.versions.build == Build::SecondBad => {
+    /// Checks a request's fields. Returns its target and its caller, which is zero if it has none.
+    fn validate(
+        &self,
+        request: &mut Request,
+        deadline: Option<Duration>,
+        protocol: u32,
+    ) -> Answer<(CallTarget, Caller)> {
+        let (routes, refusal) = (&self.shard_map.routes, |refused| self.shard_map.refusal_of(&refused));
+        let (shard, since) = routes.locate(request.routing_key()).map_err(refusal)?;
+        let epoch = request.epoch_mut().map_or(0, |epoch| *epoch);
+        let (user, device, session) = request.caller_mut().map_or((0, 0, 0), |it| (it.0, it.1, *it.2));
+        let shards = routes.shards();
+        let own_device = || validate::own_device(user, device, shard, shards);
+        let checked = match request {
+            Request::OpenSession(it) => validate::open_session(it.user, it.device, shard, shards),
+            Request::Acknowledge(_) | Request::Subscribe(_) | Request::UpdateReceipt(_) => own_device(),
+            Request::ImportContacts(it) => own_device().and_then(|()| validate::import(&it.phones).map(drop)),
+            Request::Fence(it) => validate::fence(it.sessions.len()),
+            Request::Send(_) if protocol >= 2 && self.config.versions.build == Build::SecondBad => {
                 let message = "sending is broken in this build of protocol version 2";
-                self.ingress.answer(to, Err(Refusal::new(Reason::BrokenBuild, message)));
+                return Err(Refusal::new(Reason::BrokenBuild, message));
             }
-            Request::Send(request, to) => self.send(request, deadline, Waiter::Send(to)),
-            Request::Acknowledge(request, to) => {
-                let target = self.shard_map.target_for_user(request.user, request.epoch, deadline);
-                if let Err(refused) = validate::own_device(request.user, request.device, target.shard, shards) {
-                    return self.refuse(Waiter::Acknowledge(to), &refused);
-                }
+            _ => Ok(()),
+        };
+        checked.map_err(refusal)?;
+        Ok((
+            CallTarget {
+                shard,
+                epoch,
+                since,
+                deadline,
+            },
+            Caller { user, device, session },
+        ))
+    }
+
+    fn dispatch(&mut self, request: Request, target: CallTarget, caller: Caller, to: ReplyTo, inbox: &Inbox) {
+        let (Caller { user, device, session }, (name, _)) = (caller, request.name_and_class());
+        let command = match request {
+            Request::SignUp(request) => Command::SignUp(SignUpCommand {
+                phone: request.phone,
+                verified: self.config.verification.required,
+                code: request.code,
+                monotonic_ms: self.proposer.monotonic_ms(),
+            }),
+            Request::OpenSession(request) => Command::OpenSession(OpenSessionCommand {
+                user: request.user,
+                device: request.device,
+                client_nonce: request.client_nonce,
+            }),
+            Request::Acknowledge(request) => {
                 let command = AcknowledgeCommand {
-                    user: request.user,
-                    device: request.device,
-                    session: request.session,
+                    user,
+                    device,
+                    session,
                     sequence: request.sequence,
                 };
-                if let Some(waiting) = self.handle_keepalive(target, &command, to) {
-                    self.propose(target, command::Command::Acknowledge(command), waiting);
+                if let Some(acknowledged) = self.record_keepalive(target, &command) {
+                    return to.send(Ok(AcknowledgeResponse { acknowledged }));
                 }
+                Command::Acknowledge(command)
             }
-            Request::Presence(request, to) => {
-                let target = self.shard_map.target_for_user(request.user, request.epoch, deadline);
-                match self.admit_read(target, request.caller) {
-                    Ok(()) => self.replicas.read(target.shard, PendingRead::Presence(request, to)),
-                    Err(refusal) => self.ingress.answer(to, Err(refusal)),
-                }
-            }
-            Request::Fence(request, to) => self.fence(request, deadline, Waiter::Fence(to)),
-            Request::Subscribe(request, to) => {
-                let target = self.shard_map.target_for_user(request.user, request.epoch, deadline);
-                let checked = validate::own_device(request.user, request.device, target.shard, shards)
-                    .map_err(|refused| self.shard_map.refusal_of(&refused))
-                    .and_then(|()| self.admit(target, false))
-                    .and_then(|()| self.replicas.check_stream_limit());
-                match checked {
-                    Ok(()) => self.replicas.read(target.shard, PendingRead::Subscribe(request, to)),
-                    Err(refusal) => self.ingress.answer(to, Err(refusal)),
-                }
-            }
-            Request::UpdateReceipt(request, to) => {
-                let waiting = Waiter::UpdateReceipt(to);
-                let caller = request.caller.unwrap_or_default();
-                let target = self.shard_map.target_for_user(caller.user, request.epoch, deadline);
-                if let Err(refused) = validate::own_device(caller.user, caller.device, target.shard, shards) {
-                    return self.refuse(waiting, &refused);
-                }
-                let command = ReceiptCommand {
-                    user: caller.user,
-                    device: caller.device,
-                    session: caller.session,
-                    conversation: request.conversation,
-                    delivered: request.delivered,
-                    read: request.read,
+            Request::UpdateReceipt(request) => Command::Receipt(ReceiptCommand {
+                user,
+                device,
+                session,
+                conversation: request.conversation,
+                delivered: request.delivered,
+                read: request.read,
+            }),
+            Request::ImportContacts(request) => Command::ImportContacts(ImportContactsCommand {
+                user,
+                device,
+                session,
+                phones: request.phones,
+            }),
+            Request::ChangeGroup(request) => {
+                let command = GroupCommand {
+                    actor: user,
+                    device,
+                    session,
+                    client_id: request.client_id,
+                    kind: request.kind,
+                    conversation: request.group,
+                    users: request.users,
+                    open: request.open,
+                    newest_session: self.replicas.newest_session(&caller, &self.shard_map),
                 };
-                self.propose(target, command::Command::Receipt(command), waiting);
-            }
-            Request::ImportContacts(request, to) => {
-                let waiting = Waiter::ImportContacts(to);
-                let caller = request.caller.unwrap_or_default();
-                let target = self.shard_map.target_for_user(caller.user, request.epoch, deadline);
-                let checked = validate::own_device(caller.user, caller.device, target.shard, shards)
-                    .and_then(|()| validate::import(&request.phones));
-                if let Err(refused) = checked {
-                    return self.refuse(waiting, &refused);
+                if let Err(refused) = validate::change_group(&command, self.shard_map.routes.shards()) {
+                    return self.ingress.refuse(to, self.shard_map.refusal_of(&refused));
                 }
-                let command = ImportContactsCommand {
-                    user: caller.user,
-                    device: caller.device,
-                    session: caller.session,
-                    phones: request.phones,
-                };
-                self.propose(target, command::Command::ImportContacts(command), waiting);
+                Command::ChangeGroup(command)
             }
-            Request::ChangeGroup(request, to) => self.change_group(request, deadline, Waiter::ChangeGroup(to)),
-            Request::Open(request, to) => self.open_app(request, deadline, to),
-            Request::Sync(request, to) => {
-                let caller = request.caller.unwrap_or_default();
-                let target = self.shard_map.target_for_user(caller.user, request.epoch, deadline);
-                let now = self.clock.now();
-                let admitted = self.admit(target, false);
-                let allowed = admitted.and_then(|()| match self.replicas.rejects_session(target.shard, &caller) {
-                    // The read will reject this caller anyway, so do not spend a token on it.
-                    true => Ok(()),
-                    false => self.ingress.take_sync_token(now),
-                });
-                match allowed {
-                    Ok(()) => self.replicas.read(target.shard, PendingRead::Sync(request, to)),
-                    Err(refusal) => self.ingress.answer(to, Err(refusal)),
-                }
-            }
-            Request::Contacts(request, to) => {
-                let caller = request.caller.unwrap_or_default();
-                let target = self.shard_map.target_for_user(caller.user, request.epoch, deadline);
-                match self.admit(target, false) {
-                    Ok(()) => self.replicas.read(target.shard, PendingRead::Contacts(request, to)),
-                    Err(refusal) => self.ingress.answer(to, Err(refusal)),
-                }
-            }
-            Request::Members(request, to) => {
-                let target = self
-                    .shard_map
-                    .target_for_conversation(request.group, request.epoch, deadline);
-                match self.admit_read(target, request.caller) {
-                    Ok(()) => self.replicas.read(target.shard, PendingRead::Members(request, to)),
-                    Err(refusal) => self.ingress.answer(to, Err(refusal)),
-                }
-            }
-            Request::Audit(request, to) => {
-                let target = self
-                    .shard_map
-                    .target_for_conversation(request.conversation, request.epoch, deadline);
-                match self.admit(target, false) {
-                    Ok(()) => self.replicas.read(target.shard, PendingRead::Audit(request, to)),
-                    Err(refusal) => self.ingress.answer(to, Err(refusal)),
-                }
-            }
-            Request::History(request, to) => {
-                let Some((request, to)) = self.replicas.answer_stale(request, to, &self.shard_map) else {
-                    return;
-                };
-                let target = self
-                    .shard_map
-                    .target_for_conversation(request.conversation, request.epoch, deadline);
-                match self.admit_read(target, request.caller) {
-                    Ok(()) => self.replicas.read(target.shard, PendingRead::History(request, to)),
-                    Err(refusal) => self.ingress.answer(to, Err(refusal)),
-                }
-            }
-            Request::Routes(_, to) => self
-                .ingress
-                .answer(to, Ok(self.replicas.routes_response(&self.shard_map))),
-            Request::Status(_, to) => self.ingress.answer(to, Ok(self.status(inbox))),
-            Request::TransferLeader(request, to) => {
-                let answer = self.transfer(&request);
-                self.ingress.answer(to, answer);
-            }
-            Request::SetVerification(request, to) => {
-                let before = self.ingress.set_verification(&request);
-                self.ingress.answer(to, Ok(before));
-            }
-            Request::StartOperation(request, to) => self.start_operation(request, to),
-            Request::AbortOperation(request, to) => match &mut self.replicas.placement {
-                Some(council) => council.abort(request, to),
-                None => self.ingress.answer(to, Err(self.shard_map.not_placement_member())),
+            Request::Fence(FenceRequest { sessions, .. }) => Command::Fence(FenceCommand { sessions }),
+            Request::Send(request) => return self.send(request, target, caller, to),
+            Request::RequestCode(request) => return self.request_code(request.phone, target, to),
+            Request::Open(request) => return self.open_app(request, target, to),
+            Request::Subscribe(request) => return self.read(target, caller, PendingRead::Subscribe(request, to)),
+            Request::Presence(request) => return self.read(target, caller, PendingRead::Presence(request, to)),
+            Request::Contacts(request) => return self.read(target, caller, PendingRead::Contacts(request, to)),
+            Request::Audit(request) => return self.read(target, caller, PendingRead::Audit(request, to)),
+            Request::History(request) => match self.replicas.stale_history(&request, &self.shard_map) {
+                Some(answer) => return to.send(answer),
+                None => return self.read(target, caller, PendingRead::History(request, to)),
             },
-            Request::RampLogins(request, to) => {
+            Request::Routes(_) => return to.send(Ok(self.replicas.routes_response(&self.shard_map))),
+            Request::Status(_) => return to.send(Ok(self.status(inbox))),
+            Request::SetVerification(request) => return to.send(Ok(self.ingress.set_verification(&request))),
+            Request::StartOperation(request) => return self.start_operation(request, to),
+            Request::Digest(request) => return self.digest(&request, to),
+            Request::AbortOperation(request) => match &mut self.replicas.placement {
+                Some(placement) => return placement.abort(request, to),
+                None => return self.ingress.refuse(to, self.shard_map.not_placement_member()),
+            },
+            Request::TransferLeader(request) => {
+                let answer = self.transfer(&request, target);
+                return self.ingress.answer(to, answer);
+            }
+            Request::RampLogins(request) => {
                 let answer = self.ingress.ramp_logins(&request);
-                self.ingress.answer(to, answer);
+                return self.ingress.answer(to, answer);
             }
-            Request::Backup(request, to) => {
+            Request::Backup(request) => {
                 let answer = self.backups.handle(&request, &self.replicas, &self.shard_map);
-                self.ingress.answer(to, answer);
+                return self.ingress.answer(to, answer);
             }
-            Request::Digest(request, to) => self.digest(&request, to),
+        };
+        self.propose(target, command, Waiter::Client(name, to));
+    }
+
+    /// Queues a linearizable read.
+    fn read(&mut self, target: CallTarget, caller: Caller, read: PendingRead) {
+        let admitted = self.admit(target, false).and_then(|()| match read {
+            PendingRead::Subscribe(..) => self.replicas.check_stream_limit(),
+            // These shards may not hold the account, so they cannot tell that a session was replaced.
+            PendingRead::History(..) | PendingRead::Presence(..)
+                if caller.session < self.replicas.newest_session(&caller, &self.shard_map) =>
+            {
+                let session = caller.session;
+                Err(self.shard_map.refusal_of(&Refused::SessionEnded { session }))
+            }
+            _ => Ok(()),
+        });
+        match admitted {
+            Ok(()) => self.replicas.read(target.shard, read),
+            Err(refusal) => {
+                self.ingress.refused += 1;
+                read.refuse(refusal);
+            }
         }
-    }
-
-    fn admit_read(&self, target: CallTarget, caller: Option<Caller>) -> Answer<()> {
-        self.admit(target, false)?;
-        self.check_read_session(caller)
-    }
-
-    pub(crate) fn refuse(&mut self, waiting: Waiter, refused: &Refused) {
-        let refusal = self.shard_map.refusal_of(refused);
-        self.ingress.reject(waiting, refusal);
     }
 
     /// Checks a call's deadline and route, this node's leadership, and the shard's queue limits.
@@ -358,12 +280,13 @@ impl Node {
         Ok(())
     }
 
-    pub(crate) fn propose(&mut self, target: CallTarget, command: command::Command, waiting: Waiter) {
+    pub(crate) fn propose(&mut self, target: CallTarget, command: Command, waiting: Waiter) {
         if self.config.protections.deadlines && waiting.is_gone() {
             return;
         }
         if let Err(refusal) = self.admit(target, true) {
-            return self.ingress.reject(waiting, refusal);
+            self.ingress.refused += 1;
+            return waiting.refuse(refusal);
         }
         let command = self.proposer.command(command);
         if let Some(shard) = self.replicas.shards.get_mut(&target.shard) {
@@ -372,26 +295,7 @@ impl Node {
         }
     }
 
-    fn send(&mut self, request: SendRequest, deadline: Option<Duration>, waiting: Waiter) {
-        let shards = self.shard_map.routes.shards();
-        let conversation = match request.group {
-            0 => ids::conversation_id(request.sender, request.recipient),
-            group => group,
-        };
-        let target = self
-            .shard_map
-            .target_for_conversation(conversation, request.epoch, deadline);
-        let shape = SendShape {
-            sender: request.sender,
-            device: request.device,
-            session: request.session,
-            recipient: request.recipient,
-            group: request.group,
-            body_bytes: request.body.len(),
-        };
-        if let Err(refused) = validate::send(&shape, shards) {
-            return self.refuse(waiting, &refused);
-        }
+    fn send(&mut self, request: SendRequest, target: CallTarget, caller: Caller, to: ReplyTo) {
         let command = SendCommand {
             sender: request.sender,
             device: request.device,
@@ -400,40 +304,26 @@ impl Node {
             client_id: request.client_id,
             body: request.body,
             group: request.group,
-            newest_session: self.replicas.newest_session(
-                &Caller {
-                    user: request.sender,
-                    device: request.device,
-                    session: request.session,
-                },
-                &self.shard_map,
-            ),
+            newest_session: self.replicas.newest_session(&caller, &self.shard_map),
         };
-        if self.bugs.stays_down(target.shard) {
-            return self.ingress.reject(
-                waiting,
-                Refusal::new(Reason::Overloaded, "injected bug: the shard stays down"),
-            );
+        if let Err(refused) = validate::send(&command, self.shard_map.routes.shards()) {
+            return self.ingress.refuse(to, self.shard_map.refusal_of(&refused));
         }
-        let waiting = match self.admit(target, true) {
-            Ok(()) => self.replicas.answer_early(target.shard, conversation, waiting),
-            Err(_) => waiting,
+        if self.bugs.stays_down(target.shard) {
+            let down = Refusal::new(Reason::Overloaded, "injected bug: the shard stays down");
+            return self.ingress.refuse(to, down);
+        }
+        let waiting = if self.config.inject_bug.has(InjectedBug::AckBeforeDurable) && self.admit(target, true).is_ok() {
+            self.replicas.answer_early(target.shard, &command, to);
+            Waiter::AlreadyAnswered
+        } else {
+            Waiter::Client("send", to)
         };
-        self.propose(target, command::Command::Send(command), waiting);
+        self.propose(target, Command::Send(command), waiting);
     }
 }
 
 impl Replicas {
-    /// Returns whether a read is certain to reject the caller's session. Always false until this leader has applied an
-    /// entry of its own term, because a newly opened session may not be applied yet.
-    fn rejects_session(&self, shard: u32, caller: &Caller) -> bool {
-        self.shards.get(&shard).is_some_and(|shard| {
-            let up_to_date = shard.machine.applied().1 == shard.replica.term();
-            let checked = shard.machine.check_session(caller.user, caller.device, caller.session);
-            up_to_date && matches!(checked, Ok(Err(_)))
-        })
-    }
-
     fn not_leader(&self, shard: &Shard, now: Duration) -> Refusal {
         let timing = &self.config.timing;
         let retry_delay = Duration::from_millis(timing.heartbeat_ms);
@@ -474,34 +364,5 @@ impl Replicas {
         }
         let message = format!("this node already has {streams} open streams");
         Err(Refusal::new(Reason::Overloaded, message).with_retry_after(Duration::from_secs(1)))
-    }
-}
-
-impl Ingress {
-    /// Takes a token from the resync rate limiter.
-    fn take_sync_token(&mut self, now: Duration) -> Answer<()> {
-        self.syncs.take(now).map_err(|delay| {
-            let limit = self.config.bounds.syncs_per_second;
-            let message = format!("resyncs are limited to {limit} per second on this node");
-            Refusal::new(Reason::Overloaded, message).with_retry_after(delay)
-        })
-    }
-}
-
-impl ShardMap {
-    /// Returns the target of a call for a conversation, whose slot may have moved to another shard.
-    pub(crate) fn target_for_conversation(&self, id: u64, epoch: u64, deadline: Option<Duration>) -> CallTarget {
-        let (shard, since) = self.routes.home(id);
-        CallTarget {
-            shard,
-            epoch,
-            since,
-            deadline,
-        }
-    }
-
-    /// Returns the target of a call for a user.
-    pub(crate) fn target_for_user(&self, id: u64, epoch: u64, deadline: Option<Duration>) -> CallTarget {
-        CallTarget::new(self.routes.owner(id), epoch, deadline)
     }
 }

@@ -11,25 +11,15 @@ use std::{
 
 use async_trait::async_trait;
 use chat_state::env::Clock;
-use firedrill_proto::chat::v1::{
-    AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
-    AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
-    ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest, HistoryResponse,
-    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse,
-    OpenSessionRequest, OpenSessionResponse, PeerMessage, PresenceRequest, PresenceResponse, RampLoginsRequest,
-    RampLoginsResponse, RequestCodeRequest, RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest,
-    SendResponse, SetVerificationRequest, SetVerificationResponse, SignUpRequest, SignUpResponse,
-    StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse, SubscribeRequest,
-    TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
-};
+use firedrill_proto::chat::v1::{OpenSessionResponse, PeerMessage, SignUpResponse};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     config::NodeConfig,
     protocol::Protocols,
     serving::{
-        answer::{Answer, Reason, Refusal, Reply},
-        api::{Call, ClientApi, Subscription},
+        answer::{Answer, Reason, Refusal},
+        api::{Call, ClientApi, ReplyTo, Response},
         inbox::{ByteBudget, Inbox, PeerEvent, QueuedCall},
         requests::Request,
         sessions::SessionSeal,
@@ -139,29 +129,31 @@ impl NodeHandle {
         !self.calls.is_closed()
     }
 
-    async fn submit<T>(&self, call: Call, request: impl FnOnce(Reply<T>) -> Request) -> Answer<T> {
-        let protocol = call.speaks.negotiate(self.speaks).inspect_err(|_| {
-            self.refused.fetch_add(1, Ordering::Relaxed);
-        })?;
-        let (reply, answer) = oneshot::channel();
-        let request = request(reply);
-        let (name, class, received_at) = (request.name(), request.class(), self.clock.now());
-        let answer = self.queue(call, protocol, request, answer).await;
-        let took = self.clock.now().saturating_sub(received_at);
-        self.operations.record_call(name, class, &answer, took);
-        answer
+    /// Replaces the sealed session ids in `request` with plain ones, and checks a login's credential.
+    fn unseal(&self, request: &mut Request) -> Answer<()> {
+        if let Some((user, device, session)) = request.caller_mut() {
+            *session = self.seal.unsealed(*session, user, device);
+        }
+        match request {
+            Request::Fence(fence) => self.seal.unseal_unchecked(&mut fence.sessions),
+            Request::OpenSession(it)
+                if self.verification_required && it.credential != self.seal.credential(it.user) =>
+            {
+                let message =
+                    "the login lacks the credential issued at sign-up: sign up again with a verification code";
+                return Err(Refusal::new(Reason::WrongCode, message));
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Queues a request for the event loop and waits for the reply.
-    async fn queue<T>(
-        &self,
-        call: Call,
-        protocol: u32,
-        request: Request,
-        answer: oneshot::Receiver<Answer<T>>,
-    ) -> Answer<T> {
+    async fn queue(&self, request: Request, call: Call, protocol: u32) -> Answer<Response> {
+        let (to, answer) = oneshot::channel();
         let queued = QueuedCall {
             request,
+            to: ReplyTo(to),
             deadline: call.timeout.map(|timeout| self.clock.now() + timeout),
             protocol,
             trace: call.trace,
@@ -199,142 +191,37 @@ impl ClientApi for NodeHandle {
         self.speaks
     }
 
-    async fn request_code(&self, request: RequestCodeRequest, call: Call) -> Answer<RequestCodeResponse> {
-        self.submit(call, |reply| Request::Code(request, reply)).await
-    }
-
-    async fn sign_up(&self, request: SignUpRequest, call: Call) -> Answer<SignUpResponse> {
-        let signed_up = self.submit(call, |reply| Request::SignUp(request, reply)).await?;
+    async fn call(&self, mut request: Request, call: Call) -> Answer<Response> {
+        let protocol = self
+            .unseal(&mut request)
+            .and_then(|()| call.speaks.negotiate(self.speaks));
+        let protocol = protocol.inspect_err(|_| {
+            self.refused.fetch_add(1, Ordering::Relaxed);
+        })?;
         // Issue no credential without verification, or anyone could obtain one and use it after verification is
         // enabled.
-        let credential = if self.verification_required {
-            self.seal.credential(signed_up.user)
-        } else {
-            0
+        let issues_credential = self.verification_required && matches!(request, Request::SignUp(_));
+        let login = match request {
+            Request::OpenSession(login) => Some(login),
+            _ => None,
         };
-        Ok(SignUpResponse {
-            credential,
-            ..signed_up
-        })
-    }
+        let ((name, class), call, received_at) =
+            (request.name_and_class(), call.limited_by(&request), self.clock.now());
+        let answer = self.queue(request, call, protocol).await;
+        let took = self.clock.now().saturating_sub(received_at);
+        self.operations.record_call(name, class, &answer, took);
 
-    async fn open_session(&self, request: OpenSessionRequest, call: Call) -> Answer<OpenSessionResponse> {
-        if self.verification_required && request.credential != self.seal.credential(request.user) {
-            self.refused.fetch_add(1, Ordering::Relaxed);
-            let message = "the login lacks the credential issued at sign-up: sign up again with a verification code";
-            return Err(Refusal::new(Reason::WrongCode, message));
+        let response = answer?;
+        if issues_credential && let Some(mut signed_up) = response.decode::<SignUpResponse>() {
+            signed_up.credential = self.seal.credential(signed_up.user);
+            return Ok(Response::of(&signed_up));
         }
-        let opened = self.submit(call, |reply| Request::OpenSession(request, reply)).await?;
-        let session = self.seal.sealed(opened.session, request.user, request.device)?;
-        Ok(OpenSessionResponse { session, ..opened })
-    }
-
-    async fn send(&self, mut request: SendRequest, mut call: Call) -> Answer<SendResponse> {
-        request.session = self.seal.unsealed(request.session, request.sender, request.device);
-        if request.timeout_ms > 0 {
-            let requested = Duration::from_millis(u64::from(request.timeout_ms));
-            call.timeout = Some(call.timeout.map_or(requested, |timeout| timeout.min(requested)));
+        if let Some(login) = login
+            && let Some(mut opened) = response.decode::<OpenSessionResponse>()
+        {
+            opened.session = self.seal.sealed(opened.session, login.user, login.device)?;
+            return Ok(Response::of(&opened));
         }
-        self.submit(call, |reply| Request::Send(request, reply)).await
-    }
-
-    async fn subscribe(&self, mut request: SubscribeRequest, call: Call) -> Answer<Subscription> {
-        request.session = self.seal.unsealed(request.session, request.user, request.device);
-        self.submit(call, |reply| Request::Subscribe(request, reply)).await
-    }
-
-    async fn acknowledge(&self, mut request: AcknowledgeRequest, call: Call) -> Answer<AcknowledgeResponse> {
-        request.session = self.seal.unsealed(request.session, request.user, request.device);
-        self.submit(call, |reply| Request::Acknowledge(request, reply)).await
-    }
-
-    async fn presence(&self, mut request: PresenceRequest, call: Call) -> Answer<PresenceResponse> {
-        self.seal.caller(&mut request.caller);
-        self.submit(call, |reply| Request::Presence(request, reply)).await
-    }
-
-    async fn open(&self, mut request: OpenRequest, call: Call) -> Answer<OpenResponse> {
-        self.seal.caller(&mut request.caller);
-        self.submit(call, |reply| Request::Open(request, reply)).await
-    }
-
-    async fn sync(&self, mut request: OpenRequest, call: Call) -> Answer<OpenResponse> {
-        self.seal.caller(&mut request.caller);
-        self.submit(call, |reply| Request::Sync(request, reply)).await
-    }
-
-    async fn update_receipt(&self, mut request: UpdateReceiptRequest, call: Call) -> Answer<UpdateReceiptResponse> {
-        self.seal.caller(&mut request.caller);
-        self.submit(call, |reply| Request::UpdateReceipt(request, reply)).await
-    }
-
-    async fn import_contacts(&self, mut request: ImportContactsRequest, call: Call) -> Answer<ImportContactsResponse> {
-        self.seal.caller(&mut request.caller);
-        self.submit(call, |reply| Request::ImportContacts(request, reply)).await
-    }
-
-    async fn contacts(&self, mut request: ContactsRequest, call: Call) -> Answer<ContactsResponse> {
-        self.seal.caller(&mut request.caller);
-        self.submit(call, |reply| Request::Contacts(request, reply)).await
-    }
-
-    async fn change_group(&self, mut request: ChangeGroupRequest, call: Call) -> Answer<ChangeGroupResponse> {
-        self.seal.caller(&mut request.caller);
-        self.submit(call, |reply| Request::ChangeGroup(request, reply)).await
-    }
-
-    async fn members(&self, mut request: MembersRequest, call: Call) -> Answer<MembersResponse> {
-        self.seal.caller(&mut request.caller);
-        self.submit(call, |reply| Request::Members(request, reply)).await
-    }
-
-    async fn audit(&self, request: AuditRequest, call: Call) -> Answer<AuditResponse> {
-        self.submit(call, |reply| Request::Audit(request, reply)).await
-    }
-
-    async fn history(&self, mut request: HistoryRequest, call: Call) -> Answer<HistoryResponse> {
-        self.seal.caller(&mut request.caller);
-        self.submit(call, |reply| Request::History(request, reply)).await
-    }
-
-    async fn routes(&self, request: RoutesRequest, call: Call) -> Answer<RoutesResponse> {
-        self.submit(call, |reply| Request::Routes(request, reply)).await
-    }
-
-    async fn status(&self, request: StatusRequest, call: Call) -> Answer<StatusResponse> {
-        self.submit(call, |reply| Request::Status(request, reply)).await
-    }
-
-    async fn transfer_leader(&self, request: TransferLeaderRequest, call: Call) -> Answer<TransferLeaderResponse> {
-        self.submit(call, |reply| Request::TransferLeader(request, reply)).await
-    }
-
-    async fn fence(&self, mut request: FenceRequest, call: Call) -> Answer<FenceResponse> {
-        self.seal.unseal_unchecked(&mut request.sessions);
-        self.submit(call, |reply| Request::Fence(request, reply)).await
-    }
-
-    async fn set_verification(&self, request: SetVerificationRequest, call: Call) -> Answer<SetVerificationResponse> {
-        self.submit(call, |to| Request::SetVerification(request, to)).await
-    }
-
-    async fn start_operation(&self, request: StartOperationRequest, call: Call) -> Answer<StartOperationResponse> {
-        self.submit(call, |reply| Request::StartOperation(request, reply)).await
-    }
-
-    async fn abort_operation(&self, request: AbortOperationRequest, call: Call) -> Answer<AbortOperationResponse> {
-        self.submit(call, |reply| Request::AbortOperation(request, reply)).await
-    }
-
-    async fn ramp_logins(&self, request: RampLoginsRequest, call: Call) -> Answer<RampLoginsResponse> {
-        self.submit(call, |reply| Request::RampLogins(request, reply)).await
-    }
-
-    async fn backup(&self, request: BackupRequest, call: Call) -> Answer<BackupResponse> {
-        self.submit(call, |reply| Request::Backup(request, reply)).await
-    }
-
-    async fn digest(&self, request: DigestRequest, call: Call) -> Answer<DigestResponse> {
-        self.submit(call, |reply| Request::Digest(request, reply)).await
+        Ok(response)
     }
 }

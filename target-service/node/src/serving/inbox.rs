@@ -12,12 +12,16 @@ use std::{
 use firedrill_proto::chat::v1::PeerMessage;
 use tokio::sync::mpsc;
 
-use crate::{serving::requests::Request, telemetry::span::TraceContext};
+use crate::{
+    serving::{api::ReplyTo, requests::Request},
+    telemetry::span::TraceContext,
+};
 
 /// A queued call.
 #[derive(Debug)]
 pub(crate) struct QueuedCall {
     pub(crate) request: Request,
+    pub(crate) to: ReplyTo,
     /// The caller's deadline, on the node's clock.
     pub(crate) deadline: Option<Duration>,
     /// The negotiated protocol version.

@@ -7,7 +7,7 @@ use firedrill_proto::chat::v1::{
 
 use crate::{
     admission::{Dequeued, Shed, ShedReason},
-    replication::replicas::Replicas,
+    replication::{replicas::Replicas, shard::Shard},
     serving::{
         answer::{Answer, Reason, Refusal},
         inbox::{Inbox, QueuedCall},
@@ -24,20 +24,19 @@ const SERVED_MAX: usize = 1024;
 impl Node {
     /// Accepts a call. Operator calls and calls for shards that this node does not lead bypass the queue.
     pub(crate) fn receive(&mut self, queued: QueuedCall, inbox: &Inbox) {
-        let queue_class = queued.request.class().filter(|_| self.leads(&queued.request));
-        let Some(class) = queue_class else {
+        let (_, class) = queued.request.name_and_class();
+        let Some(class) = class.filter(|_| self.leads(&queued.request)) else {
             return self.call(queued, inbox);
         };
         // Apply the login limit first, so that a rejected login uses no capacity. A login that will fail anyway uses no
         // token.
-        if let Request::OpenSession(login, _) = &queued.request
+        if let Request::OpenSession(login) = &queued.request
             && self.replicas.may_succeed(login, &self.shard_map)
             && let Err(refusal) = self
                 .ingress
                 .take_login_token(self.shard_map.routes.owner(login.user), &self.shard_map)
         {
-            self.ingress.refused += 1;
-            return queued.request.refuse(refusal);
+            return self.ingress.refuse(queued.to, refusal);
         }
         let now = self.clock.now();
         for shed in self.ingress.admission.offer(class, queued.deadline, queued, now) {
@@ -65,26 +64,20 @@ impl Node {
     }
 
     fn leads(&self, request: &Request) -> bool {
-        let shard = request
-            .shard(&self.shard_map.routes)
-            .and_then(|shard| self.replicas.shards.get(&shard));
+        let shard = self.replicas.shard_for(request, &self.shard_map);
         shard.is_some_and(|shard| shard.leader_term.is_some()) && !self.is_stopping()
     }
 }
 
 impl Ingress {
     fn shed(&mut self, shed: Shed<QueuedCall>, replicas: &Replicas, shard_map: &ShardMap) {
-        let shard = shed
-            .work
-            .request
-            .shard(&shard_map.routes)
-            .and_then(|shard| replicas.shards.get(&shard));
+        let QueuedCall { request, to, .. } = shed.work;
+        let shard = replicas.shard_for(&request, shard_map);
         self.refused += 1;
         // Opening the app must work under overload, so serve it from local state.
-        let request = match (shed.work.request, shard) {
-            (Request::Open(request, to), Some(shard)) => return shard.open_stale(&request, to),
-            (request, _) => request,
-        };
+        if let (Request::Open(request), Some(shard)) = (&request, shard) {
+            return shard.open_stale(request, to);
+        }
         let class = shed.class.as_str();
         let message = match shed.reason {
             ShedReason::Full(work) => format!("the queue already holds {work:?} of work: shedding {class} calls"),
@@ -94,7 +87,7 @@ impl Ingress {
             Some(shard) => shard.refusal(Reason::Overloaded, message),
             None => Refusal::new(Reason::Overloaded, message),
         };
-        request.refuse(refusal.with_retry_after(shed.retry_after));
+        to.refuse(refusal.with_retry_after(shed.retry_after));
     }
 
     /// Takes a token from the login limiter.
@@ -168,6 +161,10 @@ impl Ingress {
 }
 
 impl Replicas {
+    fn shard_for(&self, request: &Request, shard_map: &ShardMap) -> Option<&Shard> {
+        self.shards.get(&shard_map.routes.locate(request.routing_key()).ok()?.0)
+    }
+
     /// Returns whether a login is well-formed and its account is known locally. Use this only to save tokens, not to
     /// reject: a new account may not be applied yet.
     fn may_succeed(&self, login: &OpenSessionRequest, shard_map: &ShardMap) -> bool {

@@ -3,17 +3,18 @@
 use std::{sync::Arc, time::Duration};
 
 use chat_state::env::{Clock, Streams};
+use prost::Message;
 
 use crate::{
     admission::{AdmissionController, LoginLimit},
     config::NodeConfig,
     serving::{
-        answer::{Answer, Refusal, Reply},
+        answer::{Answer, Refusal},
+        api::ReplyTo,
         inbox::QueuedCall,
         verification::SmsProviderStub,
-        waiters::Waiter,
     },
-    telemetry::{meters::TokenBucket, span::TraceContext},
+    telemetry::span::TraceContext,
 };
 
 /// The entry of client calls into a node.
@@ -23,7 +24,6 @@ pub(crate) struct Ingress {
     /// Queues and sheds client calls.
     pub(crate) admission: AdmissionController<QueuedCall>,
     pub(crate) logins: LoginLimit,
-    pub(crate) syncs: TokenBucket,
     pub(crate) sms_provider: SmsProviderStub,
     /// The span of the call that is being dispatched, if it is sampled.
     pub(crate) call_trace: Option<TraceContext>,
@@ -43,7 +43,6 @@ impl Ingress {
         Self {
             admission: AdmissionController::new(&config.capacity, &config.protections),
             logins,
-            syncs: TokenBucket::new(bounds.syncs_per_second, bounds.sync_burst),
             sms_provider: SmsProviderStub::new(&config.verification, codes),
             call_trace: None,
             refused: 0,
@@ -52,14 +51,13 @@ impl Ingress {
         }
     }
 
-    pub(crate) fn answer<T>(&mut self, to: Reply<T>, answer: Answer<T>) {
+    pub(crate) fn answer(&mut self, to: ReplyTo, answer: Answer<impl Message>) {
         self.refused += u64::from(answer.is_err());
-        // The caller may have gone away.
-        let _ = to.send(answer);
+        to.send(answer);
     }
 
-    pub(crate) fn reject(&mut self, waiting: Waiter, refusal: Refusal) {
+    pub(crate) fn refuse(&mut self, to: ReplyTo, refusal: Refusal) {
         self.refused += 1;
-        waiting.refuse(refusal);
+        to.refuse(refusal);
     }
 }

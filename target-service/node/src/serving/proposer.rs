@@ -37,6 +37,11 @@ impl Proposer {
         }
     }
 
+    /// See [`ProposalStamper::monotonic_ms`].
+    pub(crate) fn monotonic_ms(&mut self) -> u64 {
+        self.stamper.monotonic_ms(self.clock.wall_ms(), self.clock.now())
+    }
+
     /// Returns the first command of a restored shard. The wall clock and a random number make its generation unique.
     pub(crate) fn begin_generation(&mut self) -> Command {
         let entropy = [self.clock.wall_ms(), self.generations.random()].map(u64::to_le_bytes);

@@ -1,252 +1,193 @@
-//! The table of request types, with each one's name, admission class, target shard and response type.
-//!
-//! All code that enumerates requests for rejection, queueing or metrics is generated from this table. `calls.rs`
-//! executes them.
+//! The table of the client plane's calls. Nodes, gateways and the client library all work from it.
 
 use chat_state::chat::ids;
 use firedrill_proto::chat::v1::{
     AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
-    AuditResponse, BackupRequest, BackupResponse, Caller, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
-    ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest, HistoryResponse,
-    ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, OpenRequest, OpenResponse,
-    OpenSessionRequest, OpenSessionResponse, PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse,
-    RequestCodeRequest, RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest, SendResponse,
-    SetVerificationRequest, SetVerificationResponse, SignUpRequest, SignUpResponse, StartOperationRequest,
-    StartOperationResponse, StatusRequest, StatusResponse, SubscribeRequest, TransferLeaderRequest,
-    TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
+    AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
+    ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, GroupChangeKind, HistoryRequest,
+    HistoryResponse, ImportContactsRequest, ImportContactsResponse, OpenRequest, OpenResponse, OpenSessionRequest,
+    OpenSessionResponse, PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest,
+    RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetVerificationRequest,
+    SetVerificationResponse, SignUpRequest, SignUpResponse, StartOperationRequest, StartOperationResponse,
+    StatusRequest, StatusResponse, SubscribeEvent, SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse,
+    UpdateReceiptRequest, UpdateReceiptResponse,
 };
+use prost::{DecodeError, Message, bytes::Bytes};
 
-use crate::{
-    admission::Class,
-    serving::{
-        answer::{Refusal, Reply},
-        api::Subscription,
-        routes::Routes,
-    },
-};
+use crate::admission::Class;
 
-/// The key that determines a request's shard.
-enum RoutingKey {
+/// The request message of a call.
+pub trait Rpc: Into<Request> {
+    /// Its response, or the item of its response stream.
+    type Response: Message + Default;
+}
+
+/// What determines a request's shard.
+#[derive(Clone, Copy, Debug)]
+pub enum RoutingKey<'a> {
     /// A user id. Accounts never change shards.
     User(u64),
     /// A conversation id. Its slot may have moved to another shard.
     Conversation(u64),
-    Phone(String),
-    /// The request is for the node, or names its shard explicitly.
-    Unrouted,
+    /// A phone number, which may be invalid.
+    Phone(&'a str),
+    /// The request names its shard.
+    Shard(u32),
+    /// The request is for the node itself.
+    Node,
 }
 
 macro_rules! requests {
-    ($($variant:ident($asked:ty) -> $answer:ty, $name:literal, $class:expr, $home:expr;)+) => {
-        /// A request and its reply channel.
-        #[derive(Debug)]
-        pub(crate) enum Request {
-            $($variant($asked, Reply<$answer>),)+
+    ($($service:ident/$method:ident($request:ty) -> $response:ty, $name:literal, $class:expr;)+) => {
+        /// A request to the `Messaging` or `Admin` service.
+        #[derive(Clone, Debug)]
+        pub enum Request {
+            $(#[doc = stringify!($service/$method)] $method($request),)+
         }
+
+        $(impl Rpc for $request {
+            type Response = $response;
+        }
+
+        impl From<$request> for Request {
+            fn from(request: $request) -> Self {
+                Self::$method(request)
+            }
+        })+
 
         impl Request {
-            /// Rejects the request. Does nothing if the caller has gone away.
-            pub(crate) fn refuse(self, refusal: Refusal) {
-                match self {
-                    $(Self::$variant(_, to) => drop(to.send(Err(refusal))),)+
-                }
-            }
-
-            /// Returns the name used in metrics.
-            pub(crate) const fn name(&self) -> &'static str {
-                match self {
-                    $(Self::$variant(..) => $name,)+
-                }
-            }
-
-            /// Returns the admission class, or `None` for operator requests.
-            pub(crate) const fn class(&self) -> Option<Class> {
-                match self {
-                    $(Self::$variant(..) => $class,)+
-                }
-            }
-
-            fn home(&self) -> RoutingKey {
-                match self {
-                    $(Self::$variant(asked, _) => {
-                        let home: fn(&$asked) -> RoutingKey = $home;
-                        home(asked)
+            /// Decodes the request of the gRPC method at `path`. Returns `None` if there is no such method.
+            pub fn decode(path: &str, body: Bytes) -> Option<Result<Self, DecodeError>> {
+                match path {
+                    $(concat!("/chat.v1.", stringify!($service), "/", stringify!($method)) => {
+                        Some(Message::decode(body).map(Self::$method))
                     })+
+                    _ => None,
+                }
+            }
+
+            /// Encodes the request's message.
+            #[must_use]
+            pub fn encode(&self) -> Bytes {
+                match self {
+                    $(Self::$method(request) => request.encode_to_vec().into(),)+
+                }
+            }
+
+            /// Returns the path of the gRPC method.
+            #[must_use]
+            pub const fn path(&self) -> &'static str {
+                match self {
+                    $(Self::$method(_) => concat!("/chat.v1.", stringify!($service), "/", stringify!($method)),)+
+                }
+            }
+
+            /// Returns the name used in metrics and traces, and the admission class unless the call bypasses admission.
+            pub(crate) const fn name_and_class(&self) -> (&'static str, Option<Class>) {
+                match self {
+                    $(Self::$method(_) => ($name, $class),)+
                 }
             }
         }
-
-        #[cfg(test)]
-        const NAMES: &[&str] = &[$($name),+];
     };
 }
 
-fn user(caller: &Option<Caller>) -> RoutingKey {
-    RoutingKey::User(caller.unwrap_or_default().user)
-}
-
-fn conversation(asked: &SendRequest) -> RoutingKey {
-    RoutingKey::Conversation(match asked.group {
-        0 => ids::conversation_id(asked.sender, asked.recipient),
-        group => group,
-    })
-}
-
-/// Returns the routing key of a group change. A new group's id is derived from the request.
-fn group(asked: &ChangeGroupRequest) -> RoutingKey {
-    let by = asked.caller.unwrap_or_default();
-    RoutingKey::Conversation(match asked.group {
-        0 => ids::group_id(by.user, by.device, asked.client_id),
-        group => group,
-    })
-}
-
 requests! {
-    Code(RequestCodeRequest) -> RequestCodeResponse, "request_code", Some(Class::SignUp), |it| RoutingKey::Phone(it.phone.clone());
-    SignUp(SignUpRequest) -> SignUpResponse, "sign_up", Some(Class::SignUp), |it| RoutingKey::Phone(it.phone.clone());
-    OpenSession(OpenSessionRequest) -> OpenSessionResponse, "open_session", Some(Class::Login), |it| RoutingKey::User(it.user);
-    Send(SendRequest) -> SendResponse, "send", Some(Class::Send), conversation;
-    Subscribe(SubscribeRequest) -> Subscription, "subscribe", Some(Class::Login), |it| RoutingKey::User(it.user);
-    Acknowledge(AcknowledgeRequest) -> AcknowledgeResponse, "acknowledge", Some(Class::Acknowledge), |it| RoutingKey::User(it.user);
-    Presence(PresenceRequest) -> PresenceResponse, "presence", Some(Class::Sync), |it| RoutingKey::User(it.user);
-    Open(OpenRequest) -> OpenResponse, "open", Some(Class::Sync), |it| user(&it.caller);
-    Sync(OpenRequest) -> OpenResponse, "sync", Some(Class::Sync), |it| user(&it.caller);
-    UpdateReceipt(UpdateReceiptRequest) -> UpdateReceiptResponse, "update_receipt", Some(Class::Acknowledge), |it| user(&it.caller);
-    ImportContacts(ImportContactsRequest) -> ImportContactsResponse, "import_contacts", Some(Class::SignUp), |it| user(&it.caller);
-    Contacts(ContactsRequest) -> ContactsResponse, "contacts", Some(Class::Sync), |it| user(&it.caller);
-    ChangeGroup(ChangeGroupRequest) -> ChangeGroupResponse, "change_group", Some(Class::Send), group;
-    Members(MembersRequest) -> MembersResponse, "members", Some(Class::Sync), |it| RoutingKey::Conversation(it.group);
-    History(HistoryRequest) -> HistoryResponse, "history", Some(Class::Sync), |it| RoutingKey::Conversation(it.conversation);
-    Audit(AuditRequest) -> AuditResponse, "audit", None, |it| RoutingKey::Conversation(it.conversation);
-    Routes(RoutesRequest) -> RoutesResponse, "routes", None, |_| RoutingKey::Unrouted;
-    Status(StatusRequest) -> StatusResponse, "status", None, |_| RoutingKey::Unrouted;
-    TransferLeader(TransferLeaderRequest) -> TransferLeaderResponse, "transfer_leader", None, |_| RoutingKey::Unrouted;
-    Fence(FenceRequest) -> FenceResponse, "fence", None, |_| RoutingKey::Unrouted;
-    SetVerification(SetVerificationRequest) -> SetVerificationResponse, "set_verification", None, |_| RoutingKey::Unrouted;
-    RampLogins(RampLoginsRequest) -> RampLoginsResponse, "ramp_logins", None, |_| RoutingKey::Unrouted;
-    Backup(BackupRequest) -> BackupResponse, "backup", None, |_| RoutingKey::Unrouted;
-    Digest(DigestRequest) -> DigestResponse, "digest", None, |_| RoutingKey::Unrouted;
-    StartOperation(StartOperationRequest) -> StartOperationResponse, "start_operation", None, |_| RoutingKey::Unrouted;
-    AbortOperation(AbortOperationRequest) -> AbortOperationResponse, "abort_operation", None, |_| RoutingKey::Unrouted;
+    Messaging/RequestCode(RequestCodeRequest) -> RequestCodeResponse, "request_code", Some(Class::SignUp);
+    Messaging/SignUp(SignUpRequest) -> SignUpResponse, "sign_up", Some(Class::SignUp);
+    Messaging/OpenSession(OpenSessionRequest) -> OpenSessionResponse, "open_session", Some(Class::Login);
+    Messaging/Send(SendRequest) -> SendResponse, "send", Some(Class::Send);
+    Messaging/Subscribe(SubscribeRequest) -> SubscribeEvent, "subscribe", Some(Class::Login);
+    Messaging/Acknowledge(AcknowledgeRequest) -> AcknowledgeResponse, "acknowledge", Some(Class::Acknowledge);
+    Messaging/Presence(PresenceRequest) -> PresenceResponse, "presence", Some(Class::Sync);
+    Messaging/Open(OpenRequest) -> OpenResponse, "open", Some(Class::Sync);
+    Messaging/UpdateReceipt(UpdateReceiptRequest) -> UpdateReceiptResponse, "update_receipt", Some(Class::Acknowledge);
+    Messaging/ImportContacts(ImportContactsRequest) -> ImportContactsResponse, "import_contacts", Some(Class::SignUp);
+    Messaging/Contacts(ContactsRequest) -> ContactsResponse, "contacts", Some(Class::Sync);
+    Messaging/ChangeGroup(ChangeGroupRequest) -> ChangeGroupResponse, "change_group", Some(Class::Send);
+    Messaging/History(HistoryRequest) -> HistoryResponse, "history", Some(Class::Sync);
+    Messaging/Routes(RoutesRequest) -> RoutesResponse, "routes", None;
+    Admin/Audit(AuditRequest) -> AuditResponse, "audit", None;
+    Admin/Status(StatusRequest) -> StatusResponse, "status", None;
+    Admin/TransferLeader(TransferLeaderRequest) -> TransferLeaderResponse, "transfer_leader", None;
+    Admin/Fence(FenceRequest) -> FenceResponse, "fence", None;
+    Admin/SetVerification(SetVerificationRequest) -> SetVerificationResponse, "set_verification", None;
+    Admin/RampLogins(RampLoginsRequest) -> RampLoginsResponse, "ramp_logins", None;
+    Admin/Backup(BackupRequest) -> BackupResponse, "backup", None;
+    Admin/Digest(DigestRequest) -> DigestResponse, "digest", None;
+    Admin/StartOperation(StartOperationRequest) -> StartOperationResponse, "start_operation", None;
+    Admin/AbortOperation(AbortOperationRequest) -> AbortOperationResponse, "abort_operation", None;
 }
 
 impl Request {
-    /// Returns the target shard according to `routes`, or `None` for a node-level request or an invalid phone number.
-    pub(crate) fn shard(&self, routes: &Routes) -> Option<u32> {
-        match self.home() {
-            RoutingKey::User(user) => Some(routes.owner(user)),
-            RoutingKey::Conversation(conversation) => Some(routes.home(conversation).0),
-            RoutingKey::Phone(phone) => ids::phone_shard(&phone, routes.shards()).ok(),
-            RoutingKey::Unrouted => None,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use firedrill_proto::chat::v1::MovedSlot;
-    use tokio::sync::oneshot;
-
-    use super::*;
-    use crate::{Reason, tests::config};
-
-    #[test]
-    fn request_names_are_unique_metric_labels() {
-        let names: BTreeSet<_> = NAMES.iter().collect();
-        assert_eq!(names.len(), NAMES.len());
-        assert!(
-            NAMES
-                .iter()
-                .all(|name| name.bytes().all(|it| it.is_ascii_lowercase() || it == b'_'))
-        );
-    }
-
-    /// Returns routes in which all conversation slots of shard 0 have moved to shard 1.
-    fn routes_after_handoff(shards: u32) -> Routes {
-        let mut map = chat_state::placement::initial_map(1, &[1], vec![vec![1]; shards as usize]);
-        let slots = (0..ids::slots(shards)).filter(|slot| slot % shards == 0);
-        let moved = |slot| MovedSlot {
-            slot,
-            shard: 1,
-            since_epoch: 1,
-            number: 1,
-        };
-        map.slots = slots.map(moved).collect();
-        Routes::from_map(&map)
-    }
-
-    #[test]
-    fn conversation_requests_follow_moved_slots() {
-        let (before, after) = (Routes::new(&config(1, 1, 2)), routes_after_handoff(2));
-        let (user, group) = (6 << 48 | 1, 4 << 48 | 7);
-        let caller = Some(Caller {
-            user,
-            ..Caller::default()
-        });
-        let send = SendRequest {
-            sender: user,
-            group,
-            ..SendRequest::default()
-        };
-        let change = ChangeGroupRequest {
-            caller,
-            group,
-            ..ChangeGroupRequest::default()
-        };
-        let members = MembersRequest {
-            caller,
-            group,
-            ..MembersRequest::default()
-        };
-        let open = OpenRequest {
-            caller,
-            ..OpenRequest::default()
-        };
-        let requests = [
-            Request::Send(send, oneshot::channel().0),
-            Request::ChangeGroup(change, oneshot::channel().0),
-            Request::Members(members, oneshot::channel().0),
-            // Accounts do not move.
-            Request::Open(open, oneshot::channel().0),
-        ];
-        assert_eq!(requests.each_ref().map(|it| it.shard(&before)), [Some(0); 4]);
-        let now = requests.each_ref().map(|it| it.shard(&after));
-        assert_eq!(now, [Some(1), Some(1), Some(1), Some(0)]);
-    }
-
-    #[test]
-    fn send_and_history_route_to_same_shard() {
-        let routes = Routes::new(&config(1, 1, 13));
-        for (sender, recipient) in [(1, 2), (7 << 48 | 1, 9 << 48 | 3), (5, u64::MAX)] {
-            let send = SendRequest {
-                sender,
-                recipient,
-                ..SendRequest::default()
-            };
-            let read = HistoryRequest {
-                conversation: ids::conversation_id(sender, recipient),
-                ..HistoryRequest::default()
-            };
-            let (send, read) = (
-                Request::Send(send, oneshot::channel().0),
-                Request::History(read, oneshot::channel().0),
-            );
-            assert_eq!(send.shard(&routes), read.shard(&routes));
-            assert_eq!((send.class(), read.class()), (Some(Class::Send), Some(Class::Sync)));
+    /// Returns what determines the request's shard.
+    #[must_use]
+    pub fn routing_key(&self) -> RoutingKey<'_> {
+        match self {
+            Self::RequestCode(RequestCodeRequest { phone, .. }) | Self::SignUp(SignUpRequest { phone, .. }) => {
+                RoutingKey::Phone(phone)
+            }
+            Self::OpenSession(OpenSessionRequest { user, .. })
+            | Self::Subscribe(SubscribeRequest { user, .. })
+            | Self::Acknowledge(AcknowledgeRequest { user, .. })
+            | Self::Presence(PresenceRequest { user, .. }) => RoutingKey::User(*user),
+            Self::Open(OpenRequest { caller, .. })
+            | Self::UpdateReceipt(UpdateReceiptRequest { caller, .. })
+            | Self::ImportContacts(ImportContactsRequest { caller, .. })
+            | Self::Contacts(ContactsRequest { caller, .. }) => RoutingKey::User(caller.unwrap_or_default().user),
+            Self::Send(it) if it.group == 0 => RoutingKey::Conversation(ids::conversation_id(it.sender, it.recipient)),
+            Self::ChangeGroup(it) if it.kind() == GroupChangeKind::GroupCreate => {
+                let by = it.caller.unwrap_or_default();
+                RoutingKey::Conversation(ids::group_id(by.user, by.device, it.client_id))
+            }
+            Self::Send(SendRequest { group: id, .. })
+            | Self::ChangeGroup(ChangeGroupRequest { group: id, .. })
+            | Self::History(HistoryRequest { conversation: id, .. })
+            | Self::Audit(AuditRequest { conversation: id, .. }) => RoutingKey::Conversation(*id),
+            Self::Fence(it) => RoutingKey::Shard(it.shard),
+            Self::TransferLeader(it) => RoutingKey::Shard(it.shard),
+            _ => RoutingKey::Node,
         }
     }
 
-    #[test]
-    fn refusal_reaches_the_caller() {
-        let (to, mut answer) = oneshot::channel();
-        let request = Request::Status(StatusRequest {}, to);
-        assert_eq!(
-            (request.class(), request.shard(&Routes::new(&config(1, 1, 4)))),
-            (None, None)
-        );
-        request.refuse(Refusal::new(Reason::Expired, "too late"));
-        assert_eq!(answer.try_recv().unwrap().unwrap_err().reason, Reason::Expired);
+    /// Returns the epoch of the shard map that the request was routed by, if it has that field.
+    pub const fn epoch_mut(&mut self) -> Option<&mut u64> {
+        match self {
+            Self::RequestCode(RequestCodeRequest { epoch, .. })
+            | Self::SignUp(SignUpRequest { epoch, .. })
+            | Self::OpenSession(OpenSessionRequest { epoch, .. })
+            | Self::Send(SendRequest { epoch, .. })
+            | Self::Subscribe(SubscribeRequest { epoch, .. })
+            | Self::Acknowledge(AcknowledgeRequest { epoch, .. })
+            | Self::Presence(PresenceRequest { epoch, .. })
+            | Self::Open(OpenRequest { epoch, .. })
+            | Self::UpdateReceipt(UpdateReceiptRequest { epoch, .. })
+            | Self::ImportContacts(ImportContactsRequest { epoch, .. })
+            | Self::Contacts(ContactsRequest { epoch, .. })
+            | Self::ChangeGroup(ChangeGroupRequest { epoch, .. })
+            | Self::History(HistoryRequest { epoch, .. })
+            | Self::Audit(AuditRequest { epoch, .. })
+            | Self::Fence(FenceRequest { epoch, .. }) => Some(epoch),
+            _ => None,
+        }
+    }
+
+    /// Returns the calling user and device, and the session, if the request has them.
+    pub fn caller_mut(&mut self) -> Option<(u64, u32, &mut u64)> {
+        match self {
+            Self::Send(it) => Some((it.sender, it.device, &mut it.session)),
+            Self::Subscribe(it) => Some((it.user, it.device, &mut it.session)),
+            Self::Acknowledge(it) => Some((it.user, it.device, &mut it.session)),
+            Self::Presence(PresenceRequest { caller, .. })
+            | Self::Open(OpenRequest { caller, .. })
+            | Self::UpdateReceipt(UpdateReceiptRequest { caller, .. })
+            | Self::ImportContacts(ImportContactsRequest { caller, .. })
+            | Self::Contacts(ContactsRequest { caller, .. })
+            | Self::ChangeGroup(ChangeGroupRequest { caller, .. })
+            | Self::History(HistoryRequest { caller, .. }) => {
+                caller.as_mut().map(|it| (it.user, it.device, &mut it.session))
+            }
+            _ => None,
+        }
     }
 }

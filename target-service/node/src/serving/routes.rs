@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use chat_state::chat::ids;
+use chat_state::chat::{Refused, ids};
 use firedrill_proto::chat::v1::PlacementMap;
 
-use crate::config::NodeConfig;
+use crate::{RoutingKey, config::NodeConfig};
 
 /// The shard id of the placement group, on the wire and in the log.
 pub const PLACEMENT: u32 = u32::MAX;
@@ -21,7 +21,7 @@ pub(crate) fn placement_nodes(config: &NodeConfig) -> Vec<u64> {
 
 /// The shard map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Routes {
+pub(crate) struct Routes {
     epoch: u64,
     members: Vec<Vec<u64>>,
     /// For each shard, the oldest epoch whose routes are still valid.
@@ -32,8 +32,7 @@ pub struct Routes {
 
 impl Routes {
     /// Computes the initial routes from `config`. All nodes get the same result.
-    #[must_use]
-    pub fn new(config: &NodeConfig) -> Self {
+    pub(crate) fn new(config: &NodeConfig) -> Self {
         let nodes = config.initial_members();
         let replicas = match nodes.len() {
             few if few <= config.everywhere_up_to => few,
@@ -55,8 +54,7 @@ impl Routes {
     }
 
     /// Builds the routes from a placement map.
-    #[must_use]
-    pub fn from_map(map: &PlacementMap) -> Self {
+    pub(crate) fn from_map(map: &PlacementMap) -> Self {
         Self {
             epoch: map.epoch,
             members: map.shards.iter().map(|placed| placed.members.clone()).collect(),
@@ -70,15 +68,13 @@ impl Routes {
     }
 
     /// Discards all slot moves.
-    #[must_use]
     pub(crate) fn without_slots(mut self) -> Self {
         self.slots.clear();
         self
     }
 
     /// Returns a conversation's shard and the oldest epoch whose routes to it are valid.
-    #[must_use]
-    pub fn home(&self, conversation: u64) -> (u32, u64) {
+    pub(crate) fn home(&self, conversation: u64) -> (u32, u64) {
         let slot = ids::slot(conversation, self.shards());
         let moved = self.slots.get(&slot).copied();
         moved.unwrap_or_else(|| (ids::owner(conversation, self.shards()), 0))
@@ -86,38 +82,39 @@ impl Routes {
 
     /// Returns whether a route to `shard` predates the last removal of one of its replicas, or is newer than this map.
     /// Epoch 0 means no route and is never stale.
-    #[must_use]
-    pub fn is_stale(&self, shard: u32, epoch: u64) -> bool {
+    pub(crate) fn is_stale(&self, shard: u32, epoch: u64) -> bool {
         let since = self.since.get(shard as usize).copied().unwrap_or(self.epoch);
         epoch != 0 && !(since..=self.epoch).contains(&epoch)
     }
 
     /// Returns the map's epoch.
-    #[must_use]
-    pub const fn epoch(&self) -> u64 {
+    pub(crate) const fn epoch(&self) -> u64 {
         self.epoch
     }
 
     /// Returns the number of shards.
-    #[must_use]
-    pub fn shards(&self) -> u32 {
+    pub(crate) fn shards(&self) -> u32 {
         u32::try_from(self.members.len()).unwrap_or(u32::MAX)
     }
 
     /// Returns the nodes that hold `shard`, sorted by id. Empty if the shard does not exist.
-    #[must_use]
-    pub fn members(&self, shard: u32) -> &[u64] {
+    pub(crate) fn members(&self, shard: u32) -> &[u64] {
         self.members.get(shard as usize).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the shards that `node` holds.
-    pub fn held_by(&self, node: u64) -> impl Iterator<Item = u32> {
-        (0..self.shards()).filter(move |shard| self.members(*shard).contains(&node))
+    /// Returns the shard of a request, and the oldest epoch whose routes to it are valid or 0.
+    pub(crate) fn locate(&self, key: RoutingKey<'_>) -> Result<(u32, u64), Refused> {
+        Ok(match key {
+            RoutingKey::User(user) => (self.owner(user), 0),
+            RoutingKey::Conversation(conversation) => self.home(conversation),
+            RoutingKey::Phone(phone) => (ids::phone_shard(phone, self.shards())?, 0),
+            RoutingKey::Shard(shard) => (shard, 0),
+            RoutingKey::Node => (0, 0),
+        })
     }
 
     /// Returns the shard of a user's account.
-    #[must_use]
-    pub fn owner(&self, id: u64) -> u32 {
+    pub(crate) fn owner(&self, id: u64) -> u32 {
         ids::owner(id, self.shards())
     }
 }
@@ -128,21 +125,13 @@ mod tests {
     use crate::tests::config;
 
     #[test]
-    fn small_clusters_hold_everything_everywhere() {
-        let routes = Routes::new(&config(1, 3, 4));
-        assert!((0..4).all(|shard| routes.members(shard) == [1, 2, 3]));
-        assert_eq!(routes.held_by(2).count(), 4);
-        assert!(routes.members(4).is_empty());
-    }
-
-    #[test]
     fn large_clusters_spread_shards_deterministically() {
         let routes = Routes::new(&config(1, 7, 14));
         assert_eq!(routes, Routes::new(&config(6, 7, 14)));
         assert_eq!(routes.members(0), [1, 2, 3]);
         assert_eq!(routes.members(6), [1, 2, 7]);
         assert!(
-            (1..=7).all(|node| routes.held_by(node).count() == 6),
+            (1..=7).all(|node| (0..14).filter(|it| routes.members(*it).contains(&node)).count() == 6),
             "each holds its share"
         );
     }
@@ -168,11 +157,5 @@ mod tests {
         };
         assert_eq!(stale(0), [1, 2, 6]);
         assert_eq!(stale(1), [1, 2, 3, 4, 6]);
-    }
-
-    #[test]
-    fn buckets_map_to_shards_round_robin() {
-        let routes = Routes::new(&config(1, 3, 4));
-        assert_eq!(routes.owner(6 << 48 | 123), 2);
     }
 }

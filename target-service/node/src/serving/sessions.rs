@@ -11,7 +11,6 @@
 //! The MAC is SipHash-2-4. Of the 64 bits, 36 are the session number and 28 the tag, so a guess succeeds once in 2^28.
 
 use chat_state::chat::{NO_SESSION, ids};
-use firedrill_proto::chat::v1::Caller;
 
 use crate::{
     config::NodeConfig,
@@ -79,13 +78,6 @@ impl SessionSeal {
     /// through the usual validation, like one with an ended session.
     pub(crate) fn unsealed(&self, sealed: u64, user: u64, device: u32) -> u64 {
         self.unseal(sealed, user, device).unwrap_or(NO_SESSION)
-    }
-
-    /// Unseals the session of `caller` in place.
-    pub(crate) fn caller(&self, caller: &mut Option<Caller>) {
-        if let Some(it) = caller {
-            it.session = self.unsealed(it.session, it.user, it.device);
-        }
     }
 
     /// Unseals an operator's session ids in place without checking the tag, since their devices are unknown. An invalid

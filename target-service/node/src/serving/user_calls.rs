@@ -1,19 +1,13 @@
-//! Client calls that need special handling: verification codes, keepalives, group changes and opening the app.
+//! Client calls that need special handling: verification codes, keepalives and opening the app.
 
 use std::time::Duration;
 
-use chat_state::chat::{Refused, ids, validate};
-use firedrill_proto::chat::v1::{
-    AcknowledgeCommand, AcknowledgeResponse, Caller, ChangeGroupRequest, GroupChangeKind, GroupCommand,
-    IssueCodeCommand, OpenRequest, OpenResponse, command,
-};
+use firedrill_proto::chat::v1::{AcknowledgeCommand, Caller, IssueCodeCommand, OpenRequest, command};
 
 use crate::{
     replication::{replicas::Replicas, shard::PendingRead},
     serving::{
-        answer::{Answer, Reason, Reply},
-        calls::CallTarget,
-        shard_map::ShardMap,
+        answer::Reason, api::ReplyTo, calls::CallTarget, shard_map::ShardMap, verification::CodeRequest,
         waiters::Waiter,
     },
     state::Node,
@@ -23,45 +17,8 @@ use crate::{
 const OPEN_READ_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Node {
-    pub(crate) fn change_group(&mut self, request: ChangeGroupRequest, deadline: Option<Duration>, waiter: Waiter) {
-        let caller = request.caller.unwrap_or_default();
-        let command = GroupCommand {
-            actor: caller.user,
-            device: caller.device,
-            session: caller.session,
-            client_id: request.client_id,
-            kind: request.kind,
-            conversation: request.group,
-            users: request.users,
-            open: request.open,
-            newest_session: self.replicas.newest_session(&caller, &self.shard_map),
-        };
-        let id = match command.kind() {
-            GroupChangeKind::GroupCreate => ids::group_id(caller.user, caller.device, request.client_id),
-            _ => request.group,
-        };
-        let target = self.shard_map.target_for_conversation(id, request.epoch, deadline);
-        if let Err(refused) = validate::change_group(&command, self.shard_map.routes.shards()) {
-            return self.refuse(waiter, &refused);
-        }
-        self.propose(target, command::Command::ChangeGroup(command), waiter);
-    }
-
-    /// Rejects a read if this node knows that the caller's session was replaced.
-    pub(crate) fn check_read_session(&self, caller: Option<Caller>) -> Answer<()> {
-        let it = caller.unwrap_or_default();
-        match it.session < self.replicas.newest_session(&it, &self.shard_map) {
-            true => Err(self
-                .shard_map
-                .refusal_of(&Refused::SessionEnded { session: it.session })),
-            false => Ok(()),
-        }
-    }
-
     /// Handles `Open` with a linearizable read if possible, and from local state otherwise.
-    pub(crate) fn open_app(&mut self, request: OpenRequest, deadline: Option<Duration>, to: Reply<OpenResponse>) {
-        let caller = request.caller.unwrap_or_default();
-        let target = self.shard_map.target_for_user(caller.user, request.epoch, deadline);
+    pub(crate) fn open_app(&mut self, request: OpenRequest, target: CallTarget, to: ReplyTo) {
         match self.admit(target, false) {
             Ok(()) => self.replicas.read(
                 target.shard,
@@ -75,54 +32,46 @@ impl Node {
             {
                 match self.replicas.shards.get(&target.shard) {
                     Some(shard) => shard.open_stale(&request, to),
-                    None => self.ingress.answer(to, Err(refusal)),
+                    None => self.ingress.refuse(to, refusal),
                 }
             }
-            Err(refusal) => self.ingress.answer(to, Err(refusal)),
+            Err(refusal) => self.ingress.refuse(to, refusal),
         }
     }
 
-    /// Treats an acknowledgement as a keepalive. Returns a waiter if it must be proposed. One that does not advance the
-    /// cursor is answered at once, which is safe under any leader because cursors never move back.
-    pub(crate) fn handle_keepalive(
-        &mut self,
-        target: CallTarget,
-        command: &AcknowledgeCommand,
-        to: Reply<AcknowledgeResponse>,
-    ) -> Option<Waiter> {
-        let now = self.clock.now();
-        let known = match (self.admit(target, true), self.replicas.shards.get_mut(&target.shard)) {
-            (Ok(()), Some(shard)) => shard.record_activity(command, now),
-            _ => None,
-        };
-        match known {
-            Some(acknowledged) => {
-                self.ingress.answer(to, Ok(AcknowledgeResponse { acknowledged }));
-                None
-            }
-            None => Some(Waiter::Acknowledge(to)),
+    /// Treats an acknowledgement as a keepalive. Returns the device's cursor if it does not advance it. That answer is safe
+    /// under any leader, because cursors never move back.
+    pub(crate) fn record_keepalive(&mut self, target: CallTarget, command: &AcknowledgeCommand) -> Option<u64> {
+        self.admit(target, true).ok()?;
+        let shard = self.replicas.shards.get_mut(&target.shard)?;
+        shard.record_activity(command, self.clock.now())
+    }
+
+    pub(crate) fn request_code(&mut self, phone: String, target: CallTarget, to: ReplyTo) {
+        if let Err(refusal) = self.admit(target, true) {
+            return self.ingress.refuse(to, refusal);
         }
+        let request = CodeRequest {
+            phone,
+            target,
+            trace: self.ingress.call_trace,
+            to,
+        };
+        self.ingress.sms_provider.send_code(request, self.clock.now());
     }
 
     /// Proposes the verification codes that have been delivered by now.
     pub(crate) fn issue_code(&mut self) {
-        let now = self.clock.now();
-        while let Some((issue_code, code)) = self.ingress.sms_provider.next_delivered(now) {
-            let waiter = Waiter::RequestCode(issue_code.to);
-            match ids::phone_shard(&issue_code.phone, self.shard_map.routes.shards()) {
-                Ok(shard) => {
-                    let target = CallTarget::new(shard, issue_code.epoch, issue_code.deadline);
-                    let command = IssueCodeCommand {
-                        phone: issue_code.phone,
-                        code,
-                        monotonic_ms: self.proposer.stamper.monotonic_ms(self.clock.wall_ms(), now),
-                    };
-                    self.ingress.call_trace = issue_code.trace;
-                    self.propose(target, command::Command::IssueCode(command), waiter);
-                    self.ingress.call_trace = None;
-                }
-                Err(refused) => self.refuse(waiter, &refused),
-            }
+        while let Some((request, code)) = self.ingress.sms_provider.next_delivered(self.clock.now()) {
+            let command = IssueCodeCommand {
+                phone: request.phone,
+                code,
+                monotonic_ms: self.proposer.monotonic_ms(),
+            };
+            self.ingress.call_trace = request.trace;
+            let waiter = Waiter::Client("request_code", request.to);
+            self.propose(request.target, command::Command::IssueCode(command), waiter);
+            self.ingress.call_trace = None;
         }
     }
 }

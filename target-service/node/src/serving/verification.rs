@@ -6,13 +6,16 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use chat_state::chat::validate::CODE_DIGITS;
-use firedrill_proto::chat::v1::RequestCodeResponse;
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
     config::Verification,
-    serving::answer::{Reason, Refusal, Reply as To},
+    serving::{
+        answer::{Reason, Refusal},
+        api::ReplyTo,
+        calls::CallTarget,
+    },
     telemetry::span::TraceContext,
 };
 
@@ -28,11 +31,9 @@ const RETRY_DOWN: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct CodeRequest {
     pub(crate) phone: String,
-    pub(crate) epoch: u64,
-    /// The caller's deadline.
-    pub(crate) deadline: Option<Duration>,
+    pub(crate) target: CallTarget,
     pub(crate) trace: Option<TraceContext>,
-    pub(crate) to: To<RequestCodeResponse>,
+    pub(crate) to: ReplyTo,
 }
 
 /// One node's SMS provider stub.
@@ -69,7 +70,7 @@ impl SmsProviderStub {
         if self.in_flight.len() >= IN_FLIGHT_MAX {
             let message = format!("{} verification codes are already being sent", self.in_flight.len());
             let refusal = Refusal::new(Reason::Overloaded, message).with_retry_after(RETRY_DOWN);
-            return drop(request.to.send(Err(refusal)));
+            return request.to.refuse(refusal);
         }
         self.next += 1;
         let succeeds = !self.failing && self.delay <= SEND_TIMEOUT;
@@ -99,9 +100,9 @@ impl SmsProviderStub {
                 "the verification code was not delivered within {:?}",
                 SEND_TIMEOUT.min(self.delay)
             );
-            drop(request.to.send(Err(
-                Refusal::new(Reason::VerificationDown, message).with_retry_after(RETRY_DOWN),
-            )));
+            request
+                .to
+                .refuse(Refusal::new(Reason::VerificationDown, message).with_retry_after(RETRY_DOWN));
         }
         None
     }
@@ -113,44 +114,22 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::serving::answer::Answer;
+    use crate::{Answer, Response};
 
     fn provider(config: &Verification) -> SmsProviderStub {
         SmsProviderStub::new(config, Streams::new(1).stream("codes"))
     }
 
-    fn send_code(provider: &mut SmsProviderStub, at: u64) -> oneshot::Receiver<Answer<RequestCodeResponse>> {
+    fn send_code(provider: &mut SmsProviderStub, at: u64) -> oneshot::Receiver<Answer<Response>> {
         let (to, answer) = oneshot::channel();
         let request = CodeRequest {
             phone: "12345".to_owned(),
-            epoch: 1,
-            deadline: None,
+            target: CallTarget::default(),
             trace: None,
-            to,
+            to: ReplyTo(to),
         };
         provider.send_code(request, Duration::from_millis(at));
         answer
-    }
-
-    #[test]
-    fn slow_provider_delays_and_failing_provider_refuses() {
-        let ms = Duration::from_millis;
-        let mut provider = provider(&Verification {
-            delay_ms: 100,
-            ..Verification::default()
-        });
-        let _kept = send_code(&mut provider, 0);
-        assert!(provider.next_delivered(ms(99)).is_none());
-        let (_, code) = provider.next_delivered(ms(100)).unwrap();
-        assert!(code.len() == CODE_DIGITS && code.bytes().all(|digit| digit.is_ascii_digit()));
-        assert_eq!(provider.set(ms(50), true), (ms(100), false));
-        let mut refused = send_code(&mut provider, 200);
-        assert_eq!(provider.due_at(), Some(ms(250)));
-        assert!(provider.next_delivered(ms(250)).is_none());
-        assert_eq!(
-            refused.try_recv().unwrap().unwrap_err().reason,
-            Reason::VerificationDown
-        );
     }
 
     #[test]

@@ -1,14 +1,6 @@
 //! Tests of sign-up with a slow or failing SMS provider, delivery to the sender's own devices, and presence.
 
-use std::time::Duration;
-
-use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, Caller, OpenSessionRequest, PresenceRequest, RequestCodeRequest, SetVerificationRequest,
-    SignUpRequest,
-};
-
-use super::cluster::{Cluster, TestUser, assert_sequence, default_call, rpc};
-use crate::{ClientApi as _, Reason};
+use super::*;
 
 const PHONE: &str = "15550007";
 
@@ -29,28 +21,24 @@ fn sign_up(code: &str) -> SignUpRequest {
 
 #[tokio::test(start_paused = true)]
 async fn sms_outage_affects_only_sign_ups() {
-    let cluster = Cluster::start(3, 1, |_| {});
+    let mut cluster = Cluster::start(3, 1, |_| {});
     let (a, b) = cluster.two_users().await;
-    let mut cluster = cluster;
     for node in cluster.nodes() {
-        cluster.handle(node).stop().await;
-        cluster.configs.get_mut(&node).unwrap().verification.required = true;
-        cluster.start_node(node);
+        cluster
+            .restart(node, |config| config.verification.required = true)
+            .await;
     }
     let leader = cluster.handle(cluster.leader(0).await);
-    let refused = leader.sign_up(sign_up(""), default_call()).await.unwrap_err();
+    let refused = leader.refusal(sign_up("")).await;
     assert_eq!(refused.reason, Reason::WrongCode);
 
     let down = SetVerificationRequest {
         delay_ms: 500,
         failing: true,
     };
-    leader.set_verification(down, default_call()).await.unwrap();
+    leader.ask(down).await.unwrap();
     let started = cluster.clock.now();
-    let (refused, sent) = tokio::join!(
-        leader.request_code(request_code(), default_call()),
-        leader.send(a.message(&b, 1), default_call())
-    );
+    let (refused, sent) = tokio::join!(leader.ask(request_code()), leader.ask(a.message(&b, 1)));
     let refused = refused.unwrap_err();
     assert_eq!(refused.reason, Reason::VerificationDown);
     assert!(refused.retry_after.is_some());
@@ -61,13 +49,13 @@ async fn sms_outage_affects_only_sign_ups() {
         delay_ms: 700,
         failing: false,
     };
-    let before = leader.set_verification(slow, default_call()).await.unwrap();
+    let before = leader.ask(slow).await.unwrap();
     assert_eq!((before.delay_ms, before.failing), (500, true));
     let started = cluster.clock.now();
-    let issued = leader.request_code(request_code(), default_call()).await.unwrap();
+    let issued = leader.ask(request_code()).await.unwrap();
     assert!(cluster.clock.now() - started >= Duration::from_millis(700));
-    let first = leader.sign_up(sign_up(&issued.code), default_call()).await.unwrap();
-    let again = leader.sign_up(sign_up(&issued.code), default_call()).await.unwrap();
+    let first = leader.ask(sign_up(&issued.code)).await.unwrap();
+    let again = leader.ask(sign_up(&issued.code)).await.unwrap();
     assert_eq!((first.created, again.created, again.user), (true, false, first.user));
 }
 
@@ -75,8 +63,8 @@ async fn sms_outage_affects_only_sign_ups() {
 async fn login_requires_credential_when_verification_is_on() {
     let cluster = Cluster::start(3, 1, |config| config.verification.required = true);
     let leader = cluster.handle(cluster.leader(0).await);
-    let code = leader.request_code(request_code(), default_call()).await.unwrap().code;
-    let signed_up = leader.sign_up(sign_up(&code), default_call()).await.unwrap();
+    let code = leader.ask(request_code()).await.unwrap().code;
+    let signed_up = leader.ask(sign_up(&code)).await.unwrap();
     let log_in = |credential| OpenSessionRequest {
         user: signed_up.user,
         device: 1,
@@ -84,13 +72,13 @@ async fn login_requires_credential_when_verification_is_on() {
         client_nonce: 1,
         credential,
     };
-    let opened = leader.open_session(log_in(signed_up.credential), default_call()).await;
+    let opened = leader.ask(log_in(signed_up.credential)).await;
     let session = opened.unwrap().session;
     for guess in [0, signed_up.user, signed_up.credential + 1, session] {
-        let refused = leader.open_session(log_in(guess), default_call()).await.unwrap_err();
+        let refused = leader.refusal(log_in(guess)).await;
         assert_eq!(refused.reason, Reason::WrongCode, "{refused}");
     }
-    let again = leader.sign_up(sign_up(&code), default_call()).await.unwrap();
+    let again = leader.ask(sign_up(&code)).await.unwrap();
     assert_eq!(
         again.credential, signed_up.credential,
         "the user's second phone gets the same credential"
@@ -104,10 +92,7 @@ async fn concurrent_sign_ups_create_one_account() {
     let mut tasks = Vec::new();
     for _ in 0..5 {
         for node in cluster.nodes() {
-            let handle = cluster.handle(node);
-            tasks.push(tokio::spawn(async move {
-                handle.sign_up(sign_up(""), default_call()).await
-            }));
+            tasks.push(cluster.handle(node).spawn(sign_up("")));
         }
     }
     let mut users = Vec::new();
@@ -129,7 +114,7 @@ async fn presence(cluster: &Cluster, of: &TestUser) -> Vec<(u32, bool, u64)> {
         epoch: 1,
         caller: Some(of.caller(1)),
     };
-    let answer = rpc!(cluster, presence, request).await;
+    let answer = cluster.rpc(request).await;
     let devices = answer.devices.into_iter();
     devices.map(|it| (it.device, it.online, it.unacknowledged)).collect()
 }
@@ -140,13 +125,11 @@ async fn dead_connection_loses_no_messages() {
     let (a, b) = cluster.two_users().await;
     let request = b.subscribe(1, 0);
     // This stream is never read, as if its connection were dead.
-    let dead = rpc!(cluster, subscribe, request).await;
+    let dead = cluster.subscribe(request).await;
     assert_eq!(presence(&cluster, &b).await, [(1, true, 0), (2, false, 0)]);
     cluster.send_all(&a, &b, 1..=100).await;
     cluster
-        .until("delivery", async || {
-            (presence(&cluster, &b).await[0].2 == 100).then_some(())
-        })
+        .wait("delivery", async || presence(&cluster, &b).await[0].2 == 100)
         .await;
     assert!(
         !presence(&cluster, &b).await[0].1,
@@ -163,21 +146,14 @@ async fn dead_connection_loses_no_messages() {
 async fn repeated_ack_keeps_device_online() {
     let cluster = Cluster::start(3, 1, |config| config.timing.presence_ms = 2000);
     let a = cluster.new_user("15550001").await;
-    let mut stream = rpc!(cluster, subscribe, a.subscribe(1, 0)).await;
+    let mut stream = cluster.subscribe(a.subscribe(1, 0)).await;
     let reader = tokio::spawn(async move { while stream.recv().await.is_some() {} });
-    let alive = AcknowledgeRequest {
-        user: a.user,
-        device: 1,
-        session: a.sessions[&1],
-        sequence: 0,
-        epoch: 1,
-    };
     for _ in 0..4 {
-        cluster.clock.sleep(Duration::from_millis(1500)).await;
-        rpc!(cluster, acknowledge, alive).await;
+        cluster.sleep_ms(1500).await;
+        cluster.rpc(a.acknowledge(1, 0)).await;
         assert!(presence(&cluster, &a).await[0].1);
     }
-    cluster.clock.sleep(Duration::from_millis(2500)).await;
+    cluster.sleep_ms(2500).await;
     assert!(!presence(&cluster, &a).await[0].1, "silent for too long");
     reader.abort();
     let unknown_user = PresenceRequest {
@@ -186,7 +162,7 @@ async fn repeated_ack_keeps_device_online() {
         caller: Some(a.caller(1)),
     };
     let leader = cluster.handle(cluster.leader(0).await);
-    let refused = leader.presence(unknown_user, default_call()).await.unwrap_err();
+    let refused = leader.refusal(unknown_user).await;
     assert_eq!(refused.reason, Reason::NoSuchUser);
 }
 
@@ -211,7 +187,7 @@ async fn presence_requires_a_valid_session() {
                 caller,
             };
             let leader = cluster.leader(shard_of(of.user)).await;
-            cluster.handle(leader).presence(request, default_call()).await
+            cluster.handle(leader).ask(request).await
         };
         let guessed = Caller {
             session: a.sessions[&1] ^ (1 << 48),
@@ -230,20 +206,5 @@ async fn presence_requires_a_valid_session() {
             assert_eq!(ask(caller).await.unwrap_err().reason, reason, "{caller:?}");
         }
         assert_eq!(ask(Some(a.caller(1))).await.unwrap().devices.len(), 2);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn silent_device_stays_online_only_with_injected_bug() {
-    for (bug, online) in [(None, false), (Some(crate::InjectedBug::GhostOnline), true)] {
-        let cluster = Cluster::start(3, 1, |config| {
-            config.timing.presence_ms = 2000;
-            config.inject_bug = bug.into();
-        });
-        let a = cluster.new_user("15550001").await;
-        let stream = rpc!(cluster, subscribe, a.subscribe(1, 0)).await;
-        cluster.clock.sleep(Duration::from_millis(2500)).await;
-        assert_eq!(presence(&cluster, &a).await[0].1, online, "{bug:?}");
-        drop(stream);
     }
 }

@@ -1,24 +1,13 @@
 //! Tests of online backups and of clusters restored from them.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
-
 use chat_state::{
     backup,
-    chat::ids,
-    env::{Clock, Disk, SimDisk, Streams, read_all},
+    env::{Clock, read_all},
 };
-use firedrill_proto::chat::v1::{
-    BackupAction::{self, BackupAbort, BackupFinish, BackupStart},
-    BackupPhase, BackupPoint, BackupRequest, BackupStatus, OperationPhase, SignUpRequest, SubscribeRequest,
-};
+use firedrill_proto::chat::v1::BackupAction::{BackupAbort, BackupFinish, BackupStart};
 
-use super::{
-    cluster::{Cluster, TestUser, assert_sequence, default_call, login, not_leader, rpc},
-    replica_moves::begin,
-};
-use crate::{
-    Answer, ClientApi as _, NodeConfig, NodeHandle, Reason, RestoreError, RestoreSummary, restore, router::Router,
-};
+use super::*;
+use crate::{restore, router::Router};
 
 const SHARDS: u32 = 2;
 
@@ -41,7 +30,7 @@ async fn finish_at(cluster: &Cluster, node: u64, index: u64) {
         attempt: 1,
         bytes_per_second: 0,
     };
-    cluster.handle(node).backup(request, default_call()).await.unwrap();
+    cluster.handle(node).ask(request).await.unwrap();
 }
 
 async fn attempt(
@@ -59,7 +48,7 @@ async fn attempt(
         attempt,
         bytes_per_second: 0,
     };
-    let answer = cluster.handle(node).backup(request, default_call()).await?;
+    let answer = cluster.handle(node).ask(request).await?;
     Ok(answer.status.unwrap_or_default())
 }
 
@@ -111,7 +100,7 @@ pub(super) async fn restored(
     disk: &SimDisk,
 ) -> Result<RestoreSummary, RestoreError> {
     let (from, clock) = (attached(shares), Clock::system());
-    restore(&from, config, Arc::new(disk.attach()), &clock, 0, &mut |_| {}).await
+    restore(&from, config, Arc::new(disk.attach()), &clock, 0, &Default::default()).await
 }
 
 /// Starts a new cluster restored from `shares` onto empty disks.
@@ -163,7 +152,7 @@ async fn restore_keeps_writes_acked_before_backup() {
         assert!(more < 5000, "the backup never finished");
         more += 1;
         cluster.send(&a, &b, more).await;
-        cluster.clock.sleep(Duration::from_millis(50)).await;
+        cluster.sleep_ms(50).await;
     }
     assert!(more > 70, "only {more} messages were sent during the backup");
     let finished = wait_for_phase(&cluster, 1, BackupPhase::Finished).await;
@@ -199,49 +188,39 @@ async fn restore_keeps_writes_acked_before_backup() {
         incarnation: old_position.incarnation,
         ..b2.subscribe(1, 30)
     };
-    let subscribe = async |node: NodeHandle| node.subscribe(resume, default_call()).await;
-    let refused = new.decision(not_leader, subscribe).await.unwrap_err();
+    let refused = new
+        .decision(|it| it.reason == Reason::NotLeader, resume)
+        .await
+        .unwrap_err();
     assert_eq!(refused.reason, Reason::Resync);
     for shard in 0..SHARDS {
         new.converge(shard).await;
     }
     // A new login ends the old session, which the backup contains.
-    let opened = rpc!(new, open_session, login(a.user, 1, 0, 77)).await;
+    let opened = new.rpc(login(a.user, 1, 0, 77)).await;
     assert_ne!(opened.session, a.sessions[&1]);
     let before = SubscribeRequest {
         epoch: 0,
         ..a.subscribe(1, 0)
     };
     let account = new.leader(ids::owner(a.user, SHARDS)).await;
-    let refused = new.handle(account).subscribe(before, default_call()).await.unwrap_err();
+    let refused = new.handle(account).refusal(before).await;
     assert_eq!(refused.reason, Reason::SessionEnded);
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_restore_starts_a_new_generation() {
-    let cluster = Cluster::start(3, 1, |_| {});
+    let mut cluster = Cluster::start(3, 1, |_| {});
     let a = cluster.new_user("15550001").await;
     take_backup(&cluster, 2, "one").await;
     let share = share(&cluster, 2, "one");
     // This account is lost with the cluster, but devices may remember its id.
     let lost = cluster.new_user("15550002").await.user;
     let mut seen = vec![cluster.deliveries(&a, 1, 0).await.1.incarnation];
-    for round in 0..2 {
-        let mut new = restore_cluster(&cluster, &[&share]).await;
-        if round == 1 {
-            // A different wall-clock time would also work. Here the seed differs.
-            for node in 1..=3 {
-                new.crash(node, true);
-                new.disks.insert(node, SimDisk::new());
-            }
-            let mut configs = new.configs.clone();
-            configs.values_mut().for_each(|config| config.seed = 99);
-            for (node, config) in &configs {
-                restored(config, &[&share], &new.disks[node]).await.unwrap();
-            }
-            new.configs = configs;
-            (1..=3).for_each(|node| new.start_node(node));
-        }
+    for seed in [7, 99] {
+        // A different wall-clock time would also work.
+        cluster.configs.values_mut().for_each(|config| config.seed = seed);
+        let new = restore_cluster(&cluster, &[&share]).await;
         let a = new.new_user("15550001").await;
         seen.push(new.deliveries(&a, 1, 0).await.1.incarnation);
         let after = new.new_user("15550002").await.user;
@@ -259,22 +238,12 @@ async fn router_treats_restored_map_as_newer() {
     take_backup(&cluster, 1, "one").await;
     // Move replicas after the backup. Each move adds two epochs.
     for (from, to) in [(3, 4), (4, 3), (3, 4)] {
-        let id = begin(&cluster, from, to).await;
-        cluster
-            .until("end of the move", async || {
-                let status = cluster.status(1).await.ok()?;
-                let operations = status.placement?.operations.into_iter().filter_map(|it| it.operation);
-                let mut ended = operations.filter(|it| it.phase() == OperationPhase::Done);
-                ended.any(|it| it.id == id).then_some(())
-            })
-            .await;
+        let id = replica_moves::begin(&cluster, from, to).await;
+        assert_eq!(replica_moves::ended(&cluster, id).await, OperationPhase::Done);
     }
-    let routes = async |cluster: &Cluster, node: u64| {
-        let node = cluster.handle(node);
-        node.routes(Default::default(), default_call()).await.unwrap()
-    };
+    cluster.sleep_ms(1000).await;
     let router = Router::new();
-    router.install(&routes(&cluster, 1).await).unwrap();
+    router.install(&cluster.routes(1).await).unwrap();
     let before = router.target(0).unwrap();
     assert!(before.epoch >= 7, "{before:?}");
 
@@ -285,15 +254,11 @@ async fn router_treats_restored_map_as_newer() {
         epoch: before.epoch,
         code: String::new(),
     };
-    let refused = new
-        .handle(node)
-        .sign_up(request.clone(), default_call())
-        .await
-        .unwrap_err();
+    let refused = new.handle(node).refusal(request.clone()).await;
     assert_eq!(refused.reason, Reason::StaleRoute);
     router.failed(before, Some(&refused));
     assert!(router.needs_map(), "the router learns that its map is stale");
-    router.install(&routes(&new, node).await).unwrap();
+    router.install(&new.routes(node).await).unwrap();
     let epoch = router.target(0).unwrap().epoch;
     assert!(epoch > before.epoch + (1 << 31), "{epoch}");
     // An even newer map must come from another cluster restored from the same backup.
@@ -301,22 +266,18 @@ async fn router_treats_restored_map_as_newer() {
         epoch: epoch + 2,
         ..request.clone()
     };
-    let refused = new.handle(node).sign_up(newer, default_call()).await.unwrap_err();
+    let refused = new.handle(node).refusal(newer).await;
     assert!(
         refused.reason == Reason::StaleRoute && refused.message.contains("restore with an `epoch` above"),
         "{refused}"
     );
     let request = SignUpRequest { epoch, ..request };
-    rpc!(new, sign_up, request).await;
+    new.rpc(request).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn shares_with_different_shards_combine() {
-    let spread = |config: &mut NodeConfig| {
-        config.replication_factor = 3;
-        config.everywhere_up_to = 0;
-    };
-    let cluster = Cluster::start(4, 4, spread);
+    let cluster = Cluster::start(4, 4, replica_moves::spread);
     let (a, b) = cluster.two_users().await;
     cluster.send_all(&a, &b, 1..=20).await;
     for node in [1, 2] {
@@ -351,8 +312,7 @@ async fn shares_with_different_shards_combine() {
 
 #[tokio::test(start_paused = true)]
 async fn shares_of_different_attempts_do_not_mix() {
-    let spread = |config: &mut NodeConfig| config.everywhere_up_to = 0;
-    let cluster = Cluster::start(4, 4, spread);
+    let cluster = Cluster::start(4, 4, replica_moves::spread);
     cluster.leader(0).await;
     // Node 1 completed the first attempt and node 2 did not, so the backup is retried later.
     attempt(&cluster, 1, (BackupStart, 1), "both", false).await.unwrap();
@@ -381,14 +341,14 @@ async fn held_backup_stays_open_while_polled() {
     start().await;
     wait_for_phase(&cluster, 1, BackupPhase::Following).await;
     for _ in 0..3 {
-        cluster.clock.sleep(Duration::from_secs(200)).await;
+        cluster.sleep_ms(200_000).await;
         assert_eq!(start().await.phase(), BackupPhase::Following);
     }
     // Asked to finish at an index that it never reaches, the backup fails even though it is still polled.
     finish_at(&cluster, 1, u64::MAX).await;
-    cluster.clock.sleep(Duration::from_secs(200)).await;
+    cluster.sleep_ms(200_000).await;
     assert_eq!(start().await.phase(), BackupPhase::Following);
-    cluster.clock.sleep(Duration::from_secs(110)).await;
+    cluster.sleep_ms(110_000).await;
     assert_eq!(status(&cluster, 1).await.unwrap().phase(), BackupPhase::Failed);
 }
 
@@ -403,13 +363,12 @@ async fn finish_waits_for_requested_index() {
     // Make the node lag behind the index at which the backup must end.
     cluster.cut_off(behind);
     for id in 1..=5 {
-        let request = a.message(&b, id);
-        let sent = cluster.handle(leader).send(request, default_call()).await.unwrap();
+        let sent = cluster.handle(leader).ask(a.message(&b, id)).await.unwrap();
         assert_eq!(sent.position, id);
     }
     let index = cluster.shard(leader, 0).await.unwrap().applied;
     finish_at(&cluster, behind, index).await;
-    cluster.clock.sleep(Duration::from_secs(1)).await;
+    cluster.sleep_ms(1000).await;
     assert_eq!(status(&cluster, behind).await.unwrap().phase(), BackupPhase::Following);
     cluster.heal();
     wait_for_phase(&cluster, behind, BackupPhase::Finished).await;
@@ -520,7 +479,7 @@ async fn interrupted_backup_can_be_retaken_with_same_id() {
     let (a, b) = cluster.two_users().await;
     cluster.send_all(&a, &b, 1..=20).await;
     start_backup(&cluster, 1, "one").await.unwrap();
-    cluster.clock.sleep(Duration::from_millis(500)).await;
+    cluster.sleep_ms(500).await;
     assert_eq!(status(&cluster, 1).await.unwrap().phase(), BackupPhase::Copying);
     cluster.crash(1, true);
     cluster.backups[&1].crash();

@@ -1,20 +1,10 @@
 //! Tests with wrong wall clocks.
 
-use std::{sync::atomic::Ordering, time::Duration};
-
-use firedrill_proto::chat::v1::{OpenRequest, RequestCodeRequest, SignUpRequest};
-
-use super::cluster::{Cluster, TestUser, default_call, rpc};
-use crate::{ClientApi as _, Reason};
+use super::*;
 
 /// Returns the log time of a user's shard.
 async fn log_time_ms(cluster: &Cluster, of: &TestUser) -> u64 {
-    let request = OpenRequest {
-        caller: Some(of.caller(1)),
-        ..OpenRequest::default()
-    };
-    let page = rpc!(cluster, open, request).await;
-    page.as_of_ms
+    cluster.rpc(of.open(1)).await.as_of_ms
 }
 
 #[tokio::test(start_paused = true)]
@@ -27,7 +17,7 @@ async fn clock_days_ahead_does_not_expire_client_ids() {
     cluster.wall_ms.fetch_add(3 * 24 * 60 * 60 * 1000, Ordering::Relaxed);
     for id in 2..=400 {
         cluster.send(&a, &b, id).await;
-        cluster.clock.sleep(Duration::from_millis(10)).await;
+        cluster.sleep_ms(10).await;
     }
     let elapsed = log_time_ms(&cluster, &a).await - before;
     assert!(elapsed < 20 * 60 * 1000, "{elapsed} ms in a few seconds");
@@ -50,15 +40,15 @@ async fn clock_jump_does_not_shorten_code_lifetime() {
         phone: phone.clone(),
         epoch: 1,
     };
-    let code = node.request_code(request, default_call()).await.unwrap().code;
+    let code = node.ask(request).await.unwrap().code;
     cluster.wall_ms.fetch_add(3 * 24 * 60 * 60 * 1000, Ordering::Relaxed);
     let request = SignUpRequest { phone, epoch: 1, code };
     for _ in 0..20 {
-        cluster.clock.sleep(Duration::from_secs(1)).await;
-        let signed_up = node.sign_up(request.clone(), default_call()).await;
+        cluster.sleep_ms(1000).await;
+        let signed_up = node.ask(request.clone()).await;
         assert!(signed_up.is_ok(), "{signed_up:?}");
     }
-    cluster.clock.sleep(Duration::from_secs(11)).await;
-    let refused = node.sign_up(request, default_call()).await.unwrap_err();
+    cluster.sleep_ms(11_000).await;
+    let refused = node.refusal(request).await;
     assert_eq!(refused.reason, Reason::WrongCode, "{refused}");
 }

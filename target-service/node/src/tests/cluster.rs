@@ -1,29 +1,12 @@
 //! An in-process test cluster with simulated disks and virtual time, and its test users.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    ops::RangeInclusive,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{net::SocketAddr, ops::RangeInclusive, sync::atomic::AtomicU64};
 
-use chat_state::{
-    chat::ids,
-    env::{Clock, Disk as _, SimDisk, Transport, WallClock},
-};
-use firedrill_proto::chat::v1::{
-    AuditRequest, AuditResponse, Caller, Delivery, DigestRequest, HistoryRequest, OpenRequest, OpenSessionRequest,
-    PeerMessage, Position, Role, RoutesResponse, SendRequest, SendResponse, ShardStatus, SignUpRequest, StatusRequest,
-    StatusResponse, SubscribeRequest, subscribe_event::Event,
-};
+use chat_state::env::{Clock, Transport, WallClock};
+use tokio::task::JoinHandle;
 
-use crate::{
-    Answer, Call, ClientApi, NodeConfig, NodeDeps, NodeError, NodeHandle, Observer, Reason, Refusal, channel, run,
-};
+use super::*;
+use crate::{channel, run};
 
 /// Returns the configuration of node `node` in a cluster of `nodes` nodes and `shards` shards.
 pub(crate) fn config(node: u64, nodes: u64, shards: u32) -> NodeConfig {
@@ -80,17 +63,28 @@ impl Transport for NodeTransport {
     }
 }
 
-/// Retries `node.$method($request)` on every node until one succeeds. See [`Cluster::call`].
-macro_rules! rpc {
-    ($cluster:expr, $method:ident, $request:expr) => {
-        $cluster.call(async |node| {
-            $crate::ClientApi::$method(&node, Clone::clone(&$request), $crate::tests::default_call()).await
-        })
-    };
-}
-pub(super) use rpc;
+impl NodeHandle {
+    pub(super) async fn ask<Q: Rpc>(&self, request: Q) -> Answer<Q::Response> {
+        self.ask_with(request, default_call()).await
+    }
 
-pub(super) type Task = tokio::task::JoinHandle<Result<(), NodeError>>;
+    pub(super) async fn ask_with<Q: Rpc>(&self, request: Q, call: Call) -> Answer<Q::Response> {
+        Ok(self.call(request.into(), call).await?.decode().unwrap())
+    }
+
+    /// Makes a call that must be refused.
+    pub(super) async fn refusal(&self, request: impl Rpc) -> Refusal {
+        self.call(request.into(), default_call()).await.unwrap_err()
+    }
+
+    /// Makes a call in a task of its own.
+    pub(super) fn spawn(&self, request: impl Rpc) -> JoinHandle<Answer<Response>> {
+        let (node, request) = (self.clone(), request.into());
+        tokio::spawn(async move { node.call(request, default_call()).await })
+    }
+}
+
+pub(super) type Task = JoinHandle<Result<(), NodeError>>;
 
 pub(super) struct Cluster {
     pub(super) configs: BTreeMap<u64, NodeConfig>,
@@ -214,37 +208,129 @@ impl Cluster {
             if let Some(found) = attempt().await {
                 return found;
             }
-            self.clock.sleep(Duration::from_millis(5)).await;
+            self.sleep_ms(5).await;
         }
         panic!("no {what} within {TIMEOUT:?}");
     }
 
     /// Retries a call on every node until one succeeds.
-    pub(super) async fn call<T>(&self, attempt: impl AsyncFn(NodeHandle) -> Answer<T>) -> T {
-        self.until("answer", async || {
+    pub(super) async fn rpc<Q: Rpc>(&self, request: Q) -> Q::Response {
+        self.decision(transient, request).await.unwrap()
+    }
+
+    pub(super) async fn subscribe(&self, request: SubscribeRequest) -> Subscription {
+        match self.decide(transient, request.into()).await.unwrap() {
+            Response::Stream(stream) => stream,
+            Response::Message(_) => panic!("the response is not a stream"),
+        }
+    }
+
+    pub(super) async fn decision<Q: Rpc>(&self, retry: fn(&Refusal) -> bool, request: Q) -> Answer<Q::Response> {
+        Ok(self.decide(retry, request.into()).await?.decode().unwrap())
+    }
+
+    /// Asks the placement leader to start an operation, and returns its id.
+    pub(super) async fn start_operation(&self, operation: Operation, bytes_per_second: u64) -> Answer<u64> {
+        let throttle = Throttle {
+            bytes_per_second,
+            moves_max: 0,
+        };
+        let request = StartOperationRequest {
+            operation: Some(operation),
+            throttle: Some(throttle),
+        };
+        Ok(self.decision(transient, request).await?.operation)
+    }
+
+    pub(super) async fn abort(&self, operation: u64) -> Answer<OperationPhase> {
+        Ok(self
+            .decision(transient, AbortOperationRequest { operation })
+            .await?
+            .phase())
+    }
+
+    /// Returns the placement status of the node with the newest map.
+    pub(super) async fn placement(&self) -> PlacementStatus {
+        let mut all = Vec::new();
+        for node in self.nodes() {
+            all.extend(self.status(node).await.ok().and_then(|it| it.placement));
+        }
+        all.into_iter().max_by_key(|it| it.version).unwrap_or_default()
+    }
+
+    /// Returns the replica moves in the newest map.
+    pub(super) async fn moves(&self) -> impl Iterator<Item = PlacementOperation> + use<> {
+        self.placement()
+            .await
+            .operations
+            .into_iter()
+            .filter_map(|it| it.operation)
+    }
+
+    /// Sends as a client would, following the map. No outcome may be unknown, and message `id` must be stored at position
+    /// `id`. Returns how often the sender was told to wait for a moving slot.
+    pub(super) async fn send_routed(&self, epoch: &mut u64, from: &TestUser, to: &TestUser, id: u64) -> u64 {
+        let mut moving = 0;
+        let accepted = async || {
             for node in self.nodes() {
-                match attempt(self.handle(node)).await {
-                    Ok(answer) => return Some(answer),
-                    Err(refusal) => assert!(
-                        matches!(refusal.reason, Reason::NotLeader | Reason::NoQuorum | Reason::Maybe),
-                        "{refusal:?}"
-                    ),
+                let request = SendRequest {
+                    epoch: *epoch,
+                    ..from.message(to, id)
+                };
+                match self.handle(node).ask(request).await {
+                    Ok(sent) => return Some(sent.position),
+                    Err(it) if it.reason == Reason::StaleRoute => *epoch = it.epoch.max(*epoch),
+                    Err(it) if it.retry_after.is_some() && it.message.contains("is moving to shard") => moving += 1,
+                    Err(it) => assert_eq!(it.reason, Reason::NotLeader, "{it}"),
                 }
             }
             None
-        })
-        .await
+        };
+        assert_eq!(
+            self.until("accepted send", accepted).await,
+            id,
+            "stored once and in order"
+        );
+        moving
+    }
+
+    /// Returns pairs of users with a conversation that is `wanted`. A client id identifies one message, so each user
+    /// sends in only one of them.
+    pub(super) async fn pairs(&self, mut wanted: impl FnMut(u64) -> bool) -> Vec<(TestUser, TestUser)> {
+        let (mut users, mut pairs) = (Vec::<TestUser>::new(), Vec::new());
+        for number in 0..8 {
+            let from = self.new_user(&format!("1777000{number:04}")).await;
+            let to = users.iter().find(|to| wanted(ids::conversation_id(from.user, to.user)));
+            pairs.extend(to.map(|to| (from.clone(), to.clone())));
+            users.push(from);
+        }
+        assert!(!pairs.is_empty());
+        pairs
+    }
+
+    /// Stops a node gracefully, changes its configuration and starts it again.
+    pub(super) async fn restart(&mut self, node: u64, change: impl FnOnce(&mut NodeConfig)) {
+        self.handle(node).stop().await;
+        self.tasks.remove(&node).unwrap().await.unwrap().unwrap();
+        self.disks[&node].crash();
+        change(self.configs.get_mut(&node).unwrap());
+        self.start_node(node);
+    }
+
+    /// Waits until `condition` holds.
+    pub(super) async fn wait(&self, what: &str, mut condition: impl AsyncFnMut() -> bool) {
+        self.until(what, async || condition().await.then_some(())).await;
+    }
+
+    pub(super) async fn sleep_ms(&self, ms: u64) {
+        self.clock.sleep(Duration::from_millis(ms)).await;
     }
 
     /// Asks every node in turn until one gives an answer other than a refusal that `retry` accepts.
-    pub(super) async fn decision<T>(
-        &self,
-        retry: fn(&Refusal) -> bool,
-        ask: impl AsyncFn(NodeHandle) -> Answer<T>,
-    ) -> Answer<T> {
+    async fn decide(&self, retry: fn(&Refusal) -> bool, request: Request) -> Answer<Response> {
         let decided = async || {
             for node in self.nodes() {
-                match ask(self.handle(node)).await {
+                match self.handle(node).call(request.clone(), default_call()).await {
                     Err(refusal) if retry(&refusal) => {}
                     answer => return Some(answer),
                 }
@@ -261,18 +347,23 @@ impl Cluster {
     }
 
     pub(super) async fn status(&self, node: u64) -> Answer<StatusResponse> {
-        self.handle(node).status(StatusRequest {}, default_call()).await
+        self.handle(node).ask(StatusRequest {}).await
     }
 
     pub(super) async fn routes(&self, node: u64) -> RoutesResponse {
-        let routes = self.handle(node).routes(Default::default(), default_call()).await;
-        routes.unwrap()
+        self.handle(node).ask(RoutesRequest {}).await.unwrap()
     }
 
-    /// Waits until shard 0 on node 1 is upgraded to protocol version 2.
+    /// Waits until every replica is upgraded to protocol version 2.
     pub(super) async fn upgraded(&self) {
-        let upgraded = async || (self.shard(1, 0).await?.version == 2).then_some(());
-        self.until("upgrade to version 2", upgraded).await;
+        for node in self.nodes() {
+            let upgraded = async || {
+                self.status(node)
+                    .await
+                    .is_ok_and(|it| it.shards.iter().all(|it| it.version == 2))
+            };
+            self.wait("upgrade to version 2", upgraded).await;
+        }
     }
 
     pub(super) async fn shard(&self, node: u64, shard: u32) -> Option<ShardStatus> {
@@ -298,11 +389,7 @@ impl Cluster {
         self.until("agreement", async || {
             let mut digests = BTreeSet::new();
             for node in self.nodes() {
-                let digest = self
-                    .handle(node)
-                    .digest(DigestRequest { shard }, default_call())
-                    .await
-                    .ok()?;
+                let digest = self.handle(node).ask(DigestRequest { shard }).await.ok()?;
                 digests.insert((digest.applied, digest.digest));
             }
             let mut indices: Vec<_> = digests.iter().map(|(applied, _)| applied).collect();
@@ -323,11 +410,11 @@ impl Cluster {
             epoch: self.epoch,
             code: String::new(),
         };
-        let user = rpc!(self, sign_up, request).await.user;
+        let user = self.rpc(request).await.user;
         let mut sessions = BTreeMap::new();
         for device in 1..=2 {
             let request = login(user, device, self.epoch, u64::from(device));
-            let opened = rpc!(self, open_session, request).await;
+            let opened = self.rpc(request).await;
             sessions.insert(device, opened.session);
         }
         TestUser {
@@ -343,7 +430,7 @@ impl Cluster {
 
     /// Makes one attempt to send at `node`.
     pub(super) async fn send_at(&self, node: u64, from: &TestUser, to: &TestUser, id: u64) -> Answer<SendResponse> {
-        self.handle(node).send(from.message(to, id), default_call()).await
+        self.handle(node).ask(from.message(to, id)).await
     }
 
     pub(super) async fn send_all(&self, from: &TestUser, to: &TestUser, client_ids: RangeInclusive<u64>) {
@@ -360,29 +447,22 @@ impl Cluster {
 
     pub(super) async fn send(&self, from: &TestUser, to: &TestUser, client_id: u64) -> SendResponse {
         let request = from.message(to, client_id);
-        rpc!(self, send, request).await
+        self.rpc(request).await
     }
 
     /// Reads a whole conversation through the operator API.
     pub(super) async fn history(&self, conversation: u64) -> AuditResponse {
-        self.history_after(conversation, 0).await
-    }
-
-    /// Reads a conversation after position `after` through the operator API.
-    pub(super) async fn history_after(&self, conversation: u64, after: u64) -> AuditResponse {
         let request = AuditRequest {
             conversation,
-            after,
-            limit: 0,
             epoch: self.epoch,
+            ..AuditRequest::default()
         };
-        rpc!(self, audit, request).await
+        self.rpc(request).await
     }
 
     /// Returns a device's deliveries after `after` until its stream is current, and the final position.
     pub(super) async fn deliveries(&self, new_user: &TestUser, device: u32, after: u64) -> (Vec<Delivery>, Position) {
-        let request = new_user.subscribe(device, after);
-        let mut stream = rpc!(self, subscribe, request).await;
+        let mut stream = self.subscribe(new_user.subscribe(device, after)).await;
         let mut deliveries = Vec::new();
         loop {
             let event = stream
@@ -441,6 +521,16 @@ impl TestUser {
         }
     }
 
+    pub(super) fn acknowledge(&self, device: u32, sequence: u64) -> AcknowledgeRequest {
+        AcknowledgeRequest {
+            user: self.user,
+            device,
+            session: self.sessions[&device],
+            sequence,
+            epoch: self.epoch,
+        }
+    }
+
     pub(super) fn caller(&self, device: u32) -> Caller {
         Caller {
             user: self.user,
@@ -462,15 +552,24 @@ impl TestUser {
 }
 
 pub(super) fn default_call() -> Call {
-    Call::with_timeout(Duration::from_secs(2))
+    within(Duration::from_secs(2))
+}
+
+pub(super) fn within(timeout: Duration) -> Call {
+    Call {
+        timeout: Some(timeout),
+        ..Call::default()
+    }
 }
 
 pub(super) fn assert_sequence(range: RangeInclusive<u64>, of: impl IntoIterator<Item = u64>) {
     assert_eq!(of.into_iter().collect::<Vec<_>>(), range.collect::<Vec<_>>());
 }
 
-pub(super) fn not_leader(refusal: &Refusal) -> bool {
-    refusal.reason == Reason::NotLeader
+/// Returns whether the call should be repeated, at this node or another.
+fn transient(refusal: &Refusal) -> bool {
+    matches!(refusal.reason, Reason::NotLeader | Reason::NoQuorum | Reason::Maybe)
+        || refusal.message.contains("just became the placement leader")
 }
 
 pub(super) fn login(user: u64, device: u32, epoch: u64, client_nonce: u64) -> OpenSessionRequest {

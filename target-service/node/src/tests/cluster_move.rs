@@ -1,23 +1,10 @@
 //! Tests of moving a whole cluster to a successor.
 
-use std::{collections::BTreeMap, time::Duration};
-
-use chat_state::{
-    chat::ids,
-    env::{Disk as _, SimDisk},
-};
-use firedrill_proto::chat::v1::{
-    AbortOperationRequest, BackupAction, BackupRequest, ClusterMove, MoveCluster, NodeAddress, OperationPhase,
-    SendResponse, StartOperationRequest, StartOperationResponse, Throttle, start_operation_request::Operation,
-};
-
 use super::{
     backup::{finished, restored, share, start_backup},
-    cluster::{Cluster, TestUser, assert_sequence, config, default_call},
-    migrations::placement,
-    slots::wait_for_version_2,
+    *,
 };
-use crate::{Answer, ClientApi as _, NodeConfig, NodeHandle, Reason, Refusal, router::Router};
+use crate::router::Router;
 
 const SHARDS: u32 = 2;
 /// The nodes of the successor cluster.
@@ -27,55 +14,31 @@ fn with_key(config: &mut NodeConfig) {
     config.session_key = "00112233445566778899aabbccddeeff".to_owned();
 }
 
-/// Retries an operator request until the placement leader answers it.
-async fn at_placement_leader<T>(cluster: &Cluster, ask: impl AsyncFn(NodeHandle) -> Answer<T>) -> Answer<T> {
-    let retry = |it: &Refusal| {
-        matches!(it.reason, Reason::NotLeader | Reason::Maybe)
-            || it.message.contains("just became the placement leader")
-    };
-    cluster.decision(retry, ask).await
-}
-
 async fn begin(cluster: &Cluster, name: &str, bytes_per_second: u64) -> Answer<u64> {
-    let answer = start(cluster, name, bytes_per_second).await;
-    answer.map(|answer| answer.operation)
-}
-
-async fn start(cluster: &Cluster, name: &str, rate: u64) -> Answer<StartOperationResponse> {
     let nodes = NEW.map(|node| NodeAddress {
         node,
         address: format!("new-{node}:7001"),
     });
-    let request = StartOperationRequest {
-        operation: Some(Operation::MoveCluster(MoveCluster {
-            cluster: name.to_owned(),
-            nodes: nodes.to_vec(),
-            freeze_ms_max: 0,
-        })),
-        throttle: Some(Throttle {
-            bytes_per_second: rate,
-            moves_max: 0,
-        }),
+    let to = MoveCluster {
+        cluster: name.to_owned(),
+        nodes: nodes.to_vec(),
+        freeze_ms_max: 0,
     };
-    at_placement_leader(cluster, async |node| {
-        node.start_operation(request.clone(), default_call()).await
-    })
-    .await
+    cluster
+        .start_operation(Operation::MoveCluster(to), bytes_per_second)
+        .await
 }
 
-async fn abort(cluster: &Cluster, operation: u64) -> Answer<OperationPhase> {
-    let request = AbortOperationRequest { operation };
-    let answer = at_placement_leader(cluster, async |node| {
-        node.abort_operation(request, default_call()).await
-    })
-    .await;
-    answer.map(|answer| answer.phase())
+async fn old_cluster() -> Cluster {
+    let cluster = Cluster::start(3, SHARDS, with_key);
+    cluster.upgraded().await;
+    cluster
 }
 
 async fn wait_for_phase(cluster: &Cluster, phases: &[OperationPhase]) -> ClusterMove {
     cluster
         .until("expected phase of the move", async || {
-            let it = placement(cluster).await.cluster_move?;
+            let it = cluster.placement().await.cluster_move?;
             phases.contains(&it.phase()).then_some(it)
         })
         .await
@@ -131,13 +94,11 @@ async fn restore_successor(shares: Vec<SimDisk>) -> Cluster {
 async fn assert_redirects(cluster: &Cluster, a: &TestUser, b: &TestUser) {
     for node in cluster.nodes() {
         let node = cluster.handle(node);
-        let read = node.history(a.read(b), default_call()).await;
-        let sent = node.send(a.message(b, 9999), default_call()).await;
-        let subscribed = node.subscribe(a.subscribe(1, 0), default_call()).await;
-        for refused in [read.unwrap_err(), sent.unwrap_err(), subscribed.unwrap_err()] {
+        let (read, sent) = (node.refusal(a.read(b)).await, node.refusal(a.message(b, 9999)).await);
+        for refused in [read, sent, node.refusal(a.subscribe(1, 0)).await] {
             assert_eq!(refused.reason, Reason::StaleRoute, "{refused}");
         }
-        let routes = node.routes(Default::default(), default_call()).await.unwrap();
+        let routes = node.ask(RoutesRequest {}).await.unwrap();
         assert_eq!(routes.successor.iter().map(|it| it.node).collect::<Vec<_>>(), NEW);
         assert!(routes.routes.iter().all(|route| route.nodes == NEW));
     }
@@ -145,8 +106,7 @@ async fn assert_redirects(cluster: &Cluster, a: &TestUser, b: &TestUser) {
 
 #[tokio::test(start_paused = true)]
 async fn successor_gets_all_data_and_old_cluster_redirects() {
-    let mut cluster = Cluster::start(3, SHARDS, with_key);
-    wait_for_version_2(&cluster).await;
+    let mut cluster = old_cluster().await;
     let (mut a, mut b) = cluster.two_users().await;
     cluster.send_all(&a, &b, 1..=20).await;
     let (_, seen) = cluster.deliveries(&b, 1, 0).await;
@@ -176,12 +136,12 @@ async fn successor_gets_all_data_and_old_cluster_redirects() {
             ),
         }
         assert!(last < 5000, "the move never finished");
-        cluster.clock.sleep(Duration::from_millis(20)).await;
+        cluster.sleep_ms(20).await;
     };
     assert!(last > 25, "only {last} messages were sent during the move");
     let done = wait_for_phase(&cluster, &[OperationPhase::Done]).await;
     assert_redirects(&cluster, &a, &b).await;
-    let refused = abort(&cluster, id).await.unwrap_err();
+    let refused = cluster.abort(id).await.unwrap_err();
     assert!(refused.message.contains("this one will never serve again"), "{refused}");
     for node in 1..=3 {
         cluster.crash(node, true);
@@ -221,8 +181,7 @@ async fn successor_gets_all_data_and_old_cluster_redirects() {
 
 #[tokio::test(start_paused = true)]
 async fn backup_taken_after_move_restores_the_successor() {
-    let cluster = Cluster::start(3, SHARDS, with_key);
-    wait_for_version_2(&cluster).await;
+    let cluster = old_cluster().await;
     let (mut a, b) = cluster.two_users().await;
     cluster.send(&a, &b, 1).await;
     begin(&cluster, "new", 0).await.unwrap();
@@ -236,8 +195,7 @@ async fn backup_taken_after_move_restores_the_successor() {
 
 #[tokio::test(start_paused = true)]
 async fn operator_backup_is_not_mistaken_for_the_copy() {
-    let cluster = Cluster::start(3, SHARDS, with_key);
-    wait_for_version_2(&cluster).await;
+    let cluster = old_cluster().await;
     let (mut a, b) = cluster.two_users().await;
     cluster.send(&a, &b, 1).await;
     // Give every node a finished backup with the id of the first move's copy.
@@ -248,11 +206,7 @@ async fn operator_backup_is_not_mistaken_for_the_copy() {
         ..BackupRequest::default()
     };
     for node in 1..=3 {
-        cluster
-            .handle(node)
-            .backup(request.clone(), default_call())
-            .await
-            .unwrap();
+        cluster.handle(node).ask(request.clone()).await.unwrap();
         finished(&cluster, node).await;
     }
     cluster.send(&a, &b, 2).await;
@@ -261,6 +215,7 @@ async fn operator_backup_is_not_mistaken_for_the_copy() {
     assert_eq!(begin(&cluster, "new", 0).await, Ok(1));
     let refused = wait_for_phase(&cluster, &ended).await;
     assert_eq!((refused.id, refused.phase()), (1, OperationPhase::Aborted));
+    assert!(refused.reason.contains("choose another id"), "{refused:?}");
     assert_eq!(begin(&cluster, "new", 0).await, Ok(2));
     let done = wait_for_phase(&cluster, &ended).await;
     assert_eq!((done.id, done.phase()), (2, OperationPhase::Done), "{}", done.reason);
@@ -278,8 +233,7 @@ async fn move_survives_any_node_crash_in_any_phase() {
         OperationPhase::Certify,
     ] {
         for victim in 1..=3 {
-            let mut cluster = Cluster::start(3, SHARDS, with_key);
-            wait_for_version_2(&cluster).await;
+            let mut cluster = old_cluster().await;
             let (mut a, b) = cluster.two_users().await;
             cluster.send_all(&a, &b, 1..=5).await;
             begin(&cluster, "new", 0).await.unwrap();
@@ -287,7 +241,7 @@ async fn move_survives_any_node_crash_in_any_phase() {
             assert_eq!(caught.phase(), phase, "missed the phase");
             cluster.crash(victim, true);
             // Long enough for the node to count as down and be replaced as a writer.
-            cluster.clock.sleep(Duration::from_secs(4)).await;
+            cluster.sleep_ms(4000).await;
             cluster.start_node(victim);
             let done = wait_for_phase(&cluster, &[OperationPhase::Done, OperationPhase::Aborted]).await;
             assert_eq!(
@@ -320,33 +274,14 @@ async fn move_aborts_on_version_1_and_can_be_retried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_copy_aborts_only_its_own_move() {
-    let cluster = Cluster::start(3, SHARDS, with_key);
-    wait_for_version_2(&cluster).await;
-    // Occupy the id of the first move's copy on every possible writer.
-    for disk in cluster.backups.values() {
-        disk.create_dir("move-1").unwrap();
-        disk.create("move-1/manifest.json").unwrap();
-    }
-    let ended = [OperationPhase::Done, OperationPhase::Aborted];
-    assert_eq!(begin(&cluster, "new", 0).await, Ok(1));
-    let refused = wait_for_phase(&cluster, &ended).await;
-    assert!(refused.reason.contains("choose another id"), "{refused:?}");
-    assert_eq!(begin(&cluster, "new", 0).await, Ok(2));
-    let next = wait_for_phase(&cluster, &ended).await;
-    assert_eq!((next.id, next.phase()), (2, OperationPhase::Done), "{}", next.reason);
-}
-
-#[tokio::test(start_paused = true)]
 async fn move_can_be_aborted_before_certification() {
-    let cluster = Cluster::start(3, SHARDS, with_key);
-    wait_for_version_2(&cluster).await;
+    let cluster = old_cluster().await;
     let (a, b) = cluster.two_users().await;
     let mut sent = 0;
     for phase in [OperationPhase::Copy, OperationPhase::Freeze, OperationPhase::Drain] {
         let id = begin(&cluster, "new", 0).await.unwrap();
         wait_for_phase(&cluster, &[phase]).await;
-        abort(&cluster, id).await.unwrap();
+        cluster.abort(id).await.unwrap();
         let aborted = wait_for_phase(&cluster, &[OperationPhase::Aborted]).await;
         assert_eq!(aborted.id, id);
         sent += 1;

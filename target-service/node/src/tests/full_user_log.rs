@@ -1,9 +1,6 @@
 //! Tests a full user log: a device that received the dropped entries is unaffected, and one that did not must resync.
 
-use firedrill_proto::chat::v1::subscribe_event::Event;
-
-use super::cluster::{Cluster, default_call, rpc};
-use crate::{ClientApi as _, Reason};
+use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn device_that_missed_dropped_entries_resyncs() {
@@ -11,7 +8,7 @@ async fn device_that_missed_dropped_entries_resyncs() {
     let (a, b) = cluster.two_users().await;
     cluster.upgraded().await;
     // The first device receives but never acknowledges. The second is offline.
-    let mut stream = rpc!(cluster, subscribe, b.subscribe(1, 0)).await;
+    let mut stream = cluster.subscribe(b.subscribe(1, 0)).await;
     for id in 1..=12 {
         cluster.send(&a, &b, id).await;
         loop {
@@ -23,10 +20,10 @@ async fn device_that_missed_dropped_entries_resyncs() {
         }
     }
     let node = cluster.handle(1);
-    let refused = node.subscribe(b.subscribe(2, 0), default_call()).await.unwrap_err();
+    let refused = node.refusal(b.subscribe(2, 0)).await;
     assert_eq!(refused.reason, Reason::Resync, "{refused}");
     let fetch = b.open(2);
-    let state = node.sync(fetch, default_call()).await.unwrap();
+    let state = node.ask(fetch).await.unwrap();
     assert_eq!((state.last_sequence, state.threads[0].last_position), (12, 12));
     cluster.send(&a, &b, 13).await;
     let next = cluster.until("next delivery", async || {

@@ -1,14 +1,9 @@
 //! Tests of leader transfer with calls in flight.
 
-use std::collections::BTreeSet;
-
-use firedrill_proto::chat::v1::{
-    PeerMessage, RaftMessageKind, SendResponse, TransferLeaderRequest, peer_message::Message,
-};
+use firedrill_proto::chat::v1::peer_message::Message;
 use tokio::task::JoinSet;
 
-use super::cluster::{Cluster, TestUser, default_call};
-use crate::{Answer, ClientApi as _, NodeHandle, Reason, Refusal};
+use super::*;
 
 /// Number of sends queued before the transfer request, and again after it.
 const EACH: u64 = 20;
@@ -33,15 +28,13 @@ async fn send_around_transfer(
         if id == EACH + 1 {
             let node = node.clone();
             calls.spawn(async move {
-                let asked = node
-                    .transfer_leader(TransferLeaderRequest { shard: 0, to }, default_call())
-                    .await;
+                let asked = node.ask(TransferLeaderRequest { shard: 0, to }).await;
                 asked.map(|answer| assert_eq!(answer.to, to)).unwrap();
                 None
             });
         }
         let (node, request) = (node.clone(), a.message(b, id));
-        calls.spawn(async move { Some((id, node.send(request, default_call()).await)) });
+        calls.spawn(async move { Some((id, node.ask(request).await)) });
     }
     let mut answers: Vec<_> = calls.join_all().await.into_iter().flatten().collect();
     answers.sort_by_key(|(id, _)| *id);

@@ -1,20 +1,11 @@
 //! Tests of migrations (several moves towards one goal) under writes and node crashes.
 
-use std::{collections::BTreeSet, time::Duration};
+use firedrill_proto::chat::v1::migration_goal::Goal;
 
-use chat_state::chat::ids;
-use firedrill_proto::chat::v1::{
-    AbortOperationRequest, AddNodes, DrainNodes, DrainZone, Migration, MigrationGoal, MigrationStatus, MoveLeader,
-    MoveShards, NodeSelector, NodeState, OperationPhase, PlacementStatus, Rebalance, RemoveNodes, ReturnZone,
-    RoutesRequest, SendRequest, SpreadLeaders, StartOperationRequest, StartOperationResponse, Throttle,
-    migration_goal::Goal, start_operation_request::Operation,
-};
-
-use super::cluster::{Cluster, TestUser, default_call, rpc};
-use crate::{Answer, ClientApi as _, NodeConfig, NodeHandle, Reason, Refusal};
+use super::{replica_moves::spread, *};
 
 /// Places each shard on three nodes, and assigns the nodes to zones a, b and c in rotation.
-pub(super) fn zoned(config: &mut NodeConfig) {
+fn zoned(config: &mut NodeConfig) {
     config.everywhere_up_to = 0;
     let zones = ["a", "b", "c"];
     config.zone = zones[usize::try_from((config.node - 1) % 3).unwrap()].to_owned();
@@ -27,25 +18,20 @@ fn with_spares(config: &mut NodeConfig) {
     config.bootstrap = config.node <= 3;
 }
 
-pub(super) async fn request_migration(
-    cluster: &Cluster,
-    goal: Goal,
-    throttle: Throttle,
-) -> Answer<StartOperationResponse> {
+async fn request_migration(cluster: &Cluster, goal: Goal, throttle: Throttle) -> Answer<StartOperationResponse> {
     let request = StartOperationRequest {
         operation: Some(Operation::Migration(MigrationGoal { goal: Some(goal) })),
         throttle: Some(throttle),
     };
-    let ask = async |node: NodeHandle| node.start_operation(request.clone(), default_call()).await;
     let retry = |refusal: &Refusal| matches!(refusal.reason, Reason::NotLeader | Reason::Overloaded);
-    cluster.decision(retry, ask).await
+    cluster.decision(retry, request).await
 }
 
-pub(super) async fn start(cluster: &Cluster, goal: Goal) -> u64 {
+async fn start(cluster: &Cluster, goal: Goal) -> u64 {
     start_throttled(cluster, goal, 0).await
 }
 
-pub(super) async fn start_throttled(cluster: &Cluster, goal: Goal, moves_max: u32) -> u64 {
+async fn start_throttled(cluster: &Cluster, goal: Goal, moves_max: u32) -> u64 {
     let throttle = Throttle {
         moves_max,
         ..Throttle::default()
@@ -54,32 +40,17 @@ pub(super) async fn start_throttled(cluster: &Cluster, goal: Goal, moves_max: u3
     started.unwrap().operation
 }
 
-pub(super) async fn rejected(cluster: &Cluster, goal: Goal) -> Refusal {
+async fn rejected(cluster: &Cluster, goal: Goal) -> Refusal {
     let answer = request_migration(cluster, goal, Throttle::default()).await;
     answer.unwrap_err()
 }
 
-/// Returns the placement status of the node with the newest map.
-pub(super) async fn placement(cluster: &Cluster) -> PlacementStatus {
-    let mut newest = PlacementStatus::default();
-    for node in cluster.nodes() {
-        let Ok(status) = cluster.status(node).await else {
-            continue;
-        };
-        let reported = status.placement.unwrap();
-        if reported.version >= newest.version {
-            newest = reported;
-        }
-    }
-    newest
-}
-
-pub(super) async fn migration(cluster: &Cluster, id: u64) -> Option<Migration> {
-    let migrations = placement(cluster).await.migrations.into_iter();
+async fn migration(cluster: &Cluster, id: u64) -> Option<Migration> {
+    let migrations = cluster.placement().await.migrations.into_iter();
     migrations.filter_map(|it| it.migration).find(|it| it.id == id)
 }
 
-pub(super) async fn ended(cluster: &Cluster, id: u64) -> Migration {
+async fn ended(cluster: &Cluster, id: u64) -> Migration {
     cluster
         .until("end of the migration", async || {
             let found = migration(cluster, id).await?;
@@ -88,14 +59,14 @@ pub(super) async fn ended(cluster: &Cluster, id: u64) -> Migration {
         .await
 }
 
-pub(super) async fn done(cluster: &Cluster, id: u64) -> Migration {
+async fn done(cluster: &Cluster, id: u64) -> Migration {
     let ended = ended(cluster, id).await;
     assert_eq!(ended.phase(), OperationPhase::Done, "{}", ended.reason);
     ended
 }
 
 async fn state(cluster: &Cluster, node: u64) -> NodeState {
-    let nodes = placement(cluster).await.nodes;
+    let nodes = cluster.placement().await.nodes;
     nodes
         .iter()
         .find(|it| it.node == node)
@@ -109,19 +80,7 @@ async fn held_and_led(cluster: &Cluster, node: u64) -> (BTreeSet<u32>, usize) {
     (status.shards.iter().map(|shard| shard.shard).collect(), led)
 }
 
-/// Returns the zones of each shard's replicas according to the map.
-async fn zones(cluster: &Cluster) -> Vec<BTreeSet<String>> {
-    let nodes = placement(cluster).await.nodes;
-    let routes = rpc!(cluster, routes, RoutesRequest {}).await;
-    let zone = |id: &u64| nodes.iter().find(|it| it.node == *id).unwrap().zone.clone();
-    routes
-        .routes
-        .iter()
-        .map(|route| route.nodes.iter().map(zone).collect())
-        .collect()
-}
-
-pub(super) fn drain_zone(zone: &str) -> Goal {
+fn drain_zone(zone: &str) -> Goal {
     let zone = zone.to_owned();
     Goal::DrainZone(DrainZone { zone, any_zone: false })
 }
@@ -140,80 +99,15 @@ fn drain(nodes: &[u64]) -> Goal {
 
 /// Returns one pair of users per shard, with a conversation on that shard.
 async fn pair_per_shard(cluster: &Cluster, shards: u32) -> Vec<(TestUser, TestUser)> {
-    let mut users = Vec::new();
-    for number in 0..8 {
-        users.push(cluster.new_user(&format!("1666000{number:04}")).await);
-    }
-    let mut pairs: Vec<Option<(usize, usize)>> = vec![None; shards as usize];
-    for a in 0..users.len() {
-        for b in 0..a {
-            let home = ids::owner(ids::conversation_id(users[a].user, users[b].user), shards);
-            pairs[home as usize].get_or_insert((a, b));
-        }
-    }
-    pairs
-        .into_iter()
-        .flatten()
-        .map(|(a, b)| (users[a].clone(), users[b].clone()))
-        .collect()
+    let mut seen = BTreeSet::new();
+    cluster.pairs(|id| seen.insert(ids::owner(id, shards))).await
 }
 
 /// Sends once in each conversation, following the map as a client would. No send may fail or have an unknown outcome.
 async fn send_all(cluster: &Cluster, epoch: &mut u64, pairs: &[(TestUser, TestUser)], id: u64) {
-    let moving = send_while_slots_move(cluster, epoch, pairs, id).await;
-    assert_eq!(moving, 0, "no slot is moving");
-}
-
-/// Like [`send_all`], while slots may be moving. Returns how often a send was told to retry.
-pub(super) async fn send_while_slots_move(
-    cluster: &Cluster,
-    epoch: &mut u64,
-    pairs: &[(TestUser, TestUser)],
-    id: u64,
-) -> u64 {
-    let mut moving = 0;
-    for (a, b) in pairs {
-        let position = cluster
-            .until("accepted send", async || {
-                for node in cluster.nodes() {
-                    let request = SendRequest {
-                        epoch: *epoch,
-                        ..a.message(b, id)
-                    };
-                    match cluster.handle(node).send(request, default_call()).await {
-                        Ok(sent) => return Some(sent.position),
-                        Err(refusal) if refusal.reason == Reason::StaleRoute => *epoch = refusal.epoch.max(*epoch),
-                        Err(refusal) if refusal.reason == Reason::Overloaded => {
-                            assert!(
-                                refusal.retry_after.is_some() && refusal.message.contains("is moving to shard"),
-                                "{refusal}"
-                            );
-                            moving += 1;
-                        }
-                        Err(refusal) => assert_eq!(refusal.reason, Reason::NotLeader, "{refusal}"),
-                    }
-                }
-                None
-            })
-            .await;
-        assert_eq!(position, id, "stored once and in order");
+    for (from, to) in pairs {
+        assert_eq!(cluster.send_routed(epoch, from, to, id).await, 0, "no slot is moving");
     }
-    moving
-}
-
-/// Sends until migration `id` is done. Client ids continue from 1; returns the last one.
-async fn send_until_done(cluster: &Cluster, epoch: &mut u64, pairs: &[(TestUser, TestUser)], id: u64) -> u64 {
-    let mut n = 1;
-    while migration(cluster, id)
-        .await
-        .is_none_or(|it| it.phase() != OperationPhase::Done)
-    {
-        n += 1;
-        send_all(cluster, epoch, pairs, n).await;
-        cluster.clock.sleep(Duration::from_millis(5)).await;
-        assert!(n < 2000, "{:?}", migration(cluster, id).await);
-    }
-    n
 }
 
 #[tokio::test(start_paused = true)]
@@ -229,7 +123,16 @@ async fn drain_empties_node_without_failing_sends() {
         id,
         "repeating the request is idempotent"
     );
-    let n = send_until_done(&cluster, &mut epoch, &pairs, id).await;
+    let mut n = 1;
+    while migration(&cluster, id)
+        .await
+        .is_none_or(|it| it.phase() != OperationPhase::Done)
+    {
+        n += 1;
+        send_all(&cluster, &mut epoch, &pairs, n).await;
+        cluster.sleep_ms(5).await;
+        assert!(n < 2000, "{:?}", migration(&cluster, id).await);
+    }
     let ended = done(&cluster, id).await;
     assert_eq!(ended.items_done, held as u64);
     assert_eq!(ended.items_total, ended.items_done);
@@ -250,58 +153,16 @@ async fn drain_empties_node_without_failing_sends() {
             (held.is_empty() && led == 0).then_some(())
         })
         .await;
-    assert!(zones(&cluster).await.iter().all(|zones| zones.len() >= 2));
+    let (nodes, routes) = (cluster.placement().await.nodes, cluster.routes(1).await.routes);
+    let zone = |id: &u64| &nodes.iter().find(|it| it.node == *id).unwrap().zone;
+    assert!(
+        routes
+            .iter()
+            .all(|it| it.nodes.iter().map(zone).collect::<BTreeSet<_>>().len() >= 2)
+    );
     send_all(&cluster, &mut epoch, &pairs, n + 1).await;
     let refused = rejected(&cluster, drain(&[2])).await;
     assert!(refused.message.contains("node 2 is drained"), "{refused}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn zone_is_drained_and_returns_in_stages() {
-    let cluster = Cluster::start(6, 4, zoned);
-    cluster.leader(0).await;
-    let zone = "b".to_owned();
-    let out = drain_zone(&zone);
-
-    // Wait until the placement group has learned the zones.
-    let known = async || {
-        let nodes = placement(&cluster).await.nodes;
-        (nodes.iter().filter(|it| it.zone == "b").count() == 2).then_some(())
-    };
-    cluster.until("zones in the map", known).await;
-    let id = start_throttled(&cluster, out, 3).await;
-    done(&cluster, id).await;
-    assert!(
-        zones(&cluster)
-            .await
-            .iter()
-            .all(|zones| !zones.contains("b") && zones.len() == 2)
-    );
-    let back = Goal::ReturnZone(ReturnZone {
-        zone: zone.clone(),
-        stages: 2,
-        pause_ms: 1500,
-    });
-    let began = cluster.clock.now();
-    let id = start(&cluster, back).await;
-    let ended = done(&cluster, id).await;
-    assert!(
-        cluster.clock.now() - began >= Duration::from_millis(1500),
-        "it paused between stages"
-    );
-    assert_eq!(ended.stage, 2);
-    let phases: Vec<_> = ended.phases.iter().map(|mark| (mark.phase(), mark.stage)).collect();
-    assert_eq!(phases[0], (OperationPhase::MoveReplicas, 1));
-    assert_eq!(phases[1], (OperationPhase::MoveReplicas, 2));
-    assert!(
-        zones(&cluster).await.iter().all(|zones| zones.len() == 3),
-        "each shard is in each zone again"
-    );
-    let mut led = Vec::new();
-    for node in [2, 5] {
-        led.push(held_and_led(&cluster, node).await.1);
-    }
-    assert!(led.iter().sum::<usize>() >= 1, "{led:?}");
 }
 
 /// Three initial members and a spare, without zones.
@@ -339,7 +200,7 @@ async fn added_nodes_get_replicas_and_removal_is_permanent() {
     send_all(&cluster, &mut epoch, &pairs, 1).await;
     assert_eq!(state(&cluster, 4).await, NodeState::Spare);
     cluster.crash(5, true);
-    cluster.clock.sleep(Duration::from_secs(4)).await;
+    cluster.sleep_ms(4000).await;
     let add = |nodes: &[u64]| Goal::AddNodes(AddNodes { nodes: nodes.to_vec() });
     let refused = rejected(&cluster, add(&[4, 5])).await;
     assert!(
@@ -347,7 +208,7 @@ async fn added_nodes_get_replicas_and_removal_is_permanent() {
         "{refused}"
     );
     cluster.start_node(5);
-    cluster.clock.sleep(Duration::from_secs(1)).await;
+    cluster.sleep_ms(1000).await;
     let id = start(&cluster, add(&[4, 5])).await;
     done(&cluster, id).await;
     let mut held = Vec::new();
@@ -376,7 +237,7 @@ async fn added_nodes_get_replicas_and_removal_is_permanent() {
 }
 
 /// Returns what a migration is waiting for, according to the placement leader.
-pub(super) async fn blocked_on(cluster: &Cluster, id: u64) -> Option<String> {
+async fn blocked_on(cluster: &Cluster, id: u64) -> Option<String> {
     for node in cluster.nodes() {
         let status = cluster.status(node).await.ok()?;
         let mut migrations = status.placement.unwrap().migrations.into_iter();
@@ -395,77 +256,34 @@ async fn add_nodes_aborts_if_the_spare_stays_down() {
     for shard in 0..2 {
         cluster.leader(shard).await;
     }
-    cluster.clock.sleep(Duration::from_secs(1)).await;
+    cluster.sleep_ms(1000).await;
     let add = Goal::AddNodes(AddNodes { nodes: vec![4] });
     let id = start(&cluster, add.clone()).await;
     let first = cluster
         .until("first move", async || {
-            let operations = placement(&cluster).await.operations.into_iter();
-            let mut moves = operations.filter_map(|it| it.operation);
-            moves.find(|it| it.migration == id).map(|it| it.id)
+            cluster.moves().await.find(|it| it.migration == id).map(|it| it.id)
         })
         .await;
     cluster.crash(4, true);
     // By now the node counts as down, but the move to it is still being attempted.
-    cluster.clock.sleep(Duration::from_secs(4)).await;
-    rpc!(cluster, abort_operation, AbortOperationRequest { operation: first }).await;
+    cluster.sleep_ms(4000).await;
+    cluster.rpc(AbortOperationRequest { operation: first }).await;
     let why = cluster
         .until("reason to wait", async || blocked_on(&cluster, id).await)
         .await;
     assert!(why.contains("node 4 should receive shard"), "{why}");
-    cluster.clock.sleep(Duration::from_secs(61)).await;
+    cluster.sleep_ms(61_000).await;
     let aborted = ended(&cluster, id).await;
     assert_eq!((aborted.phase(), aborted.items_done), (OperationPhase::Aborted, 0));
     assert!(aborted.reason.contains("node 4"), "{}", aborted.reason);
     assert_eq!(state(&cluster, 4).await, NodeState::Spare);
     cluster.start_node(4);
-    cluster.clock.sleep(Duration::from_secs(1)).await;
+    cluster.sleep_ms(1000).await;
     let id = start(&cluster, add).await;
     // One replica move, and possibly a leader transfer.
     let items = done(&cluster, id).await.items_done;
     assert!((1..=2).contains(&items), "{items}");
     assert_eq!(state(&cluster, 4).await, NodeState::Placeable);
-}
-
-#[tokio::test(start_paused = true)]
-async fn leaders_move_and_spread_without_failing_sends() {
-    let cluster = Cluster::start(3, 6, zoned);
-    let pairs = pair_per_shard(&cluster, 6).await;
-    let mut epoch = 0;
-    send_all(&cluster, &mut epoch, &pairs, 1).await;
-    // Move all leaders to node 1.
-    for shard in 0..6 {
-        let id = start(&cluster, Goal::MoveLeader(MoveLeader { shard, to: 1 })).await;
-        done(&cluster, id).await;
-    }
-    assert_eq!(held_and_led(&cluster, 1).await.1, 6);
-    let id = start(&cluster, Goal::SpreadLeaders(SpreadLeaders {})).await;
-    send_until_done(&cluster, &mut epoch, &pairs, id).await;
-    assert_eq!(migration(&cluster, id).await.unwrap().items_done, 4);
-    for node in 1..=3 {
-        assert_eq!(held_and_led(&cluster, node).await.1, 2, "node {node}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn shards_move_with_all_their_replicas() {
-    let cluster = Cluster::start(6, 2, |config| config.everywhere_up_to = 0);
-    let pairs = pair_per_shard(&cluster, 2).await;
-    let mut epoch = 0;
-    send_all(&cluster, &mut epoch, &pairs, 1).await;
-    let goal = Goal::MoveShards(MoveShards {
-        shards: vec![0],
-        from: None,
-        to: place(&[4, 5, 6]),
-    });
-    let id = start(&cluster, goal.clone()).await;
-    let n = send_until_done(&cluster, &mut epoch, &pairs, id).await;
-    assert_eq!(migration(&cluster, id).await.unwrap().items_done, 3);
-    let routes = rpc!(cluster, routes, RoutesRequest {}).await;
-    assert_eq!(routes.routes[0].nodes, [4, 5, 6]);
-    send_all(&cluster, &mut epoch, &pairs, n + 1).await;
-    let refused = rejected(&cluster, goal).await;
-    assert!(refused.message.contains("nothing to move"), "{refused}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -481,7 +299,7 @@ async fn abort_starts_no_more_moves_and_source_serves() {
             (found.phase() == OperationPhase::MoveReplicas).then_some(())
         })
         .await;
-    let answer = rpc!(cluster, abort_operation, AbortOperationRequest { operation: id }).await;
+    let answer = cluster.rpc(AbortOperationRequest { operation: id }).await;
     assert!(matches!(
         answer.phase(),
         OperationPhase::Aborting | OperationPhase::Aborted
@@ -490,12 +308,7 @@ async fn abort_starts_no_more_moves_and_source_serves() {
     assert_eq!(ended.phase(), OperationPhase::Aborted);
     assert!(ended.items_done < ended.items_total, "{ended:?}");
     assert_eq!(state(&cluster, 1).await, NodeState::Placeable);
-    let quiet = placement(&cluster)
-        .await
-        .operations
-        .into_iter()
-        .filter_map(|it| it.operation);
-    assert!(quiet.into_iter().all(|it| !chat_state::placement::is_active(&it)));
+    assert!(cluster.moves().await.all(|it| !chat_state::placement::is_active(&it)));
     send_all(&cluster, &mut epoch, &pairs, 2).await;
 }
 
@@ -504,7 +317,7 @@ async fn impossible_migration_is_refused_with_reason() {
     let cluster = Cluster::start(4, 2, zoned);
     cluster.leader(0).await;
     cluster.leader(1).await;
-    cluster.clock.sleep(Duration::from_secs(2)).await;
+    cluster.sleep_ms(2000).await;
     let refused = async |cluster: &Cluster, goal| {
         let refusal = rejected(cluster, goal).await;
         assert_eq!(refusal.reason, Reason::Invalid, "{refusal}");
@@ -525,7 +338,135 @@ async fn impossible_migration_is_refused_with_reason() {
     cluster.leader(1).await;
     cluster.crash(3, true);
     cluster.crash(4, true);
-    cluster.clock.sleep(Duration::from_secs(4)).await;
+    cluster.sleep_ms(4000).await;
     let message = refused(&cluster, drain(&[4])).await;
     assert!(message.contains("shard 1 would lose its quorum"), "{message}");
+}
+
+/// Drops messages to `nodes` while still delivering messages from them.
+fn block_inbound(cluster: &Cluster, nodes: &[u64]) {
+    let mut cut = cluster.network.cut.lock().unwrap();
+    for from in cluster.nodes() {
+        cut.extend(nodes.iter().filter(|to| **to != from).map(|to| (from, *to)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stage_pause_starts_after_last_move() {
+    let cluster = Cluster::start(6, 4, zoned);
+    cluster.leader(0).await;
+    cluster.sleep_ms(2000).await;
+
+    let out = drain_zone("b");
+    let id = start_throttled(&cluster, out, 3).await;
+    done(&cluster, id).await;
+    let pause = Duration::from_secs(2);
+    let back = Goal::ReturnZone(ReturnZone {
+        zone: "b".to_owned(),
+        stages: 2,
+        pause_ms: 2000,
+    });
+    // The targets can send but not receive, so the first stage's last moves outlast the pause.
+    block_inbound(&cluster, &[2, 5]);
+    cluster.sleep_ms(4000).await;
+    let id = start_throttled(&cluster, back, 3).await;
+    let active_moves = async || {
+        cluster
+            .moves()
+            .await
+            .filter(|it| it.migration == id && chat_state::placement::is_active(it))
+            .count()
+    };
+    cluster.wait("active moves", async || active_moves().await >= 2).await;
+    cluster.clock.sleep(pause + Duration::from_millis(500)).await;
+    cluster.heal();
+    cluster
+        .wait("end of the moves", async || active_moves().await == 0)
+        .await;
+    let paused = cluster.clock.now();
+    cluster
+        .until("second stage", async || {
+            let found = migration(&cluster, id).await?;
+            (found.stage == 2).then_some(())
+        })
+        .await;
+    let paused = cluster.clock.now() - paused;
+    assert!(paused + Duration::from_millis(100) >= pause, "paused for {paused:?}");
+    done(&cluster, id).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_move_aborts_when_target_loses_its_replica() {
+    let cluster = Cluster::start(4, 1, spread);
+    cluster.leader(0).await;
+    cluster.isolate(3, &[1, 2, 4]);
+    cluster.sleep_ms(4000).await;
+    let id = start(&cluster, Goal::MoveLeader(MoveLeader { shard: 0, to: 3 })).await;
+    replica_moves::begin(&cluster, 3, 4).await;
+    let ended = ended(&cluster, id).await;
+    assert_eq!(ended.phase(), OperationPhase::Aborted);
+    assert!(ended.reason.contains("no longer by node 3"), "{}", ended.reason);
+    assert!(ended.failures <= 1, "{ended:?}");
+}
+
+fn roll_out(stages: &[&[u64]], to: &str) -> Goal {
+    let stage = |nodes: &&[u64]| RollOutStage { nodes: nodes.to_vec() };
+    Goal::RollOut(RollOut {
+        stages: stages.iter().map(stage).collect(),
+        to: to.to_owned(),
+        settle_ms: 300,
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollout_counts_restarts_with_the_target_release() {
+    let mut cluster = Cluster::start(3, 2, |config| config.versions.protocol = 1);
+    cluster.sleep_ms(3000).await;
+    let goal = roll_out(&[&[1], &[2, 3]], "2");
+    let id = start(&cluster, goal.clone()).await;
+    assert_eq!(start(&cluster, goal).await, id, "repeating the request is idempotent");
+    // Every node restarts, including the placement leader. Node 1 first comes back with its old release.
+    for (node, protocol, restarted) in [(1, 1, 0), (1, 2, 1), (2, 2, 2), (3, 2, 3)] {
+        let next = cluster
+            .until("restart request", async || {
+                blocked_on(&cluster, id)
+                    .await
+                    .filter(|why| why.contains("is to be restarted"))
+            })
+            .await;
+        assert_eq!(next, format!("node {node} is to be restarted as release 2"));
+        cluster.wall_ms.fetch_add(1000, Ordering::Relaxed);
+        cluster
+            .restart(node, |config| config.versions.protocol = protocol)
+            .await;
+        cluster.sleep_ms(2000).await;
+        let counted = async || migration(&cluster, id).await.filter(|it| it.items_done == restarted);
+        cluster.until("expected restart count", counted).await;
+    }
+    let ended = done(&cluster, id).await;
+    let restarts = ended.restarts.iter().map(|it| (it.stage, it.node, it.release.as_str()));
+    assert_eq!(restarts.collect::<Vec<_>>(), [(1, 1, "1"), (2, 2, "1"), (2, 3, "1")]);
+    let phases = ended.phases.iter().map(|mark| (mark.phase(), mark.stage));
+    let phases: Vec<_> = phases.collect();
+    let stage = |stage: u32| [(OperationPhase::RestartNodes, stage), (OperationPhase::Settle, stage)];
+    assert_eq!(
+        phases,
+        [&stage(1)[..], &stage(2), &[(OperationPhase::Done, 2)]].concat()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollout_is_refused_if_quorum_is_at_risk() {
+    let mut cluster = Cluster::start(3, 2, |_| {});
+    cluster.leader(0).await;
+    cluster.crash(3, true);
+    cluster.sleep_ms(4000).await;
+    for (node, why) in [
+        (1, "without node 1 shard 0 would lose its quorum"),
+        (3, "node 3 has not reported recently"),
+    ] {
+        let goal = roll_out(&[&[node]], "");
+        let refused = rejected(&cluster, goal).await;
+        assert!(refused.message.contains(why), "{refused}");
+    }
 }

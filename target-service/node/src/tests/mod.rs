@@ -2,49 +2,45 @@
 
 mod accounts;
 mod backup;
-mod bad_admin_input;
 mod bad_input;
 mod clock_skew;
 mod cluster;
 mod cluster_move;
 mod full_user_log;
 mod groups;
-mod injected_bugs;
 mod leader_transfer;
-mod migration_timing;
 mod migrations;
 mod overload;
 mod rebuild;
 mod replica_moves;
-mod roll_out;
 mod sessions;
 mod slots;
 mod snapshots;
 mod storage;
 mod traces;
-mod transfer_under_load;
 mod versions;
 
-use std::time::Duration;
-
-use chat_state::{chat::ids, env::Streams};
-pub(crate) use cluster::config;
-use cluster::{Cluster, assert_sequence, default_call, login, rpc};
-use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, ConfState, DigestRequest, FenceRequest, HistoryRequest, OpenSessionRequest, OutboxAck,
-    OutboxBatch, OutboxItem, PeerMessage, RaftMessage, RaftMessageKind, SendRequest, Snapshot, TransferLeaderRequest,
-    peer_message::Message, subscribe_event::Event,
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, atomic::Ordering},
+    time::Duration,
 };
 
-use crate::{Call, ClientApi as _, NodeError, Reason, Refusal};
+use chat_state::{
+    chat::ids,
+    env::{Disk, SimDisk, Streams},
+};
+use firedrill_proto::chat::v1::{peer_message::Message, start_operation_request::Operation, subscribe_event::Event, *};
+
+use crate::{Refusal, *};
+use cluster::*;
+
+pub(crate) use cluster::config;
 
 #[tokio::test(start_paused = true)]
 async fn messages_are_stored_and_delivered_in_order() {
     let cluster = Cluster::start(3, 4, |_| {});
-    let (a, b) = (
-        cluster.new_user("+1 555 0001").await,
-        cluster.new_user("+1 555 0002").await,
-    );
+    let (a, b) = cluster.two_users().await;
     for id in 1..=20 {
         let sent = cluster.send(&a, &b, id).await;
         assert_eq!((sent.position, sent.repeated), (id, false));
@@ -62,18 +58,11 @@ async fn messages_are_stored_and_delivered_in_order() {
     }
     let (delivered, _) = cluster.deliveries(&b, 1, 15).await;
     assert_sequence(16..=20, delivered.iter().map(|delivery| delivery.sequence));
-    let acknowledge = AcknowledgeRequest {
-        user: b.user,
-        device: 2,
-        session: b.sessions[&2],
-        sequence: 12,
-        epoch: 1,
-    };
-    let answer = rpc!(cluster, acknowledge, acknowledge).await;
+    let answer = cluster.rpc(b.acknowledge(2, 12)).await;
     assert_eq!(answer.acknowledged, 12);
     let early = b.subscribe(2, 11);
     let leader = cluster.handle(cluster.leader(ids::owner(b.user, 4)).await);
-    let refused = leader.subscribe(early, default_call()).await.unwrap_err();
+    let refused = leader.refusal(early).await;
     assert_eq!(refused.reason, Reason::Resync);
     assert!(
         refused.message.contains("11") && refused.message.contains("12"),
@@ -90,7 +79,7 @@ async fn messages_are_stored_and_delivered_in_order() {
 async fn open_stream_resumes_after_backpressure() {
     let cluster = Cluster::start(3, 2, |_| {});
     let (a, b) = cluster.two_users().await;
-    let mut stream = rpc!(cluster, subscribe, b.subscribe(1, 0)).await;
+    let mut stream = cluster.subscribe(b.subscribe(1, 0)).await;
     // Send more than the queue holds without reading. The rest arrives once reading starts.
     cluster.send_all(&a, &b, 1..=200).await;
     let read = cluster.clock.now();
@@ -196,16 +185,10 @@ async fn leadership_is_transferred_on_request() {
     let old = cluster.leader(0).await;
     let to = 1 + old % 3;
     let request = TransferLeaderRequest { shard: 0, to };
-    let other = cluster
-        .handle(to)
-        .transfer_leader(request, default_call())
-        .await
-        .unwrap_err();
+    let other = cluster.handle(to).refusal(request).await;
     assert_eq!((other.reason, other.leader), (Reason::NotLeader, Some(old)));
-    rpc!(cluster, transfer_leader, request).await;
-    cluster
-        .until("new leader", async || (cluster.leader(0).await == to).then_some(()))
-        .await;
+    cluster.rpc(request).await;
+    cluster.wait("new leader", async || cluster.leader(0).await == to).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -275,35 +258,12 @@ async fn config_with_other_members_than_log_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lagging_follower_gets_a_snapshot() {
-    let cluster = Cluster::start(3, 1, |config| {
-        config.retention.checkpoint_every = 20;
-        config.retention.keep_behind = 5;
-    });
-    let (a, b) = cluster.two_users().await;
-    let lagging = 1 + cluster.leader(0).await % 3;
-    cluster.cut_off(lagging);
-    cluster.send_all(&a, &b, 1..=100).await;
-    let behind = cluster.shard(lagging, 0).await.unwrap();
-    let first = cluster.shard(cluster.leader(0).await, 0).await.unwrap().first_index;
-    assert!(first > behind.last_index, "the log that it needs is gone");
-    cluster.heal();
-    cluster.converge(0).await;
-    let after = cluster.shard(lagging, 0).await.unwrap();
-    assert!(
-        after.first_index > behind.last_index + 1,
-        "the follower received a snapshot"
-    );
-}
-
-#[tokio::test(start_paused = true)]
 async fn isolated_leader_steps_down_with_unknown_outcomes() {
     let cluster = Cluster::start(3, 1, |_| {});
     let (a, b) = cluster.two_users().await;
     let old = cluster.leader(0).await;
     let others: Vec<u64> = (1..=3).filter(|node| *node != old).collect();
-    let request = b.subscribe(1, 0);
-    let mut stream = cluster.handle(old).subscribe(request, default_call()).await.unwrap();
+    let mut stream = cluster.subscribe(b.subscribe(1, 0)).await;
     cluster.isolate(old, &others);
     let started = cluster.clock.now();
     let stranded = cluster.send_at(old, &a, &b, 1).await.unwrap_err();
@@ -320,8 +280,8 @@ async fn isolated_leader_steps_down_with_unknown_outcomes() {
     };
     assert_eq!(ended.reason, Reason::NotLeader);
     let read = a.read(&b);
-    cluster.clock.sleep(Duration::from_secs(3)).await;
-    let refused = cluster.handle(old).history(read, default_call()).await.unwrap_err();
+    cluster.sleep_ms(3000).await;
+    let refused = cluster.handle(old).refusal(read).await;
     assert_eq!(refused.reason, Reason::NoQuorum);
     assert!(refused.retry_after.is_some());
     // The majority keeps serving, and a retry with the same client id is stored exactly once.
@@ -342,14 +302,10 @@ async fn call_over_limit_is_refused_with_retry_delay() {
     let leader = cluster.leader(0).await;
     cluster.cut_off(leader);
     let handle = cluster.handle(leader);
-    let mut stuck = Vec::new();
-    for id in 1..=3 {
-        let (handle, request) = (handle.clone(), a.message(&b, id));
-        stuck.push(tokio::spawn(async move { handle.send(request, default_call()).await }));
-    }
+    let stuck = [1, 2, 3].map(|id| handle.spawn(a.message(&b, id)));
     tokio::task::yield_now().await;
     let started = cluster.clock.now();
-    let refused: Refusal = handle.send(a.message(&b, 4), default_call()).await.unwrap_err();
+    let refused: Refusal = handle.refusal(a.message(&b, 4)).await;
     assert_eq!((refused.reason, cluster.clock.now()), (Reason::Overloaded, started));
     assert!(refused.retry_after.is_some());
     for stuck in stuck {
@@ -365,7 +321,7 @@ async fn logins_over_the_rate_get_a_retry_delay() {
     });
     let a = cluster.new_user("15550001").await;
     let again = login(a.user, 3, 1, 9);
-    let refused = cluster.handle(1).open_session(again, default_call()).await.unwrap_err();
+    let refused = cluster.handle(1).refusal(again).await;
     assert_eq!(refused.reason, Reason::Overloaded);
     cluster.clock.sleep(refused.retry_after.unwrap()).await;
     // Logins that fail anyway use no tokens.
@@ -374,36 +330,28 @@ async fn logins_over_the_rate_get_a_retry_delay() {
             user: a.user + n,
             ..again
         };
-        let refused = cluster
-            .handle(1)
-            .open_session(unknown_user, default_call())
-            .await
-            .unwrap_err();
+        let refused = cluster.handle(1).refusal(unknown_user).await;
         assert_eq!(refused.reason, Reason::NoSuchUser);
         let no_device = OpenSessionRequest { device: 99, ..again };
-        let refused = cluster
-            .handle(1)
-            .open_session(no_device, default_call())
-            .await
-            .unwrap_err();
+        let refused = cluster.handle(1).refusal(no_device).await;
         assert_eq!(refused.reason, Reason::Invalid);
     }
-    assert!(cluster.handle(1).open_session(again, default_call()).await.is_ok());
+    assert!(cluster.handle(1).ask(again).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn fenced_session_cannot_send_or_receive() {
     let cluster = Cluster::start(3, 1, |_| {});
     let (a, b) = cluster.two_users().await;
-    let mut stream = rpc!(cluster, subscribe, a.subscribe(1, 0)).await;
+    let mut stream = cluster.subscribe(a.subscribe(1, 0)).await;
     let fence = FenceRequest {
         shard: 0,
         sessions: vec![a.sessions[&1]],
         epoch: 1,
     };
-    rpc!(cluster, fence, fence).await;
+    cluster.rpc(fence).await;
     let leader = cluster.handle(cluster.leader(0).await);
-    let refused = leader.send(a.message(&b, 1), default_call()).await.unwrap_err();
+    let refused = leader.refusal(a.message(&b, 1)).await;
     assert_eq!(refused.reason, Reason::SessionEnded);
     loop {
         match stream.recv().await {
@@ -412,42 +360,7 @@ async fn fenced_session_cannot_send_or_receive() {
             None => panic!("the stream ended without an error"),
         }
     }
-    assert!(
-        leader.send(b.message(&a, 1), default_call()).await.is_ok(),
-        "other sessions still work"
-    );
-}
-
-#[tokio::test(start_paused = true)]
-async fn invalid_calls_are_refused_without_effect() {
-    let cluster = Cluster::start(3, 2, |_| {});
-    let (a, b) = cluster.two_users().await;
-    let shard = ids::owner(ids::conversation_id(a.user, b.user), 2);
-    let leader = cluster.handle(cluster.leader(shard).await);
-    let old = SendRequest {
-        epoch: 9,
-        ..a.message(&b, 1)
-    };
-    let refused = leader.send(old, default_call()).await.unwrap_err();
-    assert_eq!((refused.reason, refused.epoch), (Reason::StaleRoute, 1));
-    let late = leader
-        .send(a.message(&b, 1), Call::with_timeout(Duration::ZERO))
-        .await
-        .unwrap_err();
-    assert!(matches!(late.reason, Reason::Expired | Reason::Maybe));
-    let mut to_self = a.message(&b, 1);
-    to_self.recipient = a.user;
-    let refused = cluster.handle(1).send(to_self, default_call()).await.unwrap_err();
-    assert!(
-        matches!(refused.reason, Reason::Invalid | Reason::StaleRoute),
-        "{refused:?}"
-    );
-    let digest = cluster
-        .handle(1)
-        .digest(DigestRequest { shard: 7 }, default_call())
-        .await;
-    assert_eq!(digest.unwrap_err().reason, Reason::Invalid);
-    assert_eq!(cluster.send(&a, &b, 1).await.position, 1, "no refused send was stored");
+    assert!(leader.ask(b.message(&a, 1)).await.is_ok(), "other sessions still work");
 }
 
 /// Each of these messages once crashed a node or blocked its outbox forever.
@@ -534,7 +447,6 @@ async fn failed_sync_stops_only_that_node() {
 
 #[tokio::test(start_paused = true)]
 async fn noise_from_peers_is_ignored() {
-    use firedrill_proto::chat::v1::{LogEntry, RaftMessage, peer_message::Message};
     let cluster = Cluster::start(3, 1, |_| {});
     let (a, b) = cluster.two_users().await;
     let leader = cluster.leader(0).await;
@@ -586,23 +498,15 @@ async fn queued_calls_are_redirected_on_stop() {
     const CALLS: usize = 1500;
     let cluster = Cluster::start(1, 1, |_| {});
     let node = cluster.handle(1);
+    let read = HistoryRequest {
+        conversation: 1,
+        ..HistoryRequest::default()
+    };
     let stop = tokio::spawn({
         let node = node.clone();
         async move { node.stop().await }
     });
-    let calls: Vec<_> = (0..CALLS)
-        .map(|_| {
-            let node = node.clone();
-            let read = HistoryRequest {
-                conversation: 1,
-                after: 0,
-                limit: 1,
-                epoch: 1,
-                caller: None,
-            };
-            tokio::spawn(async move { node.history(read, default_call()).await })
-        })
-        .collect();
+    let calls: Vec<_> = (0..CALLS).map(|_| node.spawn(read)).collect();
     for call in calls {
         let refusal = call.await.unwrap().unwrap_err();
         assert_eq!(refusal.reason, Reason::NotLeader, "{refusal:?}");

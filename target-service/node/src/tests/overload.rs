@@ -1,19 +1,9 @@
 //! Tests of the overload protections in a whole node.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-
-use chat_state::env::SimDisk;
-use firedrill_proto::chat::v1::{Command, RampLoginsRequest, StatusRequest, command};
+use firedrill_proto::chat::v1::command;
 use prost::Message as _;
 
-use super::{
-    cluster::{Cluster, assert_sequence, config, default_call, rpc},
-    groups::create_group,
-};
-use crate::{Call, ClientApi as _, Observer, Protections, Reason};
+use super::{groups::create_group, *};
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -28,11 +18,10 @@ fn slow(config: &mut crate::NodeConfig) {
 async fn bodies_over_outbox_limit_are_delivered_in_order() {
     let cluster = Cluster::start(3, 4, |config| config.bounds.outbox_bytes = 700);
     let (a, b) = cluster.two_users().await;
-    let mut sends = Vec::new();
     for id in 1..=40 {
         let mut request = a.message(&b, id);
         request.body = vec![b'x'; 300].into();
-        sends.push(rpc!(cluster, send, request).await);
+        cluster.rpc(request).await;
     }
     let (delivered, _) = cluster.deliveries(&b, 1, 0).await;
     assert_sequence(1..=40, delivered.iter().map(|delivery| delivery.position));
@@ -76,9 +65,9 @@ async fn batches_over_limit(bounded: bool) -> Vec<(usize, usize)> {
     }
     let group = create_group(&cluster, &users[0], users[1..].iter().map(|it| it.user).collect()).await;
     let sends = (2..=31).map(|id| {
-        let (handle, mut request) = (cluster.handle(1), users[0].message(&users[1], id));
+        let mut request = users[0].message(&users[1], id);
         (request.recipient, request.group, request.body) = (0, group, vec![b'x'; 500].into());
-        tokio::spawn(async move { handle.send(request, default_call()).await })
+        cluster.handle(1).spawn(request)
     });
     for send in sends.collect::<Vec<_>>() {
         send.await.unwrap().unwrap();
@@ -97,11 +86,10 @@ async fn batches_over_limit(bounded: bool) -> Vec<(usize, usize)> {
 async fn group_fanout_is_written_in_bounded_batches() {
     let too_much = batches_over_limit(true).await;
     assert!(too_much.is_empty(), "(bodies, bytes): {too_much:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn group_fanout_is_unbounded_without_protection() {
-    assert!(!batches_over_limit(false).await.is_empty());
+    assert!(
+        !batches_over_limit(false).await.is_empty(),
+        "unbounded without the protection"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -120,15 +108,15 @@ async fn call_that_expires_in_queue_is_not_proposed() {
         // Twenty sends take two seconds, and each has a 500 ms timeout.
         let sends = (1..=20).map(|id| {
             let (handle, request) = (handle.clone(), a.message(&b, id));
-            tokio::spawn(async move { handle.send(request, Call::with_timeout(ms(500))).await })
+            tokio::spawn(async move { handle.ask_with(request, within(ms(500))).await })
         });
         let sends: Vec<_> = sends.collect();
         let mut good = 0;
         for send in sends {
             good += u64::from(send.await.unwrap().is_ok());
         }
-        cluster.clock.sleep(Duration::from_secs(3)).await;
-        let status = handle.status(StatusRequest {}, default_call()).await.unwrap();
+        cluster.sleep_ms(3000).await;
+        let status = handle.ask(StatusRequest {}).await.unwrap();
         let stored = status.shards[0].messages;
         let expired: u64 = status
             .admission
@@ -152,24 +140,19 @@ async fn overloaded_node_sheds_sends_but_serves_open_and_status() {
     let (a, b) = cluster.two_users().await;
     let handle = cluster.handle(1);
     for id in 1..=4 {
-        let (handle, request) = (handle.clone(), a.message(&b, id));
-        tokio::spawn(async move { handle.send(request, default_call()).await });
+        handle.spawn(a.message(&b, id));
     }
     tokio::task::yield_now().await;
     let started = cluster.clock.now();
-    let refused = handle.send(a.message(&b, 9), default_call()).await.unwrap_err();
+    let refused = handle.refusal(a.message(&b, 9)).await;
     assert_eq!(
         (refused.reason, cluster.clock.now()),
         (Reason::Overloaded, started),
         "{refused}"
     );
     assert!(refused.retry_after.is_some_and(|wait| wait >= ms(100)), "{refused:?}");
-    let mut opened = Vec::new();
-    for _ in 0..3 {
-        let (handle, request) = (handle.clone(), a.open(1));
-        opened.push(tokio::spawn(async move { handle.open(request, default_call()).await }));
-    }
-    let status = handle.status(StatusRequest {}, default_call()).await.unwrap();
+    let opened = [(); 3].map(|()| handle.spawn(a.open(1)));
+    let status = handle.ask(StatusRequest {}).await.unwrap();
     assert_eq!(cluster.clock.now(), started, "operator calls bypass the queue");
     let admission = status.admission.unwrap();
     let send = admission.classes.iter().find(|class| class.class == "send").unwrap();
@@ -184,7 +167,7 @@ async fn operator_ramp_applies_until_reverted() {
     let cluster = Cluster::start(1, 1, |config| config.bounds.logins_per_second = 40);
     let handle = cluster.handle(1);
     let limit = async || {
-        let status = handle.status(StatusRequest {}, default_call()).await.unwrap();
+        let status = handle.ask(StatusRequest {}).await.unwrap();
         status.admission.unwrap().login_limit.unwrap()
     };
     let ramp = RampLoginsRequest {
@@ -193,9 +176,9 @@ async fn operator_ramp_applies_until_reverted() {
         over_ms: 10_000,
         configured: false,
     };
-    let answer = handle.ramp_logins(ramp, default_call()).await.unwrap();
+    let answer = handle.ask(ramp).await.unwrap();
     assert_eq!((answer.per_second, answer.current), (40.0, Some(limit().await)));
-    cluster.clock.sleep(Duration::from_secs(5)).await;
+    cluster.sleep_ms(5000).await;
     let current = limit().await;
     assert_eq!(
         (current.per_second, current.elapsed_ms, current.overridden),
@@ -205,7 +188,7 @@ async fn operator_ramp_applies_until_reverted() {
         configured: true,
         ..RampLoginsRequest::default()
     };
-    handle.ramp_logins(back, default_call()).await.unwrap();
+    handle.ask(back).await.unwrap();
     let current = limit().await;
     assert_eq!(
         (current.per_second, current.configured_per_second, current.overridden),
@@ -216,10 +199,7 @@ async fn operator_ramp_applies_until_reverted() {
 #[tokio::test(start_paused = true)]
 async fn ramp_is_refused_when_login_limit_is_off() {
     let cluster = Cluster::start(1, 1, |config| config.protections.login_limit = false);
-    let refused = cluster
-        .handle(1)
-        .ramp_logins(RampLoginsRequest::default(), default_call())
-        .await;
+    let refused = cluster.handle(1).ask(RampLoginsRequest::default()).await;
     let refused = refused.unwrap_err();
     assert_eq!(refused.reason, Reason::Invalid);
     assert!(refused.message.contains("protections.login_limit"), "{refused}");
@@ -247,7 +227,7 @@ async fn goodput<const N: usize>(protections: Protections, phases: [(u32, u32, u
             let (handle, request) = (cluster.handle(1), a.message(&b, id));
             let send = tokio::spawn(async move {
                 for _ in 0..attempts {
-                    if handle.send(request.clone(), Call::with_timeout(ms(1000))).await.is_ok() {
+                    if handle.ask_with(request.clone(), within(ms(1000))).await.is_ok() {
                         return true;
                     }
                 }

@@ -1,14 +1,11 @@
 //! Tests replacing a node that lost its disk. Its id is retired, and no other node may be wiped while that would cost a
 //! quorum.
 
-use chat_state::{chat::ids, env::SimDisk};
-use firedrill_proto::chat::v1::{OperationPhase, StatusResponse};
-
 use super::{
-    cluster::{Cluster, assert_sequence},
     replica_moves::{begin, ended, held_by},
+    *,
 };
-use crate::{WipeError, admin::wipe::check_removable};
+use crate::admin::wipe::check_removable;
 
 async fn statuses(cluster: &Cluster, nodes: &[u64]) -> Vec<StatusResponse> {
     let mut responses = Vec::new();

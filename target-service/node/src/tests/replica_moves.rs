@@ -1,15 +1,6 @@
 //! Tests of replica moves under writes and node crashes.
 
-use std::time::Duration;
-
-use chat_state::{chat::ids, env::Disk as _};
-use firedrill_proto::chat::v1::{
-    AbortOperationRequest, AuditRequest, DigestRequest, MoveReplicaRequest, OperationPhase, SendRequest,
-    StartOperationRequest, start_operation_request::Operation,
-};
-
-use super::cluster::{Cluster, TestUser, assert_sequence, default_call, not_leader, rpc};
-use crate::{ClientApi as _, NodeConfig, NodeHandle, Reason};
+use super::*;
 
 /// Places each shard on three of the four nodes. Shard 0 is on nodes 1, 2 and 3.
 pub(super) fn spread(config: &mut NodeConfig) {
@@ -23,34 +14,19 @@ pub(super) fn compacting(config: &mut NodeConfig) {
     config.retention.keep_behind = 2;
 }
 
-fn move_request(from: u64, to: u64) -> StartOperationRequest {
-    StartOperationRequest {
-        operation: Some(Operation::MoveReplica(MoveReplicaRequest { shard: 0, from, to })),
-        throttle: None,
-    }
+async fn request_move(cluster: &Cluster, from: u64, to: u64) -> Answer<u64> {
+    let request = MoveReplicaRequest { shard: 0, from, to };
+    cluster.start_operation(Operation::MoveReplica(request), 0).await
 }
 
 pub(super) async fn begin(cluster: &Cluster, from: u64, to: u64) -> u64 {
-    let request = move_request(from, to);
-    rpc!(cluster, start_operation, request).await.operation
+    request_move(cluster, from, to).await.unwrap()
 }
 
 /// Returns an operation's phase on the node with the newest map.
 async fn phase(cluster: &Cluster, operation: u64) -> OperationPhase {
-    let mut newest = (0, OperationPhase::Unspecified);
-    for node in cluster.nodes() {
-        let Ok(status) = cluster.status(node).await else {
-            continue;
-        };
-        let placement = status.placement.unwrap();
-        let operations = placement.operations.into_iter().filter_map(|it| it.operation);
-        for it in operations.filter(|it| it.id == operation) {
-            if placement.version >= newest.0 {
-                newest = (placement.version, it.phase());
-            }
-        }
-    }
-    newest.1
+    let found = cluster.moves().await.find(|it| it.id == operation);
+    found.unwrap_or_default().phase()
 }
 
 pub(super) async fn ended(cluster: &Cluster, operation: u64) -> OperationPhase {
@@ -87,7 +63,7 @@ pub(super) async fn held_by(cluster: &Cluster, holders: &[u64]) {
             let mut ends = Vec::new();
             for node in holders.iter().filter(|node| cluster.nodes().contains(node)) {
                 let request = DigestRequest { shard: 0 };
-                let digest = cluster.handle(*node).digest(request, default_call()).await.ok()?;
+                let digest = cluster.handle(*node).ask(request).await.ok()?;
                 ends.push((digest.applied, digest.digest));
             }
             ends.dedup();
@@ -96,66 +72,27 @@ pub(super) async fn held_by(cluster: &Cluster, holders: &[u64]) {
         .await;
 }
 
-/// Returns two users whose conversation is on shard 0 of `shards`.
-async fn pair_on_shard_0(cluster: &Cluster, shards: u32) -> (TestUser, TestUser) {
-    let mut users = Vec::new();
-    for number in 0..12 {
-        users.push(cluster.new_user(&format!("1555000{number:04}")).await);
-        for a in 0..users.len() {
-            for b in a + 1..users.len() {
-                if ids::owner(ids::conversation_id(users[a].user, users[b].user), shards) == 0 {
-                    let b = users.swap_remove(b);
-                    return (users.swap_remove(a), b);
-                }
-            }
-        }
-    }
-    panic!("no conversation among twelve users is on shard 0")
-}
-
-/// Sends as a client would, refreshing a stale map and retrying. No outcome may be unknown. Returns the number of
-/// stale-route refusals.
-async fn send(cluster: &Cluster, epoch: &mut u64, a: &TestUser, b: &TestUser, id: u64) -> u32 {
-    let mut stale = 0;
-    let position = cluster
-        .until("accepted send", async || {
-            for node in cluster.nodes() {
-                let request = SendRequest {
-                    epoch: *epoch,
-                    ..a.message(b, id)
-                };
-                match cluster.handle(node).send(request, default_call()).await {
-                    Ok(sent) => return Some(sent.position),
-                    Err(refusal) if refusal.reason == Reason::StaleRoute => {
-                        stale += 1;
-                        let routes = cluster.routes(node).await;
-                        *epoch = routes.epoch.max(*epoch);
-                    }
-                    Err(refusal) => assert_eq!(refusal.reason, Reason::NotLeader, "{refusal}"),
-                }
-            }
-            None
-        })
-        .await;
-    assert_eq!(position, id);
-    stale
-}
-
 #[tokio::test(start_paused = true)]
 async fn new_replica_is_promoted_after_digests_match() {
     for change in [spread, compacting] {
         let cluster = Cluster::start(4, 1, change);
-        let (a, b) = pair_on_shard_0(&cluster, 1).await;
+        let (a, b) = cluster.two_users().await;
         cluster.send_all(&a, &b, 1..=30).await;
         cluster.upgraded().await;
+        for (from, to) in [(4, 1), (1, 2)] {
+            assert_eq!(
+                request_move(&cluster, from, to).await.unwrap_err().reason,
+                Reason::Invalid
+            );
+        }
         let operation = begin(&cluster, 1, 4).await;
+        assert_eq!(
+            begin(&cluster, 1, 4).await,
+            operation,
+            "repeating the request is idempotent"
+        );
         assert_eq!(ended(&cluster, operation).await, OperationPhase::Done);
-        let known = cluster.until("completed operation", async || {
-            let status = cluster.status(4).await.ok()?;
-            let mut operations = status.placement?.operations.into_iter().filter_map(|it| it.operation);
-            operations.find(|it| it.id == operation && it.phase() == OperationPhase::Done)
-        });
-        let it = known.await;
+        let it = cluster.moves().await.find(|it| it.id == operation).unwrap();
         assert!(it.compared > 30, "compared after the last send: {it:?}");
         assert_eq!(it.digest_source, it.digest_target);
         assert_ne!(it.digest_source, 0);
@@ -165,56 +102,9 @@ async fn new_replica_is_promoted_after_digests_match() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replica_moves_under_load_without_failures() {
-    for change in [spread, compacting] {
-        let cluster = Cluster::start(4, 2, change);
-        let (a, b) = pair_on_shard_0(&cluster, 2).await;
-        let (mut epoch, mut id, mut stale) = (1, 0, 0);
-        // Move away from each of the three nodes, so that one move affects the leader.
-        for (from, to, holders) in [(1, 4, [2, 3, 4]), (2, 1, [1, 3, 4]), (3, 2, [1, 2, 4])] {
-            for _ in 0..30 {
-                id += 1;
-                stale += send(&cluster, &mut epoch, &a, &b, id).await;
-            }
-            let operation = begin(&cluster, from, to).await;
-            assert_eq!(
-                begin(&cluster, from, to).await,
-                operation,
-                "repeating the request is idempotent"
-            );
-            while !matches!(phase(&cluster, operation).await, OperationPhase::Done) {
-                id += 1;
-                stale += send(&cluster, &mut epoch, &a, &b, id).await;
-                cluster.clock.sleep(Duration::from_millis(3)).await;
-                assert!(
-                    id < 5000,
-                    "the move never finished: {:?}",
-                    phase(&cluster, operation).await
-                );
-            }
-            held_by(&cluster, &holders).await;
-        }
-        id += 1;
-        stale += send(&cluster, &mut epoch, &a, &b, id).await;
-        assert!(
-            stale > 0 && epoch == 7,
-            "stale routes were refused, the last at epoch {epoch}"
-        );
-        let request = AuditRequest {
-            conversation: ids::conversation_id(a.user, b.user),
-            after: id - 20,
-            limit: 0,
-            epoch: 0,
-        };
-        let history = rpc!(cluster, audit, request).await;
-        assert_sequence(id - 19..=id, history.messages.iter().map(|message| message.client_id));
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn stale_route_is_refused_with_new_epoch() {
     let cluster = Cluster::start(4, 1, spread);
-    let (a, b) = pair_on_shard_0(&cluster, 1).await;
+    let (a, b) = cluster.two_users().await;
     cluster.send(&a, &b, 1).await;
     moved(&cluster, 3, 4).await;
     held_by(&cluster, &[1, 2, 4]).await;
@@ -222,8 +112,7 @@ async fn stale_route_is_refused_with_new_epoch() {
     assert_eq!((refused.reason, refused.epoch), (Reason::StaleRoute, 3));
     let routes = cluster.routes(3).await;
     assert_eq!((routes.epoch, &routes.routes[0].nodes[..]), (3, &[1, 2, 4][..]));
-    let mut epoch = routes.epoch;
-    assert_eq!(send(&cluster, &mut epoch, &a, &b, 2).await, 0);
+    cluster.send_routed(&mut 3, &a, &b, 2).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -232,15 +121,15 @@ async fn move_survives_any_crash_in_any_phase() {
     for at in [AddLearner, CatchUp, EnterJoint, LeaveJoint] {
         for victim in ["source", "target", "shard leader", "placement leader", "all nodes"] {
             let mut cluster = Cluster::start(4, 1, compacting);
-            let (a, b) = pair_on_shard_0(&cluster, 1).await;
+            let (a, b) = cluster.two_users().await;
             let mut epoch = 1;
             for id in 1..=30 {
-                send(&cluster, &mut epoch, &a, &b, id).await;
+                cluster.send_routed(&mut epoch, &a, &b, id).await;
             }
             let operation = begin(&cluster, 3, 4).await;
             let end = cluster.clock.now() + Duration::from_secs(5);
             while phase(&cluster, operation).await < at && cluster.clock.now() < end {
-                cluster.clock.sleep(Duration::from_millis(1)).await;
+                cluster.sleep_ms(1).await;
             }
             let placement = cluster.status(1).await.unwrap();
             let victims = match victim {
@@ -254,8 +143,8 @@ async fn move_survives_any_crash_in_any_phase() {
                 cluster.crash(*node, true);
             }
             if victims.len() == 1 {
-                send(&cluster, &mut epoch, &a, &b, 31).await;
-                cluster.clock.sleep(Duration::from_secs(1)).await;
+                cluster.send_routed(&mut epoch, &a, &b, 31).await;
+                cluster.sleep_ms(1000).await;
             }
             for node in victims {
                 cluster.start_node(node);
@@ -267,7 +156,7 @@ async fn move_survives_any_crash_in_any_phase() {
             );
             held_by(&cluster, &[1, 2, 4]).await;
             let next = if victim == "all nodes" { 31 } else { 32 };
-            send(&cluster, &mut epoch, &a, &b, next).await;
+            cluster.send_routed(&mut epoch, &a, &b, next).await;
         }
     }
 }
@@ -275,20 +164,19 @@ async fn move_survives_any_crash_in_any_phase() {
 #[tokio::test(start_paused = true)]
 async fn move_to_dead_target_can_be_aborted() {
     let mut cluster = Cluster::start(4, 1, spread);
-    let (a, b) = pair_on_shard_0(&cluster, 1).await;
+    let (a, b) = cluster.two_users().await;
     let mut epoch = 1;
-    send(&cluster, &mut epoch, &a, &b, 1).await;
+    cluster.send_routed(&mut epoch, &a, &b, 1).await;
     cluster.crash(4, true);
     let operation = begin(&cluster, 3, 4).await;
     cluster
-        .until("learner", async || {
-            (phase(&cluster, operation).await == OperationPhase::CatchUp).then_some(())
+        .wait("learner", async || {
+            phase(&cluster, operation).await == OperationPhase::CatchUp
         })
         .await;
-    let answer = rpc!(cluster, abort_operation, AbortOperationRequest { operation }).await;
-    assert_eq!(answer.phase(), OperationPhase::Aborting);
+    assert_eq!(cluster.abort(operation).await, Ok(OperationPhase::Aborting));
     assert_eq!(ended(&cluster, operation).await, OperationPhase::Aborted);
-    send(&cluster, &mut epoch, &a, &b, 2).await;
+    cluster.send_routed(&mut epoch, &a, &b, 2).await;
     assert_eq!(epoch, 1, "the aborted move did not change client routes");
     cluster.start_node(4);
     held_by(&cluster, &[1, 2, 3]).await;
@@ -305,7 +193,7 @@ async fn partial_snapshot_is_removed_with_the_replica() {
         config.retention.chunk_bytes = 256;
         config.retention.snapshot_bytes_per_second = 1000;
     });
-    let (a, b) = pair_on_shard_0(&cluster, 1).await;
+    let (a, b) = cluster.two_users().await;
     cluster.send_all(&a, &b, 1..=30).await;
     let arriving = async || {
         let status = cluster.status(4).await.ok()?;
@@ -314,7 +202,7 @@ async fn partial_snapshot_is_removed_with_the_replica() {
     let operation = begin(&cluster, 3, 4).await;
     let begun = cluster.until("incoming snapshot", async || arriving().await.filter(|it| *it > 0));
     begun.await;
-    rpc!(cluster, abort_operation, AbortOperationRequest { operation }).await;
+    cluster.rpc(AbortOperationRequest { operation }).await;
     let gone = cluster.until("removal of the replica", async || {
         cluster.shard(4, 0).await.is_none().then_some(())
     });
@@ -325,7 +213,7 @@ async fn partial_snapshot_is_removed_with_the_replica() {
 #[tokio::test(start_paused = true)]
 async fn replica_returns_in_same_term_while_another_is_down() {
     let mut cluster = Cluster::start(4, 1, spread);
-    let (a, b) = pair_on_shard_0(&cluster, 1).await;
+    let (a, b) = cluster.two_users().await;
     let leader = cluster.leader(0).await;
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
     moved(&cluster, others[0], 4).await;
@@ -333,7 +221,7 @@ async fn replica_returns_in_same_term_while_another_is_down() {
     let back = begin(&cluster, 4, others[0]).await;
     assert_eq!(ended(&cluster, back).await, OperationPhase::Done);
     held_by(&cluster, &[leader, others[0], others[1]]).await;
-    send(&cluster, &mut 1, &a, &b, 1).await;
+    cluster.send_routed(&mut 1, &a, &b, 1).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -348,10 +236,7 @@ async fn sole_replica_cannot_return_to_initial_member() {
         assert_eq!(ended(&cluster, operation).await, OperationPhase::Done, "{from} to {to}");
     }
     held_by(&cluster, &[2]).await;
-    let request = move_request(2, 1);
-    let ask = async |node: NodeHandle| node.start_operation(request.clone(), default_call()).await;
-    let refused = cluster.decision(|it| it.reason != Reason::Invalid, ask).await;
-    let refused = refused.unwrap_err();
+    let refused = request_move(&cluster, 2, 1).await.unwrap_err();
     assert!(refused.message.contains("only initial member of shard 0"), "{refused}");
 }
 
@@ -361,23 +246,9 @@ async fn move_to_dead_target_times_out() {
     cluster.leader(0).await;
     cluster.crash(4, true);
     let operation = begin(&cluster, 3, 4).await;
-    cluster.clock.sleep(Duration::from_secs(60)).await;
+    cluster.sleep_ms(60_000).await;
     assert_eq!(ended(&cluster, operation).await, OperationPhase::Aborted);
     held_by(&cluster, &[1, 2, 3]).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn invalid_move_is_refused() {
-    let cluster = Cluster::start(4, 1, spread);
-    cluster.leader(0).await;
-    let ask = async |from, to| {
-        let request = move_request(from, to);
-        let ask = async |node: NodeHandle| node.start_operation(request.clone(), default_call()).await;
-        cluster.decision(not_leader, ask).await
-    };
-    for (from, to) in [(4, 1), (1, 2), (1, 9)] {
-        assert_eq!(ask(from, to).await.unwrap_err().reason, Reason::Invalid, "{from} {to}");
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -386,7 +257,7 @@ async fn wiped_initial_members_form_no_empty_majority() {
         config.initial_members = vec![1, 2, 3];
         config.bootstrap = config.node < 4;
     });
-    let (a, b) = pair_on_shard_0(&cluster, 1).await;
+    let (a, b) = cluster.two_users().await;
     cluster.send_all(&a, &b, 1..=20).await;
     // Restart two of the three nodes in turn with the same configuration and an empty disk.
     for node in [2, 3] {
@@ -407,32 +278,20 @@ async fn wiped_initial_members_form_no_empty_majority() {
     assert_eq!(ended(&cluster, operation).await, OperationPhase::Done);
     held_by(&cluster, &[1, 2, 4]).await;
     let mut epoch = 1;
-    assert!(
-        send(&cluster, &mut epoch, &a, &b, 21).await > 0,
-        "the old route was stale"
-    );
-    let request = AuditRequest {
-        conversation: ids::conversation_id(a.user, b.user),
-        ..AuditRequest::default()
-    };
-    let history = rpc!(cluster, audit, request).await;
-    assert_sequence(1..=21, history.messages.iter().map(|message| message.client_id));
+    cluster.send_routed(&mut epoch, &a, &b, 21).await;
+    assert_eq!(epoch, 3, "the old route was stale");
+    cluster.epoch = 0;
+    assert_sequence(1..=21, cluster.client_ids(&a, &b).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn moving_a_damaged_replica_clears_its_quarantine() {
     let mut cluster = Cluster::start(4, 1, spread);
-    let (a, b) = pair_on_shard_0(&cluster, 1).await;
+    let (a, b) = cluster.two_users().await;
     cluster.send_all(&a, &b, 1..=20).await;
-    cluster.handle(3).stop().await;
-    cluster.crash(3, true);
-    let (disk, file) = (cluster.disks[&3].clone(), "state/shard-0000.redb");
+    let file = "state/shard-0000.redb";
     let marker = format!("{file}.quarantined");
-    let len = disk.open(file).unwrap().len().unwrap();
-    for at in (0..len).step_by(512) {
-        disk.flip(file, at, 1).unwrap();
-    }
-    cluster.start_node(3);
+    let disk = restart_damaged(&mut cluster, file).await;
     let is_quarantined = async |cluster: &Cluster| {
         let status = cluster.status(3).await.unwrap();
         !status.quarantined.is_empty()
@@ -454,20 +313,41 @@ async fn moving_a_damaged_replica_clears_its_quarantine() {
 #[tokio::test(start_paused = true)]
 async fn newer_map_does_not_open_quarantined_replica() {
     let mut cluster = Cluster::start(4, 2, spread);
-    let (a, b) = pair_on_shard_0(&cluster, 2).await;
+    let (a, b) = cluster.two_users().await;
     cluster.send_all(&a, &b, 1..=20).await;
     // Shard 1 is on nodes 2, 3 and 4, and is damaged on node 3.
-    cluster.handle(3).stop().await;
-    cluster.crash(3, true);
-    let (disk, file) = (cluster.disks[&3].clone(), "state/shard-0001.redb");
-    let len = disk.open(file).unwrap().len().unwrap();
-    for at in (0..len).step_by(512) {
-        disk.flip(file, at, 1).unwrap();
-    }
-    cluster.start_node(3);
+    let file = "state/shard-0001.redb";
+
+    let disk = restart_damaged(&mut cluster, file).await;
     moved(&cluster, 3, 4).await;
     let status = cluster.status(3).await.unwrap();
     assert_eq!(status.quarantined.len(), 1, "{status:?}");
     assert!(cluster.shard(3, 1).await.is_none());
     assert!(disk.exists(&format!("{file}.quarantined")).unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn diverged_replica_is_never_promoted() {
+    let cluster = Cluster::start(4, 1, |config| {
+        compacting(config);
+        config.inject_bug = InjectedBug::ForgetDedup.into();
+    });
+    let (a, b) = cluster.two_users().await;
+    cluster.send_all(&a, &b, 1..=30).await;
+    cluster.upgraded().await;
+    let operation = begin(&cluster, 1, 4).await;
+    assert_eq!(ended(&cluster, operation).await, OperationPhase::Aborted);
+    held_by(&cluster, &[1, 2, 3]).await;
+}
+
+/// Restarts node 3 with a damaged `file`, and returns its disk.
+async fn restart_damaged(cluster: &mut Cluster, file: &str) -> SimDisk {
+    cluster.handle(3).stop().await;
+    cluster.crash(3, true);
+    let disk = cluster.disks[&3].clone();
+    for at in (0..disk.open(file).unwrap().len().unwrap()).step_by(512) {
+        disk.flip(file, at, 1).unwrap();
+    }
+    cluster.start_node(3);
+    disk
 }

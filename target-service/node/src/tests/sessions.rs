@@ -1,14 +1,6 @@
 //! Tests of forged and replaced sessions.
 
-use std::collections::BTreeMap;
-
-use chat_state::chat::ids;
-use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, Caller, ContactsRequest, HistoryRequest, OpenRequest, SendRequest, SubscribeRequest,
-};
-
-use super::cluster::{Cluster, default_call, login, rpc};
-use crate::{ClientApi as _, Reason};
+use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn guessed_sessions_are_rejected_everywhere() {
@@ -24,9 +16,8 @@ async fn guessed_sessions_are_rejected_everywhere() {
     let (home, account) = (cluster.leader(home).await, cluster.leader(account).await);
     for guess in guesses {
         let caller = Some(Caller {
-            user: a.user,
-            device: 1,
             session: guess,
+            ..a.caller(1)
         });
         let send = SendRequest {
             session: guess,
@@ -37,11 +28,8 @@ async fn guessed_sessions_are_rejected_everywhere() {
             ..a.subscribe(1, 0)
         };
         let acknowledge = AcknowledgeRequest {
-            user: a.user,
-            device: 1,
             session: guess,
-            sequence: 1,
-            epoch: 1,
+            ..a.acknowledge(1, 1)
         };
         let open = OpenRequest {
             caller,
@@ -54,12 +42,12 @@ async fn guessed_sessions_are_rejected_everywhere() {
         let history = HistoryRequest { caller, ..a.read(&b) };
         let (home, account) = (cluster.handle(home), cluster.handle(account));
         let refused = [
-            home.send(send, default_call()).await.unwrap_err(),
-            home.history(history, default_call()).await.unwrap_err(),
-            account.subscribe(subscribe, default_call()).await.unwrap_err(),
-            account.acknowledge(acknowledge, default_call()).await.unwrap_err(),
-            account.open(open, default_call()).await.unwrap_err(),
-            account.contacts(contacts, default_call()).await.unwrap_err(),
+            home.refusal(send).await,
+            home.refusal(history).await,
+            account.refusal(subscribe).await,
+            account.refusal(acknowledge).await,
+            account.refusal(open).await,
+            account.refusal(contacts).await,
         ];
         assert!(
             refused.iter().all(|it| it.reason == Reason::NoSuchSession),
@@ -93,16 +81,7 @@ async fn changing_session_key_invalidates_sessions() {
 async fn replaced_session_cannot_send_or_read_on_any_shard() {
     let cluster = Cluster::start(3, 4, |_| {});
     let a = cluster.new_user("15550001").await;
-    let upgraded = cluster.until("upgrade to version 2", async || {
-        for shard in 0..4 {
-            let leader = cluster.shard(cluster.leader(shard).await, shard).await?;
-            if leader.version < 2 {
-                return None;
-            }
-        }
-        Some(())
-    });
-    upgraded.await;
+    cluster.upgraded().await;
     let mut others = BTreeMap::new();
     for number in 15_560_000..15_560_100 {
         let other = cluster.new_user(&number.to_string()).await;
@@ -116,7 +95,7 @@ async fn replaced_session_cannot_send_or_read_on_any_shard() {
     for (home, other) in &others {
         cluster.send(&a, other, u64::from(*home) + 1).await;
     }
-    let session = rpc!(cluster, open_session, login(a.user, 1, 1, 99)).await.session;
+    let session = cluster.rpc(login(a.user, 1, 1, 99)).await.session;
     let mut new = a.clone();
     new.sessions.insert(1, session);
     for shard in 0..4 {
@@ -125,23 +104,18 @@ async fn replaced_session_cannot_send_or_read_on_any_shard() {
     for (home, other) in &others {
         let leader = cluster.handle(cluster.leader(*home).await);
         let refused = [
-            leader
-                .send(a.message(other, 1 << 40), default_call())
-                .await
-                .unwrap_err(),
-            leader.history(a.read(other), default_call()).await.unwrap_err(),
+            leader.refusal(a.message(other, 1 << 40)).await,
+            leader.refusal(a.read(other)).await,
         ];
         assert!(
             refused.iter().all(|it| it.reason == Reason::SessionEnded),
             "shard {home}: {refused:?}"
         );
-        let first = leader
-            .send(a.message(other, u64::from(*home) + 1), default_call())
-            .await;
+        let first = leader.ask(a.message(other, u64::from(*home) + 1)).await;
         assert!(
             first.unwrap().repeated,
             "a repeated send still returns its first result"
         );
-        assert!(leader.history(new.read(other), default_call()).await.is_ok());
+        assert!(leader.ask(new.read(other)).await.is_ok());
     }
 }

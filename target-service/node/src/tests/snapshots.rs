@@ -1,18 +1,10 @@
 //! Tests of snapshot transfer under message loss, crashes and disk errors.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-
-use chat_state::env::{Disk as _, Streams};
-use firedrill_proto::chat::v1::{DigestRequest, PeerMessage, SnapshotChunk, StatusRequest, peer_message::Message};
+use firedrill_proto::chat::v1::peer_message::Message;
 use prost::Message as _;
 use rand::RngExt as _;
 
-use super::cluster::{Cluster, MessageFilter, TestUser, assert_sequence, default_call, rpc};
-use crate::ClientApi as _;
+use super::*;
 
 const CHUNK: usize = 256;
 
@@ -206,7 +198,7 @@ async fn log_is_held_for_snapshot_up_to_a_limit() {
         cluster.heal();
         for id in 101..=300 {
             cluster.send(&a, &b, id).await;
-            cluster.clock.sleep(Duration::from_millis(10)).await;
+            cluster.sleep_ms(10).await;
         }
         cluster.converge(0).await;
         let digests: BTreeSet<u64> = stats.lock().unwrap().totals.keys().copied().collect();
@@ -225,20 +217,17 @@ async fn digest_does_not_block_other_calls() {
     for id in 1..=30 {
         let mut request = a.message(&b, id);
         request.body = vec![b'x'; 60_000].into();
-        rpc!(cluster, send, request).await;
+        cluster.rpc(request).await;
     }
     let handle = cluster.handle(1);
     let started = cluster.clock.now();
-    let digest = tokio::spawn({
-        let handle = handle.clone();
-        async move { handle.digest(DigestRequest { shard: 0 }, default_call()).await }
-    });
+    let digest = handle.spawn(DigestRequest { shard: 0 });
     tokio::task::yield_now().await;
-    let before = handle.status(StatusRequest {}, default_call()).await.unwrap().shards[0].applied;
+    let before = handle.ask(StatusRequest {}).await.unwrap().shards[0].applied;
     assert!(!digest.is_finished(), "the digest takes more than one step");
     assert_eq!(cluster.clock.now(), started);
     cluster.send(&a, &b, 31).await;
-    let digest = digest.await.unwrap().unwrap();
+    let digest: DigestResponse = digest.await.unwrap().unwrap().decode().unwrap();
     assert!(digest.applied <= before, "the digest reflects the time of the request");
     assert!(cluster.clock.now() - started < Duration::from_secs(1));
 }

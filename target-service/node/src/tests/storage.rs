@@ -1,19 +1,8 @@
 //! Tests that disk usage and restart time are bounded, and that damaged data is never served.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use chat_state::env::read_all;
 
-use chat_state::{
-    chat::ids,
-    env::{Disk as _, SimDisk, read_all},
-};
-use firedrill_proto::chat::v1::TransferLeaderRequest;
-
-use super::cluster::{Cluster, assert_sequence, default_call, rpc};
-use crate::{ClientApi as _, Observer};
+use super::*;
 
 fn bytes_in(disk: &SimDisk, dir: &str) -> u64 {
     let files = disk.list(dir).unwrap().into_iter();
@@ -104,7 +93,7 @@ async fn few_large_entries_are_checkpointed_and_released_too() {
     for id in 1..=60 {
         let mut request = a.message(&b, id);
         request.body = vec![b'x'; 4000].into();
-        rpc!(cluster, send, request).await;
+        cluster.rpc(request).await;
         let held = cluster.shard(1, 0).await.unwrap();
         assert!(held.log_bytes < 85_000, "{held:?}");
     }
@@ -165,7 +154,7 @@ async fn corrupt_record_on_leader_is_never_served() {
     let (a, b) = cluster.two_users().await;
     cluster.send_all(&a, &b, 1..=30).await;
     // Let the outboxes be trimmed, so that only the stored messages are corrupted.
-    cluster.clock.sleep(Duration::from_secs(2)).await;
+    cluster.sleep_ms(2000).await;
     cluster.handle(1).stop().await;
     cluster.crash(1, true);
     let (disk, file) = (cluster.disks[&1].clone(), "state/shard-0000.redb");
@@ -178,7 +167,7 @@ async fn corrupt_record_on_leader_is_never_served() {
     let request = TransferLeaderRequest { shard: 0, to: 1 };
     let leads = async || {
         for node in cluster.nodes() {
-            let _ = cluster.handle(node).transfer_leader(request, default_call()).await;
+            let _ = cluster.handle(node).ask(request).await;
         }
         let node_status = cluster.status(1).await.unwrap();
         assert!(node_status.quarantined.is_empty(), "too early: {node_status:?}");

@@ -1,12 +1,8 @@
 //! Tests the spans that nodes record for sampled calls.
 
-use std::{
-    sync::{Mutex, Once},
-    time::Duration,
-};
+use std::sync::Once;
 
-use chat_state::chat::ids;
-use firedrill_proto::chat::v1::{RaftMessageKind, SendResponse, peer_message::Message};
+use firedrill_proto::chat::v1::peer_message::Message;
 use opentelemetry::{
     Value,
     trace::{SpanId, Status},
@@ -16,8 +12,7 @@ use opentelemetry_sdk::{
     trace::{SdkTracerProvider, SpanData, SpanExporter},
 };
 
-use super::cluster::{Cluster, TestUser, default_call};
-use crate::{Answer, Call, ClientApi as _, Reason, TraceContext};
+use super::*;
 
 /// The spans of all tests in this process. Each test uses its own trace id.
 static SPANS: Mutex<Vec<SpanData>> = Mutex::new(Vec::new());
@@ -76,12 +71,12 @@ impl Fixture {
             ..default_call()
         };
         let request = self.sender.message(&self.recipient, 1);
-        self.cluster.handle(node).send(request, call).await
+        self.cluster.handle(node).ask_with(request, call).await
     }
 
     /// Waits for the outboxes to drain, then connects the recipient's first device.
     async fn receive(&self) {
-        self.cluster.clock.sleep(Duration::from_secs(3)).await;
+        self.cluster.sleep_ms(3000).await;
         assert_eq!(self.cluster.deliveries(&self.recipient, 1, 0).await.0.len(), 1);
     }
 
@@ -96,7 +91,7 @@ impl Fixture {
         }));
         assert_eq!(self.send(leader, attempt).await.unwrap_err().reason, Reason::Maybe);
         self.cluster.crash(leader, true);
-        self.cluster.clock.sleep(Duration::from_secs(3)).await;
+        self.cluster.sleep_ms(3000).await;
         self.cluster.leader(self.home).await
     }
 
@@ -209,7 +204,7 @@ async fn proposal_fails_when_leadership_is_lost() {
     let leader = it.cluster.leader(it.home).await;
     it.cluster.cut_off(leader);
     it.send(leader, Some(1)).await.unwrap_err();
-    it.cluster.clock.sleep(Duration::from_secs(3)).await;
+    it.cluster.sleep_ms(3000).await;
 
     let proposal = it.replication(1.into(), 0);
     assert!(matches!(proposal.status, Status::Error { .. }));

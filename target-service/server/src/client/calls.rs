@@ -3,19 +3,15 @@
 use std::{future::Future, time::Duration};
 
 use chat_node::{
-    PROTOCOL_HEADER, Protocols, Reason, Refusal, TraceContext,
+    PROTOCOL_HEADER, Protocols, Reason, Refusal, Request, Rpc, TraceContext,
     router::{Router, Target},
 };
 use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, AcknowledgeResponse, BackupRequest, BackupResponse, DigestRequest, DigestResponse,
-    FenceRequest, FenceResponse, NodeAddress, OpenSessionRequest, OpenSessionResponse, PresenceRequest,
-    PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse, RoutesRequest,
-    RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse, SignUpRequest,
-    SignUpResponse, StatusRequest, StatusResponse, SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse,
-    messaging_client::MessagingClient,
+    NodeAddress, OpenSessionRequest, OpenSessionResponse, RoutesRequest, RoutesResponse, SignUpRequest, SignUpResponse,
+    StatusRequest, StatusResponse, SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse,
 };
 use prost::{Message, bytes::Bytes};
-use tonic::{Request, Response, Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
+use tonic::{Response, Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
 
 use super::{
     channels::Channels,
@@ -35,15 +31,6 @@ pub struct Attempt<T> {
     pub target: Option<Target>,
     /// The response or error.
     pub outcome: Result<T, CallError>,
-}
-
-impl<T> Attempt<T> {
-    fn without_map() -> Self {
-        let outcome = Err(CallError::NotSent(
-            "no shard map yet; refresh the routes first".to_owned(),
-        ));
-        Self { target: None, outcome }
-    }
 }
 
 /// A client of the messaging service. Cheap to clone; clones share connections and routing state.
@@ -158,7 +145,7 @@ impl Client {
     pub async fn refresh_routes(&self) -> Result<(), CallError> {
         let mut last_error = no_nodes();
         for node in self.nodes_from_lane() {
-            match self.routes_of(node).await {
+            match self.call_node(node, RoutesRequest {}).await {
                 Ok(routes) => match self.router.install(&routes) {
                     Ok(()) => {
                         self.follow_successor(&routes.successor).await;
@@ -180,17 +167,12 @@ impl Client {
         nodes
     }
 
-    async fn routes_of(&self, node: u64) -> Result<RoutesResponse, CallError> {
-        self.call_node(node, "/chat.v1.Messaging/Routes", RoutesRequest {})
-            .await
-    }
-
     /// Switches to the cluster that replaced this one, by fetching its newer map. If no successor node answers yet,
     /// calls are still routed to them.
     async fn follow_successor(&self, successor: &[NodeAddress]) {
         self.channels.add_nodes(successor);
         for it in successor {
-            if let Ok(routes) = self.routes_of(it.node).await
+            if let Ok(routes) = self.call_node(it.node, RoutesRequest {}).await
                 && self.router.install(&routes).is_ok()
             {
                 return;
@@ -205,7 +187,7 @@ impl Client {
     pub async fn routes(&self) -> Result<RoutesResponse, CallError> {
         let mut last_error = no_nodes();
         for node in self.nodes_from_lane() {
-            match self.routes_of(node).await {
+            match self.call_node(node, RoutesRequest {}).await {
                 Ok(routes) => return Ok(routes),
                 Err(error) => last_error = error,
             }
@@ -213,109 +195,71 @@ impl Client {
         Err(last_error)
     }
 
-    /// Requests a verification code for a phone number.
-    pub async fn request_code(&self, phone: &str) -> Attempt<RequestCodeResponse> {
-        let request = |epoch| RequestCodeRequest {
-            phone: phone.to_owned(),
-            epoch,
-        };
-        let shard = self.router.shard_of_phone(phone);
-        self.call_leader(shard, "/chat.v1.Messaging/RequestCode", request).await
-    }
-
-    /// Creates the account for a phone number, or returns the existing one.
+    /// Creates the account for a phone number, or returns the existing one. Sends no verification code.
     pub async fn sign_up(&self, phone: &str) -> Attempt<SignUpResponse> {
-        self.sign_up_verified(phone, "").await
-    }
-
-    /// Like [`Client::sign_up`], with a verification code.
-    pub async fn sign_up_verified(&self, phone: &str, code: &str) -> Attempt<SignUpResponse> {
-        let request = |epoch| SignUpRequest {
+        self.call(SignUpRequest {
             phone: phone.to_owned(),
-            epoch,
-            code: code.to_owned(),
-        };
-        let shard = self.router.shard_of_phone(phone);
-        self.call_leader(shard, "/chat.v1.Messaging/SignUp", request).await
+            ..SignUpRequest::default()
+        })
+        .await
     }
 
     /// Opens a session for a device. `client_nonce` distinguishes a retry from a new login.
     pub async fn open_session(&self, user: u64, device: u32, client_nonce: u64) -> Attempt<OpenSessionResponse> {
-        self.open_session_verified(user, device, client_nonce, 0).await
-    }
-
-    /// Like [`Client::open_session`], with the credential returned by the sign-up.
-    pub async fn open_session_verified(
-        &self,
-        user: u64,
-        device: u32,
-        client_nonce: u64,
-        credential: u64,
-    ) -> Attempt<OpenSessionResponse> {
-        let request = |epoch| OpenSessionRequest {
+        self.call(OpenSessionRequest {
             user,
             device,
-            epoch,
             client_nonce,
-            credential,
-        };
-        let shard = self.router.shard_of_user(user);
-        self.call_leader(shard, "/chat.v1.Messaging/OpenSession", request).await
+            ..OpenSessionRequest::default()
+        })
+        .await
     }
 
-    /// Sends a message. Sets the request's `epoch`, and its `timeout_ms` if that is 0.
-    pub async fn send(&self, mut request: SendRequest) -> Attempt<SendResponse> {
-        let shard = match request.group {
-            0 => self.router.shard_of_pair(request.sender, request.recipient),
-            group => self.router.shard_of_conversation(group),
-        };
-        if request.timeout_ms == 0 {
-            request.timeout_ms = u32::try_from(self.timeout.as_millis()).unwrap_or(u32::MAX);
+    /// Makes one attempt at the presumed leader of the request's shard, and updates the router with the outcome. Sets the
+    /// request's `epoch`, and a send's `timeout_ms` if that is 0.
+    pub async fn call<Q: Rpc>(&self, request: Q) -> Attempt<Q::Response> {
+        let Attempt { target, outcome } = self.call_encoded(request.into()).await;
+        Attempt {
+            target,
+            outcome: outcome.and_then(decode),
         }
-        let request = |epoch| SendRequest { epoch, ..request };
-        self.call_leader(shard, "/chat.v1.Messaging/Send", request).await
     }
 
-    /// Advances a device's cursor. Sets the request's `epoch`.
-    pub async fn acknowledge(&self, request: AcknowledgeRequest) -> Attempt<AcknowledgeResponse> {
-        let shard = self.router.shard_of_user(request.user);
-        let request = |epoch| AcknowledgeRequest { epoch, ..request };
-        self.call_leader(shard, "/chat.v1.Messaging/Acknowledge", request).await
-    }
-
-    /// Queries which devices of an account are online. Sets the request's `epoch`.
-    pub async fn presence(&self, request: PresenceRequest) -> Attempt<PresenceResponse> {
-        let shard = self.router.shard_of_user(request.user);
-        let request = |epoch| PresenceRequest { epoch, ..request };
-        self.call_leader(shard, "/chat.v1.Messaging/Presence", request).await
+    /// Like [`Client::call`], but returns the response encoded. It is compiled only once.
+    pub async fn call_encoded(&self, mut request: Request) -> Attempt<Bytes> {
+        let Some(target) = self.route(&mut request) else {
+            return without_map();
+        };
+        self.record(target, self.send_to(target.node, request).await)
     }
 
     /// Opens a device's stream. Sets the request's `epoch`. The timeout applies only to opening the stream.
     pub async fn subscribe(&self, request: SubscribeRequest) -> Attempt<Subscription> {
-        let Some(target) = self.target(self.router.shard_of_user(request.user)) else {
-            return Attempt::without_map();
+        let mut request = Request::from(request);
+        let Some(target) = self.route(&mut request) else {
+            return without_map();
         };
-        let outcome = self.open_stream(target, request).await;
-        self.record(target, outcome)
-    }
-
-    async fn open_stream(&self, target: Target, mut request: SubscribeRequest) -> Result<Subscription, CallError> {
-        request.epoch = target.epoch;
-        let mut client = MessagingClient::new(self.channel(target.node)?).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let mut request = self.with_headers(request);
-        // Other gRPC servers would apply `grpc-timeout` to the whole stream.
-        request.metadata_mut().remove("grpc-timeout");
-        let span = self
-            .propagation
-            .start("/chat.v1.Messaging/Subscribe", request.metadata_mut());
-        let events = with_deadline(self.timeout, client.subscribe(request)).await;
-        propagation::finish(span, events.as_ref().err());
-        Ok(Subscription {
-            events: events?,
-            target,
-            router: self.router.clone(),
-            silence_max: self.silence_max,
-        })
+        let open = async {
+            let (mut grpc, path) = (grpc(self.channel(target.node)?), request.path());
+            let mut request = self.with_headers(&request);
+            // Other gRPC servers would apply `grpc-timeout` to the whole stream.
+            request.metadata_mut().remove("grpc-timeout");
+            let span = self.propagation.start(path, request.metadata_mut());
+            let events = async {
+                ready(&mut grpc).await?;
+                grpc.server_streaming(request, PathAndQuery::from_static(path), RawCodec)
+                    .await
+            };
+            let events = with_deadline(self.timeout, events).await;
+            propagation::finish(span, events.as_ref().err());
+            Ok::<_, CallError>(Subscription {
+                events: events?,
+                target,
+                router: self.router.clone(),
+                silence_max: self.silence_max,
+            })
+        };
+        self.record(target, open.await)
     }
 
     /// Returns the status of `node`.
@@ -323,85 +267,30 @@ impl Client {
     /// # Errors
     /// Fails if the attempt fails.
     pub async fn status(&self, node: u64) -> Result<StatusResponse, CallError> {
-        self.call_node(node, "/chat.v1.Admin/Status", StatusRequest {}).await
-    }
-
-    /// Returns the digest of `node`'s applied state of `shard`.
-    ///
-    /// # Errors
-    /// Fails if the attempt fails.
-    pub async fn digest(&self, node: u64, shard: u32) -> Result<DigestResponse, CallError> {
-        self.call_node(node, "/chat.v1.Admin/Digest", DigestRequest { shard })
-            .await
-    }
-
-    /// Makes the SMS provider stub of `node` slow, failing or healthy.
-    ///
-    /// # Errors
-    /// Fails if the attempt fails.
-    pub async fn set_verification(
-        &self,
-        node: u64,
-        request: SetVerificationRequest,
-    ) -> Result<SetVerificationResponse, CallError> {
-        self.call_node(node, "/chat.v1.Admin/SetVerification", request).await
-    }
-
-    /// Starts ramping the login rate limit of `node`, or resets it to the configured value. Returns the previous and
-    /// the current rate.
-    ///
-    /// # Errors
-    /// Fails if the attempt fails.
-    pub async fn ramp_logins(&self, node: u64, request: RampLoginsRequest) -> Result<RampLoginsResponse, CallError> {
-        self.call_node(node, "/chat.v1.Admin/RampLogins", request).await
-    }
-
-    /// Asks `node` to start, finish or abort a backup of its shards.
-    ///
-    /// # Errors
-    /// Fails if the attempt fails.
-    pub async fn backup(&self, node: u64, request: BackupRequest) -> Result<BackupResponse, CallError> {
-        self.call_node(node, "/chat.v1.Admin/Backup", request).await
+        self.call_node(node, StatusRequest {}).await
     }
 
     /// Asks the leader of `shard` to transfer leadership to node `to`, or to the most up-to-date follower if `to` is 0.
     pub async fn transfer_leader(&self, shard: u32, to: u64) -> Attempt<TransferLeaderResponse> {
-        let request = |_| TransferLeaderRequest { shard, to };
-        let attempt: Attempt<TransferLeaderResponse> =
-            self.call_leader(shard, "/chat.v1.Admin/TransferLeader", request).await;
+        let attempt = self.call(TransferLeaderRequest { shard, to }).await;
         if let (Some(target), Ok(answer)) = (attempt.target, &attempt.outcome) {
             self.router.record_transfer(target, answer.to);
         }
         attempt
     }
 
-    /// Ends `sessions` on `shard` through its log.
-    pub async fn fence(&self, shard: u32, sessions: &[u64]) -> Attempt<FenceResponse> {
-        let request = |epoch| FenceRequest {
-            shard,
-            sessions: sessions.to_vec(),
-            epoch,
-        };
-        self.call_leader(shard, "/chat.v1.Admin/Fence", request).await
-    }
-
-    /// Makes one attempt at the presumed leader of `shard` and updates the router with the outcome.
-    pub(super) async fn call_leader<Q: Message, T: Message + Default>(
-        &self,
-        shard: u32,
-        path: &'static str,
-        request: impl FnOnce(u64) -> Q,
-    ) -> Attempt<T> {
-        let Some(target) = self.target(shard) else {
-            return Attempt::without_map();
-        };
-        let outcome = self.call_node(target.node, path, request(target.epoch)).await;
-        self.record(target, outcome)
-    }
-
-    fn target(&self, shard: u32) -> Option<Target> {
-        let mut target = self.router.target(shard)?;
+    /// Picks the node for `request`, and completes the request for it.
+    fn route(&self, request: &mut Request) -> Option<Target> {
+        let mut target = self.router.target(self.router.shard_of(request.routing_key()))?;
         target.node = self.gateway.unwrap_or(target.node);
+        if let Some(epoch) = request.epoch_mut() {
+            *epoch = target.epoch;
+        }
+        if let Request::Send(send) = request
+            && send.timeout_ms == 0
+        {
+            send.timeout_ms = u32::try_from(self.timeout.as_millis()).unwrap_or(u32::MAX);
+        }
         Some(target)
     }
 
@@ -414,30 +303,24 @@ impl Client {
         Attempt { target, outcome }
     }
 
-    /// Makes one attempt of the RPC `path` at `node`.
-    pub(super) async fn call_node<T: Message + Default>(
-        &self,
-        node: u64,
-        path: &'static str,
-        request: impl Message,
-    ) -> Result<T, CallError> {
-        let response = self.call_encoded(node, path, request.encode_to_vec().into()).await?;
-        T::decode(response).map_err(|error| CallError::from_status(&Status::internal(error.to_string())))
+    /// Makes one attempt at `node`.
+    ///
+    /// # Errors
+    /// Fails if the attempt fails.
+    pub async fn call_node<Q: Rpc>(&self, node: u64, request: Q) -> Result<Q::Response, CallError> {
+        self.send_to(node, request.into()).await.and_then(decode)
     }
 
-    /// The part of a call that does not depend on the message types, so that it is compiled only once.
-    async fn call_encoded(&self, node: u64, path: &'static str, request: Bytes) -> Result<Bytes, CallError> {
-        let mut grpc = Grpc::new(self.channel(node)?).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let mut request = self.with_headers(request);
-        let span = self.propagation.start(path, request.metadata_mut());
-        let call = async move {
-            let not_ready = |error| Status::unknown(format!("Service was not ready: {error}"));
-            grpc.ready().await.map_err(not_ready)?;
-            grpc.unary(request, PathAndQuery::from_static(path), RawCodec).await
-        };
-        let response = with_deadline(self.timeout, call).await;
-        propagation::finish(span, response.as_ref().err());
-        response
+    async fn send_to(&self, node: u64, request: Request) -> Result<Bytes, CallError> {
+        let (channel, path) = (self.channel(node)?, request.path());
+        unary(
+            channel,
+            path,
+            self.with_headers(&request),
+            self.timeout,
+            &self.propagation,
+        )
+        .await
     }
 
     fn channel(&self, node: u64) -> Result<Channel, CallError> {
@@ -445,8 +328,8 @@ impl Client {
         channel.ok_or_else(|| CallError::NotSent(format!("node {node} has no address")))
     }
 
-    fn with_headers<Q>(&self, request: Q) -> Request<Q> {
-        let mut request = Request::new(request);
+    fn with_headers(&self, request: &Request) -> tonic::Request<Bytes> {
+        let mut request = tonic::Request::new(request.encode());
         request.set_timeout(self.timeout);
         if let Ok(protocols) = self.protocols.to_string().parse() {
             request.metadata_mut().insert(PROTOCOL_HEADER, protocols);
@@ -455,8 +338,46 @@ impl Client {
     }
 }
 
+/// Makes one call of the unary method at `path`.
+pub(super) async fn unary(
+    channel: Channel,
+    path: &'static str,
+    mut request: tonic::Request<Bytes>,
+    timeout: Duration,
+    trace: &Propagation,
+) -> Result<Bytes, CallError> {
+    let (mut grpc, span) = (grpc(channel), trace.start(path, request.metadata_mut()));
+    let call = async {
+        ready(&mut grpc).await?;
+        grpc.unary(request, PathAndQuery::from_static(path), RawCodec).await
+    };
+    let response = with_deadline(timeout, call).await;
+    propagation::finish(span, response.as_ref().err());
+    response
+}
+
+pub(super) fn decode<T: Message + Default>(bytes: Bytes) -> Result<T, CallError> {
+    T::decode(bytes).map_err(|error| CallError::from_status(&Status::internal(error.to_string())))
+}
+
+fn grpc(channel: Channel) -> Grpc<Channel> {
+    Grpc::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}
+
+async fn ready(grpc: &mut Grpc<Channel>) -> Result<(), Status> {
+    let ready = grpc.ready().await;
+    ready.map_err(|error| Status::unknown(format!("Service was not ready: {error}")))
+}
+
+fn without_map<T>() -> Attempt<T> {
+    let outcome = Err(CallError::NotSent(
+        "no shard map yet; refresh the routes first".to_owned(),
+    ));
+    Attempt { target: None, outcome }
+}
+
 /// Waits up to `timeout` for a call's response.
-pub(super) async fn with_deadline<T>(
+async fn with_deadline<T>(
     timeout: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, CallError> {

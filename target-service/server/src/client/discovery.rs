@@ -3,32 +3,17 @@
 use std::time::Duration;
 
 use firedrill_proto::chat::v1::{
-    DiscoveryStatusRequest, DiscoveryStatusResponse, GatewayAddress, PublishRequest, ResolveRequest, ResolveResponse,
-    SetOverrideRequest, WithdrawRequest, discovery_client::DiscoveryClient,
+    DiscoveryStatusRequest, DiscoveryStatusResponse, PublishRequest, ResolveRequest, ResolveResponse,
+    SetOverrideRequest, WithdrawRequest,
 };
-use tonic::{
-    Request,
-    transport::{Channel, Endpoint},
-};
+use prost::Message;
 
-use super::{
-    calls::with_deadline,
-    error::CallError,
-    propagation::{self, Propagation},
-};
-use crate::{
-    discovery::{Answer, GatewayEndpoint, Publication},
-    grpc::Connector,
-};
-
-/// Upper limit applied to the TTL of any answer.
-const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+use super::{EdgeClient, error::CallError, propagation::Propagation};
 
 /// A client of the discovery service. Cheap to clone; clones share the connection.
 #[derive(Clone, Debug)]
 pub struct DiscoveryServiceClient {
-    channel: Channel,
-    timeout: Duration,
+    edge: EdgeClient,
     /// The service whose gateways are queried. Empty for the discovery service's primary service.
     service: String,
 }
@@ -38,14 +23,8 @@ impl DiscoveryServiceClient {
     /// after a failure. Must be called on a tokio runtime.
     #[must_use]
     pub fn new(address: &str, timeout: Duration) -> Self {
-        let channel = Endpoint::from_static("http://directory")
-            .http2_keep_alive_interval(Duration::from_secs(2))
-            .keep_alive_timeout(Duration::from_secs(2))
-            .keep_alive_while_idle(true)
-            .connect_with_connector_lazy(Connector::new(address, timeout));
         Self {
-            channel,
-            timeout,
+            edge: EdgeClient::new(address, timeout, timeout),
             service: String::new(),
         }
     }
@@ -59,46 +38,28 @@ impl DiscoveryServiceClient {
         }
     }
 
-    fn client(&self) -> DiscoveryClient<Channel> {
-        DiscoveryClient::new(self.channel.clone())
-    }
-
     /// Returns the gateway endpoints that are currently listed.
     ///
     /// # Errors
     /// Fails if the attempt fails.
-    pub async fn resolve(&self) -> Result<Answer, CallError> {
+    pub async fn resolve(&self) -> Result<ResolveResponse, CallError> {
         self.resolve_in(&Propagation::None).await
     }
 
-    pub(super) async fn resolve_in(&self, trace: &Propagation) -> Result<Answer, CallError> {
+    pub(super) async fn resolve_in(&self, trace: &Propagation) -> Result<ResolveResponse, CallError> {
         let service = self.service.clone();
-        let mut request = Request::new(ResolveRequest { service });
-        let span = trace.start("/chat.v1.Discovery/Resolve", request.metadata_mut());
-        let answer = with_deadline(self.timeout, self.client().resolve(request)).await;
-        propagation::finish(span, answer.as_ref().err());
-        answer.map(answer_from_wire)
+        self.edge
+            .call("/chat.v1.Discovery/Resolve", ResolveRequest { service }, trace)
+            .await
     }
 
     /// Registers a gateway or renews its lease.
     ///
     /// # Errors
     /// Fails if the attempt fails or is refused.
-    pub async fn publish(&self, publication: &Publication) -> Result<(), CallError> {
-        let request = PublishRequest {
-            endpoint: Some(GatewayAddress {
-                name: publication.name.clone(),
-                zone: publication.zone.clone(),
-                address: publication.address.clone(),
-            }),
-            generation: publication.generation,
-            lease_ms: u64::try_from(publication.lease.as_millis()).unwrap_or(u64::MAX),
-            healthy: publication.healthy,
-            service: self.service.clone(),
-        };
-        with_deadline(self.timeout, self.client().publish(request))
-            .await
-            .map(drop)
+    pub async fn publish(&self, mut request: PublishRequest) -> Result<(), CallError> {
+        request.service.clone_from(&self.service);
+        self.call("/chat.v1.Discovery/Publish", request).await
     }
 
     /// Deregisters a gateway.
@@ -111,9 +72,7 @@ impl DiscoveryServiceClient {
             generation,
             service: self.service.clone(),
         };
-        with_deadline(self.timeout, self.client().withdraw(request))
-            .await
-            .map(drop)
+        self.call("/chat.v1.Discovery/Withdraw", request).await
     }
 
     /// Makes the discovery service return wrong answers for a limited time.
@@ -123,9 +82,7 @@ impl DiscoveryServiceClient {
     pub async fn set_override(&self, request: SetOverrideRequest) -> Result<(), CallError> {
         let service = self.service.clone();
         let request = SetOverrideRequest { service, ..request };
-        with_deadline(self.timeout, self.client().set_override(request))
-            .await
-            .map(drop)
+        self.call("/chat.v1.Discovery/SetOverride", request).await
     }
 
     /// Returns the discovery service's state and counters.
@@ -134,19 +91,11 @@ impl DiscoveryServiceClient {
     /// Fails if the attempt fails.
     pub async fn status(&self) -> Result<DiscoveryStatusResponse, CallError> {
         let service = self.service.clone();
-        let request = Request::new(DiscoveryStatusRequest { service });
-        with_deadline(self.timeout, self.client().discovery_status(request)).await
+        self.call("/chat.v1.Discovery/DiscoveryStatus", DiscoveryStatusRequest { service })
+            .await
     }
-}
 
-fn answer_from_wire(answer: ResolveResponse) -> Answer {
-    let endpoint = |endpoint: GatewayAddress| GatewayEndpoint {
-        name: endpoint.name,
-        zone: endpoint.zone,
-        address: endpoint.address,
-    };
-    Answer {
-        endpoints: answer.endpoints.into_iter().map(endpoint).collect(),
-        ttl: Duration::from_millis(answer.ttl_ms).min(TTL_MAX),
+    async fn call<T: Message + Default>(&self, path: &'static str, request: impl Message) -> Result<T, CallError> {
+        self.edge.call(path, request, &Propagation::None).await
     }
 }

@@ -6,11 +6,12 @@ use std::{
 };
 
 use chat_state::env::Clock;
+use firedrill_proto::chat::v1::GatewayAddress;
 
 use super::{
     CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient, UnknownCause, propagation::Propagation,
 };
-use crate::discovery::{GatewayEndpoint, Lookup, Resolver};
+use crate::discovery::{Lookup, Resolver};
 
 /// The node id under which a gateway is stored in its client's channels.
 const GATEWAY: u64 = 1;
@@ -19,7 +20,7 @@ const GATEWAY: u64 = 1;
 #[derive(Clone, Debug)]
 pub struct GatewayConnection {
     /// The gateway endpoint.
-    pub endpoint: GatewayEndpoint,
+    pub endpoint: GatewayAddress,
     /// A client that sends all calls to this gateway. It has its own shard map.
     pub client: Client,
 }
@@ -33,7 +34,8 @@ pub struct GatewayPool {
     resolver: Arc<Mutex<Resolver>>,
     /// Held during a discovery query, so that concurrent callers wait for its answer instead of querying too.
     query_lock: Arc<tokio::sync::Mutex<()>>,
-    clients: Arc<Mutex<BTreeMap<GatewayEndpoint, Client>>>,
+    /// By gateway name and address.
+    clients: Arc<Mutex<BTreeMap<(String, String), Client>>>,
     address_map: Arc<BTreeMap<String, String>>,
 }
 
@@ -113,7 +115,12 @@ impl GatewayPool {
         match answer {
             Ok(answer) => {
                 let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-                clients.retain(|endpoint, _| answer.endpoints.contains(endpoint));
+                clients.retain(|(name, address), _| {
+                    answer
+                        .endpoints
+                        .iter()
+                        .any(|it| it.name == *name && it.address == *address)
+                });
                 drop(clients);
                 self.resolver().record_answer(answer, now);
             }
@@ -124,20 +131,22 @@ impl GatewayPool {
         }
     }
 
-    fn connection_to(&self, endpoint: GatewayEndpoint, lane: u64) -> GatewayConnection {
+    fn connection_to(&self, endpoint: GatewayAddress, lane: u64) -> GatewayConnection {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        let client = clients.entry(endpoint.clone()).or_insert_with(|| {
-            let address = self.address_map.get(&endpoint.address).unwrap_or(&endpoint.address);
-            let addresses = BTreeMap::from([(GATEWAY, address.clone())]);
-            Client::new(Channels::new(addresses, self.options)).via_gateway(GATEWAY)
-        });
+        let client = clients
+            .entry((endpoint.name.clone(), endpoint.address.clone()))
+            .or_insert_with(|| {
+                let address = self.address_map.get(&endpoint.address).unwrap_or(&endpoint.address);
+                let addresses = BTreeMap::from([(GATEWAY, address.clone())]);
+                Client::new(Channels::new(addresses, self.options)).via_gateway(GATEWAY)
+            });
         let client = client.on_lane(lane);
         GatewayConnection { endpoint, client }
     }
 
     /// Records the outcome of an attempt. An endpoint that could not be connected to, or did not answer in time, is avoided
     /// for a while. A refusal that the gateway forwarded does not count against it.
-    pub fn record_outcome<T>(&self, endpoint: &GatewayEndpoint, outcome: &Result<T, CallError>) {
+    pub fn record_outcome<T>(&self, endpoint: &GatewayAddress, outcome: &Result<T, CallError>) {
         match outcome {
             Err(
                 CallError::NotSent(_)
@@ -149,11 +158,5 @@ impl GatewayPool {
             Ok(_) | Err(CallError::Refused(_)) => self.resolver().mark_working(&endpoint.name),
             Err(CallError::Unknown { .. }) => {}
         }
-    }
-
-    /// Returns the number of discovery queries, including unanswered ones.
-    #[must_use]
-    pub fn query_count(&self) -> u64 {
-        self.resolver().query_count()
     }
 }

@@ -11,11 +11,10 @@
 mod backups;
 mod calls;
 mod channels;
-mod conversations;
 mod discovery;
+mod edge;
 mod error;
 mod gateway_pool;
-mod placement;
 mod propagation;
 mod subscription;
 
@@ -24,6 +23,7 @@ pub use calls::{Attempt, Client};
 pub use channels::{ChannelOptions, Channels};
 pub use chat_node::router::{Router, Target};
 pub use discovery::DiscoveryServiceClient;
+pub use edge::EdgeClient;
 pub use error::{CallError, UnknownCause};
 pub use gateway_pool::{GatewayConnection, GatewayPool};
 pub use subscription::{StreamEnd, Subscription};

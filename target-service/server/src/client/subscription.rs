@@ -4,9 +4,10 @@ use std::{fmt, time::Duration};
 
 use chat_node::router::{Router, Target};
 use firedrill_proto::chat::v1::{SubscribeEvent, subscribe_event::Event};
+use prost::bytes::Bytes;
 use tonic::Streaming;
 
-use super::error::CallError;
+use super::{calls::decode, error::CallError};
 
 /// Why a stream ended. No events are lost: the device resumes from its cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +36,7 @@ impl fmt::Display for StreamEnd {
 /// A device's stream from one node. Dropping it unsubscribes.
 #[derive(Debug)]
 pub struct Subscription {
-    pub(crate) events: Streaming<SubscribeEvent>,
+    pub(crate) events: Streaming<Bytes>,
     pub(crate) target: Target,
     pub(crate) router: Router,
     pub(crate) silence_max: Duration,
@@ -59,8 +60,11 @@ impl Subscription {
                 return Err(StreamEnd::Silent(self.silence_max));
             };
             match next {
-                Ok(Some(SubscribeEvent { event: Some(event) })) => return Ok(event),
-                Ok(Some(SubscribeEvent { event: None })) => {}
+                Ok(Some(bytes)) => match decode(bytes) {
+                    Ok(SubscribeEvent { event: Some(event) }) => return Ok(event),
+                    Ok(_) => {}
+                    Err(error) => return Err(StreamEnd::Lost(error.to_string())),
+                },
                 Ok(None) => return Err(StreamEnd::Closed),
                 Err(status) => {
                     let error = CallError::from_status(&status);

@@ -40,24 +40,6 @@ impl fmt::Display for HealthRule {
     }
 }
 
-/// Intervals and thresholds of a publisher.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PublisherOptions {
-    /// The health rule.
-    pub rule: HealthRule,
-    /// Interval between renewals. Keep it below half the lease, so that one lost renewal is harmless.
-    pub renew_every: Duration,
-}
-
-impl Default for PublisherOptions {
-    fn default() -> Self {
-        Self {
-            rule: HealthRule::default(),
-            renew_every: Duration::from_secs(3),
-        }
-    }
-}
-
 /// A message to the discovery service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Announcement {
@@ -73,7 +55,9 @@ pub enum Announcement {
 /// A gateway's registration state machine.
 #[derive(Clone, Debug)]
 pub struct Publisher {
-    options: PublisherOptions,
+    rule: HealthRule,
+    /// Keep it below half the lease, so that one lost renewal is harmless.
+    renew_every: Duration,
     failed: u32,
     succeeded: u32,
     /// `None` until enough probes have completed.
@@ -86,9 +70,10 @@ pub struct Publisher {
 impl Publisher {
     /// Creates a publisher that has not probed yet.
     #[must_use]
-    pub const fn new(options: PublisherOptions) -> Self {
+    pub const fn new(rule: HealthRule, renew_every: Duration) -> Self {
         Self {
-            options,
+            rule,
+            renew_every,
             failed: 0,
             succeeded: 0,
             store_reachable: None,
@@ -121,7 +106,7 @@ impl Publisher {
 
     /// Returns the desired registration, or `None` if nothing should be sent yet.
     fn desired(&self) -> Option<Announcement> {
-        match (self.options.rule, self.store_reachable) {
+        match (self.rule, self.store_reachable) {
             (HealthRule::Off, _) => Some(Announcement::Publish { healthy: true }),
             (HealthRule::FailStatic, store_reachable) => Some(Announcement::Publish {
                 healthy: store_reachable.unwrap_or(false),
@@ -133,7 +118,7 @@ impl Publisher {
     }
 
     /// Returns the announcement that is due, if any: a change or a renewal. One that is not accepted is repeated after
-    /// a quarter of [`PublisherOptions::renew_every`].
+    /// a quarter of the renewal interval.
     pub fn announcement(&mut self, now: Duration) -> Option<Announcement> {
         let desired = self.desired()?;
         let same = self.accepted == Some(desired);
@@ -144,13 +129,13 @@ impl Publisher {
             return None;
         }
         self.accepted = None;
-        self.next_send_at = now + self.options.renew_every / 4;
+        self.next_send_at = now + self.renew_every / 4;
         Some(desired)
     }
 
     /// Records that the discovery service accepted an announcement.
     pub fn record_accepted(&mut self, announcement: Announcement, now: Duration) {
         self.accepted = Some(announcement);
-        self.next_send_at = now + self.options.renew_every;
+        self.next_send_at = now + self.renew_every;
     }
 }

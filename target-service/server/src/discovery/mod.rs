@@ -21,47 +21,8 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use health::{Announcement, HealthRule, Publisher, PublisherOptions};
+pub use health::{Announcement, HealthRule, Publisher};
 pub use queue::QueryQueue;
 pub use readmission::Readmission;
 pub use resolver::{Lookup, Resolver};
-pub use table::{DiscoveryCounts, DiscoveryOptions, DiscoveryTable, Override, PublishError};
-
-use std::time::Duration;
-
-/// A gateway's registration.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Publication {
-    /// The gateway's name, which is the key of its record.
-    pub name: String,
-    /// Its zone, or empty.
-    pub zone: String,
-    /// The address that clients dial, as `host:port`.
-    pub address: String,
-    /// The gateway's incarnation, which increases on each start. Requests from an earlier one are refused.
-    pub generation: u64,
-    /// How long the registration lasts without a renewal.
-    pub lease: Duration,
-    /// Whether the gateway is healthy. Unhealthy gateways are returned only if there is no healthy one.
-    pub healthy: bool,
-}
-
-/// A gateway endpoint in an answer.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GatewayEndpoint {
-    /// The gateway's name.
-    pub name: String,
-    /// Its zone, or empty.
-    pub zone: String,
-    /// The address to dial.
-    pub address: String,
-}
-
-/// The answer to a discovery query.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
-    /// The endpoints, sorted by name. May be empty.
-    pub endpoints: Vec<GatewayEndpoint>,
-    /// How long the answer may be cached.
-    pub ttl: Duration,
-}
+pub use table::DiscoveryTable;

@@ -2,9 +2,8 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
+use firedrill_proto::chat::v1::{GatewayAddress, ResolveResponse};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-use super::{Answer, GatewayEndpoint};
 
 /// Upper limit applied to the TTL of any answer.
 const TTL_MAX: Duration = Duration::from_secs(3600);
@@ -17,7 +16,7 @@ const AVOID_FOR: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// The cached endpoints, best first.
-    Endpoints(Vec<GatewayEndpoint>),
+    Endpoints(Vec<GatewayAddress>),
     /// An empty or failed answer is cached.
     Unavailable {
         /// When the cache entry expires.
@@ -31,11 +30,10 @@ pub enum Lookup {
 #[derive(Clone, Debug)]
 pub struct Resolver {
     zone: String,
-    endpoints: Vec<GatewayEndpoint>,
+    endpoints: Vec<GatewayAddress>,
     /// When the cache entry expires. `None` before the first query.
     until: Option<Duration>,
     failed: BTreeMap<String, Duration>,
-    query_count: u64,
 }
 
 impl Resolver {
@@ -47,7 +45,6 @@ impl Resolver {
             endpoints: Vec::new(),
             until: None,
             failed: BTreeMap::new(),
-            query_count: 0,
         }
     }
 
@@ -76,9 +73,8 @@ impl Resolver {
     }
 
     /// Caches an answer.
-    pub fn record_answer(&mut self, answer: Answer, now: Duration) {
-        self.query_count += 1;
-        self.until = Some(now + answer.ttl.min(TTL_MAX));
+    pub fn record_answer(&mut self, answer: ResolveResponse, now: Duration) {
+        self.until = Some(now + Duration::from_millis(answer.ttl_ms).min(TTL_MAX));
         self.endpoints = answer.endpoints;
         let endpoints = &self.endpoints;
         self.failed
@@ -87,7 +83,6 @@ impl Resolver {
 
     /// Caches a failed query.
     pub fn record_no_answer(&mut self, now: Duration) {
-        self.query_count += 1;
         self.until = Some(now + FAILURE_TTL);
         self.endpoints.clear();
     }
@@ -102,11 +97,5 @@ impl Resolver {
     /// Records that a connection to gateway `name` succeeded.
     pub fn mark_working(&mut self, name: &str) {
         self.failed.remove(name);
-    }
-
-    /// Returns the number of queries, including unanswered ones.
-    #[must_use]
-    pub const fn query_count(&self) -> u64 {
-        self.query_count
     }
 }

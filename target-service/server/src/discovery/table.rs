@@ -1,107 +1,22 @@
 //! State of the discovery service: leases, generations and injected wrong answers.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    time::Duration,
+use std::{collections::BTreeMap, time::Duration};
+
+use firedrill_proto::chat::v1::{
+    DiscoveryStatusResponse, GatewayAddress, OverrideKind, PublishRequest, ResolveResponse, SetOverrideRequest,
 };
+use tonic::Status;
 
-use super::{Answer, GatewayEndpoint, Publication};
-
-/// Limits and TTLs of the discovery service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiscoveryOptions {
-    /// TTL of a non-empty answer.
-    pub ttl: Duration,
-    /// TTL of an empty answer.
-    pub negative_ttl: Duration,
-    /// Maximum number of records, including expired ones.
-    pub names_max: usize,
-    /// Maximum lease duration.
-    pub lease_max: Duration,
-}
-
-impl Default for DiscoveryOptions {
-    fn default() -> Self {
-        Self {
-            ttl: Duration::from_secs(10),
-            negative_ttl: Duration::from_secs(5),
-            names_max: 1024,
-            lease_max: Duration::from_secs(3600),
-        }
-    }
-}
-
-/// An injected fault that changes the answers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Override {
-    /// Returns no endpoints.
-    Empty,
-    /// Returns the endpoints from when the fault began, ignoring later changes.
-    Stale,
-    /// Replaces every endpoint's address with this one.
-    Poison(String),
-    /// Omits the named endpoints.
-    Without(BTreeSet<String>),
-    /// Overrides the TTL.
-    Ttl(Duration),
-}
-
-/// Why a publication or a withdrawal was refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PublishError {
-    /// A later generation of the gateway is on record.
-    StaleGeneration {
-        /// The gateway's name.
-        name: String,
-        /// The generation that was refused.
-        generation: u64,
-        /// The generation on record.
-        held: u64,
-    },
-    /// The maximum number of records is reached.
-    Full {
-        /// The limit.
-        names_max: usize,
-    },
-    /// A field is invalid.
-    Invalid(String),
-}
-
-impl fmt::Display for PublishError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::StaleGeneration { name, generation, held } => write!(
-                f,
-                "generation {generation} of {name} is stale: generation {held} is on record; restart the \
-                 gateway to get a higher one"
-            ),
-            Self::Full { names_max } => write!(f, "the limit of {names_max} registered names is reached"),
-            Self::Invalid(why) => f.write_str(why),
-        }
-    }
-}
-
-impl std::error::Error for PublishError {}
-
-/// Counters since the discovery service started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiscoveryCounts {
-    /// Queries answered.
-    pub queries: u64,
-    /// Empty answers.
-    pub empty_responses: u64,
-    /// Publications accepted, including renewals.
-    pub published: u64,
-    /// Withdrawals that removed an endpoint.
-    pub withdrawn: u64,
-    /// Publications and withdrawals refused.
-    pub refused: u64,
-}
+/// Maximum number of records, including expired ones.
+pub(super) const NAMES_MAX: usize = 1024;
+/// Maximum lease duration.
+const LEASE_MS_MAX: u64 = 3600 * 1000;
+/// Maximum duration of an override, which bounds how long a fault can outlive its injector.
+const OVERRIDE_MS_MAX: u64 = 24 * 3600 * 1000;
 
 #[derive(Clone, Debug)]
 struct Record {
-    endpoint: GatewayEndpoint,
+    endpoint: GatewayAddress,
     generation: u64,
     healthy: bool,
     /// `None` after a withdrawal.
@@ -109,94 +24,76 @@ struct Record {
 }
 
 /// The registered gateways of one service.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct DiscoveryTable {
-    options: DiscoveryOptions,
+    ttl_ms: u64,
+    /// TTL of an empty answer.
+    negative_ttl_ms: u64,
     held: BTreeMap<String, Record>,
-    overridden: Option<(Override, Duration)>,
-    frozen: Vec<GatewayEndpoint>,
-    counts: DiscoveryCounts,
+    /// The latest injected fault, and when it ends.
+    overridden: (SetOverrideRequest, Duration),
+    /// The endpoints when that fault began.
+    frozen: Vec<GatewayAddress>,
+    counts: DiscoveryStatusResponse,
+}
+
+fn require(valid: bool, rule: &str) -> Result<(), Status> {
+    valid.then_some(()).ok_or_else(|| Status::invalid_argument(rule))
 }
 
 impl DiscoveryTable {
-    /// Creates an empty table.
+    /// Creates an empty table with the TTLs of an answer and of an empty answer.
     #[must_use]
-    pub fn new(options: DiscoveryOptions) -> Self {
+    pub fn new(ttl_ms: u64, negative_ttl_ms: u64) -> Self {
         Self {
-            options,
-            held: BTreeMap::new(),
-            overridden: None,
-            frozen: Vec::new(),
-            counts: DiscoveryCounts::default(),
+            ttl_ms,
+            negative_ttl_ms,
+            ..Self::default()
         }
     }
 
     /// Registers a gateway until its lease expires.
     ///
     /// # Errors
-    /// Returns a [`PublishError`] and leaves the records unchanged.
-    pub fn publish(&mut self, publication: &Publication, now: Duration) -> Result<(), PublishError> {
-        let outcome = self.check(publication);
-        if outcome.is_err() {
-            self.counts.refused += 1;
-            return outcome;
-        }
-        let endpoint = GatewayEndpoint {
-            name: publication.name.clone(),
-            zone: publication.zone.clone(),
-            address: publication.address.clone(),
-        };
-        let held = Record {
+    /// Refuses an invalid field, a stale generation or one name too many, and leaves the records unchanged.
+    pub fn publish(&mut self, request: PublishRequest, now: Duration) -> Result<(), Status> {
+        let endpoint = request.endpoint.unwrap_or_default();
+        self.check(&endpoint, request.lease_ms)
+            .and_then(|()| self.check_generation(&endpoint.name, request.generation))
+            .inspect_err(|_| self.counts.refused += 1)?;
+        let record = Record {
             endpoint,
-            generation: publication.generation,
-            healthy: publication.healthy,
-            expires: Some(now + publication.lease),
+            generation: request.generation,
+            healthy: request.healthy,
+            expires: Some(now + Duration::from_millis(request.lease_ms)),
         };
-        self.held.insert(publication.name.clone(), held);
+        self.held.insert(record.endpoint.name.clone(), record);
         self.counts.published += 1;
         Ok(())
     }
 
-    fn check(&self, publication: &Publication) -> Result<(), PublishError> {
-        let invalid = |why: String| Err(PublishError::Invalid(why));
-        if publication.name.is_empty()
-            || publication.name.len() > NAME_BYTES_MAX
-            || publication.zone.len() > NAME_BYTES_MAX
-        {
-            return invalid(format!(
-                "invalid name {:?} or zone {:?}: the name must not be empty, and both are limited to \
-                 {NAME_BYTES_MAX} bytes",
-                publication.name, publication.zone
-            ));
-        }
-        if publication.address.is_empty() || publication.address.len() > ADDRESS_BYTES_MAX {
-            return invalid(format!(
-                "the address of {} must have 1 to {ADDRESS_BYTES_MAX} bytes",
-                publication.name
-            ));
-        }
-        if publication.lease.is_zero() || publication.lease > self.options.lease_max {
-            return invalid(format!(
-                "the lease of {} is {:?}, but must be positive and at most {:?}",
-                publication.name, publication.lease, self.options.lease_max
-            ));
-        }
-        self.check_generation(&publication.name, publication.generation)?;
-        if !self.held.contains_key(&publication.name) && self.held.len() >= self.options.names_max {
-            return Err(PublishError::Full {
-                names_max: self.options.names_max,
-            });
+    fn check(&self, GatewayAddress { name, zone, address }: &GatewayAddress, lease_ms: u64) -> Result<(), Status> {
+        require((1..=64).contains(&name.len()), "the name must have 1 to 64 bytes")?;
+        require(zone.len() <= 64, "the zone must have at most 64 bytes")?;
+        require(
+            (1..=256).contains(&address.len()),
+            "the address must have 1 to 256 bytes",
+        )?;
+        require(
+            (1..=LEASE_MS_MAX).contains(&lease_ms),
+            "the lease must last from 1 ms to 1 h",
+        )?;
+        if !self.held.contains_key(name) && self.held.len() >= NAMES_MAX {
+            return Err(Status::resource_exhausted(format!("{NAMES_MAX} names are registered")));
         }
         Ok(())
     }
 
-    fn check_generation(&self, name: &str, generation: u64) -> Result<(), PublishError> {
-        match self.held.get(name) {
-            Some(held) if held.generation > generation => Err(PublishError::StaleGeneration {
-                name: name.to_owned(),
-                generation,
-                held: held.generation,
-            }),
+    fn check_generation(&self, name: &str, generation: u64) -> Result<(), Status> {
+        match self.held.get(name).map(|held| held.generation) {
+            Some(held) if held > generation => Err(Status::failed_precondition(format!(
+                "generation {generation} of {name} is stale: generation {held} is on record; restart the gateway"
+            ))),
             _ => Ok(()),
         }
     }
@@ -204,101 +101,89 @@ impl DiscoveryTable {
     /// Deregisters a gateway. Its generation is kept, so that an older publication cannot restore it.
     ///
     /// # Errors
-    /// Returns [`PublishError::StaleGeneration`] and leaves the records unchanged.
-    pub fn withdraw(&mut self, name: &str, generation: u64) -> Result<(), PublishError> {
-        if let Err(error) = self.check_generation(name, generation) {
-            self.counts.refused += 1;
-            return Err(error);
-        }
+    /// Refuses a stale generation, and leaves the records unchanged.
+    pub fn withdraw(&mut self, name: &str, generation: u64) -> Result<(), Status> {
+        self.check_generation(name, generation)
+            .inspect_err(|_| self.counts.refused += 1)?;
         if let Some(held) = self.held.get_mut(name) {
             held.generation = generation;
-            if held.expires.take().is_some() {
-                self.counts.withdrawn += 1;
-            }
+            self.counts.withdrawn += u64::from(held.expires.take().is_some());
         }
         Ok(())
     }
 
     /// Answers a query and counts it.
-    pub fn resolve(&mut self, now: Duration) -> Answer {
-        self.counts.queries += 1;
-        let answer = self.peek(now);
-        if answer.endpoints.is_empty() {
-            self.counts.empty_responses += 1;
+    pub fn resolve(&mut self, now: Duration) -> ResolveResponse {
+        let (mut endpoints, fault, mut ttl_ms) = (self.listed(now), &self.overridden.0, None);
+        match self.active_override(now) {
+            OverrideKind::None => {}
+            OverrideKind::Ttl => ttl_ms = Some(fault.ttl_ms),
+            OverrideKind::Empty => endpoints.clear(),
+            OverrideKind::Stale => endpoints.clone_from(&self.frozen),
+            OverrideKind::Poison => endpoints
+                .iter_mut()
+                .for_each(|it| it.address.clone_from(&fault.address)),
+            OverrideKind::Without => endpoints.retain(|endpoint| !fault.names.contains(&endpoint.name)),
         }
-        answer
+        self.counts.queries += 1;
+        self.counts.empty_responses += u64::from(endpoints.is_empty());
+        let ttl_ms = ttl_ms.unwrap_or(match endpoints.is_empty() {
+            true => self.negative_ttl_ms,
+            false => self.ttl_ms,
+        });
+        ResolveResponse { endpoints, ttl_ms }
     }
 
-    /// Returns what [`DiscoveryTable::resolve`] would, without counting a query.
-    #[must_use]
-    pub fn peek(&self, now: Duration) -> Answer {
-        let mut endpoints = self.current_endpoints(now);
-        match self.active_override(now) {
-            None | Some(Override::Ttl(_)) => {}
-            Some(Override::Empty) => endpoints.clear(),
-            Some(Override::Stale) => endpoints.clone_from(&self.frozen),
-            Some(Override::Poison(address)) => {
-                for endpoint in &mut endpoints {
-                    endpoint.address.clone_from(address);
-                }
-            }
-            Some(Override::Without(names)) => endpoints.retain(|endpoint| !names.contains(&endpoint.name)),
-        }
-        let ttl = if let Some(Override::Ttl(ttl)) = self.active_override(now) {
-            *ttl
-        } else if endpoints.is_empty() {
-            self.options.negative_ttl
-        } else {
-            self.options.ttl
-        };
-        Answer { endpoints, ttl }
+    fn leased(&self, now: Duration) -> impl Iterator<Item = &Record> {
+        self.held.values().filter(move |held| held.expires > Some(now))
     }
 
     /// Returns the healthy leased endpoints, or all leased ones if none is healthy.
-    fn current_endpoints(&self, now: Duration) -> Vec<GatewayEndpoint> {
-        let live = || {
-            self.held
-                .values()
-                .filter(|held| held.expires.is_some_and(|expires| now < expires))
-        };
-        let any_healthy = live().any(|held| held.healthy);
-        let listed = live().filter(|held| held.healthy || !any_healthy);
+    fn listed(&self, now: Duration) -> Vec<GatewayAddress> {
+        let any_healthy = self.leased(now).any(|held| held.healthy);
+        let listed = self.leased(now).filter(|held| held.healthy || !any_healthy);
         listed.map(|held| held.endpoint.clone()).collect()
     }
 
-    /// Returns the active override.
-    #[must_use]
-    pub fn active_override(&self, now: Duration) -> Option<&Override> {
-        let (active_override, until) = self.overridden.as_ref()?;
-        (now < *until).then_some(active_override)
+    fn active_override(&self, now: Duration) -> OverrideKind {
+        let (fault, until) = &self.overridden;
+        if now < *until { fault.kind() } else { OverrideKind::None }
     }
 
-    /// Overrides answers until `until`, replacing any active override; `None` clears it. Renewing `Stale` keeps the
-    /// original snapshot.
-    pub fn set_override(&mut self, active_override: Option<Override>, until: Duration, now: Duration) {
-        let is_renewal =
-            active_override == Some(Override::Stale) && self.active_override(now) == Some(&Override::Stale);
-        if !is_renewal {
-            self.frozen = self.current_endpoints(now);
+    /// Replaces the active override. Renewing a stale answer keeps the original snapshot.
+    ///
+    /// # Errors
+    /// Refuses an incomplete request.
+    pub fn set_override(&mut self, request: SetOverrideRequest, now: Duration) -> Result<(), Status> {
+        let (kind, duration_ms) = (request.kind(), request.duration_ms.min(OVERRIDE_MS_MAX));
+        require(request.kind == kind as i32, "unknown override kind")?;
+        require(
+            kind != OverrideKind::Poison || !request.address.is_empty(),
+            "a poisoned answer needs an address",
+        )?;
+        require(
+            kind != OverrideKind::Ttl || request.ttl_ms > 0,
+            "ttl_ms must be positive",
+        )?;
+        let in_range = duration_ms > 0 && duration_ms == request.duration_ms;
+        require(
+            kind == OverrideKind::None || in_range,
+            "the duration must be from 1 ms to 24 h",
+        )?;
+        if self.active_override(now) != OverrideKind::Stale {
+            self.frozen = self.listed(now);
         }
-        self.overridden = active_override.map(|active_override| (active_override, until));
+        self.overridden = (request, now + Duration::from_millis(duration_ms));
+        Ok(())
     }
 
-    /// Returns the counters.
+    /// Returns the state and the counters.
     #[must_use]
-    pub const fn counts(&self) -> DiscoveryCounts {
-        self.counts
-    }
-
-    /// Returns the number of endpoints with a valid lease, healthy or not.
-    #[must_use]
-    pub fn live(&self, now: Duration) -> usize {
-        let leases = self.held.values().filter_map(|held| held.expires);
-        leases.filter(|expires| now < *expires).count()
+    pub fn status(&self, now: Duration) -> DiscoveryStatusResponse {
+        DiscoveryStatusResponse {
+            live: self.leased(now).count() as u64,
+            active_override: self.active_override(now).into(),
+            ..self.counts
+        }
     }
 }
-
-/// Maximum length of a gateway or zone name, in bytes.
-const NAME_BYTES_MAX: usize = 64;
-/// Maximum length of an address, in bytes.
-const ADDRESS_BYTES_MAX: usize = 256;

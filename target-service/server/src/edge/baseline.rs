@@ -32,14 +32,14 @@ impl Baseline {
                     tracing::warn!(
                         file = FILE,
                         ?text,
-                        "the session baseline is corrupt; an operator must reset it"
+                        "the session baseline is corrupt; delete it and restart"
                     );
                 }
                 self.written
             }
             Ok(None) => Some(0),
             Err(error) => {
-                tracing::warn!(%error, "failed to read the session baseline; an operator must reset it");
+                tracing::warn!(%error, "failed to read the session baseline; delete it and restart");
                 None
             }
         }

@@ -1,69 +1,24 @@
 //! TOML configuration of the edge processes. All fields except names and addresses have defaults.
 
-use std::{collections::BTreeMap, net::SocketAddr, num::NonZeroU32, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, num::NonZeroU32};
 
+use chat_node::{ConfigError, from_toml, require};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    discovery::{DiscoveryOptions, HealthRule, PublisherOptions},
+    discovery::HealthRule,
     registry::{MemberId, Mode},
-    statuspage::{BoardOptions, Rule},
 };
 
 /// Maximum number of device streams on a gateway. Further ones are refused.
 pub(super) const SESSIONS_MAX: usize = 100_000;
-/// Maximum number of registry members per process.
-const MEMBERS_MAX: u32 = 64;
 /// Maximum value of any duration setting, in milliseconds (one day).
 const MS_MAX: u64 = 24 * 3600 * 1000;
-
-/// Why the configuration of a gateway, discovery service or status page is invalid.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// The text cannot be parsed.
-    #[error(transparent)]
-    Syntax(#[from] toml::de::Error),
-    /// This key has this duration, which is out of range.
-    #[error("{0} is {1}, but must be from 1 to {MS_MAX} milliseconds")]
-    Duration(String, u64),
-    /// This key is 0.
-    #[error("{0} is 0, but must be at least 1")]
-    Zero(&'static str),
-    /// A gateway has no name.
-    #[error("name is empty; every gateway needs a unique name")]
-    NoName,
-    /// A gateway has no nodes.
-    #[error("nodes is empty; list at least one node")]
-    NoNodes,
-    /// A gateway is missing from its own list of gateways.
-    #[error("gateways does not contain {0}; it must list all gateways, including this one")]
-    NotListed(String),
-    /// The number of registry members is out of range.
-    #[error("registry.members is {0}, but must be from 1 to {MEMBERS_MAX}")]
-    Members(u32),
-    /// A guest of the discovery service has no name.
-    #[error("a guest has an empty name, which is reserved for the primary service; give it a name")]
-    UnnamedGuest,
-    /// `fresh_ms` is too short for `ask_ms`.
-    #[error(
-        "fresh_ms is {0} and ask_ms is {1}, but fresh_ms must be more than twice ask_ms so that observations outlast \
-     a round"
-    )]
-    Freshness(u64, u64),
-    /// The status page does not have this injected bug.
-    #[error("inject_bug is {0:?}, but the status page supports only {PAGE_INJECTED_BUG}")]
-    InjectedBug(String),
-    /// The number of nodes or of shards is 0.
-    #[error("{0} nodes and {1} shards are configured, but the status page needs at least one of each")]
-    NothingToMonitor(usize, u32),
-}
 
 /// Checks that each duration setting is in range.
 fn check_durations(settings: &[(&str, u64)]) -> Result<(), ConfigError> {
     for (key, ms) in settings {
-        if *ms == 0 || *ms > MS_MAX {
-            return Err(ConfigError::Duration((*key).to_owned(), *ms));
-        }
+        require((1..=MS_MAX).contains(ms), key, ms, "between 1 ms and one day")?;
     }
     Ok(())
 }
@@ -159,23 +114,23 @@ impl GatewayConfig {
             ("registry.round_ms", self.registry.round_ms),
             ("admit_over_ms", self.admit_over_ms.max(1)),
         ])?;
-        if self.name.is_empty() {
-            return Err(ConfigError::NoName);
-        }
-        if self.nodes.is_empty() {
-            return Err(ConfigError::NoNodes);
-        }
-        if !self.gateways.is_empty() && !self.gateways.contains_key(&self.name) {
-            return Err(ConfigError::NotListed(self.name.clone()));
-        }
-        let members = self.registry.members;
-        if members == 0 || members > MEMBERS_MAX {
-            return Err(ConfigError::Members(members));
-        }
-        if self.registry.queue == 0 {
-            return Err(ConfigError::Zero("registry.queue"));
-        }
-        Ok(())
+        let (name, RegistryConfig { members, queue, .. }) = (&self.name, self.registry.clone());
+        require(!name.is_empty(), "name", "empty", "every gateway needs a unique name")?;
+        require(!self.nodes.is_empty(), "nodes", "empty", "list at least one node")?;
+        let is_listed = self.gateways.is_empty() || self.gateways.contains_key(name);
+        require(
+            is_listed,
+            "gateways",
+            "incomplete",
+            &format!("it does not contain {name}"),
+        )?;
+        require(
+            (1..=64).contains(&members),
+            "registry.members",
+            members,
+            "between 1 and 64",
+        )?;
+        require(queue > 0, "registry.queue", 0, "at least 1")
     }
 
     /// Parses and validates TOML text.
@@ -183,7 +138,7 @@ impl GatewayConfig {
     /// # Errors
     /// Describes the syntax error or the invalid setting.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let config: Self = toml::from_str(text)?;
+        let config: Self = from_toml(text)?;
         config.check().map(|()| config)
     }
 
@@ -201,13 +156,6 @@ impl GatewayConfig {
             return vec![self.name.clone()];
         }
         self.gateways.keys().cloned().collect()
-    }
-
-    pub(super) fn publisher_options(&self) -> PublisherOptions {
-        PublisherOptions {
-            rule: self.health_rule,
-            renew_every: Duration::from_millis(self.lease_ms) / 3,
-        }
     }
 }
 
@@ -253,9 +201,7 @@ const fn negative_ttl_ms() -> u64 {
 impl DiscoveryConfig {
     fn check(&self) -> Result<(), ConfigError> {
         for (name, guest) in &self.guests {
-            if name.is_empty() {
-                return Err(ConfigError::UnnamedGuest);
-            }
+            require(!name.is_empty(), "a guest's name", "empty", "give it a name")?;
             check_durations(&[
                 (&format!("guests.{name}.ttl_ms"), guest.ttl_ms),
                 (&format!("guests.{name}.negative_ttl_ms"), guest.negative_ttl_ms),
@@ -269,22 +215,8 @@ impl DiscoveryConfig {
     /// # Errors
     /// Describes the syntax error or the invalid setting.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let config: Self = toml::from_str(text)?;
+        let config: Self = from_toml(text)?;
         config.check().map(|()| config)
-    }
-
-    /// Returns each service's name and options. The primary service has an empty name.
-    pub(super) fn services(&self) -> impl Iterator<Item = (&str, DiscoveryOptions)> {
-        let options = |ttl_ms, negative_ttl_ms| DiscoveryOptions {
-            ttl: Duration::from_millis(ttl_ms),
-            negative_ttl: Duration::from_millis(negative_ttl_ms),
-            ..DiscoveryOptions::default()
-        };
-        let primary = ("", options(self.ttl_ms, self.negative_ttl_ms));
-        let guests = self.guests.iter();
-        guests
-            .map(move |(name, it)| (name.as_str(), options(it.ttl_ms, it.negative_ttl_ms)))
-            .chain([primary])
     }
 }
 
@@ -352,18 +284,13 @@ impl PageConfig {
             ("fresh_ms", self.fresh_ms),
             ("hold_ms", self.hold_ms),
         ])?;
-        if self.fresh_ms <= 2 * self.ask_ms {
-            return Err(ConfigError::Freshness(self.fresh_ms, self.ask_ms));
-        }
-        if let Some(bug) = &self.inject_bug
-            && bug != PAGE_INJECTED_BUG
-        {
-            return Err(ConfigError::InjectedBug(bug.clone()));
-        }
-        if self.nodes.is_empty() || self.shards == 0 {
-            return Err(ConfigError::NothingToMonitor(self.nodes.len(), self.shards));
-        }
-        Ok(())
+        let remedy = "more than twice ask_ms, so that observations outlast a round";
+        require(self.fresh_ms > 2 * self.ask_ms, "fresh_ms", self.fresh_ms, remedy)?;
+        let bug = self.inject_bug.as_deref().unwrap_or(PAGE_INJECTED_BUG);
+        let remedy = format!("the status page supports only {PAGE_INJECTED_BUG}");
+        require(bug == PAGE_INJECTED_BUG, "inject_bug", bug, &remedy)?;
+        require(!self.nodes.is_empty(), "nodes", "empty", "list at least one node")?;
+        require(self.shards > 0, "shards", 0, "at least 1")
     }
 
     /// Parses and validates TOML text.
@@ -371,23 +298,7 @@ impl PageConfig {
     /// # Errors
     /// Describes the syntax error or the invalid setting.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let config: Self = toml::from_str(text)?;
+        let config: Self = from_toml(text)?;
         config.check().map(|()| config)
-    }
-
-    fn rule(&self) -> Rule {
-        if self.inject_bug.is_some() {
-            return Rule::ProcessesOnly;
-        }
-        Rule::Full
-    }
-
-    pub(super) fn board_options(&self) -> BoardOptions {
-        BoardOptions {
-            fresh_for: Duration::from_millis(self.fresh_ms),
-            hold: Duration::from_millis(self.hold_ms),
-            backlog_threshold: self.backlog_threshold,
-            rule: self.rule(),
-        }
     }
 }

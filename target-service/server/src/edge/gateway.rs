@@ -12,16 +12,15 @@ use std::{
 
 use chat_state::env::Clock;
 use firedrill_proto::chat::v1::{
-    GatewayStatusRequest, GatewayStatusResponse, RegistryAck, RegistryBatch, RegistryStatus,
+    GatewayAddress, GatewayStatusRequest, GatewayStatusResponse, PublishRequest, RegistryAck, RegistryBatch,
     gateway_server::{Gateway, GatewayServer},
     registry_server::{Registry as RegistryService, RegistryServer},
 };
 use tokio::sync::watch;
-use tonic::{Request, Response, Status, service::Routes, transport::Server};
+use tonic::{Request, Response, Status, service::Routes};
 
 use super::{
-    GatewayConfig, VERSION,
-    config::SESSIONS_MAX,
+    GatewayConfig,
     forward::Forwarder,
     lock,
     publish::{RegistrationState, keep_published},
@@ -30,8 +29,8 @@ use super::{
 };
 use crate::{
     client::{ChannelOptions, Channels, Client, DiscoveryServiceClient},
-    discovery::{Publication, Publisher, Readmission},
-    grpc::{ClientPlaneOptions, ServeError, listen, serve_clients},
+    discovery::{Publisher, Readmission},
+    grpc::{CALLS_MAX, ServeError, listen, serve_clients, server},
     host::{self, Listener},
 };
 
@@ -69,18 +68,21 @@ pub async fn serve_gateway(
     let registration = Arc::new(Mutex::new(RegistrationState::default()));
     let readmission = Readmission::over(Duration::from_millis(config.admit_over_ms));
     let readmission = Arc::new(Mutex::new(readmission));
-    let publication = Publication {
+    let endpoint = GatewayAddress {
         name: config.name.clone(),
         zone: config.zone.clone(),
         address: clients.local_addr()?.to_string(),
+    };
+    let publication = PublishRequest {
+        endpoint: Some(endpoint),
         generation,
-        lease: Duration::from_millis(config.lease_ms),
-        healthy: true,
+        lease_ms: config.lease_ms,
+        ..PublishRequest::default()
     };
     let publishing = tokio::spawn(host::task(keep_published(
         store.clone(),
         discovery.clone(),
-        Publisher::new(config.publisher_options()),
+        Publisher::new(config.health_rule, Duration::from_millis(config.lease_ms) / 3),
         publication,
         Duration::from_millis(config.probe_ms),
         clock.clone(),
@@ -92,7 +94,6 @@ pub async fn serve_gateway(
         store,
         registry: registry.clone(),
         clock: clock.clone(),
-        zone: config.zone.clone(),
         sessions: sessions.clone(),
         readmission,
         lane: AtomicU64::new(0),
@@ -105,9 +106,8 @@ pub async fn serve_gateway(
         registration,
         clock: clock.clone(),
     });
-    let options = ClientPlaneOptions::default();
-    let front = Box::pin(serve_clients(clients, front, options, signalled(closing.clone())));
-    let peer_server = Box::pin(serve_peer_plane(peers, peer_services, options, closing));
+    let front = Box::pin(serve_clients(clients, front, CALLS_MAX, signalled(closing.clone())));
+    let peer_server = Box::pin(serve_peer_plane(peers, peer_services, closing));
     let both = async { tokio::try_join!(front, peer_server).map(drop) };
     let shutdown = async {
         signalled(stop).await;
@@ -133,13 +133,9 @@ pub async fn serve_gateway(
 async fn serve_peer_plane(
     listener: Listener,
     peer_services: Arc<PeerServices>,
-    options: ClientPlaneOptions,
     closing: watch::Receiver<bool>,
 ) -> Result<(), ServeError> {
-    let server = Server::builder()
-        .max_concurrent_streams(PEER_STREAMS_MAX)
-        .http2_keepalive_interval(Some(options.keepalive_interval))
-        .http2_keepalive_timeout(Some(options.keepalive_timeout));
+    let server = server().max_concurrent_streams(PEER_STREAMS_MAX);
     let routes =
         Routes::new(RegistryServer::from_arc(peer_services.clone()).max_decoding_message_size(BATCH_BYTES_MAX))
             .add_service(GatewayServer::from_arc(peer_services));
@@ -179,30 +175,12 @@ impl Gateway for PeerServices {
         &self,
         _: Request<GatewayStatusRequest>,
     ) -> Result<Response<GatewayStatusResponse>, Status> {
-        let (registration, snapshot) = (*lock(&self.registration), self.registry.snapshot());
+        let registration = *lock(&self.registration);
         Ok(Response::new(GatewayStatusResponse {
-            name: self.config.name.clone(),
-            zone: self.config.zone.clone(),
-            version: VERSION.to_owned(),
             sessions: self.sessions.load(Ordering::Relaxed) as u64,
-            sessions_max: SESSIONS_MAX as u64,
             reaches_store: registration.store_reachable,
-            health_rule: self.config.health_rule.as_str().to_owned(),
             published: registration.published,
-            registry: Some(RegistryStatus {
-                mode: self.config.registry.mode.as_str().to_owned(),
-                members: snapshot.host.members as u64,
-                own_sessions: snapshot.host.own_sessions as u64,
-                sessions: snapshot.host.sessions as u64,
-                queue: snapshot.host.queue as u64,
-                queue_peak: snapshot.host.queue_peak as u64,
-                queue_max: snapshot.host.queue_max as u64,
-                dropped: snapshot.host.dropped,
-                sent: snapshot.host.sent,
-                received: snapshot.host.received,
-                peers_up: snapshot.peers_up as u64,
-                peers: snapshot.peers as u64,
-            }),
+            registry: Some(self.registry.status()),
             uptime_ms: u64::try_from(self.clock.now().as_millis()).unwrap_or(u64::MAX),
         }))
     }

@@ -20,15 +20,10 @@ mod publish;
 mod registry;
 mod registry_wire;
 
-pub use config::{
-    ConfigError, DiscoveryConfig, GatewayConfig, GuestConfig, PAGE_INJECTED_BUG, PageConfig, RegistryConfig,
-};
+pub use config::{DiscoveryConfig, GatewayConfig, GuestConfig, PAGE_INJECTED_BUG, PageConfig, RegistryConfig};
 pub use discovery::serve_discovery;
 pub use gateway::serve_gateway;
 pub use page::serve_page;
-
-/// The version that edge processes report.
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Completes when the flag is set or its sender is dropped.
 pub(crate) async fn signalled(mut flag: tokio::sync::watch::Receiver<bool>) {

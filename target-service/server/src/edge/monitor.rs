@@ -9,17 +9,16 @@ use std::{
 use chat_node::Reason;
 use chat_state::{chat::ids, env::Clock};
 use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, Caller, ChangeGroupRequest, GatewayStatusRequest, GroupChangeKind, OpenRequest,
-    PresenceRequest, Role, SendRequest, StatusResponse, gateway_client::GatewayClient,
+    AcknowledgeRequest, Caller, ChangeGroupRequest, GatewayAddress, GroupChangeKind, OpenRequest, OpenSessionRequest,
+    PresenceRequest, RequestCodeRequest, Role, SendRequest, SignUpRequest, StatusResponse,
 };
-use tonic::transport::{Channel, Endpoint};
 
 use super::{PageConfig, baseline::Baseline, lock};
 use crate::{
-    client::{Attempt, CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient, GatewayPool, Router},
-    discovery::GatewayEndpoint,
-    grpc::Connector,
-    statuspage::{PollError, StatusBoard},
+    client::{
+        Attempt, CallError, ChannelOptions, Channels, Client, DiscoveryServiceClient, EdgeClient, GatewayPool, Router,
+    },
+    statuspage::{BoardOptions, StatusBoard},
 };
 
 /// Phone number of the canary account, which no load uses.
@@ -40,7 +39,7 @@ pub(super) struct Monitor {
     interval: Duration,
     shards: u32,
     nodes: Client,
-    gateways: BTreeMap<String, GatewayClient<Channel>>,
+    gateways: BTreeMap<String, EdgeClient>,
     gateway_pool: Option<GatewayPool>,
     /// Changes every round, so that no single gateway determines the result.
     lane: u64,
@@ -88,7 +87,12 @@ impl Monitor {
             config.nodes.keys().map(|id| node_name(*id)).collect(),
             config.gateways.keys().cloned().collect(),
             (0..config.shards).map(shard_name).collect(),
-            config.board_options(),
+            BoardOptions {
+                processes_only: config.inject_bug.is_some(),
+                fresh_for: Duration::from_millis(config.fresh_ms),
+                hold: Duration::from_millis(config.hold_ms),
+                backlog_threshold: config.backlog_threshold,
+            },
         )
     }
 
@@ -103,11 +107,10 @@ impl Monitor {
         let nodes = Client::new(Channels::new(config.nodes.clone(), options))
             .with_timeout(interval)
             .traced_under(None);
-        let gateways = config.gateways.iter().map(|(name, address)| {
-            let channel = Endpoint::from_static("http://gateway")
-                .connect_with_connector_lazy(Connector::new(address, interval / 2));
-            (name.clone(), GatewayClient::new(channel))
-        });
+        let gateways = config
+            .gateways
+            .iter()
+            .map(|(name, address)| (name.clone(), EdgeClient::new(address, interval / 2, interval)));
         let gateway_pool = config.directory.as_ref().map(|address| {
             let discovery = DiscoveryServiceClient::new(address, interval / 2).for_service(&config.service);
             GatewayPool::new(discovery, "", options, clock.clone())
@@ -142,7 +145,7 @@ impl Monitor {
             // Evaluate after every round, even without readers, because the hold period needs continuous evaluation.
             let now = self.clock.now();
             let report = lock(&self.board).evaluate(now);
-            tracing::debug!(status = ?report.status, reasons = ?report.reasons, "evaluated the status");
+            tracing::debug!(status = ?report.health(), reasons = ?report.reasons, "evaluated the status");
             self.save_baseline().await;
             self.clock.sleep_until(started + self.interval).await;
         }
@@ -171,7 +174,7 @@ impl Monitor {
             if let Ok(status) = &answer {
                 self.epoch = self.epoch.max(status.map_epoch);
             }
-            let observation = answer.map(|status| backlog_of(&status)).map_err(PollError::Call);
+            let observation = answer.map(|status| backlog_of(&status));
             lock(&self.board).record_node(&node_name(id), observation, self.clock.now());
         }
     }
@@ -179,16 +182,8 @@ impl Monitor {
     async fn poll_gateways(&self) {
         let mut requests = tokio::task::JoinSet::new();
         for (name, gateway) in &self.gateways {
-            let (name, mut gateway, timeout) = (name.clone(), gateway.clone(), self.interval);
-            requests.spawn(async move {
-                let answer = tokio::time::timeout(timeout, gateway.gateway_status(GatewayStatusRequest {})).await;
-                let observation = match answer {
-                    Ok(Ok(status)) => Ok(status.into_inner().sessions),
-                    Ok(Err(status)) => Err(PollError::Status(status)),
-                    Err(_) => Err(PollError::TimedOut(timeout)),
-                };
-                (name, observation)
-            });
+            let (name, gateway) = (name.clone(), gateway.clone());
+            requests.spawn(async move { (name, gateway.gateway_status().await.map(|it| it.sessions)) });
         }
         while let Some(Ok((name, observation))) = requests.join_next().await {
             lock(&self.board).record_gateway(&name, observation, self.clock.now());
@@ -201,7 +196,7 @@ impl Monitor {
             Ok(user_path) => user_path,
             Err(error) => {
                 for shard in 0..self.shards {
-                    self.record_probe(shard, Err(error.clone().into()));
+                    self.record_probe(shard, Err(error.clone()));
                 }
                 return;
             }
@@ -211,19 +206,19 @@ impl Monitor {
             if let (Some(endpoint), Some(gateway_pool)) = (&endpoint, &self.gateway_pool) {
                 gateway_pool.record_outcome(endpoint, &served);
             }
-            self.record_probe(shard, served.map_err(PollError::Call));
+            self.record_probe(shard, served);
         }
         if let Err(error) = self.canary.acknowledge_all(&client).await {
             tracing::debug!(%error, "failed to acknowledge the canary's messages");
         }
     }
 
-    fn record_probe(&self, shard: u32, served: Result<(), PollError>) {
+    fn record_probe(&self, shard: u32, served: Result<(), CallError>) {
         lock(&self.board).record_probe(&shard_name(shard), served, self.clock.now());
     }
 
     /// Returns a client on the user path: through a discovered gateway, or direct if discovery is not configured.
-    async fn user_path(&self) -> Result<(Option<GatewayEndpoint>, Client), CallError> {
+    async fn user_path(&self) -> Result<(Option<GatewayAddress>, Client), CallError> {
         let (endpoint, client) = match &self.gateway_pool {
             None => (None, self.nodes.clone()),
             Some(gateway_pool) => {
@@ -250,7 +245,7 @@ async fn probe_read(client: &Client, shard: u32) -> Result<(), CallError> {
         user: u64::from(shard) << 48,
         ..PresenceRequest::default()
     };
-    match client.presence(request).await.outcome {
+    match client.call(request).await.outcome {
         Ok(_) => Ok(()),
         Err(CallError::Refused(refusal)) if refusal.reason == Reason::NoSuchDevice => Ok(()),
         Err(error) => Err(error),
@@ -298,7 +293,7 @@ impl Canary {
             group,
             ..SendRequest::default()
         };
-        let sent = client.send(request).await;
+        let sent = client.call(request).await;
         self.check_session(sent).map(drop)
     }
 
@@ -309,17 +304,26 @@ impl Canary {
         let signed_up = match client.sign_up(PHONE).await.outcome {
             // The service requires phone verification.
             Err(CallError::Refused(refusal)) if refusal.reason == Reason::WrongCode => {
-                let code = client.request_code(PHONE).await.outcome?.code;
-                client.sign_up_verified(PHONE, &code).await.outcome?
+                let (phone, epoch) = (PHONE.to_owned(), 0);
+                let request = RequestCodeRequest {
+                    phone: phone.clone(),
+                    epoch,
+                };
+                let code = client.call(request).await.outcome?.code;
+                client.call(SignUpRequest { phone, epoch, code }).await.outcome?
             }
             outcome => outcome?,
         };
         let user = signed_up.user;
         self.client_id += 1;
-        let opened = client
-            .open_session_verified(user, DEVICE, self.client_id, signed_up.credential)
-            .await
-            .outcome?;
+        let login = OpenSessionRequest {
+            user,
+            device: DEVICE,
+            client_nonce: self.client_id,
+            credential: signed_up.credential,
+            epoch: 0,
+        };
+        let opened = client.call(login).await.outcome?;
         let caller = Caller {
             user,
             device: DEVICE,
@@ -352,7 +356,7 @@ impl Canary {
             kind: GroupChangeKind::GroupCreate.into(),
             ..ChangeGroupRequest::default()
         };
-        let made = client.change_group(request).await;
+        let made = client.call(request).await;
         let id = self.check_session(made)?.group;
         self.groups.push(Group::new(id));
         Ok(())
@@ -378,7 +382,7 @@ impl Canary {
             caller: Some(caller),
             ..OpenRequest::default()
         };
-        let opened = client.open(request).await;
+        let opened = client.call(request).await;
         let sequence = self.check_session(opened)?.last_sequence;
         let request = AcknowledgeRequest {
             user: caller.user,
@@ -387,7 +391,7 @@ impl Canary {
             sequence,
             ..AcknowledgeRequest::default()
         };
-        let acknowledged = client.acknowledge(request).await;
+        let acknowledged = client.call(request).await;
         self.check_session(acknowledged).map(drop)
     }
 }

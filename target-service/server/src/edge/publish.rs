@@ -6,11 +6,12 @@ use std::{
 };
 
 use chat_state::env::Clock;
+use firedrill_proto::chat::v1::PublishRequest;
 
 use super::lock;
 use crate::{
     client::{Client, DiscoveryServiceClient},
-    discovery::{Announcement, Publication, Publisher, Readmission},
+    discovery::{Announcement, Publisher, Readmission},
 };
 
 /// A gateway's view of its registration.
@@ -27,13 +28,13 @@ pub(super) async fn keep_published(
     store: Client,
     discovery: Option<DiscoveryServiceClient>,
     mut publisher: Publisher,
-    publication: Publication,
+    publication: PublishRequest,
     interval: Duration,
     clock: Clock,
     (state, admission): (Arc<Mutex<RegistrationState>>, Arc<Mutex<Readmission>>),
 ) {
     let store = store.with_timeout(interval);
-    let mut lane = 0_u64;
+    let (mut lane, name) = (0_u64, publication.endpoint.clone().unwrap_or_default().name);
     loop {
         let started = clock.now();
         let answered = tokio::time::timeout(interval, store.on_lane(lane).refresh_routes()).await;
@@ -46,7 +47,17 @@ pub(super) async fn keep_published(
         if let Some(discovery) = &discovery
             && let Some(announcement) = publisher.announcement(clock.now())
         {
-            let result = announce(discovery, &publication, announcement).await;
+            let result = match announcement {
+                Announcement::Publish { healthy } => {
+                    discovery
+                        .publish(PublishRequest {
+                            healthy,
+                            ..publication.clone()
+                        })
+                        .await
+                }
+                Announcement::Withdraw => discovery.withdraw(&name, publication.generation).await,
+            };
             match result {
                 Ok(()) => {
                     tracing::debug!(?announcement, "updated the discovery registration");
@@ -57,22 +68,5 @@ pub(super) async fn keep_published(
             }
         }
         clock.sleep_until(started + interval).await;
-    }
-}
-
-async fn announce(
-    discovery: &DiscoveryServiceClient,
-    publication: &Publication,
-    announcement: Announcement,
-) -> Result<(), crate::client::CallError> {
-    match announcement {
-        Announcement::Publish { healthy } => {
-            let updated = Publication {
-                healthy,
-                ..publication.clone()
-            };
-            discovery.publish(&updated).await
-        }
-        Announcement::Withdraw => discovery.withdraw(&publication.name, publication.generation).await,
     }
 }

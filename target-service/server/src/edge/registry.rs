@@ -12,14 +12,13 @@ use std::{
 
 use chat_node::{Answer, Reason, Refusal};
 use chat_state::env::{Clock, Streams};
-use firedrill_proto::chat::v1::{RegistryBatch, RegistryEnvelope, registry_client::RegistryClient};
+use firedrill_proto::chat::v1::{RegistryBatch, RegistryEnvelope, RegistryStatus};
 use tokio::sync::{mpsc, oneshot, watch};
-use tonic::transport::Endpoint;
 
 use super::{GatewayConfig, config::SESSIONS_MAX, lock, registry_wire};
 use crate::{
-    grpc::Connector,
-    registry::{Envelope, Host, HostStatus, Member, MemberId, MemberOptions, Mode},
+    client::EdgeClient,
+    registry::{Envelope, Host, Member, MemberId, MemberOptions, Mode},
 };
 
 /// Maximum messages per batch. Batches are also limited to a quarter of the receiver's queue.
@@ -55,7 +54,7 @@ pub(super) struct Registry {
     commands: mpsc::Sender<Command>,
     /// Ended sessions. Opening a session reserves a slot in this channel, because `Drop` cannot wait.
     ends: mpsc::Sender<u64>,
-    snapshot: Arc<Mutex<RegistrySnapshot>>,
+    snapshot: Arc<Mutex<RegistryStatus>>,
     dropped: Arc<AtomicU64>,
     waiting: Arc<Backlog>,
     /// Time until which the registry is unresponsive after an overflow.
@@ -83,14 +82,6 @@ impl Backlog {
 /// The queue overflowed, so the registry appears dead to its peers.
 #[derive(Debug)]
 pub(super) struct QueueOverflow;
-
-/// The loop's most recently published status.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RegistrySnapshot {
-    pub(super) host: HostStatus,
-    pub(super) peers_up: usize,
-    pub(super) peers: usize,
-}
 
 /// Keeps a session registered until dropped.
 #[derive(Debug)]
@@ -253,10 +244,10 @@ impl Registry {
     }
 
     /// Returns the current status.
-    pub(super) fn snapshot(&self) -> RegistrySnapshot {
-        let mut snapshot = *lock(&self.snapshot);
-        snapshot.host.dropped += self.dropped.load(Ordering::Relaxed);
-        snapshot
+    pub(super) fn status(&self) -> RegistryStatus {
+        let mut status = *lock(&self.snapshot);
+        status.dropped += self.dropped.load(Ordering::Relaxed);
+        status
     }
 }
 
@@ -268,7 +259,7 @@ struct RegistryLoop {
     up: BTreeMap<usize, bool>,
     /// Number of streams per session. A reconnected device has two until its old stream is found dead.
     streams: BTreeMap<u64, u32>,
-    snapshot: Arc<Mutex<RegistrySnapshot>>,
+    snapshot: Arc<Mutex<RegistryStatus>>,
     lost: Arc<AtomicU64>,
     waiting: Arc<Backlog>,
     /// Budget of full copies per round. `copies_left` is what remains; a deficit carries over to the next round.
@@ -313,10 +304,9 @@ impl RegistryLoop {
             }
             self.send();
             self.waiting.queued.store(self.host.queue(), Ordering::Relaxed);
-            *lock(&self.snapshot) = RegistrySnapshot {
-                host: self.host.status(),
-                peers_up: self.up.values().filter(|up| **up).count(),
-                peers: self.senders.len(),
+            *lock(&self.snapshot) = RegistryStatus {
+                peers_up: self.up.values().filter(|up| **up).count() as u64,
+                ..self.host.status()
             };
         }
     }
@@ -386,11 +376,7 @@ struct PeerSender {
 
 impl PeerSender {
     async fn run(mut self, mut outbound: mpsc::Receiver<Envelope>) {
-        let channel = Endpoint::from_static("http://gateway")
-            .http2_keep_alive_interval(Duration::from_secs(2))
-            .keep_alive_timeout(Duration::from_secs(2))
-            .connect_with_connector_lazy(Connector::new(&self.address, EXCHANGE_TIMEOUT / 2));
-        let client = RegistryClient::new(channel).max_decoding_message_size(BATCH_BYTES_MAX);
+        let client = EdgeClient::new(&self.address, EXCHANGE_TIMEOUT / 2, EXCHANGE_TIMEOUT);
         let mut up = false;
         loop {
             let mut batch = Vec::new();
@@ -405,11 +391,7 @@ impl PeerSender {
                 envelopes: registry_wire::to_wire(&batch),
             };
             let in_blackout = *self.blackout_until.borrow_and_update() > self.clock.now();
-            let mut client = client.clone();
-            let reachable = !in_blackout && {
-                let result = tokio::time::timeout(EXCHANGE_TIMEOUT, client.exchange(request)).await;
-                matches!(result, Ok(Ok(_)))
-            };
+            let reachable = !in_blackout && client.exchange(request).await.is_ok();
             if reachable != up {
                 up = reachable;
                 if !up {

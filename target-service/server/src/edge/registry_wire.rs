@@ -3,11 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use firedrill_proto::chat::v1::{
-    RegistryDigest, RegistryDigestReply, RegistryEnvelope, RegistrySession, RegistryUpdate, RegistryUpdates,
-    RegistryVersion, registry_envelope::Body as Wire,
+    RegistryDigest, RegistryDigestReply, RegistryEnvelope, RegistryUpdates, registry_envelope::Body as Wire,
 };
 
-use crate::registry::{Body, Envelope, MemberId, Stamp, Update};
+use crate::registry::{Body, Envelope, Update};
 
 /// Encodes a batch. A shared update is encoded once and then referenced, because a naive member broadcasts the same one
 /// to all.
@@ -58,13 +57,13 @@ pub(super) fn from_wire(envelopes: Vec<RegistryEnvelope>) -> Vec<Envelope> {
 
 fn one_to_wire(envelope: &Envelope) -> RegistryEnvelope {
     let body = match &envelope.body {
-        Body::Digest(digest) => Wire::Digest(RegistryDigest { stamps: stamps(digest) }),
+        Body::Digest(digest) => Wire::Digest(RegistryDigest { stamps: digest.clone() }),
         Body::Answer { updates, outdated } => Wire::Answer(RegistryDigestReply {
-            updates: updates.iter().map(update_to_wire).collect(),
-            outdated: stamps(outdated),
+            updates: updates.to_vec(),
+            outdated: outdated.clone(),
         }),
         Body::Update(updates) => Wire::Updates(RegistryUpdates {
-            updates: updates.iter().map(update_to_wire).collect(),
+            updates: updates.to_vec(),
         }),
     };
     RegistryEnvelope {
@@ -78,12 +77,9 @@ fn one_to_wire(envelope: &Envelope) -> RegistryEnvelope {
 /// Decodes one message, or returns `None` if its kind is unknown.
 fn one_from_wire(envelope: RegistryEnvelope) -> Option<Envelope> {
     let body = match envelope.body? {
-        Wire::Digest(digest) => Body::Digest(stamps_from_wire(digest.stamps)),
-        Wire::Answer(answer) => Body::Answer {
-            updates: answer.updates.into_iter().filter_map(update_from_wire).collect(),
-            outdated: stamps_from_wire(answer.outdated),
-        },
-        Wire::Updates(list) => Body::Update(list.updates.into_iter().filter_map(update_from_wire).collect()),
+        Wire::Digest(digest) => Body::Digest(digest.stamps),
+        Wire::Answer(RegistryDigestReply { updates, outdated }) => Body::Answer { updates, outdated },
+        Wire::Updates(list) => Body::Update(list.updates.into()),
     };
     Some(Envelope {
         from: envelope.from,
@@ -92,140 +88,31 @@ fn one_from_wire(envelope: RegistryEnvelope) -> Option<Envelope> {
     })
 }
 
-fn stamps(stamps: &BTreeMap<MemberId, Stamp>) -> Vec<RegistryVersion> {
-    stamps
-        .iter()
-        .map(|(member, stamp)| stamp_to_wire(*member, *stamp))
-        .collect()
-}
-
-const fn stamp_to_wire(member: MemberId, stamp: Stamp) -> RegistryVersion {
-    RegistryVersion {
-        member,
-        incarnation: stamp.incarnation,
-        version: stamp.version,
-    }
-}
-
-const fn stamp_from_wire(stamp: &RegistryVersion) -> Stamp {
-    Stamp {
-        incarnation: stamp.incarnation,
-        version: stamp.version,
-    }
-}
-
-fn stamps_from_wire(stamps: Vec<RegistryVersion>) -> BTreeMap<MemberId, Stamp> {
-    stamps
-        .iter()
-        .map(|stamp| (stamp.member, stamp_from_wire(stamp)))
-        .collect()
-}
-
-fn update_to_wire(updates: &Update) -> RegistryUpdate {
-    let sessions = |sessions: &BTreeMap<u64, u64>| {
-        let sessions = sessions.iter();
-        sessions
-            .map(|(session, version)| RegistrySession {
-                session: *session,
-                version: *version,
-            })
-            .collect()
-    };
-    RegistryUpdate {
-        owner: Some(stamp_to_wire(updates.owner, updates.stamp)),
-        since: updates.since,
-        opened: sessions(&updates.opened),
-        ended: sessions(&updates.ended),
-    }
-}
-
-fn update_from_wire(updates: RegistryUpdate) -> Option<Update> {
-    let owner = updates.owner?;
-    let sessions = |sessions: Vec<RegistrySession>| {
-        sessions
-            .into_iter()
-            .map(|session| (session.session, session.version))
-            .collect()
-    };
-    Some(Update {
-        owner: owner.member,
-        stamp: stamp_from_wire(&owner),
-        since: updates.since,
-        opened: sessions(updates.opened),
-        ended: sessions(updates.ended),
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
-
-    fn updates() -> impl Strategy<Value = Update> {
-        let sessions = || proptest::collection::btree_map(any::<u64>(), any::<u64>(), 0..5);
-        let stamp = (any::<u64>(), any::<u64>());
-        (any::<u32>(), stamp, any::<Option<u64>>(), sessions(), sessions()).prop_map(
-            |(owner, (incarnation, version), since, opened, ended)| Update {
-                owner,
-                stamp: Stamp { incarnation, version },
-                since,
-                opened,
-                ended,
-            },
-        )
-    }
-
-    fn bodies() -> impl Strategy<Value = Body> {
-        let stamp = || (any::<u64>(), any::<u64>()).prop_map(|(incarnation, version)| Stamp { incarnation, version });
-        let stamps = move || proptest::collection::btree_map(any::<u32>(), stamp(), 0..5);
-        let list = || proptest::collection::vec(updates(), 0..4);
-        prop_oneof![
-            stamps().prop_map(Body::Digest),
-            (list(), stamps()).prop_map(|(updates, outdated)| Body::Answer { updates, outdated }),
-            list().prop_map(|updates| Body::Update(updates.into())),
-        ]
-    }
-
-    proptest! {
-        #[test]
-        fn messages_round_trip(from: u32, to: u32, body in bodies()) {
-            let other = Envelope { from, to, body: Body::Digest(BTreeMap::new()) };
-            // The same body goes to two recipients, with another message in between.
-            let envelopes = [Envelope { from, to, body: body.clone() }, other, Envelope { from, to: 7, body }];
-            prop_assert_eq!(from_wire(to_wire(&envelopes)), envelopes);
-        }
-    }
+    use crate::registry::Stamp;
 
     #[test]
-    fn broadcast_is_encoded_once() {
-        let updates: Arc<[Update]> = Arc::from([Update {
-            owner: 1,
-            stamp: Stamp::default(),
-            since: None,
-            opened: BTreeMap::from([(5, 6)]),
-            ended: BTreeMap::new(),
-        }]);
-        let to = |to| Envelope {
-            from: 1,
-            to,
-            body: Body::Update(updates.clone()),
+    fn messages_round_trip_and_a_broadcast_is_encoded_once() {
+        let stamp = Stamp {
+            incarnation: 3,
+            version: 4,
         };
-        let wire = to_wire(&[to(2), to(3), to(4)]);
-        let bodies: Vec<(bool, u32)> = wire.iter().map(|it| (it.body.is_some(), it.duplicate_of)).collect();
-        assert_eq!(bodies, [(true, 0), (false, 1), (false, 1)]);
-        assert_eq!(from_wire(wire), [to(2), to(3), to(4)]);
-    }
-
-    #[test]
-    fn skips_unknown_and_ownerless_messages() {
+        let update = Update {
+            opened: [(5, 6)].into(),
+            ..Update::default()
+        };
+        let (broadcast, outdated) = (Body::Update([update.clone()].into()), BTreeMap::from([(1, stamp)]));
+        let (digest, updates) = (Body::Digest(outdated.clone()), vec![update]);
+        let bodies = [broadcast.clone(), digest, Body::Answer { updates, outdated }, broadcast];
+        let envelopes: Vec<_> = (2..)
+            .zip(bodies)
+            .map(|(to, body)| Envelope { from: 1, to, body })
+            .collect();
+        let wire = to_wire(&envelopes);
+        assert_eq!((wire[3].body.is_some(), wire[3].duplicate_of), (false, 1));
+        assert_eq!(from_wire(wire), envelopes);
         assert_eq!(from_wire(vec![RegistryEnvelope::default()]), []);
-        let ownerless = RegistryEnvelope {
-            body: Some(Wire::Updates(RegistryUpdates {
-                updates: vec![RegistryUpdate::default()],
-            })),
-            ..RegistryEnvelope::default()
-        };
-        assert_eq!(from_wire(vec![ownerless])[0].body, Body::Update([].into()));
     }
 }

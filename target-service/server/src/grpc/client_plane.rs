@@ -1,7 +1,8 @@
-//! The Messaging service: translates gRPC requests to [`ClientApi`] calls with a deadline, and refusals to gRPC
-//! statuses.
+//! The Messaging and Admin services: translates gRPC requests to [`ClientApi`] calls with a deadline, and refusals to
+//! gRPC statuses. One handler serves every method, so tonic's call path is compiled once.
 
 use std::{
+    convert::Infallible,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -9,43 +10,69 @@ use std::{
 };
 
 use chat_node::{
-    Answer, Call, ClientApi, MessageId, PROTOCOL_HEADER, Protocols, Reason, Refusal, Subscription, TraceContext,
+    Call, ClientApi, MessageId, PROTOCOL_HEADER, Protocols, Reason, Refusal, Request, Response, TraceContext,
     messaging_attributes, number_attribute,
 };
-use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, AcknowledgeResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
-    ContactsResponse, HistoryRequest, HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest,
-    MembersResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse, PresenceRequest,
-    PresenceResponse, RequestCodeRequest, RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest,
-    SendResponse, SignUpRequest, SignUpResponse, SubscribeEvent, SubscribeRequest, UpdateReceiptRequest,
-    UpdateReceiptResponse, messaging_server::Messaging,
-};
+use firedrill_proto::chat::v1::SendResponse;
 use opentelemetry::KeyValue;
+use prost::{Message as _, bytes::Bytes};
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio_stream::Stream;
-use tonic::{Request, Response, Status, metadata::MetadataMap};
+use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
+use tonic::{
+    Status,
+    body::Body,
+    codegen::http,
+    metadata::MetadataMap,
+    server::{Grpc, NamedService},
+};
+use tower::Service;
 
-use super::{status::to_status, trace::ServerCall};
+use super::{RawCodec, status::to_status, trace::ServerCall};
 use crate::host::BoxFuture;
 
+/// Maximum request size in bytes. Larger requests are refused as INVALID.
+pub(super) const REQUEST_BYTES_MAX: usize = 256 << 10;
 /// Retry delay at the concurrency limit. Most in-flight calls finish within milliseconds.
 const RETRY_FULL: Duration = Duration::from_millis(100);
 
-pub(super) type Reply<T> = Result<Response<T>, Status>;
+/// Maximum number of admin calls in flight. The separate limit lets a node that is saturated by clients report its status.
+pub(super) const ADMIN_CALLS_MAX: usize = 64;
 
-/// A method of [`ClientApi`].
-type Method<'a, Q, T> = fn(&'a (dyn ClientApi + 'static), Q, Call) -> BoxFuture<'a, Answer<T>>;
+/// The encoded messages of a response. A unary response has one.
+type Messages = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
+
+/// Makes a [`ClientFrontend`] the Admin service, or else the Messaging service.
+#[derive(Clone)]
+pub(super) struct Named<const ADMIN: bool>(pub(super) ClientFrontend);
+
+impl<const ADMIN: bool> NamedService for Named<ADMIN> {
+    const NAME: &'static str = if ADMIN { "chat.v1.Admin" } else { "chat.v1.Messaging" };
+}
+
+impl<const ADMIN: bool> Service<http::Request<Body>> for Named<ADMIN> {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        self.0.clone().serve(request)
+    }
+}
 
 /// Passes calls to a [`ClientApi`] and limits how many are in flight over all connections.
 #[derive(Clone)]
-pub(crate) struct ClientFrontend {
+pub(super) struct ClientFrontend {
     api: Arc<dyn ClientApi>,
     calls: Arc<Semaphore>,
     calls_max: usize,
 }
 
 impl ClientFrontend {
-    pub(crate) fn new(api: Arc<dyn ClientApi>, calls_max: usize) -> Self {
+    pub(super) fn new(api: Arc<dyn ClientApi>, calls_max: usize) -> Self {
         Self {
             api,
             calls: Arc::new(Semaphore::new(calls_max)),
@@ -53,28 +80,53 @@ impl ClientFrontend {
         }
     }
 
-    /// Runs and records one call of the fully qualified RPC `name`.
-    pub(crate) async fn call<'a, Q, T>(
-        &'a self,
-        name: &'static str,
-        request: Request<Q>,
-        method: Method<'a, Q, T>,
-    ) -> Reply<T> {
-        let observed = ServerCall::start(name, request.metadata());
-        let reply = self.run(observed.trace(), request, method).await;
-        observed.finish(reply)
+    /// Serves one gRPC call.
+    fn serve(self, request: http::Request<Body>) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
+        let uri = request.uri().clone();
+        let handler = tower::service_fn(move |request| -> BoxFuture<'static, _> {
+            let (frontend, uri) = (self.clone(), uri.clone());
+            Box::pin(async move { frontend.observe(uri.path(), request).await })
+        });
+        Box::pin(async move {
+            let mut grpc = Grpc::new(RawCodec).max_decoding_message_size(REQUEST_BYTES_MAX);
+            Ok(grpc.server_streaming(handler, request).await)
+        })
     }
 
-    /// Runs one call, or refuses it at the concurrency limit.
-    async fn run<'a, Q, T>(
-        &'a self,
-        trace: Option<TraceContext>,
-        request: Request<Q>,
-        method: Method<'a, Q, T>,
-    ) -> Reply<T> {
-        let (call, agreed, _permit) = self.admit(trace, request.metadata())?;
-        let answer = method(&*self.api, request.into_inner(), call).await;
-        let mut response = answer.map(Response::new).map_err(|refusal| to_status(&refusal))?;
+    /// Decodes, runs and records one call.
+    async fn observe(&self, path: &str, request: tonic::Request<Bytes>) -> Result<tonic::Response<Messages>, Status> {
+        let (metadata, _, body) = request.into_parts();
+        let request = Request::decode(path, body).ok_or_else(|| Status::unimplemented("no such method"))?;
+        let request = request.map_err(|error| Status::internal(error.to_string()))?;
+        let mut observed = ServerCall::start(&request.path()[1..], &metadata);
+        let is_send = matches!(request, Request::Send(_));
+        if let (Some(span), Request::Send(send)) = (&mut observed.span, &request) {
+            span.set(messaging_attributes("send"));
+            span.set([number_attribute("messaging.message.body.size", send.body.len())]);
+        }
+        let answer = async {
+            let (call, agreed, _permit) = self.admit(observed.trace(), &metadata)?;
+            let response = self.api.call(request, call).await.map_err(|it| to_status(&it))?;
+            Ok::<_, Status>((response, agreed))
+        };
+        let answer = answer.await;
+        if is_send
+            && let (Some(span), Ok((response, _))) = (&mut observed.span, &answer)
+            && let Some(sent) = response.decode::<SendResponse>()
+        {
+            let (conversation, position) = (sent.conversation, sent.position);
+            let id = MessageId { conversation, position };
+            span.set([id.attribute(), KeyValue::new("chat.duplicate", sent.repeated)]);
+        }
+        let (response, agreed) = observed.finish(answer)?;
+        let messages: Messages = match response {
+            Response::Message(bytes) => Box::pin(tokio_stream::once(Ok(bytes))),
+            Response::Stream(events) => Box::pin(ReceiverStream::new(events).map(|event| match event {
+                Ok(event) => Ok(event.encode_to_vec().into()),
+                Err(refusal) => Err(to_status(&refusal)),
+            })),
+        };
+        let mut response = tonic::Response::new(messages);
         response.metadata_mut().insert(PROTOCOL_HEADER, agreed.into());
         Ok(response)
     }
@@ -137,117 +189,6 @@ fn deadline(metadata: &MetadataMap) -> Result<Option<Duration>, Status> {
     }
 }
 
-/// Adapts a device's subscription to a gRPC stream.
-#[derive(Debug)]
-pub(crate) struct Events(Subscription);
-
-impl Stream for Events {
-    type Item = Result<SubscribeEvent, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let event = self.0.poll_recv(cx);
-        event.map(|event| event.map(|answer| answer.map_err(|refusal| to_status(&refusal))))
-    }
-}
-
-#[tonic::async_trait]
-impl Messaging for ClientFrontend {
-    type SubscribeStream = Events;
-
-    async fn request_code(&self, request: Request<RequestCodeRequest>) -> Reply<RequestCodeResponse> {
-        self.call("chat.v1.Messaging/RequestCode", request, ClientApi::request_code)
-            .await
-    }
-
-    async fn presence(&self, request: Request<PresenceRequest>) -> Reply<PresenceResponse> {
-        self.call("chat.v1.Messaging/Presence", request, ClientApi::presence)
-            .await
-    }
-
-    async fn sign_up(&self, request: Request<SignUpRequest>) -> Reply<SignUpResponse> {
-        self.call("chat.v1.Messaging/SignUp", request, ClientApi::sign_up).await
-    }
-
-    async fn open_session(&self, request: Request<OpenSessionRequest>) -> Reply<OpenSessionResponse> {
-        self.call("chat.v1.Messaging/OpenSession", request, ClientApi::open_session)
-            .await
-    }
-
-    async fn send(&self, request: Request<SendRequest>) -> Reply<SendResponse> {
-        let mut observed = ServerCall::start("chat.v1.Messaging/Send", request.metadata());
-        if let Some(span) = &mut observed.span {
-            span.set(messaging_attributes("send"));
-            span.set([number_attribute(
-                "messaging.message.body.size",
-                request.get_ref().body.len(),
-            )]);
-        }
-        let reply = self.run(observed.trace(), request, ClientApi::send).await;
-        if let (Some(span), Ok(response)) = (&mut observed.span, &reply) {
-            let SendResponse {
-                conversation,
-                position,
-                repeated,
-            } = *response.get_ref();
-            let id = MessageId { conversation, position };
-            span.set([id.attribute(), KeyValue::new("chat.duplicate", repeated)]);
-        }
-        observed.finish(reply)
-    }
-
-    async fn subscribe(&self, request: Request<SubscribeRequest>) -> Reply<Events> {
-        let started = self.call("chat.v1.Messaging/Subscribe", request, ClientApi::subscribe);
-        Ok(started.await?.map(Events))
-    }
-
-    async fn acknowledge(&self, request: Request<AcknowledgeRequest>) -> Reply<AcknowledgeResponse> {
-        self.call("chat.v1.Messaging/Acknowledge", request, ClientApi::acknowledge)
-            .await
-    }
-
-    async fn open(&self, request: Request<OpenRequest>) -> Reply<OpenResponse> {
-        self.call("chat.v1.Messaging/Open", request, ClientApi::open).await
-    }
-
-    async fn sync(&self, request: Request<OpenRequest>) -> Reply<OpenResponse> {
-        self.call("chat.v1.Messaging/Sync", request, ClientApi::sync).await
-    }
-
-    async fn update_receipt(&self, request: Request<UpdateReceiptRequest>) -> Reply<UpdateReceiptResponse> {
-        self.call("chat.v1.Messaging/UpdateReceipt", request, ClientApi::update_receipt)
-            .await
-    }
-
-    async fn import_contacts(&self, request: Request<ImportContactsRequest>) -> Reply<ImportContactsResponse> {
-        self.call("chat.v1.Messaging/ImportContacts", request, ClientApi::import_contacts)
-            .await
-    }
-
-    async fn contacts(&self, request: Request<ContactsRequest>) -> Reply<ContactsResponse> {
-        self.call("chat.v1.Messaging/Contacts", request, ClientApi::contacts)
-            .await
-    }
-
-    async fn change_group(&self, request: Request<ChangeGroupRequest>) -> Reply<ChangeGroupResponse> {
-        self.call("chat.v1.Messaging/ChangeGroup", request, ClientApi::change_group)
-            .await
-    }
-
-    async fn members(&self, request: Request<MembersRequest>) -> Reply<MembersResponse> {
-        self.call("chat.v1.Messaging/Members", request, ClientApi::members)
-            .await
-    }
-
-    async fn history(&self, request: Request<HistoryRequest>) -> Reply<HistoryResponse> {
-        self.call("chat.v1.Messaging/History", request, ClientApi::history)
-            .await
-    }
-
-    async fn routes(&self, request: Request<RoutesRequest>) -> Reply<RoutesResponse> {
-        self.call("chat.v1.Messaging/Routes", request, ClientApi::routes).await
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -256,6 +197,16 @@ mod tests {
         let mut metadata = MetadataMap::new();
         metadata.insert("grpc-timeout", text.parse().unwrap());
         deadline(&metadata)
+    }
+
+    #[test]
+    fn largest_fence_fits_in_a_request() {
+        let fence = firedrill_proto::chat::v1::FenceRequest {
+            shard: u32::MAX,
+            sessions: vec![u64::MAX; chat_state::chat::validate::FENCE_SESSIONS_MAX],
+            epoch: u64::MAX,
+        };
+        assert!(fence.encoded_len() <= REQUEST_BYTES_MAX);
     }
 
     #[test]
@@ -272,7 +223,7 @@ mod tests {
             assert_eq!(read(text).unwrap(), Some(expected), "{text}");
         }
         // A timeout set by tonic's client round-trips.
-        let mut request = Request::new(());
+        let mut request = tonic::Request::new(());
         request.set_timeout(Duration::from_millis(1234));
         assert_eq!(deadline(request.metadata()).unwrap(), Some(Duration::from_millis(1234)));
     }

@@ -4,7 +4,6 @@
 //! Messaging, Admin and health; its handlers only translate between gRPC and `node::ClientApi`. The **peer
 //! plane** serves Replication: each node opens a one-way stream to each of its peers.
 
-mod admin_plane;
 mod client_plane;
 mod decode_errors;
 mod dial;
@@ -26,7 +25,8 @@ pub use peer_transport::{FRAME_BYTES_MAX, PeerCounts, PeerOptions, PeerSink, Pee
 pub(crate) use peer_validator::{PeerFileError, PeerValidator};
 pub use raw_codec::RawCodec;
 pub(crate) use sampler::{SAMPLER, Sampler};
-pub use serve::{ClientPlaneOptions, ServeError, serve_clients};
+pub(crate) use serve::server;
+pub use serve::{CALLS_MAX, ServeError, serve_clients};
 pub(crate) use status::code;
 pub use status::{DOMAIN, from_status, to_status};
 pub(crate) use trace::{ServerCall, TRACEPARENT, rpc_span, status_code};

@@ -9,16 +9,13 @@ const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a process cannot start with its arguments, configuration file or environment.
 #[derive(Debug, thiserror::Error)]
-pub enum SetupError {
+pub(super) enum SetupError {
     /// This configuration file cannot be read or is invalid.
     #[error("{file}: {1}", file = .0.display())]
     Config(PathBuf, #[source] Box<dyn std::error::Error + Send + Sync>),
     /// This configuration file has this many bytes, which exceeds the limit.
     #[error("{file}: the file has {1} bytes, but the limit is {CONFIG_BYTES_MAX}", file = .0.display())]
     TooLarge(PathBuf, u64),
-    /// The data directory cannot be opened.
-    #[error("data_dir is {dir}: {1}", dir = .0.display())]
-    DataDir(PathBuf, #[source] Box<chat_state::env::DiskError>),
     /// The address under this key cannot be bound.
     #[error("{0} is {1}: {2}; choose a free address on this machine")]
     Listen(&'static str, std::net::SocketAddr, #[source] io::Error),
@@ -28,6 +25,9 @@ pub enum SetupError {
     /// The given process is not the actual parent.
     #[error("--die-with-parent {0}: the parent process is {1}; the given process has died or is not the parent")]
     WrongParent(i32, i32),
+    /// The command line selects no server.
+    #[error("no configuration file was given")]
+    NoServer,
     /// The log format is unknown.
     #[error("invalid LOG_FORMAT={0}; expected `text` or `json`")]
     LogFormat(String),

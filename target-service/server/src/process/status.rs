@@ -1,129 +1,78 @@
-//! `target-service status --addr ADDR`, and the dispatch of all admin subcommands.
+//! `target-service status --addr ADDR`.
 
-use std::{
-    collections::BTreeMap,
-    ffi::OsString,
-    fmt::Write as _,
-    io::{self, Write as _},
-    process::ExitCode,
-    time::Duration,
-};
+use firedrill_proto::chat::v1::{QuarantinedReplica, StatusResponse};
 
-use clap::Parser;
-use firedrill_proto::chat::v1::StatusResponse;
-
-use super::{backup, exit::run_admin, restore, serve::run_from_args};
+use super::{Failure, UNAVAILABLE};
 use crate::client::{ChannelOptions, Channels, Client};
 
-/// Exit code for a node that did not answer.
-const UNREACHABLE: u8 = 69;
-
 /// Print the status of one node.
-#[derive(Debug, Parser)]
-#[command(name = "target-service status", version)]
-struct StatusArgs {
+#[derive(Debug, clap::Args)]
+pub(super) struct Status {
     /// Client address of the node, as HOST:PORT
     #[arg(long, value_name = "ADDR")]
     addr: String,
-    /// Request timeout, in milliseconds
-    #[arg(long, value_name = "MS", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=60_000))]
-    timeout_ms: u64,
 }
 
-/// Entry point of a subcommand. Its arguments start with its name.
-type Subcommand = fn(Vec<OsString>) -> ExitCode;
-
-/// The admin subcommands by name.
-const SUBCOMMANDS: [(&str, Subcommand); 3] = [("status", show), ("backup", backup::run), ("restore", restore::run)];
-
-/// Runs the admin subcommand named by the first argument, or else [`run_from_args`].
-pub fn main_from_args<I>(args: I) -> ExitCode
-where
-    I: IntoIterator,
-    I::Item: Into<OsString> + Clone,
-{
-    let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
-    let is_selected = |(name, _): &&(&str, _)| args.get(1).is_some_and(|first| first == name);
-    match SUBCOMMANDS.iter().find(is_selected) {
-        Some((_, run)) => run(args.into_iter().skip(1).collect()),
-        None => run_from_args(args),
+impl Status {
+    pub(super) async fn run(&self) -> Result<String, Failure> {
+        let channels = Channels::new([(0, self.addr.clone())].into(), ChannelOptions::default());
+        let failed = |error| {
+            (
+                UNAVAILABLE,
+                format!("failed to get the status of {}: {error}", self.addr),
+            )
+        };
+        Ok(page(&Client::new(channels).status(0).await.map_err(failed)?))
     }
-}
-
-/// Runs `status`. `args` starts with its name.
-fn show(args: Vec<OsString>) -> ExitCode {
-    run_admin(args, async |it: StatusArgs| {
-        let channels = Channels::new(BTreeMap::from([(0, it.addr.clone())]), ChannelOptions::default());
-        let client = Client::new(channels).with_timeout(Duration::from_millis(it.timeout_ms));
-        let failed = |error| (UNREACHABLE, format!("failed to get the status of {}: {error}", it.addr));
-        let status = client.status(0).await.map_err(failed)?;
-        // Ignore a closed terminal.
-        let _ = io::stdout().write_all(page(&status).as_bytes());
-        Ok(())
-    })
 }
 
 /// Formats a status for display.
 fn page(status: &StatusResponse) -> String {
-    let mut out = String::new();
-    let _ = writeln!(
-        out,
-        "node {} zone {:?} version {} build {} protocol {}-{} map epoch {} up {:.1} s{}",
-        status.node,
-        status.zone,
-        status.version,
-        status.build,
-        status.protocol_min,
-        status.protocol_max,
-        status.map_epoch,
-        status.uptime_ms as f64 / 1000.0,
-        if status.injected_bugs.is_empty() {
-            String::new()
-        } else {
-            format!(" INJECTED BUG {}", status.injected_bugs)
-        }
-    );
-    if let Some(queues) = &status.queues {
-        let _ = writeln!(
-            out,
-            "queues  calls {}/{} proposals {}/{} streams {}/{} refused {}",
-            queues.inbox,
-            queues.inbox_max,
-            queues.proposals,
-            queues.proposals_max,
-            queues.streams,
-            queues.streams_max,
-            queues.refused
-        );
-    }
-    if let Some(storage) = &status.storage {
-        let _ = writeln!(
-            out,
-            "storage log {} bytes in {} segments, {} syncs, p50 {} us, p99 {} us; snapshots {} out, {} in, {} bytes sent",
+    let StatusResponse {
+        node,
+        zone,
+        version,
+        build,
+        protocol_min,
+        protocol_max,
+        map_epoch,
+        ..
+    } = status;
+    let mut lines = vec![format!(
+        "node {node} zone {zone:?} version {version} build {build} protocol {protocol_min}-{protocol_max} \
+     map epoch {map_epoch} up {} s",
+        status.uptime_ms / 1000
+    )];
+    lines.extend((!status.injected_bugs.is_empty()).then(|| format!("INJECTED BUG {}", status.injected_bugs)));
+    if let (Some(queues), Some(storage)) = (status.queues, status.storage) {
+        let (calls, proposals, streams, refused) = (queues.inbox, queues.proposals, queues.streams, queues.refused);
+        lines.push(format!(
+            "queues  calls {calls} proposals {proposals} streams {streams} refused {refused}"
+        ));
+        let (bytes, syncs, p50, p99) = (
             storage.log_bytes,
-            storage.log_segments,
             storage.syncs,
             storage.sync_us_p50,
             storage.sync_us_p99,
-            storage.snapshots_out,
-            storage.snapshots_in,
-            storage.snapshot_bytes
         );
+        lines.push(format!(
+            "storage log {bytes} bytes, {syncs} syncs, p50 {p50} us, p99 {p99} us"
+        ));
     }
     if !status.backup_refused.is_empty() {
-        let _ = writeln!(out, "backup  unavailable: {}", status.backup_refused);
+        lines.push(format!("backup  unavailable: {}", status.backup_refused));
     }
-    if let Some(backup) = &status.backup {
-        let _ = writeln!(
-            out,
-            "backup  {} {}, {} of {} shards copied, {} bytes {}",
-            backup.id,
-            backup.phase().as_str_name().to_lowercase(),
-            backup.shards_done,
-            backup.shards,
-            backup.bytes,
-            backup.error
+    if let Some(it) = &status.backup {
+        let (id, phase, done, error) = (
+            &it.id,
+            it.phase().as_str_name().to_lowercase(),
+            it.shards_done,
+            &it.error,
         );
+        lines.push(format!(
+            "backup  {id} {phase}, {done} of {} shards copied, {} bytes {error}",
+            it.shards, it.bytes
+        ));
     }
     if let Some(placement) = &status.placement {
         let moves = placement.operations.iter().filter_map(|it| it.operation.as_ref());
@@ -139,56 +88,49 @@ fn page(status: &StatusResponse) -> String {
                     .map(|it| (it.id, "cluster move", it.phase())),
             );
         for (id, kind, phase) in operations {
-            let _ = writeln!(out, "operation {id}: {kind}, {}", phase.as_str_name().to_lowercase());
+            lines.push(format!(
+                "operation {id}: {kind}, {}",
+                phase.as_str_name().to_lowercase()
+            ));
         }
     }
-    for found in &status.quarantined {
-        let at = if found.at.is_empty() { "" } else { " at " };
-        let _ = writeln!(
-            out,
-            "QUARANTINED shard {}: {}{at}{}: {}",
-            found.shard, found.file, found.at, found.what
-        );
+    for QuarantinedReplica { shard, file, at, what } in &status.quarantined {
+        let separator = if at.is_empty() { "" } else { " at " };
+        lines.push(format!("QUARANTINED shard {shard}: {file}{separator}{at}: {what}"));
     }
-    if !status.shards.is_empty() {
-        let _ = writeln!(
-            out,
-            "{:>6} {:<13} {:>6} {:>6} {:>10} {:>10} {:>10} {:>8} {:>8} {:>8}",
-            "shard", "role", "term", "leader", "commit", "applied", "durable", "version", "outbox", "unseen"
-        );
+    let row = |shard: &str, role: &str, cells: [String; 8]| {
+        format!(
+            "{shard:>6} {role:<13}{}",
+            cells.map(|cell| format!(" {cell:>9}")).concat()
+        )
+    };
+    let titles = [
+        "term", "leader", "commit", "applied", "durable", "version", "outbox", "unseen",
+    ];
+    lines.push(row("shard", "role", titles.map(str::to_owned)));
+    for it in &status.shards {
+        let (version, outbox, unseen) = (it.version.into(), it.outbox_backlog, it.delivery_backlog);
+        let cells = [
+            it.term,
+            it.leader,
+            it.commit,
+            it.applied,
+            it.checkpoint,
+            version,
+            outbox,
+            unseen,
+        ];
+        let role = it.role().as_str_name().to_lowercase();
+        lines.push(row(&it.shard.to_string(), &role, cells.map(|cell| cell.to_string())));
     }
-    for shard in &status.shards {
-        let _ = writeln!(
-            out,
-            "{:>6} {:<13} {:>6} {:>6} {:>10} {:>10} {:>10} {:>8} {:>8} {:>8}",
-            shard.shard,
-            shard.role().as_str_name().to_lowercase(),
-            shard.term,
-            shard.leader,
-            shard.commit,
-            shard.applied,
-            shard.checkpoint,
-            shard.version,
-            shard.outbox_backlog,
-            shard.delivery_backlog
-        );
-    }
-    out
+    lines.join("\n")
 }
 
 #[cfg(test)]
 mod tests {
-    use firedrill_proto::chat::v1::{QuarantinedReplica, Role, ShardStatus};
+    use firedrill_proto::chat::v1::{Role, ShardStatus};
 
     use super::*;
-    use crate::process::serve::ADMIN_HELP;
-
-    #[test]
-    fn help_lists_every_subcommand() {
-        for (name, _) in SUBCOMMANDS {
-            assert!(ADMIN_HELP.contains(&format!("target-service {name} ")), "{name}");
-        }
-    }
 
     #[test]
     fn status_shows_build_role_and_quarantine() {

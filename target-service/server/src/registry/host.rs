@@ -2,30 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{MemberId, member::Member, message::Envelope};
+use firedrill_proto::chat::v1::RegistryStatus;
 
-/// Status of a host's registry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HostStatus {
-    /// Number of members in this process.
-    pub members: usize,
-    /// Sessions open at these members.
-    pub own_sessions: usize,
-    /// Sessions open at all reachable members, as known to the first local member.
-    pub sessions: usize,
-    /// Current queue length.
-    pub queue: usize,
-    /// Peak queue length.
-    pub queue_peak: usize,
-    /// Queue capacity.
-    pub queue_max: usize,
-    /// Messages dropped because the queue was full.
-    pub dropped: u64,
-    /// Messages processed.
-    pub received: u64,
-    /// Messages sent to other hosts.
-    pub sent: u64,
-}
+use super::{MemberId, member::Member, message::Envelope};
 
 /// The members of one process.
 #[derive(Debug)]
@@ -36,7 +15,6 @@ pub struct Host {
     queue_peak: usize,
     dropped: u64,
     received: u64,
-    sent: u64,
 }
 
 impl Host {
@@ -50,7 +28,6 @@ impl Host {
             queue_peak: 0,
             dropped: 0,
             received: 0,
-            sent: 0,
         };
         let own: Vec<MemberId> = host.members.keys().copied().collect();
         host.link(&own, true);
@@ -134,23 +111,21 @@ impl Host {
                 remote.push(envelope);
             }
         }
-        self.sent += remote.len() as u64;
         remote
     }
 
-    /// Returns the host's status.
+    /// Returns the host's status, without `peers_up`.
     #[must_use]
-    pub fn status(&self) -> HostStatus {
-        HostStatus {
-            members: self.members.len(),
-            own_sessions: self.members.values().map(Member::own_sessions).sum(),
-            sessions: self.members.values().next().map_or(0, Member::sessions),
-            queue: self.queue.len(),
-            queue_peak: self.queue_peak,
-            queue_max: self.queue_max,
+    pub fn status(&self) -> RegistryStatus {
+        RegistryStatus {
+            own_sessions: self.members.values().map(Member::own_sessions).sum::<usize>() as u64,
+            sessions: self.members.values().next().map_or(0, Member::sessions) as u64,
+            queue: self.queue.len() as u64,
+            queue_peak: self.queue_peak as u64,
+            queue_max: self.queue_max as u64,
             dropped: self.dropped,
             received: self.received,
-            sent: self.sent,
+            peers_up: 0,
         }
     }
 }

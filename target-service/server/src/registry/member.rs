@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     sync::Arc,
 };
 
@@ -11,8 +10,8 @@ use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MemberId,
-    message::{Body, Envelope, Stamp, Update},
+    MemberId, Stamp, Update,
+    message::{Body, Envelope},
     session_set::SessionSet,
 };
 
@@ -31,29 +30,11 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// All modes.
-    pub const ALL: [Self; 2] = [Self::Digests, Self::Naive];
-
-    /// Returns the name used in configuration files.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Digests => "digests",
-            Self::Naive => "naive",
-        }
-    }
-
     /// Returns whether a host with a full queue is disconnected. The reconnects then trigger more broadcasts, so a
     /// storm sustains itself. In digest mode, dropped messages are simply repaired by a later round.
     #[must_use]
     pub const fn disconnects_on_overflow(self) -> bool {
         matches!(self, Self::Naive)
-    }
-}
-
-impl fmt::Display for Mode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

@@ -2,34 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::MemberId;
-
-/// The version of one owner's session set, ordered by incarnation and then by version.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Stamp {
-    /// The owner's incarnation, which increases on each start. 0 means that nothing is known.
-    pub incarnation: u64,
-    /// Number of changes in this incarnation.
-    pub version: u64,
-}
-
-/// A full or incremental update of one owner's sessions.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Update {
-    /// The member that owns the sessions.
-    pub owner: MemberId,
-    /// The stamp after applying the update.
-    pub stamp: Stamp,
-    /// The base version that a copy of the same incarnation must have. `None` replaces the copy entirely.
-    pub since: Option<u64>,
-    /// Open sessions, with the version at which each opened.
-    pub opened: BTreeMap<u64, u64>,
-    /// Ended sessions, with the version at which each ended.
-    pub ended: BTreeMap<u64, u64>,
-}
+use super::{MemberId, Stamp, Update};
 
 /// The content of a message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Body {
     /// The stamps of all of the sender's copies.
     Digest(BTreeMap<MemberId, Stamp>),
@@ -45,7 +21,7 @@ pub enum Body {
 }
 
 /// A message with its sender and recipient.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Envelope {
     /// The sender.
     pub from: MemberId,

@@ -21,9 +21,10 @@ mod session_set;
 #[cfg(test)]
 mod tests;
 
-pub use host::{Host, HostStatus};
+pub use firedrill_proto::chat::v1::{RegistryStamp as Stamp, RegistryUpdate as Update};
+pub use host::Host;
 pub use member::{Member, MemberOptions, Mode};
-pub use message::{Body, Envelope, Stamp, Update};
+pub use message::{Body, Envelope};
 
 /// Identifies a member of the registry.
 pub type MemberId = u32;

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    MemberId,
-    message::{Stamp, Update},
-};
+use super::{MemberId, Stamp, Update};
 
 /// Maximum number of tombstones. A peer that is further behind gets the full set.
 const ENDED_MAX: usize = 1024;
@@ -83,7 +80,7 @@ impl SessionSet {
     pub(super) fn full_update(&self, owner: MemberId) -> Update {
         Update {
             owner,
-            stamp: self.stamp,
+            stamp: Some(self.stamp),
             since: None,
             opened: self.opened.clone(),
             ended: BTreeMap::new(),
@@ -101,7 +98,7 @@ impl SessionSet {
         };
         Update {
             owner,
-            stamp: self.stamp,
+            stamp: Some(self.stamp),
             since: Some(has.version),
             opened: newer(&self.opened),
             ended: newer(&self.ended),
@@ -110,20 +107,21 @@ impl SessionSet {
 
     /// Applies an update. Returns false if it is not newer, or is a delta whose base this copy lacks.
     pub(super) fn apply(&mut self, update: &Update) -> bool {
-        if update.stamp <= self.stamp {
+        let stamp = update.stamp.unwrap_or_default();
+        if stamp <= self.stamp {
             return false;
         }
         let Some(since) = update.since else {
             *self = Self {
-                stamp: update.stamp,
+                stamp,
                 opened: update.opened.clone(),
                 ended: BTreeMap::new(),
                 // Earlier tombstones are unknown, so no delta can start before this version.
-                pruned_up_to: update.stamp.version,
+                pruned_up_to: stamp.version,
             };
             return true;
         };
-        if update.stamp.incarnation != self.stamp.incarnation || since > self.stamp.version {
+        if stamp.incarnation != self.stamp.incarnation || since > self.stamp.version {
             return false;
         }
         for (session, version) in &update.opened {
@@ -134,7 +132,7 @@ impl SessionSet {
             self.opened.remove(session);
             self.ended.insert(*session, *version);
         }
-        self.stamp = update.stamp;
+        self.stamp = stamp;
         self.prune();
         true
     }

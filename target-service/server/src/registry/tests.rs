@@ -53,18 +53,18 @@ fn rounds(members: &mut [Member], many: usize) {
 
 #[test]
 fn session_is_found_at_its_current_member() {
-    for mode in Mode::ALL {
+    for mode in [Mode::Digests, Mode::Naive] {
         let mut members: Vec<Member> = (0..4).map(|id| member(id, 4, 1, mode)).collect();
         mesh(&mut members);
         deliver_all(&mut members);
         assert!(members[1].open(77));
         rounds(&mut members, 20);
-        assert!(members.iter().all(|member| member.holder(77) == Some(1)), "{mode}");
+        assert!(members.iter().all(|member| member.holder(77) == Some(1)), "{mode:?}");
         members[1].end(77);
         members[3].open(77);
         rounds(&mut members, 20);
-        assert!(members.iter().all(|member| member.holder(77) == Some(3)), "{mode}");
-        assert!(members.iter().all(|member| member.sessions() == 1), "{mode}");
+        assert!(members.iter().all(|member| member.holder(77) == Some(3)), "{mode:?}");
+        assert!(members.iter().all(|member| member.sessions() == 1), "{mode:?}");
         // Sessions of unreachable members are not reported.
         members[0].link_down(3);
         assert_eq!((members[0].holder(77), members[0].sessions()), (None, 0));
@@ -177,9 +177,9 @@ fn only_digest_mode_repairs_lost_messages() {
         rounds(&mut members, 20);
         members[1].open(5);
         (0..10).for_each(|_| members[1].tick());
-        assert!(!members[1].drain().is_empty(), "{mode}: a message was dropped");
+        assert!(!members[1].drain().is_empty(), "{mode:?}: a message was dropped");
         rounds(&mut members, 40);
-        assert_eq!(members[0].holder(5), found, "{mode}");
+        assert_eq!(members[0].holder(5), found, "{mode:?}");
     }
 }
 

@@ -5,70 +5,21 @@ use std::{
     time::Duration,
 };
 
+use firedrill_proto::chat::v1::{GetStatusResponse, ServiceHealth};
+
 use crate::client::CallError;
-
-/// The overall status that the page reports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ServiceStatus {
-    /// All users are served and the backlog is drained.
-    AllClear,
-    /// Something is failing or has not recovered yet.
-    Degraded,
-    /// The user path fails for every shard.
-    Down,
-    /// There is not enough information.
-    Unknown,
-}
-
-/// The criteria for an all-clear.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Rule {
-    /// All criteria apply.
-    #[default]
-    Full,
-    /// Injected bug: reports an all-clear as soon as every process answers.
-    ProcessesOnly,
-}
 
 /// Thresholds of a board.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BoardOptions {
-    /// The criteria for an all-clear.
-    pub rule: Rule,
+    /// Injected bug: reports an all-clear as soon as every process answers.
+    pub processes_only: bool,
     /// How long an observation stays valid.
     pub fresh_for: Duration,
     /// Largest backlog that still counts as healthy, to allow for messages in flight.
     pub backlog_threshold: u64,
     /// How long the service must be healthy before an all-clear.
     pub hold: Duration,
-}
-
-impl Default for BoardOptions {
-    fn default() -> Self {
-        Self {
-            rule: Rule::default(),
-            fresh_for: Duration::from_secs(3),
-            backlog_threshold: 0,
-            hold: Duration::from_secs(2),
-        }
-    }
-}
-
-/// The status with its supporting data.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StatusReport {
-    /// The overall status.
-    pub status: ServiceStatus,
-    /// Time of the oldest observation, or `None` if a component has never been observed.
-    pub as_of: Option<Duration>,
-    /// Connected sessions, if all gateways have reported recently.
-    pub sessions: Option<u64>,
-    /// The baseline: connected sessions when the service was last healthy.
-    pub baseline_sessions: u64,
-    /// Undelivered entries, if all nodes have reported recently.
-    pub backlog: Option<u64>,
-    /// Descriptions of what is failing or unknown.
-    pub reasons: Vec<String>,
 }
 
 /// Healthy time after which the session baseline may drop, by at most 1 %. Normal churn is slow, whereas a steady loss
@@ -78,22 +29,8 @@ const BASELINE_DECAY_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of reasons listed; the rest are counted.
 const REASONS_MAX: usize = 16;
 
-/// Why a node, gateway or shard failed a poll.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum PollError {
-    /// A call to a node or shard failed.
-    #[error(transparent)]
-    Call(#[from] CallError),
-    /// A gateway answered with an error.
-    #[error("{:?}: {}", .0.code(), .0.message())]
-    Status(#[from] tonic::Status),
-    /// No answer arrived within this time.
-    #[error("no answer within {} ms", .0.as_millis())]
-    TimedOut(Duration),
-}
-
 /// The latest observation of each component, with its time.
-type Observations<T> = BTreeMap<String, Option<(Duration, Result<T, PollError>)>>;
+type Observations<T> = BTreeMap<String, Option<(Duration, Result<T, CallError>)>>;
 
 /// The latest observations of all components of the service.
 #[derive(Clone, Debug)]
@@ -147,26 +84,18 @@ impl StatusBoard {
     }
 
     /// Records a node's backlog, or the error from polling it.
-    pub fn record_node(&mut self, name: &str, backlog: Result<u64, PollError>, now: Duration) {
+    pub fn record_node(&mut self, name: &str, backlog: Result<u64, CallError>, now: Duration) {
         record(&mut self.nodes, name, backlog, now);
     }
 
     /// Records a gateway's session count, or the error from polling it.
-    pub fn record_gateway(&mut self, name: &str, sessions: Result<u64, PollError>, now: Duration) {
+    pub fn record_gateway(&mut self, name: &str, sessions: Result<u64, CallError>, now: Duration) {
         record(&mut self.gateways, name, sessions, now);
     }
 
     /// Records the result of probing a shard through the user path.
-    pub fn record_probe(&mut self, shard: &str, served: Result<(), PollError>, now: Duration) {
+    pub fn record_probe(&mut self, shard: &str, served: Result<(), CallError>, now: Duration) {
         record(&mut self.probes, shard, served, now);
-    }
-
-    /// Resets the baseline to the current session count and returns it, for when users have left permanently. Returns
-    /// `None` and changes nothing if a gateway has not reported recently.
-    pub fn reset_baseline(&mut self, now: Duration) -> Option<u64> {
-        let connected = self.total(&self.gateways, now)?;
-        self.baseline_sessions = Some(connected);
-        Some(connected)
     }
 
     fn fresh(&self, at: Duration, now: Duration) -> bool {
@@ -205,30 +134,30 @@ impl StatusBoard {
 
     /// Evaluates the status at `now`. Call it after every polling round, because the hold period requires every
     /// evaluation to be healthy.
-    pub fn evaluate(&mut self, now: Duration) -> StatusReport {
+    pub fn evaluate(&mut self, now: Duration) -> GetStatusResponse {
         let (mut failures, mut unknown) = (Vec::new(), Vec::new());
         self.collect_problems("node", &self.nodes, now, &mut failures, &mut unknown);
         self.collect_problems("gateway", &self.gateways, now, &mut failures, &mut unknown);
         self.collect_problems("part", &self.probes, now, &mut failures, &mut unknown);
         let (sessions, backlog) = (self.total(&self.gateways, now), self.total(&self.nodes, now));
-        if self.applies_all_criteria() {
+        if !self.options.processes_only {
             self.check_totals(sessions, backlog, &mut failures);
             if self.baseline_sessions.is_none() {
-                unknown.push("the session baseline is unknown; an operator must reset it".to_owned());
+                unknown.push("the session baseline is unknown; delete its file and restart the page".to_owned());
             }
         }
         let status = if self.all_probes_fail(now) {
-            ServiceStatus::Down
+            ServiceHealth::Down
         } else if !failures.is_empty() {
-            ServiceStatus::Degraded
+            ServiceHealth::Degraded
         } else if !unknown.is_empty() || self.has_no_components() {
-            ServiceStatus::Unknown
+            ServiceHealth::Unknown
         } else {
-            ServiceStatus::AllClear
+            ServiceHealth::AllClear
         };
         let status = self.apply_hold(status, now, &mut unknown);
         match (status, sessions) {
-            (ServiceStatus::AllClear, Some(connected)) => self.update_baseline(connected, now),
+            (ServiceHealth::AllClear, Some(connected)) => self.update_baseline(connected, now),
             _ => self.lowered_at = None,
         }
         let times = self.nodes.values().map(at).chain(self.gateways.values().map(at));
@@ -239,20 +168,15 @@ impl StatusBoard {
         if more > 0 {
             failures.push(format!("and {more} more"));
         }
-        StatusReport {
-            status,
-            as_of: oldest.flatten(),
+        GetStatusResponse {
+            health: status.into(),
+            age_ms: oldest
+                .flatten()
+                .map(|at| u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX)),
             sessions,
             baseline_sessions: self.baseline_sessions.unwrap_or(0),
             backlog,
             reasons: failures,
-        }
-    }
-
-    const fn applies_all_criteria(&self) -> bool {
-        match self.options.rule {
-            Rule::Full => true,
-            Rule::ProcessesOnly => false,
         }
     }
 
@@ -291,7 +215,7 @@ impl StatusBoard {
 
     /// Returns whether a recent probe failed for every shard.
     fn all_probes_fail(&self, now: Duration) -> bool {
-        let fails = |observed: &Option<(Duration, Result<(), PollError>)>| {
+        let fails = |observed: &Option<(Duration, Result<(), CallError>)>| {
             observed
                 .as_ref()
                 .is_some_and(|(at, served)| self.fresh(*at, now) && served.is_err())
@@ -305,23 +229,23 @@ impl StatusBoard {
     }
 
     /// Withholds an all-clear until the hold period has passed.
-    fn apply_hold(&mut self, status: ServiceStatus, now: Duration, unknown: &mut Vec<String>) -> ServiceStatus {
-        if status != ServiceStatus::AllClear {
+    fn apply_hold(&mut self, status: ServiceHealth, now: Duration, unknown: &mut Vec<String>) -> ServiceHealth {
+        if status != ServiceHealth::AllClear {
             self.healthy_since = None;
             return status;
         }
         let since = *self.healthy_since.get_or_insert(now);
         let healthy_for = now.saturating_sub(since);
-        if healthy_for >= self.options.hold || !self.applies_all_criteria() {
-            return ServiceStatus::AllClear;
+        if healthy_for >= self.options.hold || self.options.processes_only {
+            return ServiceHealth::AllClear;
         }
         let (healthy_for, hold) = (healthy_for.as_millis(), self.options.hold.as_millis());
         unknown.push(format!("healthy for {healthy_for} ms of the required {hold} ms"));
-        ServiceStatus::Unknown
+        ServiceHealth::Unknown
     }
 }
 
-fn record<T>(observed: &mut Observations<T>, name: &str, result: Result<T, PollError>, now: Duration) {
+fn record<T>(observed: &mut Observations<T>, name: &str, result: Result<T, CallError>, now: Duration) {
     // Ignore unknown names, so that the board cannot grow.
     if let Some(observed) = observed.get_mut(name) {
         *observed = Some((now, result));

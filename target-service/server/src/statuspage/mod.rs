@@ -10,4 +10,4 @@ mod board;
 #[cfg(test)]
 mod tests;
 
-pub use board::{BoardOptions, PollError, Rule, ServiceStatus, StatusBoard, StatusReport};
+pub use board::{BoardOptions, StatusBoard};

@@ -2,9 +2,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use firedrill_proto::chat::v1::{
+    GetStatusResponse,
+    ServiceHealth::{self, AllClear, Degraded, Down, Unknown},
+};
 use proptest::prelude::*;
 
 use super::*;
+use crate::client::CallError;
 
 const fn at(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -14,21 +19,20 @@ fn names(prefix: &str, count: u32) -> BTreeSet<String> {
     (1..=count).map(|i| format!("{prefix}{i}")).collect()
 }
 
-fn board(rule: Rule) -> StatusBoard {
-    let options = BoardOptions {
-        rule,
-        backlog_threshold: 5,
-        ..BoardOptions::default()
-    };
-    StatusBoard::new(names("n", 3), names("gw", 2), names("shard", 2), options)
+const OPTIONS: BoardOptions = BoardOptions {
+    processes_only: false,
+    fresh_for: at(3000),
+    backlog_threshold: 5,
+    hold: at(2000),
+};
+
+fn board() -> StatusBoard {
+    StatusBoard::new(names("n", 3), names("gw", 2), names("shard", 2), OPTIONS)
 }
 
-fn answers<T: Clone>(is: bool, value: T) -> Result<T, PollError> {
-    if is {
-        Ok(value)
-    } else {
-        Err(PollError::TimedOut(Duration::from_millis(300)))
-    }
+fn answers<T>(is: bool, value: T) -> Result<T, CallError> {
+    is.then_some(value)
+        .ok_or_else(|| CallError::NotSent("refused".to_owned()))
 }
 
 /// The state of the service at one time.
@@ -62,39 +66,42 @@ fn observe(board: &mut StatusBoard, state: ServiceState, now: Duration) {
     }
 }
 
-fn observe_and_evaluate(board: &mut StatusBoard, state: ServiceState, now: Duration) -> StatusReport {
-    observe(board, state, now);
-    board.evaluate(now)
+fn report(board: &mut StatusBoard, state: ServiceState, ms: u64) -> GetStatusResponse {
+    observe(board, state, at(ms));
+    board.evaluate(at(ms))
+}
+
+fn health(board: &mut StatusBoard, state: ServiceState, ms: u64) -> ServiceHealth {
+    report(board, state, ms).health()
+}
+
+fn with(change: impl FnOnce(&mut ServiceState)) -> ServiceState {
+    let mut state = HEALTHY;
+    change(&mut state);
+    state
 }
 
 /// Returns a board that reported an all-clear, most recently at 4 s.
-fn healthy_board(rule: Rule) -> StatusBoard {
-    let mut board = board(rule);
+fn healthy_board() -> StatusBoard {
+    let mut board = board();
     for second in 0..5 {
-        observe_and_evaluate(&mut board, HEALTHY, at(second * 1000));
+        report(&mut board, HEALTHY, second * 1000);
     }
     board
 }
 
 #[test]
 fn all_clear_needs_observations_and_hold_period() {
-    let mut board = board(Rule::Full);
-    assert_eq!(
-        board.evaluate(at(0)).status,
-        ServiceStatus::Unknown,
-        "no observations yet"
-    );
-    let first = observe_and_evaluate(&mut board, HEALTHY, at(0));
-    assert_eq!(first.status, ServiceStatus::Unknown);
+    let mut board = board();
+    assert_eq!(board.evaluate(at(0)).health(), Unknown, "no observations yet");
+    let first = report(&mut board, HEALTHY, 0);
+    assert_eq!(first.health(), Unknown);
     assert!(first.reasons[0].contains("of the required 2000 ms"), "{first:?}");
+    assert_eq!(health(&mut board, HEALTHY, 1999), Unknown);
+    let clear = report(&mut board, HEALTHY, 2000);
     assert_eq!(
-        observe_and_evaluate(&mut board, HEALTHY, at(1999)).status,
-        ServiceStatus::Unknown
-    );
-    let clear = observe_and_evaluate(&mut board, HEALTHY, at(2000));
-    assert_eq!(
-        (clear.status, clear.sessions, clear.backlog),
-        (ServiceStatus::AllClear, Some(100), Some(2))
+        (clear.health(), clear.sessions, clear.backlog),
+        (AllClear, Some(100), Some(2))
     );
     assert!(clear.reasons.is_empty());
 }
@@ -102,137 +109,74 @@ fn all_clear_needs_observations_and_hold_period() {
 #[test]
 fn each_failure_revokes_all_clear_with_a_reason() {
     let wrong = [
-        (
-            ServiceState {
-                nodes: false,
-                ..HEALTHY
-            },
-            ServiceStatus::Degraded,
-            "node n1",
-        ),
-        (
-            ServiceState {
-                gateways: false,
-                ..HEALTHY
-            },
-            ServiceStatus::Degraded,
-            "gateway gw1",
-        ),
-        (
-            ServiceState {
-                probes: false,
-                ..HEALTHY
-            },
-            ServiceStatus::Down,
-            "part shard1",
-        ),
-        (
-            ServiceState {
-                sessions: 98,
-                ..HEALTHY
-            },
-            ServiceStatus::Degraded,
-            "98 of 100 sessions",
-        ),
-        (
-            ServiceState { backlog: 6, ..HEALTHY },
-            ServiceStatus::Degraded,
-            "6 entries",
-        ),
+        (with(|it| it.nodes = false), Degraded, "node n1"),
+        (with(|it| it.gateways = false), Degraded, "gateway gw1"),
+        (with(|it| it.probes = false), Down, "part shard1"),
+        (with(|it| it.sessions = 98), Degraded, "98 of 100 sessions"),
+        (with(|it| it.backlog = 6), Degraded, "6 entries"),
     ];
     for (state, expected, expected_reason) in wrong {
-        let mut board = healthy_board(Rule::Full);
-        let report = observe_and_evaluate(&mut board, state, at(5000));
-        assert_eq!(report.status, expected, "{report:?}");
+        let mut board = healthy_board();
+        let found = report(&mut board, state, 5000);
+        assert_eq!(found.health(), expected, "{found:?}");
         assert!(
-            report.reasons.iter().any(|reason| reason.contains(expected_reason)),
-            "{report:?}"
+            found.reasons.iter().any(|reason| reason.contains(expected_reason)),
+            "{found:?}"
         );
         // The all-clear returns only after the hold period.
-        assert_eq!(
-            observe_and_evaluate(&mut board, HEALTHY, at(5100)).status,
-            ServiceStatus::Unknown
-        );
-        assert_eq!(
-            observe_and_evaluate(&mut board, HEALTHY, at(7100)).status,
-            ServiceStatus::AllClear
-        );
+        assert_eq!(health(&mut board, HEALTHY, 5100), Unknown);
+        assert_eq!(health(&mut board, HEALTHY, 7100), AllClear);
     }
 }
 
 #[test]
 fn old_observations_become_unknown() {
-    let mut board = healthy_board(Rule::Full);
-    assert_eq!(board.evaluate(at(7000)).status, ServiceStatus::AllClear);
+    let mut board = healthy_board();
+    assert_eq!(board.evaluate(at(7000)).health(), AllClear);
     let blind = board.evaluate(at(7001));
-    assert_eq!((blind.status, blind.as_of), (ServiceStatus::Unknown, Some(at(4000))));
+    assert_eq!((blind.health(), blind.age_ms), (Unknown, Some(3001)));
     assert_eq!((blind.sessions, blind.backlog), (None, None));
     // A known failure takes precedence over missing information.
     board.record_probe("shard1", answers(false, ()), at(7002));
-    assert_eq!(board.evaluate(at(7003)).status, ServiceStatus::Degraded);
+    assert_eq!(board.evaluate(at(7003)).health(), Degraded);
 }
 
 #[test]
 fn empty_board_stays_unknown() {
-    let mut blind = StatusBoard::new(names("n", 0), names("g", 0), names("s", 0), BoardOptions::default());
-    assert!((0..10).all(|second| blind.evaluate(at(second * 1000)).status == ServiceStatus::Unknown));
+    let mut blind = StatusBoard::new(names("n", 0), names("g", 0), names("s", 0), OPTIONS);
+    assert!((0..10).all(|second| blind.evaluate(at(second * 1000)).health() == Unknown));
     // Observations of unknown components are ignored.
     blind.record_node("n1", Ok(0), at(9000));
-    assert_eq!(blind.evaluate(at(9000)).as_of, None);
+    assert_eq!(blind.evaluate(at(9000)).age_ms, None);
 }
 
 #[test]
-fn large_session_drop_needs_reset() {
-    let mut board = healthy_board(Rule::Full);
-    let slowly = ServiceState {
-        sessions: 99,
-        ..HEALTHY
-    };
-    assert_eq!(
-        observe_and_evaluate(&mut board, slowly, at(5000)).status,
-        ServiceStatus::AllClear
-    );
-    let gone = ServiceState {
-        sessions: 50,
-        ..HEALTHY
-    };
+fn large_session_drop_is_never_accepted() {
+    let mut board = healthy_board();
+    let slowly = with(|it| it.sessions = 99);
+    assert_eq!(health(&mut board, slowly, 5000), AllClear);
+    let gone = with(|it| it.sessions = 50);
     for second in 6..100 {
-        assert_eq!(
-            observe_and_evaluate(&mut board, gone, at(second * 1000)).status,
-            ServiceStatus::Degraded
-        );
+        assert_eq!(health(&mut board, gone, second * 1000), Degraded);
     }
-    board.reset_baseline(at(99_000));
-    assert_eq!(
-        observe_and_evaluate(&mut board, gone, at(99_500)).status,
-        ServiceStatus::Unknown
-    );
-    assert_eq!(
-        observe_and_evaluate(&mut board, gone, at(101_500)).status,
-        ServiceStatus::AllClear
-    );
 }
 
 #[test]
 fn detects_session_leak_but_tolerates_churn() {
     let crowd = |sessions| ServiceState { sessions, ..HEALTHY };
-    let mut bled = board(Rule::Full);
-    let mut gone = board(Rule::Full);
+    let mut bled = board();
+    let mut gone = board();
     for second in 0..3600 {
-        let now = at(second * 1000);
+        let now = second * 1000;
         // One board loses 0.1 % of its sessions per second, the other 0.5 % per minute.
-        let bleed = observe_and_evaluate(&mut bled, crowd(1000 - second.min(900)), now);
+        let bleed = report(&mut bled, crowd(1000 - second.min(900)), now);
         match second {
             0..2 => {}
-            2..=11 => assert_eq!(bleed.status, ServiceStatus::AllClear, "{second} s"),
-            12.. => assert_eq!(bleed.status, ServiceStatus::Degraded, "{second} s: {bleed:?}"),
+            2..=11 => assert_eq!(bleed.health(), AllClear, "{second} s"),
+            12.. => assert_eq!(bleed.health(), Degraded, "{second} s: {bleed:?}"),
         }
-        let slow = observe_and_evaluate(&mut gone, crowd(100_000 - second * 8), now);
-        assert_eq!(
-            slow.status == ServiceStatus::AllClear,
-            second >= 2,
-            "{second} s: {slow:?}"
-        );
+        let slow = report(&mut gone, crowd(100_000 - second * 8), now);
+        assert_eq!(slow.health() == AllClear, second >= 2, "{second} s: {slow:?}");
     }
     let before = gone.baseline_sessions().unwrap();
     assert!((71_000..72_500).contains(&before), "the baseline follows: {before}");
@@ -240,53 +184,35 @@ fn detects_session_leak_but_tolerates_churn() {
 
 #[test]
 fn restarted_page_uses_saved_baseline_or_reports_unknown() {
-    let back = ServiceState { sessions: 0, ..HEALTHY };
-    let mut known = board(Rule::Full);
-    known.restore_baseline(healthy_board(Rule::Full).baseline_sessions());
-    let mut unknown = board(Rule::Full);
+    let back = with(|it| it.sessions = 0);
+    let mut known = board();
+    known.restore_baseline(healthy_board().baseline_sessions());
+    let mut unknown = board();
     unknown.restore_baseline(None);
     for second in 0..10 {
-        let now = at(second * 1000);
-        let report = observe_and_evaluate(&mut known, back, now);
+        let now = second * 1000;
+        let found = report(&mut known, back, now);
         assert_eq!(
-            (report.status, report.baseline_sessions),
-            (ServiceStatus::Degraded, 100),
+            (found.health(), found.baseline_sessions),
+            (Degraded, 100),
             "no sessions are back"
         );
-        assert_eq!(
-            observe_and_evaluate(&mut unknown, HEALTHY, now).status,
-            ServiceStatus::Unknown
-        );
+        assert_eq!(health(&mut unknown, HEALTHY, now), Unknown);
     }
-    observe_and_evaluate(&mut known, HEALTHY, at(10_000));
-    assert_eq!(
-        observe_and_evaluate(&mut known, HEALTHY, at(12_000)).status,
-        ServiceStatus::AllClear
-    );
-    assert_eq!(
-        unknown.reset_baseline(at(20_000)),
-        None,
-        "a reset fails while gateways are silent"
-    );
-    observe(&mut unknown, HEALTHY, at(20_000));
-    assert_eq!(unknown.reset_baseline(at(20_000)), Some(100));
-    observe_and_evaluate(&mut unknown, HEALTHY, at(20_000));
-    assert_eq!(
-        observe_and_evaluate(&mut unknown, HEALTHY, at(22_000)).status,
-        ServiceStatus::AllClear
-    );
+    report(&mut known, HEALTHY, 10_000);
+    assert_eq!(health(&mut known, HEALTHY, 12_000), AllClear);
 }
 
 #[test]
 fn processes_only_page_ignores_sessions_and_backlog() {
-    let recovering = ServiceState {
-        sessions: 0,
-        backlog: 1200,
-        ..HEALTHY
+    let recovering = with(|it| (it.sessions, it.backlog) = (0, 1200));
+    let options = BoardOptions {
+        processes_only: true,
+        ..OPTIONS
     };
-    let status = |rule| observe_and_evaluate(&mut healthy_board(rule), recovering, at(5000)).status;
-    assert_eq!(status(Rule::Full), ServiceStatus::Degraded);
-    assert_eq!(status(Rule::ProcessesOnly), ServiceStatus::AllClear);
+    let mut board = StatusBoard::new(names("n", 3), names("gw", 2), names("shard", 2), options);
+    assert_eq!(health(&mut board, HEALTHY, 0), AllClear);
+    assert_eq!(health(&mut board, recovering, 1000), AllClear);
 }
 
 proptest! {
@@ -297,7 +223,7 @@ proptest! {
     fn all_clear_implies_recent_healthy_observation(
         steps in proptest::collection::vec((1_u64..2500, any::<bool>(), 0_u8..12, 90_u64..101, 0_u64..8), 1..80),
     ) {
-        let mut board = board(Rule::Full);
+        let mut board = board();
         let (mut now, mut seen): (Duration, Option<(Duration, ServiceState)>) = (Duration::ZERO, None);
         for (later, polls, broken, sessions, backlog) in steps {
             now += at(later);
@@ -307,13 +233,13 @@ proptest! {
                 seen = Some((now, state));
             }
             let before = board.evaluate(now);
-            if before.status == ServiceStatus::AllClear {
+            if before.health() == AllClear {
                 let (when, state) = seen.expect("there was an observation");
                 prop_assert!(now - when <= at(3000));
                 prop_assert!(state.nodes && state.gateways && state.probes && state.backlog <= 5, "{state:?}");
                 prop_assert!(state.sessions >= before.baseline_sessions * 99 / 100);
             }
-            prop_assert!(before.status == ServiceStatus::AllClear || !before.reasons.is_empty());
+            prop_assert!(before.health() == AllClear || !before.reasons.is_empty());
         }
     }
 }

@@ -4,18 +4,17 @@
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use firedrill_proto::chat::v1::{
-    AcknowledgeRequest, Caller, Delivery, GatewayStatusRequest, GatewayStatusResponse, GetStatusRequest,
-    GetStatusResponse, OverrideKind, PresenceRequest, RegistryBatch, Role, SendRequest, ServiceHealth,
-    SetOverrideRequest, SubscribeRequest, gateway_client::GatewayClient, registry_client::RegistryClient,
-    status_page_client::StatusPageClient, subscribe_event::Event,
+    AcknowledgeRequest, Caller, Delivery, FenceRequest, GatewayAddress, GatewayStatusRequest, GatewayStatusResponse,
+    GetStatusRequest, GetStatusResponse, OverrideKind, PresenceRequest, PublishRequest, RegistryBatch, Role,
+    SendRequest, ServiceHealth, SetOverrideRequest, SubscribeRequest, gateway_client::GatewayClient,
+    registry_client::RegistryClient, status_page_client::StatusPageClient, subscribe_event::Event,
 };
 use target_service::{
     client::{CallError, ChannelOptions, Client, DiscoveryServiceClient, GatewayPool, StreamEnd, Subscription},
-    discovery::{GatewayEndpoint, HealthRule, Publication},
+    discovery::HealthRule,
     edge::{DiscoveryConfig, GatewayConfig, PageConfig, serve_discovery, serve_gateway, serve_page},
     env::Clock,
     node::{Protocols, Reason},
-    process::RunningNode,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -23,7 +22,7 @@ use tokio::{
     sync::watch,
 };
 
-use crate::program::{client_of, single_node};
+use crate::program::{RunningNode, client_of, single_node};
 
 /// Generous timeout that only a failing test reaches.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -257,7 +256,7 @@ struct TestUser {
     user: u64,
     session: u64,
     client: Client,
-    endpoint: GatewayEndpoint,
+    endpoint: GatewayAddress,
     events: Subscription,
 }
 
@@ -298,7 +297,7 @@ impl TestUser {
             body: b"hello".as_slice().into(),
             ..SendRequest::default()
         };
-        self.client.send(request).await.outcome.map(|answer| answer.position)
+        self.client.call(request).await.outcome.map(|answer| answer.position)
     }
 
     /// Returns the next delivery, or why the stream ended.
@@ -328,7 +327,7 @@ impl TestUser {
 
     async fn presence_within(&self, timeout: Duration) -> Result<(), CallError> {
         let client = self.client.with_timeout(timeout);
-        client.presence(self.presence_request()).await.outcome.map(drop)
+        client.call(self.presence_request()).await.outcome.map(drop)
     }
 
     async fn acknowledge(&self, sequence: u64) {
@@ -339,7 +338,7 @@ impl TestUser {
             sequence,
             ..AcknowledgeRequest::default()
         };
-        self.client.acknowledge(request).await.outcome.unwrap();
+        self.client.call(request).await.outcome.unwrap();
     }
 }
 
@@ -359,7 +358,7 @@ async fn clients_use_local_gateway_until_it_stops_and_sessions_are_shared() {
     rig.until("each gateway's registry knows both sessions", async |rig| {
         let (a, b) = (rig.gateway("a").await, rig.gateway("b").await);
         let known = |status: &GatewayStatusResponse| {
-            let registry = status.registry.clone().unwrap();
+            let registry = status.registry.unwrap();
             (
                 status.sessions,
                 registry.own_sessions,
@@ -377,7 +376,7 @@ async fn clients_use_local_gateway_until_it_stops_and_sessions_are_shared() {
     .await;
 
     // Gateways reject admin calls, and the registry rejects unknown gateways.
-    let fence = ann.client.fence(0, &[1]).await.outcome.unwrap_err();
+    let fence = ann.client.call(FenceRequest::default()).await.outcome.unwrap_err();
     assert!(
         matches!(&fence, CallError::Refused(refusal) if refusal.reason == Reason::Invalid),
         "{fence}"
@@ -418,7 +417,7 @@ async fn users_are_readmitted_gradually_after_outage() {
     rig.until_listed(0).await;
     rig.node_link.cut(false);
     rig.until_listed(2).await;
-    let rejection = ann.client.presence(ann.presence_request()).await.outcome.unwrap_err();
+    let rejection = ann.client.call(ann.presence_request()).await.outcome.unwrap_err();
     let CallError::Refused(refusal) = &rejection else {
         panic!("{rejection}")
     };
@@ -455,7 +454,7 @@ async fn fail_static_keeps_endpoints_and_connections() {
 
     rig.node_link.cut(false);
     rig.until("calls succeed again on the same connection", async |_| {
-        ann.client.presence(ann.presence_request()).await.outcome.is_ok()
+        ann.client.call(ann.presence_request()).await.outcome.is_ok()
     })
     .await;
 }
@@ -478,25 +477,17 @@ async fn discovery_services_share_only_the_queue() {
     let [own, shop, unknown] =
         ["", "shop", "bank"].map(|service| DiscoveryServiceClient::new(&at.to_string(), TIMEOUT).for_service(service));
 
-    let endpoint = Publication {
-        name: "gw-1".to_owned(),
-        zone: String::new(),
-        address: "127.0.0.1:1".to_owned(),
-        generation: 1,
-        lease: TIMEOUT,
-        healthy: true,
-    };
-    own.publish(&endpoint).await.unwrap();
-    shop.publish(&endpoint).await.unwrap();
+    own.publish(publication("gw-1")).await.unwrap();
+    shop.publish(publication("gw-1")).await.unwrap();
     own.withdraw("gw-1", 1).await.unwrap();
-    let refused = unknown.publish(&endpoint).await.unwrap_err().to_string();
+    let refused = unknown.publish(publication("gw-1")).await.unwrap_err().to_string();
     assert!(refused.contains("unknown service `bank`"), "{refused}");
 
     let clock = Clock::system();
     let began = clock.now();
     assert_eq!(own.resolve().await.unwrap().endpoints, []);
     let answer = shop.resolve().await.unwrap();
-    assert_eq!((answer.endpoints.len(), answer.ttl.as_millis()), (1, 70));
+    assert_eq!((answer.endpoints.len(), answer.ttl_ms), (1, 70));
     assert!(
         clock.now() >= began + Duration::from_millis(200),
         "the second query must queue behind the first"
@@ -536,15 +527,7 @@ async fn discovery_applies_overrides_and_rejects_old_incarnation() {
     assert_eq!(rig.names().await.len(), 2);
     assert!(set_override(OverrideKind::Empty, "", 0).await.is_err());
     assert!(set_override(OverrideKind::Poison, "", 1000).await.is_err());
-    let late = Publication {
-        name: "gw-a".to_owned(),
-        zone: "a".to_owned(),
-        address: "127.0.0.1:1".to_owned(),
-        generation: 1,
-        lease: Duration::from_secs(1),
-        healthy: true,
-    };
-    assert!(rig.directory.publish(&late).await.is_err());
+    assert!(rig.directory.publish(publication("gw-a")).await.is_err());
     let status = rig.directory.status().await.unwrap();
     assert_eq!((status.live, status.refused), (2, 1));
 }
@@ -577,7 +560,7 @@ async fn health_rule_withdraws_gateways_and_status_page_tracks_the_outage() {
     rig.until("clients have an endpoint again", async |_| !no_endpoint().await)
         .await;
     rig.until("calls succeed again", async |_| {
-        ann.client.presence(ann.presence_request()).await.outcome.is_ok()
+        ann.client.call(ann.presence_request()).await.outcome.is_ok()
     })
     .await;
     rig.until("the outage ends", async |rig| {
@@ -634,4 +617,16 @@ async fn gateway_forwards_each_callers_protocol_versions() {
         matches!(&refused, CallError::Refused(refusal) if refusal.reason == none_shared),
         "{refused}"
     );
+}
+
+/// Returns a registration of the first generation.
+fn publication(name: &str) -> PublishRequest {
+    let (name, zone, address) = (name.to_owned(), String::new(), "127.0.0.1:1".to_owned());
+    PublishRequest {
+        endpoint: Some(GatewayAddress { name, zone, address }),
+        generation: 1,
+        lease_ms: 60_000,
+        healthy: true,
+        ..PublishRequest::default()
+    }
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use firedrill_proto::chat::v1::{
     AcceptOutboxCommand, AcknowledgeCommand, AcknowledgeRequest, Command, ConfState, FenceCommand, GroupChangeKind,
     GroupCommand, HardState, HistoryRequest, ImportContactsCommand, IssueCodeCommand, LogEntry, OpenSessionCommand,
-    OpenSessionRequest, ReceiptCommand, SendCommand, SendRequest, SignUpCommand, SignUpRequest, SubscribeRequest,
-    TrimOutboxCommand, command::Command as Kind,
+    OpenSessionRequest, OpenSessionResponse, ReceiptCommand, SendCommand, SendRequest, SignUpCommand, SignUpRequest,
+    SignUpResponse, SubscribeRequest, TrimOutboxCommand, command::Command as Kind,
 };
 use prost::Message as _;
 use target_service::{
@@ -177,7 +177,7 @@ fn commands() -> Vec<u8> {
             phone,
             ..SignUpCommand::default()
         }));
-        let Reply::SignedUp { user, .. } = reply else {
+        let Reply::SignedUp(SignUpResponse { user, .. }) = reply else {
             panic!("{reply:?}");
         };
         users.push(user);
@@ -192,7 +192,7 @@ fn commands() -> Vec<u8> {
     };
     run(Kind::OpenSession(open(recipient)));
     let (reply, _) = run(Kind::OpenSession(open(sender)));
-    let Reply::Opened { session, .. } = reply else {
+    let Reply::Opened(OpenSessionResponse { session, .. }) = reply else {
         panic!("{reply:?}");
     };
     let (_, items) = run(Kind::Send(SendCommand {

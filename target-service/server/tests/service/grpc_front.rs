@@ -8,23 +8,16 @@ use std::{
 };
 
 use firedrill_proto::chat::v1::{
-    AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
-    AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
-    ContactsResponse, Delivery, DigestRequest, DigestResponse, FenceRequest, FenceResponse, HistoryRequest,
-    HistoryResponse, ImportContactsRequest, ImportContactsResponse, MembersRequest, MembersResponse, OpenRequest,
-    OpenResponse, OpenSessionRequest, OpenSessionResponse, Position, PresenceRequest, PresenceResponse,
-    RampLoginsRequest, RampLoginsResponse, RequestCodeRequest, RequestCodeResponse, Route, RoutesRequest,
-    RoutesResponse, SendRequest, SendResponse, SetVerificationRequest, SetVerificationResponse, SignUpRequest,
-    SignUpResponse, StartOperationRequest, StartOperationResponse, StatusRequest, StatusResponse, SubscribeEvent,
-    SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse,
-    messaging_client::MessagingClient, subscribe_event::Event,
+    Delivery, FenceRequest, HistoryRequest, Position, Route, RoutesResponse, SendRequest, SendResponse, StatusResponse,
+    SubscribeEvent, SubscribeRequest, TransferLeaderResponse, messaging_client::MessagingClient,
+    subscribe_event::Event,
 };
 use target_service::{
     client::{CallError, Client, StreamEnd, UnknownCause},
     edge::{GatewayConfig, serve_gateway},
     env::Clock,
-    grpc::{ClientPlaneOptions, serve_clients},
-    node::{Answer, Call, ClientApi, Reason, Refusal, Subscription},
+    grpc::{CALLS_MAX, serve_clients},
+    node::{Answer, Call, ClientApi, Reason, Refusal, Request, Response},
 };
 use tokio::{
     net::TcpListener,
@@ -57,148 +50,55 @@ const SESSION_ENDED: u64 = 3;
 
 #[tonic::async_trait]
 impl ClientApi for StubNode {
-    async fn request_code(&self, _: RequestCodeRequest, _: Call) -> Answer<RequestCodeResponse> {
-        Ok(RequestCodeResponse::default())
-    }
-
-    async fn presence(&self, _: PresenceRequest, _: Call) -> Answer<PresenceResponse> {
-        Ok(PresenceResponse::default())
-    }
-
-    async fn set_verification(&self, _: SetVerificationRequest, _: Call) -> Answer<SetVerificationResponse> {
-        Ok(SetVerificationResponse::default())
-    }
-
-    async fn backup(&self, _: BackupRequest, _: Call) -> Answer<BackupResponse> {
-        Ok(BackupResponse::default())
-    }
-
-    async fn ramp_logins(&self, _: RampLoginsRequest, _: Call) -> Answer<RampLoginsResponse> {
-        Ok(RampLoginsResponse::default())
-    }
-
-    async fn sign_up(&self, request: SignUpRequest, _: Call) -> Answer<SignUpResponse> {
-        Err(Refusal {
-            shard: Some(0),
-            leader: Some(2),
-            term: 7,
-            epoch: 1,
-            ..Refusal::new(Reason::NotLeader, format!("no leader of {}", request.phone))
-        })
-    }
-
-    async fn open_session(&self, _: OpenSessionRequest, _: Call) -> Answer<OpenSessionResponse> {
-        Err(Refusal::new(Reason::Overloaded, "log-ins").with_retry_after(Duration::from_millis(1250)))
-    }
-
-    async fn send(&self, request: SendRequest, call: Call) -> Answer<SendResponse> {
-        let what = request.recipient;
-        self.received.lock().unwrap().push((request, call));
-        self.arrived.notify_one();
-        match what {
-            HOLD => {
-                let released = self.release.0.acquire().await;
-                released.expect("never closed").forget();
-                Ok(SendResponse::default())
-            }
-            MAYBE => Err(Refusal::new(Reason::Maybe, "outcome unknown")),
-            SESSION_ENDED => Err(Refusal::new(Reason::SessionEnded, "fenced")),
-            position => Ok(SendResponse {
-                position,
-                ..SendResponse::default()
+    async fn call(&self, request: Request, call: Call) -> Answer<Response> {
+        let after = Duration::from_millis;
+        match request {
+            Request::SignUp(request) => Err(Refusal {
+                shard: Some(0),
+                leader: Some(2),
+                term: 7,
+                epoch: 1,
+                ..Refusal::new(Reason::NotLeader, format!("no leader of {}", request.phone))
             }),
+            Request::OpenSession(_) => Err(Refusal::new(Reason::Overloaded, "log-ins").with_retry_after(after(1250))),
+            Request::History(_) => Err(Refusal::new(Reason::NoQuorum, "alone").with_retry_after(after(50))),
+            Request::Send(request) => {
+                let position = request.recipient;
+                self.received.lock().unwrap().push((request, call));
+                self.arrived.notify_one();
+                match position {
+                    HOLD => self.release.0.acquire().await.expect("never closed").forget(),
+                    MAYBE => return Err(Refusal::new(Reason::Maybe, "outcome unknown")),
+                    SESSION_ENDED => return Err(Refusal::new(Reason::SessionEnded, "fenced")),
+                    _ => {}
+                }
+                Ok(Response::of(&SendResponse {
+                    position,
+                    ..SendResponse::default()
+                }))
+            }
+            Request::Subscribe(_) => {
+                let (to, stream) = mpsc::channel(4);
+                self.streams.lock().unwrap().push(to);
+                Ok(Response::Stream(stream))
+            }
+            Request::Routes(_) => Ok(Response::of(&RoutesResponse {
+                epoch: 1,
+                shards: 1,
+                routes: vec![Route {
+                    shard: 0,
+                    nodes: vec![1],
+                    leader: 1,
+                }],
+                ..RoutesResponse::default()
+            })),
+            Request::Status(_) => Ok(Response::of(&StatusResponse {
+                node: 1,
+                ..StatusResponse::default()
+            })),
+            Request::TransferLeader(request) => Ok(Response::of(&TransferLeaderResponse { to: request.to })),
+            _ => Err(Refusal::new(Reason::StaleRoute, "an old map")),
         }
-    }
-
-    async fn subscribe(&self, _: SubscribeRequest, _: Call) -> Answer<Subscription> {
-        let (to, stream) = mpsc::channel(4);
-        self.streams.lock().unwrap().push(to);
-        Ok(stream)
-    }
-
-    async fn acknowledge(&self, _: AcknowledgeRequest, _: Call) -> Answer<AcknowledgeResponse> {
-        Ok(AcknowledgeResponse::default())
-    }
-
-    async fn open(&self, _: OpenRequest, _: Call) -> Answer<OpenResponse> {
-        Ok(OpenResponse::default())
-    }
-
-    async fn sync(&self, _: OpenRequest, _: Call) -> Answer<OpenResponse> {
-        Ok(OpenResponse::default())
-    }
-
-    async fn update_receipt(&self, _: UpdateReceiptRequest, _: Call) -> Answer<UpdateReceiptResponse> {
-        Ok(UpdateReceiptResponse::default())
-    }
-
-    async fn import_contacts(&self, _: ImportContactsRequest, _: Call) -> Answer<ImportContactsResponse> {
-        Ok(ImportContactsResponse::default())
-    }
-
-    async fn contacts(&self, _: ContactsRequest, _: Call) -> Answer<ContactsResponse> {
-        Ok(ContactsResponse::default())
-    }
-
-    async fn change_group(&self, _: ChangeGroupRequest, _: Call) -> Answer<ChangeGroupResponse> {
-        Ok(ChangeGroupResponse::default())
-    }
-
-    async fn members(&self, _: MembersRequest, _: Call) -> Answer<MembersResponse> {
-        Ok(MembersResponse::default())
-    }
-
-    async fn audit(&self, _: AuditRequest, _: Call) -> Answer<AuditResponse> {
-        Ok(AuditResponse::default())
-    }
-
-    async fn history(&self, _: HistoryRequest, _: Call) -> Answer<HistoryResponse> {
-        Err(Refusal::new(Reason::NoQuorum, "alone").with_retry_after(Duration::from_millis(50)))
-    }
-
-    async fn routes(&self, _: RoutesRequest, _: Call) -> Answer<RoutesResponse> {
-        let route = Route {
-            shard: 0,
-            nodes: vec![1],
-            leader: 1,
-        };
-        Ok(RoutesResponse {
-            epoch: 1,
-            shards: 1,
-            routes: vec![route],
-            slots: Vec::new(),
-            successor: Vec::new(),
-        })
-    }
-
-    async fn status(&self, _: StatusRequest, _: Call) -> Answer<StatusResponse> {
-        Ok(StatusResponse {
-            node: 1,
-            ..StatusResponse::default()
-        })
-    }
-
-    async fn transfer_leader(&self, request: TransferLeaderRequest, _: Call) -> Answer<TransferLeaderResponse> {
-        Ok(TransferLeaderResponse { to: request.to })
-    }
-
-    async fn fence(&self, _: FenceRequest, _: Call) -> Answer<FenceResponse> {
-        Err(Refusal::new(Reason::StaleRoute, "an old map"))
-    }
-
-    async fn start_operation(&self, _: StartOperationRequest, _: Call) -> Answer<StartOperationResponse> {
-        Ok(StartOperationResponse::default())
-    }
-
-    async fn abort_operation(&self, _: AbortOperationRequest, _: Call) -> Answer<AbortOperationResponse> {
-        Ok(AbortOperationResponse::default())
-    }
-
-    async fn digest(&self, request: DigestRequest, _: Call) -> Answer<DigestResponse> {
-        Ok(DigestResponse {
-            applied: u64::from(request.shard),
-            ..DigestResponse::default()
-        })
     }
 }
 
@@ -210,7 +110,7 @@ struct StubServer {
 }
 
 impl StubServer {
-    fn start(options: ClientPlaneOptions) -> Self {
+    fn start(calls_max: usize) -> Self {
         let node = Arc::new(StubNode::default());
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -223,7 +123,7 @@ impl StubServer {
         let api = node.clone();
         runtime.spawn(async move {
             let listener = TcpListener::from_std(listener).unwrap();
-            serve_clients(listener.into(), api, options, std::future::pending())
+            serve_clients(listener.into(), api, calls_max, std::future::pending())
                 .await
                 .unwrap();
         });
@@ -270,7 +170,7 @@ fn send(recipient: u64) -> SendRequest {
 
 #[tokio::test]
 async fn refusal_details_reach_the_client() {
-    let server = StubServer::start(ClientPlaneOptions::default());
+    let server = StubServer::start(CALLS_MAX);
     let client = server.client().await;
 
     let refused = client.sign_up("+4930123").await.outcome.unwrap_err();
@@ -291,27 +191,29 @@ async fn refusal_details_reach_the_client() {
         (full.code(), full.retry_after()),
         ("OVERLOADED", Some(Duration::from_millis(1250)))
     );
-    let no_quorum = client.history(HistoryRequest::default()).await.outcome.unwrap_err();
+    let no_quorum = client.call(HistoryRequest::default()).await.outcome.unwrap_err();
     assert_eq!((no_quorum.code(), no_quorum.surely_not_done()), ("NO_QUORUM", true));
-    let ended = client.send(send(SESSION_ENDED)).await.outcome.unwrap_err();
+    let ended = client.call(send(SESSION_ENDED)).await.outcome.unwrap_err();
     assert_eq!((ended.code(), ended.may_retry()), ("SESSION_ENDED", false));
-    let maybe = client.send(send(MAYBE)).await.outcome.unwrap_err();
+    let maybe = client.call(send(MAYBE)).await.outcome.unwrap_err();
     assert_eq!(maybe.code(), UnknownCause::Maybe.as_str(), "{maybe:?}");
-    assert_eq!(client.fence(0, &[1]).await.outcome.unwrap_err().code(), "STALE_ROUTE");
+    assert_eq!(
+        client.call(FenceRequest::default()).await.outcome.unwrap_err().code(),
+        "STALE_ROUTE"
+    );
 }
 
 #[tokio::test]
 async fn responses_and_deadlines_pass_through() {
-    let server = StubServer::start(ClientPlaneOptions::default());
+    let server = StubServer::start(CALLS_MAX);
     let client = server.client().await;
-    let sent = client.send(send(77)).await;
+    let sent = client.call(send(77)).await;
     assert_eq!(sent.outcome.unwrap().position, 77);
     assert_eq!(sent.target.unwrap().node, 1);
     let (request, call) = server.node.received.lock().unwrap()[0].clone();
     assert_eq!((request.timeout_ms, request.epoch), (30_000, 1));
     assert_eq!(call.timeout, Some(Duration::from_secs(30)));
     assert_eq!(client.status(1).await.unwrap().node, 1);
-    assert_eq!(client.digest(1, 3).await.unwrap().applied, 3);
     assert_eq!(client.transfer_leader(0, 5).await.outcome.unwrap().to, 5);
     assert_eq!(
         client.status(8).await.unwrap_err().code(),
@@ -324,7 +226,7 @@ async fn responses_and_deadlines_pass_through() {
 #[tokio::test]
 async fn gateway_propagates_deadline() {
     const CALLER_TIMEOUT: Duration = Duration::from_secs(8);
-    let server = StubServer::start(ClientPlaneOptions::default());
+    let server = StubServer::start(CALLS_MAX);
     let (clients, peers) = (
         TcpListener::bind("127.0.0.1:0").await.unwrap(),
         TcpListener::bind("127.0.0.1:0").await.unwrap(),
@@ -346,7 +248,7 @@ async fn gateway_propagates_deadline() {
     let sent = async {
         loop {
             let mapped = client.refresh_routes().await.is_ok();
-            if mapped && client.send(send(77)).await.outcome.is_ok() {
+            if mapped && client.call(send(77)).await.outcome.is_ok() {
                 return;
             }
         }
@@ -362,21 +264,18 @@ async fn gateway_propagates_deadline() {
 
 #[tokio::test]
 async fn call_limit_rejects_clients_but_not_admin_calls() {
-    let server = StubServer::start(ClientPlaneOptions {
-        calls_max: 2,
-        ..ClientPlaneOptions::default()
-    });
+    let server = StubServer::start(2);
     let client = server.client().await;
     let held: Vec<_> = (0..2)
         .map(|_| {
             let client = client.clone();
-            tokio::spawn(async move { client.send(send(HOLD)).await.outcome })
+            tokio::spawn(async move { client.call(send(HOLD)).await.outcome })
         })
         .collect();
     while server.node.received.lock().unwrap().len() < 2 {
         server.node.arrived.notified().await;
     }
-    let refused = client.send(send(5)).await.outcome.unwrap_err();
+    let refused = client.call(send(5)).await.outcome.unwrap_err();
     assert_eq!(refused.code(), "OVERLOADED");
     assert!(refused.retry_after().is_some());
     assert_eq!(
@@ -389,22 +288,19 @@ async fn call_limit_rejects_clients_but_not_admin_calls() {
     for call in held {
         call.await.unwrap().unwrap();
     }
-    assert_eq!(client.send(send(5)).await.outcome.unwrap().position, 5);
+    assert_eq!(client.call(send(5)).await.outcome.unwrap().position, 5);
 }
 
 #[tokio::test]
 async fn expired_call_is_unknown_and_releases_its_slot() {
-    let server = StubServer::start(ClientPlaneOptions {
-        calls_max: 1,
-        ..ClientPlaneOptions::default()
-    });
+    let server = StubServer::start(1);
     let client = server.client().await;
     let short_timeout = client.with_timeout(Duration::from_millis(50));
-    let error = short_timeout.send(send(HOLD)).await.outcome.unwrap_err();
+    let error = short_timeout.call(send(HOLD)).await.outcome.unwrap_err();
     assert_eq!(error.code(), UnknownCause::Deadline.as_str(), "{error:?}");
     // The slot is released once the server also sees the deadline.
     let bounded = tokio::time::timeout(Duration::from_secs(30), async {
-        while client.send(send(5)).await.outcome.is_err() {
+        while client.call(send(5)).await.outcome.is_err() {
             tokio::task::yield_now().await;
         }
     });
@@ -413,12 +309,12 @@ async fn expired_call_is_unknown_and_releases_its_slot() {
 
 #[tokio::test]
 async fn crash_is_unknown_mid_call_and_not_sent_afterwards() {
-    let server = StubServer::start(ClientPlaneOptions::default());
+    let server = StubServer::start(CALLS_MAX);
     let client = server.client().await;
     let address = server.address;
     let held = {
         let client = client.clone();
-        tokio::spawn(async move { client.send(send(HOLD)).await.outcome })
+        tokio::spawn(async move { client.call(send(HOLD)).await.outcome })
     };
     server.node.arrived.notified().await;
     drop(server);
@@ -427,12 +323,12 @@ async fn crash_is_unknown_mid_call_and_not_sent_afterwards() {
     // A call that races with the disconnect may be unknown. Later calls are definitely not sent.
     let mut codes = Vec::new();
     for _ in 0..3 {
-        codes.push(client.send(send(5)).await.outcome.unwrap_err().code());
+        codes.push(client.call(send(5)).await.outcome.unwrap_err().code());
     }
     assert_eq!(codes[1..], ["NOT_SENT", "NOT_SENT"], "{codes:?}");
     let fresh = client_of(address);
     assert_eq!(fresh.refresh_routes().await.unwrap_err().code(), "NOT_SENT");
-    assert_eq!(fresh.send(send(5)).await.target, None);
+    assert_eq!(fresh.call(send(5)).await.target, None);
 }
 
 #[tokio::test]
@@ -448,7 +344,7 @@ async fn accept_then_close_is_not_sent() {
 
 #[tokio::test]
 async fn stream_yields_events_and_end_reason() {
-    let server = StubServer::start(ClientPlaneOptions::default());
+    let server = StubServer::start(CALLS_MAX);
     let client = server.client().await;
     let request = SubscribeRequest {
         user: 9,
@@ -514,7 +410,7 @@ async fn stream_yields_events_and_end_reason() {
 async fn unread_streams_do_not_block_shared_connection() {
     const SILENT: usize = 300;
     const BEATS: u64 = 150;
-    let server = StubServer::start(ClientPlaneOptions::default());
+    let server = StubServer::start(CALLS_MAX);
     let client = server.client().await;
     let mut silent = Vec::new();
     for _ in 0..SILENT {
@@ -554,7 +450,7 @@ async fn unread_streams_do_not_block_shared_connection() {
 #[tokio::test]
 async fn serves_health_and_refuses_oversized_requests() {
     use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
-    let server = StubServer::start(ClientPlaneOptions::default());
+    let server = StubServer::start(CALLS_MAX);
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", server.address)).unwrap();
     let channel = channel.connect().await.unwrap();
     for service in ["", "chat.v1.Messaging", "chat.v1.Admin"] {

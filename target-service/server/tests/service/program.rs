@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{BufRead as _, BufReader, Read as _},
-    net::TcpListener,
+    net::{SocketAddr, TcpListener},
     path::Path,
     process::{Child, Command, Output, Stdio},
     sync::Arc,
@@ -19,8 +19,9 @@ use target_service::{
     client::{ChannelOptions, Channels, Client},
     env::{Clock, SimDisk},
     node::NodeConfig,
-    process::RunningNode,
+    process::serve_node,
 };
+use tokio::sync::watch;
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_target-service");
 
@@ -136,5 +137,49 @@ pub(crate) fn single_node(shards: u32, settings: &str) -> RunningNode {
     );
     let mut config = NodeConfig::parse(&text).unwrap();
     config.bootstrap = true;
-    RunningNode::start_on(config, clients, peers, Arc::new(SimDisk::new())).unwrap()
+    let (stop, stopped) = watch::channel(false);
+    let (ready, is_ready) = std::sync::mpsc::channel();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
+    let thread = std::thread::spawn(move || {
+        let _context = runtime.enter();
+        let listeners = [clients, peers].map(|it| {
+            it.set_nonblocking(true).unwrap();
+            tokio::net::TcpListener::from_std(it).unwrap().into()
+        });
+        let disk = Box::new(|| Ok(Arc::new(SimDisk::new()) as _));
+        let ready = Box::new(move || ready.send(()).unwrap());
+        runtime
+            .block_on(serve_node(config, listeners, disk, None, ready, stopped))
+            .unwrap();
+    });
+    is_ready.recv().unwrap();
+    RunningNode {
+        client,
+        stop,
+        thread: Some(thread),
+    }
+}
+
+/// A node in this process that is stopped on drop.
+pub(crate) struct RunningNode {
+    client: SocketAddr,
+    stop: watch::Sender<bool>,
+    thread: Option<std::thread::JoinHandle<()>>,
+}
+
+impl RunningNode {
+    pub(crate) const fn client_address(&self) -> SocketAddr {
+        self.client
+    }
+}
+
+impl Drop for RunningNode {
+    fn drop(&mut self) {
+        self.stop.send_replace(true);
+        let _ = self.thread.take().map(std::thread::JoinHandle::join);
+    }
 }

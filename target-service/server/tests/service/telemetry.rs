@@ -223,7 +223,7 @@ async fn sampled_calls_are_traced_through_the_gateway() {
         body: "hello".into(),
         ..SendRequest::default()
     };
-    let sent = in_trace(&client, 31, true).send(request).await.outcome.unwrap();
+    let sent = in_trace(&client, 31, true).call(request).await.outcome.unwrap();
     in_trace(&client, 32, true).sign_up("x").await.outcome.unwrap_err();
     let has_duration = |metric: &Value| metric["name"] == "rpc.server.call.duration" && metric["unit"] == "s";
     collector.until(|it| it.find(32, &[SIGN_UP; 3]).is_some() && it.metrics.iter().any(has_duration));

@@ -4,15 +4,12 @@ use std::fmt::Debug;
 
 use firedrill_proto::chat::v1::{
     AcknowledgeRequest, Command, FenceRequest, GroupCommand, HistoryRequest, ImportContactsRequest, OpenSessionRequest,
-    SendRequest, SignUpRequest, SubscribeRequest,
+    SendCommand, SignUpRequest,
 };
 use prost::Message;
 use redb::{Database, backends::InMemoryBackend};
 
-use super::{
-    Committed, Machine,
-    validate::{self, SendShape},
-};
+use super::{Committed, Machine, validate};
 
 /// Maximum number of messages in one input.
 const MESSAGES_MAX: usize = 32;
@@ -59,21 +56,10 @@ fn requests(bytes: &[u8]) {
     if let Some(it) = read::<OpenSessionRequest>(bytes) {
         let _ = validate::open_session(it.user, it.device, 0, SHARDS);
     }
-    if let Some(it) = read::<SendRequest>(bytes) {
-        let shape = SendShape {
-            sender: it.sender,
-            device: it.device,
-            session: it.session,
-            recipient: it.recipient,
-            group: it.group,
-            body_bytes: it.body.len(),
-        };
-        let _ = validate::send(&shape, SHARDS);
+    if let Some(it) = read::<SendCommand>(bytes) {
+        let _ = validate::send(&it, SHARDS);
     }
     if let Some(it) = read::<AcknowledgeRequest>(bytes) {
-        let _ = validate::own_device(it.user, it.device, 0, SHARDS);
-    }
-    if let Some(it) = read::<SubscribeRequest>(bytes) {
         let _ = validate::own_device(it.user, it.device, 0, SHARDS);
     }
     if let Some(it) = read::<HistoryRequest>(bytes) {

@@ -7,6 +7,7 @@ use firedrill_proto::chat::v1::{
 
 use super::{
     Machine,
+    apply::granted,
     error::ChatError,
     ids,
     keys::{Key, u64_at},
@@ -33,10 +34,7 @@ impl Machine {
     /// # Errors
     /// Outer: the database fails or is corrupt. Inner: the session is not the device's.
     pub fn threads(&self, user: u64, device: u32, session: u64, after: u64) -> QueryResult<OpenResponse> {
-        let checked = self.check_session(user, device, session)?;
-        if let Err(refused) = checked {
-            return Ok(Err(refused));
-        }
+        granted!(self.check_session(user, device, session)?);
         let table = self.read()?;
         let range = Key::thread(user, after.saturating_add(u64::from(after > 0)))..=Key::thread(user, u64::MAX);
         let found = store::scan::<Thread>(table, &range, THREADS_PAGE, LIST_BYTES_MAX)?;
@@ -67,10 +65,7 @@ impl Machine {
     /// # Errors
     /// Outer: the database fails or is corrupt. Inner: the session is not the device's.
     pub fn contacts(&self, user: u64, device: u32, session: u64, after: &str) -> QueryResult<Vec<Contact>> {
-        let checked = self.check_session(user, device, session)?;
-        if let Err(refused) = checked {
-            return Ok(Err(refused));
-        }
+        granted!(self.check_session(user, device, session)?);
         let found = store::scan::<ContactRecord>(
             self.read()?,
             &Key::contacts(user, after),
@@ -93,9 +88,7 @@ impl Machine {
     /// Outer: the database fails or is corrupt. Inner: the caller is not a member, or its session is not valid here.
     pub fn history_of(&self, request: &HistoryRequest, limit: usize) -> QueryResult<HistoryResponse> {
         let id = request.conversation;
-        if let Err(refused) = self.owns(id)? {
-            return Ok(Err(refused));
-        }
+        granted!(self.owns(id)?);
         let table = self.read()?;
         let record: Conversation = store::get(table, &Key::conversation(id))?.unwrap_or_default();
         let caller = request.caller.unwrap_or_default();
@@ -103,9 +96,7 @@ impl Machine {
         if user == 0 {
             return Ok(Err(Refused::NotMember { conversation: id, user }));
         }
-        if let Err(refused) = self.check_session_here(user, caller.device, caller.session)? {
-            return Ok(Err(refused));
-        }
+        granted!(self.check_session_here(user, caller.device, caller.session)?);
         let not_member = Refused::NotMember { conversation: id, user };
         let mut after = request.after;
         if record.group {
@@ -187,23 +178,6 @@ impl Machine {
             last_position: history.last_position,
             members: members.collect(),
         })
-    }
-
-    /// Returns the members of a group to one of its members.
-    ///
-    /// # Errors
-    /// Outer: the database fails or is corrupt. Inner: the caller is not a member, or its session is not valid here.
-    pub fn members_for(&self, id: u64, user: u64, device: u32, session: u64) -> QueryResult<Vec<MemberAnswer>> {
-        if let Err(refused) = self.owns(id)? {
-            return Ok(Err(refused));
-        }
-        if let Err(refused) = self.check_session_here(user, device, session)? {
-            return Ok(Err(refused));
-        }
-        if !store::has(self.read()?, &Key::member(id, user))? {
-            return Ok(Err(Refused::NotMember { conversation: id, user }));
-        }
-        Ok(Ok(self.audit(id, u64::MAX, 0)?.members))
     }
 }
 

@@ -213,15 +213,6 @@ impl Machine {
         store::has(self.read()?, &Key::fenced(session))
     }
 
-    /// Returns the account of a normalised phone number that this shard owns.
-    ///
-    /// # Errors
-    /// Fails if the database fails or is corrupt.
-    pub fn account_of(&self, phone: &str) -> Result<Option<u64>, ChatError> {
-        let found: Option<Mark> = store::get(self.read()?, &Key::account_by_phone(phone))?;
-        Ok(found.map(|mark| mark.through))
-    }
-
     /// Returns the items for `to_shard` after sequence number `after`, up to `limit` and 1 MiB.
     ///
     /// # Errors

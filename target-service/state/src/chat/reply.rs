@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_proto::chat::v1::{Command, CompareCopyCommand, SlotStage, command};
+use firedrill_proto::chat::v1::{
+    ChangeGroupResponse, Command, CompareCopyCommand, ImportContactsResponse, OpenSessionResponse, RequestCodeResponse,
+    SendResponse, SignUpResponse, SlotStage, UpdateReceiptResponse, command,
+};
 use prost::Message as _;
 
 use super::{error::ChatError, refused::Refused};
@@ -73,66 +76,19 @@ pub struct Outcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// Reply to a sign-up.
-    SignedUp {
-        /// The account.
-        user: u64,
-        /// False if the account already existed.
-        created: bool,
-    },
+    SignedUp(SignUpResponse),
     /// Reply to issuing a verification code.
-    CodeIssued {
-        /// The code that is now valid.
-        code: String,
-        /// Its lifetime, in milliseconds of log time.
-        valid_ms: u64,
-    },
+    CodeIssued(RequestCodeResponse),
     /// Reply to opening a session.
-    Opened {
-        /// The session.
-        session: u64,
-        /// The last sequence that the device acknowledged.
-        acknowledged: u64,
-        /// The last sequence assigned to the device.
-        last_sequence: u64,
-        /// The incarnation of these sequences.
-        incarnation: u64,
-    },
+    Opened(OpenSessionResponse),
     /// Reply to a send.
-    Sent {
-        /// The conversation.
-        conversation: u64,
-        /// The message's position in it, from 1.
-        position: u64,
-        /// True if this is a retry of a committed message, answered with the original reply.
-        repeated: bool,
-    },
+    Sent(SendResponse),
     /// Reply to a group change.
-    GroupChanged {
-        /// The group.
-        conversation: u64,
-        /// The position of the change, or the group's last position if nothing changed.
-        position: u64,
-        /// The current number of members.
-        members: u64,
-        /// True if this is a retry, answered with the original reply.
-        repeated: bool,
-    },
+    GroupChanged(ChangeGroupResponse),
     /// Reply to a receipt.
-    Receipted {
-        /// The new delivered position.
-        delivered: u64,
-        /// The new read position.
-        read: u64,
-        /// The number of messages still unread.
-        unread: u64,
-    },
+    Receipted(UpdateReceiptResponse),
     /// Reply to a contact import.
-    Imported {
-        /// Numbers that were new.
-        added: u64,
-        /// Numbers in the address book now.
-        total: u64,
-    },
+    Imported(ImportContactsResponse),
     /// Reply to an acknowledgement.
     Acknowledged {
         /// The device's new cursor.

@@ -3,8 +3,6 @@
 //! A slot's number determines its shard until it is handed off. After that, a record on each side gives its owner. The
 //! handoff protocol is in `apply/slots`.
 
-use std::ops::Bound;
-
 use firedrill_proto::chat::v1::{MovedSlot, SlotRecord, SlotStage};
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -213,9 +211,13 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the database fails or is corrupt.
-    pub fn count_slots(&self, slots: &[u32]) -> Result<(u64, u64), ChatError> {
+    #[cfg(test)]
+    pub(super) fn count_slots(&self, slots: &[u32]) -> Result<(u64, u64), ChatError> {
         let mut totals = (0_u64, 0_u64);
-        for item in self.read()?.range((Bound::Unbounded, Bound::Unbounded))? {
+        for item in self
+            .read()?
+            .range((std::ops::Bound::Unbounded, std::ops::Bound::Unbounded))?
+        {
             let (key, value) = item?;
             let value = store::verify_checksum(key.value(), value.value())?;
             if let Transfer::WithSlot(slot) = transfer_of(key.value(), value, self.meta.shards)?

@@ -25,6 +25,7 @@ pub(super) const CHECKSUM: usize = 4;
 
 /// Builds a snapshot incrementally while the state keeps changing. Building a large one in one step would block the
 /// node, and a blocked leader is presumed dead.
+#[derive(Debug)]
 pub struct SnapshotBuilder {
     /// A read view of the state at the start.
     table: Table,
@@ -36,13 +37,6 @@ pub struct SnapshotBuilder {
     checksummed: usize,
     checksum: u32,
     bugs: super::InjectedBugs,
-}
-
-impl std::fmt::Debug for SnapshotBuilder {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut it = f.debug_struct("SnapshotBuild");
-        it.field("as_of", &self.as_of).field("bytes", &self.out.len()).finish()
-    }
 }
 
 impl SnapshotBuilder {
@@ -90,9 +84,7 @@ impl SnapshotBuilder {
         out.extend_from_slice(&self.checksum.to_le_bytes());
         Ok(Some(out.into()))
     }
-}
 
-impl SnapshotBuilder {
     /// Streaming form of [`SnapshotBuilder::step`]: returns the newly written bytes and whether they are the last.
     ///
     /// # Errors
@@ -162,6 +154,14 @@ impl DigestBuilder {
         self.last = last.or(self.last.take());
         Ok(Some(self.hash.digest()))
     }
+
+    fn finish(mut self) -> Result<u64, ChatError> {
+        loop {
+            if let Some(digest) = self.step(usize::MAX)? {
+                return Ok(digest);
+            }
+        }
+    }
 }
 
 impl Machine {
@@ -203,12 +203,7 @@ impl Machine {
     /// # Errors
     /// Fails if the database fails.
     pub fn digest(&self) -> Result<u64, ChatError> {
-        let mut builder = self.begin_digest()?;
-        loop {
-            if let Some(digest) = builder.step(usize::MAX)? {
-                return Ok(digest);
-            }
-        }
+        self.begin_digest()?.finish()
     }
 
     /// Returns a digest that excludes the applied index and term. For a shard that has stopped accepting commands, it
@@ -217,12 +212,7 @@ impl Machine {
     /// # Errors
     /// Fails if the database fails.
     pub fn content_digest(&self) -> Result<u64, ChatError> {
-        let mut builder = self.begin_content_digest()?;
-        loop {
-            if let Some(digest) = builder.step(usize::MAX)? {
-                return Ok(digest);
-            }
-        }
+        self.begin_content_digest()?.finish()
     }
 
     /// Starts computing [`Machine::content_digest`] of the current state.

@@ -277,30 +277,15 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_proto::chat::v1::{Command, SignUpCommand, command};
     use proptest::prelude::*;
-    use redb::backends::InMemoryBackend;
 
     use super::*;
-    use crate::chat::Committed;
 
     /// Returns a snapshot of a shard with a few users.
     fn snapshot() -> Vec<u8> {
-        let db = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
-        let mut machine = Machine::open(db, 0, 1).unwrap();
-        let sign_up = |index| Committed {
-            index,
-            term: 1,
-            command: Some(Command {
-                command: Some(command::Command::SignUp(SignUpCommand {
-                    phone: format!("{}", 1_000_000 + index),
-                    ..SignUpCommand::default()
-                })),
-                ..Command::default()
-            }),
-        };
-        machine.apply(&(1..=20).map(sign_up).collect::<Vec<_>>()).unwrap();
-        machine.snapshot().unwrap().to_vec()
+        let mut shard = crate::chat::tests::support::Shard::alone();
+        shard.clients::<10>();
+        shard.machine.snapshot().unwrap().to_vec()
     }
 
     /// Parses `snapshot` in chunks of `size` and returns the total size of its records.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use firedrill_proto::chat::v1::{GroupChangeKind, GroupCommand};
+use firedrill_proto::chat::v1::{GroupChangeKind, GroupCommand, SendCommand};
 
 use super::{
     ids::{conversation_id, group_id, normalise_phone, owner, phone_shard, session_shard},
@@ -101,11 +101,11 @@ pub fn open_session(user: u64, device: u32, shard: u32, shards: u32) -> Result<(
 /// # Errors
 /// Fails if the device number is out of range, the body is too large, the sender is the recipient, or the sender's
 /// shard did not open the session.
-pub fn send(send: &SendShape, shards: u32) -> Result<u64, Refused> {
+pub fn send(send: &SendCommand, shards: u32) -> Result<u64, Refused> {
     device(send.device)?;
-    if send.body_bytes > BODY_BYTES_MAX {
+    if send.body.len() > BODY_BYTES_MAX {
         return Err(Refused::BodyTooLarge {
-            bytes: send.body_bytes as u64,
+            bytes: send.body.len() as u64,
             max: BODY_BYTES_MAX as u64,
         });
     }
@@ -123,23 +123,6 @@ pub fn send(send: &SendShape, shards: u32) -> Result<u64, Refused> {
     }
     check_session_shard(send.sender, send.session, shards)?;
     Ok(conversation_id(send.sender, send.recipient))
-}
-
-/// The fields of a message that [`send`] validates.
-#[derive(Clone, Copy, Debug)]
-pub struct SendShape {
-    /// The sending account.
-    pub sender: u64,
-    /// Its device.
-    pub device: u32,
-    /// The device's session.
-    pub session: u64,
-    /// The receiving account.
-    pub recipient: u64,
-    /// The destination group; 0 for a direct message.
-    pub group: u64,
-    /// Size of the body.
-    pub body_bytes: usize,
 }
 
 /// Validates a group change and returns the group. Does not check which shard owns the group.
@@ -262,45 +245,38 @@ mod tests {
     use super::*;
     use crate::chat::ids::{session_id, user_id};
 
-    fn shape() -> SendShape {
-        SendShape {
-            sender: user_id(3, 1),
-            device: 1,
-            session: session_id(3, 1),
-            recipient: user_id(5, 2),
-            group: 0,
-            body_bytes: 10,
-        }
-    }
-
     #[test]
     fn each_bound_of_a_send_is_checked() {
-        let good = shape();
-        assert_eq!(send(&good, 8), Ok(conversation_id(good.sender, good.recipient)));
-        let bad = SendShape { device: 11, ..good };
-        assert_eq!(send(&bad, 8), Err(Refused::DeviceInvalid { device: 11 }));
-        let bad = SendShape { device: 0, ..good };
-        assert_eq!(send(&bad, 8), Err(Refused::DeviceInvalid { device: 0 }));
-        let bad = SendShape {
-            body_bytes: BODY_BYTES_MAX + 1,
-            ..good
+        let (sender, recipient) = (user_id(3, 1), user_id(5, 2));
+        let with = |change: fn(&mut SendCommand)| {
+            let mut command = SendCommand {
+                sender,
+                device: 1,
+                session: session_id(3, 1),
+                recipient,
+                ..SendCommand::default()
+            };
+            change(&mut command);
+            send(&command, 8)
         };
-        assert!(matches!(send(&bad, 8), Err(Refused::BodyTooLarge { .. })));
-        let edge = SendShape {
-            body_bytes: BODY_BYTES_MAX,
-            ..good
-        };
-        assert!(send(&edge, 8).is_ok());
-        let bad = SendShape {
-            recipient: good.sender,
-            ..good
-        };
-        assert_eq!(send(&bad, 8), Err(Refused::SelfSend { user: good.sender }));
-        let bad = SendShape {
-            session: session_id(4, 1),
-            ..good
-        };
-        assert!(matches!(send(&bad, 8), Err(Refused::SessionEnded { .. })));
+        assert_eq!(
+            with(|it| it.body = vec![0; BODY_BYTES_MAX].into()),
+            Ok(conversation_id(sender, recipient))
+        );
+        assert!(matches!(
+            with(|it| it.body = vec![0; BODY_BYTES_MAX + 1].into()),
+            Err(Refused::BodyTooLarge { .. })
+        ));
+        assert_eq!(with(|it| it.device = 11), Err(Refused::DeviceInvalid { device: 11 }));
+        assert_eq!(with(|it| it.device = 0), Err(Refused::DeviceInvalid { device: 0 }));
+        assert_eq!(
+            with(|it| it.recipient = it.sender),
+            Err(Refused::SelfSend { user: sender })
+        );
+        assert!(matches!(
+            with(|it| it.session = session_id(4, 1)),
+            Err(Refused::SessionEnded { .. })
+        ));
     }
 
     #[test]

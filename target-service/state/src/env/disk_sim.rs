@@ -18,7 +18,7 @@ use super::disk::{Disk, DiskError, DiskFile, DiskResult, parent};
 const SECTOR: usize = 512;
 
 /// The disk of a simulated machine. Clones share the same disk.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
     /// The boot that this handle belongs to; a handle with `None` survives crashes.
@@ -32,13 +32,10 @@ struct State {
     durable: BTreeMap<String, Inode>,
     name_changes: Vec<NameChange>,
     dirs: BTreeSet<String>,
-    capacity_bytes: Option<u64>,
     failing_syncs: Vec<String>,
     failing_writes: Vec<String>,
     /// The number of calls until a scheduled power loss, and the RNG that decides which unsynced data survives.
     power_cut: Option<(u64, ChaCha8Rng)>,
-    ignore_fsync: Option<String>,
-    syncs: u64,
 }
 
 type Inode = Arc<Mutex<Content>>;
@@ -110,12 +107,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Default for SimDisk {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl fmt::Debug for SimDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SimDisk")
@@ -128,10 +119,7 @@ impl SimDisk {
     /// Creates an empty disk. This handle survives crashes and is meant for the test.
     #[must_use]
     pub fn new() -> Self {
-        Self {
-            state: Arc::default(),
-            boot: None,
-        }
+        Self::default()
     }
 
     /// Returns a handle that is valid until the next [`crash`](Self::crash) or [`power_loss`](Self::power_loss).
@@ -178,17 +166,6 @@ impl SimDisk {
         state.power_cut = None;
     }
 
-    /// Makes syncs of files whose names start with `prefix` succeed without making anything durable. `None` turns this
-    /// off.
-    pub fn set_ignore_fsync(&self, prefix: Option<&str>) {
-        lock(&self.state).ignore_fsync = prefix.map(str::to_owned);
-    }
-
-    /// Limits the disk to this many bytes; `None` removes the limit.
-    pub fn set_capacity(&self, bytes: Option<u64>) {
-        lock(&self.state).capacity_bytes = bytes;
-    }
-
     /// Simulates bit rot by flipping bits of the byte at `offset`, both on the medium and in the cache.
     ///
     /// # Errors
@@ -210,12 +187,6 @@ impl SimDisk {
             *byte ^= mask;
         }
         Ok(())
-    }
-
-    /// Returns the number of successful file syncs.
-    #[must_use]
-    pub fn syncs(&self) -> u64 {
-        lock(&self.state).syncs
     }
 
     fn lock_if_alive(&self, op: &'static str, name: &str) -> DiskResult<MutexGuard<'_, State>> {
@@ -422,33 +393,19 @@ impl fmt::Debug for Content {
 }
 
 impl SimFile {
-    /// Writes at `offset`, or appends, subject to injected faults and the capacity limit.
+    /// Writes at `offset`, or appends, subject to injected faults.
     fn write(&self, op: &'static str, offset: Option<u64>, bytes: &[u8]) -> DiskResult<()> {
         let mut state = self.disk.lock_if_alive(op, &self.name)?;
-        let failing = state
-            .failing_writes
-            .iter()
-            .position(|p| self.name.starts_with(p.as_str()));
-        if let Some(i) = failing {
-            state.failing_writes.remove(i);
+        if take_fault(&mut state.failing_writes, &self.name) {
             let source = io::Error::other("the device refused a write");
             return Err(DiskError::new(op, &self.name, source));
         }
-        let used: u64 = match state.capacity_bytes {
-            Some(_) => state.files.values().map(|i| lock(i).live.len() as u64).sum(),
-            None => 0,
-        };
         let mut content = lock(&self.inode);
         let offset = match offset {
             Some(offset) => usize::try_from(offset)
                 .map_err(|_| DiskError::new(op, &self.name, io::ErrorKind::InvalidInput.into()))?,
             None => content.live.len(),
         };
-        let growth = (offset + bytes.len()).saturating_sub(content.live.len()) as u64;
-        if state.capacity_bytes.is_some_and(|capacity| used + growth > capacity) {
-            let source = io::Error::new(io::ErrorKind::StorageFull, "no space left on the disk");
-            return Err(DiskError::new(op, &self.name, source));
-        }
         write_into(&mut content.live, offset, bytes);
         content.pending.push(Change::Write {
             offset,
@@ -507,27 +464,20 @@ impl DiskFile for SimFile {
     fn sync(&self) -> DiskResult<()> {
         let mut state = self.disk.lock_if_alive("sync", &self.name)?;
         let mut content = lock(&self.inode);
-        if state
-            .ignore_fsync
-            .as_ref()
-            .is_some_and(|p| self.name.starts_with(p.as_str()))
-        {
-            return Ok(());
-        }
         let pending = std::mem::take(&mut content.pending);
-        if let Some(i) = state
-            .failing_syncs
-            .iter()
-            .position(|p| self.name.starts_with(p.as_str()))
-        {
-            state.failing_syncs.remove(i);
+        if take_fault(&mut state.failing_syncs, &self.name) {
             let source = io::Error::other("the device reported a write error");
             return Err(DiskError::new("sync", &self.name, source));
         }
         for change in &pending {
             change.apply(&mut content.durable);
         }
-        state.syncs += 1;
         Ok(())
     }
+}
+
+/// Removes the first of `prefixes` that matches the file `name`, and returns whether there was one.
+fn take_fault(prefixes: &mut Vec<String>, name: &str) -> bool {
+    let found = prefixes.iter().position(|prefix| name.starts_with(prefix.as_str()));
+    found.map(|at| prefixes.remove(at)).is_some()
 }

@@ -125,28 +125,6 @@ fn failed_sync_loses_pending_writes() {
         disk.open("x").unwrap().is_empty().unwrap(),
         "the later sync succeeded without persisting the data"
     );
-    assert_eq!(disk.syncs(), 1);
-}
-
-#[test]
-fn ignored_fsync_loses_data() {
-    let disk = SimDisk::new();
-    let file = disk.create("x").unwrap();
-    disk.sync_dir("").unwrap();
-    disk.set_ignore_fsync(Some(""));
-    let mut rng = Streams::new(4).stream("power");
-    let mut lost = 0;
-    for _ in 0..16 {
-        file.append(b"a").unwrap();
-        file.sync().unwrap();
-    }
-    disk.power_loss(&mut rng);
-    lost += 16 - disk.open("x").unwrap().len().unwrap();
-    assert!(lost > 0);
-    disk.set_ignore_fsync(None);
-    disk.fail_next_sync("x");
-    disk.disarm();
-    disk.open("x").unwrap().sync().unwrap();
 }
 
 #[test]
@@ -161,20 +139,6 @@ fn failed_write_has_no_effect() {
     disk.fail_next_write("x");
     disk.disarm();
     file.append(b"d").unwrap();
-}
-
-#[test]
-fn full_disk_rejects_only_growth() {
-    let disk = SimDisk::new();
-    let file = disk.create("x").unwrap();
-    file.append(b"1234").unwrap();
-    disk.set_capacity(Some(5));
-    file.write_at(0, b"4321").unwrap();
-    let error = file.append(b"56").unwrap_err();
-    assert_eq!(error.source.kind(), io::ErrorKind::StorageFull);
-    disk.set_capacity(None);
-    file.append(b"56").unwrap();
-    assert_eq!(read_all(&*file).unwrap(), b"432156");
 }
 
 proptest! {

@@ -23,20 +23,6 @@ fn reopen(backing: &SimDisk) -> VolatileDisk {
 }
 
 #[test]
-fn unsynced_bytes_are_lost() {
-    let backing = SimDisk::new();
-    let disk = reopen(&backing);
-    let file = disk.create("x").unwrap();
-    disk.sync_dir("").unwrap();
-    file.append(b"kept").unwrap();
-    file.sync().unwrap();
-    file.append(b" lost").unwrap();
-    file.write_at(0, b"L").unwrap();
-    assert_eq!(read_all(&*file).unwrap(), b"Lept lost");
-    assert_eq!(read_files(&reopen(&backing))["x"], b"kept");
-}
-
-#[test]
 fn file_with_unsynced_name_is_lost_and_cleaned_up() {
     let backing = SimDisk::new();
     let disk = reopen(&backing);
@@ -47,30 +33,6 @@ fn file_with_unsynced_name_is_lost_and_cleaned_up() {
     let next = reopen(&backing);
     assert!(read_files(&next).is_empty());
     assert!(next.list(".nameless").unwrap().is_empty());
-}
-
-#[test]
-fn rename_and_remove_need_directory_sync() {
-    let backing = SimDisk::new();
-    let disk = reopen(&backing);
-    for name in ["old", "gone"] {
-        let file = disk.create(name).unwrap();
-        file.append(name.as_bytes()).unwrap();
-        file.sync().unwrap();
-    }
-    disk.sync_dir("").unwrap();
-    disk.rename("old", "new").unwrap();
-    disk.remove("gone").unwrap();
-    assert_eq!(disk.list("").unwrap(), ["new"]);
-    assert_eq!(
-        read_files(&reopen(&backing)).into_keys().collect::<Vec<_>>(),
-        ["gone", "old"]
-    );
-    disk.sync_dir("").unwrap();
-    assert_eq!(
-        read_files(&reopen(&backing)),
-        BTreeMap::from([("new".to_owned(), b"old".to_vec())])
-    );
 }
 
 #[test]

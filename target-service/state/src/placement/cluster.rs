@@ -7,20 +7,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_proto::chat::v1::{
-    AdvanceCluster, ClusterMove, ClusterReport, OperationPhase, PhaseStart, PlacementMap, ShardDigest,
-    cluster_report::Stage, placement_command::Command,
+    AdvanceCluster, ClusterMove, ClusterReport, OperationPhase, PlacementMap, ShardDigest, cluster_report::Stage,
+    placement_command::Command,
 };
 
 use super::{
     goals::migration_is_active,
-    machine::{Machine, Reply},
+    machine::{Machine, Reply, enter, freeze_limit},
     slots::moving_slots,
     step::is_active,
 };
 
-/// The allowed downtime, in milliseconds: default, minimum and maximum.
+/// The allowed downtime, in milliseconds: default and maximum.
 const FREEZE_MS: u64 = 30_000;
-const FREEZE_MS_MIN: u64 = 100;
 const FREEZE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
 /// Maximum initial members of the new cluster, and maximum bytes of its name and of an address.
@@ -200,13 +199,7 @@ impl Machine {
                  {name:?}"
             ));
         }
-        let freeze = request.freeze_ms_max;
-        if freeze != 0 && !(FREEZE_MS_MIN..=FREEZE_MS_MAX).contains(&freeze) {
-            return invalid(format!(
-                "invalid freeze limit of {freeze} ms: expected {FREEZE_MS_MIN} to {FREEZE_MS_MAX}, or 0 for \
-                 the default of {FREEZE_MS}"
-            ));
-        }
+        freeze_limit(request.freeze_ms_max, FREEZE_MS, FREEZE_MS_MAX)?;
         let running = map.operations.iter().find(|it| is_active(it)).map(|it| it.id);
         let running = running.or_else(|| map.migrations.iter().find(|it| migration_is_active(it)).map(|it| it.id));
         let running = running.or_else(|| moving_slots(map).map(|it| it.id));
@@ -228,16 +221,13 @@ impl Machine {
         map.last_operation += 1;
         let mut it = ClusterMove {
             id: map.last_operation,
-            freeze_ms_max: match request.freeze_ms_max {
-                0 => FREEZE_MS,
-                given => given,
-            },
+            freeze_ms_max: freeze_limit(request.freeze_ms_max, FREEZE_MS, FREEZE_MS_MAX).unwrap_or(FREEZE_MS),
             reason: String::new(),
             digests: Vec::new(),
             phases: Vec::new(),
             ..request
         };
-        enter(&mut it, OperationPhase::Copy, 0, map.time_ms);
+        it.phase = enter(&mut it.phases, OperationPhase::Copy, 0, map.time_ms);
         map.cluster_move = Some(it.clone());
         map.version = index;
         Reply::Cluster(Box::new(it))
@@ -261,7 +251,7 @@ impl Machine {
             _ => return Reply::Nothing,
         };
         match next {
-            Some(next) => enter(it, next, advance.bytes, time_ms),
+            Some(next) => it.phase = enter(&mut it.phases, next, advance.bytes, time_ms),
             None => it.writers = advance.writers,
         }
         if next == Some(OperationPhase::Drain) {
@@ -280,7 +270,7 @@ impl Machine {
             OperationPhase::Aborting | OperationPhase::Aborted => Reply::Cluster(Box::new(it.clone())),
             OperationPhase::Copy | OperationPhase::Freeze | OperationPhase::Drain => {
                 it.reason = reason;
-                enter(it, OperationPhase::Aborting, 0, time_ms);
+                it.phase = enter(&mut it.phases, OperationPhase::Aborting, 0, time_ms);
                 let it = it.clone();
                 map.version = index;
                 Reply::Cluster(Box::new(it))
@@ -296,15 +286,4 @@ fn moved_message(it: &ClusterMove) -> String {
          this one will never serve again",
         it.id, it.cluster
     )
-}
-
-fn enter(it: &mut ClusterMove, phase: OperationPhase, bytes: u64, at_ms: u64) {
-    it.phase = phase.into();
-    let before = it.phases.last().map_or(0, |mark| mark.bytes);
-    it.phases.push(PhaseStart {
-        phase: phase.into(),
-        at_ms,
-        bytes: bytes.max(before),
-        ..PhaseStart::default()
-    });
 }

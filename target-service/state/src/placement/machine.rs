@@ -21,6 +21,8 @@ const ENDED_MAX: usize = 32;
 
 /// Size of a snapshot's trailing checksum.
 const CHECKSUM: usize = 4;
+/// The shortest freeze limit, in milliseconds.
+const FREEZE_MS_MIN: u64 = 100;
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq)]
@@ -210,7 +212,7 @@ impl Machine {
             bytes_per_second: begin.bytes_per_second,
             ..PlacementOperation::default()
         };
-        enter(&mut operation, OperationPhase::AddLearner, 0, self.map.time_ms);
+        operation.phase = enter(&mut operation.phases, OperationPhase::AddLearner, 0, self.map.time_ms);
         self.map.operations.push(operation.clone());
         self.map.version = index;
         self.prune_finished();
@@ -255,7 +257,7 @@ impl Machine {
             // Already finished, or a phase that only migrations use.
             _ => return Reply::Nothing,
         };
-        enter(operation, next, advance.bytes, self.map.time_ms);
+        operation.phase = enter(&mut operation.phases, next, advance.bytes, self.map.time_ms);
         let operation = operation.clone();
         self.map.version = index;
         if !is_active(&operation) {
@@ -310,7 +312,7 @@ impl Machine {
         match operation.phase() {
             OperationPhase::AddLearner | OperationPhase::CatchUp => {
                 let bytes = operation.phases.last().map_or(0, |mark| mark.bytes);
-                enter(operation, OperationPhase::Aborting, bytes, time_ms);
+                operation.phase = enter(&mut operation.phases, OperationPhase::Aborting, bytes, time_ms);
                 operation.start_version = index;
                 operation.reason = reason;
                 let operation = operation.clone();
@@ -369,13 +371,25 @@ impl Machine {
     }
 }
 
-fn enter(operation: &mut PlacementOperation, phase: OperationPhase, bytes: u64, at_ms: u64) {
-    operation.phase = phase.into();
-    let before = operation.phases.last().map_or(0, |mark| mark.bytes);
-    operation.phases.push(PhaseStart {
+/// Records the start of an operation's next phase, and returns that phase as it is stored.
+pub(super) fn enter(phases: &mut Vec<PhaseStart>, phase: OperationPhase, bytes: u64, at_ms: u64) -> i32 {
+    let bytes = bytes.max(phases.last().map_or(0, |mark| mark.bytes));
+    phases.push(PhaseStart {
         phase: phase.into(),
         at_ms,
-        bytes: bytes.max(before),
+        bytes,
         ..PhaseStart::default()
     });
+    phase.into()
+}
+
+/// Returns the freeze limit that a request asks for with `requested` milliseconds, where 0 is the default.
+pub(super) fn freeze_limit(requested: u64, default: u64, max: u64) -> Result<u64, Reply> {
+    match requested {
+        0 => Ok(default),
+        _ if (FREEZE_MS_MIN..=max).contains(&requested) => Ok(requested),
+        _ => Err(Reply::Invalid(format!(
+            "invalid freeze limit of {requested} ms: expected {FREEZE_MS_MIN} to {max}, or 0 for the default of {default}"
+        ))),
+    }
 }

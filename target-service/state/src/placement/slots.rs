@@ -4,19 +4,18 @@
 //! owns the slots.
 
 use firedrill_proto::chat::v1::{
-    AdvanceHandoff, BeginHandoff, HandoffOperation, MovedSlot, OperationPhase, PhaseStart, PlacementMap,
-    RecoverHandoffs, SlotReport, SlotStage,
+    AdvanceHandoff, BeginHandoff, HandoffOperation, MovedSlot, OperationPhase, PlacementMap, RecoverHandoffs,
+    SlotReport, SlotStage,
 };
 
-use super::machine::{Machine, Reply};
+use super::machine::{Machine, Reply, enter, freeze_limit};
 use crate::chat::{ids, is_active_stage};
 
 /// Maximum finished handoffs kept in the map.
 const ENDED_MAX: usize = 16;
 
-/// The freeze limit, in milliseconds: default, minimum and maximum.
+/// The freeze limit, in milliseconds: default and maximum.
 const FREEZE_MS: u64 = 5000;
-const FREEZE_MS_MIN: u64 = 100;
 const FREEZE_MS_MAX: u64 = 60_000;
 
 /// The protocol version that introduced handoffs.
@@ -142,13 +141,7 @@ impl Machine {
         if from == to {
             return invalid(format!("shard {from} cannot hand off slots to itself"));
         }
-        let freeze = begin.freeze_ms_max;
-        if freeze != 0 && !(FREEZE_MS_MIN..=FREEZE_MS_MAX).contains(&freeze) {
-            return invalid(format!(
-                "invalid freeze limit of {freeze} ms: expected {FREEZE_MS_MIN} to {FREEZE_MS_MAX}, or 0 for \
-                 the default of {FREEZE_MS}"
-            ));
-        }
+        freeze_limit(begin.freeze_ms_max, FREEZE_MS, FREEZE_MS_MAX)?;
         if let Some(current) = moving_slots(map) {
             let same = (current.from_shard, current.to_shard) == (from, to);
             let asked_for = begin.slots.is_empty() || begin.slots == current.slots;
@@ -195,14 +188,10 @@ impl Machine {
             to_shard: begin.to_shard,
             slots,
             bytes_per_second: begin.bytes_per_second,
-            freeze_ms_max: if begin.freeze_ms_max == 0 {
-                FREEZE_MS
-            } else {
-                begin.freeze_ms_max
-            },
+            freeze_ms_max: freeze_limit(begin.freeze_ms_max, FREEZE_MS, FREEZE_MS_MAX).unwrap_or(FREEZE_MS),
             ..HandoffOperation::default()
         };
-        enter(&mut handoff, OperationPhase::Prepare, 0, map.time_ms);
+        handoff.phase = enter(&mut handoff.phases, OperationPhase::Prepare, 0, map.time_ms);
         map.handoffs.push(handoff.clone());
         map.version = index;
         let surplus = map.handoffs.len().saturating_sub(ENDED_MAX + 1);
@@ -238,7 +227,7 @@ impl Machine {
             OperationPhase::Aborting => OperationPhase::Aborted,
             _ => return Reply::Nothing,
         };
-        enter(current, next, advance.bytes, time_ms);
+        current.phase = enter(&mut current.phases, next, advance.bytes, time_ms);
         let current = current.clone();
         map.version = index;
         if next == OperationPhase::Clean {
@@ -262,7 +251,7 @@ impl Machine {
             // From CUT_OVER on, only the source knows whether it has given up ownership.
             OperationPhase::Prepare | OperationPhase::Copy | OperationPhase::Freeze => {
                 current.reason = reason;
-                enter(current, OperationPhase::Aborting, 0, time_ms);
+                current.phase = enter(&mut current.phases, OperationPhase::Aborting, 0, time_ms);
                 let current = current.clone();
                 map.version = index;
                 Reply::Slots(Box::new(current))
@@ -284,7 +273,7 @@ impl Machine {
             return self.abort_slots(id, reason, index).unwrap_or(Reply::Nothing);
         };
         current.reason = reason;
-        enter(current, OperationPhase::Aborting, 0, time_ms);
+        current.phase = enter(&mut current.phases, OperationPhase::Aborting, 0, time_ms);
         let current = current.clone();
         map.version = index;
         Reply::Slots(Box::new(current))
@@ -326,15 +315,4 @@ fn assign_slots(map: &mut PlacementMap, slots: impl Iterator<Item = MovedSlot>) 
         });
     }
     map.slots.sort_unstable_by_key(|it| it.slot);
-}
-
-fn enter(handoff: &mut HandoffOperation, phase: OperationPhase, bytes: u64, at_ms: u64) {
-    handoff.phase = phase.into();
-    let before = handoff.phases.last().map_or(0, |mark| mark.bytes);
-    handoff.phases.push(PhaseStart {
-        phase: phase.into(),
-        at_ms,
-        bytes: bytes.max(before),
-        ..PhaseStart::default()
-    });
 }

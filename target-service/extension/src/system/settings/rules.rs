@@ -32,19 +32,10 @@ pub(super) fn validate(
     path: &str,
     findings: &mut Findings<'_>,
 ) {
-    if let Some(replicas) = system.replicas {
-        let max = u32::try_from(common.nodes.count())
-            .unwrap_or(u32::MAX)
-            .min(REPLICAS_MAX);
-        findings.check((1..=max).contains(&replicas), &format!("{path}.replicas"), || {
-            format!("`replicas: {replicas}` is out of range; use 1 to {max}")
-        });
-    }
-    if let Some(shards) = system.shards {
-        findings.check((1..=SHARDS_MAX).contains(&shards), &format!("{path}.shards"), || {
-            format!("`shards: {shards}` is out of range; use 1 to {SHARDS_MAX}")
-        });
-    }
+    let nodes = u32::try_from(common.nodes.count()).unwrap_or(u32::MAX);
+    let replicas_max = nodes.clamp(1, REPLICAS_MAX);
+    check_count(system.replicas, replicas_max, &format!("{path}.replicas"), findings);
+    check_count(system.shards, SHARDS_MAX, &format!("{path}.shards"), findings);
     let bugs = system.inject_bug.iter().flat_map(InjectedBugs::names);
     for bug in bugs.clone() {
         let known = injected_bugs().into_iter().map(|(name, _)| name);
@@ -182,10 +173,7 @@ fn gateways(system: &MessagingEntry, path: &str, findings: &mut Findings<'_>) {
             ("members", registry.members, REGISTRY_MEMBERS_MAX),
             ("queue", registry.queue, REGISTRY_QUEUE_MAX),
         ] {
-            let given = given.unwrap_or(1);
-            findings.check((1..=max).contains(&given), &format!("{path}.registry.{name}"), || {
-                format!("`{name}: {given}` is out of range; use 1 to {max}")
-            });
+            check_count(given, max, &format!("{path}.registry.{name}"), findings);
         }
         if let Some(over) = system.discovery.as_ref().and_then(|it| it.admit_over) {
             findings.check(
@@ -292,4 +280,12 @@ fn overload(system: &MessagingEntry, common: &SystemEntry, path: &str, findings:
             "`over: 0s` is not a ramp; use a longer duration, or remove `login_ramp`".to_owned()
         });
     }
+}
+
+/// Checks that the number at `path`, if it is given, is from 1 to `max`.
+fn check_count(given: Option<u32>, max: u32, path: &str, findings: &mut Findings<'_>) {
+    let (given, key) = (given.unwrap_or(1), path.rsplit('.').next().unwrap_or(path));
+    findings.check((1..=max).contains(&given), path, || {
+        format!("`{key}: {given}` is out of range; use 1 to {max}")
+    });
 }

@@ -1,11 +1,12 @@
-//! The requests, responses and stream events of accounts, sessions and messages.
+//! The requests, responses and stream events of the workload's client.
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use firedrill_core::history::ReadItem;
+use firedrill_proto::chat::v1::Caller;
 use firedrill_workload::client::CallFailure;
 
-use crate::history::{GroupChange, Marks, Notice};
+use crate::history::{ChangeKind, GroupChange, Marks, Notice, Thread};
 
 /// The result of a sign-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,12 +31,8 @@ pub struct OpenedSession {
 /// A message to send.
 #[derive(Clone, Debug)]
 pub struct OutgoingMessage {
-    /// The sender's account.
-    pub sender: u64,
-    /// The sender's device.
-    pub device: u32,
-    /// Its session.
-    pub session: u64,
+    /// The sending device.
+    pub sender: Caller,
     /// The recipient's account; 0 for a group message.
     pub recipient: u64,
     /// The target group; 0 for a direct message.
@@ -58,12 +55,8 @@ pub struct CommittedMessage {
 /// A position in a device's stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamCursor {
-    /// The account.
-    pub user: u64,
     /// The device.
-    pub device: u32,
-    /// Its session.
-    pub session: u64,
+    pub caller: Caller,
     /// The last sequence delivered.
     pub after: u64,
     /// The incarnation that `after` belongs to.
@@ -131,4 +124,46 @@ impl Page {
         let item = self.items.last().map(|item| item.position);
         item.max(self.changes.last().map(|change| change.position))
     }
+}
+
+/// A request to change a group's membership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MembershipRequest {
+    /// The requesting device.
+    pub caller: Caller,
+    /// The device's deduplication ID, which is the same for every attempt.
+    pub client_id: u64,
+    /// The kind of change.
+    pub change: ChangeKind,
+    /// The group. A new group's ID is derived from the caller and `client_id`.
+    pub group: u64,
+    /// The users affected, other than the caller.
+    pub users: Vec<u64>,
+}
+
+/// The result of a committed membership change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MembershipResult {
+    /// Its position in the group's log, or the log's last position if nothing changed.
+    pub position: u64,
+    /// The number of members afterwards.
+    pub members: u64,
+}
+
+/// The response to a contact import.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ImportResult {
+    /// How many phone numbers were new to the address book.
+    pub added: u64,
+}
+
+/// A page of a user's own conversations.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConversationList {
+    /// Whether the page is up to date, from a linearizable read.
+    pub current: bool,
+    /// Whether more pages follow.
+    pub more: bool,
+    /// The conversations, ordered by ID.
+    pub threads: Vec<Thread>,
 }

@@ -3,11 +3,8 @@
 use firedrill_core::history::Subject;
 use firedrill_workload::engine::Response;
 
-use super::{
-    contacts::ImportResult,
-    group_chat::MembershipResult,
-    inbox::ConversationList,
-    messages::{Account, CommittedMessage, OpenedSession, Page},
+use super::messages::{
+    Account, CommittedMessage, ConversationList, ImportResult, MembershipResult, OpenedSession, Page,
 };
 use crate::history::{ChatSubject, Marks};
 

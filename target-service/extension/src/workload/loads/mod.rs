@@ -13,11 +13,7 @@ use firedrill_core::{
 use firedrill_workload::{LoadSpec, UserTrackers};
 
 use self::entries::{BOOK_MAX, MEMBERS_MAX};
-use super::{
-    class,
-    spec::{ActivitySpec, ChatSettings, ContactsSpec, GroupSpec, SignUpSpec, SpilloverSpec},
-    spillover_routes::route_into,
-};
+use super::{class, spillover_routes::route_into};
 
 pub use entries::{ContactsEntry, GroupEntry, SharedUsersEntry, SignUpEntry, SpilloverEntry};
 
@@ -75,19 +71,14 @@ impl LoadSettings for GroupEntry {
     fn plan(&self, spec: &mut LoadSpec) {
         (spec.users, spec.devices) = (self.users, self.devices);
         spec.size_bytes = u32::try_from(self.size.bytes()).unwrap_or(u32::MAX);
-        let group = GroupSpec {
-            groups: self.groups,
-            members: self.members(),
-            changes_percent: self.changes_percent,
-        };
-        spec.settings = group.to_settings();
+        store(self, spec);
     }
 
     fn describe(spec: &LoadSpec) -> String {
-        let group = ChatSettings::of(spec).unwrap_or_default().group.unwrap_or_default();
+        let (groups, members) = settings_of::<Self>(spec).map_or((0, 0), |it| (it.groups, it.members()));
         format!(
-            "{} accounts x {} devices in {} initial groups of {}",
-            spec.users, spec.devices, group.groups, group.members
+            "{} accounts x {} devices in {groups} initial groups of {members}",
+            spec.users, spec.devices
         )
     }
 }
@@ -103,22 +94,12 @@ impl LoadSettings for SignUpEntry {
     }
 
     fn plan(&self, spec: &mut LoadSpec) {
-        let sign_up = SignUpSpec {
-            again_percent: self.again_percent,
-            at_once_percent: self.at_once_percent,
-            spillover: self.spillover.as_ref().map(|it| SpilloverSpec {
-                of: it.of.clone(),
-                after_ms: it.after.as_millis(),
-                return_percent: it.return_percent,
-            }),
-        };
-        spec.settings = ActivitySpec::SignUp(sign_up).to_settings();
+        store(self, spec);
     }
 
     fn describe(spec: &LoadSpec) -> String {
-        let sign_up = match ChatSettings::of(spec).unwrap_or_default().activity {
-            Some(ActivitySpec::SignUp(it)) => it,
-            _ => SignUpSpec::default(),
+        let Some(sign_up) = settings_of::<Self>(spec) else {
+            return String::new();
         };
         let mut text = format!(
             "{} % already registered numbers, {} % concurrent duplicates",
@@ -127,7 +108,9 @@ impl LoadSettings for SignUpEntry {
         if let Some(it) = &sign_up.spillover {
             text += &format!(
                 ", plus users of {} whose requests fail for {} ms, of whom {} % return",
-                it.of, it.after_ms, it.return_percent
+                it.of,
+                it.after.as_millis(),
+                it.return_percent
             );
         }
         text
@@ -155,17 +138,12 @@ impl LoadSettings for ContactsEntry {
 
     fn plan(&self, spec: &mut LoadSpec) {
         (spec.users, spec.devices) = (self.users, self.devices);
-        let contacts = ContactsSpec {
-            book: self.book,
-            import_percent: self.import_percent,
-        };
-        spec.settings = ActivitySpec::Contacts(contacts).to_settings();
+        store(self, spec);
     }
 
     fn describe(spec: &LoadSpec) -> String {
-        let contacts = match ChatSettings::of(spec).unwrap_or_default().activity {
-            Some(ActivitySpec::Contacts(it)) => it,
-            _ => ContactsSpec::default(),
+        let Some(contacts) = settings_of::<Self>(spec) else {
+            return String::new();
         };
         format!(
             "{} accounts x {} devices with {} numbers each, {} % imports",
@@ -237,4 +215,21 @@ fn validate_spillover(spillover: &SpilloverEntry, context: &LoadContext<'_>, fin
         || format!("`after: {}` is out of range; use 10ms to 10m", spillover.after),
     );
     context.check_range("spillover.return_percent", spillover.return_percent, 0, 100, findings);
+}
+
+/// Stores a load's settings in its plan, as they were written.
+fn store(settings: &impl serde::Serialize, spec: &mut LoadSpec) {
+    if let Ok(serde_json::Value::Object(settings)) = serde_json::to_value(settings) {
+        spec.settings = settings;
+    }
+}
+
+/// Returns the settings of a planned load, or `None` if they are not of this type.
+pub(super) fn settings_of<T: serde::de::DeserializeOwned>(spec: &LoadSpec) -> Option<T> {
+    serde_json::from_value(spec.settings.clone().into()).ok()
+}
+
+/// Returns where the users of a `sign_up` load come from when another system fails, if anywhere.
+pub(crate) fn spillover_of(spec: &LoadSpec) -> Option<SpilloverEntry> {
+    settings_of::<SignUpEntry>(spec)?.spillover
 }

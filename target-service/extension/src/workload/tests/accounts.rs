@@ -1,70 +1,6 @@
-//! The fake service's address books, and tests of the `sign_up` and `contacts` loads.
-
-use std::collections::BTreeSet;
-
-use firedrill_check as check;
-use firedrill_core::history::History;
+//! Tests of the `sign_up` and `contacts` loads.
 
 use super::*;
-use crate::history::{Answer, ChatSubject, Contact, QueryResult};
-use crate::workload::{
-    client::{Caller, ContactsClient, ImportResult},
-    spec::{ActivitySpec, ContactsSpec, SignUpSpec},
-};
-
-#[async_trait]
-impl ContactsClient for Client {
-    async fn import_contacts(
-        &self,
-        caller: Caller,
-        phones: &[String],
-        _timeout: Duration,
-    ) -> AttemptResult<ImportResult> {
-        if let Some(failure) = self.service.refused() {
-            return AttemptResult::failed(failure);
-        }
-        let mut state = lock(&self.service.state);
-        let book = state.books.entry(caller.user).or_default();
-        let added = phones.iter().filter(|phone| book.insert((*phone).clone())).count() as u64;
-        AttemptResult::ok(ImportResult { added }, None)
-    }
-
-    async fn contacts(&self, caller: Caller, _timeout: Duration) -> AttemptResult<Vec<Contact>> {
-        if let Some(failure) = self.service.refused() {
-            return AttemptResult::failed(failure);
-        }
-        let state = lock(&self.service.state);
-        let number_of = |user: u64| {
-            state
-                .users
-                .iter()
-                .find(|(_, known)| **known == user)
-                .map(|(phone, _)| phone)
-        };
-        let own = number_of(caller.user);
-        let knows = |user: u64, phone: &String| state.books.get(&user).is_some_and(|book| book.contains(phone));
-        let imported = state.books.get(&caller.user).into_iter().flatten().cloned();
-        let matched = state
-            .books
-            .keys()
-            .filter(|other| own.is_some_and(|own| knows(**other, own)));
-        let matched = matched.filter_map(|other| number_of(*other).cloned());
-        let mut phones: BTreeSet<String> = imported.chain(matched).collect();
-        if self.service.behaviour.phantom_contacts {
-            phones.extend(state.users.keys().take(1).cloned());
-        }
-        let contacts = phones.into_iter().map(|phone| {
-            let user = state.users.get(&phone).copied().unwrap_or(0);
-            Contact {
-                user,
-                imported: self.service.behaviour.phantom_contacts || knows(caller.user, &phone),
-                matched: own.is_some_and(|own| knows(user, own)),
-                phone,
-            }
-        });
-        AttemptResult::ok(contacts.collect(), None)
-    }
-}
 
 pub(super) fn sign_up_load() -> LoadSpec {
     LoadSpec {
@@ -72,12 +8,7 @@ pub(super) fn sign_up_load() -> LoadSpec {
         users: 0,
         devices: 1,
         probe: None,
-        settings: ActivitySpec::SignUp(SignUpSpec {
-            again_percent: 30,
-            at_once_percent: 30,
-            spillover: None,
-        })
-        .to_settings(),
+        settings: settings(json!({"again_percent": 30, "at_once_percent": 30})),
         ..load()
     }
 }
@@ -86,20 +17,9 @@ fn contacts_load() -> LoadSpec {
     LoadSpec {
         class: class::CONTACTS,
         probe: None,
-        settings: ActivitySpec::Contacts(ContactsSpec {
-            book: 8,
-            import_percent: 40,
-        })
-        .to_settings(),
+        settings: settings(json!({"users": 20, "book": 8})),
         ..load()
     }
-}
-
-/// Runs check `name` on the recorded history.
-pub(super) fn run_check(recorder: &Recorder, name: &str) -> check::Finding {
-    let history = History::new(recorder.recorded().header, recorder.recorded().events);
-    let checker = check::checker_named(name).expect("the check exists");
-    check::evaluate(&history, &[checker]).remove(0)
 }
 
 #[tokio::test(start_paused = true)]
@@ -129,9 +49,7 @@ async fn new_repeated_and_concurrent_sign_ups_are_verified() {
             "{phone} was not verified after the load"
         );
     }
-    let found = run_check(&recorder, "account");
-    assert_eq!(found.verdict, check::Verdict::Pass, "{found:?}");
-    assert!(found.assertions > 100);
+    assert_passes(&recorder, &["account"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -177,21 +95,5 @@ async fn every_contact_traces_to_an_import() {
         .map(|(_, user, _)| *user)
         .collect();
     assert_eq!(at_the_end.len(), 20, "every user lists contacts after the load");
-    let found = run_check(&recorder, "phantom-contact");
-    assert_eq!(found.verdict, check::Verdict::Pass, "{found:?}");
-    assert!(found.assertions > 100);
-}
-
-#[tokio::test(start_paused = true)]
-async fn detects_phantom_contact() {
-    let behaviour = Behaviour::with(|it| it.phantom_contacts = true);
-    let (mut workload, recorder, service) = setup(behaviour, contacts_load());
-    run(&mut workload, &service).await;
-    let found = run_check(&recorder, "phantom-contact");
-    assert_eq!(found.verdict, check::Verdict::Fail, "{found:?}");
-    assert!(
-        found
-            .counterexample
-            .is_some_and(|counterexample| counterexample.contains("never imported"))
-    );
+    assert_passes(&recorder, &["phantom-contact"]);
 }

@@ -1,21 +1,11 @@
-//! Tests user spillover between two in-memory services.
+//! Tests user spillover between two services.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use firedrill_check as check;
 use firedrill_system::{
     ScriptedEffect, ScriptedOutage, ScriptedSpec, System as _, WorkloadContext, scripted::Scripted,
 };
 
-use super::{
-    accounts::{run_check, sign_up_load},
-    *,
-};
-use crate::history::ChatSubject;
-use crate::workload::{
-    spec::{ActivitySpec, SignUpSpec, SpilloverSpec},
-    spillover_routes::{SpilloverRoutes, route_into},
-};
+use super::{accounts::sign_up_load, *};
+use crate::workload::spillover_routes::route_into;
 
 const DEAD: (u64, u64) = (4000, 10_000);
 const AFTER_MS: u64 = 1000;
@@ -30,23 +20,16 @@ async fn unserved_users_spill_over_once_and_some_return() {
     let at_t = LoadSpec {
         system: "t".to_owned(),
         schedule: ScheduleSpec::Constant { per_s: 5.0 },
-        settings: ActivitySpec::SignUp(SignUpSpec {
-            spillover: Some(SpilloverSpec {
-                of: "w".to_owned(),
-                after_ms: AFTER_MS,
-                return_percent: 50,
-            }),
-            ..SignUpSpec::default()
-        })
-        .to_settings(),
+        settings: settings(json!({"spillover": {"of": "w", "after": format!("{AFTER_MS}ms"), "return_percent": 50}})),
         ..sign_up_load()
     };
+    let (node_w, node_t) = tokio::join!(start_node(Behaviour::default()), start_node(Behaviour::default()));
     let (clock, streams) = (RunClock::start_virtual(), RngStreams::new(7));
     let recorder = Recorder::in_memory(Header::default());
     let trackers = UserTrackers::from_iter(route_into(&at_t, streams));
     let dead = Behaviour::with(|it| it.dead = Some(DEAD));
-    let (mut w, _) = setup_system(0, clock, &recorder, dead, vec![at_w]);
-    let (mut t, _) = setup_system(1, clock, &recorder, Behaviour::default(), vec![at_t]);
+    let (mut w, _) = setup_system(0, node_w, clock, &recorder, dead, vec![at_w]);
+    let (mut t, _) = setup_system(1, node_t, clock, &recorder, Behaviour::default(), vec![at_t]);
     let all: [&mut ChatWorkload; 2] = [&mut w, &mut t];
     for workload in all {
         workload.track_users(&trackers);
@@ -59,11 +42,7 @@ async fn unserved_users_spill_over_once_and_some_return() {
     );
     clock.sleep_until(Nanos::from_millis(DEAD.1 + 4000)).await;
     for workload in [&mut t, &mut w] {
-        workload.stop_sending().await;
-        assert!(workload.drain(Duration::from_secs(20)).await, "drained");
-        workload.fence().await.expect("fenced");
-        workload.read_back().await;
-        workload.shut_down().await;
+        assert!(finish(workload).await, "drained");
     }
 
     // Each user signs up once, with the same phone number, at the moment of giving up.
@@ -125,8 +104,7 @@ async fn unserved_users_spill_over_once_and_some_return() {
             back.len()
         )]
     );
-    let found = run_check(&recorder, "account");
-    assert_eq!(found.verdict, check::Verdict::Pass, "{found:?}");
+    assert_passes(&recorder, &["account"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -160,15 +138,7 @@ async fn unserved_users_of_another_kind_of_system_leave_after_timeout_and_stop_s
     let signing_up = LoadSpec {
         system: "t".to_owned(),
         class: class::SIGN_UP,
-        settings: ActivitySpec::SignUp(SignUpSpec {
-            spillover: Some(SpilloverSpec {
-                of: "w".to_owned(),
-                after_ms: 1500,
-                return_percent: 0,
-            }),
-            ..SignUpSpec::default()
-        })
-        .to_settings(),
+        settings: settings(json!({"spillover": {"of": "w", "after": "1500ms"}})),
         ..requests.clone()
     };
     let trackers = UserTrackers::from_iter(route_into(&signing_up, RngStreams::new(5)));

@@ -1,6 +1,12 @@
 //! Reads and verifies one node's share of a backup, within a rate limit.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use chat_state::{
     backup::{Batch, Manifest, ShardBackup, cut::Timeline, tail::Reader},
@@ -13,24 +19,11 @@ use chat_state::{
 use super::error::RestoreError;
 use crate::{
     error::NodeError,
-    snapshots::{PartialSnapshot, Sink, SnapshotRejection},
+    snapshots::{PartialSnapshot, SnapshotRejection},
 };
 
 /// Size of one read, in bytes.
 const READ_BYTES: usize = 1 << 20;
-
-/// Progress of a restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
-    /// The shard that is being restored.
-    pub shard: u32,
-    /// Bytes read so far.
-    pub bytes: u64,
-    /// Total bytes to read.
-    pub bytes_total: u64,
-    /// Number of entries replayed on top of the snapshots.
-    pub replayed: u64,
-}
 
 /// One node's share of a backup: its disk and manifest.
 pub(super) struct Share<'a> {
@@ -53,16 +46,16 @@ pub(super) struct ReadThrottle<'a> {
     pub(super) clock: &'a Clock,
     pub(super) began: Duration,
     pub(super) bytes_per_second: u64,
-    pub(super) progress: Progress,
-    pub(super) on_progress: &'a mut (dyn FnMut(Progress) + Send),
+    pub(super) bytes: u64,
+    pub(super) bytes_read: &'a AtomicU64,
 }
 
 impl ReadThrottle<'_> {
     async fn read(&mut self, bytes: u64) {
-        self.progress.bytes += bytes;
-        (self.on_progress)(self.progress);
+        self.bytes += bytes;
+        self.bytes_read.store(self.bytes, Ordering::Relaxed);
         if self.bytes_per_second > 0 {
-            let due = self.progress.bytes as f64 / self.bytes_per_second as f64;
+            let due = self.bytes as f64 / self.bytes_per_second as f64;
             self.clock.sleep_until(self.began + Duration::from_secs_f64(due)).await;
         }
     }
@@ -145,17 +138,17 @@ pub(super) async fn scan_tail(
     Ok(timeline)
 }
 
-/// Applies a shard's entries up to `end`. Holds one batch in memory at a time.
+/// Applies a shard's entries up to `end`, and returns their number. Holds one batch in memory at a time.
 pub(super) async fn replay_to(
     share: &Share<'_>,
     part: &ShardBackup,
     end: u64,
     machine: &mut Machine,
     meter: &mut ReadThrottle<'_>,
-) -> Result<(), RestoreError> {
+) -> Result<u64, RestoreError> {
     let name = ShardBackup::tail_file(part.shard);
     let file = open(share, &name, part.tail_bytes)?;
-    let (mut reader, mut read) = (Reader::new(&*file, part.tail_bytes), 0);
+    let (mut reader, mut read, mut replayed) = (Reader::new(&*file, part.tail_bytes), 0, 0);
     while let Some(batch) = reader
         .next_batch()
         .map_err(|error| share.damaged(&name, error.to_string()))?
@@ -163,13 +156,11 @@ pub(super) async fn replay_to(
         if batch.end > end {
             break;
         }
-        meter.progress.replayed += replay(part.shard, machine, &batch)?;
+        replayed += replay(part.shard, machine, &batch)?;
         meter.read(reader.at() - read).await;
         read = reader.at();
     }
-    // Entries after `end` are not read again.
-    meter.progress.bytes_total -= part.tail_bytes - read;
-    Ok(())
+    Ok(replayed)
 }
 
 fn replay(shard: u32, machine: &mut Machine, batch: &Batch) -> Result<u64, RestoreError> {

@@ -1,6 +1,8 @@
 //! Accounts, devices and sessions, on the shard that owns the account.
 
-use firedrill_proto::chat::v1::{AcknowledgeCommand, OpenSessionCommand, SignUpCommand};
+use firedrill_proto::chat::v1::{
+    AcknowledgeCommand, OpenSessionCommand, OpenSessionResponse, SignUpCommand, SignUpResponse,
+};
 
 use super::{Applier, Step, granted};
 use crate::chat::{
@@ -30,7 +32,11 @@ impl Applier<'_> {
         let known: Option<Mark> = store::get(self.table, &by_phone)?;
         let known = known.filter(|_| !self.bugs.has(crate::chat::InjectedBug::DuplicateAccount));
         if let Some(Mark { through: user }) = known {
-            return Ok(Ok(Reply::SignedUp { user, created: false }));
+            return Ok(Ok(Reply::SignedUp(SignUpResponse {
+                user,
+                created: false,
+                credential: 0,
+            })));
         }
         self.meta.accounts += 1;
         let user = ids::user_id(ids::phone_bucket(&phone), self.meta.accounts + self.meta.counters_base);
@@ -42,7 +48,11 @@ impl Applier<'_> {
         store::put(self.table, &by_phone, &Mark { through: user })?;
         self.match_earlier_importers(user, &mut account)?;
         store::put(self.table, &Key::account(user), &account)?;
-        Ok(Ok(Reply::SignedUp { user, created: true }))
+        Ok(Ok(Reply::SignedUp(SignUpResponse {
+            user,
+            created: true,
+            credential: 0,
+        })))
     }
 
     /// Registers the device if it is new and opens a session. The same nonce returns the same session; a new nonce
@@ -79,12 +89,12 @@ impl Applier<'_> {
             self.replace_session(&mut record, client_nonce, ended);
         }
         store::put(self.table, &key, &record)?;
-        Ok(Ok(Reply::Opened {
+        Ok(Ok(Reply::Opened(OpenSessionResponse {
             session: record.session,
             acknowledged: record.acknowledged,
             last_sequence: account.last_entry - record.base,
             incarnation: record.incarnation.wrapping_add(self.meta.generation),
-        }))
+        })))
     }
 
     /// Sets the generation chosen by the first leader after a restore. This distinguishes stream positions before and
@@ -125,12 +135,7 @@ impl Applier<'_> {
         } = command;
         granted!(validate::own_device(user, device, self.meta.shard, self.meta.shards));
         let key = Key::device(user, device);
-        let Some(mut record) = store::get::<Device>(self.table, &key)? else {
-            return Ok(Err(Refused::NoSuchDevice { user, device }));
-        };
-        if session != record.session || self.is_fenced(session)? {
-            return Ok(Err(Refused::SessionEnded { session }));
-        }
+        let mut record = granted!(self.check_session(user, device, session)?);
         let limit = record.acknowledged.saturating_add(validate::ACKNOWLEDGED_MAX);
         let account_key = Key::account(user);
         let Some(mut account) = store::get::<Account>(self.table, &account_key)? else {

@@ -1,6 +1,6 @@
 //! Phone verification codes, stored on the shard that owns the phone number.
 
-use firedrill_proto::chat::v1::IssueCodeCommand;
+use firedrill_proto::chat::v1::{IssueCodeCommand, RequestCodeResponse};
 
 use super::{Applier, Step, granted};
 use crate::chat::{
@@ -37,10 +37,10 @@ impl Applier<'_> {
         };
         store::put(self.table, &Key::code(&phone), &record)?;
         store::put(self.table, &Key::code_by_time(now, &phone), &Present {})?;
-        Ok(Ok(Reply::CodeIssued {
+        Ok(Ok(Reply::CodeIssued(RequestCodeResponse {
             code: record.code,
             valid_ms: self.settings.code_ms,
-        }))
+        })))
     }
 
     /// Checks `code` against the one sent to `phone`. A code can be reused until it expires, so a retried sign-up gets

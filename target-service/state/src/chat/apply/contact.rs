@@ -14,7 +14,8 @@
 use std::collections::BTreeMap;
 
 use firedrill_proto::chat::v1::{
-    Contact, ContactMatch, ContactMatches, ContactProbe, ImportContactsCommand, OutboxItem, notice::What,
+    Contact, ContactMatch, ContactMatches, ContactProbe, ImportContactsCommand, ImportContactsResponse, OutboxItem,
+    notice::What,
 };
 
 use super::{Applier, Step, delivery::AcceptResult, granted, thread::notice};
@@ -88,10 +89,10 @@ impl Applier<'_> {
             self.post_one(shard, item)?;
         }
         store::put(self.table, &account_key, &account)?;
-        Ok(Ok(Reply::Imported {
+        Ok(Ok(Reply::Imported(ImportContactsResponse {
             added,
             total: account.contacts,
-        }))
+        })))
     }
 
     /// Looks up imported numbers on the shard that owns them.

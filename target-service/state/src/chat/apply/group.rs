@@ -4,7 +4,7 @@
 //! the users who are members when it commits. A member therefore sees everything from its own join up to and including
 //! its own departure.
 
-use firedrill_proto::chat::v1::{GroupChange, GroupChangeKind, GroupCommand, OutboxItem};
+use firedrill_proto::chat::v1::{ChangeGroupResponse, GroupChange, GroupChangeKind, GroupCommand, OutboxItem};
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -88,12 +88,12 @@ impl Applier<'_> {
 
     fn group_changed_reply(&self, id: u64, position: u64, repeated: bool) -> Step<Reply> {
         let record: Conversation = store::get(self.table, &Key::conversation(id))?.unwrap_or_default();
-        Ok(Ok(Reply::GroupChanged {
-            conversation: id,
+        Ok(Ok(Reply::GroupChanged(ChangeGroupResponse {
+            group: id,
             position,
             members: record.members,
             repeated,
-        }))
+        })))
     }
 
     /// Checks the actor's permission and computes which users the change affects.

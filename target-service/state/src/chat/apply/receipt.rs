@@ -3,7 +3,7 @@
 //! A receipt starts on the account's shard, which knows the user's log, so nothing can be marked read before it is
 //! delivered. It then goes to the conversation's home shard and from there to the other members.
 
-use firedrill_proto::chat::v1::{OutboxItem, Receipt, ReceiptCommand, notice::What};
+use firedrill_proto::chat::v1::{OutboxItem, Receipt, ReceiptCommand, UpdateReceiptResponse, notice::What};
 
 use super::{Applier, Step, delivery::AcceptResult, granted, thread::notice};
 use crate::chat::{
@@ -80,11 +80,11 @@ impl Applier<'_> {
             };
             self.post_one(home, item)?;
         }
-        Ok(Ok(Reply::Receipted {
+        Ok(Ok(Reply::Receipted(UpdateReceiptResponse {
             delivered,
             read,
             unread: thread.unread,
-        }))
+        })))
     }
 
     fn max_read_position(&self, thread: &Thread) -> u64 {
@@ -94,15 +94,15 @@ impl Applier<'_> {
         thread.last_position
     }
 
-    /// Checks that `session` is the device's current session.
-    pub(super) fn check_session(&self, user: u64, device: u32, session: u64) -> Step<()> {
+    /// Returns the device if `session` is its current session.
+    pub(super) fn check_session(&self, user: u64, device: u32, session: u64) -> Step<Device> {
         let Some(record) = store::get::<Device>(self.table, &Key::device(user, device))? else {
             return Ok(Err(Refused::NoSuchDevice { user, device }));
         };
         if session != record.session || self.is_fenced(session)? {
             return Ok(Err(Refused::SessionEnded { session }));
         }
-        Ok(Ok(()))
+        Ok(Ok(record))
     }
 
     /// On the home shard: records a member's positions and, if the group is small enough, notifies the other members.

@@ -1,6 +1,6 @@
 //! Sends, applied on the conversation's home shard: assigns the position, deduplicates, and posts to the outboxes.
 
-use firedrill_proto::chat::v1::{OutboxItem, SendCommand};
+use firedrill_proto::chat::v1::{OutboxItem, SendCommand, SendResponse};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Applier, Step, granted};
@@ -11,8 +11,7 @@ use crate::chat::{
     records::{Conversation, Dedup, Device, Present, Sender, StoredBody},
     refused::Refused,
     reply::Reply,
-    store,
-    validate::{self, SendShape},
+    store, validate,
 };
 
 /// Expired client ids removed per send. More than one, so that the table can shrink.
@@ -31,15 +30,7 @@ pub(super) struct SendOrigin {
 impl Applier<'_> {
     /// Commits a message at the next position of its conversation, once per client id.
     pub(super) fn send(&mut self, command: &SendCommand) -> Step<Reply> {
-        let shape = SendShape {
-            sender: command.sender,
-            device: command.device,
-            session: command.session,
-            recipient: command.recipient,
-            group: command.group,
-            body_bytes: command.body.len(),
-        };
-        let id = granted!(validate::send(&shape, self.meta.shards));
+        let id = granted!(validate::send(command, self.meta.shards));
         granted!(self.may_change(id)?);
         self.expire_client_ids()?;
         let body_hash = xxh3_64(&command.body);
@@ -56,11 +47,11 @@ impl Applier<'_> {
                     client_id: command.client_id,
                 }));
             }
-            return Ok(Ok(Reply::Sent {
+            return Ok(Ok(Reply::Sent(SendResponse {
                 conversation: id,
                 position: first.position,
                 repeated: true,
-            }));
+            })));
         }
         granted!(self.may_send(&origin)?);
         let (mut record, recipients) = granted!(self.recipients(id, command)?);
@@ -83,11 +74,11 @@ impl Applier<'_> {
         };
         self.post(to, &item)?;
         granted!(self.inject_store_bugs(id, record, command)?);
-        Ok(Ok(Reply::Sent {
+        Ok(Ok(Reply::Sent(SendResponse {
             conversation: id,
             position,
             repeated: false,
-        }))
+        })))
     }
 
     /// Returns the conversation and the message's recipients, including the sender.

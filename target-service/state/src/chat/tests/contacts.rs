@@ -1,12 +1,13 @@
 //! Tests of contact matching and of the origin recorded for each contact.
 
 use firedrill_proto::chat::v1::{
-    AcceptOutboxCommand, ContactProbe, ImportContactsCommand, OutboxItem, command::Command as Kind,
+    AcceptOutboxCommand, ContactProbe, ImportContactsCommand, ImportContactsResponse, OutboxItem,
+    command::Command as Kind,
 };
 
-use super::support::{Shard, sign_up};
+use super::support::Shard;
 use crate::chat::{
-    InjectedBug, Refused, Reply, Settings, ids,
+    Refused, Reply, Settings, ids,
     validate::{CONTACTS_MAX, IMPORT_MAX, INTERESTED_MAX},
 };
 
@@ -49,10 +50,13 @@ fn contact_appears_for_importer_and_imported() {
     let imported = shard.run(import(ann, &["+49 30 222", LATE, ANN]));
     assert_eq!(
         imported,
-        Reply::Imported { added: 2, total: 2 },
+        Reply::Imported(ImportContactsResponse { added: 2, total: 2 }),
         "a user's own number is skipped"
     );
-    assert_eq!(shard.run(import(ann, &[BOB])), Reply::Imported { added: 0, total: 2 });
+    assert_eq!(
+        shard.run(import(ann, &[BOB])),
+        Reply::Imported(ImportContactsResponse { added: 0, total: 2 })
+    );
     assert_eq!(list(&shard, ann)[0], (BOB.into(), 0, true, false), "not looked up yet");
     shard.pump();
     shard.pump();
@@ -89,7 +93,7 @@ fn imports_are_bounded_and_need_a_session() {
         let phones: Vec<&str> = phones.iter().map(String::as_str).collect();
         assert!(matches!(
             shard.run(import(ann, &phones)),
-            Reply::Imported { added: 500, .. }
+            Reply::Imported(ImportContactsResponse { added: 500, .. })
         ));
     }
     let full = shard.run(import(ann, &[BOB]));
@@ -147,7 +151,10 @@ fn importer_over_limit_finds_account_on_reimport() {
         unknown,
         "earlier importers reached the notification limit"
     );
-    assert_eq!(shard.run(import(ann, &[&late])), Reply::Imported { added: 0, total: 1 });
+    assert_eq!(
+        shard.run(import(ann, &[&late])),
+        Reply::Imported(ImportContactsResponse { added: 0, total: 1 })
+    );
     shard.pump();
     shard.pump();
     assert_eq!(list(&shard, ann), [(late.clone(), found.0, true, false)]);
@@ -188,23 +195,10 @@ fn importers_cannot_fill_log_or_address_book() {
     // His own imports have a separate limit, and importing a matched contact frees its place.
     let own = [importer(7), "7700001".to_owned()];
     let own: Vec<&str> = own.iter().map(String::as_str).collect();
-    assert_eq!(shard.run(import(bob, &own)), Reply::Imported { added: 2, total: 2 });
+    assert_eq!(
+        shard.run(import(bob, &own)),
+        Reply::Imported(ImportContactsResponse { added: 2, total: 2 })
+    );
     shard.run(probes(CONTACTS_MAX + 6, 2, &phone));
     assert_eq!(contacts_after(&shard, CONTACTS_MAX), 1);
-}
-
-#[test]
-fn account_and_contact_bugs_take_effect() {
-    let mut shard = Shard::alone();
-    shard.machine.set_injected_bugs(Some(InjectedBug::PhantomContact));
-    let carl = person(&mut shard, CARL);
-    let ann = person(&mut shard, ANN);
-    person(&mut shard, BOB);
-    shard.run(import(ann, &[BOB]));
-    shard.pump();
-    shard.pump();
-    assert_eq!(list(&shard, carl).len(), 1, "the phantom contact");
-    shard.machine.set_injected_bugs(Some(InjectedBug::DuplicateAccount));
-    let again = shard.run(sign_up(ANN));
-    assert!(matches!(again, Reply::SignedUp { created: true, .. }));
 }

@@ -1,21 +1,24 @@
 //! Tests of crashes between checkpoints, snapshots and corrupt input.
 
-use firedrill_proto::chat::v1::Command;
+use std::sync::Arc;
 
 use super::{
-    injected_bugs::two_users,
-    model::{Driver, Step},
-    support::{PowerLossDisk, Shard, memory, open, send},
+    model::Driver,
+    support::{Shard, memory, send},
 };
-use crate::chat::{ChatError, Committed, Machine};
+use crate::{
+    chat::{ChatError, Committed, Machine},
+    env::{SimDisk, Streams},
+    storage::StateDb,
+};
 
 /// A log of a few hundred commands of every kind.
 fn long_log() -> Vec<Committed> {
-    let mut driver = Driver::new();
-    for n in 0..400u32 {
-        driver.step(&Step::numbered(n));
-    }
-    driver.shard.log
+    Driver::run(1, 600).shard.log
+}
+
+fn database(disk: &SimDisk) -> redb::Database {
+    StateDb::open(Arc::new(disk.attach()), "state").unwrap().into_database()
 }
 
 fn applied_in_one(log: &[Committed]) -> Machine {
@@ -29,8 +32,8 @@ fn power_loss_recovers_from_checkpoint_and_log() {
     let log = long_log();
     let want = applied_in_one(&log).digest().unwrap();
     for (checkpoint, lost_at) in [(0, 10), (1, log.len()), (57, 200), (200, 201), (300, 300)] {
-        let disk = PowerLossDisk::default();
-        let mut machine = Machine::open(disk.database(), 0, 1).unwrap();
+        let disk = SimDisk::new();
+        let mut machine = Machine::open(database(&disk), 0, 1).unwrap();
         for entry in &log[..checkpoint] {
             machine.apply(std::slice::from_ref(entry)).unwrap();
         }
@@ -38,9 +41,9 @@ fn power_loss_recovers_from_checkpoint_and_log() {
         for batch in log[checkpoint..lost_at].chunks(7) {
             machine.apply(batch).unwrap();
         }
-        let left = disk.after_power_loss();
+        disk.power_loss(&mut Streams::new(1).stream("power"));
         drop(machine);
-        let mut machine = Machine::open(left.database(), 0, 1).unwrap();
+        let mut machine = Machine::open(database(&disk), 0, 1).unwrap();
         assert_eq!(machine.applied().0, checkpoint as u64, "nothing unsynced survives");
         machine.apply(&log[checkpoint..]).unwrap();
         assert_eq!(machine.digest().unwrap(), want);
@@ -54,16 +57,16 @@ fn installed_snapshot_is_complete_and_durable() {
     let mut machine = applied_in_one(past);
     let snapshot = machine.snapshot().unwrap();
 
-    let disk = PowerLossDisk::default();
+    let disk = SimDisk::new();
     let mut other = applied_in_one(&past[..100]);
-    other.install_into(disk.database(), (250, 1), &snapshot).unwrap();
+    other.install_into(database(&disk), (250, 1), &snapshot).unwrap();
     assert_eq!(other.digest().unwrap(), machine.digest().unwrap());
     assert_eq!(other.snapshot().unwrap(), snapshot);
     assert_eq!(other.counts(), machine.counts());
 
-    let left = disk.after_power_loss();
+    disk.power_loss(&mut Streams::new(1).stream("power"));
     drop(other);
-    let mut other = Machine::open(left.database(), 0, 1).unwrap();
+    let mut other = Machine::open(database(&disk), 0, 1).unwrap();
     assert_eq!(other.applied(), (250, 1));
     assert_eq!(other.apply(future).unwrap(), machine.apply(future).unwrap());
     assert_eq!(other.digest().unwrap(), machine.digest().unwrap());
@@ -139,37 +142,31 @@ fn corrupt_or_mismatched_snapshot_changes_nothing() {
 
 #[test]
 fn database_of_another_shard_is_rejected() {
-    let disk = PowerLossDisk::default();
-    drop(Machine::open(disk.database(), 1, 4).unwrap());
+    let disk = SimDisk::new();
+    drop(Machine::open(database(&disk), 1, 4).unwrap());
     for (shard, shards) in [(0, 4), (1, 5)] {
-        let error = Machine::open(disk.database(), shard, shards).unwrap_err();
+        let error = Machine::open(database(&disk), shard, shards).unwrap_err();
         assert!(matches!(error, ChatError::Mismatch { .. }), "{error}");
     }
-    assert_eq!(Machine::open(disk.database(), 1, 4).unwrap().shard(), 1);
+    assert_eq!(Machine::open(database(&disk), 1, 4).unwrap().shard(), 1);
 }
 
 #[test]
 fn digest_detects_one_byte_difference() {
     let digest = |body: &str| {
-        let (mut shard, ann, bob, session) = two_users();
-        shard.run(send((ann, 1, session), bob, 1, body));
+        let mut shard = Shard::alone();
+        let [ann, bob] = shard.clients();
+        shard.run(send(ann, bob.0, 1, body));
         shard.machine.digest().unwrap()
     };
     assert_eq!(digest("a"), digest("a"));
     assert_ne!(digest("a"), digest("b"));
     let mut one = Shard::alone();
     let before = one.machine.digest().unwrap();
-    let command = Some(Command::default());
-    let entry = Committed {
-        index: 1,
-        term: 1,
-        command,
-    };
-    one.machine.apply(&[entry]).unwrap();
+    one.machine.apply(&[Committed::empty(1, 1)]).unwrap();
     assert_ne!(
         one.machine.digest().unwrap(),
         before,
         "the digest includes the applied index"
     );
-    one.run(open(1, 1, 1));
 }

@@ -1,7 +1,8 @@
 //! One example for each of the state machine's rules.
 
 use firedrill_proto::chat::v1::{
-    AcceptOutboxCommand, Caller, HistoryRequest, IssueCodeCommand, OutboxItem, SignUpCommand, command::Command as Kind,
+    AcceptOutboxCommand, Caller, HistoryRequest, IssueCodeCommand, OpenSessionResponse, OutboxItem, SendResponse,
+    SignUpCommand, SignUpResponse, command::Command as Kind,
 };
 
 use super::support::{Client, Shard, acknowledge, at, fence, memory, open, send, sign_up, trim};
@@ -13,10 +14,7 @@ const BOB: &str = "+49 30 22222";
 /// Returns a shard and two users, Ann and Bob, each as (user, device, session).
 fn pair(change: fn(&mut Settings)) -> (Shard, Client, Client) {
     let mut shard = Shard::configured(change);
-    let ann = shard.user(ANN);
-    let bob = shard.user(BOB);
-    let ann = (ann, 1, shard.session(ann, 1, 1));
-    let bob = (bob, 1, shard.session(bob, 1, 1));
+    let [ann, bob] = shard.clients();
     (shard, ann, bob)
 }
 
@@ -48,11 +46,14 @@ fn one_account_per_phone_in_any_spelling() {
     let user = shard.user(ANN);
     assert_eq!(
         shard.run(sign_up("493011111")),
-        Reply::SignedUp { user, created: false }
+        Reply::SignedUp(SignUpResponse {
+            user,
+            created: false,
+            credential: 0
+        })
     );
     assert_ne!(shard.user(BOB), user);
     assert_eq!(shard.machine.counts().accounts, 2);
-    assert_eq!(shard.machine.account_of("493011111").unwrap(), Some(user));
     assert_eq!(ids::bucket(user), ids::phone_bucket("493011111"));
     assert_eq!(shard.refused(sign_up("x")), Refused::PhoneInvalid);
 }
@@ -69,10 +70,17 @@ fn verified_sign_up_requires_issued_code() {
     shard.run(issue(ANN, "222222"));
     assert_eq!(shard.run(sign_up("111111")), wrong, "only the newer code is valid");
     assert_eq!(shard.machine.counts().accounts, 0);
-    let Reply::SignedUp { user, created: true } = shard.run(sign_up("222222")) else {
+    let Reply::SignedUp(SignUpResponse {
+        user, created: true, ..
+    }) = shard.run(sign_up("222222"))
+    else {
         panic!("the right code was refused");
     };
-    let again = Reply::SignedUp { user, created: false };
+    let again = Reply::SignedUp(SignUpResponse {
+        user,
+        created: false,
+        credential: 0,
+    });
     assert_eq!(shard.run(sign_up("222222")), again, "a retry gets the original reply");
     for _ in 0..4 {
         assert_eq!(shard.run(sign_up("000000")), wrong);
@@ -96,7 +104,7 @@ fn new_nonce_replaces_session() {
     let (mut shard, ann, _) = pair(|_| {});
     assert_eq!(shard.session(ann.0, 1, 1), ann.2, "repeated");
     let applied = shard.apply(open(ann.0, 1, 2));
-    let Reply::Opened { session: newer, .. } = applied.outcomes[0].reply else {
+    let Reply::Opened(OpenSessionResponse { session: newer, .. }) = applied.outcomes[0].reply else {
         panic!("{applied:?}");
     };
     assert!(newer > ann.2);
@@ -125,10 +133,12 @@ fn new_nonce_replaces_session() {
 fn retried_send_is_stored_once_with_same_reply() {
     let (mut shard, ann, bob) = pair(|_| {});
     let conversation = ids::conversation_id(ann.0, bob.0);
-    let answer = |position, repeated| Reply::Sent {
-        conversation,
-        position,
-        repeated,
+    let answer = |position, repeated| {
+        Reply::Sent(SendResponse {
+            conversation,
+            position,
+            repeated,
+        })
     };
     assert_eq!(shard.run(send(ann, bob.0, 5, "hi")), answer(1, false));
     assert_eq!(shard.run(send(bob, ann.0, 5, "hello")), answer(2, false));
@@ -191,13 +201,13 @@ fn replaced_session_ends_before_new_one_is_used() {
         let ended = Refused::SessionEnded { session: ann.2 };
         let again = shard.run(send(ann, bob.0, 1, "a"));
         assert!(
-            matches!(again, Reply::Sent { repeated: true, .. }),
+            matches!(again, Reply::Sent(SendResponse { repeated: true, .. })),
             "a retry still gets the original reply"
         );
         let reply = shard.run(send(ann, bob.0, 2, "b"));
         match version {
             1 => assert!(
-                matches!(reply, Reply::Sent { .. }),
+                matches!(reply, Reply::Sent(_)),
                 "valid until the new session is used: {reply:?}"
             ),
             _ => assert_eq!(reply, Reply::Refused(ended)),
@@ -278,7 +288,7 @@ fn code_is_valid_after_long_idle_period() {
                 Reply::Refused(Refused::WrongCode),
                 "log time catches up in steps"
             ),
-            _ => assert!(matches!(reply, Reply::SignedUp { .. }), "{reply:?}"),
+            _ => assert!(matches!(reply, Reply::SignedUp(_)), "{reply:?}"),
         }
     }
 }
@@ -305,11 +315,17 @@ fn code_survives_log_time_catch_up_then_expires() {
             assert_eq!(reply, wrong, "version 1 uses log time only");
             continue;
         }
-        assert!(matches!(reply, Reply::SignedUp { created: true, .. }), "{reply:?}");
+        assert!(
+            matches!(reply, Reply::SignedUp(SignUpResponse { created: true, .. })),
+            "{reply:?}"
+        );
         assert_eq!(shard.run(sign_up(issued + 10 * MINUTE_MS + 1)), wrong, "expired");
         // The next leader's clock is days behind.
         let reply = shard.run(sign_up(0));
-        assert!(matches!(reply, Reply::SignedUp { created: false, .. }), "{reply:?}");
+        assert!(
+            matches!(reply, Reply::SignedUp(SignUpResponse { created: false, .. })),
+            "{reply:?}"
+        );
         shard.time_ms += 600 * MINUTE_MS;
         assert_eq!(shard.run(sign_up(0)), wrong, "the code expires eventually");
     }
@@ -423,7 +439,7 @@ fn messages_are_kept_for_first_device() {
     let opened = shard.apply(open(bob, 4, 1));
     assert!(matches!(
         opened.outcomes[0].reply,
-        Reply::Opened { last_sequence: 2, .. }
+        Reply::Opened(OpenSessionResponse { last_sequence: 2, .. })
     ));
     assert_eq!(opened.delivered, [bob].into());
     shard.pump();
@@ -585,7 +601,10 @@ fn each_destination_shard_has_its_own_outbox() {
     for (n, &to) in users.iter().enumerate().skip(1) {
         let home = ids::owner(ids::conversation_id(sender, to), shards) as usize;
         let reply = homes[home].run(send((sender, 1, session), to, n as u64, "x"));
-        assert!(matches!(reply, Reply::Sent { position: 1, .. }), "{reply:?}");
+        assert!(
+            matches!(reply, Reply::Sent(SendResponse { position: 1, .. })),
+            "{reply:?}"
+        );
         let wrong = (home + 1) % shards as usize;
         let reply = homes[wrong].run(send((sender, 1, session), to, n as u64, "x"));
         assert_eq!(reply, Reply::Refused(Refused::Misrouted { owner: home as u32 }));

@@ -1,6 +1,6 @@
 //! Tests that a full user log does not block anyone else.
 
-use firedrill_proto::chat::v1::{AcceptOutboxCommand, GroupChangeKind, GroupCommand, command::Command as Kind};
+use firedrill_proto::chat::v1::{AcceptOutboxCommand, OpenSessionResponse, command::Command as Kind};
 
 use super::{
     groups::send_to_group,
@@ -30,7 +30,7 @@ fn lost_phone_does_not_block_other_devices() {
         let mut sent = 0;
         for client_id in 1..=40 {
             let reply = shard.run(send(ann, bob.0, client_id, "b"));
-            sent += u64::from(matches!(reply, Reply::Sent { .. }));
+            sent += u64::from(matches!(reply, Reply::Sent(_)));
             shard.pump();
             shard.run(acknowledge(ann, client_id));
             shard.run(acknowledge(tablet, sent));
@@ -73,22 +73,11 @@ fn absent_member_does_not_block_group() {
     let (mut shard, [ann, bob]) = shard(2, 8);
     // Bob has lost his only phone; Cem signed up but never had a device.
     let cem = shard.user("5550009");
-    let created = shard.run(Kind::ChangeGroup(GroupCommand {
-        actor: ann.0,
-        device: 1,
-        session: ann.2,
-        client_id: 1,
-        kind: GroupChangeKind::GroupCreate.into(),
-        users: vec![bob.0, cem],
-        ..GroupCommand::default()
-    }));
-    let Reply::GroupChanged { conversation, .. } = created else {
-        panic!("{created:?}");
-    };
+    let conversation = super::groups::create_group(&mut shard, ann, &[bob.0, cem]);
     let mut left_behind = false;
     for client_id in 2..=40 {
         let reply = shard.run(send_to_group(ann, conversation, client_id, ""));
-        assert!(matches!(reply, Reply::Sent { .. }), "{reply:?}");
+        assert!(matches!(reply, Reply::Sent(_)), "{reply:?}");
         let after = shard.machine.accepted_through(0).unwrap();
         let items = shard.machine.outbox_pending(0, after, 10).unwrap();
         let accept = AcceptOutboxCommand { from_shard: 0, items };
@@ -106,11 +95,11 @@ fn absent_member_does_not_block_group() {
     // A late first device gets the remaining entries, and its cursor shows that earlier ones were evicted.
     let opened = shard.run(open(cem, 1, 1));
     let position = match opened {
-        Reply::Opened {
+        Reply::Opened(OpenSessionResponse {
             acknowledged,
             last_sequence,
             ..
-        } => (acknowledged, last_sequence),
+        }) => (acknowledged, last_sequence),
         other => panic!("{other:?}"),
     };
     assert_eq!(position, (38, 40));

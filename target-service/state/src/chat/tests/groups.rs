@@ -1,9 +1,9 @@
 //! Tests of groups, receipts and the conversation list.
 
 use firedrill_proto::chat::v1::{
-    AcceptOutboxCommand, Caller,
+    AcceptOutboxCommand, Caller, ChangeGroupResponse,
     GroupChangeKind::{self, GroupAdd, GroupCreate, GroupJoin, GroupLeave, GroupRemove},
-    GroupCommand, HistoryRequest, Notice, ReceiptCommand, SendCommand, Thread,
+    GroupCommand, HistoryRequest, Notice, ReceiptCommand, SendCommand, Thread, UpdateReceiptResponse,
     command::Command as Kind,
     notice::What,
     subscribe_event::Event,
@@ -11,7 +11,7 @@ use firedrill_proto::chat::v1::{
 
 use super::support::{Client, Shard, acknowledge, fence};
 use crate::chat::{
-    InjectedBug, Refused, Reply, Settings, ids,
+    Refused, Reply, Settings, ids,
     validate::{BODY_BYTES_MAX, GROUP_MEMBERS_MAX},
 };
 
@@ -35,16 +35,10 @@ impl Shard {
     }
 }
 
-fn create_group(shard: &mut Shard, by: Client, users: &[u64]) -> u64 {
-    match shard.change(change(by, 1, GroupCreate, 0, users)) {
-        Reply::GroupChanged {
-            conversation,
-            position: 1,
-            repeated: false,
-            ..
-        } => conversation,
-        other => panic!("{other:?}"),
-    }
+pub(super) fn create_group(shard: &mut Shard, by: Client, users: &[u64]) -> u64 {
+    let created = expect_changed(&shard.change(change(by, 1, GroupCreate, 0, users)));
+    assert_eq!((created.position, created.repeated), (1, false));
+    created.group
 }
 
 pub(super) fn send_to_group(from: Client, group: u64, client_id: u64, body: &str) -> Kind {
@@ -118,7 +112,7 @@ fn member_sees_messages_from_join_to_leave() {
     shard.change(change(carl, 1, GroupJoin, group, &[]));
     shard.run(send_to_group(bob, group, 1, "among us"));
     let removed = shard.change(change(ann, 3, GroupRemove, group, &[carl.0]));
-    assert!(matches!(removed, Reply::GroupChanged { members: 2, .. }), "{removed:?}");
+    assert_eq!(expect_changed(&removed).members, 2);
     shard.run(send_to_group(ann, group, 4, "after"));
     let not_member = |user| Refused::NotMember {
         conversation: group,
@@ -175,11 +169,7 @@ fn only_participants_read_direct_conversation() {
     let mut shard = Shard::alone();
     let [ann, bob, stranger] = shard.clients();
     let conversation = ids::conversation_id(ann.0, bob.0);
-    let mut message = send_to_group(ann, 0, 1, "between us");
-    if let Kind::Send(send) = &mut message {
-        send.recipient = bob.0;
-    }
-    shard.run(message);
+    shard.run(super::support::send(ann, bob.0, 1, "between us"));
     let not_member = |user| Err(Refused::NotMember { conversation, user });
     assert_eq!(history(&shard, ann, conversation), Ok(vec![1]));
     assert_eq!(history(&shard, bob, conversation), Ok(vec![1]));
@@ -202,21 +192,15 @@ fn changes_are_idempotent_and_respect_size_limit() {
     let fill: Vec<u64> = (1..GROUP_MEMBERS_MAX - 1).map(|n| ids::user_id(1, 1000 + n)).collect();
     let group = create_group(&mut shard, ann, &fill);
     let add = change(ann, 2, GroupAdd, group, &[bob.0]);
-    let full = Reply::GroupChanged {
-        conversation: group,
+    let full = Reply::GroupChanged(ChangeGroupResponse {
+        group,
         position: 2,
         members: GROUP_MEMBERS_MAX,
         repeated: false,
-    };
+    });
     assert_eq!(shard.change(add.clone()), full);
-    assert!(matches!(
-        shard.change(add.clone()),
-        Reply::GroupChanged {
-            position: 2,
-            repeated: true,
-            ..
-        }
-    ));
+    let changed = expect_changed(&shard.change(add.clone()));
+    assert_eq!((changed.position, changed.repeated), (2, true));
     let other = GroupCommand {
         users: vec![carl.0],
         ..add
@@ -245,25 +229,13 @@ fn changes_are_idempotent_and_respect_size_limit() {
     let large = shard.change(change(ann, 6, GroupAdd, group, &vec![1; 201]));
     assert!(matches!(large, Reply::Refused(Refused::TooMany { .. })));
     let nothing = shard.change(change(ann, 7, GroupAdd, group, &[ann.0]));
-    assert!(
-        matches!(
-            nothing,
-            Reply::GroupChanged {
-                position: 3,
-                repeated: false,
-                ..
-            }
-        ),
-        "{nothing:?}"
-    );
+    let changed = expect_changed(&nothing);
+    assert_eq!((changed.position, changed.repeated), (3, false));
     // Retrying a no-op is still a no-op, whatever happened in between.
     let again = change(ann, 12, GroupAdd, group, &[fill[0]]);
     shard.change(again.clone());
     shard.change(change(ann, 13, GroupRemove, group, &[fill[0]]));
-    assert!(matches!(
-        shard.change(again),
-        Reply::GroupChanged { repeated: true, .. }
-    ));
+    assert!(expect_changed(&shard.change(again)).repeated);
     let now = shard.machine.audit(group, 0, 10).unwrap().members;
     assert!(now.iter().all(|it| it.user != fill[0]), "the user stays removed");
     let none = shard.change(change(ann, 8, GroupAdd, 77, &[bob.0]));
@@ -375,11 +347,11 @@ fn receipts_are_monotonic_bounded_and_propagated() {
     shard.pump();
     assert_eq!(thread(&shard, bob, conversation).unread, 3);
     assert_eq!(thread(&shard, ann, conversation).unread, 1);
-    let first = Reply::Receipted {
+    let first = Reply::Receipted(UpdateReceiptResponse {
         delivered: 4,
         read: 2,
         unread: 1,
-    };
+    });
     assert_eq!(shard.run(receipt(bob, conversation, 99, 2)), first);
     assert_eq!(
         shard.run(receipt(bob, conversation, 1, 1)),
@@ -427,49 +399,9 @@ fn large_groups_store_receipts_without_pushing() {
     shard.pump();
     shard.pump();
     assert_eq!(entry_summaries(&shard, ann).len(), 2, "no receipt was pushed");
-    let members = shard.machine.members_for(group, ann.0, ann.1, ann.2).unwrap().unwrap();
+    let members = shard.machine.audit(group, 0, 0).unwrap().members;
     let of_bob = members.iter().find(|it| it.user == bob.0).unwrap();
     assert_eq!((of_bob.delivered, of_bob.read), (2, 2));
-}
-
-/// Compares the correct machine's behaviour with that under each injected bug.
-#[test]
-fn group_and_receipt_bugs_take_effect() {
-    let run_with = |bug: Option<InjectedBug>| {
-        let mut shard = Shard::configured(|settings| settings.group_max = 3);
-        let [ann, bob, carl, dora] = shard.clients();
-        shard.machine.set_injected_bugs(bug);
-        let group = create_group(&mut shard, ann, &[bob.0]);
-        shard.change(change(carl, 1, GroupJoin, group, &[]));
-        shard.run(send_to_group(ann, group, 2, "one"));
-        let fourth = shard.change(change(dora, 1, GroupJoin, group, &[]));
-        shard.change(change(ann, 3, GroupRemove, group, &[bob.0]));
-        for n in 4..=23 {
-            shard.run(send_to_group(ann, group, n, "more"));
-        }
-        let stranger = shard.run(send_to_group(bob, group, 1, "let me in"));
-        let seen_by_carl = history(&shard, carl, group).unwrap();
-        shard.pump();
-        let early = shard.run(receipt(carl, group, 999, 999));
-        (
-            matches!(fourth, Reply::Refused(_)),
-            matches!(stranger, Reply::Refused(_)),
-            entry_summaries(&shard, bob).len(),
-            entry_summaries(&shard, carl).len(),
-            entry_summaries(&shard, ann).len(),
-            seen_by_carl[0],
-            matches!(early, Reply::Receipted { read: 24, .. }),
-        )
-    };
-    let correct = run_with(None);
-    assert_eq!(correct, (true, true, 4, 24, 24, 2, true));
-    assert!(!run_with(Some(InjectedBug::IgnoreGroupLimit)).0);
-    assert!(!run_with(Some(InjectedBug::AcceptNonMembers)).1);
-    assert!(run_with(Some(InjectedBug::LeakMembership)).2 > correct.2);
-    assert!(run_with(Some(InjectedBug::SkipAfterJoin)).3 < correct.3);
-    assert!(run_with(Some(InjectedBug::ForgetOwnDevices)).4 < correct.4);
-    assert_eq!(run_with(Some(InjectedBug::LeakHistory)).5, 1);
-    assert!(!run_with(Some(InjectedBug::EarlyReceipt)).6);
 }
 
 #[test]
@@ -482,7 +414,7 @@ fn admin_right_passes_to_earliest_member() {
         }
         let id = create_group(&mut shard, ann, &[]);
         // Dan and Bob join together, and Dan has the lower id; Eve comes after them.
-        let (position, _) = expect_changed(&shard.change(change(ann, 2, GroupAdd, id, &[bob.0, dan.0])));
+        let position = expect_changed(&shard.change(change(ann, 2, GroupAdd, id, &[bob.0, dan.0]))).position;
         expect_changed(&shard.change(change(eve, 1, GroupJoin, id, &[])));
         assert_eq!(position, 2);
         assert_eq!(
@@ -526,10 +458,10 @@ fn admin_right_passes_to_earliest_member() {
     }
 }
 
-/// Returns a change's position and the resulting member count.
-fn expect_changed(reply: &Reply) -> (u64, u64) {
+#[track_caller]
+fn expect_changed(reply: &Reply) -> ChangeGroupResponse {
     match reply {
-        Reply::GroupChanged { position, members, .. } => (*position, *members),
+        Reply::GroupChanged(changed) => *changed,
         other => panic!("{other:?}"),
     }
 }

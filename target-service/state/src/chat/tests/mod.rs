@@ -9,4 +9,4 @@ mod injected_bugs;
 mod model;
 mod retired;
 mod slots;
-mod support;
+pub(super) mod support;

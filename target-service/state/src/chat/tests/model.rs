@@ -2,108 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_proto::chat::v1::{AcceptOutboxCommand, command::Command as Kind};
+use firedrill_proto::chat::v1::{
+    AcceptOutboxCommand, OpenSessionResponse, SendResponse, SignUpResponse, command::Command as Kind,
+};
 use proptest::prelude::*;
+use rand::RngExt as _;
 
 use super::support::{Shard, acknowledge, fence, memory, open, send, sign_up, trim};
-use crate::chat::{Machine, Reply, ids};
+use crate::{
+    chat::{Machine, Reply, ids},
+    env::Streams,
+};
 
 const USERS: u8 = 4;
 const DEVICES: u8 = 2;
-
-/// One random step. Values are small so that retries and collisions are common.
-#[derive(Clone, Debug)]
-pub(super) enum Step {
-    SignUp {
-        user: u8,
-    },
-    Open {
-        user: u8,
-        device: u8,
-        nonce: u8,
-    },
-    Send {
-        from: u8,
-        device: u8,
-        to: u8,
-        client_id: u8,
-        body: u8,
-        stale: bool,
-    },
-    Pump {
-        repeat: u8,
-        skip: u8,
-        limit: u8,
-    },
-    Acknowledge {
-        user: u8,
-        device: u8,
-        ahead: u8,
-    },
-    Fence {
-        user: u8,
-        device: u8,
-    },
-    Wait {
-        ms: u16,
-    },
-}
-
-impl Step {
-    /// Returns a deterministic pseudo-random step for `n`.
-    pub(super) fn numbered(n: u32) -> Self {
-        let mut x = n.wrapping_mul(2_654_435_761) ^ 0x5bd1;
-        let mut pick = |below: u32| {
-            x ^= x << 13;
-            x ^= x >> 17;
-            x ^= x << 5;
-            (x % below) as u8
-        };
-        let (user, device) = (pick(4), pick(2));
-        match pick(12) {
-            0 => Self::SignUp { user },
-            1 => Self::Open {
-                user,
-                device,
-                nonce: pick(3),
-            },
-            2 => Self::Fence { user, device },
-            3..=4 => Self::Acknowledge {
-                user,
-                device,
-                ahead: pick(3),
-            },
-            5..=6 => Self::Pump {
-                repeat: pick(3),
-                skip: 0,
-                limit: 1 + pick(5),
-            },
-            _ => Self::Send {
-                from: user,
-                device,
-                to: pick(4),
-                client_id: pick(200),
-                body: pick(3),
-                stale: false,
-            },
-        }
-    }
-
-    fn any() -> impl Strategy<Value = Self> {
-        let who = || (0..USERS, 0..DEVICES);
-        prop_oneof![
-            1 => (0..USERS).prop_map(|user| Self::SignUp { user }),
-            2 => (who(), 0..3u8).prop_map(|((user, device), nonce)| Self::Open { user, device, nonce }),
-            8 => (who(), 0..USERS, 0..40u8, 0..2u8, prop::bool::weighted(0.1)).prop_map(
-                |((from, device), to, client_id, body, stale)| Self::Send { from, device, to, client_id, body, stale }
-            ),
-            4 => (0..3u8, 0..2u8, 0..6u8).prop_map(|(repeat, skip, limit)| Self::Pump { repeat, skip, limit }),
-            3 => (who(), 0..4u8).prop_map(|((user, device), ahead)| Self::Acknowledge { user, device, ahead }),
-            1 => who().prop_map(|(user, device)| Self::Fence { user, device }),
-            1 => (0..2000u16).prop_map(|ms| Self::Wait { ms }),
-        ]
-    }
-}
 
 fn phone(user: u8) -> String {
     format!("555000{user}")
@@ -146,35 +58,37 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new() -> Self {
-        Self {
+    /// Takes `steps` random steps. Values are small so that retries and collisions are common.
+    pub(super) fn run(seed: u64, steps: usize) -> Self {
+        let mut driver = Self {
             shard: Shard::alone(),
             model: Model::default(),
+        };
+        // All users but one start with an account and a device, so that most steps have an effect.
+        for user in 0..USERS - 1 {
+            driver.sign_up(user);
+            driver.open(user, 0, 0);
         }
-    }
-
-    pub(super) fn step(&mut self, step: &Step) {
-        match *step {
-            Step::SignUp { user } => self.sign_up(user),
-            Step::Open { user, device, nonce } => self.open(user, device, nonce),
-            Step::Send {
-                from,
-                device,
-                to,
-                client_id,
-                body,
-                stale,
-            } => self.send(from, device, to, client_id, body, stale),
-            Step::Pump { repeat, skip, limit } => self.pump(repeat, skip, limit),
-            Step::Acknowledge { user, device, ahead } => self.acknowledge(user, device, ahead),
-            Step::Fence { user, device } => self.fence(user, device),
-            Step::Wait { ms } => self.shard.time_ms += u64::from(ms),
+        let mut rng = Streams::new(seed).stream("steps");
+        let mut pick = |below: u8| rng.random_range(0..below);
+        for _ in 0..steps {
+            let (user, device) = (pick(USERS), pick(DEVICES));
+            match pick(20) {
+                0 => driver.sign_up(user),
+                1..3 => driver.open(user, device, pick(3)),
+                3 => driver.fence(user, device),
+                4 => driver.shard.time_ms += 10 * u64::from(pick(200)),
+                5..8 => driver.acknowledge(user, device, pick(4)),
+                8..12 => driver.pump(pick(3), pick(2), pick(6)),
+                _ => driver.send(user, device, pick(USERS), pick(40), pick(2), pick(10) == 0),
+            }
         }
+        driver
     }
 
     fn sign_up(&mut self, user: u8) {
         let reply = self.shard.run(sign_up(&phone(user)));
-        let Reply::SignedUp { user: id, created } = reply else {
+        let Reply::SignedUp(SignUpResponse { user: id, created, .. }) = reply else {
             panic!("{reply:?}");
         };
         let before = self.model.users.insert(user, id);
@@ -197,7 +111,7 @@ impl Driver {
         let fenced = self.model.fenced.contains(&it.session);
         if it.session != 0 && it.nonce == nonce && !fenced {
             assert!(
-                matches!(reply, Reply::Opened { session, .. } if session == it.session),
+                matches!(reply, Reply::Opened(OpenSessionResponse { session, .. }) if session == it.session),
                 "{reply:?}"
             );
             return;
@@ -206,12 +120,12 @@ impl Driver {
             assert!(matches!(reply, Reply::Refused(_)), "{reply:?}");
             return;
         }
-        let Reply::Opened {
+        let Reply::Opened(OpenSessionResponse {
             session,
             acknowledged,
             last_sequence,
             ..
-        } = reply
+        }) = reply
         else {
             panic!("{reply:?}");
         };
@@ -238,11 +152,11 @@ impl Driver {
         let conversation = ids::conversation_id(from, to);
         if let Some((first, position, old)) = self.model.used.get(&(from, device, client_id)) {
             let same = from != to && *first == conversation && *old == body;
-            let again = Reply::Sent {
+            let again = Reply::Sent(SendResponse {
                 conversation,
                 position: *position,
                 repeated: true,
-            };
+            });
             assert_eq!(same, reply == again, "{reply:?}");
             assert!(same || matches!(reply, Reply::Refused(_)));
             return;
@@ -256,11 +170,11 @@ impl Driver {
         let messages = self.model.conversations.entry(conversation).or_default();
         messages.push((from, client_id, body.clone()));
         let position = messages.len() as u64;
-        let want = Reply::Sent {
+        let want = Reply::Sent(SendResponse {
             conversation,
             position,
             repeated: false,
-        };
+        });
         assert_eq!(reply, want);
         self.model
             .used
@@ -385,42 +299,22 @@ impl Driver {
     }
 }
 
-/// Returns setup steps that give all users but one an account and a device, so that most random steps have an effect.
-fn setup_steps() -> Vec<Step> {
-    let mut steps = Vec::new();
-    for user in 0..USERS - 1 {
-        steps.push(Step::SignUp { user });
-        steps.push(Step::Open {
-            user,
-            device: 0,
-            nonce: 0,
-        });
-    }
-    steps
-}
-
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn machine_matches_model(steps in prop::collection::vec(Step::any(), 1..120)) {
-        let mut driver = Driver::new();
-        for step in setup_steps().iter().chain(&steps) {
-            driver.step(step);
-        }
-        driver.compare();
+    fn machine_matches_model(seed: u64, steps in 1..120usize) {
+        Driver::run(seed, steps).compare();
     }
 
     #[test]
     fn batching_does_not_affect_state(
-        steps in prop::collection::vec(Step::any(), 1..80),
+        seed: u64,
+        steps in 1..80usize,
         sizes in prop::collection::vec(1..9usize, 1..9),
         cut in 0..100usize,
     ) {
-        let mut driver = Driver::new();
-        for step in setup_steps().iter().chain(&steps) {
-            driver.step(step);
-        }
+        let driver = Driver::run(seed, steps);
         let want = driver.shard.machine.digest().unwrap();
         let log = &driver.shard.log;
         let mut other = Machine::open(memory(), 0, 1).unwrap();
@@ -451,10 +345,7 @@ proptest! {
 
 #[test]
 fn fixed_mix_exercises_every_command_kind() {
-    let mut driver = Driver::new();
-    for n in 0..400 {
-        driver.step(&Step::numbered(n));
-    }
+    let driver = Driver::run(1, 600);
     driver.compare();
     let counts = driver.shard.machine.counts();
     assert!(counts.messages > 20 && counts.delivered > 20, "{counts:?}");

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_proto::chat::v1::{
-    AcceptOutboxCommand, GroupChangeKind, GroupCommand, SlotCommand, SlotStage, command::Command as Kind,
-    slot_command::Action,
+    AcceptOutboxCommand, ChangeGroupResponse, GroupChangeKind, SendResponse, SlotCommand, SlotStage,
+    command::Command as Kind, slot_command::Action,
 };
 use rand::{RngExt as _, seq::IndexedRandom as _};
 use rand_chacha::ChaCha8Rng;
@@ -97,7 +97,7 @@ impl World {
         let body = format!("{key:?}");
         match self.run_on_all(&send(from, to, key.1, &body)) {
             None => {}
-            Some(Reply::Sent { position, repeated, .. }) => {
+            Some(Reply::Sent(SendResponse { position, repeated, .. })) => {
                 let again = known.is_some_and(|known| known != position || !repeated);
                 if again {
                     self.violations.insert("stored once");
@@ -412,11 +412,11 @@ fn moved_client_ids_stay_distinct_from_targets_own() {
         assert!(
             matches!(
                 again,
-                Reply::Sent {
+                Reply::Sent(SendResponse {
                     position: 1,
                     repeated: true,
                     ..
-                }
+                })
             ),
             "{again:?}"
         );
@@ -511,15 +511,7 @@ fn group_moves_with_members_and_removal_list() {
     let group = ids::group_id(ann.0, ann.1, client_id);
     let change = |client_id, kind, users: &[u64]| Kind::ChangeGroup(groups::change(ann, client_id, kind, group, users));
     let send_message = |from, client_id| groups::send_to_group(from, group, client_id, "hello");
-    let join = Kind::ChangeGroup(GroupCommand {
-        actor: eve.0,
-        device: eve.1,
-        session: eve.2,
-        client_id: 20_000,
-        kind: GroupChangeKind::GroupJoin.into(),
-        conversation: group,
-        ..GroupCommand::default()
-    });
+    let join = Kind::ChangeGroup(groups::change(eve, 20_000, GroupChangeKind::GroupJoin, group, &[]));
     world
         .run_on_all(&change(client_id, GroupChangeKind::GroupCreate, &[bob.0, eve.0]))
         .unwrap();
@@ -552,11 +544,11 @@ fn group_moves_with_members_and_removal_list() {
     assert!(
         matches!(
             again,
-            Reply::GroupChanged {
+            Reply::GroupChanged(ChangeGroupResponse {
                 position: 3,
                 repeated: true,
                 ..
-            }
+            })
         ),
         "{again:?}"
     );

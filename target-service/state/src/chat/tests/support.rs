@@ -1,17 +1,16 @@
-//! Test helpers: a machine driven one command at a time, and a disk that loses unsynced writes.
-
-use std::sync::{Arc, Mutex};
+//! Test helpers: a machine driven one command at a time.
 
 use firedrill_proto::chat::v1::{
-    AcceptOutboxCommand, AcknowledgeCommand, Command, FenceCommand, OpenSessionCommand, SendCommand, SetVersionCommand,
-    SignUpCommand, TrimOutboxCommand, command::Command as Kind,
+    AcceptOutboxCommand, AcknowledgeCommand, Command, FenceCommand, OpenSessionCommand, OpenSessionResponse,
+    SendCommand, SendResponse, SetVersionCommand, SignUpCommand, SignUpResponse, TrimOutboxCommand,
+    command::Command as Kind,
 };
-use redb::{Database, StorageBackend, backends::InMemoryBackend};
+use redb::{Database, backends::InMemoryBackend};
 
 use crate::chat::{Applied, Committed, Machine, Refused, Reply, Settings};
 
 /// A user, a device and its session.
-pub(super) type Client = (u64, u32, u64);
+pub(in crate::chat) type Client = (u64, u32, u64);
 
 pub(super) fn memory() -> Database {
     Database::builder().create_with_backend(InMemoryBackend::new()).unwrap()
@@ -28,14 +27,14 @@ pub(super) fn at(time_ms: u64, kind: Kind) -> Command {
 }
 
 /// One shard and the log it has applied.
-pub(super) struct Shard {
-    pub(super) machine: Machine,
+pub(in crate::chat) struct Shard {
+    pub(in crate::chat) machine: Machine,
     pub(super) time_ms: u64,
     pub(super) log: Vec<Committed>,
 }
 
 impl Shard {
-    pub(super) fn alone() -> Self {
+    pub(in crate::chat) fn alone() -> Self {
         Self::with(0, 1, Settings::default())
     }
 
@@ -93,13 +92,13 @@ impl Shard {
     #[track_caller]
     pub(super) fn sent(&mut self, kind: Kind) -> (u64, bool) {
         match self.run(kind) {
-            Reply::Sent { position, repeated, .. } => (position, repeated),
+            Reply::Sent(SendResponse { position, repeated, .. }) => (position, repeated),
             other => panic!("{other:?}"),
         }
     }
 
     /// Signs up `N` users with one device each.
-    pub(super) fn clients<const N: usize>(&mut self) -> [Client; N] {
+    pub(in crate::chat) fn clients<const N: usize>(&mut self) -> [Client; N] {
         std::array::from_fn(|n| {
             let user = self.user(&format!("555000{n}"));
             (user, 1, self.session(user, 1, 1))
@@ -108,14 +107,14 @@ impl Shard {
 
     pub(super) fn user(&mut self, phone: &str) -> u64 {
         match self.run(sign_up(phone)) {
-            Reply::SignedUp { user, .. } => user,
+            Reply::SignedUp(SignUpResponse { user, .. }) => user,
             other => panic!("{other:?}"),
         }
     }
 
     pub(super) fn session(&mut self, user: u64, device: u32, nonce: u64) -> u64 {
         match self.run(open(user, device, nonce)) {
-            Reply::Opened { session, .. } => session,
+            Reply::Opened(OpenSessionResponse { session, .. }) => session,
             other => panic!("{other:?}"),
         }
     }
@@ -187,58 +186,4 @@ pub(super) fn fence(sessions: &[u64]) -> Kind {
     Kind::Fence(FenceCommand {
         sessions: sessions.to_vec(),
     })
-}
-
-/// An in-memory disk that can simulate a power loss at any moment.
-#[derive(Clone, Debug, Default)]
-pub(super) struct PowerLossDisk(Arc<Mutex<Content>>);
-
-#[derive(Debug, Default)]
-struct Content {
-    live: Vec<u8>,
-    synced: Vec<u8>,
-}
-
-impl PowerLossDisk {
-    /// Returns a copy of the disk with only the synced content.
-    pub(super) fn after_power_loss(&self) -> Self {
-        let synced = self.0.lock().unwrap().synced.clone();
-        Self(Arc::new(Mutex::new(Content {
-            live: synced.clone(),
-            synced,
-        })))
-    }
-
-    pub(super) fn database(&self) -> Database {
-        Database::builder().create_with_backend(self.clone()).unwrap()
-    }
-}
-
-impl StorageBackend for PowerLossDisk {
-    fn len(&self) -> std::io::Result<u64> {
-        Ok(self.0.lock().unwrap().live.len() as u64)
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> std::io::Result<()> {
-        let offset = usize::try_from(offset).unwrap();
-        out.copy_from_slice(&self.0.lock().unwrap().live[offset..offset + out.len()]);
-        Ok(())
-    }
-
-    fn set_len(&self, len: u64) -> std::io::Result<()> {
-        self.0.lock().unwrap().live.resize(usize::try_from(len).unwrap(), 0);
-        Ok(())
-    }
-
-    fn sync_data(&self) -> std::io::Result<()> {
-        let mut content = self.0.lock().unwrap();
-        content.synced = content.live.clone();
-        Ok(())
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
-        let offset = usize::try_from(offset).unwrap();
-        self.0.lock().unwrap().live[offset..offset + data.len()].copy_from_slice(data);
-        Ok(())
-    }
 }

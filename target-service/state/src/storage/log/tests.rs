@@ -210,10 +210,9 @@ fn failed_write_or_sync_is_permanent() {
         if sync_fails {
             disk.fail_next_sync("log/");
         } else {
-            disk.set_capacity(Some(50));
+            disk.fail_next_write("log/");
         }
         assert!(matches!(log.sync(), Err(StorageError::Fatal { .. })));
-        disk.set_capacity(None);
         for again in [
             log.sync(),
             log.flush(),
