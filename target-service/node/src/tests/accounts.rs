@@ -99,6 +99,7 @@ async fn concurrent_sign_ups_create_one_account() {
     let mut created = 0;
     for task in tasks {
         if let Ok(answer) = task.await.unwrap() {
+            let answer: firedrill_proto::chat::v1::SignUpResponse = answer.decode().unwrap();
             users.push(answer.user);
             created += u32::from(answer.created);
         }

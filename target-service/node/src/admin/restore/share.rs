@@ -19,7 +19,7 @@ use chat_state::{
 use super::error::RestoreError;
 use crate::{
     error::NodeError,
-    snapshots::{PartialSnapshot, SnapshotRejection},
+    snapshots::{PartialSnapshot, Sink, SnapshotRejection},
 };
 
 /// Size of one read, in bytes.

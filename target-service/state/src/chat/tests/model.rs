@@ -6,7 +6,6 @@ use firedrill_proto::chat::v1::{
     AcceptOutboxCommand, OpenSessionResponse, SendResponse, SignUpResponse, command::Command as Kind,
 };
 use proptest::prelude::*;
-use rand::RngExt as _;
 
 use super::support::{Shard, acknowledge, fence, memory, open, send, sign_up, trim};
 use crate::{
