@@ -410,7 +410,8 @@ pub(crate) enum JobError {
 
 impl JobError {
     fn rejected(job: &Job, mut source: tonic::Status) -> Self {
-        if source.message().starts_with("h2 protocol error") {
+        // Only a failure of the transport has a cause. The controller's own answers have none.
+        if std::error::Error::source(&source).is_some() {
             let hint = "if the controller serves TLS, use https:// and any client certificate that it requires";
             source = tonic::Status::new(source.code(), format!("{}; {hint}", source.message()));
         }

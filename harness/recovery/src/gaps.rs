@@ -20,7 +20,7 @@ pub(crate) const IDLE_SPACINGS: u32 = 20;
 const CACHED_MAX: usize = 16;
 
 /// The distribution of each client's longest latency, from scheduled time to completion, including retries.
-#[derive(Clone, Debug, PartialEq, Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, serde::Deserialize, schemars::JsonSchema)]
 pub struct ClientGaps {
     /// The number of clients with any operation.
     pub clients: usize,

@@ -1,13 +1,15 @@
 //! A measured value with its error bound.
 
 use firedrill_core::base::Nanos;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// The minimum error bound in milliseconds, about the cost of taking and recording a timestamp.
 const BOUND_MS_MIN: f64 = 0.1;
 
 /// A measured value, or the reason why there is none.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(from = "Written", into = "Written")]
 pub enum Measurement {
     /// The metric does not apply.
     #[default]
@@ -217,32 +219,34 @@ fn round_to_thousandths(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }
 
-/// Reads a value without its error bound, which run.json stores separately.
-impl<'de> Deserialize<'de> for Measurement {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "snake_case")]
-        enum Written {
-            Never,
-            Unresolved,
-            #[serde(untagged)]
-            Number(Option<f64>),
-        }
-        Ok(match Written::deserialize(deserializer)? {
+/// A value, or null if the metric does not apply. Its error bound is stored separately.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum Written {
+    /// The event did not occur during the run.
+    Never,
+    /// There were too few operations to measure it.
+    Unresolved,
+    #[serde(untagged)]
+    Number(Option<f64>),
+}
+
+impl From<Written> for Measurement {
+    fn from(written: Written) -> Self {
+        match written {
             Written::Never => Self::Never,
             Written::Unresolved => Self::Unresolved,
             Written::Number(value) => value.map_or(Self::None, Self::count),
-        })
+        }
     }
 }
 
-impl Serialize for Measurement {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::None => serializer.serialize_none(),
-            Self::Value { value, .. } => serializer.serialize_f64(*value),
-            Self::Never => serializer.serialize_str("never"),
-            Self::Unresolved => serializer.serialize_str("unresolved"),
+impl From<Measurement> for Written {
+    fn from(measurement: Measurement) -> Self {
+        match measurement {
+            Measurement::Never => Self::Never,
+            Measurement::Unresolved => Self::Unresolved,
+            Measurement::None | Measurement::Value { .. } => Self::Number(measurement.value()),
         }
     }
 }

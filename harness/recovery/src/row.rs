@@ -15,7 +15,7 @@ fn class_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClassName, D
 }
 
 /// One row of the recovery table. Times without `_after_heal` count from the fault's effect.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Row {
     /// The fault's id, or `run`.
     pub fault: String,

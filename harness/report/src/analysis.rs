@@ -93,7 +93,7 @@ impl RunAnalysis {
             .iter()
             .filter(|it| it.verdict == Verdict::NotExercised && it.violated > 0);
         let allowed = allowed.filter_map(|finding| finding.reason.as_deref());
-        let simulated = (self.history.plan().backend == "sim").then_some(SIMULATED);
+        let simulated = self.history.plan().simulated.then_some(SIMULATED);
         let host = self.host_warnings.iter().map(String::as_str);
         simulated.into_iter().chain(host).chain(texts).chain(allowed)
     }

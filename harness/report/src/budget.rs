@@ -19,7 +19,7 @@ use serde::Serialize;
 use crate::operations::{OperationMetrics, operations};
 
 /// The verdict for one budget.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum BudgetVerdict {
     /// The budget was met.
@@ -31,7 +31,7 @@ pub enum BudgetVerdict {
 }
 
 /// A budget with its measurement and verdict.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct BudgetResult {
     /// The budget as written in the scenario.
     pub expr: String,

@@ -17,7 +17,7 @@ use crate::analysis::RunAnalysis;
 const ERRORS_MAX: usize = 5;
 
 /// How often one error occurred on one system.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, schemars::JsonSchema)]
 pub(crate) struct CommonError<'a> {
     system: &'a str,
     error: &'a str,

@@ -28,7 +28,7 @@ pub trait ReportExtension: Sync {
 /// Metrics that an extension reports.
 #[derive(Clone, Debug)]
 pub struct Section {
-    /// The key in run.json. It must differ from the keys in `run.schema.json` that the harness writes.
+    /// The key in run.json. It must differ from the keys in `docs/run.schema.json`.
     pub key: &'static str,
     /// The value in run.json.
     pub json: serde_json::Value,

@@ -3,7 +3,7 @@
 use firedrill_core::history::{History, LogicalOp, Outcome};
 
 /// Counts of the offered operations by outcome, and the load generator's health.
-#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, schemars::JsonSchema)]
 pub struct LoadSummary {
     /// Operations scheduled.
     pub offered: u64,

@@ -67,15 +67,8 @@ fn evaluates_operation_budgets() {
 }
 
 #[test]
-fn run_json_with_operations_matches_schema() {
-    let schema: Value = serde_json::from_str(include_str!("run.schema.json")).unwrap();
-    let validator = jsonschema::validator_for(&schema).unwrap();
+fn run_json_lists_operations() {
     let document: Value = serde_json::from_str(&output(&two_operations(), "run.json")).unwrap();
-    let errors: Vec<String> = validator
-        .iter_errors(&document)
-        .map(|e| format!("{e} at {}", e.instance_path()))
-        .collect();
-    assert!(errors.is_empty(), "{errors:?}");
     let all = document["operations"].as_array().unwrap();
     assert_eq!(all.len(), 2);
     assert_eq!(all[0]["catch_up_ms"], 1000.0);

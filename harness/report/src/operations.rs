@@ -49,7 +49,7 @@ const CUTTING_OVER: &[&str] = &[
 const CUT_OVER_TAIL: Duration = Duration::from_secs(1);
 
 /// Metrics of one admin operation.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, schemars::JsonSchema)]
 pub(crate) struct OperationMetrics {
     pub(crate) id: String,
     pub(crate) kind: String,
@@ -101,7 +101,7 @@ impl OperationMetrics {
 }
 
 /// Amounts processed, and their rates.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Serialize, schemars::JsonSchema)]
 pub(crate) struct Rates {
     pub(crate) items: u64,
     pub(crate) bytes: u64,
@@ -110,7 +110,7 @@ pub(crate) struct Rates {
 }
 
 /// Metrics of one move within an operation.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, schemars::JsonSchema)]
 pub(crate) struct MoveMetrics {
     /// Operation number assigned by the system.
     pub(crate) operation: u64,
@@ -129,7 +129,7 @@ pub(crate) struct MoveMetrics {
 }
 
 /// One phase of a move.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, schemars::JsonSchema)]
 pub(crate) struct MovePhaseMetrics {
     pub(crate) name: String,
     pub(crate) from_ms: f64,
@@ -138,7 +138,7 @@ pub(crate) struct MovePhaseMetrics {
 }
 
 /// One phase of an operation.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, schemars::JsonSchema)]
 pub(crate) struct PhaseMetrics {
     pub(crate) name: String,
     pub(crate) from_ms: f64,

@@ -21,7 +21,7 @@ pub(crate) const PARTS: [&str; 5] = [
 ];
 
 /// One restart, as consecutive durations in milliseconds. See docs/kubernetes.md.
-#[derive(Debug, PartialEq, Serialize)]
+#[derive(Debug, PartialEq, Serialize, schemars::JsonSchema)]
 pub(crate) struct RestartBreakdown<'a> {
     system: &'a str,
     pub(crate) node: &'a str,

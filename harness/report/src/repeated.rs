@@ -23,7 +23,7 @@ const METRICS: [MetricColumn; 2] = [
 ];
 
 /// The values of one metric over all faults of one kind.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct FaultDistribution {
     /// The faults' kind, such as `kill`.
     pub kind: String,

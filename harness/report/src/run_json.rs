@@ -1,5 +1,4 @@
-//! Generates run.json, the machine-readable result. Its format is defined by `run.schema.json`, and a test checks that
-//! the two agree.
+//! Generates run.json, the machine-readable result. `run.schema.json` is derived from these types.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +32,7 @@ pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
 }
 
 /// The part of run.json that batches and comparisons read.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct RunResult {
     /// The scenario's name.
     pub scenario: String,
@@ -76,8 +75,10 @@ impl RunResult {
 }
 
 /// The contents of run.json.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, schemars::JsonSchema)]
+#[schemars(title = SCHEMA)]
 pub struct RunDocument<'a> {
+    /// The format's name and version.
     schema: &'static str,
     #[serde(flatten)]
     result: RunResult,
@@ -121,7 +122,7 @@ pub struct RunDocument<'a> {
     reproduce: String,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, schemars::JsonSchema)]
 struct FaultDocument<'a> {
     id: &'a str,
     kind: &'a str,
@@ -145,10 +146,10 @@ struct FaultDocument<'a> {
     bursts: usize,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, schemars::JsonSchema)]
 struct CheckDocument<'a> {
     name: &'static str,
-    verdict: &'static str,
+    verdict: Verdict,
     assertions: u64,
     violations: u64,
     counterexample: Option<&'a str>,
@@ -218,7 +219,7 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
             .iter()
             .map(|finding| CheckDocument {
                 name: finding.name,
-                verdict: finding.verdict.as_str(),
+                verdict: finding.verdict,
                 assertions: finding.assertions,
                 violations: finding.violated,
                 counterexample: finding.counterexample.as_deref(),

@@ -632,32 +632,33 @@ fn run_without_recovery_does_not_pass() {
 }
 
 #[test]
-fn run_json_matches_schema() {
-    let schema: Value = serde_json::from_str(include_str!("run.schema.json")).unwrap();
-    let validator = jsonschema::validator_for(&schema).unwrap();
-    let budgets = with_plan(
-        script(),
-        "/expect/recovery",
-        json!(["send.time_to_recover < 2s", "put.time_to_recover < 2s"]),
-    );
-    let broken = {
-        let mut events = script().events();
-        events.retain(|e| !matches!(e, Event::Read(_)));
-        events.truncate(events.len() / 2);
-        analyze_events(script().header(), events, Some("torn"))
-    };
-    for analysis in [analyze_script(&budgets), analyze_script(&Script::default()), broken] {
-        let document: Value = serde_json::from_str(&output(&analysis, "run.json")).unwrap();
-        let errors: Vec<String> = validator
-            .iter_errors(&document)
-            .map(|e| format!("{e} at {}", e.instance_path()))
-            .collect();
-        assert!(errors.is_empty(), "{errors:?}");
-        assert_eq!(document["exit_code"], analysis.exit().code());
+fn generated_schema_is_up_to_date() {
+    let generator = schemars::generate::SchemaSettings::default().for_serialize();
+    let schema = generator
+        .into_generator()
+        .into_root_schema_for::<crate::RunDocument<'_>>();
+    let text = serde_json::to_string_pretty(&schema).unwrap() + "\n";
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/run.schema.json");
+    if std::env::var_os("UPDATE_GENERATED").is_some() {
+        std::fs::write(file, &text).unwrap();
     }
-    let mut wrong = serde_json::to_value(crate::document(&analyze_script(&script()))).unwrap();
-    wrong["verdict"] = json!("green");
-    assert!(!validator.is_valid(&wrong), "the schema rejects an invalid verdict");
+    let is_current = std::fs::read_to_string(file).unwrap() == text;
+    assert!(is_current, "run UPDATE_GENERATED=1 cargo test generated");
+}
+
+#[test]
+fn run_json_keeps_its_stable_keys_even_for_a_torn_history() {
+    let mut events = script().events();
+    events.truncate(events.len() / 2);
+    let torn = analyze_events(script().header(), events, Some("torn"));
+    for (analysis, verdict, exit_code) in [(analyze_script(&script()), "pass", 0), (torn, "unknown", 5)] {
+        let document: Value = serde_json::from_str(&output(&analysis, "run.json")).unwrap();
+        assert_eq!(
+            [&document["verdict"], &document["exit_code"]],
+            [&json!(verdict), &json!(exit_code)]
+        );
+        assert!(document["faults"].is_array() && document["recovery"].is_array() && document["load"].is_object());
+    }
 }
 
 #[test]

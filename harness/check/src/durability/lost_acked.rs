@@ -51,7 +51,7 @@ fn is_consumed_only(system: &SystemView) -> bool {
 
 /// What the final read and a driver's consumer show about acknowledged writes. The true loss is between `lost` and
 /// `lost + unverified`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, schemars::JsonSchema)]
 pub struct DataLoss {
     /// Writes that were acknowledged.
     pub acknowledged: u64,

@@ -15,7 +15,7 @@ const TOLERANCE: f64 = 0.05;
 const CLEAN_RATE_MAX: f64 = 0.01;
 
 /// A node's state when the load ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeState {
     /// It served after the last heal.
@@ -35,7 +35,7 @@ pub enum NodeState {
 }
 
 /// A number of requests, and how many of them did not succeed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct RequestCounts {
     /// Requests sent.
     pub sent: usize,
@@ -44,7 +44,7 @@ pub struct RequestCounts {
 }
 
 /// What one node did during a run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct NodeResult<'a> {
     /// The system.
     pub system: &'a str,

@@ -31,6 +31,8 @@ pub struct Plan<System, Load, Fault> {
     pub repeat: u32,
     /// The backend's name.
     pub backend: String,
+    /// Whether the backend runs in virtual time.
+    pub simulated: bool,
     /// The systems under test, in start order.
     pub systems: Vec<System>,
     /// The workloads.
@@ -153,6 +155,7 @@ impl<System, Load, Fault> Plan<System, Load, Fault> {
             seed: self.seed,
             repeat: self.repeat,
             backend: self.backend.clone(),
+            simulated: self.simulated,
             systems: self.systems.iter().map(system).collect::<Result<_, E>>()?,
             loads: self.loads.iter().map(load).collect::<Result<_, E>>()?,
             steady_state: self.steady_state.clone(),

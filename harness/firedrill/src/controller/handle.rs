@@ -50,7 +50,7 @@ pub struct RunHandle {
 
 /// Virtual time would race ahead while the run waits for its caller.
 pub(super) fn check_real_time(plan: &Plan) -> Result<(), RunError> {
-    match plan::is_virtual(plan) {
+    match plan.simulated {
         false => Ok(()),
         true => Err(RunError::CapabilityMissing(format!(
             "the backend `{}` runs only whole scenarios; put the faults in `steps`, or use the backend `process`",

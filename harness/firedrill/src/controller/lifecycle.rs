@@ -75,7 +75,7 @@ pub(super) fn spawn(launch: Launch) {
 }
 
 pub(super) fn spawn_with(launch: Launch, execute: RunBody) {
-    let (ended, seed, is_virtual) = (launch.ended.clone(), launch.plan.seed, plan::is_virtual(&launch.plan));
+    let (ended, seed, is_virtual) = (launch.ended.clone(), launch.plan.seed, launch.plan.simulated);
     let run = boxed(async move {
         let (dir, ended) = (launch.dir.clone(), launch.ended.clone());
         let outcome = catch_panic(run_to_completion(launch, execute))
@@ -122,7 +122,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         keep_data,
         ..
     } = launch;
-    let clock = match plan::is_virtual(&plan) {
+    let clock = match plan.simulated {
         true => RunClock::start_virtual(),
         false => RunClock::start(),
     };
@@ -237,7 +237,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
 /// up.
 async fn open(dir: &Path, plan: &Plan, state: &StateDir) -> Result<(Recorder, Journal, Vec<String>), (Exit, String)> {
     // What earlier runs left cannot disturb a simulation, which has no sockets to clean it up with either.
-    let swept = match plan::is_virtual(plan) {
+    let swept = match plan.simulated {
         true => Ok(Vec::new()),
         false => sweep(state, RunClock::start()).await,
     };

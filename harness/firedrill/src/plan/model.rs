@@ -74,11 +74,6 @@ pub fn default_namespace(plan: &mut Plan, namespace: &str) {
     }
 }
 
-/// Returns whether the run takes place in virtual time.
-pub(crate) fn is_virtual(plan: &Plan) -> bool {
-    firedrill_backend::find(&plan.backend).is_some_and(BackendInfo::is_virtual)
-}
-
 /// Returns whether a step shifts the clock of a node of `system`.
 pub(crate) fn shifts_clocks(plan: &Plan, system: &str) -> bool {
     let mut steps = plan.steps.iter().filter(|step| step.system == system);

@@ -75,6 +75,7 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
         description: scenario.description.trim().to_owned(),
         seed,
         backend: backend.name.to_owned(),
+        simulated: backend.is_virtual(),
         systems,
         loads: scenario
             .load
