@@ -1,6 +1,6 @@
 //! The plan with the systems, loads and faults of this program, and its recorded form.
 
-use firedrill_backend::{BackendInfo, Capability};
+use firedrill_backend::Capability;
 use firedrill_core::plan::{self, Guarantee, RecordedLoad, RecordedPlan, RecordedSystem};
 use firedrill_fault::FaultSpec;
 use firedrill_system::{SystemKind, SystemSpec};
